@@ -163,7 +163,9 @@ def workflows(binary: str, folder: Path) -> None:
         api = Api(first.data / "narun.sock")
         chain = "".join("  - {command: [/bin/true]}\n" for _ in range(CHAIN))
         many = f"  - {{command: [/bin/true], matrix: {{n: [{', '.join(map(str, range(MANY)))}]}}}}\n"
-        for name, steps in [("chain", chain), ("many", many)]:
+        # A timeout takes narun's runner beside the program.
+        watched = many.replace("matrix:", "timeout: 60, matrix:")
+        for name, steps in [("chain", chain), ("many", many), ("watched", watched)]:
             api.ask("POST", "/v1/workflows", {"spec": f"name: {name}\nsteps:\n{steps}"})
 
         def run(name: str) -> list[dict[str, str]]:
@@ -188,9 +190,10 @@ def workflows(binary: str, folder: Path) -> None:
         took = [(after - before).total_seconds() for before, after in itertools.pairwise(ends)]
         say("jobs one after the other", jobs=CHAIN, **spread(jobs))
         say("steps one after the other", steps=CHAIN, **spread(took))
-        began = time.monotonic()
-        run("many")
-        say("steps at once", steps=MANY, seconds=round(time.monotonic() - began, 2))
+        for name, what in [("watched", "steps with a timeout at once"), ("many", "steps at once")]:
+            began = time.monotonic()
+            run(name)
+            say(what, steps=MANY, seconds=round(time.monotonic() - began, 2))
         began = time.monotonic()
         submit([first], MANY, {"spec": TRUE.replace("mode: landlock\nlandlock: {shared: true}\n", "")})
         until("all jobs have ended", lambda: all(one["queued"] + one["running"] == 0 for one in api.ask("GET", "/v1/queues")))

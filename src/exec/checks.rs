@@ -167,7 +167,7 @@ pub(crate) fn clean_up(plan: &LaunchPlan) {
 }
 
 /// Whether a folder was made for a check or a job alone: no other is ever removed.
-fn is_temporary(folder: &Path) -> bool {
+pub(crate) fn is_temporary(folder: &Path) -> bool {
     let name = folder.file_name().and_then(|name| name.to_str()).unwrap_or_default();
     [CHECK_PREFIX, JOB_PREFIX].iter().any(|prefix| name.starts_with(prefix))
 }

@@ -64,4 +64,5 @@ pub(crate) mod probe;
 pub(crate) mod proc;
 pub(crate) mod program;
 pub(crate) mod sandbox;
+pub(crate) mod shortcut;
 pub(crate) mod verified;

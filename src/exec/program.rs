@@ -22,6 +22,7 @@ use super::checks;
 use super::launch::LaunchError;
 use super::plan::LaunchPlan;
 use super::shebang::{self, Command, Shebang};
+use super::shortcut::Shortcut;
 
 /// Most interpreters that are followed, each of which may be a script itself: the kernel follows five (execve(2)), and
 /// env may begin anew.
@@ -43,6 +44,8 @@ pub(crate) struct Invocation {
     /// By the name of the file that was deployed, where the program has mounts in which it is there.
     named: Option<Call>,
     env: Strings,
+    /// What is tried first.
+    shortcut: Option<Shortcut>,
 }
 
 /// The binary's path, and the arguments, of which it is one if there is an interpreter.
@@ -74,13 +77,24 @@ impl Invocation {
         let is_name = |name: &&String| !["", ".", ".."].contains(&name.as_str()) && !name.contains('/');
         let named = plan.called.as_ref().filter(is_name).map(|name| plan.binary.with_file_name(name));
         let named = named.filter(|path| *path != plan.binary).map(|path| call(&path)).transpose()?;
-        Ok(Self { stored: call(&plan.binary)?, named, env: Strings::new(environment(plan)?) })
+        Ok(Self { stored: call(&plan.binary)?, named, env: Strings::new(environment(plan)?), shortcut: None })
+    }
+
+    pub(crate) fn with_shortcut(self, shortcut: Option<Shortcut>) -> Self {
+        Self { shortcut, ..self }
     }
 
     /// Where the binary is to be by its own name.
     pub(crate) fn named(&self) -> Option<&Path> {
         self.named.as_ref().map(|call| Path::new(OsStr::from_bytes(call.path.as_bytes())))
     }
+}
+
+/// Whether a program of the host can be opened without waiting for a file system that is far away.
+pub(crate) fn is_near(program: &Path) -> bool {
+    /// Where a host has its own programs, beside the loaders and libraries that the kernel opens for all of them; and the keeper's own one.
+    const NEAR: [&str; 4] = ["/usr", "/bin", "/sbin", "/proc/self/exe"];
+    NEAR.iter().any(|place| program.starts_with(place))
 }
 
 fn is_java(interpreter: &str) -> bool {
@@ -103,16 +117,20 @@ pub(crate) fn of_command(plan: &LaunchPlan, command: &[String]) -> Result<Launch
 }
 
 /// Texts as execve(2) takes them.
-struct Strings {
+pub(super) struct Strings {
     /// Points to the texts, and ends with a null.
     pointers: Vec<*const c_char>,
     texts: Vec<CString>,
 }
 
 impl Strings {
-    fn new(texts: Vec<CString>) -> Self {
+    pub(super) fn new(texts: Vec<CString>) -> Self {
         let pointers = texts.iter().map(|text| text.as_ptr()).chain([std::ptr::null()]).collect();
         Self { pointers, texts }
+    }
+
+    pub(super) fn as_ptr(&self) -> *const *const c_char {
+        self.pointers.as_ptr()
     }
 }
 
@@ -204,6 +222,9 @@ impl<'a> Program<'a> {
 
     /// Becomes it; returns only when that has failed. A file that is busy is tried again, if it `may_wait`.
     pub(crate) fn begin(self, may_wait: bool) -> Result<Infallible, LaunchError> {
+        if let Some(shortcut) = &self.invocation.shortcut {
+            shortcut.take(may_wait);
+        }
         let tries = if may_wait { BUSY_TRIES } else { 1 };
         Err(self.explain(exec_unless_busy(tries, || self.exec())))
     }
@@ -256,10 +277,10 @@ impl<'a> Program<'a> {
     /// Comes back only with the reason why it could not. Allocates nothing: what this process holds at an exec is given back by nobody
     /// where it has borrowed its memory.
     fn exec(&self) -> Errno {
-        let Invocation { stored, named, env } = self.invocation;
+        let Invocation { stored, named, env, .. } = self.invocation;
         let named = named.as_ref().filter(|_| self.is_named);
         let Call { path, argv } = named.unwrap_or(stored);
-        let (argv, env) = (argv.pointers.as_ptr(), env.pointers.as_ptr());
+        let (argv, env) = (argv.as_ptr(), env.as_ptr());
         let path = self.interpreter.as_ref().unwrap_or(path);
         // SAFETY: both lists end with a null and point to texts that end with a zero; the invocation owns all of them.
         unsafe {

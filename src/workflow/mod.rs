@@ -4,10 +4,13 @@
 //! goes through the phases of a step, and leaves a [`Report`] in its working directory, which its node reads.
 //!
 //! It does so as the step's user and in its sandbox, like the scripts that it starts, so that it can do no more than they can.
+//! Steps that only run a program do without it ([`plain`]).
 
 mod archive;
 mod checkout;
+pub(crate) mod plain;
 mod program;
+mod setting;
 
 use std::collections::BTreeMap;
 use std::env;
@@ -22,6 +25,7 @@ use std::time::{Duration, Instant};
 use data_encoding::BASE64;
 
 use self::program::{End, Signals};
+use self::setting::{CONTEXT_FILE, FOLDER, OUTPUTS_FILE, Setting};
 use crate::exec::plan::REPORT_FILE;
 use crate::secrets::redact::{Redactor, Values};
 use crate::secrets::value::SecretValue;
@@ -29,9 +33,9 @@ use crate::secrets::vault;
 use crate::spec::workflow::expression::filled;
 use crate::spec::workflow::recipe::{
     Context, LOCAL_RUN, Names, PLAN_LEN_MAX, PLAN_PREFIX, PLAN_TEXT_LEN_MAX, Phase, Plan, PlanFile, Recipe, Report,
-    interpreter, places,
+    places,
 };
-use crate::spec::workflow::{STEP_VARIABLES, outputs, variable};
+use crate::spec::workflow::{STEP_VARIABLES, outputs};
 
 /// The file that whoever uses a kept repository locks. It is as old as its last use.
 pub(crate) const REPOSITORY_LOCK: &str = "lock";
@@ -67,7 +71,7 @@ pub(crate) fn run_step(words: &[OsString]) -> u8 {
         return FAILED;
     }
     let report = root.join(REPORT_FILE);
-    let folder = report.parent().unwrap_or(&root).to_owned();
+    let folder = root.join(FOLDER);
     if let Err(error) = fresh(&folder) {
         eprintln!("error: cannot make the directory `{}`: {error}", folder.display());
         return FAILED;
@@ -248,18 +252,13 @@ impl Step {
         if !self.recipe.run.is_empty() {
             return self.script("script", &self.recipe.run);
         }
-        let names = Names { context: &self.context, matrix: &self.recipe.matrix };
-        let words = self.recipe.command.iter().map(|word| filled(word, &names));
-        let words: Vec<String> = words.collect::<Result<_, _>>()?;
+        let words = self.setting().command()?;
         if !self.recipe.image.is_empty() {
             let mut command = Command::new(self.stored_program()?);
             command.args(words);
             return Ok(command);
         }
-        let (program, arguments) = words.split_first().ok_or("there is nothing to run")?;
-        let mut command = Command::new(program);
-        command.args(arguments);
-        Ok(command)
+        command_of(&words)
     }
 
     /// The stored program that it was given: the only file there.
@@ -268,52 +267,21 @@ impl Step {
         found.map(|found| found.path()).ok_or_else(|| format!("the stored program `{}` is not here", self.recipe.image))
     }
 
-    /// Writes a script to a file, for the interpreter that its first line names, or for `sh`, which ends at the first command
-    /// that fails.
+    /// Writes a script to a file.
     fn script(&self, name: &str, text: &str) -> Result<Command, String> {
-        let path = self.folder.join(name);
-        fs::write(&path, text).map_err(|error| format!("cannot write `{}`: {error}", path.display()))?;
-        let (program, argument) = interpreter(text).unwrap_or(("sh", Some("-e")));
-        let mut command = Command::new(program);
-        command.args(argument);
-        command.arg(path);
-        Ok(command)
+        let (path, words) = self.setting().script(name, text);
+        write(&path, text)?;
+        command_of(&words)
     }
 
-    /// The variables that scripts have beside those of the job.
+    /// The variables that scripts have beside those of the job. Writes the file that one of them names.
     fn variables(&self) -> Result<BTreeMap<String, String>, String> {
-        let Self { recipe, context, folder, .. } = self;
-        let names = Names { context, matrix: &recipe.matrix };
-        let mut variables = BTreeMap::new();
-        let mut set = |name: String, value: &str| drop(variables.insert(name, value.to_owned()));
-        for (name, value) in &context.inputs {
-            set(format!("NARUN_INPUT_{}", variable(name)), value);
-        }
-        for (name, value) in &recipe.matrix {
-            set(format!("NARUN_MATRIX_{}", variable(name)), value);
-        }
-        for (step, seen) in &context.steps {
-            for (name, value) in &seen.outputs {
-                set(format!("NARUN_OUTPUT_{}", variable(name)), value);
-            }
-            for (name, value) in &seen.outputs {
-                set(format!("NARUN_OUTPUT_{}_{}", variable(step), variable(name)), value);
-            }
-        }
-        set("NARUN_INSTANCE_ROOT".to_owned(), &self.root.join(places::WORK).to_string_lossy());
-        set("NARUN_WORKFLOW".to_owned(), &recipe.workflow);
-        set("NARUN_WORKFLOW_RUN".to_owned(), &context.run);
-        set("NARUN_STEP".to_owned(), &recipe.step);
-        set("NARUN_OUTPUTS".to_owned(), &folder.join("outputs").to_string_lossy());
-        let path = folder.join("context.json");
-        set("NARUN_CONTEXT".to_owned(), &path.to_string_lossy());
-        let text = serde_json::to_string(context).unwrap_or_default();
-        fs::write(&path, text).map_err(|error| format!("cannot write `{}`: {error}", path.display()))?;
-        for name in &recipe.templates {
-            let value = env::var(name).unwrap_or_default();
-            variables.insert(name.clone(), filled(&value, &names)?);
-        }
-        Ok(variables)
+        write(&self.root.join(CONTEXT_FILE), &serde_json::to_string(&self.context).unwrap_or_default())?;
+        self.setting().variables(|name| env::var(name).ok())
+    }
+
+    fn setting(&self) -> Setting<'_> {
+        Setting { recipe: &self.recipe, context: &self.context, root: &self.root }
     }
 
     /// Encrypts the plan for whichever node runs the step that applies it.
@@ -341,12 +309,7 @@ impl Step {
     }
 
     fn read_outputs(&mut self) -> Result<(), String> {
-        let path = self.folder.join("outputs");
-        let bytes = match fs::read(&path) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-            read => read.map_err(|error| format!("cannot read its outputs: {error}"))?,
-        };
-        let mut read = outputs::read(&bytes).map_err(|error| format!("cannot read its outputs: {error}"))?;
+        let mut read = parse_outputs(fs::read(self.root.join(OUTPUTS_FILE)))?;
         for value in read.values_mut() {
             *value = self.without_secrets(std::mem::take(value));
         }
@@ -367,6 +330,27 @@ impl Step {
         hidden.extend(redactor.finish());
         String::from_utf8_lossy(&hidden).into_owned()
     }
+}
+
+fn command_of(words: &[String]) -> Result<Command, String> {
+    let (program, arguments) = words.split_first().ok_or("there is nothing to run")?;
+    let mut command = Command::new(program);
+    command.args(arguments);
+    Ok(command)
+}
+
+fn write(path: &Path, text: &str) -> Result<(), String> {
+    fs::write(path, text).map_err(|error| format!("cannot write `{}`: {error}", path.display()))
+}
+
+/// The outputs in a file that was read. A step need not write it.
+fn parse_outputs(file: io::Result<Vec<u8>>) -> Result<BTreeMap<String, String>, String> {
+    let parsed = match file {
+        Ok(bytes) => outputs::read(&bytes),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(BTreeMap::new()),
+        Err(error) => Err(error.to_string()),
+    };
+    parsed.map_err(|error| format!("cannot read its outputs: {error}"))
 }
 
 /// A text of at most `len_max` bytes: of a longer one its beginning and its end, since summaries stand there.

@@ -17,7 +17,7 @@ use nix::sys::resource::rlim_t;
 use nix::unistd::Pid;
 
 use super::report::{Report, Reported};
-use super::spawn::{self, Ends, Means, SpawnError, Spawned, Tree, Watched};
+use super::spawn::{self, Ends, Grouping, Means, SpawnError, Spawned, Tree, Watched};
 use super::told::Told;
 use crate::confinement::Enforced;
 use crate::exec::cause::Cause;
@@ -28,9 +28,11 @@ use crate::exec::logs::writer::LogWriter;
 use crate::exec::namespace::SETTLES_WITHIN;
 use crate::exec::pidfd::PidFd;
 use crate::exec::plan::{Ended, Kept, LaunchPlan, Probe, Stop};
+use crate::exec::sandbox::namespaces;
 use crate::exec::systemd;
 use crate::secrets::redact::{Redactor, Values};
 use crate::time::Wall;
+use crate::workflow::plain;
 
 /// Most bytes read from a pipe once the tree is gone: the largest capacity that a program may give its pipe by default
 /// (pipe(7), /proc/sys/fs/pipe-max-size). What a stranger to the tree, who was handed the pipe, goes on to write is not waited for.
@@ -148,6 +150,8 @@ pub(super) struct Instance {
     said: Vec<u8>,
     /// What a job has left behind.
     left_behind: Option<String>,
+    /// Whether it is a step of a workflow that runs without a runner.
+    is_plain_step: bool,
 }
 
 /// What is to be replaced in the output of a plan's program; none if that is nothing.
@@ -168,7 +172,12 @@ enum Leftovers {
 impl Instance {
     /// Forks a run. `number` is the one that its descriptors are waited on with, `own` are the processes of its service.
     pub(super) fn start(plan: LaunchPlan, number: u64, own: &[i32], means: &mut Means) -> Result<Self, SpawnError> {
-        let Spawned { child, tree, ends, report, missing } = spawn::spawn(&plan, own, means)?;
+        // Below an init, the keeper does not see the program end, and could not end its process group.
+        let has_init =
+            !matches!(means.grouping, Grouping::Groups { .. }) || !namespaces::asked(&plan.confinement).is_empty();
+        let shortcut = if has_init { None } else { plain::shortcut(&plan) };
+        let is_plain_step = shortcut.is_some();
+        let Spawned { child, tree, ends, report, missing } = spawn::spawn(&plan, shortcut, own, means)?;
         let Ends { stdin, stdout, stderr } = ends;
         let (stdout, stderr, handed) = match plan.is_handed() {
             true => (None, None, stdin.into_iter().chain([stdout]).chain(stderr).map(OwnedFd::from).collect()),
@@ -203,6 +212,7 @@ impl Instance {
             values,
             said: Vec::new(),
             left_behind: None,
+            is_plain_step,
         })
     }
 
@@ -270,10 +280,25 @@ impl Instance {
         text.lines().map(str::trim).find(|line| !line.is_empty()).unwrap_or_default().to_owned()
     }
 
-    /// Reads what it has left behind, if it is a job. To be called once it is over, and before its folder is removed.
-    pub(super) fn take_report(&mut self) -> Option<String> {
+    /// Reads what a job has left behind, before its folder is removed. Gives its end as the node is told it.
+    fn conclude(&mut self, ended: Ended) -> Ended {
         self.left_behind = self.plan.is_job.then(|| checks::left_behind(&self.plan.work_dir)).flatten();
-        self.left_behind.clone()
+        // A report is there if the runner has started after all.
+        if !self.is_plain_step || self.left_behind.is_some() {
+            return ended;
+        }
+        let (ended, report) = plain::conclude(&self.plan, ended, self.asked.is_some(), ended.at.since(self.started_at));
+        if let Some(error) = &report.error {
+            self.notice.get_or_insert_default().push_str(&format!("error: {error}\n"));
+        }
+        self.left_behind = serde_json::to_string(&report).ok();
+        ended
+    }
+
+    /// Signals the process group of a plain step, as its runner would. False if it is none, or has none.
+    fn signal_step(&self, number: i32) -> bool {
+        // SAFETY: takes no pointer. The number of a process is not given away while its group has a member.
+        self.program.is_some_and(|leader| self.is_plain_step && unsafe { libc::killpg(leader.as_raw(), number) } == 0)
     }
 
     /// What it has left behind.
@@ -447,6 +472,7 @@ impl Instance {
         let (status, left_behind) = told.unwrap_or((status, 0));
         self.is_reaped = true;
         self.pidfd = None;
+        self.signal_step(libc::SIGKILL);
         let has_run = !matches!(self.stage, Stage::Starting { .. }) && self.plan.check.is_none();
         match (self.asked, &self.tree) {
             // An init has asked the rest of its namespace itself, and is the last of it.
@@ -538,6 +564,7 @@ impl Instance {
             Stage::Starting { failure } => Some(News::Failed(failure.take().unwrap_or_default())),
             Stage::Ending(ended) => {
                 let ended = *ended;
+                let ended = self.conclude(ended);
                 self.stage = Stage::Over(ended);
                 Some(News::Over(ended))
             }
@@ -627,7 +654,9 @@ impl Instance {
                     // SAFETY: the child was not reaped, so the number is still its own.
                     unsafe { libc::kill(self.child.as_raw(), number) };
                 }
-                if let Err(error) = pidfd.signal(number) {
+                if !self.signal_step(number)
+                    && let Err(error) = pidfd.signal(number)
+                {
                     tracing::warn!(instance = %self.plan.instance, number, %error, "cannot send a signal");
                 }
             }

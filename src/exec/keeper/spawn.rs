@@ -25,11 +25,12 @@ use crate::exec::launch::{
 };
 use crate::exec::namespace::{self, Record};
 use crate::exec::plan::LaunchPlan;
-use crate::exec::program::{Binary, Invocation};
+use crate::exec::program::{Binary, Invocation, is_near};
 use crate::exec::sandbox::capabilities;
 use crate::exec::sandbox::cgroupfs::Closed;
 use crate::exec::sandbox::namespaces::{self, User};
 use crate::exec::sandbox::seccomp::LastFilter;
+use crate::exec::shortcut::Shortcut;
 use crate::exec::systemd;
 use crate::exec::terminal;
 
@@ -217,7 +218,12 @@ pub(super) struct Means {
 }
 
 /// Forks the run of `plan`, whose service has these processes already. What becomes of it comes through the report.
-pub(super) fn spawn(plan: &LaunchPlan, own: &[i32], means: &mut Means) -> Result<Spawned, SpawnError> {
+pub(super) fn spawn(
+    plan: &LaunchPlan,
+    shortcut: Option<Shortcut>,
+    own: &[i32],
+    means: &mut Means,
+) -> Result<Spawned, SpawnError> {
     let Means { grouping, open_files, ignored, closed_groups, last_filter, data_dir, sockets } = means;
     sockets.open(plan, own).map_err(SpawnError::Sockets)?;
     let sockets = sockets.of(plan);
@@ -225,7 +231,7 @@ pub(super) fn spawn(plan: &LaunchPlan, own: &[i32], means: &mut Means) -> Result
     let could_leave = matches!(grouping, Grouping::Groups { .. }) && could_leave_its_group(plan, capabilities);
     let closed_groups = could_leave.then(|| closed_groups.namespace());
     let (own, ends) = ends(plan)?;
-    let invocation = Invocation::of(plan)?;
+    let invocation = Invocation::of(plan)?.with_shortcut(shortcut);
     let (report, report_write) = Report::pair().map_err(|e| SpawnError::Report(e.into()))?;
     let (held, watched, mut missing) = match grouping {
         Grouping::Groups { base, .. } => {
@@ -375,13 +381,6 @@ fn could_borrow(plan: &LaunchPlan) -> bool {
         // It may be anywhere.
         && plan.interpreter.is_none()
         && (!plan.is_of_host() || is_near(&plan.binary))
-}
-
-/// Whether a program of the host can be opened without waiting for a file system that is far away.
-fn is_near(program: &Path) -> bool {
-    /// Where a host has its own programs, beside the loaders and libraries that the kernel opens for all of them; and the keeper's own one.
-    const NEAR: [&str; 4] = ["/usr", "/bin", "/sbin", "/proc/self/exe"];
-    NEAR.iter().any(|place| program.starts_with(place))
 }
 
 /// Forks into the namespaces that hold the tree (`held`), and into those that the plan asks for.

@@ -310,7 +310,7 @@ impl Keeper {
         let (log_dir, name) = (instance.plan().log_dir.clone(), instance.plan().instance.to_string());
         let number = instance.number();
         let check = instance.plan().check.is_some().then(|| instance.plan().clone());
-        let report = instance.take_report();
+        let report = instance.left_behind().cloned();
         // Folders that were made for this run alone.
         checks::clean_up(instance.plan());
         self.close_log(&log_dir);
