@@ -26,7 +26,11 @@ pure=(
     src/exec/supervisor.rs
     src/exec/backoff.rs
     src/blobs/image.rs
+    src/blobs/inventory.rs
+    src/blobs/limits.rs
+    src/blobs/manifest.rs
     src/blobs/plan.rs
+    src/blobs/swarm
     src/ledger/time.rs
     src/ledger/run.rs
     src/ledger/command.rs

@@ -30,6 +30,7 @@ ROOMS = [
     ["workflow", "exec/supervisor"],
     ["crdt"],
     ["spec"],
+    ["blobs/inventory"],
     ["blobs/image", "blobs/plan", "database"],
     ["exec"],
     ["capacity", "confinement", "platform", "secrets"],

@@ -4,6 +4,9 @@
 //! A decoder that is not here is not fuzzed. None of them may panic, whatever it is given; a fuzz target is one line that calls
 //! [`understands`].
 
+use crate::blobs::inventory::Cleanup;
+use crate::blobs::manifest::Manifest;
+use crate::blobs::swarm;
 use crate::crdt::access::Bearer;
 use crate::crdt::admission::{Signatures, Signed, Welcome};
 use crate::crdt::catalog::Catalog;
@@ -20,6 +23,7 @@ use crate::ledger::machine::Machine;
 use crate::ledger::{question, raft};
 use crate::node::logs::wire;
 use crate::node::sessions;
+use crate::node::stores::StoreReport;
 use crate::node::usage::wire as usage_wire;
 use crate::time::{Mono, Wall};
 
@@ -27,7 +31,7 @@ use crate::time::{Mono, Wall};
 type Decoder = fn(&[u8]) -> bool;
 
 /// All of them; a folder of the corpus and a fuzz target have the same names.
-pub const ALL: [(&str, Decoder); 18] = [
+pub const ALL: [(&str, Decoder); 19] = [
     ("message", message),
     ("swim", swim),
     ("news", news),
@@ -41,6 +45,7 @@ pub const ALL: [(&str, Decoder); 18] = [
     ("usage", usage),
     ("sessions", session),
     ("blobs", crate::blobs::understands_request),
+    ("pieces", pieces),
     ("segment", segment),
     ("ledger", ledger),
     ("commands", commands),
@@ -130,6 +135,19 @@ fn logs(bytes: &[u8]) -> bool {
 
 fn usage(bytes: &[u8]) -> bool {
     wire::decode::<usage_wire::Question>(bytes).is_ok() | wire::decode::<usage_wire::Answer>(bytes).is_ok()
+}
+
+/// Manifests, what is said in a swarm, and what nodes ask of one another's stores.
+fn pieces(bytes: &[u8]) -> bool {
+    let request = wire::decode(bytes).is_ok_and(|request| match request {
+        swarm::Request::Get { portion, .. } => portion.checked_len(1 << 20).is_some(),
+        _ => true,
+    });
+    request
+        | Manifest::decode(bytes).is_some()
+        | wire::decode::<swarm::Reply>(bytes).is_ok()
+        | wire::decode::<Cleanup>(bytes).is_ok()
+        | wire::decode::<StoreReport>(bytes).is_ok()
 }
 
 /// What is asked for, what is typed, and what comes back.

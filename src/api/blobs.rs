@@ -11,6 +11,7 @@ use bytes::Bytes;
 use futures::channel::mpsc;
 use futures::{SinkExt, StreamExt};
 
+use crate::blobs::limits::BLOB_LEN_MAX;
 use crate::ids::{BlobHash, NodeKey};
 use crate::node::engine::effect::{Refusal, RefusalCode};
 use crate::node::engine::view::View;
@@ -19,9 +20,6 @@ use crate::spec::platform::{HEAD_LEN, detect};
 use super::ApiState;
 use super::error::{ApiError, invalid};
 use super::wire::Blob;
-
-/// Largest upload: a binary of more than this is a mistake, such as a disk image.
-const UPLOAD_LEN_MAX: u64 = 8 * 1024 * 1024 * 1024;
 
 /// How many pieces of an upload may wait for the disk. A piece is what the socket gave at once, at most some hundred KiB.
 const PIECES_MAX: usize = 8;
@@ -53,12 +51,12 @@ async fn feed(body: Body, mut pieces: mpsc::Sender<io::Result<Bytes>>, head: &mu
             Ok(piece) => {
                 size += piece.len() as u64;
                 head.extend(piece.iter().take(HEAD_LEN - head.len()));
-                if size <= UPLOAD_LEN_MAX {
+                if size <= BLOB_LEN_MAX {
                     // Fails only when the store has given up, and that is told by the store.
                     let _ = pieces.send(Ok(piece)).await;
                     continue;
                 }
-                Refusal::new(RefusalCode::Limit, format!("an upload has at most {UPLOAD_LEN_MAX} bytes"))
+                Refusal::new(RefusalCode::Limit, format!("an upload has at most {BLOB_LEN_MAX} bytes"))
             }
             Err(error) => invalid(format!("the upload broke off after {size} bytes: {error}")),
         };

@@ -9,6 +9,7 @@ mod exchange;
 mod jobs;
 pub mod remote;
 pub mod sessions;
+mod stores;
 mod volumes;
 mod workflows;
 

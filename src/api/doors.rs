@@ -2,6 +2,7 @@
 
 use std::io;
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -10,6 +11,10 @@ use futures::stream::BoxStream;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
+use crate::blobs::exchange::Traffic;
+use crate::blobs::inventory::Cleanup;
+use crate::blobs::manifest::Manifest;
+use crate::blobs::part::Part;
 use crate::exec::usage::Usage;
 use crate::gossip::transport::{AddressFailure, Remark, Transport};
 use crate::ids::{BlobHash, InstanceId, NodeKey, ServiceName};
@@ -19,6 +24,7 @@ use crate::node::backup::{BackupError, Original};
 use crate::node::engine::effect::{Refusal, RefusalCode};
 use crate::node::logs::gather::Gather;
 use crate::node::logs::{LogItem, LogQuery};
+use crate::node::stores::StoreReport;
 use crate::node::usage::ServiceUsage;
 use crate::node::usage::gather::UsageGather;
 
@@ -28,6 +34,14 @@ pub trait BlobDoor: Send + Sync {
     /// gives an error, or the disk is full, nothing is left behind.
     fn import(&self, content: BoxStream<'static, io::Result<Bytes>>)
     -> BoxFuture<'_, Result<(BlobHash, u64), Refusal>>;
+    /// The part that an upload in pieces fills. None if the blob is whole here.
+    fn open_part(&self, manifest: Manifest) -> BoxFuture<'_, Result<Option<Arc<Part>>, Refusal>>;
+    /// Makes a blob of a part that has all its pieces.
+    fn finish(&self, part: Arc<Part>) -> BoxFuture<'_, Result<(), Refusal>>;
+    /// Has a node remove blobs, and say which are left. The error is for people.
+    fn clean(&self, node: NodeKey, cleanup: Cleanup) -> BoxFuture<'_, Result<StoreReport, String>>;
+    /// What this node has exchanged with members.
+    fn traffic(&self) -> Traffic;
     /// The size in bytes of a blob that is whole here; none: it is not.
     fn size(&self, hash: BlobHash) -> BoxFuture<'_, Result<Option<u64>, Refusal>>;
     /// The content of a blob. Where it is not here, it is fetched from these members first.

@@ -3,6 +3,9 @@
 use std::collections::BTreeMap;
 
 use super::wire::{Image, ImageRef};
+use crate::ids::BlobHash;
+use crate::node::engine::effect::{Refusal, RefusalCode};
+use crate::node::engine::references::{Reference, Referred};
 
 /// What to do if there is none.
 pub(crate) const NOT_STORED: &str = "`narun list-images` shows them; programs of the hosts themselves are not stored";
@@ -45,6 +48,36 @@ pub(crate) fn named(images: Vec<Image>, name: &str) -> Result<Vec<ImageRef>, Str
         arch: image.arch,
     };
     Ok(newest.into_values().map(image_of).collect())
+}
+
+/// All blobs that a name means: that of an image, with or without its platform, of a shared file or of a service; or the
+/// first digits of one digest.
+pub(super) fn blobs_named(
+    mut blobs: BTreeMap<BlobHash, Referred>,
+    name: &str,
+) -> Result<BTreeMap<BlobHash, Referred>, Refusal> {
+    let wanted = name.trim();
+    let tagged = wanted.replacen(':', "-", 1);
+    let is_of_service = |one: &Reference| matches!(one, Reference::Revision(service, ..) if service.as_str() == wanted);
+    let means: [&dyn Fn(&Referred) -> bool; 3] = [
+        &|blob| blob.images.contains(wanted) || blob.files.contains(wanted),
+        &|blob| blob.references.iter().any(is_of_service),
+        &|blob| blob.images.iter().any(|name| name.rsplitn(3, '-').last() == Some(&tagged)),
+    ];
+    if let Some(means) = means.into_iter().find(|means| blobs.values().any(means)) {
+        blobs.retain(|_, blob| means(blob));
+        return Ok(blobs);
+    }
+    let digest = wanted.to_ascii_lowercase();
+    let digits = digest.strip_prefix(DIGEST).unwrap_or(&digest);
+    blobs.retain(|hash, _| digits.len() >= DIGITS_MIN && hash.to_string().starts_with(digits));
+    match blobs.len() {
+        0 => Err(Refusal::new(RefusalCode::NotFound, format!("no image is called `{name}`"))
+            .hint(format!("`narun image list --all` shows them; of a digest, give at least {DIGITS_MIN} digits"))),
+        1 => Ok(blobs),
+        several => Err(Refusal::new(RefusalCode::Invalid, format!("{several} digests begin with `{digits}`"))
+            .hint("give more digits")),
+    }
 }
 
 #[cfg(test)]

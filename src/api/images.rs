@@ -19,7 +19,7 @@ pub(super) async fn list(State(state): State<ApiState>) -> Json<Vec<Image>> {
 pub(super) fn images(view: &View) -> Vec<Image> {
     let mut images: BTreeMap<(String, BlobHash), Image> = BTreeMap::new();
     for service in view.services.iter() {
-        for revision in service.history.iter().rev() {
+        for revision in service.history.iter().rev().filter(|revision| !revision.is_released) {
             for image in &revision.images {
                 let object_name = image.object_name(&service.name, &revision.spec.tag);
                 let row = images.entry((object_name.clone(), image.hash)).or_insert_with(|| Image {

@@ -160,6 +160,14 @@ fn of_cluster(registry: &mut Registry, state: &ApiState, view: &View, problems: 
     let nodes = nodes.into_iter().map(|(status, count)| (vec![("status", status.to_owned())], float(count)));
     gauge(registry, "nodes", "Members, as this node sees them", nodes);
     gauge(registry, "problems", "What `narun status` names", [(vec![], float(problems))]);
+    let traffic = state.blobs.traffic();
+    counter(registry, "blob_sent_bytes", "Binaries and files sent to members", [(vec![], float(traffic.sent))]);
+    counter(
+        registry,
+        "blob_received_bytes",
+        "Binaries and files received from members",
+        [(vec![], float(traffic.received))],
+    );
 
     let mut ready: BTreeMap<&ServiceName, u64> = BTreeMap::new();
     for instance in view.instances.iter().filter(|one| one.wanted && counts(one)) {

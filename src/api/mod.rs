@@ -46,12 +46,14 @@ mod sessions;
 pub mod sign_in;
 mod site;
 mod status;
+mod stores;
 mod stream;
 mod submits;
 mod targets;
 mod tickets;
 mod tokens;
 pub mod triggers;
+mod uploads;
 mod usage;
 mod volumes;
 pub(crate) mod why;
@@ -98,6 +100,8 @@ pub struct ApiState {
     pub node: NodeHandle,
     /// The blob store.
     pub blobs: Arc<dyn BlobDoor>,
+    /// Uploads that wait for their content.
+    pub uploads: Arc<uploads::Uploads>,
     /// Copies of this node.
     pub backup: Arc<dyn BackupDoor>,
     /// All nodes' logs.

@@ -31,7 +31,7 @@ const KEPT_MAX: usize = 10_000;
 const ANSWER_LEN_MAX: usize = 16 << 10;
 
 /// Resources with a way of their own: content is known by its hash, and the ledger knows the keys of jobs.
-const OTHERWISE: [&str; 2] = ["upload", "submit-job"];
+const OTHERWISE: [&str; 4] = ["upload", "begin-upload", "continue-upload", "submit-job"];
 
 /// Who asks, for what, and with which key.
 type Key = (String, String, String);

@@ -14,8 +14,8 @@ use crate::crdt::access::Right::{self, Admin, Approve, Operate, Read};
 use super::access::{HOOK, SIGN_IN};
 use super::{
     ApiState, audit, blobs, commands, cron, description, endpoints, events, exchange, files, identity, images,
-    instances, jobs, ledger, logs, metrics, nodes, secrets, services, sessions, sign_in, site, status, targets,
-    tickets, tokens, usage, volumes, why, workflows,
+    instances, jobs, ledger, logs, metrics, nodes, secrets, services, sessions, sign_in, site, status, stores, targets,
+    tickets, tokens, uploads, usage, volumes, why, workflows,
 };
 
 /// A resource with one of its methods.
@@ -175,6 +175,13 @@ pub(super) fn routes() -> Vec<Route> {
         post(Approve, "reject-workflow-run", "/v1/workflow-runs/{id}/reject", workflows::reject),
         get(Read, "show-ledger", "/v1/ledger", ledger::standing),
         get(Read, "list-images", "/v1/images", images::list),
+        get(Read, "show-image", "/v1/images/{name}", stores::info),
+        delete(Operate, "delete-image", "/v1/images/{name}", stores::delete),
+        get(Read, "list-stores", "/v1/stores", stores::list),
+        post(Operate, "collect-garbage", "/v1/stores/gc", stores::collect),
+        post(Operate, "begin-upload", "/v1/uploads", uploads::begin).unnoted(),
+        post(Operate, "continue-upload", "/v1/uploads/{hash}", uploads::content).unnoted(),
+        get(Read, "list-blobs", "/v1/blobs", stores::blobs),
         post(Operate, "upload", "/v1/blobs", blobs::upload).unnoted(),
         get(Read, "show-blob", "/v1/blobs/{hash}", blobs::info),
         get(Operate, "download-blob", "/v1/blobs/{hash}/content", blobs::content),

@@ -22,7 +22,11 @@ use super::identity::OwnIdentity;
 use super::peer::Doorkeeper;
 use super::wire::{self, LogEvent};
 use super::{ApiState, serve, socket};
+use crate::blobs::exchange::Traffic;
 use crate::blobs::image::Image;
+use crate::blobs::inventory::Cleanup;
+use crate::blobs::manifest::Manifest;
+use crate::blobs::part::Part;
 use crate::capacity::tests::some_capacity;
 use crate::confinement::Enforced;
 use crate::crdt::admission::Founding;
@@ -42,6 +46,7 @@ use crate::node::handle::{Command, NodeHandle};
 use crate::node::identity::Identity;
 use crate::node::logs::{Duplex, LocalLine, LogItem, LogQuery, LogRecord, Stream};
 use crate::node::sessions::SessionDoor;
+use crate::node::stores::StoreReport;
 use crate::node::usage::{InstanceUsage, ServiceUsage};
 use crate::platform::Platform;
 use crate::spec::ServiceSpec;
@@ -162,6 +167,7 @@ impl Api {
             vault: crate::secrets::vault::Vault::generate().into(),
             sessions: Arc::new(NoSessions),
             submits: Arc::default(),
+            uploads: Arc::default(),
             listed: Arc::default(),
             metrics: Arc::default(),
             deeds: Deeds::nowhere(),
@@ -228,6 +234,23 @@ impl BlobDoor for Store {
             Ok(stored)
         }
         .boxed()
+    }
+
+    fn open_part(&self, _: Manifest) -> BoxFuture<'_, Result<Option<Arc<Part>>, Refusal>> {
+        // As a node before 0.12 answers.
+        async { Err(Refusal::new(RefusalCode::NotFound, "no resource `/v1/uploads`")) }.boxed()
+    }
+
+    fn finish(&self, _: Arc<Part>) -> BoxFuture<'_, Result<(), Refusal>> {
+        unreachable!("no part was opened")
+    }
+
+    fn clean(&self, _: NodeKey, _: Cleanup) -> BoxFuture<'_, Result<StoreReport, String>> {
+        async { Ok(StoreReport::default()) }.boxed()
+    }
+
+    fn traffic(&self) -> Traffic {
+        Traffic::default()
     }
 
     fn size(&self, hash: BlobHash) -> BoxFuture<'_, Result<Option<u64>, Refusal>> {
@@ -334,6 +357,7 @@ pub(crate) fn revision(number: u32, text: &str) -> RevisionView {
     RevisionView {
         number,
         id: format!("{number}-aabbccdd"),
+        is_released: false,
         spec: Arc::new(ServiceSpec::parse(text).unwrap()),
         images: vec![image()],
         stopped: false,

@@ -11,6 +11,7 @@ pub mod exchange;
 pub mod jobs;
 pub mod metrics;
 pub mod sessions;
+pub mod stores;
 pub mod volumes;
 pub mod workflows;
 

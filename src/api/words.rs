@@ -35,3 +35,25 @@ pub(crate) fn count(number: usize, noun: &str) -> String {
 pub(crate) fn short(text: &str) -> &str {
     text.get(..10).unwrap_or(text)
 }
+
+/// A size in binary units: `9.5 MiB`.
+pub(crate) fn size(bytes: u64) -> String {
+    const STEP: f64 = 1024.0;
+    if bytes < 1024 {
+        return format!("{bytes} B");
+    }
+    // Sizes for people: the lost digits are not shown.
+    #[expect(clippy::cast_precision_loss)]
+    let mut number = bytes as f64 / STEP;
+    let mut units = ["KiB", "MiB", "GiB", "TiB"].into_iter().peekable();
+    let mut unit = "KiB";
+    while let Some(next) = units.next() {
+        unit = next;
+        // What would be shown as 1024.0 belongs to the next unit.
+        if number < STEP - 0.05 || units.peek().is_none() {
+            break;
+        }
+        number /= STEP;
+    }
+    format!("{number:.1} {unit}")
+}

@@ -10,7 +10,8 @@ use std::path::{Path, PathBuf};
 
 use crate::ids::BlobHash;
 
-use super::store::{BlobError, BlobStore, file, iroh_hash, is_inlined, store_error};
+use super::disk::{self, blocking, remove};
+use super::store::{BlobError, BlobStore, file};
 
 /// Everybody may run it, nobody may write it.
 const MODE: u32 = 0o555;
@@ -40,62 +41,42 @@ impl BlobStore {
 
     /// The same, whatever room there is.
     pub(super) async fn export_executable(&self, hash: &BlobHash) -> Result<PathBuf, BlobError> {
-        let target = self.layout().executable(hash);
-        let size = self.size(hash).ok_or(BlobError::Missing(*hash))?;
-        let unfinished = Unfinished(self.layout().scratch().join(format!("executable-{hash}")));
-        // The store refuses to go on with a file that is there only if it cannot write to it.
-        remove(&unfinished.0)?;
-        let exported = self.iroh().export(iroh_hash(hash), &unfinished.0).await;
-        if let Err(error) = exported {
-            self.remove_if_damaged(hash, size).await?;
-            return Err(store_error("give out a blob", &error));
-        }
-        if let Found::Damaged(found) = check_in_the_making(&unfinished.0, hash).await? {
-            self.remove_if_damaged(hash, size).await?;
-            return Err(BlobError::Copy { hash: *hash, found });
-        }
-        let (from, to) = (unfinished.0.clone(), target.clone());
-        blocking(move || {
-            let failed = |cause| file("make", &to, cause);
-            fs::set_permissions(&from, Permissions::from_mode(MODE)).map_err(failed)?;
-            File::open(&from).and_then(|made| made.sync_all()).map_err(failed)?;
-            fs::rename(&from, &to).map_err(failed)?;
-            let folder = to.parent().expect("it stands in `bin`");
-            File::open(folder).and_then(|folder| folder.sync_all()).map_err(|cause| file("sync", folder, cause))
+        let hash = *hash;
+        self.in_thread(move |store| {
+            let target = store.layout().executable(&hash);
+            let unfinished = Unfinished(store.layout().scratch().join(format!("executable-{hash}")));
+            remove(&unfinished.0)?;
+            let made = store.copy_out(&hash, &unfinished.0)?;
+            made.set_permissions(Permissions::from_mode(MODE)).map_err(|cause| file("make", &target, cause))?;
+            disk::install(&made, &unfinished.0, &target)?;
+            tracing::info!(blob = %hash.short(), "executable made");
+            Ok(target)
         })
-        .await?;
-        tracing::info!(blob = %hash.short(), "executable made");
-        Ok(target)
+        .await
     }
 
-    /// Removes a blob that could not be given out, and fails, if its own bytes are the reason. One that is sound stays: then the reason is
-    /// the place of the copy, such as a disk without room.
-    async fn remove_if_damaged(&self, hash: &BlobHash, size: u64) -> Result<(), BlobError> {
-        let found = if is_inlined(size) {
-            let bytes = self.iroh().get_bytes(iroh_hash(hash)).await;
-            let bytes = bytes.map_err(|error| store_error("read a blob", &error))?;
-            BlobHash(*blake3::hash(&bytes).as_bytes()).to_string()
-        } else {
-            match hash_file(self.data_path(hash)).await {
-                Ok(found) => found.to_string(),
-                Err(BlobError::File { cause, .. }) if cause.kind() == io::ErrorKind::NotFound => "no file".to_owned(),
-                Err(error) => return Err(error),
-            }
-        };
-        if found == hash.to_string() {
-            return Ok(());
-        }
-        self.remove(hash).await?;
-        Err(BlobError::Damaged { hash: *hash, found })
+    /// Removes `bin/<hash>`. The blob stays.
+    pub async fn remove_executable(&self, hash: BlobHash) -> Result<(), BlobError> {
+        self.in_thread(move |store| remove(&store.layout().executable(&hash))).await
     }
 
     /// Writes a blob that is whole here into a file that is not there yet, and checks it.
     pub async fn export(&self, hash: &BlobHash, to: &Path) -> Result<(), BlobError> {
-        self.iroh().export(iroh_hash(hash), to).await.map_err(|error| store_error("give out a blob", &error))?;
-        match check_in_the_making(to, hash).await? {
-            Found::Damaged(found) => Err(BlobError::Damaged { hash: *hash, found }),
-            _ => Ok(()),
+        let (hash, to) = (*hash, to.to_owned());
+        self.in_thread(move |store| store.copy_out(&hash, &to).map(drop)).await
+    }
+
+    fn copy_out(&self, hash: &BlobHash, to: &Path) -> Result<File, BlobError> {
+        let (blob, _) = self.open_whole(hash)?;
+        let copy = File::create_new(to).map_err(|cause| file("create", to, cause))?;
+        disk::copy(&blob, &copy).map_err(|cause| file("write", to, cause))?;
+        let found = disk::hash_of(to).map_err(|cause| file("read", to, cause))?;
+        if found != *hash {
+            // A sound blob stays: then the place of the copy is the cause.
+            self.verify(hash)?;
+            return Err(BlobError::Copy { hash: *hash, found: found.to_string() });
         }
+        Ok(copy)
     }
 
     /// Takes in the files of a folder, if there is one, and removes each that is safe. What cannot be taken in stays for the next start.
@@ -168,40 +149,11 @@ async fn check(path: &Path, hash: &BlobHash) -> Result<Found, BlobError> {
             let mode = metadata.permissions().mode() & 0o7777;
             Ok(Found::Damaged(format!("a file of mode {mode:04o}")))
         }
-        Ok(_) => check_in_the_making(path, hash).await,
-    }
-}
-
-async fn check_in_the_making(path: &Path, hash: &BlobHash) -> Result<Found, BlobError> {
-    let found = hash_file(path.to_owned()).await?;
-    Ok(if found == *hash { Found::Sound } else { Found::Damaged(found.to_string()) })
-}
-
-/// The hash of a file as it stands on the disk.
-pub(super) async fn hash_file(path: PathBuf) -> Result<BlobHash, BlobError> {
-    blocking(move || {
-        let mut hasher = blake3::Hasher::new();
-        let hashed = File::open(&path).and_then(|open| hasher.update_reader(open).map(|_| ()));
-        hashed.map_err(|cause| file("read", &path, cause))?;
-        Ok(BlobHash(*hasher.finalize().as_bytes()))
-    })
-    .await
-}
-
-async fn blocking<T: Send + 'static>(
-    work: impl FnOnce() -> Result<T, BlobError> + Send + 'static,
-) -> Result<T, BlobError> {
-    match tokio::task::spawn_blocking(work).await {
-        Ok(done) => done,
-        Err(error) => std::panic::resume_unwind(error.into_panic()),
-    }
-}
-
-fn remove(path: &Path) -> Result<(), BlobError> {
-    match fs::remove_file(path) {
-        Ok(()) => Ok(()),
-        Err(cause) if cause.kind() == io::ErrorKind::NotFound => Ok(()),
-        Err(cause) => Err(file("remove", path, cause)),
+        Ok(_) => {
+            let path = path.to_owned();
+            let found = blocking(move || disk::hash_of(&path).map_err(|cause| file("read", &path, cause))).await?;
+            Ok(if found == *hash { Found::Sound } else { Found::Damaged(found.to_string()) })
+        }
     }
 }
 

@@ -7,6 +7,24 @@ use crate::ids::{BlobHash, NodeKey};
 /// On how many nodes each binary of a kept revision lives, where there are as many: one may be lost and another be down.
 pub const COPIES: usize = 3;
 
+/// How soon a blob is needed.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Urgency {
+    /// It replaces a lost copy. Nothing waits for it, so it is fetched at a limited rate.
+    Repair,
+    /// A program or a person waits for it.
+    Awaited,
+}
+
+/// What is removed from a node.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Sweep {
+    /// The blob, with its executable.
+    Blob,
+    /// Only the executable, which can be made again.
+    Executable,
+}
+
 /// The nodes that can hold blobs.
 #[derive(Clone, Debug, Default)]
 pub struct Holders {

@@ -1,90 +1,171 @@
-//! Blobs for other members. Shell: every whole blob is given to any member who knows its hash.
+//! Gives pieces to any member that knows the hash: of whole blobs as a seed, of parts as a peer. Shell.
 
-use std::collections::BTreeMap;
-use std::time::Duration;
+use std::fs::File;
+use std::io;
+use std::sync::Arc;
 
-use iroh_blobs::protocol::Request;
-use iroh_blobs::provider::events::EventSender;
-use iroh_blobs::provider::{StreamPair, handle_get};
-use tokio::task::JoinSet;
+use futures::{StreamExt, TryStreamExt};
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
+use tokio::sync::watch;
+use tokio::time::{sleep, timeout};
 
-use crate::gossip::transport::{Protocol, Stream, Transport};
+use super::disk::blocking;
+use super::exchange::Exchange;
+use super::frames::{self, frame, invalid};
+use super::manifest::piece_range;
+use super::part::read_onto;
+use super::store::{BlobStore, locked};
+use super::swarm::{OFFER_EVERY, PieceSet, Reply, Request, Seeding, Welcome};
+use super::throttle::TAKER_STALL_MAX;
 use crate::ids::{BlobHash, NodeKey};
 
-use super::store::BlobStore;
-use super::wire::{Receiver, Sender};
+/// How many requests are handled at once: the next piece is read from the disk while one is sent.
+const REQUESTS_AT_ONCE: usize = 2;
 
-/// How many streams one member may have: it fetches a few blobs at once, a few pieces of each.
-pub const PER_MEMBER_MAX: usize = 16;
+/// Answers one stream.
+pub(super) async fn answer(
+    exchange: Arc<Exchange>,
+    taker: NodeKey,
+    stream: impl AsyncRead + AsyncWrite + Send,
+) -> io::Result<()> {
+    let (mut reader, mut writer) = tokio::io::split(stream);
+    let reply = match timeout(TAKER_STALL_MAX, frames::read(&mut reader)).await?? {
+        Some(Request::Describe(hash)) => {
+            let manifest = exchange.examine(hash, move |store| Some(store.manifest(&hash).ok()?.encode())).await;
+            manifest.map(|bytes| [frame(&Reply::Manifest(bytes.len() as u32)), bytes].concat())
+        }
+        Some(Request::Join(hash)) => match Provider::open(&exchange, taker, hash).await {
+            Some((provider, welcome)) => return provider.serve(welcome, reader, writer).await,
+            None => None,
+        },
+        _ => return Err(invalid("a stream has to name its blob first")),
+    };
+    exchange.throttle.send(&mut writer, &reply.unwrap_or_else(|| frame(&Reply::Absent))).await?;
+    writer.shutdown().await
+}
 
-/// How many streams are served at once: the disk and the network are shared by all of them.
-pub const AT_ONCE_MAX: usize = 64;
+/// One blob for one member.
+struct Provider<'a> {
+    exchange: &'a Exchange,
+    taker: NodeKey,
+    hash: BlobHash,
+    size: u64,
+    file: Arc<File>,
+    role: Role,
+}
 
-/// How long a member may neither ask nor take: longer than a fetching side waits.
-pub const TAKER_STALL_MAX: Duration = Duration::from_secs(30);
+enum Role {
+    Seed,
+    /// With the pieces that are here.
+    Peer(watch::Receiver<PieceSet>),
+}
 
-/// Serves until the transport stops.
-pub async fn serve(transport: &Transport, store: BlobStore) {
-    let mut incoming = transport.accept(Protocol::Blobs);
-    let mut serving: JoinSet<NodeKey> = JoinSet::new();
-    let mut per_member: BTreeMap<NodeKey, usize> = BTreeMap::new();
-    loop {
-        tokio::select! {
-            Some(served) = serving.join_next() => {
-                let Ok(member) = served else { continue };
-                if let Some(streams) = per_member.get_mut(&member) {
-                    *streams -= 1;
-                    if *streams == 0 {
-                        per_member.remove(&member);
-                    }
-                }
+impl<'a> Provider<'a> {
+    async fn open(exchange: &'a Exchange, taker: NodeKey, hash: BlobHash) -> Option<(Self, Welcome)> {
+        let provider = |file, size, role| Self { exchange, taker, hash, size, file: Arc::new(file), role };
+        if let Some(part) = exchange.trade_with(taker, &hash) {
+            let peer = provider(part.file().ok()?, part.manifest().size(), Role::Peer(part.here()));
+            return Some((peer, Welcome::default()));
+        }
+        let (file, size) = exchange.examine(hash, move |store| store.open_whole(&hash)).await.ok()?;
+        let seed = provider(file, size, Role::Seed);
+        let welcome = seed.seeding(|seeding| seeding.join(taker));
+        Some((seed, welcome))
+    }
+
+    /// Answers requests until the member closes the stream. It may ask for nothing as long as others supply it.
+    async fn serve(
+        &self,
+        welcome: Welcome,
+        reader: impl AsyncRead + Unpin + Send,
+        mut writer: impl AsyncWrite + Unpin,
+    ) -> io::Result<()> {
+        let requests = futures::stream::try_unfold(reader, |mut reader| async move {
+            Ok(frames::read::<Request>(&mut reader).await?.map(|request| (request, reader)))
+        });
+        let mut replies = requests.map_ok(|request| self.reply_to(request)).try_buffered(REQUESTS_AT_ONCE).boxed();
+        let (mut bytes, mut offered) = (frame(&Reply::Welcome(welcome)), PieceSet::default());
+        loop {
+            let offer = self.offer();
+            if offer != offered {
+                bytes.extend(frame(&Reply::Offer(offer.clone())));
+                offered = offer;
             }
-            stream = incoming.next() => {
-                let Some((from, stream)) = stream else { return };
-                let streams = per_member.entry(from).or_default();
-                if *streams >= PER_MEMBER_MAX || serving.len() >= AT_ONCE_MAX {
-                    // The stream ends unanswered, and the member turns to another node or comes again.
-                    tracing::debug!(peer = %from.short(), "too many blob streams: one dropped");
-                    if *streams == 0 {
-                        per_member.remove(&from);
-                    }
-                    continue;
-                }
-                *streams += 1;
-                let store = store.clone();
-                serving.spawn(async move {
-                    answer(stream, &store, from).await;
-                    from
-                });
+            self.exchange.throttle.send(&mut writer, &bytes).await?;
+            bytes = tokio::select! {
+                reply = replies.next() => match reply {
+                    Some(reply) => reply?,
+                    None => return Ok(()),
+                },
+                () = self.has_more_than(&offered) => Vec::new(),
+            };
+        }
+    }
+
+    async fn reply_to(&self, request: Request) -> io::Result<Vec<u8>> {
+        /// Room for the frames before and behind the bytes.
+        const FRAMES_LEN: usize = 8 << 10;
+        let (portion, insists) = match request {
+            Request::Get { portion, insists } => (portion, insists),
+            Request::Wrong(piece) => {
+                let hash = self.hash;
+                self.exchange.examine(hash, move |store| check_piece(store, &hash, piece)).await;
+                return Err(io::Error::other(format!("the member found piece {piece} wrong")));
             }
+            Request::Describe(_) | Request::Join(_) => return Err(invalid("a stream is about one blob")),
+        };
+        let len = portion.checked_len(self.size).ok_or_else(|| invalid("bytes outside of the blob"))?;
+        let is_granted = match &self.role {
+            Role::Seed => self.seeding(|seeding| seeding.grants(portion.piece, insists)),
+            Role::Peer(here) => here.borrow().contains(portion.piece),
+        };
+        if !is_granted {
+            return Ok(frame(&Reply::Declined(portion.piece)));
+        }
+        let (file, mut bytes) = (self.file.clone(), Vec::with_capacity(len + FRAMES_LEN));
+        blocking(move || {
+            bytes.extend(frame(&Reply::Bytes(portion.clone())));
+            portion.ranges.iter().try_for_each(|range| read_onto(&mut bytes, &file, range))?;
+            Ok(bytes)
+        })
+        .await
+    }
+
+    fn offer(&self) -> PieceSet {
+        match &self.role {
+            Role::Seed => self.seeding(|seeding| seeding.offer(self.taker)),
+            Role::Peer(here) => here.borrow().clone(),
+        }
+    }
+
+    /// Waits until an offer is worth a message of its own. A seed's offer only shrinks.
+    async fn has_more_than(&self, offered: &PieceSet) {
+        if let Role::Peer(here) = &self.role {
+            sleep(OFFER_EVERY).await;
+            if here.clone().wait_for(|here| here != offered).await.is_ok() {
+                return;
+            }
+        }
+        std::future::pending::<()>().await;
+    }
+
+    fn seeding<T>(&self, work: impl FnOnce(&mut Seeding) -> T) -> T {
+        work(locked(&self.exchange.seedings).entry(self.hash).or_insert_with(|| Seeding::new(self.size)))
+    }
+}
+
+impl Drop for Provider<'_> {
+    fn drop(&mut self) {
+        let mut seedings = locked(&self.exchange.seedings);
+        if matches!(self.role, Role::Seed) && seedings.get_mut(&self.hash).is_some_and(|one| one.leave(self.taker)) {
+            seedings.remove(&self.hash);
         }
     }
 }
 
-/// Answers one request. Whatever is not a request for one whole blob ends unanswered, which says "not here".
-async fn answer(stream: Stream, store: &BlobStore, from: NodeKey) {
-    let (reader, writer) = stream.split();
-    let (reader, writer) = (Receiver::new(reader, TAKER_STALL_MAX), Sender::new(writer, TAKER_STALL_MAX));
-    let mut pair = StreamPair::new(0, reader, writer, EventSender::DEFAULT);
-    let request = match pair.read_request().await {
-        Ok(Request::Get(request)) if request.ranges.is_blob() => request,
-        Ok(_) => return tracing::debug!(peer = %from.short(), "asked for something else than a blob"),
-        Err(error) => return tracing::debug!(peer = %from.short(), %error, "the request cannot be read"),
-    };
-    let hash = BlobHash(*request.hash.as_bytes());
-    if !store.has(&hash) {
-        return tracing::debug!(peer = %from.short(), blob = %hash.short(), "asked for a blob that is not here");
-    }
-    if let Err(error) = handle_get(pair, store.iroh().clone().into(), request).await {
-        tracing::debug!(peer = %from.short(), blob = %hash.short(), %error, "sending a blob ended early");
-    }
-}
-
-/// Whether these bytes are a request for a blob, as it comes from a member: for the fuzz targets.
-pub(crate) fn understands_request(bytes: &[u8]) -> bool {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build();
-    runtime.is_ok_and(|runtime| {
-        let mut reader = Receiver::new(bytes, TAKER_STALL_MAX);
-        runtime.block_on(async { Request::read_async(&mut reader).await.is_ok() })
-    })
+/// Gives a whole blob up if this piece of it is damaged on the disk.
+fn check_piece(store: &BlobStore, hash: &BlobHash, piece: u32) -> Option<()> {
+    let ((file, size), mut bytes) = (store.open_whole(hash).ok()?, Vec::new());
+    read_onto(&mut bytes, &file, &piece_range(size, piece)?).ok()?;
+    if store.manifest(hash).ok()?.verifies(piece, &bytes) { Some(()) } else { store.verify(hash).ok() }
 }

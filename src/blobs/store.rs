@@ -1,44 +1,42 @@
-//! The blobs on this node's disk: whole and durable, or not there. Shell, over `iroh-blobs`.
+//! The blobs on this node's disk: whole and durable, or not there. Shell.
 //!
-//! A blob counts as *whole* when the store's database holds a tag `whole/<hash>/<size>` for it. That tag is set last: after
-//! every byte was verified, and its files and folders were synced. What a crash leaves without the tag is not listed, served
-//! or run; the part of a fetch keeps a tag `part/<hash>` so that the next fetch goes on where it stopped. The store's own
-//! collection, run now and then, removes what has neither.
+//! The store is plain files, each named `<hash>.<size>`:
+//!
+//! | folder | what |
+//! |---|---|
+//! | `whole/` | the content; a file is moved here after every byte was verified and synced |
+//! | `parts/` | blobs that are arriving, or whose transfer broke off |
+//! | `manifests/`, `trees/` | derived from the content, and made again if they are missing |
+//! | `temp/` | imports whose hash is not known yet; emptied at each start |
 
 use std::collections::BTreeMap;
-use std::error::Error;
 use std::fs::{self, File};
-use std::io;
+use std::io::{self, Write};
 use std::path::{Path, PathBuf};
-use std::pin::Pin;
-use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
-use std::time::Duration;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use futures::StreamExt;
-use iroh_blobs::store::GcConfig;
-use iroh_blobs::store::fs::FsStore;
-use iroh_blobs::store::fs::options::Options;
-use iroh_blobs::{Hash, HashAndFormat};
 use nix::sys::statvfs::statvfs;
-use tokio::io::AsyncRead;
+use tempfile::NamedTempFile;
 
 use crate::ids::BlobHash;
 use crate::node::layout::Layout;
 
-use super::import::Imports;
+use super::disk::{self, blocking};
+use super::manifest::{Manifest, piece_count};
+use super::part::OpenParts;
 
 /// How much of the disk an import or a fetch leaves free: the databases of this node have to go on, and a full disk would
 /// stop them.
 pub const DISK_RESERVE: u64 = 4 << 20;
 
-/// How many more files there must be room for: a blob has four, its executable and the first start of an instance as many together.
+/// How many more files there must be room for: for a blob, its executable and the first start of an instance.
 pub const FILES_RESERVE: u64 = 16;
 
-/// How often the store removes what has no tag.
-const COLLECT_EVERY: Duration = Duration::from_secs(60);
-
-const WHOLE: &str = "whole/";
-const PART: &str = "part/";
+pub(super) const WHOLE: &str = "whole";
+pub(super) const PARTS: &str = "parts";
+pub(super) const MANIFESTS: &str = "manifests";
+pub(super) const TREES: &str = "trees";
+const TEMP: &str = "temp";
 
 /// Why something did not work.
 #[derive(Debug, thiserror::Error)]
@@ -77,14 +75,6 @@ pub enum BlobError {
         /// Why.
         cause: io::Error,
     },
-    /// The store failed.
-    #[error("the blob store cannot {what}: {cause}")]
-    Store {
-        /// The step.
-        what: &'static str,
-        /// Why.
-        cause: String,
-    },
     /// There is no such blob here.
     #[error("blob {} is not on this node", .0.short())]
     Missing(BlobHash),
@@ -114,7 +104,7 @@ pub enum BlobError {
     },
 }
 
-/// The store; cheap to clone. [`BlobStore::shutdown`] before the process ends.
+/// The store; cheap to clone. Its user holds the lock of the data directory.
 #[derive(Clone, Debug)]
 pub struct BlobStore {
     inner: Arc<Inner>,
@@ -123,110 +113,118 @@ pub struct BlobStore {
 #[derive(Debug)]
 struct Inner {
     layout: Layout,
-    store: FsStore,
-    /// The tags' content: what is whole, with its size in bytes.
-    whole: RwLock<BTreeMap<BlobHash, u64>>,
-    imports: Imports,
+    /// What is whole, with its size in bytes.
+    whole: Mutex<BTreeMap<BlobHash, u64>>,
+    /// Held while a blob is added or removed, so that the list and the folder agree.
+    changing: Mutex<()>,
+    /// Held while a whole blob is read to derive something: many members ask for the same at once.
+    deriving: Mutex<()>,
+    parts: OpenParts,
 }
 
 impl BlobStore {
-    /// Opens the store of a data directory, or makes a new one. Fails when another process has it open.
+    /// Opens the store of a data directory, or makes a new one.
     pub async fn open(layout: &Layout) -> Result<Self, BlobError> {
-        Self::open_collecting(layout, COLLECT_EVERY).await
-    }
-
-    async fn open_collecting(layout: &Layout, collect_every: Duration) -> Result<Self, BlobError> {
-        let root = layout.blobs();
-        for folder in [root.clone(), layout.executables(), layout.scratch()] {
-            fs::create_dir_all(&folder).map_err(|cause| file("create", &folder, cause))?;
-        }
-        clear(&root.join("temp"));
-        let mut options = Options::new(&root);
-        options.gc = Some(GcConfig { interval: collect_every, add_protected: None });
-        let store = FsStore::load_with_opts(root.join("blobs.db"), options)
-            .await
-            .map_err(|error| BlobError::Open { path: root, cause: error.to_string() })?;
-        let whole = RwLock::new(BTreeMap::new());
-        let inner = Inner { layout: layout.clone(), store, whole, imports: Imports::default() };
-        let this = Self { inner: Arc::new(inner) };
-        this.read_tags().await?;
+        let (whole, changing, deriving, parts) = Default::default();
+        let this = Self { inner: Arc::new(Inner { layout: layout.clone(), whole, changing, deriving, parts }) };
+        this.in_thread(Self::load).await?;
         Ok(this)
     }
 
     /// Whether the blob is whole here.
     pub fn has(&self, hash: &BlobHash) -> bool {
-        self.whole().contains_key(hash)
+        self.size(hash).is_some()
     }
 
     /// Its size in bytes, if it is whole here.
     pub fn size(&self, hash: &BlobHash) -> Option<u64> {
-        self.whole().get(hash).copied()
+        locked(&self.inner.whole).get(hash).copied()
     }
 
     /// All whole blobs with their sizes in bytes.
     pub fn list(&self) -> Vec<(BlobHash, u64)> {
-        self.whole().iter().map(|(hash, size)| (*hash, *size)).collect()
+        locked(&self.inner.whole).iter().map(|(hash, size)| (*hash, *size)).collect()
     }
 
-    /// Its content, as it stands on the disk.
-    pub async fn read(&self, hash: &BlobHash) -> Result<Pin<Box<dyn AsyncRead + Send>>, BlobError> {
-        let size = self.size(hash).ok_or(BlobError::Missing(*hash))?;
-        if is_inlined(size) {
-            let bytes = self.iroh().get_bytes(iroh_hash(hash)).await;
-            let bytes = bytes.map_err(|error| store_error("read a blob", &error))?;
-            return Ok(Box::pin(io::Cursor::new(bytes)));
-        }
-        let path = self.data_path(hash);
-        let opened = tokio::fs::File::open(&path).await.map_err(|cause| file("open", &path, cause))?;
-        Ok(Box::pin(opened))
+    /// The same, in the order in which they were stored.
+    pub async fn oldest_first(&self) -> Vec<(BlobHash, u64)> {
+        let files = self.in_thread(|store| disk::newest_first(&store.folder(WHOLE))).await;
+        files.iter().rev().filter_map(|(path, _)| parse_name(path)).filter(|(hash, _)| self.has(hash)).collect()
     }
 
-    /// Removes a blob, whole or part, and its executable. Its bytes leave the disk within a minute.
-    pub async fn remove(&self, hash: &BlobHash) -> Result<(), BlobError> {
-        let path = self.layout().executable(hash);
-        match fs::remove_file(&path) {
-            Ok(()) => {}
-            Err(cause) if cause.kind() == io::ErrorKind::NotFound => {}
-            Err(cause) => return Err(file("remove", &path, cause)),
-        }
-        let size = self.whole_mut().remove(hash);
-        if let Some(size) = size {
-            self.delete_tag(whole_tag(hash, size)).await?;
-        }
-        self.delete_tag(part_tag(hash)).await?;
-        self.sync_db().await
+    /// Its content, as it is on the disk.
+    pub async fn read(&self, hash: BlobHash) -> Result<tokio::fs::File, BlobError> {
+        self.in_thread(move |store| Ok(store.open_whole(&hash)?.0.into())).await
     }
 
-    /// Writes everything out and closes the database.
-    pub async fn shutdown(&self) {
-        if let Err(error) = self.inner.store.shutdown().await {
-            tracing::warn!(%error, "the blob store did not close in order; it checks itself at the next start");
+    /// Removes a blob and its executable.
+    pub async fn remove(&self, hash: BlobHash) -> Result<(), BlobError> {
+        self.in_thread(move |store| {
+            let _changing = locked(&store.inner.changing);
+            disk::remove(&store.layout().executable(&hash))?;
+            let Some(size) = locked(&store.inner.whole).remove(&hash) else { return Ok(()) };
+            [WHOLE, MANIFESTS, TREES].iter().try_for_each(|folder| disk::remove(&store.path(folder, &hash, size)))
+        })
+        .await
+    }
+
+    fn load(&self) -> Result<(), BlobError> {
+        let is_new = !self.folder(WHOLE).exists();
+        let own = [WHOLE, PARTS, MANIFESTS, TREES, TEMP].map(|name| self.folder(name));
+        for folder in own.iter().chain(&[self.layout().executables(), self.layout().scratch()]) {
+            fs::create_dir_all(folder).map_err(|cause| file("create", folder, cause))?;
         }
+        if is_new {
+            disk::sync_folder(&self.layout().blobs())?;
+        }
+        self.migrate()?;
+        for (path, metadata) in disk::newest_first(&self.folder(WHOLE)) {
+            match parse_name(&path) {
+                Some((hash, size)) if metadata.len() == size => drop(locked(&self.inner.whole).insert(hash, size)),
+                Some((hash, size)) => self.demote(&hash, size),
+                None => tracing::warn!(path = %path.display(), "not made by narun: left alone"),
+            }
+        }
+        for (path, _) in [TEMP, MANIFESTS, TREES].iter().flat_map(|name| disk::newest_first(&self.folder(name))) {
+            if !parse_name(&path).is_some_and(|(hash, _)| self.has(&hash)) {
+                // What stays only takes room.
+                let _ = disk::remove(&path);
+            }
+        }
+        Ok(())
     }
 }
 
-/// For the other files of this folder.
+/// For the other files of this folder. What touches the disk blocks.
 impl BlobStore {
+    /// Runs blocking work on the store.
+    pub(super) fn in_thread<T: Send + 'static, F: FnOnce(&Self) -> T + Send + 'static>(
+        &self,
+        work: F,
+    ) -> impl Future<Output = T> + use<T, F> {
+        let store = self.clone();
+        blocking(move || work(&store))
+    }
+
     pub(super) fn layout(&self) -> &Layout {
         &self.inner.layout
     }
 
-    pub(super) fn iroh(&self) -> &FsStore {
-        &self.inner.store
+    pub(super) fn open_parts(&self) -> &OpenParts {
+        &self.inner.parts
     }
 
-    pub(super) fn imports(&self) -> &Imports {
-        &self.inner.imports
+    pub(super) fn folder(&self, name: &str) -> PathBuf {
+        self.layout().blobs().join(name)
     }
 
-    /// The folder where the store puts what is being imported, under names of its own.
-    pub(super) fn unfinished_imports(&self) -> PathBuf {
-        self.layout().blobs().join("temp")
+    pub(super) fn path(&self, folder: &str, hash: &BlobHash, size: u64) -> PathBuf {
+        self.folder(folder).join(format!("{hash}.{size}"))
     }
 
-    /// The file that holds the blob's bytes; the smallest ones stand in the database instead.
-    pub(super) fn data_path(&self, hash: &BlobHash) -> PathBuf {
-        self.layout().blobs().join("data").join(format!("{hash}.data"))
+    /// A file that is removed unless it gets another name.
+    pub(super) fn temporary(&self) -> Result<NamedTempFile, BlobError> {
+        NamedTempFile::new_in(self.folder(TEMP)).map_err(|cause| self.write_error(&self.folder(TEMP), cause))
     }
 
     /// Fails when there is no room for `wanted` more bytes.
@@ -234,68 +232,101 @@ impl BlobStore {
         check_room(self.layout().root(), wanted)
     }
 
-    /// From now on what there is of the blob survives a restart, so that its fetch can go on.
-    pub(super) async fn keep_part(&self, hash: &BlobHash) -> Result<(), BlobError> {
-        self.set_tag(part_tag(hash), hash).await
+    /// Names a full disk as such.
+    pub(super) fn write_error(&self, path: &Path, cause: io::Error) -> BlobError {
+        self.check_space(0).err().unwrap_or_else(|| file("write", path, cause))
     }
 
-    /// Makes a blob whole whose every byte was verified: syncs its files, then says so durably.
-    pub(super) async fn seal(&self, hash: &BlobHash, size: u64) -> Result<(), BlobError> {
-        let data = self.data_path(hash);
-        tokio::task::spawn_blocking(move || sync_blob_files(&data)).await.expect("syncing files does not panic")?;
-        self.set_tag(whole_tag(hash, size), hash).await?;
-        self.delete_tag(part_tag(hash)).await?;
-        self.sync_db().await?;
-        self.whole_mut().insert(*hash, size);
+    /// Makes a blob whole whose every byte was verified.
+    pub(super) fn commit(&self, open: &File, path: &Path, manifest: &Manifest) -> Result<(), BlobError> {
+        let (hash, size) = (manifest.hash(), manifest.size());
+        // The long sync holds up nobody else.
+        open.sync_data().map_err(|cause| file("sync", path, cause))?;
+        let _changing = locked(&self.inner.changing);
+        if piece_count(size) > 1 {
+            self.cache(&self.path(MANIFESTS, &hash, size), &manifest.encode());
+        }
+        disk::install(open, path, &self.path(WHOLE, &hash, size))?;
+        locked(&self.inner.whole).insert(hash, size);
         Ok(())
     }
 
-    fn whole(&self) -> RwLockReadGuard<'_, BTreeMap<BlobHash, u64>> {
-        self.inner.whole.read().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn whole_mut(&self) -> RwLockWriteGuard<'_, BTreeMap<BlobHash, u64>> {
-        self.inner.whole.write().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    async fn read_tags(&self) -> Result<(), BlobError> {
-        let failed = |error: &dyn Error| store_error("list its blobs", error);
-        let mut tags = self.iroh().tags().list_prefix(WHOLE).await.map_err(|error| failed(&error))?;
-        let mut lost = Vec::new();
-        while let Some(tag) = tags.next().await {
-            let name = tag.map_err(|error| failed(&error))?.name.0;
-            let Some((hash, size)) = parse_whole_tag(&name) else {
-                tracing::warn!(tag = %String::from_utf8_lossy(&name), "unknown tag in the blob store");
-                continue;
-            };
-            // Somebody may have tidied up behind our back.
-            if is_inlined(size) || fs::metadata(self.data_path(&hash)).is_ok_and(|data| data.len() == size) {
-                self.whole_mut().insert(hash, size);
-            } else {
-                lost.push((hash, size));
+    /// The file of a whole blob, and its size. One that somebody has removed or cut is not whole from then on.
+    pub(super) fn open_whole(&self, hash: &BlobHash) -> Result<(File, u64), BlobError> {
+        let size = self.size(hash).ok_or(BlobError::Missing(*hash))?;
+        let path = self.path(WHOLE, hash, size);
+        match File::open(&path).and_then(|open| Ok((open.metadata()?.len(), open))) {
+            Ok((len, open)) if len == size => Ok((open, size)),
+            Err(cause) if cause.kind() != io::ErrorKind::NotFound => Err(file("open", &path, cause)),
+            _ => {
+                self.demote(hash, size);
+                Err(BlobError::Missing(*hash))
             }
         }
-        for (hash, size) in lost {
-            tracing::error!(blob = %hash, "its file is gone or was cut: the blob is taken for lost");
-            self.delete_tag(whole_tag(&hash, size)).await?;
+    }
+
+    /// Hashes a whole blob. A damaged one is not whole from then on.
+    pub(super) fn verify(&self, hash: &BlobHash) -> Result<(), BlobError> {
+        let (_, size) = self.open_whole(hash)?;
+        let path = self.path(WHOLE, hash, size);
+        self.expect_hash(hash, size, disk::hash_of(&path).map_err(|cause| file("read", &path, cause))?)
+    }
+
+    /// Fails, and gives the blob up, if its file has turned out to have another hash.
+    pub(super) fn expect_hash(&self, hash: &BlobHash, size: u64, found: BlobHash) -> Result<(), BlobError> {
+        if found == *hash {
+            return Ok(());
         }
-        Ok(())
+        self.demote(hash, size);
+        Err(BlobError::Damaged { hash: *hash, found: found.to_string() })
     }
 
-    async fn set_tag(&self, name: String, hash: &BlobHash) -> Result<(), BlobError> {
-        let value = HashAndFormat::raw(iroh_hash(hash));
-        let set = self.iroh().tags().set(name, value).await;
-        set.map_err(|error| store_error("write a tag", &error))
+    /// Turns a damaged blob into a part, so that only the damaged pieces are fetched again.
+    fn demote(&self, hash: &BlobHash, size: u64) {
+        tracing::error!(blob = %hash, "its file is damaged or gone: it is fetched again where it is needed");
+        let _changing = locked(&self.inner.changing);
+        locked(&self.inner.whole).remove(hash);
+        let path = self.path(WHOLE, hash, size);
+        // A link never replaces a part that is being written. The file may be gone.
+        let _ = fs::hard_link(&path, self.path(PARTS, hash, size));
+        let _ = fs::remove_file(&path);
     }
 
-    async fn delete_tag(&self, name: String) -> Result<(), BlobError> {
-        let deleted = self.iroh().tags().delete(name).await;
-        deleted.map(|_| ()).map_err(|error| store_error("delete a tag", &error))
+    /// The manifest of a whole blob.
+    pub(super) fn manifest(&self, hash: &BlobHash) -> Result<Manifest, BlobError> {
+        let (open, size) = self.open_whole(hash)?;
+        if let Some(manifest) = self.stored_manifest(hash, size) {
+            return Ok(manifest);
+        }
+        let _deriving = self.deriving();
+        if let Some(manifest) = self.stored_manifest(hash, size) {
+            return Ok(manifest);
+        }
+        let manifest = Manifest::of(open).map_err(|cause| file("read", &self.path(WHOLE, hash, size), cause))?;
+        self.expect_hash(hash, size, manifest.hash())?;
+        self.cache(&self.path(MANIFESTS, hash, size), &manifest.encode());
+        Ok(manifest)
     }
 
-    /// Returns once all writes before it are on the disk.
-    async fn sync_db(&self) -> Result<(), BlobError> {
-        self.iroh().sync_db().await.map_err(|error| store_error("sync its database", &error))
+    /// The same, if that takes no reading of the blob.
+    pub(super) fn stored_manifest(&self, hash: &BlobHash, size: u64) -> Option<Manifest> {
+        let stored = || Manifest::decode(&fs::read(self.path(MANIFESTS, hash, size)).ok()?);
+        Manifest::implied(*hash, size).or_else(stored).filter(|manifest| manifest.hash() == *hash)
+    }
+
+    pub(super) fn deriving(&self) -> MutexGuard<'_, ()> {
+        locked(&self.inner.deriving)
+    }
+
+    /// Stores something derived, without a sync: its reader verifies it.
+    pub(super) fn cache(&self, path: &Path, bytes: &[u8]) {
+        let stored = NamedTempFile::new_in(self.folder(TEMP)).and_then(|mut temporary| {
+            temporary.write_all(bytes)?;
+            Ok(temporary.persist(path)?)
+        });
+        if let Err(error) = stored {
+            tracing::warn!(path = %path.display(), %error, "cannot write it: it is made again when it is needed");
+        }
     }
 }
 
@@ -316,25 +347,9 @@ pub fn check_room(path: &Path, wanted: u64) -> Result<(), BlobError> {
     Ok(())
 }
 
-/// Whether blobs of this size stand in the store's database instead of in files.
-pub(super) fn is_inlined(size: u64) -> bool {
-    size <= Options::new(Path::new("")).inline.max_data_inlined
-}
-
-pub(super) fn iroh_hash(hash: &BlobHash) -> Hash {
-    Hash::from_bytes(hash.0)
-}
-
-fn whole_tag(hash: &BlobHash, size: u64) -> String {
-    format!("{WHOLE}{hash}/{size}")
-}
-
-fn part_tag(hash: &BlobHash) -> String {
-    format!("{PART}{hash}")
-}
-
-fn parse_whole_tag(name: &[u8]) -> Option<(BlobHash, u64)> {
-    let (hash, size) = std::str::from_utf8(name).ok()?.strip_prefix(WHOLE)?.split_once('/')?;
+/// The hash and size in the name of a file.
+pub(super) fn parse_name(path: &Path) -> Option<(BlobHash, u64)> {
+    let (hash, size) = path.file_name()?.to_str()?.split_once('.')?;
     Some((hash.parse().ok()?, size.parse().ok()?))
 }
 
@@ -342,43 +357,9 @@ pub(super) fn file(what: &'static str, path: &Path, cause: io::Error) -> BlobErr
     BlobError::File { what, path: path.to_owned(), cause }
 }
 
-pub(super) fn store_error(what: &'static str, error: &dyn Error) -> BlobError {
-    let mut cause = error.to_string();
-    let mut source = error.source();
-    while let Some(inner) = source {
-        let text = inner.to_string();
-        if !cause.contains(&text) {
-            cause = format!("{cause}: {text}");
-        }
-        source = inner.source();
-    }
-    BlobError::Store { what, cause }
-}
-
-/// The data, its hash tree, and the names of both.
-fn sync_blob_files(data: &Path) -> Result<(), BlobError> {
-    for path in [data.to_owned(), data.with_extension("obao4")] {
-        match File::open(&path) {
-            Ok(open) => open.sync_all().map_err(|cause| file("sync", &path, cause))?,
-            // Small ones stand in the database.
-            Err(cause) if cause.kind() == io::ErrorKind::NotFound => {}
-            Err(cause) => return Err(file("open", &path, cause)),
-        }
-    }
-    for folder in data.ancestors().skip(1).take(2) {
-        File::open(folder).and_then(|folder| folder.sync_all()).map_err(|cause| file("sync", folder, cause))?;
-    }
-    Ok(())
-}
-
-/// Removes the files of a folder. What cannot be removed takes room and does no other harm.
-pub(super) fn clear(folder: &Path) {
-    let Ok(entries) = fs::read_dir(folder) else { return };
-    for path in entries.filter_map(|entry| Some(entry.ok()?.path())) {
-        if let Err(error) = fs::remove_file(&path) {
-            tracing::warn!(path = %path.display(), %error, "cannot remove what an import left");
-        }
-    }
+/// No lock of this folder guards anything that a panic could leave half changed.
+pub(super) fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

@@ -1,9 +1,13 @@
-//! `narun list-images`: the binaries of kept revisions. Wiring, and the pure text of its table.
+//! `narun image` and `narun list-images`: what nodes store, and its removal. Wiring, and the pure text of its tables.
 
+use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
 
+use crate::api::client::ClientError;
 use crate::api::wire;
+use crate::api::wire::stores::{Cleaned, Collection, ImageDeletion, Store, StoredBlob};
 
+use super::confirm::confirmed;
 use super::failure::Failure;
 use super::output::{Output, note};
 use super::reach::Reach;
@@ -12,25 +16,187 @@ use super::words;
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum Image {
+    #[command(alias = "ls")]
     List(List),
+    /// Show why an image is kept, and on which nodes
+    #[command(alias = "inspect", after_long_help = "Examples:\n  narun image info web:v1\n  narun image info 3f9a1c")]
+    Info {
+        #[command(flatten)]
+        name: Name,
+    },
+    /// Show how much each node stores, and what it has sent and received
+    ///
+    /// Columns and JSON keys: NODE BLOBS SIZE LIMIT PARTIAL RECLAIMABLE SENT RECEIVED. SIZE counts a binary twice where
+    /// it is ready to run. PARTIAL are unfinished transfers. SENT and RECEIVED count from the start of the node.
+    #[command(alias = "df", after_long_help = "Example:\n  narun image usage")]
+    Usage,
+    /// Remove an image from all nodes
+    ///
+    /// Refused if a current revision, a running instance, a shared file or a job needs it.
+    #[command(alias = "rm", after_long_help = "Example:\n  narun image delete web:v1 --force")]
+    Delete {
+        #[command(flatten)]
+        name: Name,
+        /// Also if it is kept for a rollback or a restore, which is then impossible
+        #[arg(short, long)]
+        force: bool,
+        #[command(flatten)]
+        care: Care,
+    },
+    /// Free room on all nodes
+    ///
+    /// Removes what nothing refers to, copies beyond the three that the cluster keeps, and transfers that broke off.
+    /// Without --keep, every rollback stays possible.
+    #[command(alias = "prune", after_long_help = "Examples:\n  narun image gc\n  narun image gc --keep 3 --dry-run")]
+    Gc {
+        /// Also give up all but N earlier versions of each service
+        #[arg(long, value_name = "N")]
+        keep: Option<u32>,
+        #[command(flatten)]
+        care: Care,
+    },
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct Name {
+    /// A name or digest of `narun image list --all`, SERVICE:TAG, or a service for all its images and files
+    #[arg(value_parser = NonEmptyStringValueParser::new())]
+    image: String,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct Care {
+    /// Only show what would happen
+    #[arg(long)]
+    dry_run: bool,
+    /// Do not ask before a rollback or a restore becomes impossible
+    #[arg(short, long)]
+    yes: bool,
 }
 
 /// List the binaries of all kept revisions
 ///
-/// Columns and JSON keys: OBJECT_NAME SIZE MODIFIED TAG OS ARCH DIGEST NODES USED_BY. The table shows the first digits of
-/// digests, JSON all of them; sizes are bytes in JSON.
+/// Columns and JSON keys: OBJECT_NAME SIZE MODIFIED TAG OS ARCH DIGEST NODES USED_BY; with --all: DIGEST SIZE NAMES
+/// KEPT_FOR NODES. The table shows the first digits of digests, JSON all of them; sizes are bytes in JSON.
 #[derive(Args, Debug)]
-#[command(after_long_help = "Example:\n  narun list-images\n  narun image list -o json")]
-pub(crate) struct List {}
+#[command(after_long_help = "Example:\n  narun list-images\n  narun image list --all -o json")]
+pub(crate) struct List {
+    /// List all that is stored and why: also files, programs of jobs, artifacts, and what nothing refers to
+    #[arg(short, long)]
+    all: bool,
+}
+
+impl Image {
+    pub(crate) async fn run(self, reach: &Reach, output: &mut Output) -> Result<(), Failure> {
+        let client = reach.client()?;
+        match self {
+            Self::List(list) => list.run(reach, output).await,
+            Self::Info { name } => {
+                let blobs = client.image(&name.image).await?;
+                output.answer(&blobs, || blobs.iter().map(info_text).collect::<Vec<_>>().join("\n"))
+            }
+            Self::Usage => {
+                let stores = client.stores().await?;
+                stores.iter().for_each(|store| warn(&store.node, store.error.as_deref()));
+                output.answer(&stores, || usage_text(&stores))
+            }
+            Self::Delete { name, force, care } => {
+                let delete = async |dry_run| client.delete_image(&name.image, &ImageDeletion { force, dry_run }).await;
+                care.clean(force, delete, output).await
+            }
+            Self::Gc { keep, care } => {
+                let collect = async |dry_run| client.collect_garbage(&Collection { keep, dry_run }).await;
+                care.clean(keep.is_some(), collect, output).await
+            }
+        }
+    }
+}
+
+impl Care {
+    /// Asks first if something would be lost. `clean` is told whether it is a dry run.
+    async fn clean(
+        self,
+        may_release: bool,
+        clean: impl AsyncFn(bool) -> Result<Cleaned, ClientError>,
+        output: &mut Output,
+    ) -> Result<(), Failure> {
+        if may_release && !self.dry_run && !self.yes {
+            let lost: Vec<String> = clean(true).await?.released.into_iter().map(|one| one.text).collect();
+            if !confirmed(&format!("This gives up {}.", lost.join(", ")), lost.is_empty())? {
+                return Err(Failure::failed("nothing was deleted"));
+            }
+        }
+        let cleaned = clean(self.dry_run).await?;
+        cleaned.nodes.iter().for_each(|store| warn(&store.node, store.error.as_deref()));
+        output.answer(&cleaned, || cleaned_text(&cleaned, self.dry_run))
+    }
+}
 
 impl List {
     pub(crate) async fn run(self, reach: &Reach, output: &mut Output) -> Result<(), Failure> {
+        if self.all {
+            let blobs = reach.client()?.stored_blobs().await?;
+            return output.answer(&blobs, || all_text(&blobs));
+        }
         let images = reach.client()?.images().await?;
         if images.is_empty() {
             note("no images: nothing was deployed yet");
         }
         output.answer(&images, || text(&images))
     }
+}
+
+fn warn(node: &str, error: Option<&str>) {
+    if let Some(error) = error {
+        note(format!("warning: node `{node}`: {error}"));
+    }
+}
+
+fn all_text(blobs: &[StoredBlob]) -> String {
+    let row = |blob: &StoredBlob| {
+        let mut kinds: Vec<&str> = blob.kept_for.iter().map(|one| one.kind.as_str()).collect();
+        kinds.sort_unstable();
+        kinds.dedup();
+        let nodes: Vec<&str> = blob.nodes.iter().map(|copy| copy.node.as_str()).collect();
+        let size = blob.size.map(words::size).unwrap_or_default();
+        [words::digest(&blob.digest), size, blob.names.join(","), kinds.join(","), nodes.join(",")]
+    };
+    table(["DIGEST", "SIZE", "NAMES", "KEPT_FOR", "NODES"], blobs.iter().map(row))
+}
+
+fn info_text(blob: &StoredBlob) -> String {
+    let lines = |label: &str, values: Vec<String>, none: &str| {
+        format!("{label:<10}{}\n", if values.is_empty() { none.to_owned() } else { values.join("\n          ") })
+    };
+    [
+        lines("Digest", vec![blob.digest.clone()], ""),
+        lines("Names", blob.names.clone(), "-"),
+        lines("Size", blob.size.map(words::size).into_iter().collect(), "-"),
+        lines("Kept for", blob.kept_for.iter().map(|one| one.text.clone()).collect(), "nothing: it is removed soon"),
+        lines("Nodes", blob.nodes.iter().map(|copy| format!("{} ({})", copy.node, copy.state)).collect(), "none"),
+    ]
+    .concat()
+}
+
+fn usage_text(stores: &[Store]) -> String {
+    let row = |store: &Store| {
+        let [size, partial, reclaimable, sent, received] =
+            [store.size, store.partial, store.reclaimable, store.sent, store.received].map(words::size);
+        let limit = store.limit.map(words::size).unwrap_or_default();
+        [store.node.clone(), store.blobs.to_string(), size, limit, partial, reclaimable, sent, received]
+    };
+    let rows = stores.iter().filter(|store| store.error.is_none()).map(row);
+    table(["NODE", "BLOBS", "SIZE", "LIMIT", "PARTIAL", "RECLAIMABLE", "SENT", "RECEIVED"], rows)
+}
+
+fn cleaned_text(cleaned: &Cleaned, dry_run: bool) -> String {
+    let (gave, freed) = if dry_run { ("would give", "would free") } else { ("gave", "freed") };
+    let released = cleaned.released.iter().map(|one| format!("{gave} up {}\n", one.text));
+    let nodes = cleaned.nodes.iter().filter(|store| store.freed > 0);
+    let text: String = released
+        .chain(nodes.map(|store| format!("{freed} {} on `{}`\n", words::size(store.freed), store.node)))
+        .collect();
+    if text.is_empty() { format!("{freed} nothing\n") } else { text }
 }
 
 fn text(images: &[wire::Image]) -> String {

@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom};
 use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, PoisonError};
 
 use clap::Args;
 use serde::Serialize;
-use tokio::io::{AsyncReadExt, AsyncSeekExt};
 use zeroize::Zeroizing;
 
 use crate::api::client::Client;
@@ -26,10 +26,10 @@ use super::exchange::{
 use super::export::passphrase;
 use super::failure::Failure;
 use super::output::{Output, note};
-use super::progress::Progress;
 use super::reach::{Reach, TIMEOUT_DEFAULT};
+use super::send::{Sending, Source};
 use super::table::table;
-use super::upload::pieces;
+use super::upload::copy;
 
 /// Bring the services, workflows, files and secrets of an export into this cluster
 ///
@@ -456,12 +456,14 @@ impl Package {
         }
         let missing = || Failure::failed(format!("the export lacks the blob {hash}: it is cut off"));
         let (at, len) = *self.blobs.get(hash).ok_or_else(missing)?;
-        let mut file = tokio::fs::File::from_std(self.file.try_clone().map_err(Failure::failed)?);
-        file.seek(SeekFrom::Start(at)).await.map_err(Failure::failed)?;
-        let progress = Progress::new("import", len);
-        let uploaded = client.upload(pieces(file.take(len))).await?;
-        progress.done();
-        match uploaded.hash == hash {
+        let file = Mutex::new(self.file.try_clone().map_err(Failure::failed)?);
+        let source: Source = Arc::new(move |sink| {
+            // A try that has broken off may still be reading.
+            let mut file = file.lock().unwrap_or_else(PoisonError::into_inner);
+            file.seek(SeekFrom::Start(at))?;
+            copy(Read::take(&*file, len), sink)
+        });
+        match (Sending { name: &key.short(), hash: key, size: len, source }).send(client).await? {
             true => Ok(()),
             false => Err(Failure::failed(format!("the blob {hash} is damaged in the export"))),
         }

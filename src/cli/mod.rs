@@ -51,6 +51,7 @@ mod reach;
 mod remove;
 mod screen_state;
 mod secret;
+mod send;
 mod service;
 mod service_manager;
 pub(crate) mod service_text;
@@ -168,8 +169,8 @@ enum Command {
     Ledger(ledger::Ledger),
     #[command(name = "list-images")]
     ListImages(image::List),
-    /// The binaries of kept revisions
-    #[command(subcommand)]
+    /// Stored binaries: what is kept, where and why
+    #[command(subcommand, alias = "images")]
     Image(image::Image),
     /// Files and folders that programs are given
     #[command(subcommand, alias = "file")]
@@ -284,7 +285,8 @@ impl Cli {
             Command::Job(job) => job.run(reach, output).await,
             Command::Queue(queue) => queue.run(reach, output).await,
             Command::Workflow(workflow) => workflow.run(reach, output).await,
-            Command::ListImages(list) | Command::Image(image::Image::List(list)) => list.run(reach, output).await,
+            Command::ListImages(list) => list.run(reach, output).await,
+            Command::Image(image) => image.run(reach, output).await,
             Command::Files(files) => files.run(reach, output).await,
             Command::Secret(secret) => secret.run(reach, output).await,
             Command::Volume(volume) => volume.run(reach, output).await,

@@ -21,11 +21,11 @@ impl Progress {
     /// An upload of `len` bytes that is known to the user as `name`.
     pub(crate) fn new(name: &str, len: u64) -> Self {
         let bar = ProgressBar::with_draw_target(Some(len), ProgressDrawTarget::hidden());
-        let form = "{msg} [{bar:30}] {binary_bytes}/{binary_total_bytes} {binary_bytes_per_sec}";
+        let form = "{msg} [{wide_bar}] {binary_bytes}/{binary_total_bytes} {binary_bytes_per_sec}, {eta} left";
         if let Ok(style) = ProgressStyle::with_template(form) {
             bar.set_style(style.progress_chars("=> "));
         }
-        bar.set_message(name.to_owned());
+        bar.set_message(super::output::plain(name).into_owned());
         Self { bar }
     }
 
@@ -35,6 +35,18 @@ impl Progress {
             self.bar.set_draw_target(ProgressDrawTarget::stderr_with_hz(DRAWS_PER_SECOND));
         }
         self.bar.inc(bytes as u64);
+    }
+
+    /// Returns once nothing was sent for this long.
+    pub(crate) async fn stalls_for(&self, span: Duration) {
+        /// How often that is looked at.
+        const LOOK_EVERY: Duration = Duration::from_secs(1);
+        let (mut seen, mut still) = (self.bar.position(), Duration::ZERO);
+        while still < span {
+            tokio::time::sleep(LOOK_EVERY).await;
+            let before = std::mem::replace(&mut seen, self.bar.position());
+            still = if seen == before { still + LOOK_EVERY } else { Duration::ZERO };
+        }
     }
 
     /// Takes the bar away.

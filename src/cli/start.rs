@@ -12,6 +12,7 @@ use tracing_subscriber::util::SubscriberInitExt as _;
 use tracing_subscriber::{Layer as _, fmt, registry};
 
 use crate::api::door::proxies::Proxy;
+use crate::blobs::limits::{Limit, Limits};
 use crate::crdt::node_settings::is_address;
 use crate::crdt::ticket::Ticket;
 use crate::ids::{NAME_LEN_MAX, NodeName};
@@ -53,7 +54,7 @@ Examples:
   narun start --config /etc/narun/node.yaml
 
 The file of --config has the keys name, listen, advertise (a list), labels (a map), dns, slots, http, http_plain, http_certificate, http_key,
-http_proxies (a list) and data_dir; options win over it.")]
+http_proxies (a list), store_limit, upload_limit, repair_limit and data_dir; options win over it.")]
 pub(crate) struct Start {
     /// Start a new cluster although a node has lived here
     #[arg(long)]
@@ -105,6 +106,15 @@ struct Host {
     /// How many jobs to run at the same time; 0 takes none [default: as before, at first one for each processor, at least 4]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(0..=SLOTS_MAX as i64))]
     slots: Option<u32>,
+    /// How much room binaries and files may take, such as 20GiB, or `off` [default: as before, at first off]
+    #[arg(long, value_name = "SIZE")]
+    store_limit: Option<String>,
+    /// How fast to send them to other nodes, such as 100Mbit/s, or `off` [default: as before, at first off]
+    #[arg(long, value_name = "RATE")]
+    upload_limit: Option<String>,
+    /// How fast to replace copies that were lost with another node, or `off` [default: as before, at first 10MiB/s]
+    #[arg(long, value_name = "RATE")]
+    repair_limit: Option<String>,
     /// Where to answer the API by HTTPS, such as 0.0.0.0:7471; `off` ends that [default: as before, at first 127.0.0.1:7471]
     #[arg(long, value_name = "ADDR")]
     http: Option<String>,
@@ -233,6 +243,11 @@ impl Host {
             dns: self.dns.or(file.dns).as_deref().map(|text| answer_at("--dns", text)).transpose()?,
             http,
             slots: self.slots.or(file.slots),
+            limits: Limits {
+                store: limit("--store-limit", self.store_limit.or(file.store_limit), Limit::size)?,
+                upload: limit("--upload-limit", self.upload_limit.or(file.upload_limit), Limit::rate)?,
+                repair: limit("--repair-limit", self.repair_limit.or(file.repair_limit), Limit::rate)?,
+            },
             begins_cluster: false,
             api_socket: reach.own_socket()?,
             // In a thread: a terminal that was stopped (Ctrl-S) holds up whoever writes to it.
@@ -252,6 +267,14 @@ fn address(option: &str, text: &str) -> Result<String, Failure> {
         Failure::usage(format!("`{option}`: `{text}` is no address; write it as HOST:PORT, such as `10.0.0.1:7470`"))
     };
     if is_address(text) { Ok(text.to_owned()) } else { Err(wrong()) }
+}
+
+fn limit(
+    option: &str,
+    text: Option<String>,
+    parse: fn(&str) -> Result<Limit, String>,
+) -> Result<Option<Limit>, Failure> {
+    text.as_deref().map(parse).transpose().map_err(|wrong| Failure::usage(format!("`{option}`: {wrong}")))
 }
 
 fn answer_at(option: &str, text: &str) -> Result<Dns, Failure> {

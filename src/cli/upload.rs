@@ -1,27 +1,24 @@
 //! Files and folders on their way to a node. A shell.
 
-use std::io::{self, Write};
+use std::io::{self, Read, Write};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::BoxStream;
 use tokio::io::{AsyncRead, AsyncReadExt};
-use tokio::sync::mpsc;
 
 use crate::api::client::Client;
 use crate::folders::archive;
 use crate::ids::BlobHash;
 
 use super::failure::Failure;
-use super::progress::Progress;
+use super::send::{Sending, Source};
 
 /// How much of a file is read at once.
 const PIECE_LEN: usize = 256 * 1024;
-
-/// How many pieces of an archive may wait to be sent.
-const PIECES_MAX: usize = 4;
 
 /// A file or folder, looked at.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -66,36 +63,30 @@ impl Content {
         })
     }
 
-    /// Uploads it, unless the node has it.
+    /// Uploads what the node lacks of it.
     pub(super) async fn upload(&self, client: &Client) -> Result<(), Failure> {
-        if client.blob(self.hash).await?.is_some_and(|blob| blob.size == self.size) {
-            return Ok(());
-        }
-        let shown = self.path.display();
-        let progress = Progress::new(&self.file_name, self.size);
-        let pieces = if self.is_folder {
-            packed(self.path.clone())
-        } else {
-            let file = tokio::fs::File::open(&self.path).await;
-            pieces(file.map_err(|error| Failure::failed(format!("cannot read {shown}: {error}")))?)
+        let (shown, path) = (self.path.display(), self.path.clone());
+        let source: Source = match self.is_folder {
+            true => Arc::new(move |sink| archive::pack(&path, sink)),
+            false => Arc::new(move |sink| copy(std::fs::File::open(&path)?, sink)),
         };
-        let counted = progress.clone();
-        let uploaded =
-            client.upload(pieces.inspect(move |piece| counted.sent(piece.as_ref().map_or(0, Bytes::len))).boxed());
-        let uploaded = uploaded.await;
-        progress.done();
-        let uploaded = uploaded.map_err(|error| match Failure::from(error) {
-            Failure::Said { code, message, hint } => {
-                Failure::Said { code, message: format!("cannot upload {shown}: {message}"), hint }
+        match (Sending { name: &self.file_name, hash: self.hash, size: self.size, source }).send(client).await {
+            Ok(true) => Ok(()),
+            Ok(false) => {
+                Err(Failure::failed(format!("{shown} changed while it was being uploaded; nothing was deployed"))
+                    .hint("do it again when it is finished"))
             }
-            other => other,
-        })?;
-        if uploaded.hash != self.hash.to_string() {
-            return Err(Failure::failed(format!("{shown} changed while it was being uploaded; nothing was deployed"))
-                .hint("do it again when it is finished"));
+            Err(Failure::Said { code, message, hint }) => {
+                Err(Failure::Said { code, message: format!("cannot upload {shown}: {message}"), hint })
+            }
+            Err(other) => Err(other),
         }
-        Ok(())
     }
+}
+
+/// Writes all that a reader gives.
+pub(super) fn copy(reader: impl Read, sink: &mut dyn Write) -> io::Result<()> {
+    io::copy(&mut io::BufReader::with_capacity(PIECE_LEN, reader), sink).map(drop)
 }
 
 /// What a reader gives, piece by piece.
@@ -106,30 +97,4 @@ pub(super) fn pieces(reader: impl AsyncRead + Send + Unpin + 'static) -> BoxStre
         Ok(if len == 0 { None } else { Some((piece.freeze(), reader)) })
     })
     .boxed()
-}
-
-/// A folder's archive, made while it is sent.
-fn packed(folder: PathBuf) -> BoxStream<'static, io::Result<Bytes>> {
-    let (sender, pieces) = mpsc::channel(PIECES_MAX);
-    tokio::task::spawn_blocking(move || {
-        let sink = io::BufWriter::with_capacity(PIECE_LEN, Pieces(sender.clone()));
-        if let Err(error) = archive::pack(&folder, sink) {
-            // Breaks the upload off; where nobody listens any more it has failed already.
-            let _ = sender.blocking_send(Err(error));
-        }
-    });
-    futures::stream::unfold(pieces, async |mut pieces| Some((pieces.recv().await?, pieces))).boxed()
-}
-
-struct Pieces(mpsc::Sender<io::Result<Bytes>>);
-
-impl Write for Pieces {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let sent = self.0.blocking_send(Ok(Bytes::copy_from_slice(bytes)));
-        sent.map(|()| bytes.len()).map_err(|_| io::ErrorKind::BrokenPipe.into())
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
-    }
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use chrono::{DateTime, Utc};
 
-pub(crate) use crate::api::words::{count, pending, seconds, short};
+pub(crate) use crate::api::words::{count, pending, seconds, short, size};
 pub(crate) use crate::time::{UNITS, duration};
 
 /// A moment that was written: RFC 3339, or a duration, which means that long before `now`.
@@ -65,28 +65,6 @@ pub(crate) fn span(span: Duration) -> String {
 pub(crate) fn since(moment: &str, now: DateTime<Utc>) -> Duration {
     let moment = DateTime::parse_from_rfc3339(moment).ok();
     moment.and_then(|moment| (now - moment.to_utc()).to_std().ok()).unwrap_or_default()
-}
-
-/// A size in binary units: `9.5 MiB`.
-pub(crate) fn size(bytes: u64) -> String {
-    const STEP: f64 = 1024.0;
-    if bytes < 1024 {
-        return format!("{bytes} B");
-    }
-    // Sizes for people: the lost digits are not shown.
-    #[expect(clippy::cast_precision_loss)]
-    let mut number = bytes as f64 / STEP;
-    let mut units = ["KiB", "MiB", "GiB", "TiB"].into_iter().peekable();
-    let mut unit = "KiB";
-    while let Some(next) = units.next() {
-        unit = next;
-        // What would be shown as 1024.0 belongs to the next unit.
-        if number < STEP - 0.05 || units.peek().is_none() {
-            break;
-        }
-        number /= STEP;
-    }
-    format!("{number:.1} {unit}")
 }
 
 #[cfg(test)]

@@ -382,6 +382,11 @@ impl Catalog {
         alive.then(|| self.edit(key, |document| document.delete(actor, at)))
     }
 
+    /// Marks revisions of a document whose blobs are given up.
+    pub fn release(&mut self, key: &DocKey, actor: Actor, revisions: &[RevisionId]) -> DocDelta {
+        self.edit(key, |document| document.release(actor, revisions))
+    }
+
     /// Takes in news from elsewhere.
     pub fn merge(&mut self, delta: &DocDelta) -> Result<Merged, DocumentError> {
         let Some(entry) = self.entries.get(&delta.key) else { return self.merge_new(delta) };

@@ -1,7 +1,8 @@
 //! One named thing as an Automerge document. Pure.
 //!
 //! ROOT keys: `r/<n>-<hash8>` holds an immutable revision as one scalar of bytes, `current` names the one that counts,
-//! `deleted_at` marks a tombstone. Fields stand on ROOT because two nodes that create a nested map at once would lose one map
+//! `deleted_at` marks a tombstone, `released/<n>-<hash8>` a revision whose blobs were given up.
+//! Fields stand on ROOT because two nodes that create a nested map at once would lose one map
 //! whole. Two deploys on two sides of a partition both write `current`: Automerge's own order picks the same one everywhere.
 //!
 //! # Deletions
@@ -57,6 +58,9 @@ const UNPACKED_FACTOR: usize = 4;
 
 /// Where [`Past`] stands in a document.
 const PAST: &str = "past";
+
+/// Before the name of a revision whose blobs were given up.
+const RELEASED: &str = "released/";
 
 /// How often a document was compacted, and out of what. The greater one wins.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, minicbor::Encode, minicbor::Decode)]
@@ -132,6 +136,8 @@ pub struct Content {
     pub deleted_at: Option<Wall>,
     /// A deletion that did not count, while the revision that it had not seen is the current one.
     pub outlived: Option<Outlived>,
+    /// Revisions whose blobs a user has given up.
+    pub released: BTreeSet<RevisionId>,
 }
 
 impl Content {
@@ -261,6 +267,9 @@ impl Document {
                 _ => drop(unread.scalars.insert(key, value.into_owned())),
             }
         }
+        // They stay among the unread keys, so that all versions copy them into the next epoch alike.
+        content.released =
+            unread.scalars.keys().filter_map(|key| RevisionId::parse(key.strip_prefix(RELEASED)?)).collect();
         let is_shown = |outlived: &Outlived| content.deleted_at.is_none() && content.current == Some(outlived.kept);
         content.outlived = self.past(&content).outlived.filter(is_shown);
         (content, unread)
@@ -323,6 +332,17 @@ impl Document {
             tx.put(ROOT, "current", id.to_string())
         });
         id
+    }
+
+    /// Marks revisions whose blobs are given up, and removes such marks of revisions that were dropped since.
+    pub fn release(&mut self, actor: Actor, revisions: &[RevisionId]) {
+        let content = self.content();
+        self.edit(actor, |tx| {
+            for dropped in content.released.iter().filter(|id| !content.revisions.contains_key(id)) {
+                tx.delete(ROOT, format!("{RELEASED}{dropped}"))?;
+            }
+            revisions.iter().try_for_each(|id| tx.put(ROOT, format!("{RELEASED}{id}"), true))
+        });
     }
 
     /// Marks the thing as deleted.

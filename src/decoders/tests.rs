@@ -142,6 +142,17 @@ fn samples() -> Vec<(&'static str, &'static str, Vec<u8>)> {
         ("sessions", "typed", bytes(&sessions::Typed::Input(b"ls\r".to_vec()))),
         ("sessions", "answer", bytes(&sessions::Answer::Event(event))),
         ("blobs", "whole", blob),
+        ("pieces", "manifest", Manifest::of(&crate::blobs::noise(70_000, 1)[..]).unwrap().encode()),
+        (
+            "pieces",
+            "get",
+            bytes(&swarm::Request::Get {
+                portion: swarm::Portion { piece: 0, ranges: vec![0..9, 20..30] },
+                insists: true,
+            }),
+        ),
+        ("pieces", "offer", bytes(&swarm::Reply::Offer((3..20).collect()))),
+        ("pieces", "store", bytes(&StoreReport::default())),
         ("segment", "three", segment),
     ];
     samples.extend(ledger_samples());

@@ -16,6 +16,7 @@
 //! barred for a while (`conduct`). Of two processes with one key, the second is refused (`greeting`).
 
 mod address;
+mod batched;
 mod conduct;
 mod counters;
 mod dial;
@@ -96,8 +97,12 @@ pub enum Protocol {
     Join,
     /// Whether the process at the other end lives and holds its key: answered by the transport itself.
     Life,
-    /// Blobs by their hash.
+    /// Blobs by their hash, for nodes before 0.12.
     Blobs,
+    /// Pieces of blobs, in a swarm.
+    Pieces,
+    /// What a node stores, and its removal.
+    Stores,
     /// Output of instances, from the node that keeps it.
     Logs,
     /// What instances use, from the node that runs them.
@@ -116,6 +121,8 @@ impl Protocol {
             Self::Join => "/narun/join/1",
             Self::Life => "/narun/life/1",
             Self::Blobs => "/narun/blobs/1",
+            Self::Pieces => "/narun/pieces/1",
+            Self::Stores => "/narun/stores/1",
             Self::Logs => "/narun/logs/1",
             Self::Usage => "/narun/usage/1",
             Self::Sessions => "/narun/sessions/1",
@@ -125,7 +132,7 @@ impl Protocol {
 
     /// Whether its streams carry so much that gossip and leases must not wait behind them.
     fn is_large(self) -> bool {
-        matches!(self, Self::Blobs | Self::Logs | Self::Sessions)
+        matches!(self, Self::Blobs | Self::Pieces | Self::Logs | Self::Sessions)
     }
 }
 

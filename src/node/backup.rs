@@ -137,10 +137,8 @@ pub async fn copy_stopped(data_dir: &Path, to: &Path) -> Result<usize, BackupErr
     let _lock = DataDirLock::take_over(&layout)?;
     let (catalog, ledger) = (Store::open(&layout.database())?, LedgerStore::open_of(&layout.ledger(), Origin::Copy)?);
     let blobs = BlobStore::open(&layout).await?;
-    let original = Original { catalog: catalog.reader(), ledger: ledger.reader(), blobs: blobs.clone(), layout };
-    let copied = original.copy_to(to).await;
-    blobs.shutdown().await;
-    copied
+    let original = Original { catalog: catalog.reader(), ledger: ledger.reader(), blobs, layout };
+    original.copy_to(to).await
 }
 
 /// Makes a node out of a copy, in a data directory where none lives. It is not started.

@@ -6,6 +6,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 
 use super::own_log::OwnLog;
+use crate::blobs::limits::Limits;
 use crate::crdt::ticket::Ticket;
 use crate::ids::NodeName;
 
@@ -32,6 +33,8 @@ pub struct StartOptions {
     pub dns: Option<Dns>,
     /// How many jobs to run at the same time; none: as before.
     pub slots: Option<u32>,
+    /// What it may use for blobs; what is not said is as before.
+    pub limits: Limits,
     /// How the API answers by HTTP; what is not said is as before.
     pub http: Http,
     /// The API's socket; none: `narun.sock` in the data directory.

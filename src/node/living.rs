@@ -108,6 +108,7 @@ fn members(identity: &Identity, stored: &Stored) -> Option<Vec<(NodeName, Peer)>
         recipient: String::new(),
         user: String::new(),
         slots: 0,
+        store_max: None,
         http: None,
         members_max: usize::MAX,
     };

@@ -32,6 +32,7 @@ pub mod place;
 pub mod recovery;
 pub mod sessions;
 pub mod store;
+pub mod stores;
 pub mod usage;
 
 pub mod config;

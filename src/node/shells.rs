@@ -9,6 +9,7 @@ use std::future::Future;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use crate::blobs::plan::{Sweep, Urgency};
 use crate::crdt::admission::{Peer, Signed};
 use crate::crdt::secret::Sealing;
 use crate::exec::plan::{LaunchPlan, PortProbe};
@@ -70,12 +71,12 @@ pub trait Processes {
 
 /// Holds blobs.
 pub trait Blobs {
-    /// Fetches a blob from members, best first; a second call for one under way adds its sources.
-    fn fetch(&mut self, hash: BlobHash, size: u64, from: Vec<NodeKey>);
+    /// Fetches a blob from members; a second call for one under way adds its sources and its urgency.
+    fn fetch(&mut self, hash: BlobHash, size: u64, from: Vec<NodeKey>, urgency: Urgency);
     /// Makes the verified executable `bin/<hash>`.
     fn make_executable(&mut self, hash: BlobHash);
-    /// Removes a blob.
-    fn sweep(&mut self, hash: BlobHash);
+    /// Removes a blob or its executable.
+    fn sweep(&mut self, hash: BlobHash, what: Sweep);
     /// Makes a blob of the archive that an attempt has left in its working directory, where it stays.
     fn store_archive(&mut self, attempt: RunId, work_dir: PathBuf);
 }

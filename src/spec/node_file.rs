@@ -24,6 +24,9 @@ const FIELDS: &[Field] = &[
     field("labels", Shape::Labels, Absent::Empty, "its labels"),
     field("dns", Shape::Text(&words::TEXT), Absent::Unlike, "where it answers DNS for the names of services"),
     field("slots", Shape::Whole(0, SLOTS_MAX), Absent::Unlike, "how many jobs it runs at the same time"),
+    field("store_limit", Shape::Text(&words::TEXT), Absent::Unlike, "how much room its binaries and files take"),
+    field("upload_limit", Shape::Text(&words::TEXT), Absent::Unlike, "how fast it sends them to other nodes"),
+    field("repair_limit", Shape::Text(&words::TEXT), Absent::Unlike, "how fast it replaces lost copies"),
     field("http", Shape::Text(&words::TEXT), Absent::Unlike, "where it answers the API by HTTPS"),
     field("http_plain", Shape::Flag, Absent::Unlike, "whether it answers other hosts by plain HTTP, too"),
     field("http_certificate", Shape::Text(&words::PATH), Absent::Unlike, "the certificate for that"),
@@ -52,6 +55,12 @@ pub struct NodeFile {
     pub dns: Option<String>,
     /// How many jobs it runs at the same time.
     pub slots: Option<u32>,
+    /// How much room its binaries and files take.
+    pub store_limit: Option<String>,
+    /// How fast it sends them to other nodes.
+    pub upload_limit: Option<String>,
+    /// How fast it replaces lost copies.
+    pub repair_limit: Option<String>,
     /// Where it answers the API by HTTPS.
     pub http: Option<String>,
     /// Whether it answers other hosts by plain HTTP, too.
@@ -107,6 +116,9 @@ impl NodeFile {
             labels,
             dns: text("dns"),
             slots: whole("slots"),
+            store_limit: text("store_limit"),
+            upload_limit: text("upload_limit"),
+            repair_limit: text("repair_limit"),
             http: text("http"),
             http_plain: flag("http_plain"),
             http_certificate: text("http_certificate"),

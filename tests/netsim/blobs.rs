@@ -1,4 +1,5 @@
 //! The pretend blob store of a host: no bytes, only which blobs are whole here, and how long it takes to fetch one.
+//! Transfers piece by piece are simulated in `swarm`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -7,6 +8,7 @@ use std::time::Duration;
 
 use tokio::sync::mpsc;
 
+use narun::blobs::plan::{Sweep, Urgency};
 use narun::ids::{BlobHash, NodeKey, RunId};
 use narun::node::engine::input::{BlobEvent, Input};
 use narun::node::layout::Layout;
@@ -102,7 +104,7 @@ impl Shelf {
         self.0.trace.record(&self.0.host, &format!("imported {}", hash.short()), &[]);
         if let Some(inputs) = inputs {
             // A node that has ended in the meantime will find the blob when it starts.
-            let _ = inputs.send(Input::Blob(BlobEvent::Stored(hash, size))).await;
+            let _ = inputs.send(Input::Blob(BlobEvent::Uploaded(hash, size))).await;
         }
     }
 
@@ -193,7 +195,7 @@ impl Shelf {
     fn tell(&self, event: BlobEvent) {
         let line = match &event {
             BlobEvent::Holding(held) => format!("blobs {}", held.len()),
-            BlobEvent::Stored(hash, _) => format!("stored {}", hash.short()),
+            BlobEvent::Stored(hash, _) | BlobEvent::Uploaded(hash, _) => format!("stored {}", hash.short()),
             BlobEvent::FetchFailed(hash, reason) => format!("cannot fetch {}: {reason}", hash.short()),
             BlobEvent::Executable(hash) => format!("executable {}", hash.short()),
             BlobEvent::Lost(hash) => format!("lost {}", hash.short()),
@@ -235,7 +237,7 @@ impl Blobs for SimBlobs {
         self.shelf.tell(BlobEvent::ArchiveStored(attempt, Err("there is none".to_owned())));
     }
 
-    fn fetch(&mut self, hash: BlobHash, size: u64, from: Vec<NodeKey>) {
+    fn fetch(&mut self, hash: BlobHash, size: u64, from: Vec<NodeKey>, _: Urgency) {
         if !self.ask("fetch", &hash) {
             return;
         }
@@ -284,11 +286,13 @@ impl Blobs for SimBlobs {
         });
     }
 
-    fn sweep(&mut self, hash: BlobHash) {
+    fn sweep(&mut self, hash: BlobHash, what: Sweep) {
         if self.ask("sweep", &hash) {
             let mut state = self.shelf.lock();
-            state.whole.remove(&hash);
-            state.parts.remove(&hash);
+            if what == Sweep::Blob {
+                state.whole.remove(&hash);
+                state.parts.remove(&hash);
+            }
             state.executables.remove(&hash);
         }
     }

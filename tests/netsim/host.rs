@@ -196,6 +196,7 @@ impl Host {
             recipient: format!("age1{}", self.name),
             user: "narun".to_owned(),
             slots: 4,
+            store_max: None,
             http: None,
             members_max: usize::MAX,
         };

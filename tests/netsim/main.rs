@@ -49,3 +49,4 @@ mod random_slots;
 mod scenarios;
 mod speed;
 mod spread;
+mod swarm;

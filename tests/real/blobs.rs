@@ -1,11 +1,37 @@
 //! Binaries: where they are kept, and how they get to where they are run.
 
 use std::fs;
+use std::os::unix::fs::MetadataExt;
 use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
-use crate::cluster::{Cluster, Node, eventually, text};
+use crate::cluster::{Cluster, Node, WAIT_MAX, eventually, text};
+
+pub(crate) const MIB: usize = 1 << 20;
+
+/// A program that stays up. It is at the head of the file; the rest differs with the seed, and is never read.
+pub(crate) fn program_of(len: usize, seed: u8) -> Vec<u8> {
+    let (head, mut content) = (b"#!/bin/sh\nexec sleep 600\n", vec![0; len]);
+    blake3::Hasher::new().update(&[seed]).finalize_xof().fill(&mut content);
+    content[..head.len()].copy_from_slice(head);
+    content
+}
+
+/// A figure of a node's own row in `narun image usage`.
+pub(crate) fn usage(node: &Node, key: &str) -> usize {
+    let rows = node.json(&["image", "usage"]);
+    rows.as_array().unwrap().iter().find(|row| row["node"] == node.name).unwrap()[key].as_u64().unwrap() as usize
+}
+
+/// Waits until a node has the beginning of a blob. All of it may take less than the pause of `eventually`.
+pub(crate) fn receives_some(node: &Node) {
+    let (blobs, began) = (node.layout.blobs(), Instant::now());
+    while size_of(&blobs) < 2 * MIB as u64 {
+        assert!(began.elapsed() < WAIT_MAX, "nothing arrives at {}", node.name);
+        std::thread::sleep(Duration::from_millis(1));
+    }
+}
 
 /// The image of a service, as a node lists it.
 fn image(node: &Node, service: &str) -> Option<Value> {
@@ -62,17 +88,13 @@ fn binaries_are_kept_on_three_nodes_and_run_on_all() {
 
 #[test]
 fn a_transfer_goes_on_elsewhere_when_its_giver_dies() {
-    let mut cluster = Cluster::start(3);
-    // Large enough to die in the middle of. The program is at its head; the rest is never read.
-    let mut content = b"#!/bin/sh\nexec sleep 600\n".to_vec();
-    let mut state = 0x9e37_79b9_u32;
-    content.resize_with(64 << 20, || {
-        state = state.wrapping_mul(1_664_525).wrapping_add(1_013_904_223);
-        state.to_be_bytes()[0]
-    });
+    // Slow enough to die in the middle of.
+    let mut cluster = Cluster::start_with(3, &["--upload-limit", "4MiB/s"]);
+    let (content, deployed) = (program_of(24 * MIB, 1), Instant::now());
     let program = cluster.file("large", &content);
     cluster[0].ok(&["deploy", "--name", "large", "--tag", "v1", "--node", "n1", &program, "--wait", "--timeout", "3m"]);
     assert_eq!(holders(&cluster[1], "large").len(), 3);
+    assert!(deployed.elapsed() > Duration::from_millis(5_900), "faster than the limit allows");
     cluster.add();
     cluster.settled();
     // Through the one that stays: the new node may be fetching already, as one of those that keep it, before it hears of this.
@@ -100,7 +122,8 @@ pub(crate) fn size_of(folder: &std::path::Path) -> u64 {
     let Ok(entries) = fs::read_dir(folder) else { return 0 };
     let size = |entry: fs::DirEntry| match entry.metadata() {
         Ok(data) if data.is_dir() => size_of(&entry.path()),
-        Ok(data) => data.len(),
+        // Parts are sparse.
+        Ok(data) => data.len().min(data.blocks() * 512),
         // Gone since it was listed.
         Err(_) => 0,
     };

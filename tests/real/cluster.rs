@@ -136,6 +136,8 @@ fn bare_of(program: &Path) -> Command {
 pub(crate) struct Node {
     pub(crate) name: String,
     pub(crate) layout: Layout,
+    /// What else it is told when it founds or joins a cluster.
+    pub(crate) options: Vec<&'static str>,
     process: Option<Child>,
     /// Where it listens at first.
     listen: String,
@@ -151,7 +153,15 @@ impl Node {
         let data = dir.join(name).join("data");
         fs::create_dir_all(&data).expect("a folder in a temporary directory");
         let listen = "127.0.0.1:0".to_owned();
-        Self { name: name.to_owned(), layout: Layout::new(data), process: None, listen, network: None, program: exe() }
+        Self {
+            name: name.to_owned(),
+            options: Vec::new(),
+            layout: Layout::new(data),
+            process: None,
+            listen,
+            network: None,
+            program: exe(),
+        }
     }
 
     /// Installs another version on the host. What runs goes on as it is.
@@ -228,7 +238,7 @@ impl Node {
     pub(crate) fn found(&mut self) {
         let name = self.name.clone();
         let listen = self.listen.clone();
-        self.launch(&["start", "--name", &name, "--listen", &listen]);
+        self.launch(&[&["start", "--name", &name, "--listen", &listen], &self.options[..]].concat());
     }
 
     /// Begins a cluster, while whoever reads the node's log goes away at once.
@@ -245,7 +255,7 @@ impl Node {
     pub(crate) fn join(&mut self, ticket: &str) {
         let name = self.name.clone();
         let listen = self.listen.clone();
-        self.launch(&["join", ticket, "--name", &name, "--listen", &listen]);
+        self.launch(&[&["join", ticket, "--name", &name, "--listen", &listen], &self.options[..]].concat());
     }
 
     /// Starts the node again as a user does.
@@ -504,9 +514,16 @@ pub(crate) struct Cluster {
 impl Cluster {
     /// `count` members that all see one another, named n1 and so on.
     pub(crate) fn start(count: usize) -> Self {
+        Self::start_with(count, &[])
+    }
+
+    /// The same, each with these options.
+    pub(crate) fn start_with(count: usize, options: &[&'static str]) -> Self {
         let mut cluster = Self::empty();
-        for _ in 0..count {
-            cluster.add();
+        for number in 1..=count {
+            let mut node = cluster.host(&format!("n{number}"));
+            node.options = options.to_vec();
+            cluster.admit(node);
         }
         cluster.settled();
         cluster

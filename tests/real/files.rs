@@ -2,10 +2,11 @@
 
 use std::fs;
 use std::path::Path;
+use std::process::Stdio;
 
 use serde_json::json;
 
-use crate::blobs::size_of;
+use crate::blobs::{MIB, program_of, receives_some};
 use crate::cluster::{Cluster, Node, eventually};
 use crate::host::is_root;
 use crate::skip::skip;
@@ -181,24 +182,18 @@ fn a_running_program_is_given_new_files_and_told() {
 #[test]
 fn a_large_file_is_whole_whoever_is_killed_on_the_way() {
     let mut cluster = Cluster::start(2);
-    let mut state = 0x9e37_79b9_u32;
-    let content: Vec<u8> = std::iter::repeat_with(|| {
-        state = state.wrapping_mul(1_664_525).wrapping_add(1_013_904_223);
-        state.to_be_bytes()[0]
-    })
-    .take(96 << 20)
-    .collect();
+    let content = program_of(96 * MIB, 1);
     let (large, empty) = (cluster.file("large", &content), cluster.file("empty", ""));
-    let uploaded = |node: &Node| size_of(node.layout.blobs().parent().expect("it is in the data directory")) > 8 << 20;
 
-    // The node that takes it: nothing of it is listed, and the second try works.
-    let mut upload = cluster[0].command(&["files", "add", "large", &large]).spawn().unwrap();
-    eventually("the upload to be under way", || uploaded(&cluster[0]).then_some(()));
+    // The node that takes it: the command goes on once that is back.
+    let mut upload = cluster[0].command(&["files", "add", "large", &large]);
+    let upload = upload.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
+    receives_some(&cluster[0]);
     cluster.named("n1").crash();
-    assert!(!upload.wait().unwrap().success());
-    cluster.named("n1").start();
-    assert_eq!(cluster[0].json(&["files", "list"]), json!([]));
-    cluster[0].ok(&["files", "add", "large", &large]);
+    cluster.named("n1").launch(&["start", "--upload-limit", "32MiB/s"]);
+    let upload = upload.wait_with_output().unwrap();
+    let told = String::from_utf8_lossy(&upload.stderr);
+    assert!(upload.status.success() && told.contains("broke off") && told.contains("the node has the rest"), "{told}");
     cluster[0].ok(&["files", "add", "empty", &empty]);
 
     // The node that fetches it, and then the one that places it.
@@ -207,7 +202,7 @@ fn a_large_file_is_whole_whoever_is_killed_on_the_way() {
     let mount = |name: &str| format!("{{path: {name}, source: {{objectStore: {name}}}}}");
     let spec = format!("name: web\ntag: v1\nnodes: [{{name: n2}}]\nmounts: [{}, {}]\n", mount("large"), mount("empty"));
     cluster[0].ok(&["deploy", "--config", &cluster.file("web.yaml", spec), &script]);
-    eventually("the transfer to be under way", || uploaded(&cluster[1]).then_some(()));
+    receives_some(&cluster[1]);
     cluster.named("n2").crash();
     cluster.named("n2").start();
     let placed = cluster[1].layout.instances().join("web-0/large");

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use chrono::{DateTime, Utc};
 use serde_json::Value;
 
+use crate::blobs::{MIB, program_of, usage};
 use crate::cluster::{Cluster, Node, WAIT_MAX, eventually, stays, text, within};
 use crate::netns::{Namespace, Network};
 use crate::skip::skip;
@@ -483,6 +484,26 @@ fn a_large_binary_on_a_slow_line_leaves_leases_alone() {
     assert!(begun.elapsed() > Duration::from_secs(5), "the line is not slow");
     let after = hosts.cluster[1].running("one", 1).remove(0);
     assert_eq!((after.run, after.restarts), (before.run, before.restarts), "its lease ran out");
+}
+
+#[test]
+fn hosts_on_limited_links_pass_a_binary_on_while_they_fetch_it() {
+    let Some(hosts) = Hosts::start(6) else { return };
+    (0..6).for_each(|host| hosts.network.slow_down(host, "30mbit"));
+    let (size, origin) = (16 * MIB, &hosts.cluster[0]);
+    origin.ok(&[
+        "deploy",
+        "--name",
+        "app",
+        "--tag",
+        "v1",
+        "--node",
+        "all",
+        &hosts.cluster.file("app", program_of(size, 1)),
+    ]);
+    origin.running("app", 6);
+    let sent = usage(origin, "sent");
+    assert!((size..2 * size).contains(&sent), "the origin sent {sent} bytes for five copies of {size}");
 }
 
 #[test]

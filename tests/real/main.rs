@@ -19,6 +19,7 @@ mod health;
 mod host;
 mod hostile;
 mod hosts;
+mod images;
 mod instances;
 mod jobs;
 mod keeper;

@@ -9,6 +9,7 @@ use std::process::Command;
 
 use tempfile::TempDir;
 
+use crate::blobs::{MIB, program_of};
 use crate::cluster::{Node, eventually, text};
 use crate::host::exe;
 use crate::skip::skip;
@@ -124,6 +125,9 @@ fn a_cluster_works_through_a_rolling_upgrade() {
         // Each version takes what the other one wrote.
         for (author, node) in nodes.iter().enumerate() {
             let tag = format!("v{turn}{author}");
+            // Earlier versions ask for 16 MiB at a time.
+            let (size, program) = (if turn == 0 { 17 * MIB } else { 100_000 }, dir.path().join("program"));
+            std::fs::write(&program, program_of(size, (3 * turn + author) as u8)).expect("a file");
             node.ok(&[
                 "deploy",
                 "--name",
@@ -132,7 +136,7 @@ fn a_cluster_works_through_a_rolling_upgrade() {
                 &tag,
                 "--node",
                 "all",
-                &web,
+                program.to_str().expect("a path that is text"),
                 "--wait",
             ]);
             for reader in &nodes {

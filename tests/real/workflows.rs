@@ -344,7 +344,7 @@ steps:
     assert!(run["steps"][0]["artifacts_size"].as_u64().unwrap() > 1_000, "{run}");
     // Other nodes have copies by then: the retry does not need the one that is lost.
     eventually("copies on other nodes", || {
-        let files = |node: &Node| fs::read_dir(node.data_dir().join("blobs/data")).into_iter().flatten().flatten();
+        let files = |node: &Node| fs::read_dir(node.data_dir().join("blobs/whole")).into_iter().flatten().flatten();
         let is_whole = |file: fs::DirEntry| file.metadata().is_ok_and(|file| file.len() > 300_000);
         let holds = |node: &Node| files(node).any(is_whole);
         cluster.nodes[1..].iter().all(holds).then_some(())
@@ -754,6 +754,46 @@ steps:
     run_is(&cluster[0], &id, "cancelled");
     let output = |step: &str| cluster[0].run(&["workflow", "logs", &id, step]).stdout;
     assert_eq!([output("serve"), output("tidy"), output("stop")], ["server: 143\n", "remove 42\n", "told\n"]);
+}
+
+#[test]
+fn a_plain_step_ends_as_one_with_a_runner_does() {
+    let cluster = Cluster::start(1);
+    let cases = [
+        "run: 'basename $PWD; ls -A; env | cut -d= -f1 | sort; test -s $NARUN_CONTEXT; echo $V', env: {V: '${{ inputs.i }}'}",
+        "run: 'sleep 600 & echo a=1 >$NARUN_OUTPUTS; exit 3'",
+        "run: 'kill -9 $$'",
+        "run: 'echo nonsense >$NARUN_OUTPUTS'",
+        "run: 'id -un; echo a=2 >$NARUN_OUTPUTS', mode: landlock, enforce: best-effort",
+        "command: [echo, '${{ inputs.i }}']",
+        "command: [no-such-program]",
+        "command: [/etc/passwd]",
+        "run: 'grep -c workflow-ste[p] /proc/$PPID/cmdline || true'",
+    ];
+    let [mut plain, mut with_runner] = ["", "timeout: 10m, "].map(|more| {
+        let steps =
+            cases.iter().enumerate().map(|(at, case)| format!("  - {{name: s{at}, needs: [], {more}{case}}}\n"));
+        deployed(&cluster, &format!("name: w\ninputs: {{i: {{default: a b}}}}\nsteps:\n{}", steps.collect::<String>()));
+        let id = begun(&cluster[0], &[]);
+        let end = |step: &Value| {
+            let phases = step["phases"].as_array().unwrap().iter().map(|phase| [&phase["phase"], &phase["state"]]);
+            let output = cluster[0].run(&["workflow", "logs", &id, step["step"].as_str().unwrap()]).stdout;
+            json!([
+                output,
+                step["state"],
+                step["exit_code"],
+                step["error"],
+                step["outputs"],
+                phases.collect::<Vec<_>>()
+            ])
+        };
+        run_is(&cluster[0], &id, "failed")["steps"].as_array().unwrap().iter().map(end).collect::<Vec<_>>()
+    });
+    let runners = [plain.pop(), with_runner.pop()].map(|end| end.unwrap()[0].clone());
+    assert_eq!(plain, with_runner);
+    assert_eq!([&plain[1][2], &plain[2][2], &plain[3][2], &plain[6][2]], [3, 137, 125, 127]);
+    // Others than root have no control groups, and so always a runner.
+    assert!(runners == ["0\n", "1\n"] || !nix::unistd::geteuid().is_root(), "{runners:?}");
 }
 
 #[test]

@@ -23,6 +23,7 @@ use crate::api::wire::exchange::{SecretsExport, SecretsExported};
 use crate::api::wire::jobs::{Job, JobDeleted, JobWait, Jobs, NewJob, Queue, QueueChange, Submitted};
 use crate::api::wire::metrics::Targets;
 use crate::api::wire::sessions::{JobEvent, JobEvents};
+use crate::api::wire::stores::*;
 use crate::api::wire::volumes::{Volume, VolumeDeletion, VolumesDeleted};
 use crate::api::wire::workflows::{
     Decision, NewWorkflow, RunWorkflow, Workflow, WorkflowArtifacts, WorkflowBegun, WorkflowDeleted, WorkflowDeployed,
@@ -161,6 +162,13 @@ fn forms(of: &mut SchemaGenerator) -> BTreeMap<&'static str, Form> {
         "change-queue": takes<QueueChange> gives<Queue>;
         "show-ledger": gives<Ledger>;
         "list-images": gives<Vec<Image>>;
+        "show-image": gives<Vec<StoredBlob>>;
+        "delete-image": query<ImageDeletion> gives<Cleaned>;
+        "list-stores": gives<Vec<Store>>;
+        "collect-garbage": takes<Collection> gives<Cleaned>;
+        "begin-upload": upload gives<Upload>;
+        "continue-upload": upload gives<Upload>;
+        "list-blobs": gives<Vec<StoredBlob>>;
         "upload": upload gives<Blob>;
         "show-blob": gives<Blob>;
         "download-blob": bytes;

@@ -1,327 +1,301 @@
 //! Real stores, real transports, and members that do not behave.
 
-use std::sync::atomic::AtomicUsize;
+use std::fs::{self, File};
+use std::os::unix::fs::FileExt;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
-use iroh_blobs::protocol::Request;
-use iroh_blobs::provider::events::EventSender;
-use iroh_blobs::provider::{StreamPair as Pair, handle_get};
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::timeout;
 
 use super::*;
-use crate::blobs::provide;
+use crate::blobs::limits::{Limit, Limits};
+use crate::blobs::plan::Sweep;
 use crate::blobs::shell::BlobShell;
+use crate::blobs::store::{BlobStore, MANIFESTS, PARTS, WHOLE};
+use crate::blobs::{noise, provide};
 use crate::crdt::admission::Peer;
-use crate::gossip::transport::TransportConfig;
+use crate::gossip::transport::{Protocol, Stream, Transport, TransportConfig};
 use crate::node::engine::input::{BlobEvent, Input};
 use crate::node::identity::Identity;
 use crate::node::layout::Layout;
 use crate::node::shells::Blobs;
 
 const PATIENCE: Duration = Duration::from_secs(60);
-const MIB: u64 = 1 << 20;
+const MIB: usize = 1 << 20;
 
 struct Node {
     folder: TempDir,
     key: NodeKey,
-    transport: Transport,
-    store: BlobStore,
-    /// How many blob streams it was asked for, where it does not behave.
-    asked: Arc<AtomicUsize>,
-    _inputs: mpsc::Receiver<Input>,
+    exchange: Arc<Exchange>,
+    /// How often it has played its trick.
+    tricks: Arc<AtomicUsize>,
+    inputs: mpsc::Receiver<Input>,
 }
 
 /// How a member does not behave.
 #[derive(Clone, Copy)]
 enum Trick {
     None,
-    /// Ends each answer after so many bytes.
-    Cut(u64),
-    /// Changes the byte at this place of each answer.
-    Flip(u64),
+    /// Speaks only what nodes before 0.12 do.
+    Older,
+    /// Ends each stream after so many bytes.
+    Cut(usize),
+    /// Changes the byte at this place of each stream.
+    Flip(usize),
     /// Sends nothing more after so many bytes.
-    Stall(u64),
+    Stall(usize),
+}
+
+async fn members<const N: usize>(tricks: [Trick; N]) -> [Node; N] {
+    let nodes = futures::future::join_all(tricks.map(Node::start)).await;
+    let peer =
+        |node: &Node| Peer { key: node.key, addresses: vec![node.exchange.transport.listen_address().to_string()] };
+    let peers: Vec<Peer> = nodes.iter().map(peer).collect();
+    nodes.iter().for_each(|node| node.exchange.transport.set_members(peers.clone()));
+    nodes.try_into().ok().unwrap()
 }
 
 impl Node {
     async fn start(trick: Trick) -> Self {
-        let folder = tempfile::tempdir().unwrap();
-        let identity = Identity::generate();
-        let (sender, inputs) = mpsc::channel(64);
+        let (folder, identity) = (tempfile::tempdir().unwrap(), Identity::generate());
+        let (sender, inputs) = mpsc::channel(256);
         let config = TransportConfig { identity: identity.clone(), listen: "127.0.0.1:0".parse().unwrap() };
-        let transport = Transport::start(config, sender).await.unwrap();
+        let transport = Transport::start(config, sender.clone()).await.unwrap();
         let store = BlobStore::open(&Layout::new(folder.path())).await.unwrap();
-        let asked = Arc::new(AtomicUsize::new(0));
-        tokio::spawn(serve(transport.clone(), store.clone(), trick, asked.clone()));
-        Self { folder, key: identity.key(), transport, store, asked, _inputs: inputs }
+        // So slow that a repair would outlast the patience of a test.
+        let limits = Limits { repair: Some(Limit::At(64 << 10)), ..Limits::default() };
+        let (exchange, tricks) = (Exchange::new(transport, store, limits, sender), Arc::<AtomicUsize>::default());
+        let protocol = if matches!(trick, Trick::Older) { Protocol::Blobs } else { Protocol::Pieces };
+        let (mut incoming, serving, counted) = (exchange.transport.accept(protocol), exchange.clone(), tricks.clone());
+        tokio::spawn(async move {
+            while let Some((from, stream)) = incoming.next().await {
+                match trick {
+                    Trick::None => tokio::spawn(provide::answer(serving.clone(), from, stream)),
+                    Trick::Older => tokio::spawn(streaming::answer(serving.clone(), stream)),
+                    _ => tokio::spawn(play(trick, counted.clone(), serving.clone(), from, stream)),
+                };
+            }
+        });
+        Self { folder, key: identity.key(), exchange, tricks, inputs }
     }
 
-    fn peer(&self) -> Peer {
-        Peer { key: self.key, addresses: vec![self.transport.listen_address().to_string()] }
+    fn store(&self) -> &BlobStore {
+        self.exchange.store()
     }
 
     async fn holds(&self, bytes: &[u8]) -> BlobHash {
-        self.store.import_reader(bytes, u64::MAX).await.unwrap().0
+        self.store().import_reader(bytes, u64::MAX).await.unwrap().0
     }
 
-    async fn fetches(&self, hash: BlobHash, size: u64, from: &[&Node]) -> Result<Fetched, FetchError> {
-        let (sender, sources) = mpsc::unbounded_channel();
-        from.iter().for_each(|node| sender.send(node.key).unwrap());
-        timeout(PATIENCE, fetch(&self.transport, &self.store, hash, size, sources)).await.expect("a fetch has an end")
-    }
-}
-
-async fn serve(transport: Transport, store: BlobStore, trick: Trick, asked: Arc<AtomicUsize>) {
-    if let Trick::None = trick {
-        return provide::serve(&transport, store).await;
-    }
-    let mut incoming = transport.accept(Protocol::Blobs);
-    while let Some((_, mut stream)) = incoming.next().await {
-        asked.fetch_add(1, Ordering::SeqCst);
-        let store = store.clone();
-        tokio::spawn(async move {
-            let (mut near, far) = tokio::io::duplex(64 << 10);
-            tokio::spawn(async move {
-                let (reader, writer) = tokio::io::split(far);
-                let halves = (Receiver::new(reader, PATIENCE), Sender::new(writer, PATIENCE));
-                let mut pair = Pair::new(0, halves.0, halves.1, EventSender::DEFAULT);
-                let Ok(Request::Get(request)) = pair.read_request().await else { return };
-                let _ = handle_get(pair, store.iroh().clone().into(), request).await;
-            });
-            let mut request = Vec::new();
-            stream.read_to_end(&mut request).await.unwrap();
-            near.write_all(&request).await.unwrap();
-            near.shutdown().await.unwrap();
-            let mut at = 0;
-            let mut buffer = vec![0; 16 << 10];
-            loop {
-                let read = near.read(&mut buffer).await.unwrap();
-                let bytes = &mut buffer[..read];
-                let here = at..at + read as u64;
-                match trick {
-                    Trick::Cut(place) if place < here.end => return,
-                    Trick::Stall(place) if place < here.end => return std::future::pending().await,
-                    Trick::Flip(place) if here.contains(&place) => bytes[(place - at) as usize] ^= 1,
-                    _ => {}
-                }
-                if read == 0 || stream.write_all(bytes).await.is_err() || stream.flush().await.is_err() {
-                    let _ = stream.shutdown().await;
-                    return;
-                }
-                at = here.end;
-            }
-        });
-    }
-}
-
-fn acquaint(nodes: &[&Node]) {
-    let peers: Vec<Peer> = nodes.iter().map(|node| node.peer()).collect();
-    nodes.iter().for_each(|node| node.transport.set_members(peers.clone()));
-}
-
-fn noise(length: u64, seed: u8) -> Vec<u8> {
-    let mut bytes = vec![0; usize::try_from(length).unwrap()];
-    blake3::Hasher::new().update(&[seed]).finalize_xof().fill(&mut bytes);
-    bytes
-}
-
-async fn assert_whole(node: &Node, bytes: &[u8]) {
-    let hash = BlobHash::of(bytes);
-    assert!(node.store.has(&hash));
-    let path = node.store.make_executable(&hash).await.unwrap();
-    assert!(std::fs::read(path).unwrap() == bytes, "other bytes");
-}
-
-#[tokio::test]
-async fn a_blob_passes_from_store_to_store_to_store() {
-    let [one, two, three] =
-        [Node::start(Trick::None).await, Node::start(Trick::None).await, Node::start(Trick::None).await];
-    acquaint(&[&one, &two, &three]);
-    for (seed, size) in [(1, 1), (2, 16 << 10), (3, (16 << 10) + 1), (4, MIB + 1), (5, 40 * MIB + 12_345)] {
-        let bytes = noise(size, seed);
-        let hash = one.holds(&bytes).await;
-        let fetched = two.fetches(hash, size, &[&one]).await.unwrap();
-        assert!(fetched.moved >= size && fetched.moved < size + size / 50 + 10_000, "{fetched:?} for {size}");
-        assert_whole(&two, &bytes).await;
-        three.fetches(hash, size, &[&one, &two]).await.unwrap();
-        assert_whole(&three, &bytes).await;
-        assert_eq!(three.fetches(hash, size, &[&one]).await.unwrap(), Fetched { moved: 0 });
-    }
-}
-
-#[tokio::test]
-async fn a_transfer_that_was_cut_goes_on_where_it_stopped() {
-    let (cutter, honest, one) =
-        (Node::start(Trick::Cut(10 * MIB)).await, Node::start(Trick::None).await, Node::start(Trick::None).await);
-    acquaint(&[&cutter, &honest, &one]);
-    let (size, bytes) = (15 * MIB, noise(15 * MIB, 1));
-    let hash = cutter.holds(&bytes).await;
-    honest.holds(&bytes).await;
-    let error = one.fetches(hash, size, &[&cutter]).await.unwrap_err();
-    assert!(
-        matches!(&error, FetchError::NoGiver { failures, .. } if matches!(failures[..], [(_, GiverFault::Broken(_))]))
-    );
-    assert!(!one.store.has(&hash) && one.store.list().is_empty(), "a part is not listed");
-
-    // Also after a restart of the node.
-    one.store.shutdown().await;
-    let Node { folder, key, transport, asked, _inputs, .. } = one;
-    let store = BlobStore::open(&Layout::new(folder.path())).await.unwrap();
-    let one = Node { folder, key, transport, store, asked, _inputs };
-    let fetched = one.fetches(hash, size, &[&honest]).await.unwrap();
-    assert!(fetched.moved < 6 * MIB, "{fetched:?}: nearly 10 MiB were here");
-    assert_whole(&one, &bytes).await;
-}
-
-#[tokio::test]
-async fn a_member_that_sends_wrong_bytes_is_not_asked_again() {
-    let (liar, honest, one) =
-        (Node::start(Trick::Flip(5 * MIB)).await, Node::start(Trick::None).await, Node::start(Trick::None).await);
-    acquaint(&[&liar, &honest, &one]);
-    let (size, bytes) = (40 * MIB, noise(40 * MIB, 1));
-    let hash = liar.holds(&bytes).await;
-    let error = one.fetches(hash, size, &[&liar]).await.unwrap_err();
-    assert!(
-        matches!(&error, FetchError::NoGiver { failures, .. } if matches!(failures[..], [(_, GiverFault::Wrong(_))]))
-    );
-    assert!(error.to_string().contains(&liar.key.short()), "{error}");
-    assert!(!one.store.has(&hash));
-    assert_eq!(liar.asked.load(Ordering::SeqCst), 1);
-
-    honest.holds(&bytes).await;
-    one.fetches(hash, size, &[&liar, &honest]).await.unwrap();
-    assert_whole(&one, &bytes).await;
-    assert_eq!(liar.asked.load(Ordering::SeqCst), 2);
-}
-
-#[tokio::test]
-async fn a_member_that_claims_another_size_is_wrong() {
-    let (liar, one) = (Node::start(Trick::Flip(1)).await, Node::start(Trick::None).await);
-    acquaint(&[&liar, &one]);
-    let bytes = noise(MIB, 1);
-    let hash = liar.holds(&bytes).await;
-    let error = one.fetches(hash, MIB, &[&liar]).await.unwrap_err();
-    let text = error.to_string();
-    assert!(text.contains("claims a size of 1048832 bytes; the blob has 1048576"), "{text}");
-}
-
-#[tokio::test]
-async fn a_member_that_dies_or_stalls_is_replaced() {
-    let (cutter, staller) = (Node::start(Trick::Cut(2 * MIB)).await, Node::start(Trick::Stall(2 * MIB)).await);
-    let (honest, one) = (Node::start(Trick::None).await, Node::start(Trick::None).await);
-    acquaint(&[&cutter, &staller, &honest, &one]);
-    let (size, bytes) = (40 * MIB, noise(40 * MIB, 1));
-    let hash = honest.holds(&bytes).await;
-    cutter.holds(&bytes).await;
-    staller.holds(&bytes).await;
-    one.fetches(hash, size, &[&cutter, &staller, &honest]).await.unwrap();
-    assert_whole(&one, &bytes).await;
-    assert_eq!((cutter.asked.load(Ordering::SeqCst), staller.asked.load(Ordering::SeqCst)), (1, 1));
-
-    // Its whole host goes while it gives.
-    let bytes = noise(64 * MIB, 2);
-    let hash = honest.holds(&bytes).await;
-    one.transport.set_members(vec![honest.peer(), staller.peer()]);
-    let givers = [&honest];
-    let fetching = one.fetches(hash, 64 * MIB, &givers);
-    let dying = async {
-        while !one.store.data_path(&hash).exists() {
-            tokio::time::sleep(Duration::from_millis(1)).await;
+    /// Gives how many bytes came over the network, or what was wrong with the sources.
+    async fn fetches(&self, bytes: &[u8], from: &[&Node]) -> Result<usize, Vec<(NodeKey, Fault)>> {
+        let (hash, before) = (BlobHash::of(bytes), self.exchange.traffic().received);
+        let fetch =
+            self.exchange.fetch(hash, bytes.len() as u64, from.iter().map(|node| node.key).collect(), Urgency::Awaited);
+        if let Err(error) = timeout(PATIENCE, fetch).await.expect("a fetch has an end") {
+            let FetchError::NoSource { faults, .. } = &*error else { panic!("{error}") };
+            assert!(faults.iter().all(|(node, _)| error.to_string().contains(&node.short())), "{error}");
+            assert!(!self.store().has(&hash));
+            return Err(faults.clone());
         }
-        honest.transport.stop().await;
-    };
-    let (fetched, ()) = tokio::join!(fetching, dying);
-    assert!(matches!(fetched.unwrap_err(), FetchError::NoGiver { .. }));
-    assert!(!one.store.has(&hash));
+        assert!(fs::read(self.path(WHOLE, bytes)).unwrap() == bytes, "other bytes");
+        Ok((self.exchange.traffic().received - before) as usize)
+    }
+
+    fn path(&self, folder: &str, bytes: &[u8]) -> std::path::PathBuf {
+        self.store().path(folder, &BlobHash::of(bytes), bytes.len() as u64)
+    }
+
+    fn damage(&self, folder: &str, bytes: &[u8], at: usize, len: usize) {
+        File::options()
+            .write(true)
+            .open(self.path(folder, bytes))
+            .unwrap()
+            .write_all_at(&vec![7; len], at as u64)
+            .unwrap();
+    }
+
+    async fn event(&mut self) -> BlobEvent {
+        loop {
+            if let Input::Blob(event) = timeout(PATIENCE, self.inputs.recv()).await.expect("an event in time").unwrap()
+            {
+                return event;
+            }
+        }
+    }
+
+    /// Nothing is left but its disk.
+    async fn restart(&mut self) {
+        let store = BlobStore::open(&Layout::new(self.folder.path())).await.unwrap();
+        self.exchange = Exchange::new(self.exchange.transport.clone(), store, Limits::default(), mpsc::channel(1).0);
+    }
+}
+
+/// Stands between an honest provider and its stream.
+async fn play(
+    trick: Trick,
+    count: Arc<AtomicUsize>,
+    exchange: Arc<Exchange>,
+    from: NodeKey,
+    stream: Stream,
+) -> std::io::Result<()> {
+    let (near, far) = tokio::io::duplex(64 << 10);
+    let ((mut replies, mut requests), (mut reader, mut writer)) = (tokio::io::split(near), stream.split());
+    tokio::spawn(provide::answer(exchange, from, far));
+    tokio::spawn(async move { tokio::io::copy(&mut reader, &mut requests).await.and(requests.shutdown().await) });
+    let (Trick::Cut(place) | Trick::Flip(place) | Trick::Stall(place)) = trick else { unreachable!() };
+    tokio::io::copy(&mut (&mut replies).take(place as u64), &mut writer).await?;
+    if let Ok(byte) = replies.read_u8().await {
+        count.fetch_add(1, Ordering::SeqCst);
+        match trick {
+            Trick::Flip(_) => drop(tokio::io::copy(&mut [byte ^ 1].chain(replies), &mut writer).await?),
+            Trick::Stall(_) => std::future::pending().await,
+            _ => {}
+        }
+    }
+    writer.shutdown().await
+}
+
+#[tokio::test]
+async fn blobs_of_every_size_pass_from_store_to_store_in_both_protocols() {
+    let [one, two, three] = members([Trick::Older, Trick::None, Trick::None]).await;
+    for (seed, size) in (0..).zip([0, 1, (16 << 10) + 1, 64 << 10, (64 << 10) + 1, 9 * MIB + 12_345]) {
+        let bytes = noise(size, seed);
+        one.holds(&bytes).await;
+        assert_eq!(two.fetches(&bytes, &[&one]).await, Ok(size));
+        let moved = three.fetches(&bytes, &[&one, &two]).await.unwrap();
+        assert!((size..size + size / 100 + 1_000).contains(&moved), "{moved} for {size}");
+        assert_eq!(three.fetches(&bytes, &[&one]).await, Ok(0));
+    }
+}
+
+#[tokio::test]
+async fn only_what_changed_is_moved() {
+    let [one, two] = members([Trick::None; 2]).await;
+    let (first, other) = (noise(8 * MIB, 1), noise(2 * MIB, 2));
+    let lines = |changed| (0..100_000).map(|n| format!("key{n} = {}\n", n == changed)).collect::<String>().into_bytes();
+    for base in [&first, &other, &lines(-1)] {
+        two.holds(base).await;
+    }
+    let inserted = [&first[..MIB], b"a few more bytes", &first[MIB..]].concat();
+    for bytes in [inserted, [&other[..], &first[3 * MIB..]].concat(), lines(50_000)] {
+        one.holds(&bytes).await;
+        let moved = two.fetches(&bytes, &[&one]).await.unwrap();
+        assert!(moved < 150_000, "{moved} of {}", bytes.len());
+    }
+}
+
+#[tokio::test]
+async fn a_damaged_base_or_manifest_costs_bytes_and_blames_nobody() {
+    let [one, two] = members([Trick::None; 2]).await;
+    let first = noise(4 * MIB, 1);
+    let second = [b"new", &first[..]].concat();
+    two.holds(&first).await;
+    one.holds(&second).await;
+    two.damage(WHOLE, &first, 0, MIB);
+    one.damage(MANIFESTS, &second, 100, 10);
+    let moved = two.fetches(&second, &[&one]).await.unwrap();
+    assert!((MIB..2 * MIB).contains(&moved), "{moved}");
+}
+
+#[tokio::test]
+async fn a_transfer_that_was_cut_goes_on_with_what_is_still_right() {
+    let [cutter, honest, mut one] = members([Trick::Cut(6 * MIB), Trick::None, Trick::None]).await;
+    let bytes = noise(8 * MIB, 1);
+    cutter.holds(&bytes).await;
+    honest.holds(&bytes).await;
+    assert!(matches!(one.fetches(&bytes, &[&cutter]).await.unwrap_err()[..], [(_, Fault::Broken(_))]));
+    assert_eq!(one.store().list(), [], "a part is not listed");
+    // More than what is missing, so that some of what was verified is hit.
+    one.damage(PARTS, &bytes, 0, 3 * MIB);
+    one.restart().await;
+    let moved = one.fetches(&bytes, &[&honest]).await.unwrap();
+    assert!((3 * MIB..6 * MIB).contains(&moved), "{moved}");
+    assert_eq!(one.store().parts_len().await, (0, 0));
+}
+
+#[tokio::test]
+async fn a_transfer_from_an_older_node_goes_on_where_it_stopped() {
+    let [older, one] = members([Trick::Older, Trick::None]).await;
+    let bytes = noise(3 * MIB, 1);
+    older.holds(&bytes).await;
+    fs::write(one.path(PARTS, &bytes).with_added_extension("stream"), &bytes[..2 * MIB + 5]).unwrap();
+    assert_eq!(one.fetches(&bytes, &[&older]).await, Ok(MIB));
+}
+
+#[tokio::test]
+async fn a_member_that_sends_wrong_bytes_or_a_wrong_manifest_is_not_asked_again() {
+    for place in [200, 40_000] {
+        let [liar, honest, one] = members([Trick::Flip(place), Trick::None, Trick::None]).await;
+        let bytes = noise(8 * MIB, 1);
+        let hash = liar.holds(&bytes).await;
+        assert!(matches!(one.fetches(&bytes, &[&liar]).await.unwrap_err()[..], [(_, Fault::Wrong(_))]));
+        assert_eq!(liar.tricks.load(Ordering::SeqCst), 1);
+        assert!(liar.store().has(&hash), "a complaint costs no sound copy");
+        honest.holds(&bytes).await;
+        one.fetches(&bytes, &[&liar, &honest]).await.unwrap();
+    }
+}
+
+#[tokio::test]
+async fn a_holder_learns_that_its_copy_is_damaged_and_mends_it() {
+    let [mut rotten, honest, one] = members([Trick::None; 3]).await;
+    let bytes = noise(4 * MIB, 1);
+    let hash = rotten.holds(&bytes).await;
+    honest.holds(&bytes).await;
+    rotten.damage(WHOLE, &bytes, MIB, 10);
+    one.fetches(&bytes, &[&rotten]).await.unwrap_err();
+    assert!(matches!(rotten.event().await, BlobEvent::Lost(lost) if lost == hash));
+    assert!(rotten.fetches(&bytes, &[&honest]).await.unwrap() < 100_000);
+}
+
+#[tokio::test]
+async fn members_that_die_or_stall_are_replaced() {
+    let nodes = members([Trick::Cut(100_000), Trick::Stall(100_000), Trick::Stall(0), Trick::None, Trick::None]).await;
+    let (bytes, sources) = (noise(8 * MIB, 1), nodes[..4].iter().collect::<Vec<_>>());
+    futures::future::join_all(sources.iter().map(|source| source.holds(&bytes))).await;
+    assert!(nodes[4].fetches(&bytes, &sources).await.unwrap() < 9 * MIB);
 }
 
 #[tokio::test]
 async fn what_nobody_has_fails_at_once_and_says_who_was_asked() {
-    let (one, two, gone) =
-        (Node::start(Trick::None).await, Node::start(Trick::None).await, Node::start(Trick::None).await);
-    acquaint(&[&one, &two, &gone]);
-    gone.transport.stop().await;
-    let hash = BlobHash::of(b"never seen");
-    let error = one.fetches(hash, 10, &[&two, &gone]).await.unwrap_err();
-    let FetchError::NoGiver { failures, .. } = &error else { panic!("{error}") };
-    assert!(failures.contains(&(two.key, GiverFault::Lacks)), "{error}");
-    assert!(failures.iter().any(|(key, fault)| *key == gone.key && matches!(fault, GiverFault::Broken(_))), "{error}");
-    let error = one.fetches(hash, 10, &[]).await.unwrap_err();
-    assert!(error.to_string().contains("none is known to have it"), "{error}");
-}
-
-#[tokio::test]
-async fn a_part_that_was_damaged_on_the_disk_never_becomes_whole() {
-    let (cutter, honest, one) =
-        (Node::start(Trick::Cut(2 * MIB)).await, Node::start(Trick::None).await, Node::start(Trick::None).await);
-    acquaint(&[&cutter, &honest, &one]);
-    let (size, bytes) = (4 * MIB, noise(4 * MIB, 1));
-    let hash = cutter.holds(&bytes).await;
-    honest.holds(&bytes).await;
-    one.fetches(hash, size, &[&cutter]).await.unwrap_err();
-    let file = std::fs::File::options().write(true).open(one.store.data_path(&hash)).unwrap();
-    std::os::unix::fs::FileExt::write_all_at(&file, b"damage", MIB).unwrap();
-    let error = one.fetches(hash, size, &[&honest]).await.unwrap_err();
-    assert!(matches!(error, FetchError::Here(BlobError::Damaged { .. })), "{error}");
-    assert!(!one.store.has(&hash));
-}
-
-#[tokio::test]
-async fn only_whole_blobs_are_given() {
-    let (cutter, part, one) =
-        (Node::start(Trick::Cut(2 * MIB)).await, Node::start(Trick::None).await, Node::start(Trick::None).await);
-    acquaint(&[&cutter, &part, &one]);
-    let hash = cutter.holds(&noise(4 * MIB, 1)).await;
-    part.fetches(hash, 4 * MIB, &[&cutter]).await.unwrap_err();
-    let error = one.fetches(hash, 4 * MIB, &[&part]).await.unwrap_err();
-    assert!(matches!(&error, FetchError::NoGiver { failures, .. } if failures[..] == [(part.key, GiverFault::Lacks)]));
-}
-
-async fn event(inputs: &mut mpsc::Receiver<Input>) -> BlobEvent {
-    match timeout(PATIENCE, inputs.recv()).await.expect("no event in time") {
-        Some(Input::Blob(event)) => event,
-        other => panic!("unexpected {other:?}"),
+    let [one, two, older, gone] = members([Trick::None, Trick::None, Trick::Older, Trick::None]).await;
+    gone.exchange.transport.stop().await;
+    for bytes in [noise(10, 1), noise(MIB, 1)] {
+        let faults = BTreeMap::from_iter(one.fetches(&bytes, &[&two, &older, &gone]).await.unwrap_err());
+        assert_eq!((&faults[&two.key], &faults[&older.key]), (&Fault::Lacks, &Fault::Lacks));
+        assert!(matches!(faults[&gone.key], Fault::Broken(_)));
+        assert_eq!(one.fetches(&bytes, &[]).await, Err(Vec::new()));
     }
 }
 
 #[tokio::test]
 async fn the_shell_reports_what_has_become_of_each_request() {
-    let (staller, honest, one) =
-        (Node::start(Trick::Stall(0)).await, Node::start(Trick::None).await, Node::start(Trick::None).await);
-    acquaint(&[&staller, &honest, &one]);
-    let bytes = noise(3 * MIB, 1);
+    let [staller, honest, mut one] = members([Trick::Stall(0), Trick::None, Trick::None]).await;
+    let (bytes, size) = (noise(8 * MIB, 1), 8 * MIB as u64);
     let hash = honest.holds(&bytes).await;
-    staller.holds(&bytes).await;
-    let (sender, mut inputs) = mpsc::channel(16);
-    let mut shell = BlobShell::new(one.transport.clone(), one.store.clone(), sender);
-    shell.report_holding().await;
-    assert!(matches!(event(&mut inputs).await, BlobEvent::Holding(held) if held.is_empty()));
-
+    let mut shell = BlobShell::new(one.exchange.clone());
+    shell.report_holding().await.unwrap();
+    assert!(matches!(one.event().await, BlobEvent::Holding(held) if held.is_empty()));
     shell.make_executable(hash);
-    assert!(
-        matches!(event(&mut inputs).await, BlobEvent::ExecutableFailed(of, why) if of == hash && why.contains("not on this node"))
-    );
+    assert!(matches!(one.event().await, BlobEvent::Lost(of) if of == hash));
 
-    // The second call adds a source to the fetch under way; it is reported once.
-    shell.fetch(hash, 3 * MIB, vec![staller.key]);
-    shell.fetch(hash, 3 * MIB, vec![staller.key, honest.key]);
-    assert!(matches!(event(&mut inputs).await, BlobEvent::Stored(of, size) if (of, size) == (hash, 3 * MIB)));
-    assert_eq!(staller.asked.load(Ordering::SeqCst), 1);
-    shell.make_executable(hash);
-    assert!(matches!(event(&mut inputs).await, BlobEvent::Executable(of) if of == hash));
-
-    shell.sweep(hash);
-    let deadline = tokio::time::Instant::now() + PATIENCE;
-    while one.store.has(&hash) {
-        assert!(tokio::time::Instant::now() < deadline, "not swept");
-        tokio::task::yield_now().await;
+    // The second call adds a source and lifts the limit; the fetch is reported once.
+    shell.fetch(hash, size, vec![staller.key], Urgency::Repair);
+    shell.fetch(hash, size, vec![staller.key, honest.key], Urgency::Awaited);
+    assert!(matches!(one.event().await, BlobEvent::Stored(of, len) if (of, len) == (hash, size)));
+    let executable = Layout::new(one.folder.path()).executable(&hash);
+    for _ in 0..2 {
+        shell.sweep(hash, Sweep::Executable);
+        shell.make_executable(hash);
+        assert!(matches!(one.event().await, BlobEvent::Executable(of) if of == hash) && executable.exists());
     }
-    assert!(!Layout::new(one.folder.path()).executable(&hash).exists());
-    let unknown = BlobHash::of(b"unknown");
-    shell.fetch(unknown, 7, vec![honest.key]);
+    shell.sweep(hash, Sweep::Blob);
+    shell.fetch(hash, size, Vec::new(), Urgency::Awaited);
+    assert!(matches!(one.event().await, BlobEvent::Lost(of) if of == hash));
     assert!(
-        matches!(event(&mut inputs).await, BlobEvent::FetchFailed(of, why) if of == unknown && why.contains("does not have it"))
+        matches!(one.event().await, BlobEvent::FetchFailed(of, why) if of == hash && why.contains("none is known"))
     );
-    assert!(inputs.try_recv().is_err(), "nothing is reported twice");
+    assert!(!executable.exists());
 }

@@ -3,6 +3,7 @@
 use std::os::unix::fs::PermissionsExt;
 use std::pin::Pin;
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use bytes::Bytes;
 use nix::mount::{MsFlags, mount, umount};
@@ -11,7 +12,7 @@ use tokio::io::AsyncRead;
 use tokio::time::{Instant, sleep};
 
 use super::*;
-use crate::blobs::import::CHUNK_LEN;
+use crate::blobs::noise;
 use crate::skip::skip;
 
 const PATIENCE: Duration = Duration::from_secs(30);
@@ -23,11 +24,8 @@ async fn store() -> (TempDir, BlobStore) {
     (folder, store)
 }
 
-/// Bytes that compress to nothing and differ everywhere.
-fn noise(length: usize, seed: u8) -> Vec<u8> {
-    let mut bytes = vec![0; length];
-    blake3::Hasher::new().update(&[seed]).finalize_xof().fill(&mut bytes);
-    bytes
+fn data_path(store: &BlobStore, hash: &BlobHash) -> PathBuf {
+    store.path(WHOLE, hash, 1 << 20)
 }
 
 fn files_in(folder: PathBuf) -> usize {
@@ -68,7 +66,6 @@ async fn blobs_of_every_size_are_taken_in_and_outlive_the_node() {
     // The same again changes nothing.
     store.import_reader(&noise(1024, 2)[..], ANY_SIZE).await.unwrap();
     assert_eq!(store.list(), expected);
-    store.shutdown().await;
     drop(store);
     let again = BlobStore::open(&Layout::new(folder.path())).await.unwrap();
     assert_eq!(again.list(), expected);
@@ -81,7 +78,7 @@ async fn an_acknowledged_blob_is_on_the_disk() {
     let small = store.import_reader(&b"small"[..], ANY_SIZE).await.unwrap();
     let large = store.import_reader(&noise(1 << 20, 1)[..], ANY_SIZE).await.unwrap();
     let copy = tempfile::tempdir().unwrap();
-    for part in ["blobs/data", "blobs"] {
+    for part in ["blobs/whole", "blobs"] {
         fs::create_dir_all(copy.path().join(part)).unwrap();
         for entry in fs::read_dir(folder.path().join(part)).unwrap() {
             let entry = entry.unwrap();
@@ -104,7 +101,7 @@ async fn what_is_too_long_leaves_nothing() {
     let error = store.import_reader(&bytes[..], (1 << 20) - 1).await.unwrap_err();
     assert!(matches!(error, BlobError::TooLong(max) if max == (1 << 20) - 1), "{error}");
     assert_eq!(store.list(), []);
-    assert_eq!(files_in(folder.path().join("blobs/temp")) + files_in(folder.path().join("blobs/data")), 0);
+    assert_eq!(files_in(folder.path().join("blobs/temp")) + files_in(folder.path().join("blobs/whole")), 0);
     store.import_reader(&bytes[..], 1 << 20).await.unwrap();
 }
 
@@ -134,19 +131,19 @@ async fn an_upload_that_breaks_off_leaves_nothing() {
 }
 
 #[tokio::test]
-async fn a_removed_blob_is_gone_at_once_and_leaves_the_disk_soon() {
+async fn a_removed_blob_is_gone_at_once() {
     let folder = tempfile::tempdir().unwrap();
     let layout = Layout::new(folder.path());
-    let store = BlobStore::open_collecting(&layout, Duration::from_millis(50)).await.unwrap();
+    let store = BlobStore::open(&layout).await.unwrap();
     let (kept, _) = store.import_reader(&noise(1 << 20, 1)[..], ANY_SIZE).await.unwrap();
     let (gone, _) = store.import_reader(&noise(1 << 20, 2)[..], ANY_SIZE).await.unwrap();
     store.make_executable(&gone).await.unwrap();
-    store.remove(&gone).await.unwrap();
-    store.remove(&gone).await.unwrap();
+    store.remove(gone).await.unwrap();
+    store.remove(gone).await.unwrap();
     assert_eq!(store.list(), [(kept, 1 << 20)]);
     assert!(!layout.executable(&gone).exists());
-    until("its file gone", || !store.data_path(&gone).exists()).await;
-    assert!(store.data_path(&kept).exists());
+    assert!(!data_path(&store, &gone).exists());
+    assert!(data_path(&store, &kept).exists());
     store.make_executable(&kept).await.unwrap();
     // And it can come again.
     store.import_reader(&noise(1 << 20, 2)[..], ANY_SIZE).await.unwrap();
@@ -154,13 +151,23 @@ async fn a_removed_blob_is_gone_at_once_and_leaves_the_disk_soon() {
 }
 
 #[tokio::test]
-async fn a_store_in_use_or_damaged_is_refused_by_name() {
+async fn parts_go_when_nobody_holds_them_and_they_are_old_or_too_many() {
     let (folder, store) = store().await;
+    let open = async |seed| store.open_part(Manifest::of(&noise(100_000, seed)[..]).unwrap()).await.unwrap();
+    let _held = open(0).await;
+    for seed in 1..20 {
+        open(seed).await;
+    }
+    store.remove_parts(PATIENCE * 100).await;
+    assert_eq!(files_in(folder.path().join("blobs/parts")), 1 + 8);
+    store.remove_parts(Duration::ZERO).await;
+    assert_eq!(files_in(folder.path().join("blobs/parts")), 1);
+}
+
+#[tokio::test]
+async fn a_damaged_store_of_an_earlier_version_is_refused_by_name() {
+    let (folder, _) = store().await;
     let layout = Layout::new(folder.path());
-    let error = BlobStore::open(&layout).await.unwrap_err();
-    assert!(error.to_string().contains(&layout.blobs().display().to_string()), "{error}");
-    store.shutdown().await;
-    drop(store);
     fs::write(layout.blobs().join("blobs.db"), b"this is no database, and it is long enough to see").unwrap();
     let error = BlobStore::open(&layout).await.unwrap_err();
     assert!(matches!(error, BlobError::Open { .. }), "{error}");
@@ -170,8 +177,7 @@ async fn a_store_in_use_or_damaged_is_refused_by_name() {
 async fn a_blob_whose_file_was_cut_is_taken_for_lost() {
     let (folder, store) = store().await;
     let (hash, _) = store.import_reader(&noise(1 << 20, 1)[..], ANY_SIZE).await.unwrap();
-    let data = store.data_path(&hash);
-    store.shutdown().await;
+    let data = data_path(&store, &hash);
     drop(store);
     File::options().write(true).open(&data).unwrap().set_len(1000).unwrap();
     let store = BlobStore::open(&Layout::new(folder.path())).await.unwrap();
@@ -208,7 +214,7 @@ async fn damaged_executables_are_found_at_a_start_and_made_again() {
     flip_a_byte(&layout.executable(&hashes[1]));
     fs::set_permissions(layout.executable(&hashes[2]), fs::Permissions::from_mode(0o755)).unwrap();
     // The blob of the last one is gone as well.
-    store.remove(&hashes[3]).await.unwrap();
+    store.remove(hashes[3]).await.unwrap();
     fs::write(layout.executable(&hashes[3]), b"something else").unwrap();
     fs::write(layout.executables().join("README"), b"not ours").unwrap();
 
@@ -231,7 +237,7 @@ async fn damaged_executables_are_found_at_a_start_and_made_again() {
 async fn a_blob_damaged_on_the_disk_becomes_no_executable() {
     let (folder, store) = store().await;
     let (hash, _) = store.import_reader(&noise(1 << 20, 1)[..], ANY_SIZE).await.unwrap();
-    flip_a_byte(&store.data_path(&hash));
+    flip_a_byte(&data_path(&store, &hash));
     let error = store.make_executable(&hash).await.unwrap_err();
     assert!(matches!(error, BlobError::Damaged { .. }), "{error}");
     assert!(!store.has(&hash), "it is not said to be here any more");
@@ -277,7 +283,6 @@ async fn an_import_stops_before_the_disk_is_full() {
     assert!(error.to_string().contains("full"), "{error}");
     until("an empty folder", || files_in(disk.0.path().join("blobs/temp")) == 0).await;
     store.import_reader(&noise(4 << 20, 1)[..], ANY_SIZE).await.unwrap();
-    store.shutdown().await;
 }
 
 #[tokio::test]
@@ -302,7 +307,6 @@ async fn a_disk_that_takes_no_more_files_refuses_blobs_and_keeps_those_it_has() 
     for hash in &kept {
         store.make_executable(hash).await.unwrap();
     }
-    store.shutdown().await;
 }
 
 /// Hands out bytes, and at some point has filled the disk itself.
@@ -336,7 +340,7 @@ async fn a_disk_that_others_fill_fails_the_import_and_not_the_store() {
     let store = BlobStore::open(&Layout::new(disk.0.path())).await.unwrap();
     let (kept, _) = store.import_reader(&noise(1 << 20, 9)[..], ANY_SIZE).await.unwrap();
     let filler = disk.0.path().join("filler");
-    let reader = Filler { bytes: noise(24 << 20, 1), at: 0, fill_at: (6 << 20) + CHUNK_LEN, filler: filler.clone() };
+    let reader = Filler { bytes: noise(24 << 20, 1), at: 0, fill_at: (6 << 20) + (64 << 10), filler: filler.clone() };
     let error = store.import_reader(reader, ANY_SIZE).await.unwrap_err();
     assert!(matches!(error, BlobError::Full { .. }), "{error}");
     until("an empty folder", || files_in(disk.0.path().join("blobs/temp")) == 0).await;
@@ -344,5 +348,4 @@ async fn a_disk_that_others_fill_fails_the_import_and_not_the_store() {
     assert!(store.has(&kept));
     let (hash, _) = store.import_reader(&noise(4 << 20, 2)[..], ANY_SIZE).await.unwrap();
     store.make_executable(&hash).await.unwrap();
-    store.shutdown().await;
 }

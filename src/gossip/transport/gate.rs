@@ -20,6 +20,7 @@ use crate::ids::NodeKey;
 use crate::node::identity::Identity;
 
 use super::address::node_key;
+use super::batched::Batched;
 use super::conduct::Conduct;
 use super::counters::{Tally, count};
 use super::handler::{Arrived, Handler, OpenRequest};
@@ -121,7 +122,8 @@ pub(super) fn swarm(
             let mut streams = yamux::Config::default();
             streams.set_max_num_streams(STREAMS_PER_CONNECTION_MAX);
             let secure = noise::Config::new(keypair)?;
-            Ok(Tcp::new().upgrade(Version::V1Lazy).authenticate(secure).multiplex(streams))
+            let tcp = Tcp::new().map(|stream, _| Batched::new(stream.0));
+            Ok(tcp.upgrade(Version::V1Lazy).authenticate(secure).multiplex(streams))
         })
         .map_err(|error| setup(&error))?;
     let Ok(builder) = builder.with_behaviour(|_| gate);

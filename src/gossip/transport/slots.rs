@@ -12,7 +12,7 @@ use super::Protocol;
 
 /// How many streams one connection may carry in both directions, whatever they are for: all the slots below, both ways, and
 /// a few that are about to go. An unread stream takes up to 256 KiB (yamux).
-pub const STREAMS_PER_CONNECTION_MAX: usize = 384;
+pub const STREAMS_PER_CONNECTION_MAX: usize = 448;
 
 /// How many streams a member may have open here at once.
 pub(super) const fn slots_of(protocol: Protocol) -> usize {
@@ -23,8 +23,10 @@ pub(super) const fn slots_of(protocol: Protocol) -> usize {
         Protocol::Join => 2,
         // One newcomer is on trial at a time; the next one after that.
         Protocol::Life => 2,
-        // Twice what the provider serves one member at a time, as those that end overlap with those that begin.
-        Protocol::Blobs => 32,
+        // Several for each fetch, as those that end overlap with those that begin.
+        Protocol::Blobs | Protocol::Pieces => 32,
+        // One for each `narun image` that runs at this moment.
+        Protocol::Stores => 16,
         // A follower of logs holds one for as long as somebody looks.
         Protocol::Logs => 32,
         // One for each person who looks at a service at this moment.
@@ -84,8 +86,9 @@ mod tests {
 
     #[test]
     fn a_connection_carries_all_slots_both_ways() {
-        use Protocol::{Blobs, Gossip, Join, Ledger, Life, Logs, Sessions, Usage};
-        let all: usize = [Gossip, Join, Life, Blobs, Logs, Usage, Sessions, Ledger].into_iter().map(slots_of).sum();
+        use Protocol::{Blobs, Gossip, Join, Ledger, Life, Logs, Pieces, Sessions, Stores, Usage};
+        let all: usize =
+            [Gossip, Join, Life, Blobs, Pieces, Stores, Logs, Usage, Sessions, Ledger].into_iter().map(slots_of).sum();
         assert!(2 * all <= STREAMS_PER_CONNECTION_MAX, "{all}");
     }
 }

@@ -8,7 +8,8 @@ use rand_chacha::ChaCha8Rng;
 
 use super::effect::Effect;
 use super::input::BlobEvent;
-use crate::blobs::plan::{Holders, keepers};
+use crate::blobs::inventory::{Item, Reason};
+use crate::blobs::plan::{Sweep, Urgency};
 use crate::exec::backoff::Backoff;
 use crate::ids::{BlobHash, NodeKey};
 use crate::time::Mono;
@@ -16,6 +17,9 @@ use crate::time::Mono;
 /// How long a blob that nothing refers to stays: an upload comes before the revision that names it, and a service that was
 /// deleted by mistake is soon deployed again.
 const SWEEP_AFTER: Duration = Duration::from_secs(15 * 60);
+
+/// How long an upload is safe from the size limit and from `narun image gc`, unless its deploy or job comes sooner.
+const UPLOAD_SAFE_FOR: Duration = Duration::from_secs(10 * 60);
 
 /// What the rest of the cluster has to do with one blob.
 #[derive(Clone, Debug, Default)]
@@ -29,7 +33,18 @@ pub(super) struct Need {
 }
 
 #[derive(Debug)]
+struct Held {
+    size: u64,
+    /// [`Copies::uses`] when it was stored, or last needed for a program here.
+    last_use: u64,
+    unreferenced_since: Option<Mono>,
+    /// Set until the first reference after an upload.
+    uploaded_at: Option<Mono>,
+}
+
+#[derive(Debug)]
 struct Fetch {
+    urgency: Urgency,
     backoff: Backoff,
     /// Whom the store was told to ask; empty while no fetch is under way.
     asked: BTreeSet<NodeKey>,
@@ -56,8 +71,12 @@ pub(super) struct Copies {
     known: bool,
     /// Up to when deadlines were looked at.
     looked_at: Mono,
-    held: BTreeMap<BlobHash, u64>,
-    unreferenced_since: BTreeMap<BlobHash, Mono>,
+    held: BTreeMap<BlobHash, Held>,
+    /// Counts uses of blobs, to order them.
+    uses: u64,
+    /// The blobs that were referred to at the last look; none until this node has caught up. Any other is a new one, whose
+    /// first copies somebody may wait for.
+    referred: Option<BTreeSet<BlobHash>>,
     fetches: BTreeMap<BlobHash, Fetch>,
     executables: BTreeMap<BlobHash, Executable>,
 }
@@ -68,12 +87,13 @@ impl Copies {
         match event {
             BlobEvent::Holding(blobs) => {
                 self.known = true;
-                self.held.extend(blobs);
+                blobs.into_iter().for_each(|(hash, size)| self.hold(hash, size, None));
             }
-            BlobEvent::Stored(hash, size) => {
-                self.held.insert(hash, size);
-                self.fetches.remove(&hash);
-                self.unreferenced_since.remove(&hash);
+            // A fetch that was given more holders just as it ended is reported twice.
+            BlobEvent::Stored(hash, _) if self.holds(&hash) => {}
+            BlobEvent::Stored(hash, size) | BlobEvent::Uploaded(hash, size) => {
+                let is_for_user = self.fetches.remove(&hash).is_none();
+                self.hold(hash, size, is_for_user.then_some(now));
             }
             BlobEvent::Lost(hash) => {
                 self.held.remove(&hash);
@@ -86,6 +106,8 @@ impl Copies {
                     fetch.error = Some(error);
                 }
             }
+            // It was swept while it was made.
+            BlobEvent::Executable(hash) if self.known && !self.holds(&hash) => {}
             BlobEvent::Executable(hash) => {
                 self.executables.insert(hash, Executable::Ready);
             }
@@ -94,6 +116,11 @@ impl Copies {
                 self.executables.insert(hash, Executable::Failed { again_at: now + EXECUTABLE_AGAIN, error });
             }
         }
+    }
+
+    fn hold(&mut self, hash: BlobHash, size: u64, uploaded_at: Option<Mono>) {
+        self.uses += 1;
+        self.held.insert(hash, Held { size, last_use: self.uses, unreferenced_since: None, uploaded_at });
     }
 
     /// A program could not be started: its executable is looked at again, and made anew if it is gone.
@@ -111,6 +138,29 @@ impl Copies {
     /// All blobs that are whole here, in order.
     pub(super) fn held(&self) -> impl Iterator<Item = BlobHash> {
         self.held.keys().copied()
+    }
+
+    /// The same with the reason for each, the least recently used first.
+    pub(super) fn items(&self, reason: impl Fn(&BlobHash) -> Reason) -> Vec<Item> {
+        let item = |(hash, held): (&BlobHash, &Held)| Item {
+            hash: *hash,
+            size: held.size,
+            has_executable: self.is_executable(hash),
+            reason: reason(hash),
+        };
+        let mut items: Vec<Item> = self.held.iter().map(item).collect();
+        items.sort_by_cached_key(|item| self.held[&item.hash].last_use);
+        items
+    }
+
+    /// Blobs and executables together, in bytes.
+    pub(super) fn size(&self) -> u64 {
+        self.held.iter().map(|(hash, held)| held.size * (1 + u64::from(self.is_executable(hash)))).sum()
+    }
+
+    /// Whether a deploy or a job for it may still come.
+    pub(super) fn is_fresh_upload(&self, now: Mono, hash: &BlobHash) -> bool {
+        self.held.get(hash).and_then(|held| held.uploaded_at).is_some_and(|at| now.since(at) < UPLOAD_SAFE_FOR)
     }
 
     /// Whether the store has said what it holds.
@@ -136,30 +186,38 @@ impl Copies {
         }
     }
 
-    /// Fetches, makes and sweeps what is due. `needs` are all blobs that kept revisions name; `nodes` are the members that can
-    /// hold copies, this one (`me`) among them.
+    /// Fetches and makes what is due. `needs` are all blobs that something refers to; `is_keeper` says of which this node
+    /// should hold a copy.
     pub(super) fn settle(
         &mut self,
         now: Mono,
-        me: NodeKey,
         needs: &BTreeMap<BlobHash, Need>,
-        nodes: &Holders,
+        is_keeper: impl Fn(&BlobHash) -> bool,
+        is_caught_up: bool,
     ) -> Vec<Effect> {
         if !self.known {
             return Vec::new();
         }
-        let mut effects = Vec::new();
+        let (mut effects, mut wanted) = (Vec::new(), BTreeSet::new());
         for (hash, need) in needs {
-            if self.holds(hash) {
+            let is_new = self.referred.as_ref().is_some_and(|referred| !referred.contains(hash));
+            if let Some(held) = self.held.get_mut(hash) {
+                self.uses += 1;
+                held.last_use = if need.to_run { self.uses } else { held.last_use };
+                held.uploaded_at.take_if(|_| is_new);
                 effects.extend(self.settle_executable(now, hash, need));
-            } else if need.to_run || keepers(hash, nodes).contains(&me) {
-                effects.extend(self.settle_fetch(now, hash, need));
-            } else {
-                self.fetches.remove(hash);
+            } else if need.to_run || is_keeper(hash) {
+                wanted.insert(*hash);
+                let fetch = self.fetches.entry(*hash).or_insert_with(|| Fetch::new(now));
+                effects.extend(fetch.settle(now, hash, need, need.to_run || is_new));
             }
         }
-        self.fetches.retain(|hash, _| needs.contains_key(hash));
-        effects.extend(self.sweep(now, needs));
+        self.fetches.retain(|hash, fetch| wanted.contains(hash) || fetch.is_under_way());
+        effects.extend(self.next_repair(now, needs));
+        for (hash, held) in &mut self.held {
+            held.unreferenced_since = held.unreferenced_since.or(Some(now)).filter(|_| !needs.contains_key(hash));
+        }
+        self.referred = is_caught_up.then(|| needs.keys().copied().collect());
         effects
     }
 
@@ -175,42 +233,34 @@ impl Copies {
         })
     }
 
-    fn settle_fetch(&mut self, now: Mono, hash: &BlobHash, need: &Need) -> Option<Effect> {
-        let fetch = self.fetches.entry(*hash).or_insert_with(|| Fetch {
-            backoff: Backoff::default(),
-            asked: BTreeSet::new(),
-            not_before: now,
-            in_vain: BTreeSet::new(),
-            error: None,
-        });
-        fetch.in_vain.retain(|node| need.holders.contains(node));
-        let news = need.holders.difference(&fetch.asked).next().is_some();
-        let is_untried = need.holders.difference(&fetch.in_vain).next().is_some();
-        let waiting = fetch.asked.is_empty() && now < fetch.not_before && !is_untried;
-        if !news || waiting {
+    /// Lost copies are replaced one after the other, the blob with the fewest copies first.
+    fn next_repair(&mut self, now: Mono, needs: &BTreeMap<BlobHash, Need>) -> Option<Effect> {
+        if self.fetches.values().any(|fetch| fetch.urgency == Urgency::Repair && fetch.is_under_way()) {
             return None;
         }
-        fetch.asked.extend(&need.holders);
-        Some(Effect::Fetch { hash: *hash, size: need.size, from: need.holders.iter().copied().collect() })
+        let waiting = self.fetches.iter_mut().filter_map(|(hash, fetch)| Some((hash, fetch, needs.get(hash)?)));
+        let due = waiting.filter(|(_, fetch, need)| fetch.is_due(now, need));
+        // One that fails must not keep the others waiting.
+        let (hash, fetch, need) = due.min_by_key(|(_, fetch, need)| {
+            (fetch.error.as_ref().map(|_| fetch.not_before), need.holders.len(), need.size)
+        })?;
+        Some(fetch.ask(hash, need))
     }
 
-    fn sweep(&mut self, now: Mono, needs: &BTreeMap<BlobHash, Need>) -> Vec<Effect> {
-        self.unreferenced_since.retain(|hash, _| !needs.contains_key(hash));
-        for hash in self.held.keys().filter(|hash| !needs.contains_key(*hash)) {
-            self.unreferenced_since.entry(*hash).or_insert(now);
+    /// Removes the blobs that nothing has referred to for [`SWEEP_AFTER`].
+    pub(super) fn sweep_unused(&mut self, now: Mono) -> Vec<Effect> {
+        let is_due = |held: &Held| held.unreferenced_since.is_some_and(|since| now.since(since) >= SWEEP_AFTER);
+        let due: Vec<BlobHash> = self.held.iter().filter(|(_, held)| is_due(held)).map(|(hash, _)| *hash).collect();
+        due.into_iter().map(|hash| self.sweep(hash, Sweep::Blob)).collect()
+    }
+
+    /// Removes a blob or its executable.
+    pub(super) fn sweep(&mut self, hash: BlobHash, what: Sweep) -> Effect {
+        self.executables.remove(&hash);
+        if what == Sweep::Blob {
+            self.held.remove(&hash);
         }
-        let due: Vec<BlobHash> = self
-            .unreferenced_since
-            .iter()
-            .filter(|(_, since)| now.since(**since) >= SWEEP_AFTER)
-            .map(|(hash, _)| *hash)
-            .collect();
-        for hash in &due {
-            self.held.remove(hash);
-            self.unreferenced_since.remove(hash);
-            self.executables.remove(hash);
-        }
-        due.into_iter().map(Effect::Sweep).collect()
+        Effect::Sweep(hash, what)
     }
 
     /// Whether [`Copies::settle`] has got something to do since this was asked last for no other reason than time.
@@ -227,7 +277,76 @@ impl Copies {
             Executable::Failed { again_at, .. } => Some(*again_at),
             Executable::Asked | Executable::Ready => None,
         });
-        let sweeps = self.unreferenced_since.values().map(|since| *since + SWEEP_AFTER);
+        let sweeps = self.held.values().filter_map(|held| Some(held.unreferenced_since? + SWEEP_AFTER));
         fetches.chain(executables).chain(sweeps).filter(|due| *due > now).min()
+    }
+}
+
+impl Fetch {
+    fn new(now: Mono) -> Self {
+        let (backoff, asked, in_vain) = Default::default();
+        Self { urgency: Urgency::Repair, backoff, asked, not_before: now, in_vain, error: None }
+    }
+
+    /// Begins it if something waits for it, or tells the store what has changed.
+    fn settle(&mut self, now: Mono, hash: &BlobHash, need: &Need, is_awaited: bool) -> Option<Effect> {
+        self.in_vain.retain(|node| need.holders.contains(node));
+        let is_raised = is_awaited && std::mem::replace(&mut self.urgency, Urgency::Awaited) == Urgency::Repair;
+        let asks = match self.is_under_way() {
+            true => is_raised || self.is_due(now, need),
+            false => self.urgency == Urgency::Awaited && self.is_due(now, need),
+        };
+        asks.then(|| self.ask(hash, need))
+    }
+
+    fn is_under_way(&self) -> bool {
+        !self.asked.is_empty()
+    }
+
+    /// Whether there is a holder to ask now.
+    fn is_due(&self, now: Mono, need: &Need) -> bool {
+        let pauses = !self.is_under_way() && now < self.not_before && need.holders.is_subset(&self.in_vain);
+        !need.holders.is_subset(&self.asked) && !pauses
+    }
+
+    fn ask(&mut self, hash: &BlobHash, need: &Need) -> Effect {
+        self.asked.extend(&need.holders);
+        Effect::Fetch {
+            hash: *hash,
+            size: need.size,
+            from: need.holders.iter().copied().collect(),
+            urgency: self.urgency,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rand::SeedableRng;
+
+    use super::Urgency::{Awaited, Repair};
+    use super::*;
+
+    #[test]
+    fn repairs_go_one_at_a_time_and_hold_up_nothing_that_is_awaited() {
+        let (mut copies, mut rng, now) = (Copies::default(), ChaCha8Rng::seed_from_u64(1), Mono(0));
+        let blob = |number| BlobHash([number; 32]);
+        let need = |holders| Need { size: 1, to_run: false, holders: (0..holders).map(|n| NodeKey([n; 32])).collect() };
+        let mut fetched = |event: Option<BlobEvent>, needs: &BTreeMap<BlobHash, Need>, is_keeper| -> Vec<_> {
+            event.into_iter().for_each(|event| copies.apply(now, event, &mut rng));
+            let fetch = |effect| {
+                if let Effect::Fetch { hash, urgency, .. } = effect { Some((hash.0[0], urgency)) } else { None }
+            };
+            copies.settle(now, needs, |_| is_keeper, true).into_iter().filter_map(fetch).collect()
+        };
+        let mut needs = BTreeMap::from([(blob(1), need(2)), (blob(2), need(1)), (blob(3), need(2))]);
+        assert_eq!(fetched(Some(BlobEvent::Holding(Vec::new())), &needs, false), []);
+        assert_eq!(fetched(None, &needs, true), [(2, Repair)], "the last copy first");
+        needs.insert(blob(4), need(1));
+        assert_eq!(fetched(None, &needs, true), [(4, Awaited)], "a deploy");
+        assert_eq!(fetched(Some(BlobEvent::FetchFailed(blob(2), String::new())), &needs, true), [(1, Repair)]);
+        needs.insert(blob(1), Need { to_run: true, ..need(2) });
+        assert_eq!(fetched(None, &needs, true), [(1, Awaited), (3, Repair)]);
+        assert_eq!(fetched(None, &needs, true), []);
     }
 }

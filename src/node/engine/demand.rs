@@ -32,6 +32,7 @@ pub(super) struct Demand {
     /// By service; none: what all jobs ask for.
     services: BTreeMap<Option<ServiceName>, Vec<Use>>,
     blobs: BTreeMap<BlobHash, Uses>,
+    knows_jobs: bool,
 }
 
 impl Demand {
@@ -42,7 +43,18 @@ impl Demand {
 
     /// All jobs together ask for this now.
     pub(super) fn set_jobs(&mut self, uses: Vec<Use>) {
+        self.knows_jobs = true;
         self.replace(None, uses);
+    }
+
+    /// Whether the ledger has said what jobs ask for.
+    pub(super) fn knows_jobs(&self) -> bool {
+        self.knows_jobs
+    }
+
+    /// What all jobs together ask for.
+    pub(super) fn of_jobs(&self) -> &[Use] {
+        self.services.get(&None).map_or(&[], Vec::as_slice)
     }
 
     fn replace(&mut self, name: Option<ServiceName>, uses: Vec<Use>) {

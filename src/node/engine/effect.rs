@@ -8,6 +8,9 @@ use std::fmt;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use super::references::{Reference, Referred};
+use crate::blobs::inventory::Inventory;
+use crate::blobs::plan::{Sweep, Urgency};
 use crate::crdt::admission::{Peer, Signed};
 use crate::crdt::secret::{Reader, Sealing};
 use crate::crdt::trust::Gone;
@@ -84,13 +87,15 @@ pub enum Effect {
         hash: BlobHash,
         /// Its size in bytes, as the revision says.
         size: u64,
-        /// Who holds it, best first.
+        /// Who holds it.
         from: Vec<NodeKey>,
+        /// Whether anything waits for it.
+        urgency: Urgency,
     },
     /// Make `bin/<hash>` out of a blob that is whole.
     MakeExecutable(BlobHash),
-    /// Nothing refers to this blob any more: remove it and its executable.
-    Sweep(BlobHash),
+    /// Remove what this node does not need any more.
+    Sweep(BlobHash, Sweep),
     /// Make a blob of the archive that an attempt has left in this working directory.
     StoreArchive(RunId, PathBuf),
     /// Find out which of these programs the host has, by their paths.
@@ -127,6 +132,22 @@ pub enum Effect {
 /// The answer to a request that was carried out.
 #[derive(Clone, PartialEq, Debug)]
 pub enum Response {
+    /// What this node stores after a cleanup.
+    Inventory {
+        /// What is left.
+        inventory: Inventory,
+        /// Bytes that are removed.
+        freed: u64,
+    },
+    /// All blobs that the cluster keeps.
+    References(BTreeMap<BlobHash, Referred>),
+    /// Revisions were released, or would be.
+    Released {
+        /// Those revisions.
+        references: BTreeSet<Reference>,
+        /// The blobs that only they referred to.
+        blobs: BTreeSet<BlobHash>,
+    },
     /// A revision was stored, or nothing had to be changed.
     Revised {
         /// The number of the current revision.

@@ -426,9 +426,10 @@ mod tests {
         assert_eq!((refusal.code, refusal.message.contains("`web`")), (RefusalCode::Conflict, true));
         assert_eq!(delete(&mut node, "conf", true), Ok(Response::Deleted { existed: true }));
         assert_eq!(delete(&mut node, "conf", false), Ok(Response::Deleted { existed: false }));
+        node.engine.demand.set_jobs(Vec::new());
         // Its blob stays for as long as a kept revision needs it.
         node.wait(std::time::Duration::from_secs(3600));
-        assert!(node.take(|effect| matches!(effect, Effect::Sweep(_)).then_some(())).is_empty());
+        assert!(node.take(|effect| matches!(effect, Effect::Sweep(..)).then_some(())).is_empty());
         node.request(Request::Restart { service: ServiceName::new("web").unwrap() }).unwrap();
         assert_eq!(given(&mut node), ["01"]);
     }

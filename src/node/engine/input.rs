@@ -5,7 +5,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use super::references::Release;
 use crate::blobs::image::Image;
+use crate::blobs::inventory::Cleanup;
 use crate::crdt::access::Right;
 use crate::crdt::admission::{Role, Signed};
 use crate::crdt::roster::Trouble;
@@ -79,10 +81,12 @@ pub enum NetworkEvent {
 /// What the blob store reports.
 #[derive(Clone, Debug)]
 pub enum BlobEvent {
-    /// All blobs that are whole on this node's disk, at start.
+    /// All blobs that are whole on this node's disk, at start; the oldest first.
     Holding(Vec<(BlobHash, u64)>),
-    /// This blob is whole, verified and durable here: imported or fetched. Size in bytes.
+    /// This blob is whole, verified and durable here. Size in bytes.
     Stored(BlobHash, u64),
+    /// The same for one that a user has brought, or would have if it had not been here.
+    Uploaded(BlobHash, u64),
     /// This blob is not on the disk any more: its bytes were damaged, or somebody removed them.
     Lost(BlobHash),
     /// A fetch gave up, with the reason; what was verified is kept for the next try.
@@ -174,6 +178,17 @@ pub enum Request {
     Submit(Box<Submission>),
     /// Say how a command is run beside an instance of this node.
     Exec(Box<Exec>),
+    /// Say what refers to blobs.
+    References,
+    /// Give up the blobs of revisions.
+    Release {
+        /// The revisions.
+        which: Release,
+        /// Only say what would happen.
+        dry_run: bool,
+    },
+    /// Remove blobs from this node, and say which are left.
+    CleanStore(Cleanup),
     /// Store a new revision of a service.
     Deploy(Box<Deploy>),
     /// Store a shared file, or new content for one.
@@ -379,12 +394,16 @@ impl Request {
         match self {
             Self::OwnRuns { .. }
             | Self::Prove
+            | Self::References
+            // It writes nothing, and helps when the disk is full.
+            | Self::CleanStore(_)
             | Self::SealFor(_)
             | Self::Exec(_)
             | Self::WhyWaits(_)
             | Self::Submit(_) => true,
             Self::Standing { shown, .. } => shown.is_empty(),
             Self::Deploy(deploy) => deploy.dry_run,
+            Self::Release { dry_run, .. } => *dry_run,
             _ => false,
         }
     }

@@ -44,9 +44,11 @@ mod node_settings;
 mod out;
 pub(crate) mod programs;
 mod readmodel;
+pub mod references;
 mod refreshes;
 mod requests;
 mod restore;
+mod retention;
 pub mod rollbacks;
 mod secrets;
 mod settle;
@@ -161,6 +163,8 @@ pub struct EngineConfig {
     pub user: String,
     /// How many jobs it runs at the same time.
     pub slots: u32,
+    /// The size that its blobs and executables should stay below, in bytes.
+    pub store_max: Option<u64>,
     /// The port where it answers the API by HTTPS for other hosts, if it does.
     pub http: Option<u16>,
     /// Most members that this node admits to: [`MEMBERS_MAX`], but for trials of larger clusters.
@@ -254,6 +258,8 @@ pub struct Engine {
     seats: BTreeMap<ServiceName, Vec<Seat>>,
     demand: Demand,
     copies: Copies,
+    overfull: Option<retention::Overfull>,
+    reports_overfull: bool,
     programs: Programs,
     leftovers: Leftovers,
     volumes: Volumes,
@@ -335,6 +341,7 @@ impl Engine {
             self.cluster.next_deadline(),
             self.links.next_deadline(),
             self.copies.next_deadline(now),
+            self.overfull.map(|overfull| overfull.look_at),
             self.deadlines.values().min().copied(),
             self.leases.next_deadline(),
             self.jobs.next_deadline().filter(|_| self.may_ask_ledger()),

@@ -226,6 +226,7 @@ impl Engine {
     /// This node knows what the others reported while it was away.
     pub(super) fn catch_up(&mut self) {
         if !std::mem::replace(&mut self.caught_up, true) {
+            self.dirty.copies = true;
             self.dirty.services.extend(self.services.iter().map(|service| service.name.clone()));
             self.dirty.services.extend(self.known.reported_services().cloned());
         }

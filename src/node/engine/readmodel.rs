@@ -540,6 +540,7 @@ fn revision_view(rev: &Rev) -> RevisionView {
         number: rev.revision.number,
         id: rev.id.to_string(),
         spec: rev.spec.clone(),
+        is_released: rev.is_released,
         images: rev.revision.images.clone(),
         stopped: rev.revision.stopped,
         author: rev.revision.author_name.clone(),

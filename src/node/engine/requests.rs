@@ -86,6 +86,9 @@ impl Engine {
                 None => return,
             },
             Request::Submit(submission) => self.submission(*submission),
+            Request::References => Ok(Response::References(self.references())),
+            Request::Release { which, dry_run } => self.release_revisions(&which, dry_run, out),
+            Request::CleanStore(cleanup) => Ok(self.clean_store(&cleanup, out)),
             Request::Exec(exec) => self.exec(*exec),
             Request::WhyWaits(body) => Ok(Response::Waits(self.why_waits(&body))),
             Request::PutFile(new) => match self.all_know("shared files", FILES_SINCE) {

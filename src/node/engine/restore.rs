@@ -187,6 +187,8 @@ impl Engine {
             seats: BTreeMap::new(),
             demand: Demand::default(),
             copies: Copies::default(),
+            overfull: None,
+            reports_overfull: false,
             programs: Programs::default(),
             leftovers: Leftovers::default(),
             volumes: Volumes::default(),

@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 use super::Engine;
 use super::effect::{Refusal, RefusalCode};
 use super::out::Out;
+use super::references::released;
 use super::requests::{Answer, Draft, reloads, unchanged};
 use super::services::{Rev, Service};
 use super::view::RevisionStatus;
@@ -43,6 +44,9 @@ impl Engine {
                 }
             },
         };
+        if earlier.is_released {
+            return Err(released(name, earlier.id.number));
+        }
         if earlier.spec == current.spec && runs_the_same(earlier, current) {
             return Ok(unchanged(service));
         }
@@ -59,7 +63,9 @@ impl Engine {
         };
         let reported = self.known.reports(&service.name).flat_map(|(_, report)| &report.instances);
         let worked: BTreeSet<BlobHash> = reported.flat_map(|one| one.ran_before).collect();
-        let others = || before(service).filter(|rev| !runs_the_same(rev, &service.current) && !was_undone(rev));
+        let others = || {
+            before(service).filter(|rev| !rev.is_released && !runs_the_same(rev, &service.current) && !was_undone(rev))
+        };
         others().find(|rev| worked.contains(&rev.launch_hash)).or_else(|| others().next())
     }
 
@@ -71,7 +77,7 @@ impl Engine {
         let Some(service) = service else { return };
         let Some(late) = self.instances.late(service) else { return };
         let worked = self.worked(service, late.ran_before);
-        let earlier = before(service).find(|rev| worked.contains(&rev.launch_hash));
+        let earlier = before(service).find(|rev| !rev.is_released && worked.contains(&rev.launch_hash));
         let Some(earlier) = earlier.filter(|rev| !runs_the_same(rev, &service.current)).cloned() else { return };
         if self.check_secrets(&earlier.spec).is_err() {
             return;

@@ -28,6 +28,8 @@ pub struct Rev {
     pub launch_hash: BlobHash,
     /// What became of it.
     pub status: RevisionStatus,
+    /// Whether a user has given up its blobs.
+    pub is_released: bool,
 }
 
 impl Rev {
@@ -38,7 +40,20 @@ impl Rev {
         // Running instances are given new files, and need not be replaced.
         let hashed = if spec.on_change.is_live() { &[][..] } else { &files };
         let launch_hash = revision.launch_hash(&spec, hashed, &secrets.followed(&spec));
-        Some(Self { id, revision, spec: Arc::new(spec), files, launch_hash, status: RevisionStatus::Current })
+        Some(Self {
+            id,
+            revision,
+            spec: Arc::new(spec),
+            files,
+            launch_hash,
+            status: RevisionStatus::Current,
+            is_released: false,
+        })
+    }
+
+    /// Its binaries and files.
+    pub(super) fn blobs(&self) -> impl Iterator<Item = BlobHash> {
+        self.revision.images.iter().map(|image| image.hash).chain(self.files.iter().map(|file| file.content.hash))
     }
 
     /// Whether it is a cron spec that is not to run: suspended by its field, or stopped.
@@ -67,6 +82,11 @@ impl Service {
     /// Whether its instances are to be up at all.
     pub fn wants_instances(&self) -> bool {
         self.current.spec.mode == RunMode::Service && !self.current.revision.stopped
+    }
+
+    /// The revisions whose blobs are kept, newest first.
+    pub(super) fn kept(&self) -> impl Iterator<Item = &Rev> {
+        self.history.iter().filter(|rev| !rev.is_released)
     }
 
     /// The current revision and those that it came from, newest first, as far as they are kept.
@@ -144,7 +164,8 @@ fn read(name: &ServiceName, content: &Content, files: &Files, secrets: &Secrets)
             _ if past.contains(id) => RevisionStatus::Past,
             _ => RevisionStatus::Superseded,
         };
-        history.push(Rev { status, ..rev });
+        let is_released = status != RevisionStatus::Current && content.released.contains(id);
+        history.push(Rev { status, is_released, ..rev });
     }
     let current = history.iter().find(|rev| rev.status == RevisionStatus::Current)?.clone();
     Some(Service { name: name.clone(), current, history, outlived: content.outlived })

@@ -15,7 +15,7 @@ use super::placement::{Candidate, Drain, Seat, seats};
 use super::services::{Rev, Service};
 use super::{Dirty, Engine};
 use crate::blobs::image::Image;
-use crate::blobs::plan::Holders;
+use crate::blobs::plan::{Holders, keepers};
 use crate::crdt::catalog::DocKey;
 use crate::crdt::roster::{Facts, Holdings, Report, Subject};
 use crate::crdt::shared_file::{Content, Pinned};
@@ -36,6 +36,7 @@ pub(super) const HEARS_FIRST: Duration = Duration::from_secs(2);
 impl Engine {
     pub(super) fn settle(&mut self, out: &mut Out) {
         self.settle_gossip(out);
+        self.look_at_store();
         self.settle_cluster(out);
         self.settle_time();
         self.look_at_singletons();
@@ -146,7 +147,7 @@ impl Engine {
             zones: Some(Zone::database_release().to_owned()),
             departing: self.handover.announced(),
             clock_ahead_ms: self.jobs.clock_ahead(),
-            troubles: self.host.troubles.clone(),
+            troubles: self.host.troubles.iter().cloned().chain(self.store_trouble()).collect(),
             programs: self.programs.told().clone(),
             recipient: Some(self.config.recipient.clone()),
             stopping: self.is_stopping(&self.me),
@@ -171,7 +172,7 @@ impl Engine {
         self.dirty.copies |= self.copies.take_due(now);
     }
 
-    fn settle_services(&mut self, out: &mut Out) {
+    pub(super) fn settle_services(&mut self, out: &mut Out) {
         let mut rounds: BTreeMap<ServiceName, usize> = BTreeMap::new();
         self.settle_drains();
         while !self.dirty.services.is_empty() || self.dirty.copies {
@@ -261,25 +262,29 @@ impl Engine {
                 };
                 rev.revision.images.iter().map(image).chain(rev.files.iter().map(file)).collect::<Vec<_>>()
             };
-            service.history.iter().flat_map(of_rev).collect()
+            service.history.iter().filter(|rev| !rev.is_released || runs(rev)).flat_map(of_rev).collect()
         };
         let uses = self.services.get(name).map_or_else(|| self.uses_of_deleted(name), uses);
         self.demand.set(name, uses);
     }
 
+    /// The members that can hold copies.
+    pub(super) fn blob_holders(&self) -> Holders {
+        let standing = |key: &NodeKey| self.cluster.standing(self.now.mono, key) > Standing::Gone;
+        let members = self.cluster.members().iter().filter(|(_, member)| member.role.carries_work());
+        let (spared, open) =
+            members.map(|(key, _)| *key).filter(standing).partition(|node| self.drain_of(node) != Drain::No);
+        Holders { open, spared }
+    }
+
     fn settle_copies(&mut self, out: &mut Out) {
-        let now = self.now.mono;
-        let holders: BTreeSet<NodeKey> = {
-            let standing = |key: &NodeKey| self.cluster.standing(now, key) > Standing::Gone;
-            let members = self.cluster.members().iter().filter(|(_, member)| member.role.carries_work());
-            members.map(|(key, _)| *key).filter(standing).collect()
-        };
-        let needs = self.needs();
-        let (spared, open): (BTreeSet<NodeKey>, BTreeSet<NodeKey>) =
-            holders.into_iter().partition(|node| self.drain_of(node) != Drain::No);
-        for effect in self.copies.settle(now, self.me, &needs, &Holders { open, spared }) {
-            out.act(effect);
+        let (now, needs, nodes) = (self.now.mono, self.needs(), self.blob_holders());
+        let is_keeper = |hash: &BlobHash| keepers(hash, &nodes).contains(&self.me);
+        out.act_all(self.copies.settle(now, &needs, is_keeper, self.caught_up));
+        if self.knows_references() {
+            out.act_all(self.copies.sweep_unused(now));
         }
+        self.settle_store_limit(out);
         if self.copies.is_known() && self.cluster.is_member(&self.me) {
             let holdings = Holdings { blobs: self.copies.held().collect() };
             // What this node says that it holds changes who is to be asked, here as elsewhere: no other round is needed for it.
@@ -289,7 +294,7 @@ impl Engine {
     }
 
     /// All blobs that kept revisions name.
-    fn needs(&self) -> BTreeMap<BlobHash, Need> {
+    pub(super) fn needs(&self) -> BTreeMap<BlobHash, Need> {
         let mut needs: BTreeMap<BlobHash, Need> = BTreeMap::new();
         for (hash, uses) in self.demand.blobs() {
             let holders = uses.authors().copied().collect();
@@ -297,7 +302,8 @@ impl Engine {
         }
         for (_, rev) in self.awaited() {
             for image in rev.revision.images.iter().filter(|image| image.platform.runs_on(&self.config.platform)) {
-                needs.entry(image.hash).or_default().to_run = true;
+                let need = needs.entry(image.hash).or_default();
+                (need.size, need.to_run) = (image.size, true);
             }
             for file in &rev.files {
                 let need = needs.entry(file.content.hash).or_default();
@@ -440,13 +446,14 @@ impl Engine {
                 let here = stored.as_ref().ok().copied();
                 self.archive_stored(attempt, stored);
                 let Some((hash, size)) = here else { return };
-                BlobEvent::Stored(hash, size)
+                BlobEvent::Uploaded(hash, size)
             }
             event => event,
         };
         let hash = match &event {
             BlobEvent::Holding(_) | BlobEvent::ArchiveStored(..) => None,
             BlobEvent::Stored(hash, _)
+            | BlobEvent::Uploaded(hash, _)
             | BlobEvent::Lost(hash)
             | BlobEvent::FetchFailed(hash, _)
             | BlobEvent::Executable(hash)

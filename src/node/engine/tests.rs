@@ -49,6 +49,7 @@ fn config(node: u8, welcome: Option<Welcome>) -> EngineConfig {
         recipient: format!("age1n{node}"),
         user: "nobody".into(),
         slots: 4,
+        store_max: None,
         http: None,
         members_max: MEMBERS_MAX,
     }
@@ -556,9 +557,13 @@ fn settling_twice_changes_nothing() {
 fn a_blob_is_swept_once_nothing_has_named_it_for_a_while() {
     let minute = Duration::from_secs(60);
     let swept =
-        |node: &Node| node.effects.iter().any(|effect| matches!(effect, Effect::Sweep(hash) if *hash == BINARY));
+        |node: &Node| node.effects.iter().any(|effect| matches!(effect, Effect::Sweep(hash, _) if *hash == BINARY));
     let mut node = Node::founder();
+    node.input(Input::Blob(BlobEvent::Stored(BINARY, 1)));
+    node.jump(60 * minute);
+    assert!(!swept(&node), "a job may need it, and the ledger has not said yet");
     node.deploy("{name: web, tag: v1}").unwrap();
+    node.engine.demand.set_jobs(Vec::new());
     node.jump(60 * minute);
     assert!(!swept(&node), "a kept revision names it");
     node.request(Request::Delete { service: ServiceName::new("web").unwrap(), keep_data: false }).unwrap();

@@ -233,6 +233,7 @@ impl Engine {
 fn service_of(revision: &Revision) -> Option<Service> {
     let spec = ServiceSpec::from_stored(&revision.spec).ok()?;
     let current = Rev {
+        is_released: false,
         id: RevisionId { number: revision.number, hash: [0; 4] },
         launch_hash: revision.launch_hash(&spec, &revision.files, &[]),
         files: revision.files.clone(),

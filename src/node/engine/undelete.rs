@@ -8,10 +8,12 @@ use super::demand::Use;
 use super::effect::{Refusal, RefusalCode};
 use super::leftovers::KEPT_FOR;
 use super::out::Out;
+use super::references::released;
 use super::requests::{Answer, Draft};
+use super::services::Rev;
 use super::volumes::VOLUMES_SINCE;
 use crate::crdt::catalog::DocKey;
-use crate::crdt::document::Content;
+use crate::crdt::document::{Content, RevisionId};
 use crate::crdt::revision::Revision;
 use crate::crdt::shared_file::SharedFile;
 use crate::ids::{FileName, ServiceName};
@@ -40,10 +42,16 @@ impl Engine {
     }
 
     /// What a deleted service would run if it was brought back: its blobs are kept for a day.
-    pub(super) fn uses_of_deleted(&self, name: &ServiceName) -> Vec<Use> {
+    pub(super) fn restorable(&self, name: &ServiceName) -> Option<Rev> {
         let is_recent = |at| self.now.wall.since(at) < KEPT_FOR;
-        let content = self.deleted(name).filter(|content| content.deleted_at.is_some_and(is_recent));
-        let Some((_, revision)) = content.and_then(|content| last_alive(content, None)) else { return Vec::new() };
+        let content = self.deleted(name).filter(|content| content.deleted_at.is_some_and(is_recent))?;
+        let (id, _, revision) = last_alive(content, None).filter(|(id, ..)| !content.released.contains(id))?;
+        Some(Rev { files: revision.files.clone(), ..Rev::read(id, revision, &self.files, &self.secrets)? })
+    }
+
+    /// The blobs of that.
+    pub(super) fn uses_of_deleted(&self, name: &ServiceName) -> Vec<Use> {
+        let Some(Rev { revision, .. }) = self.restorable(name) else { return Vec::new() };
         let of = |hash, size| Use { hash, size, author: revision.author, to_run: false };
         let images = revision.images.iter().map(|image| of(image.hash, image.size));
         images.chain(revision.files.iter().map(|file| of(file.content.hash, file.content.size))).collect()
@@ -64,13 +72,16 @@ impl Engine {
             return Err(Refusal::new(RefusalCode::NotFound, format!("no deleted service `{name}`"))
                 .hint("services can be restored for a day after `narun service delete`"));
         };
-        let Some((spec, revision)) = last_alive(content, number) else {
+        let Some((id, spec, revision)) = last_alive(content, number) else {
             let text = match number {
                 Some(number) => format!("revision {number} of `{name}` is not kept any more"),
                 None => format!("no revision of `{name}` is kept any more"),
             };
             return Err(Refusal::new(RefusalCode::NotFound, text).hint("deploy it again"));
         };
+        if content.released.contains(&id) {
+            return Err(released(name, id.number));
+        }
         self.check_secrets(&spec)?;
         for file in spec.files().cloned().collect::<Vec<_>>() {
             self.restore_file(&file, out);
@@ -105,12 +116,12 @@ impl Engine {
 }
 
 /// The last revision of a document that ran, or the one with this number.
-fn last_alive(content: &Content, number: Option<u32>) -> Option<(ServiceSpec, Revision)> {
+fn last_alive(content: &Content, number: Option<u32>) -> Option<(RevisionId, ServiceSpec, Revision)> {
     let revisions = content.revisions.iter().rev().filter(|(id, _)| number.is_none_or(|number| id.number == number));
-    let revisions = revisions.filter_map(|(_, body)| minicbor::decode::<Revision>(body).ok());
+    let revisions = revisions.filter_map(|(id, body)| Some((*id, minicbor::decode::<Revision>(body).ok()?)));
     // `service delete --keep-data` adds a revision of its own.
-    let mut alive = revisions.filter(|revision| !revision.keep_data);
-    alive.find_map(|revision| Some((ServiceSpec::from_stored(&revision.spec).ok()?, revision)))
+    let mut alive = revisions.filter(|(_, revision)| !revision.keep_data);
+    alive.find_map(|(id, revision)| Some((id, ServiceSpec::from_stored(&revision.spec).ok()?, revision)))
 }
 
 #[cfg(test)]
@@ -143,6 +154,7 @@ mod tests {
     #[test]
     fn a_deleted_service_comes_back_with_its_data() {
         let mut node = Node::founder();
+        node.engine.demand.set_jobs(Vec::new());
         assert_eq!(restore(&mut node, None).unwrap_err().code, RefusalCode::NotFound);
         node.deploy("{name: web, tag: v1, args: [a]}").unwrap();
         assert_eq!(started(&mut node), ["web-0"]);
@@ -150,7 +162,7 @@ mod tests {
         delete(&mut node, false);
         // Its binary stays that long.
         node.wait(Duration::from_secs(3600));
-        assert!(node.take(|effect| matches!(effect, Effect::Sweep(_)).then_some(())).is_empty());
+        assert!(node.take(|effect| matches!(effect, Effect::Sweep(..)).then_some(())).is_empty());
         assert_eq!(restore(&mut node, None), Ok(Response::Revised { revision: 2, changed: true }));
         assert_eq!(started(&mut node), ["web-0"]);
         assert_eq!(node.engine.view().services[0].current.spec.args, ["a"]);
@@ -194,12 +206,13 @@ mod tests {
     #[test]
     fn after_a_day_the_binary_may_go() {
         let mut node = Node::founder();
+        node.engine.demand.set_jobs(Vec::new());
         node.deploy("{name: web, tag: v1}").unwrap();
         node.obey();
         delete(&mut node, false);
         node.jump(KEPT_FOR);
         node.input(Input::Files(FilesEvent::Data([].into())));
         node.wait(Duration::from_secs(3600));
-        assert_eq!(node.take(|effect| matches!(effect, Effect::Sweep(_)).then_some(())).len(), 1);
+        assert_eq!(node.take(|effect| matches!(effect, Effect::Sweep(..)).then_some(())).len(), 1);
     }
 }

@@ -245,6 +245,8 @@ pub struct RevisionView {
     pub spec: Arc<ServiceSpec>,
     /// Its binaries.
     pub images: Vec<Image>,
+    /// Whether a user has given up its binaries and files.
+    pub is_released: bool,
     /// True: its instances are to be stopped.
     pub stopped: bool,
     /// The node that took it.

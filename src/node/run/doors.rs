@@ -1,26 +1,18 @@
 //! Ties the API's and the network's doors to the node's shells. Wiring.
 
-use std::io;
 use std::sync::Arc;
 
-use bytes::Bytes;
-use futures::StreamExt;
 use futures::future::BoxFuture;
-use futures::stream::BoxStream;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
-use tokio_util::io::{ReaderStream, StreamReader};
 
-use crate::api::doors::{BlobDoor, Content};
-use crate::blobs::fetch::fetch;
-use crate::blobs::store::BlobStore;
 use crate::crdt::admission::{Peer, Signed};
 use crate::gossip::join::{self, Answer, Asked};
 use crate::gossip::transport::{OpenError, Protocol, Transport, TransportSender};
-use crate::ids::{BlobHash, ClusterId, NodeKey, NodeName};
+use crate::ids::{ClusterId, NodeKey, NodeName};
 use crate::ledger::raft::streams::Streams;
-use crate::node::engine::effect::{Refusal, RefusalCode, Response};
-use crate::node::engine::input::{BlobEvent, Input, NetworkEvent, Request};
+use crate::node::engine::effect::Response;
+use crate::node::engine::input::{Input, NetworkEvent, Request};
 use crate::node::handle::NodeHandle;
 use crate::node::logs::disk::DiskLogs;
 use crate::node::logs::serve::LogServer;
@@ -32,65 +24,8 @@ use crate::node::usage::Known;
 use crate::node::usage::UsagePeers;
 use crate::node::usage::serve::UsageServer;
 
-/// Largest binary, in bytes; the API counts uploads against the same limit.
-const BLOB_LEN_MAX: u64 = 8 << 30;
-
 /// How much of a session with this node itself may wait to be read: some pieces of output.
 const OWN_SESSION_LEN: usize = 256 << 10;
-
-/// How much of a blob is read at once.
-const PIECE_LEN: usize = 256 << 10;
-
-/// Uploads into the store.
-pub(super) struct Uploads {
-    pub(super) store: BlobStore,
-    pub(super) transport: Transport,
-    pub(super) inputs: mpsc::Sender<Input>,
-}
-
-impl Uploads {
-    /// The engine hears of a blob before anybody else does: a deploy that follows finds it.
-    async fn tell(&self, hash: BlobHash, size: u64) -> Result<(), Refusal> {
-        let heard = self.inputs.send(Input::Blob(BlobEvent::Stored(hash, size))).await;
-        heard.map_err(|_| Refusal::new(RefusalCode::Unavailable, "this node is stopping"))
-    }
-}
-
-impl BlobDoor for Uploads {
-    fn import(
-        &self,
-        content: BoxStream<'static, io::Result<Bytes>>,
-    ) -> BoxFuture<'_, Result<(BlobHash, u64), Refusal>> {
-        Box::pin(async move {
-            let imported = self.store.import_reader(StreamReader::new(content), BLOB_LEN_MAX).await;
-            let (hash, size) = imported.map_err(|error| Refusal::new(RefusalCode::Unavailable, error))?;
-            self.tell(hash, size).await?;
-            Ok((hash, size))
-        })
-    }
-
-    fn size(&self, hash: BlobHash) -> BoxFuture<'_, Result<Option<u64>, Refusal>> {
-        Box::pin(async move { Ok(self.store.size(&hash)) })
-    }
-
-    fn read(&self, hash: BlobHash, size: u64, from: Vec<NodeKey>) -> BoxFuture<'_, Result<Content, Refusal>> {
-        Box::pin(async move {
-            let refused = |error: &dyn std::fmt::Display| Refusal::new(RefusalCode::Unavailable, error);
-            if !self.store.has(&hash) {
-                let (sender, sources) = mpsc::unbounded_channel();
-                // Fails only where the other end is gone, and that is in this function.
-                for member in from {
-                    let _ = sender.send(member);
-                }
-                drop(sender);
-                fetch(&self.transport, &self.store, hash, size, sources).await.map_err(|error| refused(&error))?;
-                self.tell(hash, size).await?;
-            }
-            let reader = self.store.read(&hash).await.map_err(|error| refused(&error))?;
-            Ok(ReaderStream::with_capacity(reader, PIECE_LEN).boxed())
-        })
-    }
-}
 
 /// The way to other members' logs.
 pub(super) struct LogStreams(pub(super) Transport);

@@ -9,6 +9,7 @@
 
 mod address;
 mod agreement;
+mod blob_door;
 mod dns;
 mod doors;
 mod former;
@@ -53,6 +54,7 @@ use super::runtime::{self, Doors, INPUTS_MAX, World};
 use super::sessions::serve::SessionServer;
 use super::shells::{Clock, DiskError};
 use super::store::{Store, StoreError};
+use super::stores::Stores;
 use super::usage::Known;
 use super::usage::disk::DiskUse;
 use super::usage::gather::UsageGather;
@@ -64,7 +66,7 @@ use crate::api::identity::OwnIdentity;
 use crate::api::peer::Doorkeeper;
 use crate::api::socket::{self, SocketError};
 use crate::api::{self, ApiState};
-use crate::blobs::provide;
+use crate::blobs::exchange::Exchange;
 use crate::blobs::shell::BlobShell;
 use crate::blobs::store::{BlobError, BlobStore};
 use crate::crdt::admission::{Founding, Role, Signatures, Welcome};
@@ -406,6 +408,7 @@ impl Ground {
             recipient: vault.recipient().to_owned(),
             user: address::own_user(),
             slots: kept.slots(capacity.cores),
+            store_max: kept.limits.store_max(),
             http: door.as_ref().and_then(http::port_for_others),
             members_max: MEMBERS_MAX,
         };
@@ -441,7 +444,11 @@ impl Ground {
         let node = NodeHandle::new(commands, view);
         let (writer, writer_thread) = store.run();
         let host = HostWatch::new(&layout, [writer.room(), agreement.room()], options.log);
-        let shell = BlobShell::new(transport.clone(), blobs.clone(), inputs.0.clone());
+        let exchange = Exchange::new(transport.clone(), blobs, kept.limits, inputs.0.clone());
+        let shell = BlobShell::new(exchange.clone());
+        let mut tasks = JoinSet::new();
+        // Before the engine lets members in: they would take this node for an older one.
+        tasks.spawn(exchange.clone().serve());
         let world = World {
             network: doors::Links {
                 sender: transport.network(),
@@ -459,8 +466,7 @@ impl Ground {
         };
         let doors = Doors { inputs: inputs.1, commands: commands_taken, view: show };
         let mut engine_loop = tokio::spawn(runtime::run(engine, world, doors));
-        blobs.verify_executables().await?;
-        shell.report_holding().await;
+        shell.report_holding().await?;
         // Whoever asks earlier would be told that there are no nodes and no services.
         node.shows().await;
 
@@ -472,14 +478,11 @@ impl Ground {
         let sessions = Arc::new(SessionServer::new(node.clone(), keeper.clone(), layout.clone(), growth.clone()));
         let metrics = Arc::<api::Metrics>::default();
         let journal = Journal::at(&layout.journal(), growth);
+        let stores = Arc::new(Stores { node: node.clone(), shell, transport: transport.clone() });
         let state = ApiState {
             vault,
             node: node.clone(),
-            blobs: Arc::new(doors::Uploads {
-                store: blobs.clone(),
-                transport: transport.clone(),
-                inputs: inputs.0.clone(),
-            }),
+            blobs: Arc::new(blob_door::Blobs { stores: stores.clone(), store_max: kept.limits.store_max() }),
             backup: Arc::new(original),
             logs: Arc::new(gather),
             usage: Arc::new(UsageGather::new(
@@ -491,6 +494,7 @@ impl Ground {
             network: Arc::new(transport.clone()),
             sessions: Arc::new(doors::SessionStreams { me, server: sessions.clone(), transport: transport.clone() }),
             submits: Arc::default(),
+            uploads: Arc::default(),
             listed: Arc::default(),
             metrics: metrics.clone(),
             deeds: Deeds::start(node.clone()),
@@ -512,17 +516,14 @@ impl Ground {
             };
             tokio::join!(api::serve(listener, state.clone(), async move { drop(api_told.changed().await) }), by_http).0
         });
-        let mut tasks = JoinSet::new();
         tasks.spawn(triggers);
         tasks.spawn(journal.keep(node.clone(), metrics));
         tasks.spawn(doors::serve_joiners(transport.clone(), cluster, node.clone()));
         if let Some(questions) = questions {
             tasks.spawn(dns::serve(questions, node.clone()));
         }
-        tasks.spawn({
-            let (transport, blobs) = (transport.clone(), blobs.clone());
-            async move { provide::serve(&transport, blobs).await }
-        });
+        tasks.spawn(exchange.tidy());
+        tasks.spawn(stores.serve());
         tasks.spawn(doors::serve_logs(transport.clone(), logs, name.clone()));
         tasks.spawn(doors::serve_usage(transport.clone(), node.clone(), known.clone()));
         tasks.spawn(known.past.keep(node.clone()));
@@ -587,7 +588,6 @@ impl Ground {
         drop(ledger);
         agreement.stop().await;
         transport.stop().await;
-        blobs.shutdown().await;
         if let Ok(Ok(result)) = ended {
             result?;
             // The writing thread ends with the loop that owned its other end: what was handed to it is written, if there is room.

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
+use crate::blobs::limits::Limits;
 use crate::node::config::{Dns, HTTP_DEFAULT, Http, LISTEN_DEFAULT, StartOptions};
 use crate::node::engine::Stored;
 use crate::node::engine::effect::{Change, Table};
@@ -34,6 +35,10 @@ pub(super) struct Options {
     #[n(5)]
     #[cbor(default)]
     pub(super) http: KeptHttp,
+    /// What it may use for blobs.
+    #[n(6)]
+    #[cbor(default)]
+    pub(super) limits: Limits,
 }
 
 /// See [`Http`].
@@ -101,9 +106,17 @@ impl Options {
         };
         let new = || {
             let (listen, labels) = (LISTEN_DEFAULT.to_owned(), BTreeMap::new());
-            Self { listen, advertise: Vec::new(), labels, dns: None, slots: None, http: KeptHttp::default() }
+            Self {
+                listen,
+                advertise: Vec::new(),
+                labels,
+                dns: None,
+                slots: None,
+                http: KeptHttp::default(),
+                limits: Limits::default(),
+            }
         };
-        let Self { listen, advertise, labels, dns, slots, http } = before.unwrap_or_else(new);
+        let Self { listen, advertise, labels, dns, slots, http, limits } = before.unwrap_or_else(new);
         Ok(Self {
             listen: said.listen.clone().unwrap_or(listen),
             advertise: if said.advertise.is_empty() { advertise } else { said.advertise.clone() },
@@ -115,6 +128,7 @@ impl Options {
             },
             slots: said.slots.or(slots),
             http: http.with(&said.http),
+            limits: said.limits.or(limits),
         })
     }
 

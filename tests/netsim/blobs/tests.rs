@@ -64,13 +64,13 @@ impl Bench {
 async fn a_blob_is_fetched_in_the_time_its_size_takes_then_made_executable_then_swept() {
     let mut bench = bench().await;
     let began = tokio::time::Instant::now();
-    bench.blobs.fetch(bench.hash, SIZE, vec![bench.keys[1]]);
+    bench.blobs.fetch(bench.hash, SIZE, vec![bench.keys[1]], Urgency::Awaited);
     assert!(matches!(bench.event().await, Some(BlobEvent::Stored(..))));
     assert!(began.elapsed() >= Duration::from_millis(SIZE / BYTES_PER_MS));
     bench.blobs.make_executable(bench.hash);
     assert!(matches!(bench.event().await, Some(BlobEvent::Executable(_))));
     bench.shelves[0].may_run(&Layout::new("/").executable(&bench.hash)).unwrap();
-    bench.blobs.sweep(bench.hash);
+    bench.blobs.sweep(bench.hash, Sweep::Blob);
     assert!(!bench.shelves[0].holds(&bench.hash));
     bench.blobs.make_executable(bench.hash);
     assert!(matches!(bench.event().await, Some(BlobEvent::ExecutableFailed(..))));
@@ -80,14 +80,14 @@ async fn a_blob_is_fetched_in_the_time_its_size_takes_then_made_executable_then_
 async fn wrong_bytes_and_a_dying_source_are_passed_over() {
     let mut bench = bench().await;
     bench.shelves[1].set_corrupts(true);
-    bench.blobs.fetch(bench.hash, SIZE, vec![bench.keys[1], bench.keys[2]]);
+    bench.blobs.fetch(bench.hash, SIZE, vec![bench.keys[1], bench.keys[2]], Urgency::Awaited);
     assert!(matches!(bench.event().await, Some(BlobEvent::Stored(..))));
-    bench.blobs.sweep(bench.hash);
+    bench.blobs.sweep(bench.hash, Sweep::Blob);
 
     bench.shelves[1].set_corrupts(false);
-    bench.blobs.fetch(bench.hash, SIZE, vec![bench.keys[1]]);
+    bench.blobs.fetch(bench.hash, SIZE, vec![bench.keys[1]], Urgency::Awaited);
     tokio::time::sleep(Duration::from_millis(100)).await;
-    bench.blobs.fetch(bench.hash, SIZE, vec![bench.keys[2]]);
+    bench.blobs.fetch(bench.hash, SIZE, vec![bench.keys[2]], Urgency::Awaited);
     bench.fabric.detach(bench.keys[1], Death::Host);
     assert!(matches!(bench.event().await, Some(BlobEvent::Stored(..))));
 }
@@ -95,7 +95,7 @@ async fn wrong_bytes_and_a_dying_source_are_passed_over() {
 #[tokio::test(start_paused = true)]
 async fn a_fetch_without_a_good_source_gives_up_with_the_reason_and_keeps_what_it_has() {
     let mut bench = bench().await;
-    bench.blobs.fetch(bench.hash, SIZE, vec![bench.keys[1]]);
+    bench.blobs.fetch(bench.hash, SIZE, vec![bench.keys[1]], Urgency::Awaited);
     tokio::time::sleep(Duration::from_millis(200)).await;
     bench.fabric.partition(&bench.keys[..1]);
     let failed = bench.event().await;
@@ -103,10 +103,10 @@ async fn a_fetch_without_a_good_source_gives_up_with_the_reason_and_keeps_what_i
     bench.fabric.heal_all();
     tokio::time::sleep(Duration::from_secs(3)).await;
     let began = tokio::time::Instant::now();
-    bench.blobs.fetch(bench.hash, SIZE, vec![bench.keys[2]]);
+    bench.blobs.fetch(bench.hash, SIZE, vec![bench.keys[2]], Urgency::Awaited);
     assert!(matches!(bench.event().await, Some(BlobEvent::Stored(..))));
     assert!(began.elapsed() < Duration::from_millis(SIZE / BYTES_PER_MS), "it went on where it stopped");
-    bench.blobs.fetch(BlobHash::of(b"unknown"), 1, vec![bench.keys[1]]);
+    bench.blobs.fetch(BlobHash::of(b"unknown"), 1, vec![bench.keys[1]], Urgency::Awaited);
     let failed = bench.event().await;
     assert!(
         matches!(&failed, Some(BlobEvent::FetchFailed(_, reason)) if reason == "n1 does not hold it"),
@@ -117,7 +117,7 @@ async fn a_fetch_without_a_good_source_gives_up_with_the_reason_and_keeps_what_i
 #[tokio::test(start_paused = true)]
 async fn a_fetch_ends_with_the_process_that_asked_for_it() {
     let mut bench = bench().await;
-    bench.blobs.fetch(bench.hash, SIZE, vec![bench.keys[1]]);
+    bench.blobs.fetch(bench.hash, SIZE, vec![bench.keys[1]], Urgency::Awaited);
     tokio::time::sleep(Duration::from_millis(50)).await;
     bench.blobs.life.end();
     assert!(bench.event().await.is_none());

@@ -87,7 +87,15 @@ fn half_open_connections_by_the_thousand_harm_nothing() {
 fn a_key_that_is_not_admitted_gets_no_stream_but_the_door_s() {
     let mut victim = Victim::start();
     attack(async {
-        for protocol in [Protocol::Gossip, Protocol::Blobs, Protocol::Logs, Protocol::Life, Protocol::Sessions] {
+        for protocol in [
+            Protocol::Gossip,
+            Protocol::Blobs,
+            Protocol::Pieces,
+            Protocol::Stores,
+            Protocol::Logs,
+            Protocol::Life,
+            Protocol::Sessions,
+        ] {
             let stranger = Attacker::stranger(&victim).await;
             if let Some(mut stream) = stranger.open(&victim, protocol).await {
                 let mut said = Vec::new();

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::crdt::document::RevisionId;
 use crate::exec::plan::{Kept, LaunchPlan, ProcessEvent, Stop};
 use crate::ids::{InstanceId, RunId, ServiceName, job_digits};
 use crate::ledger::run::Run;
@@ -37,6 +38,8 @@ pub(super) struct Attempts {
 struct Attempt {
     /// Its spec, and its lane.
     id: InstanceId,
+    /// None if it was found running.
+    revision: Option<RevisionId>,
     stop: Stop,
     phase: Phase,
     /// What it runs, if it is an attempt of a task: no catalog has that.
@@ -92,8 +95,11 @@ impl Attempts {
         (task, given): (Option<Arc<Rev>>, Option<Given>),
     ) {
         self.has_new = true;
-        let phase = Phase::Waiting(run, now + WAIT_MAX);
-        self.all.insert(name, Attempt { id, stop: Stop::default(), phase, task, given, work_dir: PathBuf::new() });
+        let (revision, phase) = (Some(run.revision), Phase::Waiting(run, now + WAIT_MAX));
+        self.all.insert(
+            name,
+            Attempt { id, revision, stop: Stop::default(), phase, task, given, work_dir: PathBuf::new() },
+        );
     }
 
     /// What the tasks run that wait for something.
@@ -183,7 +189,10 @@ impl Attempts {
                 Some(_) => {}
                 None => {
                     let (id, stop, work_dir) = (plan.instance.clone(), plan.stop, plan.work_dir.clone());
-                    self.all.insert(plan.run, Attempt { id, stop, phase, task: None, given: None, work_dir });
+                    self.all.insert(
+                        plan.run,
+                        Attempt { revision: None, id, stop, phase, task: None, given: None, work_dir },
+                    );
                 }
             }
         }
@@ -362,6 +371,14 @@ impl Engine {
             Some(rev) => Some(rev),
             None => self.services.get(&id.service)?.history.iter().find(|rev| rev.id == run.revision),
         }
+    }
+
+    /// What the attempts of this node run.
+    pub(in crate::node::engine) fn attempted(&self) -> impl Iterator<Item = &Rev> {
+        self.jobs.attempts.all.values().flat_map(|attempt| {
+            let history = self.services.get(&attempt.id.service).into_iter().flat_map(|service| &service.history);
+            history.filter(|rev| attempt.revision.is_none_or(|id| id == rev.id)).chain(attempt.task.as_deref())
+        })
     }
 
     /// Binaries that attempts of this node wait for.

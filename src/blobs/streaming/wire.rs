@@ -4,8 +4,6 @@
 //! told by dropping the sending half, and a peer that stalls ends with an error.
 
 use std::io;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -21,48 +19,11 @@ const BUFFER_LEN: usize = 16 << 10;
 pub(super) struct Receiver<R> {
     reader: BufReader<R>,
     stall_max: Duration,
-    moved: Arc<AtomicU64>,
-    size: Option<ExpectedSize>,
-}
-
-/// An answer begins with the blob's size, eight bytes, little-endian; iroh believes it until the last byte.
-struct ExpectedSize {
-    expected: u64,
-    seen: Vec<u8>,
-}
-
-/// The answer claims another size than the revision says.
-#[derive(Debug, thiserror::Error)]
-#[error("it claims a size of {found} bytes; the blob has {expected}")]
-pub(super) struct WrongSize {
-    expected: u64,
-    found: u64,
 }
 
 impl<R: AsyncRead> Receiver<R> {
     pub(super) fn new(reader: R, stall_max: Duration) -> Self {
-        Self { reader: BufReader::with_capacity(BUFFER_LEN, reader), stall_max, moved: Arc::default(), size: None }
-    }
-
-    /// Counts the bytes that came, and fails at once where the first of them are not this size.
-    pub(super) fn of_blob(mut self, size: u64, moved: Arc<AtomicU64>) -> Self {
-        self.size = Some(ExpectedSize { expected: size, seen: Vec::with_capacity(8) });
-        self.moved = moved;
-        self
-    }
-
-    fn note(&mut self, bytes: &[u8]) -> io::Result<()> {
-        self.moved.fetch_add(bytes.len() as u64, Ordering::Relaxed);
-        let Some(size) = &mut self.size else { return Ok(()) };
-        size.seen.extend(bytes.iter().take(8 - size.seen.len()));
-        if let Ok(found) = <[u8; 8]>::try_from(size.seen.as_slice()) {
-            let (found, expected) = (u64::from_le_bytes(found), size.expected);
-            self.size = None;
-            if found != expected {
-                return Err(io::Error::new(io::ErrorKind::InvalidData, WrongSize { expected, found }));
-            }
-        }
-        Ok(())
+        Self { reader: BufReader::with_capacity(BUFFER_LEN, reader), stall_max }
     }
 }
 
@@ -76,7 +37,6 @@ impl<R: AsyncRead + Unpin + Send> RecvStream for Receiver<R> {
         let mut bytes = Vec::new();
         let read = (&mut self.reader).take(len as u64);
         within(self.stall_max, async { { read }.read_to_end(&mut bytes).await }).await?;
-        self.note(&bytes)?;
         Ok(bytes.into())
     }
 
@@ -87,8 +47,7 @@ impl<R: AsyncRead + Unpin + Send> RecvStream for Receiver<R> {
     }
 
     async fn recv_exact(&mut self, target: &mut [u8]) -> io::Result<()> {
-        within(self.stall_max, self.reader.read_exact(target)).await?;
-        self.note(target)
+        within(self.stall_max, self.reader.read_exact(target)).await.map(drop)
     }
 
     fn stop(&mut self, _code: VarInt) -> io::Result<()> {

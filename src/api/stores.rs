@@ -1,0 +1,210 @@
+//! What all nodes store and why, and its removal. Wiring.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use axum::extract::{Path, State};
+use axum::{Extension, Json};
+use futures::future::join_all;
+use tokio::time::{Instant, sleep};
+
+use super::ApiState;
+use super::access::Subject;
+use super::error::{ApiError, Body, Params};
+use super::image_names::blobs_named;
+use super::services::unexpected;
+use super::wire::stores::{
+    BlobCopy, BlobReference, Cleaned, CleanedStore, Collection, ImageDeletion, Store, StoredBlob,
+};
+use crate::blobs::inventory::{Cleanup, Item, Reason};
+use crate::blobs::plan::Sweep;
+use crate::ids::BlobHash;
+use crate::node::engine::effect::{Refusal, RefusalCode, Response};
+use crate::node::engine::input::Request;
+use crate::node::engine::references::{Reference, Referred, Release};
+use crate::node::engine::view::{NodeStatus, NodeView};
+use crate::node::stores::StoreReport;
+
+/// How long a node that still keeps a deleted blob is asked again, and how often: the question may overtake the news.
+const HEARD_WITHIN: Duration = Duration::from_secs(2);
+const ASK_EVERY: Duration = Duration::from_millis(100);
+
+/// `GET /v1/stores`: how much each node stores
+pub(super) async fn list(State(state): State<ApiState>) -> Json<Vec<Store>> {
+    let told = |(node, answer): (String, Result<StoreReport, String>)| match answer {
+        Ok(StoreReport { inventory, partial, abandoned, traffic, .. }) => Store {
+            node,
+            error: None,
+            blobs: inventory.items.len(),
+            size: inventory.size(),
+            limit: inventory.limit,
+            partial,
+            reclaimable: inventory.reclaimable() + abandoned,
+            sent: traffic.sent,
+            received: traffic.received,
+        },
+        Err(error) => Store { node, error: Some(error), ..Store::default() },
+    };
+    Json(reports(&state).await.into_iter().map(told).collect())
+}
+
+/// `GET /v1/blobs`: all that is stored in the cluster, and why
+pub(super) async fn blobs(State(state): State<ApiState>) -> Result<Json<Vec<StoredBlob>>, ApiError> {
+    Ok(Json(described(&state, known(&state).await?).await))
+}
+
+/// `GET /v1/images/{name}`: the blobs that a digest or the name of an image, service or shared file means
+pub(super) async fn info(
+    State(state): State<ApiState>,
+    Path(name): Path<String>,
+) -> Result<Json<Vec<StoredBlob>>, ApiError> {
+    Ok(Json(described(&state, blobs_named(known(&state).await?, &name)?).await))
+}
+
+/// `DELETE /v1/images/{name}`: removes those blobs from all nodes, unless something needs one of them
+pub(super) async fn delete(
+    State(state): State<ApiState>,
+    Path(name): Path<String>,
+    Params(ImageDeletion { force, dry_run }): Params<ImageDeletion>,
+) -> Result<(Extension<Subject>, Json<Cleaned>), ApiError> {
+    let mut named: BTreeSet<BlobHash> = blobs_named(known(&state).await?, &name)?.into_keys().collect();
+    let (released, freed) = release(&state, Release::Of(named.clone()), dry_run || !force).await?;
+    if let Some(reference) = released.first().filter(|_| !force) {
+        let text = format!("`{name}` is kept for {}; nothing was deleted", reference.text);
+        return Err(Refusal::new(RefusalCode::Conflict, text).hint("`--force` gives that up").into());
+    }
+    named.extend(freed);
+    let nodes = clean(&state, &Cleanup { all: false, named }, dry_run).await;
+    Ok((Extension(Subject((!dry_run).then_some(name))), Json(Cleaned { released, nodes })))
+}
+
+/// `POST /v1/stores/gc`: has all nodes remove what they can do without
+pub(super) async fn collect(
+    State(state): State<ApiState>,
+    Body(Collection { keep, dry_run }): Body<Collection>,
+) -> Result<(Extension<Subject>, Json<Cleaned>), ApiError> {
+    let (released, named) = match keep {
+        Some(keep) => release(&state, Release::AllBut(keep), dry_run).await?,
+        None => Default::default(),
+    };
+    let nodes = clean(&state, &Cleanup { all: true, named }, dry_run).await;
+    let subject = keep.map(|keep| format!("keep {keep}")).unwrap_or_default();
+    Ok((Extension(Subject((!dry_run).then_some(subject))), Json(Cleaned { released, nodes })))
+}
+
+/// All blobs that something refers to, or that a node has.
+async fn known(state: &ApiState) -> Result<BTreeMap<BlobHash, Referred>, Refusal> {
+    let mut known = match state.node.request(Request::References).await? {
+        Response::References(known) => known,
+        other => return Err(unexpected(&other)),
+    };
+    for hash in state.node.view().copies.holders.keys() {
+        known.entry(*hash).or_default();
+    }
+    Ok(known)
+}
+
+async fn described(state: &ApiState, blobs: BTreeMap<BlobHash, Referred>) -> Vec<StoredBlob> {
+    let view = state.node.view();
+    let mut copies: BTreeMap<BlobHash, (Option<u64>, Vec<BlobCopy>)> = BTreeMap::new();
+    for (node, answer) in reports(state).await {
+        let mut add = |hash, size: Option<u64>, reason: Reason| {
+            let (known, nodes) = copies.entry(hash).or_default();
+            *known = known.or(size);
+            nodes.push(BlobCopy { node: node.clone(), state: reason.word().to_owned() });
+        };
+        let had = |hash: &&BlobHash| view.copies.of(hash).iter().any(|holder| holder.as_str() == node);
+        match answer {
+            Ok(report) => report.inventory.items.iter().for_each(|item| add(item.hash, Some(item.size), item.reason)),
+            Err(_) => blobs.keys().filter(had).for_each(|hash| add(*hash, None, Reason::Unknown)),
+        }
+    }
+    let told = |(hash, Referred { size, images, files, references })| {
+        let (stored_size, nodes) = copies.remove(&hash).unwrap_or_default();
+        StoredBlob {
+            digest: format!("blake3:{hash}"),
+            size: if references.is_empty() { stored_size } else { Some(size) },
+            names: images.into_iter().chain(files).collect(),
+            kept_for: references.iter().map(reference).collect(),
+            nodes,
+        }
+    };
+    let mut blobs: Vec<StoredBlob> = blobs.into_iter().map(told).collect();
+    // The view may be a moment behind a removal.
+    blobs.retain(|blob| !blob.kept_for.is_empty() || !blob.nodes.is_empty());
+    blobs.sort_by_cached_key(|blob| blob.kept_for.first().map(|first| (first.name.clone(), first.revision)));
+    blobs
+}
+
+fn reference(reference: &Reference) -> BlobReference {
+    let (name, revision) = match reference {
+        Reference::Revision(name, id, _) => (Some(name.to_string()), Some(id.number)),
+        Reference::File(name) => (Some(name.to_string()), None),
+        Reference::Job => (None, None),
+    };
+    BlobReference { kind: reference.word().to_owned(), name, revision, text: reference.to_string() }
+}
+
+async fn release(
+    state: &ApiState,
+    which: Release,
+    dry_run: bool,
+) -> Result<(Vec<BlobReference>, BTreeSet<BlobHash>), Refusal> {
+    match state.node.request(Request::Release { which, dry_run }).await? {
+        Response::Released { references, blobs } => Ok((references.iter().map(reference).collect(), blobs)),
+        other => Err(unexpected(&other)),
+    }
+}
+
+async fn clean(state: &ApiState, cleanup: &Cleanup, dry_run: bool) -> Vec<CleanedStore> {
+    if !dry_run {
+        return join_all(state.node.view().nodes.iter().map(|node| clean_node(state, node, cleanup))).await;
+    }
+    let freed_of = |item: &Item| match cleanup.named.contains(&item.hash) {
+        true => Some(item.freed_by(Sweep::Blob)),
+        false => item.dispensable().filter(|_| cleanup.all).map(|what| item.freed_by(what)),
+    };
+    let freed = |report: &StoreReport| {
+        report.inventory.items.iter().filter_map(freed_of).chain(cleanup.all.then_some(report.abandoned)).sum()
+    };
+    let reports = reports(state).await.into_iter();
+    reports
+        .map(|(node, answer)| CleanedStore { node, freed: answer.as_ref().map_or(0, freed), error: answer.err() })
+        .collect()
+}
+
+async fn clean_node(state: &ApiState, node: &NodeView, cleanup: &Cleanup) -> CleanedStore {
+    let (deadline, mut freed) = (Instant::now() + HEARD_WITHIN, 0);
+    let error = loop {
+        let report = match ask(state, node, cleanup.clone()).await {
+            Ok(report) => report,
+            Err(error) => break Some(error),
+        };
+        freed += report.freed;
+        let is_left =
+            |item: &&Item| cleanup.named.contains(&item.hash) || (cleanup.all && item.reason == Reason::Unknown);
+        match report.inventory.items.iter().find(is_left) {
+            None => break None,
+            Some(_) if Instant::now() < deadline => sleep(ASK_EVERY).await,
+            Some(Item { reason: Reason::Unknown, .. }) => {
+                break Some("it has not heard yet what services and jobs need".to_owned());
+            }
+            Some(item) => break Some(format!("it still keeps `blake3:{}`: {}", item.hash.short(), item.reason.word())),
+        }
+    };
+    CleanedStore { node: node.name.to_string(), freed, error }
+}
+
+/// What each node has, by its name.
+async fn reports(state: &ApiState) -> Vec<(String, Result<StoreReport, String>)> {
+    let view = state.node.view();
+    let answers = join_all(view.nodes.iter().map(|node| ask(state, node, Cleanup::default()))).await;
+    view.nodes.iter().map(|node| node.name.to_string()).zip(answers).collect()
+}
+
+async fn ask(state: &ApiState, node: &NodeView, cleanup: Cleanup) -> Result<StoreReport, String> {
+    if node.status == NodeStatus::Down {
+        return Err("it is down".to_owned());
+    }
+    state.blobs.clean(node.key, cleanup).await
+}

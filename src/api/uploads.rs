@@ -1,0 +1,116 @@
+//! Uploads that send only what the node lacks. Wiring.
+//!
+//! The client sends the manifest, and is told what is missing. It sends that, and is told again. After a break it begins
+//! with the manifest: what had arrived is not missing any more.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Json;
+use axum::body::Body;
+use axum::extract::{Path, State};
+use futures::TryStreamExt;
+use tokio::io::AsyncRead;
+use tokio::sync::Mutex;
+use tokio_util::io::StreamReader;
+
+use super::ApiState;
+use super::error::{ApiError, invalid};
+use super::wire::stores::{Missing, Upload};
+use crate::blobs::frames;
+use crate::blobs::manifest::{MANIFEST_LEN_MAX, Manifest};
+use crate::blobs::part::{Part, Verdict};
+use crate::blobs::swarm::Portion;
+use crate::ids::BlobHash;
+use crate::node::engine::effect::{Refusal, RefusalCode};
+
+/// How long an upload waits for its content to begin.
+const CONTENT_WITHIN: Duration = Duration::from_secs(60);
+
+/// How long one piece may take: a megabyte at 16 kbit/s. A client that has vanished holds its part for so long.
+const PIECE_WITHIN: Duration = Duration::from_secs(600);
+
+/// How many uploads may wait for their content. Each holds a file and a manifest.
+const WAITING_MAX: usize = 256;
+
+/// Uploads between their two requests, by blob and number.
+#[derive(Default)]
+pub struct Uploads(Mutex<BTreeMap<(BlobHash, u64), Arc<Part>>>);
+
+/// `POST /v1/uploads`: begins or resumes an upload as the command line makes it; the body is the blob's manifest
+pub(super) async fn begin(State(state): State<ApiState>, body: Body) -> Result<Json<Upload>, ApiError> {
+    let bytes = axum::body::to_bytes(body, MANIFEST_LEN_MAX).await;
+    let manifest = bytes.ok().and_then(|bytes| Manifest::decode(&bytes));
+    let manifest =
+        manifest.ok_or_else(|| invalid("the body is not a manifest").hint("`POST /v1/blobs` takes plain content"))?;
+    let hash = manifest.hash();
+    let Some(part) = state.blobs.open_part(manifest).await? else { return Ok(Json(Upload::default())) };
+    let upload = progress(&state, part.clone()).await?;
+    if !upload.missing.is_empty() {
+        let (uploads, key) = (state.uploads.clone(), (hash, getrandom::u64().unwrap_or_default()));
+        let mut waiting = state.uploads.0.lock().await;
+        if waiting.len() >= WAITING_MAX {
+            return Err(
+                Refusal::new(RefusalCode::Limit, format!("{WAITING_MAX} uploads wait for their content")).into()
+            );
+        }
+        waiting.insert(key, part);
+        tokio::spawn(async move {
+            tokio::time::sleep(CONTENT_WITHIN).await;
+            uploads.0.lock().await.remove(&key);
+        });
+    }
+    Ok(Json(upload))
+}
+
+/// `POST /v1/uploads/{hash}`: the bytes that an upload was told are missing
+pub(super) async fn content(
+    State(state): State<ApiState>,
+    Path(hash): Path<String>,
+    body: Body,
+) -> Result<Json<Upload>, ApiError> {
+    let hash: BlobHash = hash.parse().map_err(invalid)?;
+    let part = state.uploads.0.lock().await.extract_if((hash, 0)..=(hash, u64::MAX), |_, _| true).next();
+    let mut reader = StreamReader::new(body.into_data_stream().map_err(io::Error::other));
+    let received = match part {
+        Some((_, part)) => receive(&part, &mut reader).await.map(|()| part),
+        None => Err(Refusal::new(RefusalCode::NotFound, format!("no upload of `{}` has begun", hash.short()))),
+    };
+    // A client that still writes would never see the answer.
+    let _ = tokio::time::timeout(CONTENT_WITHIN, tokio::io::copy(&mut reader, &mut tokio::io::sink())).await;
+    Ok(Json(progress(&state, received?).await?))
+}
+
+async fn receive(part: &Arc<Part>, reader: &mut (impl AsyncRead + Unpin)) -> Result<(), Refusal> {
+    loop {
+        let next = tokio::time::timeout(PIECE_WITHIN, next_portion(part, reader))
+            .await
+            .unwrap_or_else(|late| Err(late.into()));
+        let Some((portion, bytes)) = next.map_err(|error| invalid(format!("the upload broke off: {error}")))? else {
+            return Ok(());
+        };
+        let verdict =
+            part.accept(portion, bytes).await.map_err(|error| Refusal::new(RefusalCode::Unavailable, error))?;
+        if verdict == Verdict::Wrong {
+            return Err(Refusal::new(RefusalCode::Conflict, "it changed while it was being uploaded")
+                .hint("do it again when it is finished"));
+        }
+    }
+}
+
+async fn next_portion(part: &Part, reader: &mut (impl AsyncRead + Unpin)) -> io::Result<Option<(Portion, Vec<u8>)>> {
+    let Some(portion) = frames::read::<Portion>(reader).await? else { return Ok(None) };
+    let bytes = frames::read_portion(reader, &portion, part.manifest().size()).await?;
+    Ok(Some((portion, bytes)))
+}
+
+/// What is missing. If nothing is, the blob is durable.
+async fn progress(state: &ApiState, part: Arc<Part>) -> Result<Upload, Refusal> {
+    let missing = part.missing();
+    if missing.is_empty() {
+        state.blobs.finish(part).await?;
+    }
+    Ok(Upload { missing: missing.into_iter().map(|Portion { piece, ranges }| Missing { piece, ranges }).collect() })
+}

@@ -1,0 +1,77 @@
+//! File operations that all parts of the store share. Shell; all of it blocks.
+
+use std::fs::{self, File};
+use std::io::{self, Read};
+use std::os::fd::AsRawFd;
+use std::path::{Path, PathBuf};
+
+use super::store::{BlobError, file};
+use crate::ids::BlobHash;
+
+/// After how many written bytes [`write_back`] is called.
+pub(super) const WRITE_BACK_EVERY: u64 = 4 << 20;
+
+/// Waits for the last write-back of a file, and starts the next. Without it, a gigabyte would reach the disk at once,
+/// and each sync of the ledger would wait behind that.
+pub(super) fn write_back(file: &File) -> io::Result<()> {
+    let flags = libc::SYNC_FILE_RANGE_WAIT_BEFORE | libc::SYNC_FILE_RANGE_WRITE;
+    // SAFETY: the descriptor is open, and the call takes no pointer. Neither std nor nix has it.
+    match nix::Error::result(unsafe { libc::sync_file_range(file.as_raw_fd(), 0, 0, flags) }) {
+        Ok(_) | Err(nix::Error::ENOSYS | nix::Error::EINVAL | nix::Error::EPERM) => Ok(()),
+        // The final sync would not report it again.
+        Err(errno) => Err(errno.into()),
+    }
+}
+
+/// Copies a file at the pace of the disk. File systems that can share blocks do that (copy_file_range(2)).
+pub(super) fn copy(from: &File, mut to: &File) -> io::Result<()> {
+    while io::copy(&mut from.take(WRITE_BACK_EVERY), &mut to)? == WRITE_BACK_EVERY {
+        write_back(to)?;
+    }
+    Ok(())
+}
+
+/// The hash of a file as it is on the disk.
+pub(super) fn hash_of(path: &Path) -> io::Result<BlobHash> {
+    Ok(BlobHash(*blake3::Hasher::new().update_reader(File::open(path)?)?.finalize().as_bytes()))
+}
+
+/// Syncs a file, and gives it its final name durably.
+pub(super) fn install(open: &File, from: &Path, to: &Path) -> Result<(), BlobError> {
+    open.sync_all().map_err(|cause| file("sync", from, cause))?;
+    fs::rename(from, to).map_err(|cause| file("make", to, cause))?;
+    sync_folder(to.parent().expect("it is in the data directory"))
+}
+
+pub(super) fn sync_folder(folder: &Path) -> Result<(), BlobError> {
+    File::open(folder).and_then(|open| open.sync_all()).map_err(|cause| file("sync", folder, cause))
+}
+
+/// Removes a file if it is there.
+pub(super) fn remove(path: &Path) -> Result<(), BlobError> {
+    match fs::remove_file(path) {
+        Err(cause) if cause.kind() != io::ErrorKind::NotFound => Err(file("remove", path, cause)),
+        _ => Ok(()),
+    }
+}
+
+/// The files of a folder, the last written first. What cannot be read is left out.
+pub(super) fn newest_first(folder: &Path) -> Vec<(PathBuf, fs::Metadata)> {
+    let entries = fs::read_dir(folder).into_iter().flatten().flatten();
+    let mut files: Vec<_> = entries.filter_map(|entry| Some((entry.path(), entry.metadata().ok()?))).collect();
+    files.sort_by_key(|(_, metadata)| std::cmp::Reverse(metadata.modified().ok()));
+    files
+}
+
+/// Runs blocking work in a thread. It begins at once, and goes on if the caller is cancelled.
+pub(super) fn blocking<T: Send + 'static, F: FnOnce() -> T + Send + 'static>(work: F) -> impl Future<Output = T> {
+    let working = tokio::task::spawn_blocking(work);
+    async {
+        match working.await.map_err(tokio::task::JoinError::try_into_panic) {
+            Ok(done) => done,
+            Err(Ok(panic)) => std::panic::resume_unwind(panic),
+            // The runtime is shutting down, and drops the caller next.
+            Err(Err(_)) => std::future::pending().await,
+        }
+    }
+}

@@ -1,0 +1,212 @@
+//! The stream from one source of a fetch: sends requests, and turns replies into events. Shell.
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::{BoxFuture, ready};
+use futures::{FutureExt, StreamExt};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::sync::mpsc;
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, timeout};
+use tokio_util::io::InspectReader;
+
+use crate::blobs::exchange::Exchange;
+use crate::blobs::frames::{self, frame};
+use crate::blobs::manifest::{MANIFEST_LEN_MAX, Manifest};
+use crate::blobs::part::{Part, Verdict};
+use crate::blobs::store::BlobError;
+use crate::blobs::swarm::{Event, Fault, Reply, Request, STALL_MAX};
+use crate::gossip::transport::{OpenError, Protocol, Stream};
+use crate::ids::{BlobHash, NodeKey};
+
+/// How often arriving bytes are reported. On a slow link, one piece takes longer than [`STALL_MAX`].
+const HEARD_EVERY: Duration = Duration::from_secs(1);
+
+/// How many replies are handled at once: pieces are verified and written while the next one is read.
+const REPLIES_AT_ONCE: usize = 16;
+
+/// How long a source is given to read that its piece was wrong.
+const COMPLAINT_WITHIN: Duration = Duration::from_secs(1);
+
+/// Where events go. An error is one of this node's own disk, and ends the fetch.
+type Reports = mpsc::Sender<(NodeKey, Result<Event, BlobError>)>;
+
+/// A connected source. Dropping it closes the stream.
+#[derive(Debug)]
+pub(super) struct Source {
+    /// Bounded by the open requests that a download allows.
+    requests: mpsc::UnboundedSender<Request>,
+    task: JoinHandle<()>,
+}
+
+/// Why a stream ends.
+enum End {
+    Fault(Fault),
+    WrongPiece(u32),
+    Here(BlobError),
+}
+
+impl Source {
+    pub(super) fn connect(exchange: Arc<Exchange>, node: NodeKey, part: Arc<Part>, reports: Reports) -> Self {
+        let (requests, to_send) = mpsc::unbounded_channel();
+        let task = tokio::spawn(async move {
+            let fault = run(&exchange, node, &part, to_send, &reports).await;
+            if let Ok(fault @ Fault::Wrong(_)) = &fault {
+                tracing::warn!(peer = %node.short(), blob = %part.manifest().hash().short(), %fault, "not asked again");
+            }
+            // Fails if the fetch is over.
+            let _ = reports.send((node, fault.map(Event::Failed))).await;
+        });
+        Self { requests, task }
+    }
+
+    pub(super) fn ask(&self, request: Request) {
+        // Fails if the stream has ended, which is reported.
+        let _ = self.requests.send(request);
+    }
+}
+
+impl Drop for Source {
+    fn drop(&mut self) {
+        self.task.abort();
+    }
+}
+
+/// Asks a holder for the manifest of a blob.
+pub(super) async fn manifest(exchange: &Exchange, node: NodeKey, hash: BlobHash, size: u64) -> Result<Manifest, Fault> {
+    let mut stream = open(exchange, node, &Request::Describe(hash)).await?;
+    let len = match timeout(STALL_MAX, frames::read(&mut stream)).await.map_err(|_| Fault::Stalled)?? {
+        Some(Reply::Manifest(len)) if len as usize <= MANIFEST_LEN_MAX => len as usize,
+        other => return Err(unexpected(other.as_ref())),
+    };
+    let mut bytes = Vec::with_capacity(len);
+    while bytes.len() < len {
+        if timeout(STALL_MAX, stream.read_buf(&mut bytes)).await.map_err(|_| Fault::Stalled)?? == 0 {
+            return Err(unexpected(None));
+        }
+    }
+    exchange.count_received(&bytes);
+    let manifest = Manifest::decode(&bytes).filter(|manifest| (manifest.hash(), manifest.size()) == (hash, size));
+    manifest.ok_or_else(|| Fault::Wrong("its manifest does not match the hash and the size".to_owned()))
+}
+
+/// Runs until the source fails.
+async fn run(
+    exchange: &Exchange,
+    node: NodeKey,
+    part: &Arc<Part>,
+    mut requests: mpsc::UnboundedReceiver<Request>,
+    reports: &Reports,
+) -> Result<Fault, BlobError> {
+    let (reader, mut writer) = match open(exchange, node, &Request::Join(part.manifest().hash())).await {
+        Ok(stream) => stream.split(),
+        Err(fault) => return Ok(fault),
+    };
+    let mut reported = Instant::now();
+    let mut reader = InspectReader::new(reader, |bytes: &[u8]| {
+        exchange.count_received(bytes);
+        if reported.elapsed() >= HEARD_EVERY && reports.try_send((node, Ok(Event::Heard))).is_ok() {
+            reported = Instant::now();
+        }
+    });
+    let sending = async {
+        while let Some(request) = requests.recv().await
+            && send(&mut writer, &request).await.is_ok()
+        {}
+        // What has arrived is still read, and then the reader finds the end.
+        std::future::pending().await
+    };
+    let end = tokio::select! {
+        end = receive(&mut reader, node, part, reports) => end,
+        end = sending => end,
+    };
+    match end {
+        End::Fault(fault) => Ok(fault),
+        End::Here(error) => Err(error),
+        End::WrongPiece(piece) => {
+            let complaint = async {
+                send(&mut writer, &Request::Wrong(piece)).await?;
+                tokio::io::copy(&mut reader, &mut tokio::io::sink()).await
+            };
+            // A favour: it may find its own copy damaged.
+            let _ = timeout(COMPLAINT_WITHIN, complaint).await;
+            Ok(Fault::Wrong("its bytes do not match the hash".to_owned()))
+        }
+    }
+}
+
+/// Reports replies in their order.
+async fn receive(reader: impl AsyncRead + Unpin + Send, node: NodeKey, part: &Arc<Part>, reports: &Reports) -> End {
+    let replies = futures::stream::unfold(Some(reader), |reader| async move {
+        let mut reader = reader?;
+        Some(match next_event(&mut reader, part).await {
+            Ok(event) => (event, Some(reader)),
+            Err(fault) => (ready(Err(End::Fault(fault))).boxed(), None),
+        })
+    });
+    let mut events = replies.buffered(REPLIES_AT_ONCE).boxed();
+    loop {
+        match events.next().await.expect("the last item is an error") {
+            // Fails if the fetch is over, which ends this task.
+            Ok(event) => drop(reports.send((node, Ok(event))).await),
+            Err(end) => return end,
+        }
+    }
+}
+
+/// Reads a reply. The event of a piece is known once that is verified.
+async fn next_event(
+    reader: &mut (impl AsyncRead + Unpin),
+    part: &Arc<Part>,
+) -> Result<BoxFuture<'static, Result<Event, End>>, Fault> {
+    let event = match frames::read(reader).await? {
+        Some(Reply::Welcome(welcome)) => Event::Welcomed(welcome),
+        Some(Reply::Offer(pieces)) => Event::Offered(pieces),
+        Some(Reply::Declined(piece)) => Event::Declined(piece),
+        Some(Reply::Bytes(portion)) => {
+            let (piece, bytes) = (portion.piece, frames::read_portion(reader, &portion, part.manifest().size()).await?);
+            let event = part.accept(portion, bytes).map(move |verdict| match verdict {
+                Ok(Verdict::Stored) => Ok(Event::Delivered(piece)),
+                Ok(Verdict::Unclear) => Ok(Event::Declined(piece)),
+                Ok(Verdict::Wrong) => Err(End::WrongPiece(piece)),
+                Err(error) => Err(End::Here(error)),
+            });
+            return Ok(event.boxed());
+        }
+        other => return Err(unexpected(other.as_ref())),
+    };
+    Ok(ready(Ok(event)).boxed())
+}
+
+async fn open(exchange: &Exchange, node: NodeKey, first: &Request) -> Result<Stream, Fault> {
+    let mut stream = exchange.transport.open(node, Protocol::Pieces).await.map_err(|error| match error {
+        OpenError::Unsupported(_) => Fault::Older,
+        error => Fault::Broken(error.to_string()),
+    })?;
+    send(&mut stream, first).await?;
+    Ok(stream)
+}
+
+async fn send(writer: &mut (impl AsyncWrite + Unpin), request: &Request) -> io::Result<()> {
+    writer.write_all(&frame(request)).await?;
+    writer.flush().await
+}
+
+fn unexpected(reply: Option<&Reply>) -> Fault {
+    match reply {
+        Some(Reply::Absent) => Fault::Lacks,
+        Some(_) => Fault::Wrong("an answer to another question".to_owned()),
+        None => Fault::Broken("it closed the stream".to_owned()),
+    }
+}
+
+impl From<io::Error> for Fault {
+    fn from(error: io::Error) -> Self {
+        match error.kind() {
+            io::ErrorKind::InvalidData => Self::Wrong(error.to_string()),
+            _ => Self::Broken(error.to_string()),
+        }
+    }
+}

@@ -1,0 +1,52 @@
+//! Messages about pieces on a stream of bytes: a length of four bytes, big-endian, then CBOR. Shell.
+
+use std::io;
+
+use tokio::io::{AsyncRead, AsyncReadExt};
+
+use super::swarm::Portion;
+
+/// The longest frame. An offer has at most 1 KiB, a portion 5 KiB.
+const FRAME_LEN_MAX: usize = 16 << 10;
+
+/// A message as a frame.
+pub(crate) fn frame(message: &impl minicbor::Encode<()>) -> Vec<u8> {
+    let body = minicbor::to_vec(message).expect("encoding into memory cannot fail");
+    [&(body.len() as u32).to_be_bytes(), &body[..]].concat()
+}
+
+/// The next message. None if the stream ends before it begins.
+pub(crate) async fn read<T: for<'b> minicbor::Decode<'b, ()>>(
+    reader: &mut (impl AsyncRead + Unpin),
+) -> io::Result<Option<T>> {
+    let mut header = [0; 4];
+    match reader.read(&mut header).await? {
+        0 => return Ok(None),
+        read => reader.read_exact(&mut header[read..]).await?,
+    };
+    let len = u32::from_be_bytes(header) as usize;
+    if len > FRAME_LEN_MAX {
+        return Err(invalid(format!("a frame of {len} bytes: at most {FRAME_LEN_MAX} are allowed")));
+    }
+    minicbor::decode(&read_bytes(reader, len).await?).map(Some).map_err(invalid)
+}
+
+/// The bytes that follow the frame of a portion of a blob of `size` bytes.
+pub(crate) async fn read_portion(
+    reader: &mut (impl AsyncRead + Unpin),
+    portion: &Portion,
+    size: u64,
+) -> io::Result<Vec<u8>> {
+    read_bytes(reader, portion.checked_len(size).ok_or_else(|| invalid("bytes outside of the blob"))?).await
+}
+
+async fn read_bytes(reader: &mut (impl AsyncRead + Unpin), len: usize) -> io::Result<Vec<u8>> {
+    let mut bytes = vec![0; len];
+    reader.read_exact(&mut bytes).await?;
+    Ok(bytes)
+}
+
+/// The other side has broken the protocol.
+pub(crate) fn invalid(what: impl std::fmt::Display) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, what.to_string())
+}

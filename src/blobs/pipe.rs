@@ -1,0 +1,41 @@
+//! What blocking code writes, as a stream. Shell.
+
+use std::io::{self, Write};
+
+use bytes::Bytes;
+use futures::StreamExt;
+use futures::stream::BoxStream;
+use tokio::sync::mpsc;
+
+/// How much is handed over at once, and how many such buffers may wait.
+const BUFFER_LEN: usize = 256 << 10;
+const BUFFERS_MAX: usize = 4;
+
+/// Runs `write` in a thread. Its error is the last item; dropping the stream makes its next write fail.
+pub(crate) fn written_by(
+    write: impl FnOnce(&mut dyn Write) -> io::Result<()> + Send + 'static,
+) -> BoxStream<'static, io::Result<Bytes>> {
+    let (sender, mut buffers) = mpsc::channel(BUFFERS_MAX);
+    tokio::task::spawn_blocking(move || {
+        let mut sink = io::BufWriter::with_capacity(BUFFER_LEN, Pipe(sender.clone()));
+        if let Err(error) = write(&mut sink).and_then(|()| sink.flush()) {
+            drop(sink);
+            // Fails if the reader is gone, which is then the cause.
+            let _ = sender.blocking_send(Err(error));
+        }
+    });
+    futures::stream::poll_fn(move |context| buffers.poll_recv(context)).boxed()
+}
+
+struct Pipe(mpsc::Sender<io::Result<Bytes>>);
+
+impl Write for Pipe {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let sent = self.0.blocking_send(Ok(Bytes::copy_from_slice(bytes)));
+        sent.map(|()| bytes.len()).map_err(|_| io::ErrorKind::BrokenPipe.into())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}

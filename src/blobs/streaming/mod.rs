@@ -1,0 +1,152 @@
+//! Blobs from and to nodes before 0.12: the verified streaming of `iroh-blobs`, on `/narun/blobs/1`. Shell.
+
+mod wire;
+
+use std::fs::File;
+use std::io::{self, Write};
+use std::sync::Arc;
+
+use bao_tree::BaoTree;
+use bao_tree::io::BaoContentItem;
+use bao_tree::io::outboard::PreOrderOutboard;
+use bao_tree::io::sync::{CreateOutboard, encode_ranges_validated};
+use futures::StreamExt;
+use iroh_blobs::Hash;
+use iroh_blobs::get::fsm::{AtBlobHeaderNextError, AtConnected, BlobContentNext, ConnectedNext, DecodeError};
+use iroh_blobs::protocol::{ChunkRanges, ChunkRangesExt, GetRequest, Request};
+use iroh_blobs::store::IROH_BLOCK_SIZE;
+use tokio::io::AsyncWriteExt;
+
+use self::wire::{Receiver, Sender};
+use super::disk;
+use super::exchange::Exchange;
+use super::frames::invalid;
+use super::manifest::Manifest;
+use super::pipe::written_by;
+use super::store::{BlobError, BlobStore, PARTS, TREES, WHOLE, file};
+use super::swarm::{Fault, STALL_MAX};
+use super::throttle::TAKER_STALL_MAX;
+use crate::gossip::transport::{Protocol, Stream, StreamReader};
+use crate::ids::{BlobHash, NodeKey};
+
+/// Fetches a blob from one member, from where the last try has stopped. The outer error is one of this node's disk.
+pub(super) async fn fetch(
+    exchange: &Exchange,
+    from: NodeKey,
+    hash: BlobHash,
+    size: u64,
+) -> Result<Result<(), Fault>, BlobError> {
+    let store = &exchange.store;
+    let path = store.path(PARTS, &hash, size).with_added_extension("stream");
+    let _claim = store.claim(&path);
+    let failed = |cause| store.write_error(&path, cause);
+    let mut part = tokio::fs::File::options().append(true).create(true).open(&path).await.map_err(failed)?;
+    let block_len = IROH_BLOCK_SIZE.bytes() as u64;
+    let start = part.metadata().await.map_err(failed)?.len().min(size.saturating_sub(1)) / block_len * block_len;
+    part.set_len(start).await.map_err(failed)?;
+    store.check_space(size - start)?;
+
+    let mut next = match request(exchange, from, hash, start..size).await {
+        Ok(next) => next,
+        Err(fault) => return Ok(Err(fault)),
+    };
+    while let BlobContentNext::More((rest, item)) = next {
+        match item {
+            Ok(BaoContentItem::Parent(_)) => {}
+            Ok(BaoContentItem::Leaf(leaf)) => {
+                exchange.count_received(&leaf.data);
+                part.write_all(&leaf.data).await.and(part.flush().await).map_err(failed)?;
+            }
+            Err(DecodeError::ParentHashMismatch { .. } | DecodeError::LeafHashMismatch { .. }) => {
+                return Ok(Err(Fault::Wrong("its bytes do not match the hash".to_owned())));
+            }
+            Err(error) => return Ok(Err(broken(error))),
+        }
+        next = rest.next().await;
+    }
+    let part = part.into_std().await;
+    let committed = store.in_thread(move |store| {
+        // Its beginning may have been through a power cut.
+        let manifest = File::open(&path).and_then(Manifest::of).map_err(|cause| file("read", &path, cause))?;
+        if manifest.hash() != hash {
+            disk::remove(&path)?;
+            return Err(BlobError::Damaged { hash, found: manifest.hash().to_string() });
+        }
+        store.commit(&part, &path, &manifest)
+    });
+    committed.await.map(Ok)
+}
+
+/// Asks for the end of a blob, and reads the first item.
+async fn request(
+    exchange: &Exchange,
+    from: NodeKey,
+    hash: BlobHash,
+    range: std::ops::Range<u64>,
+) -> Result<BlobContentNext<Receiver<StreamReader>>, Fault> {
+    let (reader, writer) = exchange.transport.open(from, Protocol::Blobs).await.map_err(broken)?.split();
+    let (reader, writer) = (Receiver::new(reader, STALL_MAX), Sender::new(writer, STALL_MAX));
+    let request = GetRequest::blob_ranges(Hash::from_bytes(hash.0), ChunkRanges::bytes(range.start..));
+    let connected = AtConnected::new(tokio::time::Instant::now(), reader, writer, request, Default::default());
+    let ConnectedNext::StartRoot(root) = connected.next().await.map_err(broken)? else { return Err(Fault::Lacks) };
+    match root.next().next().await {
+        Ok((content, size)) if size == range.end => Ok(content.next().await),
+        Ok((_, size)) => Err(Fault::Wrong(format!("it claims a size of {size} bytes; the blob has {}", range.end))),
+        Err(AtBlobHeaderNextError::NotFound { .. }) => Err(Fault::Lacks),
+        Err(error) => Err(broken(error)),
+    }
+}
+
+fn broken(error: impl std::fmt::Display) -> Fault {
+    Fault::Broken(error.to_string())
+}
+
+/// Answers one request. A stream that ends unanswered says that the blob is not here.
+pub(super) async fn answer(exchange: Arc<Exchange>, stream: Stream) -> io::Result<()> {
+    let (reader, mut writer) = stream.split();
+    let mut reader = Receiver::new(reader, TAKER_STALL_MAX);
+    let (Request::Get(request), _) = Request::read_async(&mut reader).await? else {
+        return Err(invalid("only single blobs are given"));
+    };
+    let Some((0, ranges)) = request.ranges.as_single() else { return Err(invalid("only single blobs are given")) };
+    let (hash, ranges, store) = (BlobHash(*request.hash.as_bytes()), ranges.clone(), exchange.store.clone());
+    let mut encoded = written_by(move |sink| encode(&store, &hash, &ranges, sink));
+    while let Some(bytes) = encoded.next().await {
+        let Ok(bytes) = bytes else {
+            exchange.is_sound(hash).await;
+            break;
+        };
+        exchange.throttle.send(&mut writer, &bytes).await?;
+    }
+    writer.shutdown().await
+}
+
+/// Writes the size, then the ranges with their hash tree. The tree is kept, since nodes ask for 16 MiB at a time.
+fn encode(store: &BlobStore, hash: &BlobHash, ranges: &ChunkRanges, sink: &mut dyn Write) -> io::Result<()> {
+    let size = store.size(hash).ok_or(io::ErrorKind::NotFound)?;
+    let (blob, path) = (File::open(store.path(WHOLE, hash, size))?, store.path(TREES, hash, size));
+    if !path.exists() {
+        let _deriving = store.deriving();
+        if !path.exists() {
+            store.cache(&path, &PreOrderOutboard::<Vec<u8>>::create_sized(&blob, size, IROH_BLOCK_SIZE)?.data);
+        }
+    }
+    let tree = BaoTree::new(size, IROH_BLOCK_SIZE);
+    let outboard = PreOrderOutboard { root: hash.0.into(), tree, data: File::open(&path)? };
+    sink.write_all(&size.to_le_bytes())?;
+    encode_ranges_validated(&blob, outboard, ranges, sink).map_err(io::Error::from).inspect_err(|error| {
+        if error.kind() != io::ErrorKind::BrokenPipe {
+            // The tree may be what is damaged.
+            let _ = disk::remove(&path);
+        }
+    })
+}
+
+/// Whether these bytes are a request for a blob, as it comes from a member: for the fuzz targets.
+pub(crate) fn understands_request(bytes: &[u8]) -> bool {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build();
+    runtime.is_ok_and(|runtime| {
+        let mut reader = Receiver::new(bytes, TAKER_STALL_MAX);
+        runtime.block_on(async { Request::read_async(&mut reader).await.is_ok() })
+    })
+}

@@ -1,0 +1,80 @@
+//! Sends blobs to members, all of them together within the node's upload limit. Shell.
+
+use std::io;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use tokio::io::{AsyncWrite, AsyncWriteExt};
+use tokio::sync::Mutex;
+use tokio::time::{Instant, sleep_until, timeout};
+
+/// How long a member may take nothing: longer than it would wait itself.
+pub(super) const TAKER_STALL_MAX: Duration = Duration::from_secs(30);
+
+/// Under a limit, streams take turns this many times a second, so that hundreds of them all hear something in time.
+const TURNS_PER_SECOND: u64 = 64;
+
+/// How much unused time is made up for. Timers are late by a millisecond or more.
+const CREDIT_MAX: Duration = Duration::from_millis(20);
+
+/// The way out for all blobs of a node.
+#[derive(Debug)]
+pub(super) struct Throttle {
+    /// Bytes a second.
+    rate: Option<u64>,
+    next_turn: Mutex<Instant>,
+    sent: AtomicU64,
+}
+
+impl Throttle {
+    pub(super) fn new(rate: Option<u64>) -> Self {
+        Self { rate, next_turn: Mutex::new(Instant::now()), sent: AtomicU64::new(0) }
+    }
+
+    /// Bytes since the node started.
+    pub(super) fn sent(&self) -> u64 {
+        self.sent.load(Ordering::Relaxed)
+    }
+
+    pub(super) async fn send(&self, writer: &mut (impl AsyncWrite + Unpin), bytes: &[u8]) -> io::Result<()> {
+        let turn_len = self.rate.map_or(usize::MAX, |rate| rate.div_ceil(TURNS_PER_SECOND) as usize);
+        for mut rest in bytes.chunks(turn_len) {
+            self.wait_for_turn(rest.len()).await;
+            self.sent.fetch_add(rest.len() as u64, Ordering::Relaxed);
+            while !rest.is_empty() {
+                if timeout(TAKER_STALL_MAX, writer.write_buf(&mut rest)).await?? == 0 {
+                    return Err(io::ErrorKind::WriteZero.into());
+                }
+            }
+            timeout(TAKER_STALL_MAX, writer.flush()).await??;
+        }
+        Ok(())
+    }
+
+    async fn wait_for_turn(&self, len: usize) {
+        let Some(rate) = self.rate else { return };
+        // The lock is fair, and so is the queue.
+        let mut next_turn = self.next_turn.lock().await;
+        let turn = (*next_turn).max(Instant::now() - CREDIT_MAX);
+        if turn > Instant::now() {
+            sleep_until(turn).await;
+        }
+        *next_turn = turn + Duration::from_secs_f64(len as f64 / rate as f64);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn streams_share_the_limit_evenly() {
+        let (throttle, began) = (Throttle::new(Some(1 << 20)), Instant::now());
+        let send = async |len: usize| {
+            throttle.send(&mut tokio::io::sink(), &vec![0; len]).await.unwrap();
+            began.elapsed().as_secs_f64().round()
+        };
+        assert_eq!(tokio::join!(send(9 << 20), send(1 << 20)), (10.0, 2.0));
+        assert_eq!(throttle.sent(), 10 << 20);
+    }
+}

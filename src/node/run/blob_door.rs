@@ -1,0 +1,125 @@
+//! Ties the API to this node's blobs. Wiring.
+
+use std::fmt::Display;
+use std::sync::Arc;
+
+use futures::StreamExt;
+use futures::future::BoxFuture;
+use tokio_util::io::{ReaderStream, StreamReader};
+
+use crate::api::doors::{BlobDoor, Content};
+use crate::api::words;
+use crate::blobs::exchange::{Exchange, Traffic};
+use crate::blobs::inventory::Cleanup;
+use crate::blobs::limits::BLOB_LEN_MAX;
+use crate::blobs::manifest::Manifest;
+use crate::blobs::part::Part;
+use crate::blobs::plan::Urgency;
+use crate::blobs::store::BlobError;
+use crate::ids::{BlobHash, NodeKey};
+use crate::node::engine::effect::{Refusal, RefusalCode};
+use crate::node::engine::input::BlobEvent;
+use crate::node::stores::{StoreReport, Stores};
+
+/// How much of a blob is read at once.
+const BUFFER_LEN: usize = 256 << 10;
+
+/// Uploads up to this size are taken whatever the store's limit says, so that scripts and settings can always be changed.
+const ALWAYS_TAKEN_LEN: u64 = 1 << 20;
+
+/// Uploads and downloads.
+pub(super) struct Blobs {
+    pub(super) stores: Arc<Stores>,
+    pub(super) store_max: Option<u64>,
+}
+
+impl Blobs {
+    fn exchange(&self) -> &Arc<Exchange> {
+        self.stores.shell.exchange()
+    }
+
+    /// The largest upload that fits the store's limit.
+    async fn room(&self) -> Result<u64, Refusal> {
+        let Some(limit) = self.store_max else { return Ok(BLOB_LEN_MAX) };
+        let inventory = self.stores.own(Cleanup::default()).await.map_err(unavailable)?.inventory;
+        Ok(limit.saturating_sub(inventory.size() - inventory.reclaimable()).clamp(ALWAYS_TAKEN_LEN, BLOB_LEN_MAX))
+    }
+
+    fn refusal(&self, error: BlobError) -> Refusal {
+        let (BlobError::TooLong(room), Some(limit)) = (&error, self.store_max) else { return unavailable(error) };
+        let (room, limit) = (words::size(*room), words::size(limit));
+        Refusal::new(RefusalCode::Limit, format!("this node takes at most {room} more: its `--store-limit` is {limit}"))
+            .hint("`narun image list --all` shows what is kept; `narun image gc --keep N` gives up older revisions")
+    }
+
+    /// The engine hears of a blob before anybody else does: a deploy that follows finds it.
+    async fn tell(&self, hash: BlobHash, size: u64) {
+        self.exchange().report(BlobEvent::Uploaded(hash, size)).await;
+    }
+}
+
+impl BlobDoor for Blobs {
+    fn import(&self, content: Content) -> BoxFuture<'_, Result<(BlobHash, u64), Refusal>> {
+        Box::pin(async move {
+            let imported = self.exchange().store().import_reader(StreamReader::new(content), self.room().await?).await;
+            let (hash, size) = imported.map_err(|error| self.refusal(error))?;
+            self.tell(hash, size).await;
+            Ok((hash, size))
+        })
+    }
+
+    fn open_part(&self, manifest: Manifest) -> BoxFuture<'_, Result<Option<Arc<Part>>, Refusal>> {
+        Box::pin(async move {
+            let (hash, store) = (manifest.hash(), self.exchange().store());
+            // People upload again to mend a damaged copy.
+            let is_sound = self.exchange().is_sound(hash).await;
+            self.stores.shell.swept().await;
+            if let Some(size) = store.size(&hash).filter(|_| is_sound) {
+                self.tell(hash, size).await;
+                return Ok(None);
+            }
+            match self.room().await? {
+                room if manifest.size() > room => Err(self.refusal(BlobError::TooLong(room))),
+                _ => store.open_part(manifest).await.map(Some).map_err(unavailable),
+            }
+        })
+    }
+
+    fn finish(&self, part: Arc<Part>) -> BoxFuture<'_, Result<(), Refusal>> {
+        let exchange = self.exchange().clone();
+        // In a task of its own: the engine has to hear of it although the client may go away.
+        let finished = tokio::spawn(async move {
+            if part.finish().await.map_err(unavailable)? {
+                exchange.report(BlobEvent::Uploaded(part.manifest().hash(), part.manifest().size())).await;
+            }
+            Ok(())
+        });
+        Box::pin(async { finished.await.map_err(unavailable)? })
+    }
+
+    fn size(&self, hash: BlobHash) -> BoxFuture<'_, Result<Option<u64>, Refusal>> {
+        Box::pin(async move { Ok(self.exchange().store().size(&hash)) })
+    }
+
+    fn read(&self, hash: BlobHash, size: u64, from: Vec<NodeKey>) -> BoxFuture<'_, Result<Content, Refusal>> {
+        Box::pin(async move {
+            if !self.exchange().is_sound(hash).await {
+                self.exchange().fetch(hash, size, from, Urgency::Awaited).await.map_err(unavailable)?;
+            }
+            let file = self.exchange().store().read(hash).await.map_err(unavailable)?;
+            Ok(ReaderStream::with_capacity(file, BUFFER_LEN).boxed())
+        })
+    }
+
+    fn clean(&self, node: NodeKey, cleanup: Cleanup) -> BoxFuture<'_, Result<StoreReport, String>> {
+        Box::pin(self.stores.ask(node, cleanup))
+    }
+
+    fn traffic(&self) -> Traffic {
+        self.exchange().traffic()
+    }
+}
+
+fn unavailable(error: impl Display) -> Refusal {
+    Refusal::new(RefusalCode::Unavailable, error)
+}
