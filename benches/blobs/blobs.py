@@ -268,7 +268,7 @@ def main() -> None:
 
     parts: dict[str, tuple[list[int], Callable[[int], None]]] = {
         "swarm": (counts, lambda count: cluster(count, star, lambda nodes: swarm(nodes, int(rounds)))),
-        "cron": (counts[:1], lambda count: cluster(count, star, lambda nodes: cron(nodes, folder))),
+        "cron": (sorted({3, counts[0]}), lambda count: cluster(count, star, lambda nodes: cron(nodes, folder))),
         "delta": ([2], lambda count: cluster(count, star, delta)),
         "loopback": ([2], lambda count: cluster(count, None, lambda nodes: loopback(nodes, folder, int(rounds)))),
         "nginx": ([2, *counts], lambda count: nginx(folder, count)),

@@ -2,31 +2,19 @@
 
 use std::fs::{self, File};
 use std::io::{self, Read};
-use std::os::fd::AsRawFd;
 use std::path::{Path, PathBuf};
 
 use super::store::{BlobError, file};
 use crate::ids::BlobHash;
 
-/// After how many written bytes [`write_back`] is called.
-pub(super) const WRITE_BACK_EVERY: u64 = 4 << 20;
-
-/// Waits for the last write-back of a file, and starts the next. Without it, a gigabyte would reach the disk at once,
-/// and each sync of the ledger would wait behind that.
-pub(super) fn write_back(file: &File) -> io::Result<()> {
-    let flags = libc::SYNC_FILE_RANGE_WAIT_BEFORE | libc::SYNC_FILE_RANGE_WRITE;
-    // SAFETY: the descriptor is open, and the call takes no pointer. Neither std nor nix has it.
-    match nix::Error::result(unsafe { libc::sync_file_range(file.as_raw_fd(), 0, 0, flags) }) {
-        Ok(_) | Err(nix::Error::ENOSYS | nix::Error::EINVAL | nix::Error::EPERM) => Ok(()),
-        // The final sync would not report it again.
-        Err(errno) => Err(errno.into()),
-    }
-}
+/// After how many written bytes a file is synced. Otherwise a gigabyte would reach the disk at once, and each sync of the
+/// ledger would wait behind that. Starting the write-back alone would only move it into the cache of the device.
+pub(super) const SYNC_EVERY: u64 = 4 << 20;
 
 /// Copies a file at the pace of the disk. File systems that can share blocks do that (copy_file_range(2)).
 pub(super) fn copy(from: &File, mut to: &File) -> io::Result<()> {
-    while io::copy(&mut from.take(WRITE_BACK_EVERY), &mut to)? == WRITE_BACK_EVERY {
-        write_back(to)?;
+    while io::copy(&mut from.take(SYNC_EVERY), &mut to)? == SYNC_EVERY {
+        to.sync_data()?;
     }
     Ok(())
 }

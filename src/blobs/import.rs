@@ -6,7 +6,7 @@ use tokio::io::{AsyncRead, AsyncReadExt};
 
 use crate::ids::BlobHash;
 
-use super::disk::{WRITE_BACK_EVERY, write_back};
+use super::disk::SYNC_EVERY;
 use super::manifest::Builder;
 use super::store::{BlobError, BlobStore};
 
@@ -34,7 +34,7 @@ impl BlobStore {
                 let mut write = || {
                     builder.write_all(&buffer)?;
                     temporary.write_all(&buffer)?;
-                    if size % WRITE_BACK_EVERY == 0 { write_back(temporary.as_file()) } else { Ok(()) }
+                    if size % SYNC_EVERY == 0 { temporary.as_file().sync_data() } else { Ok(()) }
                 };
                 write().map_err(|cause| store.write_error(temporary.path(), cause))?;
                 buffer.clear();

@@ -13,9 +13,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
+use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
 use tokio::sync::watch;
 
-use super::disk::{self, WRITE_BACK_EVERY, blocking};
+use super::disk::{self, SYNC_EVERY, blocking};
 use super::manifest::{Manifest, piece_count, piece_range};
 use super::reuse::Reusable;
 use super::store::{BlobError, BlobStore, PARTS, file, locked};
@@ -26,6 +27,9 @@ pub const PART_KEPT_FOR: Duration = Duration::from_secs(24 * 3600);
 
 /// How many such parts are kept. Each cancelled build may leave one.
 const IDLE_PARTS_MAX: usize = 8;
+
+/// A larger blob leaves the page cache as it is written, unless peers read it: it would push out the files of services.
+const CACHED_LEN_MAX: u64 = 256 << 20;
 
 /// The parts that somebody holds, by their paths. The inner lock is held while one is opened or completed.
 pub(super) type OpenParts = Mutex<BTreeMap<PathBuf, Weak<Claim>>>;
@@ -45,7 +49,7 @@ pub struct Part {
     here: watch::Sender<PieceSet>,
     /// What is missing of pieces whose other bytes were found in other blobs.
     gaps: Mutex<BTreeMap<u32, Vec<Range<u64>>>>,
-    /// Bytes written since the last write-back.
+    /// Bytes written since the last sync.
     dirty: AtomicU64,
 }
 
@@ -244,9 +248,13 @@ impl Part {
         let failed = |cause| self.store.write_error(&self.path, cause);
         self.store.check_space(bytes.len() as u64)?;
         self.file.write_all_at(bytes, self.range(piece).start).map_err(failed)?;
-        if self.dirty.fetch_add(bytes.len() as u64, Ordering::Relaxed) >= WRITE_BACK_EVERY {
+        if self.dirty.fetch_add(bytes.len() as u64, Ordering::Relaxed) >= SYNC_EVERY {
             self.dirty.store(0, Ordering::Relaxed);
-            disk::write_back(&self.file).map_err(failed)?;
+            self.file.sync_data().map_err(failed)?;
+            if self.manifest.size() > CACHED_LEN_MAX && self.here.receiver_count() == 0 {
+                // Advice only.
+                let _ = posix_fadvise(&self.file, 0, 0, PosixFadviseAdvice::POSIX_FADV_DONTNEED);
+            }
         }
         Ok(())
     }

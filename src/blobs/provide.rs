@@ -19,8 +19,8 @@ use super::swarm::{OFFER_EVERY, PieceSet, Reply, Request, Seeding, Welcome};
 use super::throttle::TAKER_STALL_MAX;
 use crate::ids::{BlobHash, NodeKey};
 
-/// How many requests are handled at once: the next piece is read from the disk while one is sent.
-const REQUESTS_AT_ONCE: usize = 2;
+/// How many requests are handled at once: the next pieces are read from the disk while one is sent.
+const REQUESTS_AT_ONCE: usize = 3;
 
 /// Answers one stream.
 pub(super) async fn answer(

@@ -34,6 +34,7 @@ mod rest;
 mod slots;
 mod stream;
 mod tcp;
+mod window;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;

@@ -13,6 +13,8 @@ use tokio::io::AsyncWrite as _;
 use tokio::net::TcpStream;
 use tokio_util::io::{poll_read_buf, poll_write_buf};
 
+use super::window::Window;
+
 /// A write of this length is a full frame of yamux, so another one is likely to follow.
 const FRAME_LEN: usize = 16 << 10;
 
@@ -23,6 +25,7 @@ const BATCH_LEN: usize = 64 << 10;
 #[derive(Debug)]
 pub(super) struct Batched {
     stream: TcpStream,
+    window: Window,
     unread: BytesMut,
     /// Whether the last read from the socket has filled its buffer.
     has_more: bool,
@@ -37,6 +40,7 @@ impl Batched {
     pub(super) fn new(stream: TcpStream) -> Self {
         Self {
             stream,
+            window: Window::new(),
             unread: BytesMut::new(),
             has_more: false,
             unwritten: BytesMut::new(),
@@ -66,11 +70,13 @@ impl AsyncRead for Batched {
         if this.unread.is_empty() && !std::mem::take(&mut this.has_more) {
             let read = ready!(poll_read_buf(Pin::new(&mut this.stream), cx, &mut buffer))?;
             this.has_more = buffer.is_empty();
+            this.window.count(&this.stream, read);
             return Poll::Ready(Ok(read));
         }
         if this.unread.is_empty() {
             let mut batch = BytesMut::with_capacity(BATCH_LEN);
             this.has_more = ready!(poll_read_buf(Pin::new(&mut this.stream), cx, &mut batch))? == BATCH_LEN;
+            this.window.count(&this.stream, batch.len());
             this.unread = batch;
             this.yields = this.has_more;
         }

@@ -1,0 +1,97 @@
+//! Keeps large transfers from filling the queues of links, where gossip and the ledger would wait behind them. Shell.
+//!
+//! The receiver grants what has lately arrived in two round trips of the empty path and [`QUEUED`]. While queues are
+//! shorter than that, the window grows; when they are longer, it shrinks. That works with every sender, whatever its
+//! congestion control, and whichever link is the narrow one.
+
+use std::os::fd::AsRawFd;
+use std::time::{Duration, Instant};
+
+use nix::sys::socket::setsockopt;
+use nix::{setsockopt_impl, sockopt_impl};
+use tokio::net::TcpStream;
+
+/// How long data may wait on its way.
+const QUEUED: Duration = Duration::from_millis(2);
+
+/// The smallest window. With less, packets cost too much processor time, and other traffic leaves a transfer nothing.
+const WINDOW_MIN: usize = 32 << 10;
+
+/// A rate is measured over at least this time and a round trip, and this many bytes.
+const SAMPLE_TIME_MIN: Duration = Duration::from_millis(20);
+const SAMPLE_LEN_MIN: usize = 64 << 10;
+
+sockopt_impl!(
+    /// The largest window that a socket advertises.
+    WindowClamp,
+    SetOnly,
+    libc::IPPROTO_TCP,
+    libc::TCP_WINDOW_CLAMP,
+    u32
+);
+
+/// The receive window of one connection.
+#[derive(Debug)]
+pub(super) struct Window {
+    since: Instant,
+    received: usize,
+    round_trip: Duration,
+}
+
+impl Window {
+    pub(super) fn new() -> Self {
+        Self { since: Instant::now(), received: 0, round_trip: Duration::ZERO }
+    }
+
+    /// Counts bytes that were read, and adjusts the window now and then.
+    pub(super) fn count(&mut self, stream: &TcpStream, len: usize) {
+        self.received += len;
+        if self.received < SAMPLE_LEN_MIN || self.since.elapsed() < SAMPLE_TIME_MIN.max(self.round_trip) {
+            return;
+        }
+        let rate = std::mem::take(&mut self.received) as f64 / self.since.elapsed().as_secs_f64();
+        self.since = Instant::now();
+        // A kernel that cannot do this has longer queues.
+        if let Some(round_trip) = shortest_round_trip(stream) {
+            self.round_trip = round_trip;
+            let _ = setsockopt(stream, WindowClamp, &window(rate, round_trip));
+        }
+    }
+}
+
+/// For a rate in bytes a second.
+fn window(rate: f64, round_trip: Duration) -> u32 {
+    /// The most that TCP can advertise.
+    const WINDOW_MAX: usize = 1 << 30;
+    ((rate * (2 * round_trip + QUEUED).as_secs_f64()) as usize).clamp(WINDOW_MIN, WINDOW_MAX) as u32
+}
+
+/// The shortest round trip of the last minutes.
+fn shortest_round_trip(stream: &TcpStream) -> Option<Duration> {
+    let mut len = size_of::<libc::tcp_info>() as libc::socklen_t;
+    // SAFETY: the structure is all numbers, and the kernel writes at most `len` bytes of it. nix would insist on all.
+    let info = unsafe {
+        let mut info: libc::tcp_info = std::mem::zeroed();
+        libc::getsockopt(stream.as_raw_fd(), libc::IPPROTO_TCP, libc::TCP_INFO, (&raw mut info).cast(), &raw mut len);
+        info
+    };
+    (1..u32::MAX).contains(&info.tcpi_min_rtt).then(|| Duration::from_micros(info.tcpi_min_rtt.into()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_window_comes_to_fill_its_link_with_a_short_queue() {
+        for (link, round_trip) in [(25e6, 0.000_2), (1.25e9, 0.000_1), (125e6, 0.08)] {
+            for first in [WINDOW_MIN as f64, 1e8] {
+                let next = |open: f64, _| {
+                    f64::from(window((open / round_trip).min(link), Duration::from_secs_f64(round_trip)))
+                };
+                let queued = (0..10).fold(first, next) / link - round_trip;
+                assert!(queued > 0.0 && queued < round_trip + 0.004, "{queued} s at {link} bytes a second");
+            }
+        }
+    }
+}
