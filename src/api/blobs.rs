@@ -96,7 +96,7 @@ pub(super) async fn give(
 ) -> Result<Response, ApiError> {
     let holders = view.copies.of(&hash);
     let holders = view.nodes.iter().filter(|node| holders.contains(&node.name)).map(|node| node.key);
-    let from = holders.chain(author).collect();
+    let from = holders.chain(author).filter(|node| *node != view.me.key).collect();
     let content = state.blobs.read(hash, size, from).await?;
     let headers = [(CONTENT_TYPE, "application/octet-stream".to_owned()), (CONTENT_LENGTH, size.to_string())];
     Ok((headers, Body::from_stream(content)).into_response())

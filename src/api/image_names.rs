@@ -59,9 +59,10 @@ pub(super) fn blobs_named(
     let wanted = name.trim();
     let tagged = wanted.replacen(':', "-", 1);
     let is_of_service = |one: &Reference| matches!(one, Reference::Revision(service, ..) if service.as_str() == wanted);
-    let means: [&dyn Fn(&Referred) -> bool; 3] = [
-        &|blob| blob.images.contains(wanted) || blob.files.contains(wanted),
-        &|blob| blob.references.iter().any(is_of_service),
+    let means: [&dyn Fn(&Referred) -> bool; 2] = [
+        &|blob| {
+            blob.images.contains(wanted) || blob.files.contains(wanted) || blob.references.iter().any(is_of_service)
+        },
         &|blob| blob.images.iter().any(|name| name.rsplitn(3, '-').last() == Some(&tagged)),
     ];
     if let Some(means) = means.into_iter().find(|means| blobs.values().any(means)) {

@@ -368,6 +368,7 @@ fn revision_of(revision: &RevisionView) -> Revision {
         at: revision.at.to_string(),
         images: revision.images.iter().map(image_ref).collect(),
         spec: revision.spec.to_yaml(),
+        released: revision.is_released,
         suspended: super::cron::is_suspended(revision),
         reason: revision.reason.clone(),
         like: revision.like,

@@ -1,11 +1,15 @@
 //! The node and its cluster at a glance, and the end of the node. Wiring.
 
+use std::time::Duration;
+
 use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
 
 use crate::gossip::transport::{PROTOCOL_MAJOR, Remark};
+use crate::node::clock::SystemClock;
 use crate::node::engine::view::{InstanceState, ServiceView, View};
+use crate::node::shells::Clock;
 
 use super::ApiState;
 use super::cron::is_suspended;
@@ -73,6 +77,26 @@ pub(super) async fn backup(
     Ok(Json(BackedUp { to: wanted.to, binaries }))
 }
 
+/// Current binaries and shared files that no member has, not even one that is down.
+fn lost_blobs(view: &View) -> impl Iterator<Item = Problem> {
+    /// News of a deploy may overtake that of its upload.
+    const HEARD_WITHIN: Duration = Duration::from_secs(5);
+    let now = SystemClock.now().wall;
+    let is_lost = move |hash, stored_at| view.copies.of(hash).is_empty() && now.since(stored_at) > HEARD_WITHIN;
+    let services = view
+        .services
+        .iter()
+        .filter(move |one| one.current.images.iter().any(|image| is_lost(&image.hash, one.current.at)));
+    let files = view.files.iter().filter(move |file| is_lost(&file.content.hash, file.content.at));
+    let services = services.map(|service| (service.name.to_string(), "its binary", "deploy the same file again"));
+    let files = files.map(|file| (file.name.to_string(), "this shared file", "add or deploy it again"));
+    services.chain(files).map(|(subject, what, hint)| Problem {
+        subject,
+        message: format!("no node has {what}"),
+        hint: hint.to_owned(),
+    })
+}
+
 fn status_of(view: &View, network: &dyn NetworkDoor, ledger: Ledger) -> Status {
     let problems = view.problems.iter().map(|problem| Problem {
         subject: problem.subject.clone(),
@@ -109,7 +133,7 @@ fn status_of(view: &View, network: &dyn NetworkDoor, ledger: Ledger) -> Status {
         version: env!("CARGO_PKG_VERSION").to_owned(),
         nodes: view.nodes.iter().map(|node| node_of(node)).collect(),
         services: view.services.iter().map(|service| count(view, service)).collect(),
-        problems: newer.chain(remark).chain(unreachable).chain(problems).collect(),
+        problems: newer.chain(remark).chain(unreachable).chain(problems).chain(lost_blobs(view)).collect(),
         network: counted.map(|(name, count)| (name.to_owned(), count)).collect(),
         cron_fires: ledger.fires,
         ledger,

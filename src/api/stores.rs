@@ -74,7 +74,7 @@ pub(super) async fn delete(
         return Err(Refusal::new(RefusalCode::Conflict, text).hint("`--force` gives that up").into());
     }
     named.extend(freed);
-    let nodes = clean(&state, &Cleanup { all: false, named }, dry_run).await;
+    let nodes = clean(&state, &Cleanup { named, ..Cleanup::default() }, dry_run).await;
     Ok((Extension(Subject((!dry_run).then_some(name))), Json(Cleaned { released, nodes })))
 }
 
@@ -87,9 +87,25 @@ pub(super) async fn collect(
         Some(keep) => release(&state, Release::AllBut(keep), dry_run).await?,
         None => Default::default(),
     };
-    let nodes = clean(&state, &Cleanup { all: true, named }, dry_run).await;
+    let spared = short_of_copies(&state).await;
+    let nodes = clean(&state, &Cleanup { all: true, named, spared }, dry_run).await;
     let subject = keep.map(|keep| format!("keep {keep}")).unwrap_or_default();
     Ok((Extension(Subject((!dry_run).then_some(subject))), Json(Cleaned { released, nodes })))
+}
+
+/// The blobs that some node takes for cached, although too few others keep them. Gossip may not have told it yet.
+async fn short_of_copies(state: &ApiState) -> BTreeSet<BlobHash> {
+    let reports = reports(state).await.into_iter().filter_map(|(_, answer)| answer.ok());
+    let (mut cached, mut kept) = (BTreeSet::new(), BTreeMap::<BlobHash, u32>::new());
+    for item in reports.flat_map(|report| report.inventory.items) {
+        match item.reason {
+            Reason::Cached => drop(cached.insert(item.hash)),
+            _ => *kept.entry(item.hash).or_default() += 1,
+        }
+    }
+    let wanted = state.node.view().copies.wanted;
+    cached.retain(|hash| kept.get(hash).is_none_or(|count| *count < wanted));
+    cached
 }
 
 /// All blobs that something refers to, or that a node has.
@@ -162,7 +178,10 @@ async fn clean(state: &ApiState, cleanup: &Cleanup, dry_run: bool) -> Vec<Cleane
     }
     let freed_of = |item: &Item| match cleanup.named.contains(&item.hash) {
         true => Some(item.freed_by(Sweep::Blob)),
-        false => item.dispensable().filter(|_| cleanup.all).map(|what| item.freed_by(what)),
+        false => item
+            .dispensable()
+            .filter(|_| cleanup.all && !cleanup.spared.contains(&item.hash))
+            .map(|what| item.freed_by(what)),
     };
     let freed = |report: &StoreReport| {
         report.inventory.items.iter().filter_map(freed_of).chain(cleanup.all.then_some(report.abandoned)).sum()

@@ -547,6 +547,7 @@ async fn the_keys_of_the_api_are_a_contract() {
             "images",
             "spec",
             "suspended",
+            "released",
             "reason",
             "like"
         ]

@@ -387,6 +387,9 @@ pub struct Revision {
     /// Of a cron spec: whether no slot of it is fired, because it is paused or stopped.
     #[serde(default)]
     pub suspended: bool,
+    /// Whether its binaries and files were given up, so that there is no rollback to it.
+    #[serde(default)]
+    pub released: bool,
     /// Of a rollback that no user asked for: what had failed.
     #[serde(default)]
     pub reason: Option<String>,

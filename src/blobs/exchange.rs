@@ -31,8 +31,8 @@ const STREAMS_MAX: usize = 2_048;
 /// How many of them may be of nodes before 0.12. Each takes a thread.
 const STREAMING_MAX: usize = 64;
 
-/// How often abandoned parts are looked for.
-const TIDY_EVERY: Duration = Duration::from_secs(3600);
+/// How often the store is checked for files that somebody has removed, and for abandoned parts: a system call for each.
+const TIDY_EVERY: Duration = Duration::from_secs(30);
 
 /// The transfers of one node.
 #[derive(Debug)]
@@ -108,7 +108,12 @@ impl Exchange {
     ) -> impl Future<Output = Result<(), Arc<FetchError>>> + use<> {
         let mut under_way = locked(&self.under_way);
         let entry = under_way.entry(hash).or_insert_with(|| {
-            let order = Order { holders: holders.iter().copied().collect(), peers: BTreeSet::new(), urgency };
+            let order = Order {
+                holders: holders.iter().copied().collect(),
+                peers: BTreeSet::new(),
+                urgency,
+                is_cancelled: false,
+            };
             let ((order, orders), (ended, result)) = (watch::channel(order), watch::channel(None));
             let this = self.clone();
             tokio::spawn(async move { ended.send_replace(Some(this.run_fetch(hash, size, orders).await)) });
@@ -117,11 +122,19 @@ impl Exchange {
         entry.order.send_modify(|order| {
             order.holders.extend(holders);
             order.urgency = order.urgency.max(urgency);
+            order.is_cancelled = false;
         });
         let mut result = entry.result.clone();
         async move {
             let ended = result.wait_for(Option::is_some).await.ok().and_then(|ended| ended.clone());
             ended.unwrap_or_else(|| Err(Arc::new(FetchError::Stopped)))
+        }
+    }
+
+    /// Ends a fetch, unless somebody asks for it again first.
+    pub fn cancel(&self, hash: &BlobHash) {
+        if let Some(fetch) = locked(&self.under_way).get(hash) {
+            fetch.order.send_modify(|order| order.is_cancelled = true);
         }
     }
 
@@ -147,7 +160,7 @@ impl Exchange {
         }
     }
 
-    /// Makes the manifests that are missing, as after an upgrade. Then removes abandoned parts, for ever.
+    /// Makes the manifests that are missing, as after an upgrade. Then looks after the store, for ever.
     pub async fn tidy(self: Arc<Self>) {
         for (hash, size) in self.store.oldest_first().await {
             let make =
@@ -157,6 +170,18 @@ impl Exchange {
         loop {
             self.store.remove_parts(PART_KEPT_FOR).await;
             tokio::time::sleep(TIDY_EVERY).await;
+            self.report_missing().await;
+        }
+    }
+
+    /// Tells the engine of blobs and executables whose files are gone.
+    pub async fn report_missing(&self) {
+        for hash in self.store.in_thread(BlobStore::take_missing_executables).await {
+            self.report(BlobEvent::ExecutableFailed(hash, "its executable was removed, and is made again".to_owned()))
+                .await;
+        }
+        for hash in self.store.in_thread(BlobStore::take_missing).await {
+            self.report(BlobEvent::Lost(hash)).await;
         }
     }
 
@@ -199,7 +224,8 @@ impl Exchange {
     pub(super) fn trade_with(&self, peer: NodeKey, hash: &BlobHash) -> Option<Arc<Part>> {
         let under_way = locked(&self.under_way);
         let fetch = under_way.get(hash)?;
-        fetch.order.send_if_modified(|order| order.peers.insert(peer));
+        // Also if it is known: it may be back from a restart.
+        fetch.order.send_modify(|order| order.peers.extend([peer]));
         fetch.part.clone()
     }
 

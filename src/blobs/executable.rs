@@ -32,6 +32,7 @@ impl BlobStore {
     pub async fn make_executable(&self, hash: &BlobHash) -> Result<PathBuf, BlobError> {
         let target = self.layout().executable(hash);
         if check(&target, hash).await? == Found::Sound {
+            self.executables().insert(*hash);
             return Ok(target);
         }
         let size = self.size(hash).ok_or(BlobError::Missing(*hash))?;
@@ -49,6 +50,7 @@ impl BlobStore {
             let made = store.copy_out(&hash, &unfinished.0)?;
             made.set_permissions(Permissions::from_mode(MODE)).map_err(|cause| file("make", &target, cause))?;
             disk::install(&made, &unfinished.0, &target)?;
+            store.executables().insert(hash);
             tracing::info!(blob = %hash.short(), "executable made");
             Ok(target)
         })
@@ -57,7 +59,14 @@ impl BlobStore {
 
     /// Removes `bin/<hash>`. The blob stays.
     pub async fn remove_executable(&self, hash: BlobHash) -> Result<(), BlobError> {
+        self.executables().remove(&hash);
         self.in_thread(move |store| remove(&store.layout().executable(&hash))).await
+    }
+
+    /// The executables that somebody has removed since this was asked last. It blocks.
+    pub(super) fn take_missing_executables(&self) -> Vec<BlobHash> {
+        let known = self.executables().clone().into_iter();
+        known.filter(|hash| !self.layout().executable(hash).exists() && self.executables().remove(hash)).collect()
     }
 
     /// Writes a blob that is whole here into a file that is not there yet, and checks it.
@@ -127,6 +136,7 @@ impl BlobStore {
                 }
             }
         }
+        self.executables().extend(&verified.sound);
         Ok(verified)
     }
 }

@@ -44,8 +44,8 @@ pub enum FetchError {
     /// This node cannot hold it.
     #[error(transparent)]
     Here(#[from] BlobError),
-    /// The node is stopping.
-    #[error("this node is stopping")]
+    /// Nothing needs it any more, or the node is stopping.
+    #[error("the fetch was cancelled")]
     Stopped,
 }
 
@@ -56,13 +56,14 @@ fn listed(faults: &[(NodeKey, Fault)]) -> String {
     faults.iter().map(|(node, fault)| format!("node {} {fault}", node.short())).collect::<Vec<_>>().join("; ")
 }
 
-/// What is known about a fetch from outside of it. It only grows.
+/// What is known about a fetch from outside of it.
 #[derive(Clone, Debug)]
 pub(super) struct Order {
     pub(super) holders: BTreeSet<NodeKey>,
     /// Nodes that fetch the blob from this one.
     pub(super) peers: BTreeSet<NodeKey>,
     pub(super) urgency: Urgency,
+    pub(super) is_cancelled: bool,
 }
 
 /// When it succeeds, the blob is whole, verified and durable.
@@ -162,6 +163,7 @@ impl Fetch<'_> {
             match download.outcome(now) {
                 Some(Outcome::Complete) => break,
                 Some(Outcome::Failed(faults)) => return Err(FetchError::NoSource { hash: self.hash, faults }),
+                None if self.orders.borrow().is_cancelled => return Err(FetchError::Stopped),
                 None => {}
             }
             let mut batch = Vec::new();

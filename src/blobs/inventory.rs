@@ -71,6 +71,9 @@ pub struct Cleanup {
     /// These blobs, even if they were just uploaded, unless it needs them.
     #[n(1)]
     pub named: BTreeSet<BlobHash>,
+    /// Cached blobs that stay, because too few other nodes have confirmed their copies.
+    #[n(2)]
+    pub spared: BTreeSet<BlobHash>,
 }
 
 /// All blobs of a node.
@@ -116,6 +119,7 @@ impl Inventory {
     pub fn to_clean(&self, cleanup: &Cleanup) -> Vec<(BlobHash, Sweep)> {
         let what = |item: &Item| match (cleanup.named.contains(&item.hash), item.reason) {
             (true, Reason::Uploaded) => Some(Sweep::Blob),
+            (false, Reason::Cached) if cleanup.spared.contains(&item.hash) => None,
             (is_named, _) => item.dispensable().filter(|_| is_named || cleanup.all),
         };
         self.items.iter().filter_map(|item| Some((item.hash, what(item)?))).collect()
@@ -166,9 +170,9 @@ mod tests {
 
     #[test]
     fn a_fresh_upload_goes_only_if_it_is_named() {
-        let all = numbers(inventory(0).to_clean(&Cleanup { all: true, named: BTreeSet::new() }));
+        let all = numbers(inventory(0).to_clean(&Cleanup { all: true, ..Cleanup::default() }));
         assert_eq!(all, [(3, Blob), (4, Blob), (5, Executable), (6, Blob)]);
         let named = (0..3).map(|number| BlobHash([number; 32])).collect();
-        assert_eq!(numbers(inventory(0).to_clean(&Cleanup { all: false, named })), [(2, Blob)]);
+        assert_eq!(numbers(inventory(0).to_clean(&Cleanup { named, ..Cleanup::default() })), [(2, Blob)]);
     }
 }

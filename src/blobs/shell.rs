@@ -72,6 +72,10 @@ impl Blobs for BlobShell {
         self.spawn(move |this| async move { drop(this.exchange.fetch(hash, size, from, urgency)) });
     }
 
+    fn cancel_fetch(&mut self, hash: BlobHash) {
+        self.exchange.cancel(&hash);
+    }
+
     fn make_executable(&mut self, hash: BlobHash) {
         self.spawn(move |Self { exchange, making, .. }| async move {
             let _turn = making.acquire().await;

@@ -9,7 +9,7 @@
 //! | `manifests/`, `trees/` | derived from the content, and made again if they are missing |
 //! | `temp/` | imports whose hash is not known yet; emptied at each start |
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
@@ -50,7 +50,7 @@ pub enum BlobError {
         cause: String,
     },
     /// The disk is full, or would be.
-    #[error("the disk of `{}` is full: {wanted} more bytes are needed and {free} are free", path.display())]
+    #[error("the disk of `{}` is full: {} MiB are needed and {} MiB are free", path.display(), wanted.div_ceil(1 << 20), free >> 20)]
     Full {
         /// The data directory.
         path: PathBuf,
@@ -120,13 +120,15 @@ struct Inner {
     /// Held while a whole blob is read to derive something: many members ask for the same at once.
     deriving: Mutex<()>,
     parts: OpenParts,
+    executables: Mutex<BTreeSet<BlobHash>>,
 }
 
 impl BlobStore {
     /// Opens the store of a data directory, or makes a new one.
     pub async fn open(layout: &Layout) -> Result<Self, BlobError> {
-        let (whole, changing, deriving, parts) = Default::default();
-        let this = Self { inner: Arc::new(Inner { layout: layout.clone(), whole, changing, deriving, parts }) };
+        let (whole, changing, deriving, parts, executables) = Default::default();
+        let this =
+            Self { inner: Arc::new(Inner { layout: layout.clone(), whole, changing, deriving, parts, executables }) };
         this.in_thread(Self::load).await?;
         Ok(this)
     }
@@ -159,24 +161,31 @@ impl BlobStore {
 
     /// Removes a blob and its executable.
     pub async fn remove(&self, hash: BlobHash) -> Result<(), BlobError> {
+        self.remove_executable(hash).await?;
         self.in_thread(move |store| {
             let _changing = locked(&store.inner.changing);
-            disk::remove(&store.layout().executable(&hash))?;
             let Some(size) = locked(&store.inner.whole).remove(&hash) else { return Ok(()) };
             [WHOLE, MANIFESTS, TREES].iter().try_for_each(|folder| disk::remove(&store.path(folder, &hash, size)))
         })
         .await
     }
 
-    fn load(&self) -> Result<(), BlobError> {
+    fn make_folders(&self) -> Result<(), BlobError> {
         let is_new = !self.folder(WHOLE).exists();
         let own = [WHOLE, PARTS, MANIFESTS, TREES, TEMP].map(|name| self.folder(name));
-        for folder in own.iter().chain(&[self.layout().executables(), self.layout().scratch()]) {
-            fs::create_dir_all(folder).map_err(|cause| file("create", folder, cause))?;
+        let shared = [self.layout().blobs(), self.layout().executables(), self.layout().scratch()];
+        // Never the data directory itself.
+        for folder in shared.iter().chain(&own).filter(|folder| !folder.exists()) {
+            fs::create_dir(folder).map_err(|cause| file("create", folder, cause))?;
         }
         if is_new {
             disk::sync_folder(&self.layout().blobs())?;
         }
+        Ok(())
+    }
+
+    fn load(&self) -> Result<(), BlobError> {
+        self.make_folders()?;
         self.migrate()?;
         for (path, metadata) in disk::newest_first(&self.folder(WHOLE)) {
             match parse_name(&path) {
@@ -263,6 +272,19 @@ impl BlobStore {
                 Err(BlobError::Missing(*hash))
             }
         }
+    }
+
+    /// Gives up the blobs whose files somebody has removed or cut, and makes folders again that are gone.
+    pub(super) fn take_missing(&self) -> Vec<BlobHash> {
+        // Whoever needs one reports the cause.
+        let _ = self.make_folders();
+        let all = self.list().into_iter().map(|(hash, _)| hash);
+        all.filter(|hash| matches!(self.open_whole(hash), Err(BlobError::Missing(_)))).collect()
+    }
+
+    /// The executables that were reported to be ready.
+    pub(super) fn executables(&self) -> MutexGuard<'_, BTreeSet<BlobHash>> {
+        locked(&self.inner.executables)
     }
 
     /// Hashes a whole blob. A damaged one is not whole from then on.

@@ -7,6 +7,7 @@ use serde_json::json;
 
 use crate::api::wire;
 use crate::node::backup::{copy_stopped, ended_membership, restore};
+use crate::node::layout::Layout;
 
 use super::failure::Failure;
 use super::output::{Output, note};
@@ -51,7 +52,19 @@ impl Backup {
                 }
                 wire::BackedUp { to, binaries }
             }
-            answered => answered?,
+            answered => {
+                let answer = answered?;
+                let blobs = reach.client()?.stored_blobs().await.unwrap_or_default();
+                let kept = blobs.iter().filter(|blob| !blob.kept_for.is_empty());
+                let binaries = Layout::new(&answer.to).binaries();
+                let mut files = kept.map(|blob| binaries.join(blob.digest.trim_start_matches("blake3:")));
+                if binaries.exists() && files.any(|file| !file.exists()) {
+                    note(
+                        "warning: some binaries and files are on other nodes only; `narun export` saves all current ones",
+                    );
+                }
+                answer
+            }
         };
         output.answer(&answer, || {
             let binaries = match answer.binaries {

@@ -3,9 +3,10 @@
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
 
-use crate::api::client::ClientError;
+use crate::api::client::{Client, ClientError};
 use crate::api::wire;
-use crate::api::wire::stores::{Cleaned, Collection, ImageDeletion, Store, StoredBlob};
+use crate::api::wire::stores::{BlobCopy, Cleaned, Collection, ImageDeletion, Store, StoredBlob};
+use crate::blobs::inventory::Reason;
 
 use super::confirm::confirmed;
 use super::failure::Failure;
@@ -89,8 +90,21 @@ pub(crate) struct List {
 impl Image {
     pub(crate) async fn run(self, reach: &Reach, output: &mut Output) -> Result<(), Failure> {
         let client = reach.client()?;
+        let is_new = !matches!(self, Self::List(List { all: false }));
+        let Err(failure) = self.ask(&client, output).await else { return Ok(()) };
+        if is_new
+            && matches!(failure, Failure::Said { code: 1, .. })
+            && client.stores().await.is_err_and(|error| error.is_not_found())
+        {
+            return Err(Failure::failed("this needs narun 0.12 on the node that is asked")
+                .hint("upgrade it, or ask another one"));
+        }
+        Err(failure)
+    }
+
+    async fn ask(self, client: &Client, output: &mut Output) -> Result<(), Failure> {
         match self {
-            Self::List(list) => list.run(reach, output).await,
+            Self::List(list) => list.run(client, output).await,
             Self::Info { name } => {
                 let blobs = client.image(&name.image).await?;
                 output.answer(&blobs, || blobs.iter().map(info_text).collect::<Vec<_>>().join("\n"))
@@ -133,14 +147,14 @@ impl Care {
 }
 
 impl List {
-    pub(crate) async fn run(self, reach: &Reach, output: &mut Output) -> Result<(), Failure> {
+    async fn run(self, client: &Client, output: &mut Output) -> Result<(), Failure> {
         if self.all {
-            let blobs = reach.client()?.stored_blobs().await?;
+            let blobs = client.stored_blobs().await?;
             return output.answer(&blobs, || all_text(&blobs));
         }
-        let images = reach.client()?.images().await?;
+        let images = client.images().await?;
         if images.is_empty() {
-            note("no images: nothing was deployed yet");
+            note("no images: no service has a stored binary");
         }
         output.answer(&images, || text(&images))
     }
@@ -152,12 +166,17 @@ fn warn(node: &str, error: Option<&str>) {
     }
 }
 
+fn is_unknown(copy: &BlobCopy) -> bool {
+    copy.state == Reason::Unknown.word()
+}
+
 fn all_text(blobs: &[StoredBlob]) -> String {
     let row = |blob: &StoredBlob| {
         let mut kinds: Vec<&str> = blob.kept_for.iter().map(|one| one.kind.as_str()).collect();
         kinds.sort_unstable();
         kinds.dedup();
-        let nodes: Vec<&str> = blob.nodes.iter().map(|copy| copy.node.as_str()).collect();
+        let nodes: Vec<_> =
+            blob.nodes.iter().map(|copy| copy.node.clone() + if is_unknown(copy) { "?" } else { "" }).collect();
         let size = blob.size.map(words::size).unwrap_or_default();
         [words::digest(&blob.digest), size, blob.names.join(","), kinds.join(","), nodes.join(",")]
     };
@@ -168,11 +187,13 @@ fn info_text(blob: &StoredBlob) -> String {
     let lines = |label: &str, values: Vec<String>, none: &str| {
         format!("{label:<10}{}\n", if values.is_empty() { none.to_owned() } else { values.join("\n          ") })
     };
+    let unreferenced =
+        if blob.nodes.iter().any(is_unknown) { "not known at the moment" } else { "nothing: it is removed soon" };
     [
         lines("Digest", vec![blob.digest.clone()], ""),
         lines("Names", blob.names.clone(), "-"),
         lines("Size", blob.size.map(words::size).into_iter().collect(), "-"),
-        lines("Kept for", blob.kept_for.iter().map(|one| one.text.clone()).collect(), "nothing: it is removed soon"),
+        lines("Kept for", blob.kept_for.iter().map(|one| one.text.clone()).collect(), unreferenced),
         lines("Nodes", blob.nodes.iter().map(|copy| format!("{} ({})", copy.node, copy.state)).collect(), "none"),
     ]
     .concat()

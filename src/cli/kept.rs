@@ -150,6 +150,7 @@ mod tests {
             images: Vec::new(),
             spec: spec.into(),
             suspended: false,
+            released: false,
             reason: None,
             like: None,
         }

@@ -285,7 +285,7 @@ impl Cli {
             Command::Job(job) => job.run(reach, output).await,
             Command::Queue(queue) => queue.run(reach, output).await,
             Command::Workflow(workflow) => workflow.run(reach, output).await,
-            Command::ListImages(list) => list.run(reach, output).await,
+            Command::ListImages(list) => image::Image::List(list).run(reach, output).await,
             Command::Image(image) => image.run(reach, output).await,
             Command::Files(files) => files.run(reach, output).await,
             Command::Secret(secret) => secret.run(reach, output).await,

@@ -44,6 +44,9 @@ impl Progress {
         let (mut seen, mut still) = (self.bar.position(), Duration::ZERO);
         while still < span {
             tokio::time::sleep(LOOK_EVERY).await;
+            // The rate and the time left change also while nothing is sent.
+            self.sent(0);
+            self.bar.tick();
             let before = std::mem::replace(&mut seen, self.bar.position());
             still = if seen == before { still + LOOK_EVERY } else { Duration::ZERO };
         }

@@ -269,7 +269,7 @@ pub(super) fn history(revisions: &[Revision]) -> String {
             revision.tag.clone(),
             words::seconds(&revision.at),
             revision.author.clone(),
-            images.collect::<Vec<_>>().join(","),
+            if revision.released { "given up".to_owned() } else { images.collect::<Vec<_>>().join(",") },
         ]
     };
     let table = table(["REVISION", "STATUS", "CAUSE", "TAG", "AT", "AUTHOR", "IMAGES"], revisions.iter().map(row));
@@ -373,6 +373,7 @@ pub(crate) mod tests {
                 }],
                 spec: "name: web\ntag: v1\n".into(),
                 suspended: false,
+                released: false,
                 reason: None,
                 like: None,
             },

@@ -244,9 +244,9 @@ impl Host {
             http,
             slots: self.slots.or(file.slots),
             limits: Limits {
-                store: limit("--store-limit", self.store_limit.or(file.store_limit), Limit::size)?,
-                upload: limit("--upload-limit", self.upload_limit.or(file.upload_limit), Limit::rate)?,
-                repair: limit("--repair-limit", self.repair_limit.or(file.repair_limit), Limit::rate)?,
+                store: limit("store", self.store_limit, file.store_limit, Limit::size)?,
+                upload: limit("upload", self.upload_limit, file.upload_limit, Limit::rate)?,
+                repair: limit("repair", self.repair_limit, file.repair_limit, Limit::rate)?,
             },
             begins_cluster: false,
             api_socket: reach.own_socket()?,
@@ -270,11 +270,14 @@ fn address(option: &str, text: &str) -> Result<String, Failure> {
 }
 
 fn limit(
-    option: &str,
-    text: Option<String>,
+    name: &str,
+    given: Option<String>,
+    configured: Option<String>,
     parse: fn(&str) -> Result<Limit, String>,
 ) -> Result<Option<Limit>, Failure> {
-    text.as_deref().map(parse).transpose().map_err(|wrong| Failure::usage(format!("`{option}`: {wrong}")))
+    let place =
+        if given.is_some() { format!("`--{name}-limit`") } else { format!("`{name}_limit` of the configuration") };
+    given.or(configured).as_deref().map(parse).transpose().map_err(|wrong| Failure::usage(format!("{place}: {wrong}")))
 }
 
 fn answer_at(option: &str, text: &str) -> Result<Dns, Failure> {

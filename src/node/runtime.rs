@@ -186,6 +186,7 @@ impl<N: Network, D: Disk, P: Processes, B: Blobs, F: Files, L: Agreement, C: Clo
             Effect::Extend { run, until } => processes.extend(run, until),
             Effect::Fetch { hash, size, from, urgency } => blobs.fetch(hash, size, from, urgency),
             Effect::MakeExecutable(hash) => blobs.make_executable(hash),
+            Effect::CancelFetch(hash) => blobs.cancel_fetch(hash),
             Effect::Sweep(hash, what) => blobs.sweep(hash, what),
             Effect::StoreArchive(attempt, work_dir) => blobs.store_archive(attempt, work_dir),
             Effect::LookFor(programs) => files.look_for(programs),

@@ -73,6 +73,8 @@ pub trait Processes {
 pub trait Blobs {
     /// Fetches a blob from members; a second call for one under way adds its sources and its urgency.
     fn fetch(&mut self, hash: BlobHash, size: u64, from: Vec<NodeKey>, urgency: Urgency);
+    /// Ends a fetch, which then fails. What it has verified is kept.
+    fn cancel_fetch(&mut self, hash: BlobHash);
     /// Makes the verified executable `bin/<hash>`.
     fn make_executable(&mut self, hash: BlobHash);
     /// Removes a blob or its executable.

@@ -59,7 +59,7 @@ impl Stores {
     /// Asks a member, or this node. The error is for people.
     pub async fn ask(&self, node: NodeKey, cleanup: Cleanup) -> Result<StoreReport, String> {
         if node == self.node.view().me.key {
-            return self.own(cleanup).await;
+            return self.checked(cleanup).await;
         }
         let asked = async {
             let mut stream = self.transport.open(node, Protocol::Stores).await.map_err(|error| match error {
@@ -88,6 +88,12 @@ impl Stores {
         Ok(StoreReport { inventory, freed, partial, abandoned, traffic: exchange.traffic() })
     }
 
+    /// The same after a look at the disk: other nodes may give up their copies for those that this one names.
+    async fn checked(&self, cleanup: Cleanup) -> Result<StoreReport, String> {
+        self.shell.exchange().report_missing().await;
+        self.own(cleanup).await
+    }
+
     /// Answers members until the transport stops, which also limits their streams.
     pub async fn serve(self: Arc<Self>) {
         let (mut incoming, mut answers) = (self.transport.accept(Protocol::Stores), JoinSet::new());
@@ -99,7 +105,7 @@ impl Stores {
     }
 
     async fn answer(self: Arc<Self>, mut stream: Stream) -> Result<(), StreamError> {
-        let report = self.own(read_frame(&mut stream).await?).await.map_err(std::io::Error::other)?;
+        let report = self.checked(read_frame(&mut stream).await?).await.map_err(std::io::Error::other)?;
         stream.write_all(&encode(&report)).await?;
         Ok(stream.shutdown().await?)
     }

@@ -260,6 +260,15 @@ impl Blobs for SimBlobs {
         }
     }
 
+    fn cancel_fetch(&mut self, hash: BlobHash) {
+        // It may still get the rest from its present source.
+        if self.ask("cancel", &hash)
+            && let Some(sources) = self.shelf.lock().fetching.get_mut(&hash)
+        {
+            sources.clear();
+        }
+    }
+
     fn make_executable(&mut self, hash: BlobHash) {
         if !self.ask("make executable", &hash) {
             return;

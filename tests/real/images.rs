@@ -63,6 +63,11 @@ fn only_what_nothing_needs_is_removed() {
     is_kept_as(&cluster[0], "web:v3", &["in-use"; 4]);
 
     cluster[0].ok(&["service", "delete", "web", "-y"]);
+    assert_eq!(
+        cluster[0].json(&["image", "info", "web:v4"])[0]["kept_for"][0]["kind"],
+        "restore",
+        "not the last alone"
+    );
     cluster[0].run(&["image", "delete", "web"]).refused(1, &["restore of the deleted service"]);
     cluster[0].ok(&["image", "delete", "web", "--force", "-y"]);
     cluster[0].run(&["service", "restore", "web"]).refused(1, &["was given up"]);
@@ -107,7 +112,13 @@ fn a_store_keeps_to_its_limit_or_says_why_not() {
     eventually("the problem to show", || is_told().then_some(()));
     assert_eq!(on_disk(&cluster[0]), 8, "all of it is referred to");
     cluster[0].ok(&["image", "gc", "--keep", "0", "-y"]);
-    cluster[0].ok(&["files", "add", "next", &next]);
+    let start = |seed: u8| {
+        let mut add =
+            cluster[0].command(&["files", "add", &format!("f{seed}"), &cluster.file("f", program_of(2 * MIB, seed))]);
+        add.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap()
+    };
+    let taken = [5, 6, 7, 8].map(start).map(|mut upload| usize::from(upload.wait().unwrap().success()));
+    assert_eq!(taken.iter().sum::<usize>(), 1, "uploads at the same time share the room");
     eventually("the problem to go", || (!is_told()).then_some(()));
 }
 
@@ -154,4 +165,43 @@ fn lost_copies_are_replaced_at_a_limited_rate() {
     let millis = log.split(" ms=").nth(1).unwrap().split_whitespace().next().unwrap();
     assert!(millis.parse::<u64>().unwrap() > 5_500, "faster than its limit allows: {millis} ms");
     assert_eq!(on_disk(&cluster[spare]), 6);
+}
+
+#[test]
+fn files_that_somebody_removes_are_missed_and_replaced() {
+    let cluster = Cluster::start(4);
+    (1..=2).for_each(|version| deploy(&cluster, version));
+    is_kept_as(&cluster[0], "web:v1", &["cached", "replica", "replica", "replica"]);
+    let states = column(&cluster[0].json(&["image", "info", "web:v1"])[0]["nodes"], "state");
+    for (node, state) in cluster.nodes.iter().zip(states) {
+        fs::read_dir(node.layout.executables())
+            .unwrap()
+            .for_each(|file| fs::remove_file(file.unwrap().path()).unwrap());
+        if state == "replica" {
+            fs::remove_dir_all(node.layout.blobs()).unwrap();
+        }
+    }
+    // The cached copy is the last one.
+    cluster[0].ok(&["image", "gc"]);
+    let has_executable = |node: &Node| size_of(&node.layout.executables()) > 0;
+    eventually("the executables to be back", || cluster.nodes.iter().all(has_executable).then_some(()));
+    cluster[0].ok(&["service", "rollback", "web", "--wait"]);
+
+    cluster.nodes.iter().for_each(|node| fs::remove_dir_all(node.layout.blobs()).unwrap());
+    cluster[0].ok(&["image", "usage"]);
+    eventually("the loss to show", || {
+        cluster[0].run(&["status"]).stdout.contains("no node has its binary").then_some(())
+    });
+}
+
+#[test]
+fn a_transfer_ends_when_nothing_refers_to_its_blob() {
+    let cluster = Cluster::start_with(2, &["--upload-limit", "64KiB/s"]);
+    cluster[0].ok(&["files", "add", "slow", &cluster.file("slow", program_of(16 * MIB, 1))]);
+    eventually("it to be under way", || (usage(&cluster[1], "partial") > 0).then_some(()));
+    cluster[0].ok(&["files", "delete", "slow", "-y"]);
+    eventually("its part to be given up", || {
+        cluster[0].ok(&["image", "gc"]);
+        (size_of(&cluster[1].layout.blobs()) == 0).then_some(())
+    });
 }

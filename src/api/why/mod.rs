@@ -235,7 +235,7 @@ fn of_instance(instance: &Instance, known: &Known<'_>) -> Finding {
                 "waits for its secrets" => {
                     "`narun secret list` shows what there is; it starts as soon as it can have them"
                 }
-                _ => "`narun list-images` shows which nodes hold the binary; it is fetched as soon as one is in reach",
+                _ => "`narun list-images` shows which nodes hold the binary, `narun image usage` how much has arrived",
             };
             (false, because(what), error.map(|_| hint.to_owned()))
         }

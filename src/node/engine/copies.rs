@@ -213,6 +213,8 @@ impl Copies {
             }
         }
         self.fetches.retain(|hash, fetch| wanted.contains(hash) || fetch.is_under_way());
+        let unneeded = self.fetches.extract_if(.., |hash, _| !needs.contains_key(hash));
+        effects.extend(unneeded.map(|(hash, _)| Effect::CancelFetch(hash)));
         effects.extend(self.next_repair(now, needs));
         for (hash, held) in &mut self.held {
             held.unreferenced_since = held.unreferenced_since.or(Some(now)).filter(|_| !needs.contains_key(hash));
@@ -291,6 +293,8 @@ impl Fetch {
     /// Begins it if something waits for it, or tells the store what has changed.
     fn settle(&mut self, now: Mono, hash: &BlobHash, need: &Need, is_awaited: bool) -> Option<Effect> {
         self.in_vain.retain(|node| need.holders.contains(node));
+        // Then it says more that no holder is in reach.
+        self.error.take_if(|_| need.holders.is_empty());
         let is_raised = is_awaited && std::mem::replace(&mut self.urgency, Urgency::Awaited) == Urgency::Repair;
         let asks = match self.is_under_way() {
             true => is_raised || self.is_due(now, need),

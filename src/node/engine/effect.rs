@@ -92,6 +92,8 @@ pub enum Effect {
         /// Whether anything waits for it.
         urgency: Urgency,
     },
+    /// End the fetch of a blob that nothing refers to any more.
+    CancelFetch(BlobHash),
     /// Make `bin/<hash>` out of a blob that is whole.
     MakeExecutable(BlobHash),
     /// Remove what this node does not need any more.

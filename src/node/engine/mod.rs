@@ -8,7 +8,8 @@
 //! roster and the parts below; `trust` says who is a member, `addresses` where, `cluster` how each fares, `links` which
 //! connections are missing; `node_settings` is what users ask of nodes, `files` what they share, `secrets` who can read what they keep secret, `services` what the catalog asks for;
 //! `eligibility` says who can run it, `placement` who does; `demand` says which blobs that takes, `copies` looks after
-//! them; `instances` after processes (`successors` after what is to replace them, `refreshes` after files that change meanwhile), `leases` says who is wanted for each
+//! them (`references` says why they are kept, `retention` which may go);
+//! `instances` after processes (`successors` after what is to replace them, `refreshes` after files that change meanwhile), `leases` says who is wanted for each
 //! lease of the ledger, `jobs` fires cron slots, `singletons` runs what there may be one of; `programs` says what the
 //! host has itself, `volumes` where data is that stays, `leftovers` what is left of services that were deleted, and `undelete` brings them back; `housekeeping` ends histories, `absence`
 //! says for whom that does not wait; `tokens` says who may use the API from elsewhere, `deeds` who changed what, `workflows` what they do; `readmodel` builds the view.

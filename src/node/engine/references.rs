@@ -80,9 +80,9 @@ impl Reference {
     fn remedy(&self) -> Option<String> {
         match self {
             Self::Revision(.., Role::Past | Role::Deleted) => None,
-            Self::Revision(name, _, Role::Current) => {
-                Some(format!("deploy another version or delete `{name}` first; a digest names a single version"))
-            }
+            Self::Revision(name, _, Role::Current) => Some(format!(
+                "deploy another version or delete `{name}` first; `narun image gc --keep N` removes earlier ones"
+            )),
             Self::Revision(name, _, Role::Running) => Some(format!("wait for the update: `narun why {name}`")),
             Self::File(name) => Some(format!("`narun files delete {name}` deletes the file")),
             Self::Job => Some("it is kept as long as they are; `narun job delete` deletes a job".to_owned()),
@@ -97,7 +97,7 @@ impl fmt::Display for Reference {
                 Role::Current => write!(f, "the current revision {number} of `{name}`"),
                 Role::Running => write!(f, "revision {number} of `{name}`, which is being replaced"),
                 Role::Past => write!(f, "a rollback to revision {number} of `{name}`"),
-                Role::Deleted => write!(f, "a restore of the deleted service `{name}`"),
+                Role::Deleted => write!(f, "a restore of the deleted service `{name}` at revision {number}"),
             },
             Self::File(name) => write!(f, "the shared file `{name}`"),
             Self::Job => f.write_str("a job or a workflow run"),
@@ -117,7 +117,7 @@ impl Engine {
             referred.references.insert(reference);
         };
         let names = self.catalog.iter().filter_map(|(key, _)| key.as_service());
-        let deleted: Vec<Rev> = names.filter_map(|name| self.restorable(&name)).collect();
+        let deleted: Vec<Rev> = names.flat_map(|name| self.restorable(&name)).collect();
         let kept = self.services.iter().flat_map(|service| service.kept().map(|rev| (rev, self.role(service, rev))));
         for (rev, role) in kept.chain(deleted.iter().map(|rev| (rev, Role::Deleted))) {
             let reference = || Reference::Revision(rev.spec.name.clone(), rev.id, role);
@@ -145,7 +145,8 @@ impl Engine {
             Release::AllBut(keep) => self.services.iter().flat_map(|service| self.older(service, *keep)).collect(),
         };
         if !released.is_empty() {
-            self.all_know("how to give up the binaries of revisions", RELEASES_SINCE)?;
+            let known = self.all_know("how to give up revisions", RELEASES_SINCE);
+            known.map_err(|refusal| refusal.hint("upgrade them first"))?;
         }
         let mut by_service: BTreeMap<DocKey, Vec<RevisionId>> = BTreeMap::new();
         for reference in released.iter().filter(|_| !dry_run) {

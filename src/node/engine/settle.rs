@@ -448,6 +448,13 @@ impl Engine {
                 let Some((hash, size)) = here else { return };
                 BlobEvent::Uploaded(hash, size)
             }
+            BlobEvent::FetchFailed(hash, error) => {
+                // The store knows nodes by their keys alone.
+                let named = |text: String, (key, member): (&NodeKey, &crate::crdt::admission::Admission)| {
+                    text.replace(&format!("node {}", key.short()), &format!("node `{}`", member.name))
+                };
+                BlobEvent::FetchFailed(hash, self.cluster.members().iter().fold(error, named))
+            }
             event => event,
         };
         let hash = match &event {

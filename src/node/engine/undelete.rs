@@ -41,20 +41,27 @@ impl Engine {
         }
     }
 
-    /// What a deleted service would run if it was brought back: its blobs are kept for a day.
-    pub(super) fn restorable(&self, name: &ServiceName) -> Option<Rev> {
+    /// What a deleted service could run if it was brought back, also by a rollback: its blobs are kept for a day.
+    pub(super) fn restorable(&self, name: &ServiceName) -> Vec<Rev> {
         let is_recent = |at| self.now.wall.since(at) < KEPT_FOR;
-        let content = self.deleted(name).filter(|content| content.deleted_at.is_some_and(is_recent))?;
-        let (id, _, revision) = last_alive(content, None).filter(|(id, ..)| !content.released.contains(id))?;
-        Some(Rev { files: revision.files.clone(), ..Rev::read(id, revision, &self.files, &self.secrets)? })
+        let content = self.deleted(name).filter(|content| content.deleted_at.is_some_and(is_recent));
+        let Some(Content { revisions, released, .. }) = content else { return Vec::new() };
+        let read = |(id, body): (&RevisionId, &Vec<u8>)| {
+            let revision = minicbor::decode::<Revision>(body).ok().filter(|_| !released.contains(id))?;
+            Some(Rev { files: revision.files.clone(), ..Rev::read(*id, revision, &self.files, &self.secrets)? })
+        };
+        revisions.iter().filter_map(read).collect()
     }
 
     /// The blobs of that.
     pub(super) fn uses_of_deleted(&self, name: &ServiceName) -> Vec<Use> {
-        let Some(Rev { revision, .. }) = self.restorable(name) else { return Vec::new() };
-        let of = |hash, size| Use { hash, size, author: revision.author, to_run: false };
-        let images = revision.images.iter().map(|image| of(image.hash, image.size));
-        images.chain(revision.files.iter().map(|file| of(file.content.hash, file.content.size))).collect()
+        let mut uses = Vec::new();
+        for Rev { revision, .. } in self.restorable(name) {
+            let of = |hash, size| Use { hash, size, author: revision.author, to_run: false };
+            uses.extend(revision.images.iter().map(|image| of(image.hash, image.size)));
+            uses.extend(revision.files.iter().map(|file| of(file.content.hash, file.content.size)));
+        }
+        uses
     }
 
     /// Looks again at services that were deleted: some of them may be gone for good.

@@ -1,10 +1,12 @@
 //! Ties the API to this node's blobs. Wiring.
 
+use std::collections::BTreeMap;
 use std::fmt::Display;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use futures::StreamExt;
 use futures::future::BoxFuture;
+use tokio::sync::Mutex;
 use tokio_util::io::{ReaderStream, StreamReader};
 
 use crate::api::doors::{BlobDoor, Content};
@@ -31,6 +33,8 @@ const ALWAYS_TAKEN_LEN: u64 = 1 << 20;
 pub(super) struct Blobs {
     pub(super) stores: Arc<Stores>,
     pub(super) store_max: Option<u64>,
+    /// The uploads that count against that.
+    pub(super) arriving: Mutex<BTreeMap<BlobHash, Weak<Part>>>,
 }
 
 impl Blobs {
@@ -38,18 +42,25 @@ impl Blobs {
         self.stores.shell.exchange()
     }
 
-    /// The largest upload that fits the store's limit.
-    async fn room(&self) -> Result<u64, Refusal> {
+    /// The largest upload that fits the store's limit beside these others.
+    async fn room(&self, arriving: &BTreeMap<BlobHash, Weak<Part>>) -> Result<u64, Refusal> {
         let Some(limit) = self.store_max else { return Ok(BLOB_LEN_MAX) };
+        let mut arriving: Vec<Arc<Part>> = arriving.values().filter_map(Weak::upgrade).collect();
         let inventory = self.stores.own(Cleanup::default()).await.map_err(unavailable)?.inventory;
-        Ok(limit.saturating_sub(inventory.size() - inventory.reclaimable()).clamp(ALWAYS_TAKEN_LEN, BLOB_LEN_MAX))
+        arriving.retain(|part| inventory.items.iter().all(|item| item.hash != part.manifest().hash()));
+        let taken = inventory.size() - inventory.reclaimable()
+            + arriving.iter().map(|part| part.manifest().size()).sum::<u64>();
+        Ok(limit.saturating_sub(taken).clamp(ALWAYS_TAKEN_LEN, BLOB_LEN_MAX))
     }
 
     fn refusal(&self, error: BlobError) -> Refusal {
         let (BlobError::TooLong(room), Some(limit)) = (&error, self.store_max) else { return unavailable(error) };
         let (room, limit) = (words::size(*room), words::size(limit));
-        Refusal::new(RefusalCode::Limit, format!("this node takes at most {room} more: its `--store-limit` is {limit}"))
-            .hint("`narun image list --all` shows what is kept; `narun image gc --keep N` gives up older revisions")
+        Refusal::new(
+            RefusalCode::Limit,
+            format!("it is larger than the {room} that this node has room for: its `--store-limit` is {limit}"),
+        )
+        .hint("`narun image list --all` shows what is kept; raise the limit, or try `narun image gc --keep N`")
     }
 
     /// The engine hears of a blob before anybody else does: a deploy that follows finds it.
@@ -61,7 +72,8 @@ impl Blobs {
 impl BlobDoor for Blobs {
     fn import(&self, content: Content) -> BoxFuture<'_, Result<(BlobHash, u64), Refusal>> {
         Box::pin(async move {
-            let imported = self.exchange().store().import_reader(StreamReader::new(content), self.room().await?).await;
+            let room = self.room(&*self.arriving.lock().await).await?;
+            let imported = self.exchange().store().import_reader(StreamReader::new(content), room).await;
             let (hash, size) = imported.map_err(|error| self.refusal(error))?;
             self.tell(hash, size).await;
             Ok((hash, size))
@@ -78,10 +90,18 @@ impl BlobDoor for Blobs {
                 self.tell(hash, size).await;
                 return Ok(None);
             }
-            match self.room().await? {
-                room if manifest.size() > room => Err(self.refusal(BlobError::TooLong(room))),
-                _ => store.open_part(manifest).await.map(Some).map_err(unavailable),
+            if self.store_max.is_none() {
+                return store.open_part(manifest).await.map(Some).map_err(unavailable);
             }
+            let mut arriving = self.arriving.lock().await;
+            arriving.retain(|other, part| *other != hash && part.strong_count() > 0);
+            let room = self.room(&arriving).await?;
+            if manifest.size() > room {
+                return Err(self.refusal(BlobError::TooLong(room)));
+            }
+            let part = store.open_part(manifest).await.map_err(unavailable)?;
+            arriving.insert(hash, Arc::downgrade(&part));
+            Ok(Some(part))
         })
     }
 

@@ -482,7 +482,11 @@ impl Ground {
         let state = ApiState {
             vault,
             node: node.clone(),
-            blobs: Arc::new(blob_door::Blobs { stores: stores.clone(), store_max: kept.limits.store_max() }),
+            blobs: Arc::new(blob_door::Blobs {
+                stores: stores.clone(),
+                arriving: Default::default(),
+                store_max: kept.limits.store_max(),
+            }),
             backup: Arc::new(original),
             logs: Arc::new(gather),
             usage: Arc::new(UsageGather::new(
@@ -542,7 +546,9 @@ impl Ground {
         let ready = Ready { name, listen: kept.listen.clone(), api_socket: api_path.clone(), http, origin };
         let signals = Signals::listen(stop_asked);
         (options.announce)(&ready);
-        tracing::info!(node = %ready.name, listen = %ready.listen, "serving");
+        let [store_limit, upload_limit, repair_limit] =
+            [kept.limits.store_max(), kept.limits.upload_rate(), kept.limits.repair_rate()];
+        tracing::info!(node = %ready.name, listen = %ready.listen, store_limit, upload_limit, repair_limit, "serving");
         drop(inputs.0);
 
         traces::leave(layout.root());
