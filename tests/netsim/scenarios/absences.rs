@@ -17,9 +17,13 @@ const AGREED: Duration = Duration::from_secs(3_600 + 180);
 const CAUGHT_UP_WITHIN: Duration = Duration::from_secs(30);
 
 /// One world: what happens here takes hours, of which each costs seconds.
-fn one_world<F: Future<Output = ()>>(name: &str, hosts: usize, mode: Mode, story: impl FnOnce(World) -> F) {
+fn one_world<F: Future<Output = ()>>(name: &str, plan: Plan, story: impl FnOnce(World) -> F) {
     let replay = format!("cargo test --test netsim {name} -- --nocapture");
-    simulate(Plan { seed: 1, hosts, mode, skew_minutes: 2, has_ledger: false }, &replay, story);
+    simulate(plan, &replay, story);
+}
+
+fn plan(hosts: usize, mode: Mode) -> Plan {
+    Plan { seed: 1, hosts, mode, skew_minutes: 2, has_ledger: false }
 }
 
 fn row(world: &World, host: usize, table: Table, service: &str) -> Option<Vec<u8>> {
@@ -34,7 +38,8 @@ fn shows(world: &World, host: usize, service: &str) -> bool {
 #[test]
 fn a_host_that_was_off_for_eight_days_brings_nothing_back_and_loses_nothing() {
     let name = "a_host_that_was_off_for_eight_days_brings_nothing_back_and_loses_nothing";
-    one_world(name, 4, Mode::Streams, async |mut world| {
+    // Nodes remove no binary before the ledger has said which ones jobs need.
+    one_world(name, Plan { has_ledger: true, ..plan(4, Mode::Streams) }, async |mut world| {
         let (away, late) = (2, 3);
         world.found(3).await;
         deployed(&mut world, 0, Deployment::new("old", "o", anywhere(2))).await;
@@ -100,7 +105,7 @@ const CHANGED: usize = 500;
 
 #[test]
 fn one_who_was_away_catches_up_and_nobody_is_flooded() {
-    one_world("one_who_was_away_catches_up_and_nobody_is_flooded", 5, Mode::Streams, async |mut world| {
+    one_world("one_who_was_away_catches_up_and_nobody_is_flooded", plan(5, Mode::Streams), async |mut world| {
         let away = 4;
         world.found(5).await;
         at_rest(&mut world, &[]).await;
