@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Takes the figures of transfers with real nodes on hosts with limited links, beside nginx and Transmission. Prints JSON,
-# an object a line. About ten minutes; leave the machine alone meanwhile. Needs root, and installs the peers from Debian.
+# an object a line. A quarter of an hour; leave the machine alone meanwhile. Needs root, and installs the peers from Debian.
 #
 #   benches/blobs.sh [swarm] [cron] [delta] [loopback] [nginx] [torrent]
 #

@@ -56,7 +56,7 @@ def limited(size: int) -> Star:
 
 
 def origin_sent() -> int:
-    """All bytes that have left the first host, headers included."""
+    """All bytes that have left the first host."""
     shown = subprocess.run(["ip", "-n", "h0", "-s", "-j", "link", "show", "eth0"], check=True, capture_output=True)
     return int(json.loads(shown.stdout)[0]["stats64"]["tx"]["bytes"])
 
