@@ -140,10 +140,10 @@ async fn a_memory_limit_is_written_where_the_kernel_looks() {
         true => ["memory.low", "memory.max"],
         false => ["memory.soft_limit_in_bytes", "memory.limit_in_bytes"],
     };
-    let found = (number(&group.join(low)), number(&group.join(max)));
-    // Newer kernels ignore the soft limit of version 1, so expect what this one makes of the right value.
-    std::fs::write(group.join(low), (32 * MEBIBYTE).to_string()).unwrap();
-    assert_eq!(found, (number(&group.join(low)), 64 * MEBIBYTE));
+    assert_eq!(number(&group.join(max)), 64 * MEBIBYTE);
+    // Newer kernels ignore the soft limit of version 1.
+    let is_told = node.enforced(&plan).await.missing.iter().any(|line| line.contains("only with cgroup v2"));
+    assert_eq!(number(&group.join(low)) == 32 * MEBIBYTE, !is_told);
     if memory.is_unified {
         assert_eq!(number(&group.join("memory.oom.group")), 1);
         // A group is kept no more than those above it are.

@@ -83,6 +83,8 @@ impl Group {
                 let (share, gap) = base.above.share(limits.memory_low);
                 self.share = RefCell::new(Some(share));
                 self.missing.extend(gap);
+            } else if limits.memory_low > 0 {
+                self.missing.extend(memory::ignored_reservation(&path));
             }
             self.memory = Some((version, path));
         }

@@ -42,6 +42,14 @@ pub(super) fn settings(limits: &Limits, version: Version) -> Vec<Setting> {
     all
 }
 
+/// Says so if a group of version 1 has not kept the soft limit that it was given. Newer kernels drop it without an error.
+pub(super) fn ignored_reservation(group: &Path) -> Option<String> {
+    let kept = number(&read(&group.join("memory.soft_limit_in_bytes"))?)?;
+    let text =
+        "memory is not kept for it where the rest of the host needs it: this kernel does that only with cgroup v2";
+    (kept >= UNLIMITED_MIN).then(|| text.to_owned())
+}
+
 /// How many processes of the group the kernel has killed for lack of memory, whoever lacked it.
 pub(super) fn oom_kills(group: &Path, version: Version) -> Option<u64> {
     let file = match version {
