@@ -259,6 +259,9 @@ impl Engine {
             ProcessEvent::LaunchFailed { run, error } if jobs.attempts.set(run, Phase::Ended) => {
                 jobs.runner.failed_to_start(now, run, error);
                 jobs.own.ended(&run, &jobs.runner);
+                let blobs: Vec<_> = self.run_by(&self.jobs.attempts.all[&run]).flat_map(Rev::blobs).collect();
+                blobs.iter().for_each(|hash| self.copies.doubt(hash));
+                self.dirty.copies |= !blobs.is_empty();
             }
             ProcessEvent::Reported { run, text } => {
                 if let Some(report) = Report::read(&text) {
@@ -375,10 +378,13 @@ impl Engine {
 
     /// What the attempts of this node run.
     pub(in crate::node::engine) fn attempted(&self) -> impl Iterator<Item = &Rev> {
-        self.jobs.attempts.all.values().flat_map(|attempt| {
-            let history = self.services.get(&attempt.id.service).into_iter().flat_map(|service| &service.history);
-            history.filter(|rev| attempt.revision.is_none_or(|id| id == rev.id)).chain(attempt.task.as_deref())
-        })
+        self.jobs.attempts.all.values().flat_map(|attempt| self.run_by(attempt))
+    }
+
+    /// The revision of an attempt. One that was found running may have any.
+    fn run_by<'a>(&'a self, attempt: &'a Attempt) -> impl Iterator<Item = &'a Rev> {
+        let history = self.services.get(&attempt.id.service).into_iter().flat_map(|service| &service.history);
+        history.filter(|rev| attempt.revision.is_none_or(|id| id == rev.id)).chain(attempt.task.as_deref())
     }
 
     /// Binaries that attempts of this node wait for.
