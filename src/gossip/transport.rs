@@ -2,7 +2,7 @@
 //!
 //! One libp2p swarm over TCP, noise and yamux on one port. Both ends of every connection are proven by their ed25519 keys before
 //! a byte of narun's passes. Whoever is not a member may open one stream, `/narun/join/1`, for ten seconds, and is told
-//! nothing: no name, no version, no cluster.
+//! nothing: no name, no version, no cluster. Large blobs come over TLS on the same port, with the same keys (`direct`).
 //!
 //! One task ([`mesh`]) owns the swarm, the members and their connections; everything else asks it through channels. It keeps a
 //! connection to each member, dialling again with growing pauses, and on it one gossip stream in each direction. A
@@ -20,6 +20,7 @@ mod batched;
 mod conduct;
 mod counters;
 mod dial;
+mod direct;
 mod frames;
 mod gate;
 mod greeting;
@@ -34,6 +35,7 @@ mod rest;
 mod slots;
 mod stream;
 mod tcp;
+mod tls;
 mod window;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -311,7 +313,8 @@ impl Transport {
         let (members, members_seen) = watch::channel(Vec::new());
         let (notices, notices_seen) = watch::channel(Notices::default());
         let life = Life::draw().map_err(|error| TransportError::Setup(error.to_string()))?;
-        let mut swarm = gate::swarm(identity, acceptors.clone(), tally.clone())?;
+        let (diverter, direct) = direct::Diverter::new(identity);
+        let mut swarm = gate::swarm(identity, diverter, acceptors.clone(), tally.clone())?;
         let listen = match listen {
             Some(address) => listen::listen(&mut swarm, address).await?,
             None => SocketAddr::from(([0, 0, 0, 0], 0)),
@@ -320,6 +323,7 @@ impl Transport {
             identity: identity.clone(),
             life,
             swarm,
+            direct,
             commands: commands_taken,
             members: members_seen,
             inputs,
@@ -378,6 +382,17 @@ impl Transport {
     /// Opens a stream for something large of a protocol whose streams are otherwise small.
     pub async fn open_large(&self, to: NodeKey, protocol: Protocol) -> Result<Stream, OpenError> {
         self.open_as(to, protocol, true).await
+    }
+
+    /// Opens a stream of [`Protocol::Pieces`] on a connection of its own if possible. That costs a handshake, and saves
+    /// processor time for each byte.
+    pub async fn open_direct(&self, to: NodeKey) -> Result<Stream, OpenError> {
+        let (reply, answer) = oneshot::channel();
+        self.shared.commands.send(Command::OpenDirect { to, reply }).await.map_err(|_| OpenError::Stopped)?;
+        match answer.await {
+            Ok(stream) => Ok(stream),
+            Err(_) => self.open(to, Protocol::Pieces).await,
+        }
     }
 
     async fn open_as(&self, to: NodeKey, protocol: Protocol, is_large: bool) -> Result<Stream, OpenError> {

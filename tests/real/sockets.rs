@@ -88,9 +88,18 @@ fn port_says_nothing(node: &Node, secrets: &[String]) {
     let header = b"\x13/multistream/1.0.0\n";
     let list = [&header[..], b"\x03ls\n"].concat();
     let http = b"GET /v1/status HTTP/1.1\r\nHost: x\r\n\r\n";
-    for words in
-        [&b""[..], header, &list, http, b"\n", b"SSH-2.0-x\r\n", b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03"]
-    {
+    let [direct, later] = [b"/narun/direct/1\n", b"/narun/direct/2\n"];
+    for words in [
+        &b""[..],
+        header,
+        &list,
+        http,
+        direct,
+        later,
+        b"\n",
+        b"SSH-2.0-x\r\n",
+        b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03",
+    ] {
         let said = said(address, words);
         // The protocol's own first line, and at most a `na` for what it does not know, or the one security protocol that it has.
         let rest = said.strip_prefix(header).unwrap_or(&said);

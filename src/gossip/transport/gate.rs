@@ -19,10 +19,11 @@ use tokio::time::Instant;
 use crate::ids::NodeKey;
 use crate::node::identity::Identity;
 
-use super::address::node_key;
+use super::address::{node_key, root_cause};
 use super::batched::Batched;
 use super::conduct::Conduct;
 use super::counters::{Tally, count};
+use super::direct::{DIVERTED, Diverter};
 use super::handler::{Arrived, Handler, OpenRequest};
 use super::incoming::Acceptors;
 use super::origin::{Excess, Origin, Origins};
@@ -101,6 +102,7 @@ pub(super) struct Gate {
 /// A swarm with the gate as its only behaviour.
 pub(super) fn swarm(
     identity: &Identity,
+    diverter: Diverter,
     acceptors: Arc<Acceptors>,
     tally: Arc<Tally>,
 ) -> Result<Swarm<Gate>, TransportError> {
@@ -122,7 +124,7 @@ pub(super) fn swarm(
             let mut streams = yamux::Config::default();
             streams.set_max_num_streams(STREAMS_PER_CONNECTION_MAX);
             let secure = noise::Config::new(keypair)?;
-            let tcp = Tcp::new().map(|stream, _| Batched::new(stream.0));
+            let tcp = Tcp::new(diverter).map(|stream, _| Batched::new(stream.0));
             Ok(tcp.upgrade(Version::V1Lazy).authenticate(secure).multiplex(streams))
         })
         .map_err(|error| setup(&error))?;
@@ -305,7 +307,9 @@ impl NetworkBehaviour for Gate {
                 }
             }
             FromSwarm::ListenFailure(failure) => {
-                if let Some(begun) = self.end_handshake(failure.connection_id) {
+                if let Some(begun) = self.end_handshake(failure.connection_id)
+                    && root_cause(failure.error) != DIVERTED
+                {
                     // libp2p's own clock begins a little before this one.
                     let slow = begun.elapsed() >= HANDSHAKE_MAX * 9 / 10;
                     count(if slow { &self.tally.handshakes_slow } else { &self.tally.handshakes_failed });

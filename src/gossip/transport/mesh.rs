@@ -8,6 +8,7 @@
 //! is closed, and all begins anew: there is one way to recover, and it is used daily.
 
 mod bulk;
+mod direct_streams;
 mod links;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -39,7 +40,7 @@ use super::handler::OpenRequest;
 use super::incoming::Acceptors;
 use super::rest::Rest;
 use super::slots::Slots;
-use super::{AddressFailure, Notices, OpenError, Outboxes, Protocol, Stream, TransportError, listen};
+use super::{AddressFailure, Notices, OpenError, Outboxes, Protocol, Stream, TransportError, direct, listen};
 
 /// How many streams may wait for a connection to one member. They wait for one dial at most; more of them means that somebody
 /// opens streams in a loop.
@@ -56,6 +57,7 @@ const REST: Duration = Duration::from_secs(60);
 #[derive(Debug)]
 pub(super) enum Command {
     Open { to: NodeKey, protocol: Protocol, is_large: bool, reply: oneshot::Sender<Result<Stream, OpenError>> },
+    OpenDirect { to: NodeKey, reply: oneshot::Sender<Stream> },
     Listen { address: SocketAddr, reply: oneshot::Sender<Result<(), TransportError>> },
     Stop { done: oneshot::Sender<()> },
 }
@@ -66,6 +68,7 @@ pub(super) struct Ends {
     /// This process.
     pub(super) life: Life,
     pub(super) swarm: Swarm<Gate>,
+    pub(super) direct: direct::Accepted,
     pub(super) commands: mpsc::Receiver<Command>,
     pub(super) members: watch::Receiver<Vec<Peer>>,
     /// None for a transport that opens no gossip.
@@ -99,6 +102,7 @@ struct Member {
     latest: Option<(ConnectionId, Instant)>,
     link: Link,
     bulk: bulk::Bulk,
+    direct: direct_streams::DirectStreams,
     /// Where this node reached it last.
     reached_at: Option<Multiaddr>,
     /// Whether it leaves its link where it is when this node moves to another connection: so do nodes of 0.4.0.
@@ -173,6 +177,10 @@ enum Done {
         key: NodeKey,
         connection: ConnectionId,
     },
+    /// A direct connection could not be made.
+    NotDirect {
+        key: NodeKey,
+    },
     Served,
     /// The last words to one who is no member any more have had their time.
     Farewell {
@@ -194,6 +202,7 @@ enum Happened {
     Command(Option<Command>),
     Members(Vec<Peer>),
     Swarm(SwarmEvent<Arrival>),
+    Direct(NodeKey, direct::Connection),
     Done(Result<Done, JoinError>),
     Told,
     Time,
@@ -212,6 +221,7 @@ impl Mesh {
                 Happened::Command(Some(Command::Open { to, protocol, is_large, reply })) => {
                     self.open(to, protocol, is_large, reply);
                 }
+                Happened::Command(Some(Command::OpenDirect { to, reply })) => self.open_direct(to, reply),
                 Happened::Command(Some(Command::Listen { address, reply })) => {
                     // Whoever asked may have gone away.
                     let _ = reply.send(listen::begin(&mut self.ends.swarm, address));
@@ -220,6 +230,7 @@ impl Mesh {
                 Happened::Command(None) => break None,
                 Happened::Members(members) => self.set_members(members),
                 Happened::Swarm(event) => self.on_swarm(event),
+                Happened::Direct(from, connection) => self.on_direct_accepted(from, connection),
                 Happened::Done(Ok(done)) => self.on_done(done),
                 Happened::Done(Err(error)) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
                 Happened::Done(Err(_)) => {} // A reader that was replaced.
@@ -240,7 +251,7 @@ impl Mesh {
 
     async fn next(&mut self) -> Happened {
         let deadline = self.deadline();
-        let Ends { swarm, commands, members, inputs, .. } = &mut self.ends;
+        let Ends { swarm, direct, commands, members, inputs, .. } = &mut self.ends;
         let news = &mut self.news;
         let tell = async {
             match inputs {
@@ -252,6 +263,7 @@ impl Mesh {
             command = commands.recv() => Happened::Command(command),
             Ok(()) = members.changed() => Happened::Members(members.borrow_and_update().clone()),
             event = swarm.select_next_some() => Happened::Swarm(event),
+            Some((from, connection)) = direct.recv() => Happened::Direct(from, connection),
             Some(done) = self.tasks.join_next() => Happened::Done(done),
             permit = tell => {
                 // Without a permit the engine is gone, and nobody wants to know.
@@ -440,6 +452,7 @@ impl Member {
             latest: None,
             link: Link::None,
             bulk: bulk::Bulk::default(),
+            direct: direct_streams::DirectStreams::default(),
             reached_at: None,
             holds_on: false,
             left_alone_until: None,

@@ -5,17 +5,22 @@ use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
+use futures::future::Either;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio_util::compat::{Compat, FuturesAsyncReadCompatExt, FuturesAsyncWriteCompatExt};
+use tokio_util::compat::{Compat, FuturesAsyncReadCompatExt, FuturesAsyncWriteCompatExt, TokioAsyncReadCompatExt};
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 
+use super::direct;
 use super::origin::Origin;
 use super::slots::Slot;
+
+/// A stream of yamux, or a whole connection.
+type Carrier = Either<libp2p::Stream, Compat<direct::Connection>>;
 
 /// Both directions of one stream. Shutting it down ends the writing half only; dropping it ends both, and may throw away what
 /// the other side has not read. It fails when its connection is closed, from whichever side.
 pub struct Stream {
-    bytes: Compat<libp2p::Stream>,
+    bytes: Compat<Carrier>,
     origin: Option<Origin>,
     end: End,
     /// Held until all of the stream is gone.
@@ -24,14 +29,14 @@ pub struct Stream {
 
 /// The half of a stream that is read from.
 pub struct StreamReader {
-    bytes: Compat<futures::io::ReadHalf<libp2p::Stream>>,
+    bytes: Compat<futures::io::ReadHalf<Carrier>>,
     end: End,
     _slot: Option<Slot>,
 }
 
 /// The half of a stream that is written to.
 pub struct StreamWriter {
-    bytes: Compat<futures::io::WriteHalf<libp2p::Stream>>,
+    bytes: Compat<futures::io::WriteHalf<Carrier>>,
     end: End,
     _slot: Option<Slot>,
 }
@@ -41,16 +46,23 @@ pub struct StreamWriter {
 struct End {
     closed: CancellationToken,
     waiting: Pin<Box<WaitForCancellationFutureOwned>>,
+    /// Nobody else closes a direct connection, so it might never run dry.
+    is_abrupt: bool,
 }
 
 impl End {
-    fn new(closed: CancellationToken) -> Self {
+    fn new(closed: CancellationToken, is_abrupt: bool) -> Self {
         let waiting = Box::pin(closed.clone().cancelled_owned());
-        Self { closed, waiting }
+        Self { closed, waiting, is_abrupt }
     }
 
     /// What a stream gives, or the end while it gives nothing.
-    fn or<T>(&mut self, cx: &mut Context<'_>, given: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
+    fn or<T>(
+        &mut self,
+        cx: &mut Context<'_>,
+        poll: impl FnOnce(&mut Context<'_>) -> Poll<io::Result<T>>,
+    ) -> Poll<io::Result<T>> {
+        let given = if self.is_abrupt && self.closed.is_cancelled() { Poll::Pending } else { poll(cx) };
         match given {
             Poll::Pending => self.waiting.as_mut().poll(cx).map(|()| Err(io::ErrorKind::ConnectionAborted.into())),
             ready => ready,
@@ -61,7 +73,17 @@ impl End {
 impl Stream {
     /// On a connection that cancels `closed` when it is closed.
     pub(super) fn new(stream: libp2p::Stream, closed: CancellationToken) -> Self {
-        Self { bytes: stream.compat(), origin: None, end: End::new(closed), slot: None }
+        Self { bytes: Either::Left(stream).compat(), origin: None, end: End::new(closed, false), slot: None }
+    }
+
+    /// A connection of its own, which fails once `closed` is cancelled.
+    pub(super) fn direct(connection: direct::Connection, closed: CancellationToken) -> Self {
+        Self {
+            bytes: Either::Right(connection.compat()).compat(),
+            origin: None,
+            end: End::new(closed, true),
+            slot: None,
+        }
     }
 
     /// The same, known to come from there.
@@ -83,7 +105,7 @@ impl Stream {
     pub fn split(self) -> (StreamReader, StreamWriter) {
         // futures' halves are `Sync` although the stream is not; tokio's would not be.
         let (reader, writer) = futures::AsyncReadExt::split(self.bytes.into_inner());
-        let end = End::new(self.end.closed.clone());
+        let end = End::new(self.end.closed.clone(), self.end.is_abrupt);
         let reader = StreamReader { bytes: reader.compat(), end, _slot: self.slot.clone() };
         (reader, StreamWriter { bytes: writer.compat_write(), end: self.end, _slot: self.slot })
     }
@@ -103,8 +125,8 @@ macro_rules! forward_read {
                 cx: &mut Context<'_>,
                 buffer: &mut ReadBuf<'_>,
             ) -> Poll<io::Result<()>> {
-                let given = Pin::new(&mut self.bytes).poll_read(cx, buffer);
-                self.end.or(cx, given)
+                let Self { bytes, end, .. } = &mut *self;
+                end.or(cx, |cx| Pin::new(bytes).poll_read(cx, buffer))
             }
         }
     };
@@ -113,19 +135,19 @@ macro_rules! forward_read {
 macro_rules! forward_write {
     ($name:ty) => {
         impl AsyncWrite for $name {
-            fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-                let given = Pin::new(&mut self.bytes).poll_write(cx, bytes);
-                self.end.or(cx, given)
+            fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &[u8]) -> Poll<io::Result<usize>> {
+                let Self { bytes, end, .. } = &mut *self;
+                end.or(cx, |cx| Pin::new(bytes).poll_write(cx, buffer))
             }
 
             fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-                let given = Pin::new(&mut self.bytes).poll_flush(cx);
-                self.end.or(cx, given)
+                let Self { bytes, end, .. } = &mut *self;
+                end.or(cx, |cx| Pin::new(bytes).poll_flush(cx))
             }
 
             fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-                let given = Pin::new(&mut self.bytes).poll_shutdown(cx);
-                self.end.or(cx, given)
+                let Self { bytes, end, .. } = &mut *self;
+                end.or(cx, |cx| Pin::new(bytes).poll_shutdown(cx))
             }
         }
     };

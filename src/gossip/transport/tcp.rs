@@ -7,7 +7,7 @@
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::pin::Pin;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use futures::FutureExt;
@@ -20,6 +20,7 @@ use nix::sys::socket::{getsockopt, setsockopt, sockopt};
 use nix::{setsockopt_impl, sockopt_impl};
 use tokio::net::{TcpSocket, TcpStream};
 
+use super::direct::Diverter;
 use super::rest::SILENCE_MIN;
 
 /// Bytes that a socket takes before the earlier ones are sent: what a small message waits for behind a large one on the same
@@ -56,11 +57,11 @@ sockopt_impl!(
 );
 
 /// libp2p's TCP transport, but for dialling: the length of segments is agreed upon with the first packet.
-pub(super) struct Tcp(tcp::tokio::Transport);
+pub(super) struct Tcp(tcp::tokio::Transport, Diverter);
 
 impl Tcp {
-    pub(super) fn new() -> Self {
-        Self(tcp::tokio::Transport::new(tcp::Config::default().nodelay(true)))
+    pub(super) fn new(diverter: Diverter) -> Self {
+        Self(tcp::tokio::Transport::new(tcp::Config::default().nodelay(true)), diverter)
     }
 }
 
@@ -86,19 +87,21 @@ impl Transport for Tcp {
     }
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<TransportEvent<Self::ListenerUpgrade, io::Error>> {
+        let event = ready!(Pin::new(&mut self.0).poll(cx));
+        let diverter = self.1.clone();
         let accept = |accepted: <tcp::tokio::Transport as Transport>::ListenerUpgrade| {
             async move {
                 let stream = accepted.await?;
                 configure(&stream.0)?;
-                Ok(stream)
+                diverter.pass(stream.0).await.map(tcp::tokio::TcpStream)
             }
             .boxed()
         };
-        Pin::new(&mut self.0).poll(cx).map(|event| event.map_upgrade(accept))
+        Poll::Ready(event.map_upgrade(accept))
     }
 }
 
-async fn dial(to: SocketAddr) -> io::Result<tcp::tokio::TcpStream> {
+pub(super) async fn dial(to: SocketAddr) -> io::Result<tcp::tokio::TcpStream> {
     let socket = if to.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
     // Both sides keep to it: it is told to the other one, and bounds what this one sends.
     setsockopt(&socket, sockopt::TcpMaxSeg, &SEGMENT_MAX)?;
@@ -124,7 +127,7 @@ fn configure(stream: &TcpStream) -> io::Result<()> {
 }
 
 /// Where an address of the form `/ip4|ip6/…/tcp/…` leads.
-fn socket_address(address: &Multiaddr) -> Option<SocketAddr> {
+pub(super) fn socket_address(address: &Multiaddr) -> Option<SocketAddr> {
     let mut parts = address.iter();
     let host: IpAddr = match parts.next()? {
         Part::Ip4(host) => host.into(),

@@ -15,7 +15,7 @@ use tokio::net::TcpStream;
 const QUEUED: Duration = Duration::from_millis(2);
 
 /// The smallest window. With less, packets cost too much processor time, and other traffic leaves a transfer nothing.
-const WINDOW_MIN: usize = 32 << 10;
+const WINDOW_MIN: usize = 16 << 10;
 
 /// A rate is measured over at least this time and a round trip, and this many bytes.
 const SAMPLE_TIME_MIN: Duration = Duration::from_millis(20);
@@ -89,7 +89,7 @@ mod tests {
                 let next = |open: f64, _| {
                     f64::from(window((open / round_trip).min(link), Duration::from_secs_f64(round_trip)))
                 };
-                let queued = (0..10).fold(first, next) / link - round_trip;
+                let queued = (0..11).fold(first, next) / link - round_trip;
                 assert!(queued > 0.0 && queued < round_trip + 0.004, "{queued} s at {link} bytes a second");
             }
         }

@@ -23,11 +23,11 @@ use super::{Done, Link, Member, Mesh, WAITING_MAX};
 
 /// How long a stream waits for a connection of its own: several round trips between continents, and far less than whoever opened it
 /// waits.
-const DIAL_MAX: Duration = Duration::from_secs(2);
+pub(super) const DIAL_MAX: Duration = Duration::from_secs(2);
 
 /// How long after a failure large streams share the standing connection before another is dialled. What keeps a member from being
 /// dialled is mostly a firewall, which stays.
-const RETRY_AFTER: Duration = Duration::from_secs(60);
+pub(super) const RETRY_AFTER: Duration = Duration::from_secs(60);
 
 /// How long an unused connection is kept: the pieces of a blob, and the logs that a person reads, follow one another sooner.
 pub(super) const UNUSED_MAX: Duration = Duration::from_secs(60);
@@ -63,6 +63,11 @@ impl Bulk {
         [self.patience, own].into_iter().flatten().min()
     }
 
+    /// False for a while after a dial has failed.
+    pub(super) fn may_dial(&self, now: Instant) -> bool {
+        self.not_before.is_none_or(|at| at <= now)
+    }
+
     /// All that wait, and nothing is dialled any more.
     fn take_waiting(&mut self) -> Vec<OpenRequest> {
         (self.patience, self.dialled) = (None, None);
@@ -83,7 +88,7 @@ impl Mesh {
         let Some(member) = self.members.get_mut(&key) else { return };
         let spare = if request.is_large { member.spare_connection(read_on) } else { None };
         let Some(standing) = spare.or(member.best_connection()) else { return };
-        let may_dial = member.bulk.not_before.is_none_or(|at| at <= now);
+        let may_dial = member.bulk.may_dial(now);
         // Without a link nothing small is under way that could be held up.
         if !request.is_large || spare.is_some() || member.link == Link::None || !may_dial {
             return self.open_on(key, standing, request);

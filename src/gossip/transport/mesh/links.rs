@@ -138,6 +138,7 @@ impl Mesh {
         let Some(member) = self.members.get_mut(&key) else { return };
         let other = read_on.filter(|on| member.connections.contains_key(on)).or(newest);
         if other.is_none() {
+            member.direct = Default::default();
             if std::mem::take(&mut member.connected) {
                 tracing::info!(peer = %key.short(), cause, "disconnected");
                 self.news.push_back(NetworkEvent::Broken(key));
@@ -204,6 +205,7 @@ impl Mesh {
             Done::Heard { key, connection, stream, hello } => self.on_heard(key, connection, stream, hello),
             Done::Tried { key, connection, sign } => self.on_tried(key, connection, sign),
             Done::TurnedAway { key, connection } => self.close(key, connection, "a copy"),
+            Done::NotDirect { key } => self.on_direct_failed(key),
             Done::Served => {}
             Done::Farewell { key } => self.part(key),
             Done::Written { key, connection, cause } => {

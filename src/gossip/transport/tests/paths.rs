@@ -140,3 +140,54 @@ async fn both_links_move_to_a_newer_connection_when_the_old_one_is_forgotten() {
     }
     assert!(relay.connections() >= 2);
 }
+
+/// Both ends of a stream for pieces, through which bytes have passed.
+async fn pieces(from: &Node, to: &Node) -> (Stream, Stream) {
+    let mut incoming = to.transport.accept(Protocol::Pieces);
+    let mut near = from.transport.open_direct(to.key()).await.unwrap();
+    near.write_all(&[7; 100]).await.and(near.flush().await).unwrap();
+    let (key, mut far) = timeout(PATIENCE, incoming.next()).await.unwrap().unwrap();
+    assert_eq!((key, far.read_u8().await.unwrap()), (from.key(), 7));
+    (near, far)
+}
+
+#[tokio::test]
+async fn each_direct_stream_is_a_connection_and_ends_with_the_membership() {
+    let (one, two, relay) = relayed().await;
+    let [(_near, mut unread), (_other, mut idle)] = [pieces(&one, &two).await, pieces(&one, &two).await];
+    assert_eq!(relay.connections(), 3);
+    assert_eq!(two.transport.counters().handshakes_failed, 0);
+    two.transport.set_members(Vec::new());
+    timeout(PATIENCE, idle.read_to_end(&mut Vec::new())).await.unwrap().unwrap_err();
+    unread.read_u8().await.unwrap_err();
+    unread.write_u8(1).await.unwrap_err();
+}
+
+#[tokio::test]
+async fn pieces_pass_without_a_direct_connection() {
+    let (one, two, relay) = relayed().await;
+    pieces(&two, &one).await;
+    relay.path.refuses.store(true, Ordering::Relaxed);
+    pieces(&one, &two).await;
+    relay.path.refuses.store(false, Ordering::Relaxed);
+    pieces(&one, &two).await;
+    assert_eq!(relay.connections(), 1, "it is not tried again so soon");
+}
+
+#[tokio::test]
+async fn direct_connections_are_for_connected_members_within_their_limit() {
+    let (one, two, _relay) = relayed().await;
+    let (stranger, absent) = (Identity::generate(), Identity::generate());
+    two.transport.set_members([one.key(), absent.key()].map(|key| Peer { key, addresses: Vec::new() }).into());
+    let mut held = Vec::new();
+    for _ in 0..slots::slots_of(Protocol::Pieces) {
+        held.push(pieces(&one, &two).await);
+    }
+    let _incoming = two.transport.accept(Protocol::Pieces);
+    for identity in [&stranger, &absent, &one.identity] {
+        let dialled = direct::dial(&tls::Tls::new(identity), two.key(), two.transport.listen_address()).await;
+        assert!(ends_without_a_byte(&mut Stream::direct(dialled.unwrap(), Default::default())).await);
+    }
+    let counters = two.transport.counters();
+    assert_eq!([counters.strangers_trespassing, counters.streams_dropped, counters.streams_crowded], [1; 3]);
+}
