@@ -21,7 +21,7 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).parent.parent / "cron"))
 
-from nodes import Cluster, GivenUp, Node, Star, until  # noqa: E402
+from nodes import WAIT_MAX_S, Cluster, GivenUp, Node, Star, until  # noqa: E402
 
 MIB = 1 << 20
 SIZE = 64 * MIB
@@ -30,8 +30,9 @@ LARGE = 1024 * MIB
 LINK = "tbf rate 200mbit burst 256kb latency 30ms".split()
 # The program is at the head of the file; the rest is never read.
 HEAD = b"#!/bin/sh\nexec sleep 3600\n"
-# Runs of a cron job that are measured, idle and during transfers.
+# Runs of a cron job that are measured during transfers, and seconds without any.
 RUNS = 100
+IDLE_S = 25
 TORRENT_PORT = 51413
 
 
@@ -115,43 +116,55 @@ def cron(nodes: list[Node], folder: Path) -> None:
         runs = [(datetime.fromisoformat(due).timestamp(), float(at)) for due, at in map(str.split, stamps.read_text().splitlines())]
         return [at - due for due, at in runs if any(begin <= due <= end for begin, end in spans)]
 
-    def tell(when: str, spans: list[tuple[float, float]], changes: list[tuple[float, float]]) -> None:
-        seen = [took for at, took in changes if any(begin <= at <= end for begin, end in spans)]
-        for what, values in [("lateness of a cron job", lateness(spans)), ("a change is seen at another node", seen)]:
+    def tell(when: str, spans: list[tuple[float, float]]) -> None:
+        figures = {what: [took for at, took in samples if any(begin <= at <= end for begin, end in spans)]
+                   for what, samples in [("a change is seen at another node", changes), ("a sync and a start without narun", plain)]}
+        for what, values in {"lateness of a cron job": lateness(spans), **figures}.items():
             parts = statistics.quantiles(values, n=100, method="inclusive")
-            say(f"{what}, {when}", nodes=len(nodes), count=len(values), p50_ms=round(parts[49] * 1000), p99_ms=round(parts[98] * 1000))
+            say(f"{what}, {when}", nodes=len(nodes), count=len(values), **{f"p{p}_ms": round(parts[p - 1] * 1000) for p in (50, 90, 99)})
+
+    def change() -> None:
+        value, deadline = str(time.time()), time.monotonic() + WAIT_MAX_S
+        nodes[0].ask("POST", "/v1/nodes/n1/labels", {"set": {"at": value}})
+        while nodes[-1].ask("GET", "/v1/nodes/n1")["labels"].get("at") != value and time.monotonic() < deadline:
+            time.sleep(0.005)
+
+    def sync_and_start() -> None:
+        """The least that any durable scheduler does. It shows how much of a delay is the machine's."""
+        with open(folder / "claims", "ab", buffering=0) as claims:
+            claims.write(b".")
+            os.fdatasync(claims)
+        subprocess.run(["/bin/bash", "-c", ":"], check=True)
 
     until("the first runs", lambda: len(stamps.read_text().splitlines()) > 3)
-    with changing(nodes) as changes:
-        idle = [(time.time(), time.time() + RUNS / 4)]
-        time.sleep(RUNS / 4)
-        tell("idle", idle, changes)
+    with timed(change, pause=0.7) as changes, timed(sync_and_start, pause=0.9) as plain:
+        idle = [(time.time(), time.time() + IDLE_S)]
+        time.sleep(IDLE_S)
+        tell("idle", idle)
         busy: list[tuple[float, float]] = []
         for figures in rounds_of(nodes, SIZE):
             busy.append((figures["began"], figures["began"] + figures["seconds"]))
             if len(lateness(busy)) >= RUNS:
                 break
-        tell("during transfers", busy, changes)
+        tell("during transfers", busy)
 
 
 @contextlib.contextmanager
-def changing(nodes: list[Node]) -> Iterator[list[tuple[float, float]]]:
-    """Labels the first node now and then; collects when, and how soon the last node shows it."""
-    changes: list[tuple[float, float]] = []
+def timed(work: Callable[[], None], pause: float) -> Iterator[list[tuple[float, float]]]:
+    """Repeats some work in a thread; collects when it began, and how long it took."""
+    samples: list[tuple[float, float]] = []
     is_over = threading.Event()
 
-    def change() -> None:
-        while not is_over.wait(0.7):
+    def repeat() -> None:
+        while not is_over.wait(pause):
             began = time.time()
-            nodes[0].ask("POST", "/v1/nodes/n1/labels", {"set": {"at": str(began)}})
-            while nodes[-1].ask("GET", "/v1/nodes/n1")["labels"].get("at") != str(began) and not is_over.wait(0.005):
-                pass
-            changes.append((began, time.time() - began))
+            work()
+            samples.append((began, time.time() - began))
 
-    thread = threading.Thread(target=change)
+    thread = threading.Thread(target=repeat)
     thread.start()
     try:
-        yield changes
+        yield samples
     finally:
         is_over.set()
         thread.join()
