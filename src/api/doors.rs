@@ -1,5 +1,6 @@
 //! What the API needs of the rest of the node, as small doors that the wiring fills. Plain traits.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
@@ -34,6 +35,8 @@ pub trait BlobDoor: Send + Sync {
     /// gives an error, or the disk is full, nothing is left behind.
     fn import(&self, content: BoxStream<'static, io::Result<Bytes>>)
     -> BoxFuture<'_, Result<(BlobHash, u64), Refusal>>;
+    /// Refuses if uploads of these sizes would not fit the store's limit.
+    fn check_limit(&self, sizes: BTreeMap<BlobHash, u64>) -> BoxFuture<'_, Result<(), Refusal>>;
     /// The part that an upload in pieces fills. None if the blob is whole here.
     fn open_part(&self, manifest: Manifest) -> BoxFuture<'_, Result<Option<Arc<Part>>, Refusal>>;
     /// Makes a blob of a part that has all its pieces.

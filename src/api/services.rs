@@ -91,12 +91,16 @@ pub(super) async fn deploy(
     if asked.acks == 0 {
         return Err(invalid("`acks` must be at least 1: the node that takes the deploy counts").into());
     }
-    if !asked.dry_run {
+    let service = spec.name.clone();
+    let files: Vec<_> = asked.files.iter().map(|file| own_file(file, &service)).collect::<Result<_, _>>()?;
+    if asked.dry_run {
+        let sizes = images.iter().map(|image| (image.hash, image.size));
+        state.blobs.check_limit(sizes.chain(files.iter().map(|file| (file.hash, file.size))).collect()).await?;
+    } else {
         for image in &images {
             expect_blob(&state, image).await?;
         }
     }
-    let service = spec.name.clone();
     let request = Request::Deploy(Box::new(input::Deploy {
         spec,
         images,
@@ -109,7 +113,7 @@ pub(super) async fn deploy(
             .filter_map(|(hash, line)| Some((hash.parse().ok()?, line.clone())))
             .collect(),
         stopped: asked.stopped,
-        files: asked.files.iter().map(|file| own_file(file, &service)).collect::<Result<_, _>>()?,
+        files,
     }));
     let subject = Extension(Subject((!asked.dry_run).then(|| service.to_string())));
     Ok((subject, revise(&state, service, request).await?))

@@ -14,7 +14,7 @@ use super::error::{ApiError, Body, Params};
 use super::image_names::blobs_named;
 use super::services::unexpected;
 use super::wire::stores::{
-    BlobCopy, BlobReference, Cleaned, CleanedStore, Collection, ImageDeletion, Store, StoredBlob,
+    BlobCopy, BlobFetch, BlobReference, Cleaned, CleanedStore, Collection, ImageDeletion, Store, StoredBlob,
 };
 use crate::blobs::inventory::{Cleanup, Item, Reason};
 use crate::blobs::plan::Sweep;
@@ -123,7 +123,11 @@ async fn known(state: &ApiState) -> Result<BTreeMap<BlobHash, Referred>, Refusal
 async fn described(state: &ApiState, blobs: BTreeMap<BlobHash, Referred>) -> Vec<StoredBlob> {
     let view = state.node.view();
     let mut copies: BTreeMap<BlobHash, (Option<u64>, Vec<BlobCopy>)> = BTreeMap::new();
+    let mut fetches: BTreeMap<BlobHash, Vec<BlobFetch>> = BTreeMap::new();
     for (node, answer) in reports(state).await {
+        for (hash, percent) in answer.iter().flat_map(|report| &report.fetching) {
+            fetches.entry(*hash).or_default().push(BlobFetch { node: node.clone(), percent: *percent });
+        }
         let mut add = |hash, size: Option<u64>, reason: Reason| {
             let (known, nodes) = copies.entry(hash).or_default();
             *known = known.or(size);
@@ -143,6 +147,7 @@ async fn described(state: &ApiState, blobs: BTreeMap<BlobHash, Referred>) -> Vec
             names: images.into_iter().chain(files).collect(),
             kept_for: references.iter().map(reference).collect(),
             nodes,
+            fetching: fetches.remove(&hash).unwrap_or_default(),
         }
     };
     let mut blobs: Vec<StoredBlob> = blobs.into_iter().map(told).collect();

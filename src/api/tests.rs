@@ -236,6 +236,10 @@ impl BlobDoor for Store {
         .boxed()
     }
 
+    fn check_limit(&self, _: BTreeMap<BlobHash, u64>) -> BoxFuture<'_, Result<(), Refusal>> {
+        async { Ok(()) }.boxed()
+    }
+
     fn open_part(&self, _: Manifest) -> BoxFuture<'_, Result<Option<Arc<Part>>, Refusal>> {
         // As a node before 0.12 answers.
         async { Err(Refusal::new(RefusalCode::NotFound, "no resource `/v1/uploads`")) }.boxed()

@@ -5,18 +5,21 @@ use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
 use super::store::{BlobError, file};
+use super::write_back::STEP_LEN;
 use crate::ids::BlobHash;
 
-/// After how many written bytes a file is synced. Otherwise a gigabyte would reach the disk at once, and each sync of the
-/// ledger would wait behind that. Starting the write-back alone would only move it into the cache of the device.
-pub(super) const SYNC_EVERY: u64 = 4 << 20;
-
-/// Copies a file at the pace of the disk. File systems that can share blocks do that (copy_file_range(2)).
-pub(super) fn copy(from: &File, mut to: &File) -> io::Result<()> {
-    while io::copy(&mut from.take(SYNC_EVERY), &mut to)? == SYNC_EVERY {
-        to.sync_data()?;
+/// Copies a file into a new one, at the pace of the disk but for the last `unsynced` bytes. File systems that can share
+/// blocks do that (copy_file_range(2)).
+pub(super) fn copy(mut from: &File, to: &Path, unsynced: u64) -> io::Result<File> {
+    /// The disk is idle while these are copied, so single steps would be slow.
+    const SYNC_EVERY: u64 = 4 * STEP_LEN;
+    let mut copy = File::create_new(to)?;
+    for _ in 0..from.metadata()?.len().saturating_sub(unsynced) / SYNC_EVERY {
+        io::copy(&mut from.take(SYNC_EVERY), &mut copy)?;
+        copy.sync_data()?;
     }
-    Ok(())
+    io::copy(&mut from, &mut copy)?;
+    Ok(copy)
 }
 
 /// The hash of a file as it is on the disk.

@@ -97,6 +97,12 @@ impl Exchange {
         Traffic { sent: self.throttle.sent(), received: self.received.load(Ordering::Relaxed) }
     }
 
+    /// The blobs that it fetches, each with the percentage that is here.
+    pub fn fetching(&self) -> BTreeMap<BlobHash, u32> {
+        let percent = |fetch: &UnderWay| fetch.part.as_deref().map_or(0, Part::percent);
+        locked(&self.under_way).iter().map(|(hash, fetch)| (*hash, percent(fetch))).collect()
+    }
+
     /// Fetches a blob, or adds holders and urgency to its fetch. The engine is told the result, whether or not the
     /// caller waits for it.
     pub fn fetch(
@@ -171,6 +177,15 @@ impl Exchange {
             self.store.remove_parts(PART_KEPT_FOR).await;
             tokio::time::sleep(TIDY_EVERY).await;
             self.report_missing().await;
+            self.check_suspects().await;
+        }
+    }
+
+    /// Hashes the blobs that may be damaged, and tells the engine of those that are.
+    pub(super) async fn check_suspects(&self) {
+        let suspects = std::mem::take(&mut *self.store.suspects());
+        for hash in suspects {
+            self.is_sound(hash).await;
         }
     }
 

@@ -1,7 +1,7 @@
 //! Verified programs: `bin/<hash>`, mode 0555. Shell.
 //!
-//! A program is made beside its place, hashed as it stands on the disk, synced, and renamed: under that name there is never
-//! anything but the blob's bytes. Once at each start of the node all of them are hashed again.
+//! A program is made beside its place, hashed, and renamed. It may run before it is synced, since its blob is durable: at
+//! each start of the node all of them are hashed again, and those that a power cut has damaged are made anew.
 
 use std::fs::{self, File, Permissions};
 use std::io;
@@ -12,6 +12,7 @@ use crate::ids::BlobHash;
 
 use super::disk::{self, blocking, remove};
 use super::store::{BlobError, BlobStore, file};
+use super::write_back::{TRICKLED_LEN_MAX, Trickle};
 
 /// Everybody may run it, nobody may write it.
 const MODE: u32 = 0o555;
@@ -47,9 +48,15 @@ impl BlobStore {
             let target = store.layout().executable(&hash);
             let unfinished = Unfinished(store.layout().scratch().join(format!("executable-{hash}")));
             remove(&unfinished.0)?;
-            let made = store.copy_out(&hash, &unfinished.0)?;
+            if !store.layout().executables().exists() {
+                store.make_folders()?;
+            }
+            let trickle = Trickle::reserve();
+            let made = store.copy_out(&hash, &unfinished.0, if trickle.is_some() { TRICKLED_LEN_MAX } else { 0 })?;
             made.set_permissions(Permissions::from_mode(MODE)).map_err(|cause| file("make", &target, cause))?;
-            disk::install(&made, &unfinished.0, &target)?;
+            fs::rename(&unfinished.0, &target).map_err(|cause| file("make", &target, cause))?;
+            // The kernel writes what this does not.
+            let _ = trickle.map(|trickle| trickle.start(&target));
             store.executables().insert(hash);
             tracing::info!(blob = %hash.short(), "executable made");
             Ok(target)
@@ -72,13 +79,12 @@ impl BlobStore {
     /// Writes a blob that is whole here into a file that is not there yet, and checks it.
     pub async fn export(&self, hash: &BlobHash, to: &Path) -> Result<(), BlobError> {
         let (hash, to) = (*hash, to.to_owned());
-        self.in_thread(move |store| store.copy_out(&hash, &to).map(drop)).await
+        self.in_thread(move |store| store.copy_out(&hash, &to, 0).map(drop)).await
     }
 
-    fn copy_out(&self, hash: &BlobHash, to: &Path) -> Result<File, BlobError> {
+    fn copy_out(&self, hash: &BlobHash, to: &Path, unsynced: u64) -> Result<File, BlobError> {
         let (blob, _) = self.open_whole(hash)?;
-        let copy = File::create_new(to).map_err(|cause| file("create", to, cause))?;
-        disk::copy(&blob, &copy).map_err(|cause| file("write", to, cause))?;
+        let copy = disk::copy(&blob, to, unsynced).map_err(|cause| file("write", to, cause))?;
         let found = disk::hash_of(to).map_err(|cause| file("read", to, cause))?;
         if found != *hash {
             // A sound blob stays: then the place of the copy is the cause.

@@ -76,13 +76,14 @@ pub(super) async fn fetch(
     if exchange.store.has(&hash) {
         return Ok(());
     }
-    let fetch = Fetch { exchange, hash, size, orders, faults: Vec::new(), seed: getrandom::u64().unwrap_or_default() };
+    let seed = getrandom::u64().unwrap_or_default();
+    let fetch = Fetch { exchange, hash, size, orders: orders.clone(), faults: Vec::new(), seed };
     let mut faults = match fetch.in_pieces().await {
         Err(FetchError::NoSource { faults, .. }) => faults,
         ended => return ended,
     };
     for (node, fault) in faults.iter_mut().filter(|(_, fault)| *fault == Fault::Older) {
-        match streaming::fetch(exchange, *node, hash, size).await? {
+        match streaming::fetch(exchange, *node, hash, size, &orders).await? {
             Ok(()) => return Ok(()),
             Err(found) => *fault = found,
         }
@@ -108,7 +109,7 @@ impl Fetch<'_> {
             None => self.manifest().await?,
         };
         let part = self.exchange.store.open_part(manifest).await?;
-        let missing: usize = part.missing().iter().filter_map(|portion| portion.checked_len(size)).sum();
+        let missing = part.missing_len();
         self.exchange.share(&part);
         self.download(&part).await?;
         part.finish().await?;

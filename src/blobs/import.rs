@@ -6,9 +6,9 @@ use tokio::io::{AsyncRead, AsyncReadExt};
 
 use crate::ids::BlobHash;
 
-use super::disk::SYNC_EVERY;
 use super::manifest::Builder;
 use super::store::{BlobError, BlobStore};
+use super::write_back::WriteBack;
 
 /// How much is read before it is written.
 const BUFFER_LEN: u64 = 1 << 20;
@@ -24,6 +24,7 @@ impl BlobStore {
         let mut reader = std::pin::pin!(reader);
         let mut temporary = self.in_thread(|store| store.check_space(0).and_then(|()| store.temporary())).await?;
         let (mut builder, mut buffer, mut size) = (Box::<Builder>::default(), Vec::new(), 0);
+        let mut write_back = WriteBack::of(temporary.path());
         while (&mut reader).take(BUFFER_LEN).read_to_end(&mut buffer).await.map_err(BlobError::Source)? > 0 {
             size += buffer.len() as u64;
             if size > size_max {
@@ -31,16 +32,13 @@ impl BlobStore {
             }
             let written = self.in_thread(move |store| {
                 store.check_space(buffer.len() as u64)?;
-                let mut write = || {
-                    builder.write_all(&buffer)?;
-                    temporary.write_all(&buffer)?;
-                    if size % SYNC_EVERY == 0 { temporary.as_file().sync_data() } else { Ok(()) }
-                };
-                write().map_err(|cause| store.write_error(temporary.path(), cause))?;
+                let written = builder.write_all(&buffer).and_then(|()| temporary.write_all(&buffer));
+                written.map_err(|cause| store.write_error(temporary.path(), cause))?;
+                write_back.wrote(buffer.len() as u64);
                 buffer.clear();
-                Ok::<_, BlobError>((temporary, builder, buffer))
+                Ok::<_, BlobError>((temporary, builder, buffer, write_back))
             });
-            (temporary, builder, buffer) = written.await?;
+            (temporary, builder, buffer, write_back) = written.await?;
         }
         self.in_thread(move |store| {
             let manifest = builder.finish();

@@ -6,6 +6,7 @@
 //!
 //! On the disk: `store` holds whole blobs, `part` those that are arriving, and `reuse` fills a part from similar blobs.
 //! `import` takes uploads in, `executable` makes verified programs, `migrate` converts stores from before 0.12.
+//! `write_back` keeps all of that from holding up the disk.
 //!
 //! Between hosts: `exchange` owns all transfers of a node, `fetch` and `provide` are their two sides, and `streaming`
 //! serves nodes before 0.12. `shell` does all of that for the runtime.
@@ -40,6 +41,7 @@ mod provide;
 mod reuse;
 mod streaming;
 mod throttle;
+mod write_back;
 
 pub(crate) use streaming::understands_request;
 

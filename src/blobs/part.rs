@@ -9,18 +9,19 @@ use std::io;
 use std::ops::Range;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
 use tokio::sync::watch;
 
-use super::disk::{self, SYNC_EVERY, blocking};
+use super::disk::{self, blocking};
 use super::manifest::{Manifest, piece_count, piece_range};
 use super::reuse::Reusable;
 use super::store::{BlobError, BlobStore, PARTS, file, locked};
 use super::swarm::{PieceSet, Portion};
+use super::write_back::WriteBack;
+use crate::ids::BlobHash;
 
 /// How long a part that nobody writes to is kept: an upload that broke in the evening goes on in the morning.
 pub const PART_KEPT_FOR: Duration = Duration::from_secs(24 * 3600);
@@ -30,6 +31,9 @@ const IDLE_PARTS_MAX: usize = 8;
 
 /// A larger blob leaves the page cache as it is written, unless peers read it: it would push out the files of services.
 const CACHED_LEN_MAX: u64 = 256 << 20;
+
+/// After how many pieces that is done.
+const EVICT_EVERY: u32 = 16;
 
 /// The parts that somebody holds, by their paths. The inner lock is held while one is opened or completed.
 pub(super) type OpenParts = Mutex<BTreeMap<PathBuf, Weak<Claim>>>;
@@ -49,8 +53,9 @@ pub struct Part {
     here: watch::Sender<PieceSet>,
     /// What is missing of pieces whose other bytes were found in other blobs.
     gaps: Mutex<BTreeMap<u32, Vec<Range<u64>>>>,
-    /// Bytes written since the last sync.
-    dirty: AtomicU64,
+    /// Those blobs.
+    bases: Vec<BlobHash>,
+    write_back: WriteBack,
 }
 
 /// What became of a portion.
@@ -170,6 +175,16 @@ impl Part {
         .await
     }
 
+    /// How many bytes are missing.
+    pub(super) fn missing_len(&self) -> usize {
+        self.missing().iter().filter_map(|portion| portion.checked_len(self.manifest.size())).sum()
+    }
+
+    /// How much of it is verified, from 0 to 100.
+    pub(super) fn percent(&self) -> u32 {
+        100 * self.here.borrow().len() / piece_count(self.manifest.size())
+    }
+
     /// The verified pieces, as they come.
     pub(super) fn here(&self) -> watch::Receiver<PieceSet> {
         self.here.subscribe()
@@ -194,15 +209,15 @@ impl Part {
         let file = File::options().read(true).write(true).create(true).truncate(false).open(&path);
         let file = file.and_then(|file| file.set_len(size).map(|()| file));
         let file = file.map_err(|cause| store.write_error(&path, cause))?;
-        let (here, gaps, dirty) = Default::default();
-        let part = Self { store: store.clone(), manifest, file, path, claim, here, gaps, dirty };
-        let reusable = Reusable::find(store, &part.manifest);
+        let reusable = Reusable::find(store, &manifest);
+        let ((here, gaps), bases, write_back) = (Default::default(), reusable.bases(), WriteBack::of(&path));
+        let part = Self { store: store.clone(), manifest, file, path, claim, here, gaps, bases, write_back };
         for piece in 0..piece_count(size) {
             if (written > 0 || size == 0) && part.manifest.verifies(piece, &part.read(piece)?) {
                 part.here.send_modify(|here| here.insert(piece));
             } else if let Some((bytes, gaps)) = reusable.read(&part.range(piece)) {
                 if gaps.is_empty() {
-                    part.store_piece(piece, &bytes)?;
+                    part.store_reused(piece, &bytes)?;
                 } else {
                     part.write(piece, &bytes)?;
                     locked(&part.gaps).insert(piece, gaps);
@@ -231,7 +246,16 @@ impl Part {
             bytes = rest;
         }
         locked(&self.gaps).remove(&piece);
-        Ok(if self.store_piece(piece, &whole)? { Verdict::Stored } else { Verdict::Unclear })
+        self.store_reused(piece, &whole)
+    }
+
+    /// Stores a piece that has bytes of other blobs.
+    fn store_reused(&self, piece: u32, bytes: &[u8]) -> Result<Verdict, BlobError> {
+        if self.store_piece(piece, bytes)? {
+            return Ok(Verdict::Stored);
+        }
+        self.store.suspects().extend(&self.bases);
+        Ok(Verdict::Unclear)
     }
 
     /// False if the bytes are not that piece.
@@ -248,13 +272,11 @@ impl Part {
         let failed = |cause| self.store.write_error(&self.path, cause);
         self.store.check_space(bytes.len() as u64)?;
         self.file.write_all_at(bytes, self.range(piece).start).map_err(failed)?;
-        if self.dirty.fetch_add(bytes.len() as u64, Ordering::Relaxed) >= SYNC_EVERY {
-            self.dirty.store(0, Ordering::Relaxed);
-            self.file.sync_data().map_err(failed)?;
-            if self.manifest.size() > CACHED_LEN_MAX && self.here.receiver_count() == 0 {
-                // Advice only.
-                let _ = posix_fadvise(&self.file, 0, 0, PosixFadviseAdvice::POSIX_FADV_DONTNEED);
-            }
+        self.write_back.wrote(bytes.len() as u64);
+        if self.manifest.size() > CACHED_LEN_MAX && piece.is_multiple_of(EVICT_EVERY) && self.here.receiver_count() == 0
+        {
+            // Advice only.
+            let _ = posix_fadvise(&self.file, 0, 0, PosixFadviseAdvice::POSIX_FADV_DONTNEED);
         }
         Ok(())
     }

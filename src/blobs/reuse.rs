@@ -10,6 +10,7 @@ use std::os::unix::fs::FileExt;
 use super::disk::newest_first;
 use super::manifest::{ChunkId, Manifest};
 use super::store::{BlobStore, MANIFESTS, WHOLE, parse_name};
+use crate::ids::BlobHash;
 
 /// Most bytes of manifests that are searched: those of 50 GiB, in about 0.1 s. For a blob that is smaller than this, its
 /// size is the limit, because fetching it would be faster.
@@ -21,7 +22,7 @@ const BASES_MAX: usize = 32;
 /// Where parts of a new blob are on this disk.
 #[derive(Debug, Default)]
 pub(super) struct Reusable {
-    bases: Vec<File>,
+    bases: Vec<(BlobHash, File)>,
     /// In the order of the new blob.
     runs: Vec<Run>,
 }
@@ -51,6 +52,11 @@ impl Reusable {
         this
     }
 
+    /// The blobs that chunks are taken from.
+    pub(super) fn bases(&self) -> Vec<BlobHash> {
+        self.bases.iter().map(|(hash, _)| *hash).collect()
+    }
+
     /// The bytes of a range of the new blob, unverified, and the gaps in them. None if nothing of it is here.
     pub(super) fn read(&self, range: &Range<u64>) -> Option<(Vec<u8>, Vec<Range<u64>>)> {
         let runs = &self.runs[self.runs.partition_point(|run| run.target.end <= range.start)..];
@@ -60,7 +66,7 @@ impl Reusable {
         for run in runs {
             let (start, end) = (run.target.start.max(range.start), run.target.end.min(range.end));
             let place = &mut bytes[(start - range.start) as usize..(end - range.start) as usize];
-            self.bases[run.base].read_exact_at(place, run.offset_of(start)).ok()?;
+            self.bases[run.base].1.read_exact_at(place, run.offset_of(start)).ok()?;
             gaps.push(at..start);
             at = end;
         }
@@ -88,7 +94,7 @@ impl Reusable {
                     (*place, is_used) = (Some((self.bases.len(), offset)), true);
                 }
             }
-            self.bases.extend(is_used.then_some(file));
+            self.bases.extend(is_used.then_some((hash, file)));
             if self.bases.len() == BASES_MAX {
                 break;
             }

@@ -10,8 +10,9 @@
 //! | `temp/` | imports whose hash is not known yet; emptied at each start |
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::{self, File};
+use std::fs::{self, File, Permissions};
 use std::io::{self, Write};
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -121,14 +122,15 @@ struct Inner {
     deriving: Mutex<()>,
     parts: OpenParts,
     executables: Mutex<BTreeSet<BlobHash>>,
+    suspects: Mutex<BTreeSet<BlobHash>>,
 }
 
 impl BlobStore {
     /// Opens the store of a data directory, or makes a new one.
     pub async fn open(layout: &Layout) -> Result<Self, BlobError> {
-        let (whole, changing, deriving, parts, executables) = Default::default();
-        let this =
-            Self { inner: Arc::new(Inner { layout: layout.clone(), whole, changing, deriving, parts, executables }) };
+        let (whole, changing, deriving, parts, executables, suspects) = Default::default();
+        let inner = Inner { layout: layout.clone(), whole, changing, deriving, parts, executables, suspects };
+        let this = Self { inner: Arc::new(inner) };
         this.in_thread(Self::load).await?;
         Ok(this)
     }
@@ -170,13 +172,22 @@ impl BlobStore {
         .await
     }
 
-    fn make_folders(&self) -> Result<(), BlobError> {
+    /// Makes the folders that are missing. It blocks.
+    pub(super) fn make_folders(&self) -> Result<(), BlobError> {
+        let _changing = locked(&self.inner.changing);
         let is_new = !self.folder(WHOLE).exists();
         let own = [WHOLE, PARTS, MANIFESTS, TREES, TEMP].map(|name| self.folder(name));
         let shared = [self.layout().blobs(), self.layout().executables(), self.layout().scratch()];
         // Never the data directory itself.
         for folder in shared.iter().chain(&own).filter(|folder| !folder.exists()) {
             fs::create_dir(folder).map_err(|cause| file("create", folder, cause))?;
+            if *folder == self.layout().executables() {
+                // Instances of other users pass through it, if they may pass through the data directory.
+                let mode = |root: fs::Metadata| Permissions::from_mode(root.permissions().mode() & 0o711);
+                let opened =
+                    fs::metadata(self.layout().root()).and_then(|root| fs::set_permissions(folder, mode(root)));
+                opened.map_err(|cause| file("create", folder, cause))?;
+            }
         }
         if is_new {
             disk::sync_folder(&self.layout().blobs())?;
@@ -285,6 +296,11 @@ impl BlobStore {
     /// The executables that were reported to be ready.
     pub(super) fn executables(&self) -> MutexGuard<'_, BTreeSet<BlobHash>> {
         locked(&self.inner.executables)
+    }
+
+    /// The blobs that may have given wrong bytes to a similar one, and have not been hashed since.
+    pub(super) fn suspects(&self) -> MutexGuard<'_, BTreeSet<BlobHash>> {
+        locked(&self.inner.suspects)
     }
 
     /// Hashes a whole blob. A damaged one is not whole from then on.

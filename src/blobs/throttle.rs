@@ -51,7 +51,8 @@ impl Throttle {
         Ok(())
     }
 
-    async fn wait_for_turn(&self, len: usize) {
+    /// Waits until the rate allows so many more bytes.
+    pub(super) async fn wait_for_turn(&self, len: usize) {
         let Some(rate) = self.rate else { return };
         // The lock is fair, and so is the queue.
         let mut next_turn = self.next_turn.lock().await;

@@ -19,7 +19,7 @@ use super::words;
 pub(crate) enum Image {
     #[command(alias = "ls")]
     List(List),
-    /// Show why an image is kept, and on which nodes
+    /// Show why an image is kept, on which nodes, and how far others have fetched it
     #[command(alias = "inspect", after_long_help = "Examples:\n  narun image info web:v1\n  narun image info 3f9a1c")]
     Info {
         #[command(flatten)]
@@ -189,12 +189,14 @@ fn info_text(blob: &StoredBlob) -> String {
     };
     let unreferenced =
         if blob.nodes.iter().any(is_unknown) { "not known at the moment" } else { "nothing: it is removed soon" };
+    let holders = blob.nodes.iter().map(|copy| format!("{} ({})", copy.node, copy.state));
+    let fetching = blob.fetching.iter().map(|fetch| format!("{} (fetching, {} %)", fetch.node, fetch.percent));
     [
         lines("Digest", vec![blob.digest.clone()], ""),
         lines("Names", blob.names.clone(), "-"),
         lines("Size", blob.size.map(words::size).into_iter().collect(), "-"),
         lines("Kept for", blob.kept_for.iter().map(|one| one.text.clone()).collect(), unreferenced),
-        lines("Nodes", blob.nodes.iter().map(|copy| format!("{} ({})", copy.node, copy.state)).collect(), "none"),
+        lines("Nodes", holders.chain(fetching).collect(), "none"),
     ]
     .concat()
 }

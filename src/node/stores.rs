@@ -1,5 +1,6 @@
 //! Asks any node what it stores, and has it clean up: one question and one answer on `/narun/stores/1`. Shell.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,7 +17,7 @@ use crate::blobs::exchange::Traffic;
 use crate::blobs::inventory::{Cleanup, Inventory};
 use crate::blobs::shell::BlobShell;
 use crate::gossip::transport::{OpenError, Protocol, Stream, Transport};
-use crate::ids::NodeKey;
+use crate::ids::{BlobHash, NodeKey};
 
 /// How long a node has to answer. A person waits for it.
 const ANSWER_WITHIN: Duration = Duration::from_secs(3);
@@ -43,6 +44,9 @@ pub struct StoreReport {
     /// Since the node started.
     #[n(4)]
     pub traffic: Traffic,
+    /// The blobs that it fetches, each with the percentage that it has.
+    #[cbor(n(5), default)]
+    pub fetching: BTreeMap<BlobHash, u32>,
 }
 
 /// Both sides of the protocol.
@@ -85,7 +89,8 @@ impl Stores {
             freed += exchange.store().remove_parts(Duration::ZERO).await;
         }
         let (partial, abandoned) = exchange.store().parts_len().await;
-        Ok(StoreReport { inventory, freed, partial, abandoned, traffic: exchange.traffic() })
+        let (traffic, fetching) = (exchange.traffic(), exchange.fetching());
+        Ok(StoreReport { inventory, freed, partial, abandoned, traffic, fetching })
     }
 
     /// The same after a look at the disk: other nodes may give up their copies for those that this one names.

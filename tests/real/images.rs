@@ -1,6 +1,7 @@
 //! What nodes store: uploads that send little, `narun image`, the size limit, and the repair of lost copies.
 
 use std::fs;
+use std::os::unix::fs::PermissionsExt;
 use std::process::Stdio;
 
 use narun::blobs::plan::{Holders, keepers};
@@ -104,6 +105,7 @@ fn a_store_keeps_to_its_limit_or_says_why_not() {
     eventually("old executables to go", || (on_disk(&cluster[0]) == 8).then_some(()));
     let next = cluster.file("next", program_of(2 * MIB, 4));
     cluster[0].run(&["files", "add", "next", &next]).refused(1, &["`--store-limit` is 9.0 MiB", "image gc --keep"]);
+    cluster[0].run(&["deploy", "--name", "web", "--tag", "v4", &next, "--dry-run"]).refused(1, &["`--store-limit`"]);
 
     cluster[0].crash();
     let config = cluster.file("node.yaml", "store_limit: 7 MiB\nupload_limit: off\n");
@@ -173,10 +175,10 @@ fn files_that_somebody_removes_are_missed_and_replaced() {
     (1..=2).for_each(|version| deploy(&cluster, version));
     is_kept_as(&cluster[0], "web:v1", &["cached", "replica", "replica", "replica"]);
     let states = column(&cluster[0].json(&["image", "info", "web:v1"])[0]["nodes"], "state");
+    let mode = || fs::metadata(cluster[0].layout.executables()).unwrap().permissions().mode();
+    let mode_before = mode();
     for (node, state) in cluster.nodes.iter().zip(states) {
-        fs::read_dir(node.layout.executables())
-            .unwrap()
-            .for_each(|file| fs::remove_file(file.unwrap().path()).unwrap());
+        fs::remove_dir_all(node.layout.executables()).unwrap();
         if state == "replica" {
             fs::remove_dir_all(node.layout.blobs()).unwrap();
         }
@@ -185,6 +187,7 @@ fn files_that_somebody_removes_are_missed_and_replaced() {
     cluster[0].ok(&["image", "gc"]);
     let has_executable = |node: &Node| size_of(&node.layout.executables()) > 0;
     eventually("the executables to be back", || cluster.nodes.iter().all(has_executable).then_some(()));
+    assert!(mode() & mode_before == mode_before, "instances of other users are locked out");
     cluster[0].ok(&["service", "rollback", "web", "--wait"]);
 
     cluster.nodes.iter().for_each(|node| fs::remove_dir_all(node.layout.blobs()).unwrap());
@@ -199,9 +202,37 @@ fn a_transfer_ends_when_nothing_refers_to_its_blob() {
     let cluster = Cluster::start_with(2, &["--upload-limit", "64KiB/s"]);
     cluster[0].ok(&["files", "add", "slow", &cluster.file("slow", program_of(16 * MIB, 1))]);
     eventually("it to be under way", || (usage(&cluster[1], "partial") > 0).then_some(()));
+    let percent = || cluster[0].json(&["image", "info", "slow"])[0]["fetching"][0]["percent"].as_u64();
+    eventually("its progress to show", || percent().filter(|percent| (1..100).contains(percent)));
+    assert!(cluster[0].ok(&["image", "info", "slow"]).contains("(fetching, "));
     cluster[0].ok(&["files", "delete", "slow", "-y"]);
     eventually("its part to be given up", || {
         cluster[0].ok(&["image", "gc"]);
         (size_of(&cluster[1].layout.blobs()) == 0).then_some(())
     });
+}
+
+#[test]
+fn a_schedule_goes_on_after_its_executable_was_altered() {
+    let cluster = Cluster::start(1);
+    let (node, stamp) = (&cluster[0], cluster.dir().join("stamp"));
+    let script = cluster.script("tick.sh", &format!("touch {}", stamp.display()));
+    node.ok(&[
+        "deploy",
+        "--name",
+        "tick",
+        "--tag",
+        "v1",
+        "--run-mode",
+        "cron",
+        "--cron-schedule",
+        "* * * * * *",
+        &script,
+    ]);
+    eventually("a run", || fs::remove_file(&stamp).ok());
+    let content = fs::read(script).unwrap();
+    let executable = node.layout.executable(&BlobHash::of(&content));
+    fs::rename(cluster.script("other.sh", "true"), &executable).unwrap();
+    eventually("it to be made again", || (fs::read(&executable).ok()? == content).then_some(()));
+    eventually("another run", || fs::remove_file(&stamp).ok());
 }

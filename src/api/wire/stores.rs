@@ -36,6 +36,19 @@ pub struct StoredBlob {
     pub kept_for: Vec<BlobReference>,
     /// The nodes that have it.
     pub nodes: Vec<BlobCopy>,
+    /// The nodes that are fetching it.
+    #[serde(default)]
+    pub fetching: Vec<BlobFetch>,
+}
+
+/// A blob on its way to one node.
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug, Default)]
+pub struct BlobFetch {
+    /// The node's name.
+    pub node: String,
+    /// How much of it the node has, from 0 to 100.
+    pub percent: u32,
 }
 
 /// One reason why the cluster keeps a blob.

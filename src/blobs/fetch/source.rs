@@ -27,6 +27,9 @@ const HEARD_EVERY: Duration = Duration::from_secs(1);
 /// How many replies are handled at once: pieces are verified and written while the next one is read.
 const REPLIES_AT_ONCE: usize = 16;
 
+/// From so many missing bytes on, a source gets a connection of its own. For fewer, the handshakes cost more than they save.
+const DIRECT_LEN_MIN: usize = 4 << 20;
+
 /// How long a source is given to read that its piece was wrong.
 const COMPLAINT_WITHIN: Duration = Duration::from_secs(1);
 
@@ -76,7 +79,7 @@ impl Drop for Source {
 
 /// Asks a holder for the manifest of a blob.
 pub(super) async fn manifest(exchange: &Exchange, node: NodeKey, hash: BlobHash, size: u64) -> Result<Manifest, Fault> {
-    let mut stream = open(exchange, node, &Request::Describe(hash)).await?;
+    let mut stream = begin(exchange.transport.open(node, Protocol::Pieces).await, &Request::Describe(hash)).await?;
     let len = match timeout(STALL_MAX, frames::read(&mut stream)).await.map_err(|_| Fault::Stalled)?? {
         Some(Reply::Manifest(len)) if len as usize <= MANIFEST_LEN_MAX => len as usize,
         other => return Err(unexpected(other.as_ref())),
@@ -100,7 +103,11 @@ async fn run(
     mut requests: mpsc::UnboundedReceiver<Request>,
     reports: &Reports,
 ) -> Result<Fault, BlobError> {
-    let (reader, mut writer) = match open(exchange, node, &Request::Join(part.manifest().hash())).await {
+    let opened = match part.missing_len() >= DIRECT_LEN_MIN {
+        true => exchange.transport.open_direct(node).await,
+        false => exchange.transport.open(node, Protocol::Pieces).await,
+    };
+    let (reader, mut writer) = match begin(opened, &Request::Join(part.manifest().hash())).await {
         Ok(stream) => stream.split(),
         Err(fault) => return Ok(fault),
     };
@@ -180,8 +187,8 @@ async fn next_event(
     Ok(ready(Ok(event)).boxed())
 }
 
-async fn open(exchange: &Exchange, node: NodeKey, first: &Request) -> Result<Stream, Fault> {
-    let mut stream = exchange.transport.open(node, Protocol::Pieces).await.map_err(|error| match error {
+async fn begin(opened: Result<Stream, OpenError>, first: &Request) -> Result<Stream, Fault> {
+    let mut stream = opened.map_err(|error| match error {
         OpenError::Unsupported(_) => Fault::Older,
         error => Fault::Broken(error.to_string()),
     })?;

@@ -188,7 +188,7 @@ async fn only_what_changed_is_moved() {
 
 #[tokio::test]
 async fn a_damaged_base_or_manifest_costs_bytes_and_blames_nobody() {
-    let [one, two] = members([Trick::None; 2]).await;
+    let [one, mut two] = members([Trick::None; 2]).await;
     let first = noise(4 * MIB, 1);
     let second = [b"new", &first[..]].concat();
     two.holds(&first).await;
@@ -197,6 +197,9 @@ async fn a_damaged_base_or_manifest_costs_bytes_and_blames_nobody() {
     one.damage(MANIFESTS, &second, 100, 10);
     let moved = two.fetches(&second, &[&one]).await.unwrap();
     assert!((MIB..2 * MIB).contains(&moved), "{moved}");
+    two.exchange.check_suspects().await;
+    assert!(matches!(two.event().await, BlobEvent::Stored(..)));
+    assert!(matches!(two.event().await, BlobEvent::Lost(lost) if lost == BlobHash::of(&first)));
 }
 
 #[tokio::test]
@@ -222,6 +225,20 @@ async fn a_transfer_from_an_older_node_goes_on_where_it_stopped() {
     older.holds(&bytes).await;
     fs::write(one.path(PARTS, &bytes).with_added_extension("stream"), &bytes[..2 * MIB + 5]).unwrap();
     assert_eq!(one.fetches(&bytes, &[&older]).await, Ok(MIB));
+}
+
+#[tokio::test]
+async fn a_repair_from_an_older_node_keeps_to_its_limit_and_can_be_cancelled() {
+    let [older, one] = members([Trick::Older, Trick::None]).await;
+    let (hash, began) = (older.holds(&noise(8 * MIB, 1)).await, Instant::now());
+    let fetch = one.exchange.fetch(hash, 8 << 20, vec![older.key], Urgency::Repair);
+    while one.exchange.traffic().received < 128 << 10 {
+        assert!(began.elapsed() < PATIENCE);
+        sleep(TICK).await;
+    }
+    assert!(began.elapsed() > Duration::from_secs(1), "faster than its limit allows");
+    one.exchange.cancel(&hash);
+    assert!(matches!(*fetch.await.unwrap_err(), FetchError::Stopped));
 }
 
 #[tokio::test]

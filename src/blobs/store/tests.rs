@@ -187,14 +187,17 @@ async fn a_blob_whose_file_was_cut_is_taken_for_lost() {
 #[tokio::test]
 async fn an_executable_is_the_blob_and_cannot_be_written() {
     let (folder, store) = store().await;
-    for (seed, length) in [(1, 100), (2, 1 << 20)] {
+    for (seed, length) in [(1, 100), (2, (9 << 20) + 1)] {
         let bytes = noise(length, seed);
         let (hash, _) = store.import_reader(&bytes[..], ANY_SIZE).await.unwrap();
+        store.export(&hash, &folder.path().join(hash.short())).await.unwrap();
         let path = store.make_executable(&hash).await.unwrap();
         assert_eq!(path, Layout::new(folder.path()).executable(&hash));
         assert_eq!(fs::read(&path).unwrap(), bytes);
         assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o7777, 0o555);
         assert_eq!(store.make_executable(&hash).await.unwrap(), path, "a second time is no harm");
+        // The next one makes the folder again.
+        fs::remove_dir_all(path.parent().unwrap()).unwrap();
     }
     assert_eq!(files_in(folder.path().join("tmp")), 0);
     let missing = BlobHash([1; 32]);

@@ -16,26 +16,30 @@ use iroh_blobs::get::fsm::{AtBlobHeaderNextError, AtConnected, BlobContentNext, 
 use iroh_blobs::protocol::{ChunkRanges, ChunkRangesExt, GetRequest, Request};
 use iroh_blobs::store::IROH_BLOCK_SIZE;
 use tokio::io::AsyncWriteExt;
+use tokio::sync::watch;
 
 use self::wire::{Receiver, Sender};
 use super::disk;
 use super::exchange::Exchange;
+use super::fetch::{FetchError, Order};
 use super::frames::invalid;
 use super::manifest::Manifest;
 use super::pipe::written_by;
+use super::plan::Urgency;
 use super::store::{BlobError, BlobStore, PARTS, TREES, WHOLE, file};
 use super::swarm::{Fault, STALL_MAX};
-use super::throttle::TAKER_STALL_MAX;
+use super::throttle::{TAKER_STALL_MAX, Throttle};
 use crate::gossip::transport::{Protocol, Stream, StreamReader};
 use crate::ids::{BlobHash, NodeKey};
 
-/// Fetches a blob from one member, from where the last try has stopped. The outer error is one of this node's disk.
+/// Fetches a blob from one member, from where the last try has stopped. The inner error is the member's.
 pub(super) async fn fetch(
     exchange: &Exchange,
     from: NodeKey,
     hash: BlobHash,
     size: u64,
-) -> Result<Result<(), Fault>, BlobError> {
+    orders: &watch::Receiver<Order>,
+) -> Result<Result<(), Fault>, FetchError> {
     let store = &exchange.store;
     let path = store.path(PARTS, &hash, size).with_added_extension("stream");
     let _claim = store.claim(&path);
@@ -50,12 +54,20 @@ pub(super) async fn fetch(
         Ok(next) => next,
         Err(fault) => return Ok(Err(fault)),
     };
+    let repair = Throttle::new(exchange.limits.repair_rate());
     while let BlobContentNext::More((rest, item)) = next {
+        let Order { urgency, is_cancelled, .. } = *orders.borrow();
+        if is_cancelled {
+            return Err(FetchError::Stopped);
+        }
         match item {
             Ok(BaoContentItem::Parent(_)) => {}
             Ok(BaoContentItem::Leaf(leaf)) => {
                 exchange.count_received(&leaf.data);
                 part.write_all(&leaf.data).await.and(part.flush().await).map_err(failed)?;
+                if urgency == Urgency::Repair {
+                    repair.wait_for_turn(leaf.data.len()).await;
+                }
             }
             Err(DecodeError::ParentHashMismatch { .. } | DecodeError::LeafHashMismatch { .. }) => {
                 return Ok(Err(Fault::Wrong("its bytes do not match the hash".to_owned())));
@@ -74,7 +86,8 @@ pub(super) async fn fetch(
         }
         store.commit(&part, &path, &manifest)
     });
-    committed.await.map(Ok)
+    committed.await?;
+    Ok(Ok(()))
 }
 
 /// Asks for the end of a blob, and reads the first item.

@@ -58,7 +58,7 @@ impl Blobs {
         let (room, limit) = (words::size(*room), words::size(limit));
         Refusal::new(
             RefusalCode::Limit,
-            format!("it is larger than the {room} that this node has room for: its `--store-limit` is {limit}"),
+            format!("the upload is larger than the {room} that this node has room for: its `--store-limit` is {limit}"),
         )
         .hint("`narun image list --all` shows what is kept; raise the limit, or try `narun image gc --keep N`")
     }
@@ -77,6 +77,16 @@ impl BlobDoor for Blobs {
             let (hash, size) = imported.map_err(|error| self.refusal(error))?;
             self.tell(hash, size).await;
             Ok((hash, size))
+        })
+    }
+
+    fn check_limit(&self, mut sizes: BTreeMap<BlobHash, u64>) -> BoxFuture<'_, Result<(), Refusal>> {
+        Box::pin(async move {
+            sizes.retain(|hash, size| *size > ALWAYS_TAKEN_LEN && !self.exchange().store().has(hash));
+            // Uploads under way may be these, or may break off.
+            let room = self.room(&BTreeMap::new()).await?;
+            let fits = room == BLOB_LEN_MAX || sizes.into_values().fold(0, u64::saturating_add) <= room;
+            if fits { Ok(()) } else { Err(self.refusal(BlobError::TooLong(room))) }
         })
     }
 
