@@ -33,6 +33,8 @@ HEAD = b"#!/bin/sh\nexec sleep 3600\n"
 # Runs of a cron job that are measured during transfers, and seconds without any.
 RUNS = 100
 IDLE_S = 25
+# A virtual disk may stall some seconds after large files were removed. That is not to be counted against the next transfer.
+AFTER_REMOVAL_S = 3
 TORRENT_PORT = 51413
 
 
@@ -146,6 +148,7 @@ def cron(nodes: list[Node], folder: Path) -> None:
             busy.append((figures["began"], figures["began"] + figures["seconds"]))
             if len(lateness(busy)) >= RUNS:
                 break
+            time.sleep(AFTER_REMOVAL_S)
         tell("during transfers", busy)
 
 
