@@ -118,6 +118,9 @@ def cron(nodes: list[Node], folder: Path) -> None:
         runs = [(datetime.fromisoformat(due).timestamp(), float(at)) for due, at in map(str.split, stamps.read_text().splitlines())]
         return [at - due for due, at in runs if any(begin <= due <= end for begin, end in spans)]
 
+    changes: list[tuple[float, float]]
+    plain: list[tuple[float, float]]
+
     def tell(when: str, spans: list[tuple[float, float]]) -> None:
         figures = {what: [took for at, took in samples if any(begin <= at <= end for begin, end in spans)]
                    for what, samples in [("a change is seen at another node", changes), ("a sync and a start without narun", plain)]}
