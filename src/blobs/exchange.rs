@@ -55,6 +55,8 @@ struct UnderWay {
     order: watch::Sender<Order>,
     /// Once it is open, members may fetch from it.
     part: Option<Arc<Part>>,
+    /// The percentage that has come from nodes before 0.12, which fill no part.
+    streamed: u32,
     result: watch::Receiver<Option<Result<(), Arc<FetchError>>>>,
 }
 
@@ -99,7 +101,7 @@ impl Exchange {
 
     /// The blobs that it fetches, each with the percentage that is here.
     pub fn fetching(&self) -> BTreeMap<BlobHash, u32> {
-        let percent = |fetch: &UnderWay| fetch.part.as_deref().map_or(0, Part::percent);
+        let percent = |fetch: &UnderWay| fetch.part.as_deref().map_or(0, Part::percent).max(fetch.streamed);
         locked(&self.under_way).iter().map(|(hash, fetch)| (*hash, percent(fetch))).collect()
     }
 
@@ -123,7 +125,7 @@ impl Exchange {
             let ((order, orders), (ended, result)) = (watch::channel(order), watch::channel(None));
             let this = self.clone();
             tokio::spawn(async move { ended.send_replace(Some(this.run_fetch(hash, size, orders).await)) });
-            UnderWay { order, part: None, result }
+            UnderWay { order, part: None, streamed: 0, result }
         });
         entry.order.send_modify(|order| {
             order.holders.extend(holders);
@@ -226,6 +228,13 @@ impl Exchange {
 
     pub(super) fn count_received(&self, bytes: &[u8]) {
         self.received.fetch_add(bytes.len() as u64, Ordering::Relaxed);
+    }
+
+    /// Notes how much of a blob has come from nodes before 0.12.
+    pub(super) fn note_streamed(&self, hash: &BlobHash, len: u64, size: u64) {
+        if let Some(fetch) = locked(&self.under_way).get_mut(hash) {
+            fetch.streamed = u32::try_from(100 * len / size.max(1)).unwrap_or(100);
+        }
     }
 
     /// Lets members fetch from a part while its fetch lasts.

@@ -228,7 +228,7 @@ async fn a_transfer_from_an_older_node_goes_on_where_it_stopped() {
 }
 
 #[tokio::test]
-async fn a_repair_from_an_older_node_keeps_to_its_limit_and_can_be_cancelled() {
+async fn a_repair_from_an_older_node_shows_progress_keeps_to_its_limit_and_can_be_cancelled() {
     let [older, one] = members([Trick::Older, Trick::None]).await;
     let (hash, began) = (older.holds(&noise(8 * MIB, 1)).await, Instant::now());
     let fetch = one.exchange.fetch(hash, 8 << 20, vec![older.key], Urgency::Repair);
@@ -237,6 +237,7 @@ async fn a_repair_from_an_older_node_keeps_to_its_limit_and_can_be_cancelled() {
         sleep(TICK).await;
     }
     assert!(began.elapsed() > Duration::from_secs(1), "faster than its limit allows");
+    assert!((1..100).contains(&one.exchange.fetching()[&hash]));
     one.exchange.cancel(&hash);
     assert!(matches!(*fetch.await.unwrap_err(), FetchError::Stopped));
 }

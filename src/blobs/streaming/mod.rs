@@ -29,6 +29,7 @@ use super::plan::Urgency;
 use super::store::{BlobError, BlobStore, PARTS, TREES, WHOLE, file};
 use super::swarm::{Fault, STALL_MAX};
 use super::throttle::{TAKER_STALL_MAX, Throttle};
+use super::write_back::WriteBack;
 use crate::gossip::transport::{Protocol, Stream, StreamReader};
 use crate::ids::{BlobHash, NodeKey};
 
@@ -44,7 +45,7 @@ pub(super) async fn fetch(
     let path = store.path(PARTS, &hash, size).with_added_extension("stream");
     let _claim = store.claim(&path);
     let failed = |cause| store.write_error(&path, cause);
-    let mut part = tokio::fs::File::options().append(true).create(true).open(&path).await.map_err(failed)?;
+    let part = tokio::fs::File::options().append(true).create(true).open(&path).await.map_err(failed)?;
     let block_len = IROH_BLOCK_SIZE.bytes() as u64;
     let start = part.metadata().await.map_err(failed)?.len().min(size.saturating_sub(1)) / block_len * block_len;
     part.set_len(start).await.map_err(failed)?;
@@ -55,6 +56,7 @@ pub(super) async fn fetch(
         Err(fault) => return Ok(Err(fault)),
     };
     let repair = Throttle::new(exchange.limits.repair_rate());
+    let (part, write_back) = (Arc::new(part.into_std().await), Arc::new(WriteBack::of(&path)));
     while let BlobContentNext::More((rest, item)) = next {
         let Order { urgency, is_cancelled, .. } = *orders.borrow();
         if is_cancelled {
@@ -64,9 +66,13 @@ pub(super) async fn fetch(
             Ok(BaoContentItem::Parent(_)) => {}
             Ok(BaoContentItem::Leaf(leaf)) => {
                 exchange.count_received(&leaf.data);
-                part.write_all(&leaf.data).await.and(part.flush().await).map_err(failed)?;
+                let (mut part, write_back, len) = (part.clone(), write_back.clone(), leaf.data.len());
+                let written =
+                    store.in_thread(move |_| part.write_all(&leaf.data).map(|()| write_back.wrote(len as u64)));
+                written.await.map_err(failed)?;
+                exchange.note_streamed(&hash, leaf.offset + len as u64, size);
                 if urgency == Urgency::Repair {
-                    repair.wait_for_turn(leaf.data.len()).await;
+                    repair.wait_for_turn(len).await;
                 }
             }
             Err(DecodeError::ParentHashMismatch { .. } | DecodeError::LeafHashMismatch { .. }) => {
@@ -76,7 +82,6 @@ pub(super) async fn fetch(
         }
         next = rest.next().await;
     }
-    let part = part.into_std().await;
     let committed = store.in_thread(move |store| {
         // Its beginning may have been through a power cut.
         let manifest = File::open(&path).and_then(Manifest::of).map_err(|cause| file("read", &path, cause))?;
