@@ -16,6 +16,7 @@ use nix::unistd::Pid;
 
 use crate::api::wire::workflows::{WorkflowPhase, WorkflowPlan, WorkflowRun, WorkflowStep};
 use crate::exec::plan::REPORT_FILE;
+use crate::node::run::SLOTS_MIN;
 use crate::secrets::redact::{Redactor, Values};
 use crate::spec::workflow::graph::{Link, Now, Outcome, next, steps_before};
 use crate::spec::workflow::recipe::{Context, LOCAL_RUN, Recipe, Report, Seen};
@@ -106,7 +107,7 @@ impl Trial {
             tempfile::tempdir().map_err(|error| Failure::failed(format!("cannot make a directory: {error}")))?;
         let (told, ended) = mpsc::channel();
         let (mut queue, mut busy) = (VecDeque::new(), 0);
-        let places = std::thread::available_parallelism().map_or(1, usize::from);
+        let places = std::thread::available_parallelism().map_or(1, usize::from).max(SLOTS_MIN as usize);
         let outcome = loop {
             let now = done.iter().zip(&open).map(|(done, is_open)| match done.outcome {
                 Some(outcome) => Now::Over(outcome),
@@ -133,6 +134,9 @@ impl Trial {
                 let step = &parsed.steps[number as usize];
                 match &step.work {
                     _ if self.dry_run => done[number as usize] = self.faked(step),
+                    _ if is_cancelled && !step.link.is_always => {
+                        done[number as usize].outcome = Some(Outcome::Cancelled)
+                    }
                     Work::Approval(question) => {
                         for before in steps_before(&links, number) {
                             if let Some(plan) = &done[before as usize].report.plan {
@@ -295,7 +299,7 @@ fn approved(title: &str, question: &str) -> Result<Done, Failure> {
     Ok(Done { outcome: Some(outcome), ..Done::default() })
 }
 
-/// Hands the signals that end this command on to the steps, which have last scripts to run.
+/// Hands the signals that end this command on to the steps, which have last scripts to run. A second signal ends those too.
 fn watch_signals(running: Running) {
     let signals: SigSet = [Signal::SIGINT, Signal::SIGTERM, Signal::SIGHUP].into_iter().collect();
     // Fails for no valid set.
@@ -303,10 +307,11 @@ fn watch_signals(running: Running) {
     std::thread::spawn(move || {
         while signals.wait().is_ok() {
             let mut running = running.lock().unwrap_or_else(PoisonError::into_inner);
+            let signal = if running.0 { crate::workflow::END_AT_ONCE } else { Signal::SIGTERM };
             running.0 = true;
             for pid in running.1.values() {
                 // It may have ended.
-                let _ = kill(Pid::from_raw(*pid), Signal::SIGTERM);
+                let _ = kill(Pid::from_raw(*pid), signal);
             }
         }
     });
@@ -321,6 +326,7 @@ struct Job {
     /// The values of its secrets, which are not shown.
     secrets: Option<Arc<Values>>,
     attempts: u32,
+    is_always: bool,
     root: PathBuf,
 }
 
@@ -356,6 +362,7 @@ impl Job {
             env: plain.map(|variable| (variable.name.clone(), variable.value.clone())).collect(),
             secrets: Values::of(secrets.iter().map(|(name, value)| (*name, value.as_bytes()))),
             attempts: retries + 1,
+            is_always: step.link.is_always,
             root,
         })
     }
@@ -389,12 +396,18 @@ impl Job {
             .stdin(Stdio::null())
             .stdout(Stdio::piped())
             .stderr(Stdio::piped());
+        // Held until the process is known, so that no signal misses it.
+        let mut known = running.lock().unwrap_or_else(PoisonError::into_inner);
+        if known.0 && !self.is_always {
+            return Done { outcome: Some(Outcome::Cancelled), ..Done::default() };
+        }
         let mut child = match command.spawn() {
             Ok(child) => child,
             Err(error) => return failed(format!("cannot start narun for the step: {error}")),
         };
         let pid = i32::try_from(child.id()).unwrap_or_default();
-        running.lock().unwrap_or_else(PoisonError::into_inner).1.insert(number, pid);
+        known.1.insert(number, pid);
+        drop(known);
         let (stdout, stderr) = (child.stdout.take(), child.stderr.take());
         std::thread::scope(|scope| {
             scope.spawn(|| self.copy(stdout, std::io::stdout()));
@@ -406,12 +419,8 @@ impl Job {
         let report = report.ok().and_then(|text| Report::read(&text)).unwrap_or_default();
         let code = status.ok().and_then(|status| status.code());
         let is_cancelled = running.lock().unwrap_or_else(PoisonError::into_inner).0;
-        let outcome = match code {
-            Some(0) => Outcome::Succeeded,
-            _ if report.is_timed_out => Outcome::TimedOut,
-            _ if is_cancelled => Outcome::Cancelled,
-            _ => Outcome::Failed,
-        };
+        let outcome =
+            report.own_outcome(code).unwrap_or(if is_cancelled { Outcome::Cancelled } else { Outcome::Failed });
         Done { outcome: Some(outcome), started, ended: Some(Utc::now()), code, report }
     }
 

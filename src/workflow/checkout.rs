@@ -11,8 +11,9 @@ use std::time::{Duration, Instant};
 
 use nix::errno::Errno;
 use nix::fcntl::{Flock, FlockArg};
+use nix::sys::signal::Signal;
 
-use super::program::{self, End, Signals};
+use super::program::{self, End, Signals, Stop};
 use super::{Failure, say};
 use crate::spec::unescaped;
 use crate::spec::workflow::expression::filled;
@@ -144,10 +145,10 @@ impl Kept {
             }
             let until = Instant::now() + ASK_AGAIN;
             if git.signals.is_asked_to_end(until) {
-                return Err(Failure { code: super::STOPPED, error: None });
+                return Err(Failure::stopped());
             }
             if git.limit.is_some_and(|limit| limit <= until) {
-                return Err(Failure { code: super::TIMED_OUT, error: Some("it took too long".to_owned()) });
+                return Err(Failure::timed_out());
             }
         }
     }
@@ -171,7 +172,7 @@ impl Git<'_> {
         let found = refreshed.and_then(|()| self.bring(&kept));
         self.is_quiet = false;
         match found {
-            Err(failure) if [super::STOPPED, super::TIMED_OUT].contains(&failure.code) => Err(failure),
+            Err(failure) if failure.is_interruption() => Err(failure),
             found => Ok(found.ok()),
         }
     }
@@ -196,7 +197,7 @@ impl Git<'_> {
         let is_commit = is_commit(reference);
         match self.run(&fetch, !is_commit) {
             // Not every server gives out single commits: then everything is fetched.
-            Err(Failure { code, .. }) if is_commit && ![super::STOPPED, super::TIMED_OUT].contains(&code) => {
+            Err(failure) if is_commit && !failure.is_interruption() => {
                 let (branches, tags) = ("+refs/heads/*:refs/remotes/origin/*", "+refs/tags/*:refs/tags/*");
                 self.run(&["fetch", "--quiet", "--force", "--", address, branches, tags], true)?;
                 Ok(reference.to_owned())
@@ -232,12 +233,12 @@ impl Git<'_> {
         if !is_told || self.is_quiet {
             command.stderr(std::process::Stdio::null());
         }
-        match program::run(&mut command, self.signals, self.limit, GRACE)? {
+        match program::run(&mut command, self.signals, self.limit, Stop { signal: Signal::SIGTERM, grace: GRACE })? {
             End::Code(0) => Ok(()),
             End::Code(code) => {
                 let words: Vec<&str> = words.iter().copied().filter(|word| !word.starts_with('-')).collect();
                 let verb = words.iter().find(|word| !word.contains(['=', '/'])).copied().unwrap_or_default();
-                Err(Failure { code, error: Some(format!("`git {verb}` has failed")) })
+                Err(Failure::with_code(code, Some(format!("`git {verb}` has failed"))))
             }
             other => other.into(),
         }

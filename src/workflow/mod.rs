@@ -23,17 +23,20 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use data_encoding::BASE64;
+use nix::sys::signal::Signal;
 
-use self::program::{End, Signals};
+pub(crate) use self::program::END_AT_ONCE;
+use self::program::{End, Signals, Stop};
 use self::setting::{CONTEXT_FILE, FOLDER, OUTPUTS_FILE, Setting};
 use crate::exec::plan::REPORT_FILE;
 use crate::secrets::redact::{Redactor, Values};
 use crate::secrets::value::SecretValue;
 use crate::secrets::vault;
 use crate::spec::workflow::expression::filled;
+use crate::spec::workflow::graph::Outcome;
 use crate::spec::workflow::recipe::{
     Context, LOCAL_RUN, Names, PLAN_LEN_MAX, PLAN_PREFIX, PLAN_TEXT_LEN_MAX, Phase, Plan, PlanFile, Recipe, Report,
-    places,
+    STOPPED, places,
 };
 use crate::spec::workflow::{STEP_VARIABLES, outputs};
 
@@ -43,11 +46,11 @@ pub(crate) const REPOSITORY_LOCK: &str = "lock";
 /// How long the last scripts of a step have together.
 const LAST_SCRIPTS_WITHIN: Duration = Duration::from_secs(60);
 
+/// How they are stopped after that.
+const LAST_SCRIPTS_STOP: Stop = Stop { signal: Signal::SIGTERM, grace: Duration::from_secs(1) };
+
 /// The exit code of a step that took too long, as timeout(1) has it.
 const TIMED_OUT: u8 = 124;
-
-/// The exit code of a step that was asked to end.
-const STOPPED: u8 = 143;
 
 /// The exit code where something else than the step's own program has failed.
 const FAILED: u8 = 125;
@@ -111,13 +114,33 @@ struct Step {
 
 /// Why a step does not go on.
 struct Failure {
+    /// The code does not tell it: a program may exit with any.
+    outcome: Outcome,
     code: u8,
     error: Option<String>,
 }
 
+impl Failure {
+    fn with_code(code: u8, error: Option<String>) -> Self {
+        Self { outcome: Outcome::Failed, code, error }
+    }
+
+    fn timed_out() -> Self {
+        Self { outcome: Outcome::TimedOut, code: TIMED_OUT, error: Some("it took too long".to_owned()) }
+    }
+
+    fn stopped() -> Self {
+        Self { outcome: Outcome::Cancelled, code: STOPPED, error: None }
+    }
+
+    fn is_interruption(&self) -> bool {
+        self.outcome != Outcome::Failed
+    }
+}
+
 impl From<String> for Failure {
     fn from(error: String) -> Self {
-        Self { code: FAILED, error: Some(error) }
+        Self::with_code(FAILED, Some(error))
     }
 }
 
@@ -125,9 +148,9 @@ impl From<End> for Result<(), Failure> {
     fn from(end: End) -> Self {
         match end {
             End::Code(0) => Ok(()),
-            End::Code(code) => Err(Failure { code, error: None }),
-            End::TimedOut => Err(Failure { code: TIMED_OUT, error: Some("it took too long".to_owned()) }),
-            End::Stopped => Err(Failure { code: STOPPED, error: None }),
+            End::Code(code) => Err(Failure::with_code(code, None)),
+            End::TimedOut => Err(Failure::timed_out()),
+            End::Stopped => Err(Failure::stopped()),
         }
     }
 }
@@ -136,18 +159,16 @@ impl Step {
     fn run(&mut self) -> u8 {
         let began = Instant::now();
         let done = self.work(began);
-        let (code, state) = match &done {
-            Ok(()) => (0, "succeeded"),
-            Err(Failure { code: TIMED_OUT, .. }) => (TIMED_OUT, "timed-out"),
-            Err(Failure { code: STOPPED, .. }) => (STOPPED, "cancelled"),
-            Err(Failure { code, .. }) => (*code, "failed"),
+        let (code, outcome) = match &done {
+            Ok(()) => (0, Outcome::Succeeded),
+            Err(failure) => (failure.code, failure.outcome),
         };
-        self.report.is_timed_out = code == TIMED_OUT;
+        self.report.is_timed_out = outcome == Outcome::TimedOut;
         if let Err(Failure { error: Some(error), .. }) = done {
             say(&format!("error: {error}"));
             self.report.error = Some(error);
         }
-        self.last_scripts(state);
+        self.last_scripts(outcome);
         code
     }
 
@@ -184,7 +205,8 @@ impl Step {
         let executed = self.phase("execute", |step| {
             let limit = limit_of(&step.recipe, began);
             let grace = Duration::from_secs(step.recipe.grace_seconds);
-            program::run(&mut command, &mut step.signals, limit, grace)?.into()
+            let signal = step.recipe.stop_signal.and_then(|number| number.try_into().ok()).unwrap_or(Signal::SIGTERM);
+            program::run(&mut command, &mut step.signals, limit, Stop { signal, grace })?.into()
         });
         if executed.is_err() {
             // Whoever cleans up behind it, or looks for the reason, may need them. A mistake in them is none of the reasons.
@@ -224,22 +246,21 @@ impl Step {
     }
 
     /// The scripts for the end, whatever that was.
-    fn last_scripts(&mut self, state: &str) {
+    fn last_scripts(&mut self, outcome: Outcome) {
         let scripts = [("cancel", self.recipe.on_cancel.clone()), ("cleanup", self.recipe.cleanup.clone())];
         let until = Instant::now() + LAST_SCRIPTS_WITHIN;
-        // Whoever asks once more does not want to wait for less.
-        self.signals.forget();
+        self.signals.begin_cleanup();
         for (name, script) in scripts {
-            if script.is_empty() || (name == "cancel" && state != "cancelled") {
+            if script.is_empty() || (name == "cancel" && outcome != Outcome::Cancelled) {
                 continue;
             }
             say(&format!("==> {name}"));
             let done = self.phase(name, |step| {
                 let mut command = step.script(name, &script)?;
-                command.envs(step.variables()?).env("NARUN_STEP_STATE", state);
-                program::run(&mut command, &mut step.signals, Some(until), Duration::from_secs(1))?.into()
+                command.envs(step.variables()?).env("NARUN_STEP_STATE", outcome.word());
+                program::run(&mut command, &mut step.signals, Some(until), LAST_SCRIPTS_STOP)?.into()
             });
-            if let Err(Failure { code, error }) = done {
+            if let Err(Failure { code, error, .. }) = done {
                 let error = error.unwrap_or_else(|| format!("it ended with the exit code {code}"));
                 say(&format!("error: `{name}` has failed: {error}"));
                 self.report.error.get_or_insert_with(|| format!("`{name}` has failed: {error}"));

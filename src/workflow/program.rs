@@ -3,7 +3,7 @@
 use std::io;
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::process::{Child, Command, ExitStatus, Stdio};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicI32, Ordering};
 use std::time::{Duration, Instant};
 
 use nix::sys::signal::{SaFlags, SigAction, SigHandler, SigSet, Signal, sigaction};
@@ -22,47 +22,61 @@ pub(super) enum End {
     Stopped,
 }
 
-/// The signals that ask a process to end.
-const ENDING: [Signal; 3] = [Signal::SIGTERM, Signal::SIGINT, Signal::SIGHUP];
+/// How a program is stopped.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Stop {
+    pub(super) signal: Signal,
+    /// How long it has after the signal, before it is killed.
+    pub(super) grace: Duration,
+}
 
-/// Whether one of them came while it was not blocked.
-static IS_ASKED: AtomicBool = AtomicBool::new(false);
+/// The signal that also ends the last scripts of a step.
+pub(crate) const END_AT_ONCE: Signal = Signal::SIGQUIT;
 
-extern "C" fn note_signal(_: libc::c_int) {
-    IS_ASKED.store(true, Ordering::Relaxed);
+/// The signals that ask a step to end.
+const ENDING: [Signal; 4] = [Signal::SIGTERM, Signal::SIGINT, Signal::SIGHUP, END_AT_ONCE];
+
+/// One of them that came while it was not blocked, or 0.
+static NOTED: AtomicI32 = AtomicI32::new(0);
+
+extern "C" fn note_signal(number: libc::c_int) {
+    NOTED.store(number, Ordering::Relaxed);
 }
 
 /// The signals that this process waits for, instead of being ended by them.
 #[derive(Debug)]
-pub(super) struct Signals(SigSet);
+pub(super) struct Signals {
+    blocked: SigSet,
+    is_cleaning_up: bool,
+}
 
 impl Signals {
     /// Blocks them for this process.
     pub(super) fn take() -> Self {
         let note = SigAction::new(SigHandler::Handler(note_signal), SaFlags::SA_RESTART, SigSet::empty());
         for signal in ENDING {
-            // SAFETY: the handler only stores a flag. It fails for no signal that can be caught.
+            // SAFETY: the handler only stores a number. It fails for no signal that can be caught.
             let _ = unsafe { sigaction(signal, &note) };
         }
         let signals: SigSet = ENDING.into_iter().chain([Signal::SIGCHLD]).collect();
         // Fails for no valid set.
         let _ = signals.thread_block();
-        Self(signals)
+        Self { blocked: signals, is_cleaning_up: false }
     }
 
     /// Starts a program, which inherits the signals that are blocked: so they are not, meanwhile. It would also be possible to unblock them
     /// between fork and exec, but then the program cannot be started in borrowed memory (posix_spawn(3)), which is faster.
     fn spawn(&self, command: &mut Command) -> io::Result<Child> {
-        let _ = self.0.thread_unblock();
+        let _ = self.blocked.thread_unblock();
         let child = command.spawn();
-        let _ = self.0.thread_block();
+        let _ = self.blocked.thread_block();
         child
     }
 
     /// The next signal, or none by then.
     fn next(&self, until: Option<Instant>) -> Option<Signal> {
-        if IS_ASKED.swap(false, Ordering::Relaxed) {
-            return Some(Signal::SIGTERM);
+        if let Ok(signal) = Signal::try_from(NOTED.swap(0, Ordering::Relaxed)) {
+            return Some(signal);
         }
         /// As good as for ever.
         const LONG: Duration = Duration::from_secs(3_600);
@@ -72,7 +86,7 @@ impl Signals {
             tv_nsec: i64::from(left.subsec_nanos()),
         };
         // SAFETY: the set and the time are valid, and the third argument may be null.
-        let number = unsafe { libc::sigtimedwait(self.0.as_ref(), std::ptr::null_mut(), &raw const time) };
+        let number = unsafe { libc::sigtimedwait(self.blocked.as_ref(), std::ptr::null_mut(), &raw const time) };
         Signal::try_from(number).ok()
     }
 
@@ -86,18 +100,18 @@ impl Signals {
         }
     }
 
-    /// Drops signals that have come meanwhile.
-    pub(super) fn forget(&self) {
-        while self.next(Some(Instant::now())).is_some() {}
+    /// From now on, only [`END_AT_ONCE`] stops a program.
+    pub(super) fn begin_cleanup(&mut self) {
+        self.is_cleaning_up = true;
     }
 }
 
-/// Runs a program to its end, or until `limit`. When it is to end, it has `grace` for that.
+/// Runs a program to its end, or until `limit`.
 pub(super) fn run(
     command: &mut Command,
     signals: &mut Signals,
     limit: Option<Instant>,
-    grace: Duration,
+    Stop { signal, grace }: Stop,
 ) -> Result<End, Failure> {
     for name in STEP_VARIABLES {
         command.env_remove(name);
@@ -115,13 +129,14 @@ pub(super) fn run(
         match signals.next(until) {
             Some(Signal::SIGCHLD) => {}
             Some(_) if ended.is_some() => {}
+            Some(asked) if signals.is_cleaning_up && asked != END_AT_ONCE => {}
             Some(_) => {
-                kill(&child, Signal::SIGTERM);
+                kill(&child, signal);
                 (ended, until) = (Some(End::Stopped), Some(Instant::now() + grace));
             }
             None if until.is_none_or(|until| Instant::now() < until) => {}
             None if ended.is_none() => {
-                kill(&child, Signal::SIGTERM);
+                kill(&child, signal);
                 (ended, until) = (Some(End::TimedOut), Some(Instant::now() + grace));
             }
             None => {
@@ -150,5 +165,5 @@ fn not_started(command: &Command, error: &io::Error) -> Failure {
         io::ErrorKind::NotFound => format!("`{name}` is not there: install it on the node, or name nodes that have it"),
         _ => format!("cannot run `{name}`: {error}"),
     };
-    Failure { code: 127, error: Some(error) }
+    Failure::with_code(127, Some(error))
 }

@@ -17,6 +17,7 @@ use crate::ledger::flow::texts_len;
 use crate::ledger::question::{Answer, Question, TaskUpdate};
 use crate::ledger::run::{Fence, RunEnd, RunStatus};
 use crate::ledger::task::{ClassSample, Offer, Task, TaskBlob, TaskReport};
+use crate::spec::workflow::graph::Outcome;
 use crate::spec::workflow::recipe::{Archive, Report};
 use crate::time::{Mono, Now, Wall};
 
@@ -113,6 +114,16 @@ impl Attempt {
 
 fn name_of(task: &Task) -> RunId {
     attempt_of(task.run.id, task.run.fence)
+}
+
+/// A step keeps to its time by itself, and knows whether a cancellation came before its work was over.
+fn status_of_step(end: &RunEnd, report: &Report) -> RunStatus {
+    match (end.status, report.own_outcome(end.code)) {
+        (RunStatus::Failure | RunStatus::Cancelled, Some(Outcome::TimedOut)) => RunStatus::Timeout,
+        (RunStatus::Cancelled, Some(Outcome::Succeeded)) => RunStatus::Success,
+        (RunStatus::Cancelled, Some(Outcome::Failed)) => RunStatus::Failure,
+        (status, _) => status,
+    }
 }
 
 impl TaskRunner {
@@ -345,10 +356,8 @@ impl TaskRunner {
             match &attempt.phase {
                 Phase::Ended(end) if kept_back.is_none() && !bug!(TaskEndNotTold) => {
                     let mut end = judged(end, task.new.timeout_seconds);
-                    // A step keeps to its time by itself.
-                    let is_timed_out = self.reports.get(&name).is_some_and(|report| report.is_timed_out);
-                    if is_timed_out && end.status == RunStatus::Failure {
-                        end.status = RunStatus::Timeout;
+                    if let Some(report) = self.reports.get(&name).filter(|_| task.new.step.is_some()) {
+                        end.status = status_of_step(&end, report);
                     }
                     reports.push(report(end.started, Some(end)));
                 }

@@ -89,6 +89,7 @@ use crate::time::Wall;
 use address::Place;
 use agreement::Agreement;
 use options::Options;
+pub(crate) use options::SLOTS_MIN;
 use signals::{Ending, Signals};
 
 /// How long the ticket is good that a new cluster's first node prints.

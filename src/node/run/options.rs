@@ -95,7 +95,7 @@ impl KeptHttp {
 }
 
 /// Jobs often wait, for a disk or a server, even on a host with one processor.
-const SLOTS_MIN: u32 = 4;
+pub(crate) const SLOTS_MIN: u32 = 4;
 
 impl Options {
     /// What is said now, and where nothing is said, what was said before. Fails with the row's name when it is damaged.

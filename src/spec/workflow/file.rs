@@ -16,6 +16,7 @@ use super::recipe::Recipe;
 use super::{Input, STEP_COMMAND, STEP_PROGRAM, Step, Work, Workflow, triggers};
 use crate::ids::ServiceName;
 use crate::spec::check::{self, joined, plain};
+use crate::spec::execution::{Supervision, signal_number};
 use crate::spec::fields::Field;
 use crate::spec::mistake::{MISTAKES_MAX, Mistake, Mistakes};
 use crate::spec::tree::{self, Fields, Node, shortened};
@@ -378,6 +379,8 @@ impl Reader {
         let timeout = text(&step, "timeout");
         let timeout = crate::time::duration(timeout).map_or(0, |limit| limit.as_millis().div_ceil(1_000) as u64);
         let grace = number("stopGraceSeconds").unwrap_or(10);
+        let stop_signal =
+            signal_number(text(&step, "stopSignal")).filter(|signal| *signal != Supervision::default().stop_signal);
         let plan = self.plan(tree::field(&step, "plan"), &joined(&path, "plan"));
         let given = self.applied(steps, text(&step, "apply"), &joined(&path, "apply"), &mut draft);
         let artifacts = self.artifacts(tree::field(&step, "artifacts"), &joined(&path, "artifacts"), &mut draft);
@@ -394,6 +397,7 @@ impl Reader {
             checkout,
             timeout_seconds: timeout,
             grace_seconds: grace,
+            stop_signal,
             on_cancel: text(&step, "on-cancel").to_owned(),
             cleanup: text(&step, "cleanup").to_owned(),
             plan,
@@ -403,7 +407,8 @@ impl Reader {
         };
         let has_last = !recipe.on_cancel.is_empty() || !recipe.cleanup.is_empty();
         let mut spec: Fields = step.iter().filter(|(name, _)| is_shared(name)).cloned().collect();
-        spec.retain(|(name, _)| name != "stopGraceSeconds");
+        // These are in the recipe. An unknown signal stays, so that it is refused.
+        spec.retain(|(name, _)| name != "stopGraceSeconds" && (name != "stopSignal" || stop_signal.is_none()));
         let whole = |number: u64| Node::Whole(i128::from(number), None);
         let word = |text: &str| Node::Text(text.to_owned());
         let told = serde_json::to_string(&recipe).unwrap_or_default();

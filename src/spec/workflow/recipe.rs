@@ -14,6 +14,9 @@ pub const OUTPUTS_LEN_MAX: usize = 16 << 10;
 /// Most outputs of one step.
 pub const OUTPUTS_MAX: usize = 256;
 
+/// The exit code of a step whose work was interrupted by a request to stop.
+pub const STOPPED: u8 = 143;
+
 /// How one step is run. It crosses as JSON, as an argument of the program.
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug, Default)]
 #[serde(default)]
@@ -45,6 +48,9 @@ pub struct Recipe {
     pub timeout_seconds: u64,
     /// How long it has to end in when it is asked to, in seconds.
     pub grace_seconds: u64,
+    /// The signal that asks its program to stop, if that is not SIGTERM. The step itself always gets SIGTERM.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub stop_signal: Option<i32>,
     /// The script to run when it was cancelled.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub on_cancel: String,
@@ -314,6 +320,18 @@ const PHASES_MAX: usize = 16;
 const TEXT_LEN_MAX: usize = 256;
 
 impl Report {
+    /// How the work of a step ended, given its exit code. None if it was interrupted or killed.
+    ///
+    /// A cancellation that comes later, as during `cleanup`, does not change this.
+    pub fn own_outcome(&self, code: Option<i32>) -> Option<Outcome> {
+        match code {
+            Some(0) => Some(Outcome::Succeeded),
+            _ if self.is_timed_out => Some(Outcome::TimedOut),
+            Some(code) if code != i32::from(STOPPED) => Some(Outcome::Failed),
+            _ => None,
+        }
+    }
+
     /// Reads a report, which any program in the place of the step may have written. None if it is none, or beyond its limits.
     pub fn read(text: &str) -> Option<Self> {
         let mut report: Self = serde_json::from_str(text).ok()?;

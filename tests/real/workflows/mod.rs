@@ -1,5 +1,7 @@
 //! Workflows: their steps run once, in order, and know of each other, whichever nodes are lost on the way.
 
+mod stopping;
+
 use std::fs;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
@@ -137,39 +139,6 @@ fn an_answer_counts_after_all_nodes_were_restarted() {
 }
 
 #[test]
-fn what_was_cancelled_or_took_too_long_is_cleaned_up() {
-    let cluster = Cluster::start(1);
-    let node = &cluster[0];
-    let ran = cluster.file("ran", "");
-    deployed(
-        &cluster,
-        &format!(
-            r#"
-name: w
-inputs: {{limit: 600s}}
-steps:
-  - name: long
-    run: echo begun >>{ran}; sleep 600
-    on-cancel: echo cancelled >>{ran}
-    cleanup: echo "clean after $NARUN_STEP_STATE" >>{ran}
-  - {{name: late, needs: [], run: sleep 600, timeout: 1s, cleanup: 'echo "late: $NARUN_STEP_STATE" >>{ran}'}}
-  - {{name: next, run: echo next >>{ran}}}
-"#
-        ),
-    );
-    let id = begun(node, &[]);
-    let lines = || fs::read_to_string(&ran).unwrap();
-    eventually("the first step to run", || lines().contains("begun").then_some(()));
-    eventually("the other one to be ended", || lines().contains("late: timed-out").then_some(()));
-    node.ok(&["workflow", "cancel", &id]);
-    let run = run_is(node, &id, "cancelled");
-    assert_eq!(states(&run), pairs(&[("long", "cancelled"), ("late", "timed-out"), ("next", "skipped")]));
-    assert!(lines().ends_with("cancelled\nclean after cancelled\n"), "{}", lines());
-    let phases: Vec<&Value> = run["steps"][0]["phases"].as_array().unwrap().iter().map(|one| &one["phase"]).collect();
-    assert_eq!(phases, ["prepare", "validate", "execute", "cancel", "cleanup"]);
-}
-
-#[test]
 fn a_run_goes_on_whichever_node_dies() {
     let mut cluster = Cluster::start(4);
     let ran = cluster.file("ran", "");
@@ -231,8 +200,9 @@ fn a_step_has_the_source_code_that_it_asks_for() {
     git(base.path(), &["clone", "--quiet", "--bare", "work", "app.git"]);
     assert!(bare.exists());
     let port = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
-    let mut command = Command::new("git");
-    command.args(["daemon", "--export-all", "--listen=127.0.0.1", &format!("--port={port}"), "--reuseaddr"]);
+    // `git daemon` would run it as a child, which outlives a kill.
+    let mut command = Command::new(Path::new(&git(&work, &["--exec-path"])).join("git-daemon"));
+    command.args(["--export-all", "--listen=127.0.0.1", &format!("--port={port}"), "--reuseaddr"]);
     command.arg(format!("--base-path={}", base.path().display())).stderr(Stdio::null());
     let _server = Server(command.spawn().unwrap());
     eventually("the git server", || std::net::TcpStream::connect(("127.0.0.1", port)).ok());
@@ -768,6 +738,8 @@ fn a_plain_step_ends_as_one_with_a_runner_does() {
         "command: [echo, '${{ inputs.i }}']",
         "command: [no-such-program]",
         "command: [/etc/passwd]",
+        "run: exit 124",
+        "run: exit 143",
         "run: 'grep -c workflow-ste[p] /proc/$PPID/cmdline || true'",
     ];
     let [mut plain, mut with_runner] = ["", "timeout: 10m, "].map(|more| {
