@@ -135,7 +135,7 @@ impl Trial {
                 match &step.work {
                     _ if self.dry_run => done[number as usize] = self.faked(step),
                     _ if is_cancelled && !step.link.is_always => {
-                        done[number as usize].outcome = Some(Outcome::Cancelled)
+                        done[number as usize].outcome = Some(Outcome::Cancelled);
                     }
                     Work::Approval(question) => {
                         for before in steps_before(&links, number) {
@@ -299,15 +299,24 @@ fn approved(title: &str, question: &str) -> Result<Done, Failure> {
     Ok(Done { outcome: Some(outcome), ..Done::default() })
 }
 
-/// Hands the signals that end this command on to the steps, which have last scripts to run. A second signal ends those too.
+/// Hands the signals that end this command on to the steps, which have last scripts to run. A second Ctrl-C ends those too.
 fn watch_signals(running: Running) {
     let signals: SigSet = [Signal::SIGINT, Signal::SIGTERM, Signal::SIGHUP].into_iter().collect();
     // Fails for no valid set.
     let _ = signals.thread_block();
     std::thread::spawn(move || {
-        while signals.wait().is_ok() {
+        while let Ok(received) = signals.wait() {
             let mut running = running.lock().unwrap_or_else(PoisonError::into_inner);
-            let signal = if running.0 { crate::workflow::END_AT_ONCE } else { Signal::SIGTERM };
+            let signal = match (running.0, received) {
+                (false, _) => {
+                    note("cancelling; press Ctrl-C again to end the running steps without cleanup");
+                    Signal::SIGTERM
+                }
+                (true, Signal::SIGINT) => crate::workflow::END_AT_ONCE,
+                // A terminal that is closed sends it more than once.
+                (true, Signal::SIGHUP) => continue,
+                (true, _) => Signal::SIGTERM,
+            };
             running.0 = true;
             for pid in running.1.values() {
                 // It may have ended.

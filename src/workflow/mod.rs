@@ -35,18 +35,15 @@ use crate::secrets::vault;
 use crate::spec::workflow::expression::filled;
 use crate::spec::workflow::graph::Outcome;
 use crate::spec::workflow::recipe::{
-    Context, LOCAL_RUN, Names, PLAN_LEN_MAX, PLAN_PREFIX, PLAN_TEXT_LEN_MAX, Phase, Plan, PlanFile, Recipe, Report,
-    STOPPED, places,
+    Context, LAST_SCRIPT_SECONDS, LOCAL_RUN, Names, PLAN_LEN_MAX, PLAN_PREFIX, PLAN_TEXT_LEN_MAX, Phase, Plan,
+    PlanFile, Recipe, Report, STOPPED, places,
 };
 use crate::spec::workflow::{STEP_VARIABLES, outputs};
 
 /// The file that whoever uses a kept repository locks. It is as old as its last use.
 pub(crate) const REPOSITORY_LOCK: &str = "lock";
 
-/// How long the last scripts of a step have together.
-const LAST_SCRIPTS_WITHIN: Duration = Duration::from_secs(60);
-
-/// How they are stopped after that.
+/// How `on-cancel` and `cleanup` are stopped when their time is over.
 const LAST_SCRIPTS_STOP: Stop = Stop { signal: Signal::SIGTERM, grace: Duration::from_secs(1) };
 
 /// The exit code of a step that took too long, as timeout(1) has it.
@@ -248,13 +245,13 @@ impl Step {
     /// The scripts for the end, whatever that was.
     fn last_scripts(&mut self, outcome: Outcome) {
         let scripts = [("cancel", self.recipe.on_cancel.clone()), ("cleanup", self.recipe.cleanup.clone())];
-        let until = Instant::now() + LAST_SCRIPTS_WITHIN;
         self.signals.begin_cleanup();
         for (name, script) in scripts {
-            if script.is_empty() || (name == "cancel" && outcome != Outcome::Cancelled) {
+            if script.is_empty() || self.signals.is_hurried || (name == "cancel" && outcome != Outcome::Cancelled) {
                 continue;
             }
             say(&format!("==> {name}"));
+            let until = Instant::now() + Duration::from_secs(LAST_SCRIPT_SECONDS);
             let done = self.phase(name, |step| {
                 let mut command = step.script(name, &script)?;
                 command.envs(step.variables()?).env("NARUN_STEP_STATE", outcome.word());

@@ -6,7 +6,8 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::atomic::{AtomicI32, Ordering};
 use std::time::{Duration, Instant};
 
-use nix::sys::signal::{SaFlags, SigAction, SigHandler, SigSet, Signal, sigaction};
+use nix::sys::signal::{SaFlags, SigAction, SigHandler, SigSet, Signal, killpg, sigaction};
+use nix::unistd::Pid;
 
 use super::Failure;
 use crate::spec::workflow::STEP_VARIABLES;
@@ -30,8 +31,14 @@ pub(super) struct Stop {
     pub(super) grace: Duration,
 }
 
-/// The signal that also ends the last scripts of a step.
+/// The signal that ends a step without its grace and its last scripts.
 pub(crate) const END_AT_ONCE: Signal = Signal::SIGQUIT;
+
+/// What is left of a grace after it.
+const HURRIED_GRACE: Duration = Duration::from_secs(1);
+
+/// How often a process group that stops is checked. No signal tells of processes that are not our children.
+const GROUP_CHECKED_EVERY: Duration = Duration::from_millis(20);
 
 /// The signals that ask a step to end.
 const ENDING: [Signal; 4] = [Signal::SIGTERM, Signal::SIGINT, Signal::SIGHUP, END_AT_ONCE];
@@ -48,6 +55,8 @@ extern "C" fn note_signal(number: libc::c_int) {
 pub(super) struct Signals {
     blocked: SigSet,
     is_cleaning_up: bool,
+    /// Whether [`END_AT_ONCE`] has come.
+    pub(super) is_hurried: bool,
 }
 
 impl Signals {
@@ -61,7 +70,7 @@ impl Signals {
         let signals: SigSet = ENDING.into_iter().chain([Signal::SIGCHLD]).collect();
         // Fails for no valid set.
         let _ = signals.thread_block();
-        Self { blocked: signals, is_cleaning_up: false }
+        Self { blocked: signals, is_cleaning_up: false, is_hurried: false }
     }
 
     /// Starts a program, which inherits the signals that are blocked: so they are not, meanwhile. It would also be possible to unblock them
@@ -74,7 +83,11 @@ impl Signals {
     }
 
     /// The next signal, or none by then.
-    fn next(&self, until: Option<Instant>) -> Option<Signal> {
+    fn next(&mut self, until: Option<Instant>) -> Option<Signal> {
+        self.receive(until).inspect(|signal| self.is_hurried |= *signal == END_AT_ONCE)
+    }
+
+    fn receive(&self, until: Option<Instant>) -> Option<Signal> {
         if let Ok(signal) = Signal::try_from(NOTED.swap(0, Ordering::Relaxed)) {
             return Some(signal);
         }
@@ -91,7 +104,7 @@ impl Signals {
     }
 
     /// Whether this process is asked to end, until then.
-    pub(super) fn is_asked_to_end(&self, until: Instant) -> bool {
+    pub(super) fn is_asked_to_end(&mut self, until: Instant) -> bool {
         loop {
             match self.next(Some(until)) {
                 Some(Signal::SIGCHLD) => {}
@@ -111,7 +124,7 @@ pub(super) fn run(
     command: &mut Command,
     signals: &mut Signals,
     limit: Option<Instant>,
-    Stop { signal, grace }: Stop,
+    stop: Stop,
 ) -> Result<End, Failure> {
     for name in STEP_VARIABLES {
         command.env_remove(name);
@@ -119,39 +132,40 @@ pub(super) fn run(
     // A group of its own, so that all of it can be ended.
     command.stdin(Stdio::null()).process_group(0);
     let mut child = signals.spawn(command).map_err(|error| not_started(command, &error))?;
-    let mut ended = None;
-    let mut until = limit;
-    loop {
+    let interruption = loop {
         if let Some(status) = child.try_wait().map_err(|error| format!("cannot wait for a program: {error}"))? {
-            kill(&child, Signal::SIGKILL);
-            return Ok(ended.unwrap_or(End::Code(code_of(status))));
+            signal_group(&child, Some(Signal::SIGKILL));
+            return Ok(End::Code(code_of(status)));
         }
-        match signals.next(until) {
+        match signals.next(limit) {
             Some(Signal::SIGCHLD) => {}
-            Some(_) if ended.is_some() => {}
-            Some(asked) if signals.is_cleaning_up && asked != END_AT_ONCE => {}
-            Some(_) => {
-                kill(&child, signal);
-                (ended, until) = (Some(End::Stopped), Some(Instant::now() + grace));
-            }
-            None if until.is_none_or(|until| Instant::now() < until) => {}
-            None if ended.is_none() => {
-                kill(&child, signal);
-                (ended, until) = (Some(End::TimedOut), Some(Instant::now() + grace));
-            }
-            None => {
-                kill(&child, Signal::SIGKILL);
-                until = None;
-            }
+            Some(_) if signals.is_cleaning_up && !signals.is_hurried => {}
+            Some(_) => break End::Stopped,
+            None if limit.is_some_and(|limit| limit <= Instant::now()) => break End::TimedOut,
+            None => {}
         }
-    }
+    };
+    stop_group(&mut child, signals, stop).map_err(|error| format!("cannot wait for a program: {error}"))?;
+    Ok(interruption)
 }
 
-/// Sends a signal to all of a program's group.
-fn kill(child: &Child, signal: Signal) {
-    let Ok(group) = i32::try_from(child.id()) else { return };
-    // Fails if nothing is left of it.
-    let _ = nix::sys::signal::killpg(nix::unistd::Pid::from_raw(group), signal);
+/// Stops a program and its process group. All of it has the grace, since a shell ends before the programs that it runs.
+fn stop_group(child: &mut Child, signals: &mut Signals, Stop { signal, grace }: Stop) -> io::Result<()> {
+    let asked = Instant::now();
+    signal_group(child, Some(signal));
+    while asked.elapsed() < if signals.is_hurried { grace.min(HURRIED_GRACE) } else { grace } {
+        if child.try_wait()?.is_some() && !signal_group(child, None) {
+            return Ok(());
+        }
+        signals.next(Some(Instant::now() + GROUP_CHECKED_EVERY));
+    }
+    signal_group(child, Some(Signal::SIGKILL));
+    child.wait().map(drop)
+}
+
+/// Sends a signal to all of a program's group. False if nothing is left of it.
+fn signal_group(child: &Child, signal: Option<Signal>) -> bool {
+    i32::try_from(child.id()).is_ok_and(|group| killpg(Pid::from_raw(group), signal).is_ok())
 }
 
 fn code_of(status: ExitStatus) -> u8 {

@@ -124,7 +124,12 @@ impl Group {
 
     /// Sends a signal to every process in the group and beneath it. Unlike [`Group::kill`] it can be outrun by a fork.
     pub(crate) fn signal(&self, number: i32) {
-        sweep::signal_members(&self.path, number);
+        self.signal_except(number, None);
+    }
+
+    /// The same, but not to the process group `spared`.
+    pub(crate) fn signal_except(&self, number: i32, spared: Option<nix::unistd::Pid>) {
+        sweep::signal_members(&self.path, number, spared);
     }
 
     /// Kills processes that have left the group of version 2, as those of root can, and not those of version 1.

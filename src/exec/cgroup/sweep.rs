@@ -7,7 +7,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
-use nix::unistd::Pid;
+use nix::unistd::{Pid, getpgid};
 
 use super::error::GroupError;
 use super::files::{children, remove_tree, write};
@@ -113,14 +113,16 @@ pub(super) fn has_members(path: &Path) -> bool {
 
 /// Kills what is in a group of version 1 and beneath it, one by one: that version has no better way.
 pub(super) fn kill_members(path: &Path) {
-    signal_members(path, libc::SIGKILL);
+    signal_members(path, libc::SIGKILL, None);
 }
 
-/// Sends a signal to what is in a group and beneath it, one by one.
-pub(super) fn signal_members(path: &Path, number: i32) {
+/// Sends a signal to what is in a group and beneath it, one by one, but not to the process group `spared`.
+pub(super) fn signal_members(path: &Path, number: i32, spared: Option<Pid>) {
     walk(path, DEPTH_MAX, &mut |group| {
         for pid in members(group) {
-            signal_member(group, pid, number);
+            if spared.is_none_or(|spared| getpgid(Some(Pid::from_raw(pid))) != Ok(spared)) {
+                signal_member(group, pid, number);
+            }
         }
         false
     });

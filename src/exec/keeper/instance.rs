@@ -472,12 +472,15 @@ impl Instance {
         let (status, left_behind) = told.unwrap_or((status, 0));
         self.is_reaped = true;
         self.pidfd = None;
-        self.signal_step(libc::SIGKILL);
+        if self.asked.is_none() {
+            self.signal_step(libc::SIGKILL);
+        }
         let has_run = !matches!(self.stage, Stage::Starting { .. }) && self.plan.check.is_none();
         match (self.asked, &self.tree) {
             // An init has asked the rest of its namespace itself, and is the last of it.
             (Some((signal, _)), Tree { group: Some(watched), init: None }) if !self.is_killed => {
-                watched.group.signal(signal);
+                // The process group of a step was asked already. Many programs take a second signal as an order to abort.
+                watched.group.signal_except(signal, self.program.filter(|_| self.is_plain_step));
             }
             (None, Tree { group: Some(_), init: None }) if has_run && !self.is_killed => {
                 self.leftovers = Some(Leftovers::Awaited(Instant::now() + SETTLES_WITHIN));

@@ -12,7 +12,7 @@ use self::inputs::variable_name;
 use super::expression::{self, Expression};
 use super::fields::{TOP, is_shared, of_steps};
 use super::graph::Link;
-use super::recipe::Recipe;
+use super::recipe::{LAST_SCRIPT_SECONDS, Recipe};
 use super::{Input, STEP_COMMAND, STEP_PROGRAM, Step, Work, Workflow, triggers};
 use crate::ids::ServiceName;
 use crate::spec::check::{self, joined, plain};
@@ -24,9 +24,6 @@ use crate::spec::{ServiceSpec, schema};
 
 /// Most steps of a workflow, each combination of a matrix counted.
 pub const STEPS_MAX: usize = 1_000;
-
-/// How long a step has for its last scripts when it was asked to stop, in seconds.
-const LAST_SCRIPTS_SECONDS: u64 = 60;
 
 /// How much later than its own time limit a step is killed that does not keep to it, in seconds.
 const OVERTIME_SECONDS: u64 = 300;
@@ -405,7 +402,7 @@ impl Reader {
             artifacts,
             image,
         };
-        let has_last = !recipe.on_cancel.is_empty() || !recipe.cleanup.is_empty();
+        let last_scripts = u64::from(!recipe.on_cancel.is_empty()) + u64::from(!recipe.cleanup.is_empty());
         let mut spec: Fields = step.iter().filter(|(name, _)| is_shared(name)).cloned().collect();
         // These are in the recipe. An unknown signal stays, so that it is refused.
         spec.retain(|(name, _)| name != "stopGraceSeconds" && (name != "stopSignal" || stop_signal.is_none()));
@@ -421,7 +418,7 @@ impl Reader {
             ("env", Node::List(env)),
             ("jobMaxRetries", whole(number("retries").unwrap_or(0))),
             ("jobTimeoutSeconds", whole(if timeout > 0 { timeout + OVERTIME_SECONDS } else { 0 })),
-            ("stopGraceSeconds", whole(grace + if has_last { LAST_SCRIPTS_SECONDS } else { 1 })),
+            ("stopGraceSeconds", whole(grace + (last_scripts * LAST_SCRIPT_SECONDS).max(1))),
         ];
         spec.extend(given.map(|(name, node)| (name.to_owned(), node)));
         match ServiceSpec::from_written(Node::Map(spec)) {

@@ -17,6 +17,9 @@ pub const OUTPUTS_MAX: usize = 256;
 /// The exit code of a step whose work was interrupted by a request to stop.
 pub const STOPPED: u8 = 143;
 
+/// How long `on-cancel` may take, and `cleanup` after it, in seconds.
+pub const LAST_SCRIPT_SECONDS: u64 = 60;
+
 /// How one step is run. It crosses as JSON, as an argument of the program.
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug, Default)]
 #[serde(default)]

@@ -8,7 +8,7 @@ use nix::unistd::Pid;
 use serde_json::Value;
 
 use super::{begun, deployed, pairs, run_is, states};
-use crate::cluster::{Cluster, eventually};
+use crate::cluster::{Cluster, WAIT_MAX, eventually, within};
 
 fn sorted_lines(path: &str) -> Vec<String> {
     let mut lines: Vec<String> = fs::read_to_string(path).unwrap().lines().map(str::to_owned).collect();
@@ -68,7 +68,7 @@ impl Gated {
     fn new(cluster: &Cluster) -> Self {
         let [ran, gate, cleaned] = ["ran", "gate", "cleaned"].map(|name| cluster.file(name, ""));
         let wait = format!("echo waits >>{ran}; while test -e {gate}; do sleep 0.05; done");
-        let cleanup = format!("trap \"echo ended >>{ran}; exit\" TERM; {wait}; echo $NARUN_STEP_STATE >>{cleaned}");
+        let cleanup = format!("{wait}; echo $NARUN_STEP_STATE >>{cleaned}");
         let last = format!("on-cancel: echo wrong >>{cleaned}, cleanup: '{cleanup}'");
         let text = format!(
             "
@@ -138,11 +138,11 @@ fn without_a_cluster_only_a_second_interrupt_ends_cleanup() {
     let cluster = Cluster::empty();
     for (is_repeated, cleaned) in [(false, 3), (true, 0)] {
         let gated = Gated::new(&cluster);
-        let local = Local::start(&cluster, &gated.text);
+        let mut local = Local::start(&cluster, &gated.text);
         gated.cancel(|| local.interrupt());
         if is_repeated {
             local.interrupt();
-            wait_for_lines(&gated.ran, Gated::ENDS.len() + 4);
+            within(WAIT_MAX / 2, || local.0.try_wait().unwrap()).expect("it ends before cleanup has had its minute");
         }
         fs::remove_file(&gated.gate).unwrap();
         assert_eq!((local.ends(), sorted_lines(&gated.cleaned).len()), (pairs(&Gated::ENDS), cleaned));
@@ -179,4 +179,28 @@ fn a_program_gets_its_stop_signal_and_is_cleaned_up() {
     cluster[0].ok(&["workflow", "cancel", &id]);
     run_is(&cluster[0], &id, "cancelled");
     assert_eq!(sorted_lines(&told), ["after INT", "after KILL", "after QUIT", "got INT", "got QUIT"]);
+}
+
+#[test]
+fn programs_under_a_script_are_asked_once_and_have_the_grace() {
+    let cluster = Cluster::start(1);
+    let [ran, told] = ["ran", "told"].map(|name| cluster.file(name, ""));
+    // It outlives the script that started it, and then needs some time to save its work.
+    let slow = format!(
+        "trap 'echo asked >>{told}' TERM; echo begun >>{ran}
+while kill -0 $PPID; do sleep 0.05; done; sleep 0.2; echo saved >>{told}"
+    );
+    let slow = cluster.file("slow", slow);
+    let deaf = cluster.file("deaf", format!("trap '' TERM; echo begun >>{ran}; sleep 600"));
+    // Without and with a runner. A grace is not waited out when nothing is left.
+    let steps = ["", "timeout: 1h, "].map(|more| {
+        let step = |file, grace| format!("  - {{needs: [], {more}stopGraceSeconds: {grace}, run: sh {file}; exit}}\n");
+        step(&slow, 600) + &step(&deaf, 1)
+    });
+    deployed(&cluster, &format!("name: w\nsteps:\n{}", steps.concat()));
+    let id = begun(&cluster[0], &[]);
+    wait_for_lines(&ran, 4);
+    cluster[0].ok(&["workflow", "cancel", &id]);
+    run_is(&cluster[0], &id, "cancelled");
+    assert_eq!(sorted_lines(&told), ["asked", "asked", "saved", "saved"]);
 }
