@@ -164,7 +164,7 @@ fn nginx_shows_the_api_below_a_path() {
     let mut cluster = Cluster::start(1);
     let (node, port) = (cluster[0].answer_at("127.0.0.1:0"), free_port());
     // Any certificate but that of the node.
-    let other = Cluster::start(1);
+    let other = Cluster::start_with(1, &["--http", "127.0.0.1:0"]);
     let (certificate, key) =
         (text(&json!(other[0].layout.certificate())), text(&json!(other[0].layout.certificate_key())));
     let config = cluster.file(
@@ -189,7 +189,7 @@ fn caddy_shows_the_api_below_a_path() {
     let mut cluster = Cluster::start(1);
     let (node, port) = (cluster[0].answer_at("127.0.0.1:0"), free_port());
     // Any certificate but that of the node.
-    let other = Cluster::start(1);
+    let other = Cluster::start_with(1, &["--http", "127.0.0.1:0"]);
     let (certificate, key) =
         (text(&json!(other[0].layout.certificate())), text(&json!(other[0].layout.certificate_key())));
     // On this host, a proxy may use plain HTTP.

@@ -526,6 +526,11 @@ impl Cluster {
             cluster.admit(node);
         }
         cluster.settled();
+        // Until then, the ledger would be lost with its founder.
+        if count >= 3 {
+            let quorum = || cluster[0].json(&["status"])["ledger"]["quorum"].as_u64();
+            eventually("three voters", || (quorum() >= Some(2)).then_some(()));
+        }
         cluster
     }
 

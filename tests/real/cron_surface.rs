@@ -87,7 +87,6 @@ fn without_a_majority_everything_says_why_nothing_fires() {
     let mut cluster = Cluster::start(3);
     let job = cluster.script("job.sh", JOB);
     cluster[0].ok(&["deploy", "--name", "tick", "--tag", "v1", "--cron-schedule", "@every 1s", "--node", "any", &job]);
-    eventually("three voters", || (cluster[0].json(&["status"])["ledger"]["quorum"] == 2).then_some(()));
     eventually("a slot to have been run", || {
         statuses(&cluster[0], "tick").contains(&"success".to_owned()).then_some(())
     });
