@@ -313,7 +313,7 @@ impl<'a> Case<'a> {
     fn judge_record(&self, slot: u64, run: &str, attempts: &[&Stamp], verdict: &mut Verdict) {
         let of = format!("{}: run {run} of {slot}", self.series);
         let records = self.runs_told_of(slot);
-        let [Record { id, status, why, .. }] = records[..] else {
+        let [Record { id, status, node, ended, why }] = records[..] else {
             verdict.untrue.push(format!("{of} has {} records: {records:?}", records.len()));
             return;
         };
@@ -326,11 +326,15 @@ impl<'a> Case<'a> {
         let is_whole =
             attempts.len() == self.plan.attempts as usize && attempts.last().is_some_and(|last| last.end.is_some());
         let is_faulted = attempts.iter().any(|stamp| self.was_faulted(stamp));
+        // A node may be lost between the claim of a retry and its start. That attempt leaves no stamp.
+        let is_retry_faulted = attempts.len() < self.plan.attempts as usize
+            && node.zip(ended).is_some_and(|(node, ended)| self.faults.touched(node, slot * 1_000, ended, 0));
         match status {
             "success" if attempts.iter().all(|stamp| stamp.end.is_none()) => {
                 verdict.untrue.push(format!("{of} is told to have ended well, and never came to its end"));
             }
             "success" => {}
+            "lost" if is_retry_faulted => {}
             _ if is_faulted => {}
             _ if is_whole => verdict.untrue.push(format!("{of} has ended well, and is told as `{status}`")),
             _ => verdict.missing.push(format!(

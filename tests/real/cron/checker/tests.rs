@@ -361,6 +361,21 @@ fn a_run_that_is_cut_short_needs_a_fault_of_its_node() {
 }
 
 #[test]
+fn a_retry_may_be_lost_by_a_fault_that_begins_after_the_first_attempt() {
+    let lost = || {
+        let mut evidence = well();
+        evidence.plans[0].attempts = 2;
+        if let Told::Run { status, ended, .. } = &mut evidence.records()[4] {
+            (*status, *ended) = ("lost".to_owned(), Some(1_008_000));
+        }
+        evidence
+    };
+    is_clean(&lost().with_fault(down("n1"), 1_005, 1_010));
+    is_caught(&lost().with_fault(down("n2"), 1_005, 1_010), Missing, "was not brought to its end");
+    is_caught(&lost().with_fault(down("n1"), 1_009, 1_010), Missing, "was not brought to its end");
+}
+
+#[test]
 fn the_longest_majority_is_that_of_one_who_could_lead_all_along() {
     let nodes = names(&["n1", "n2", "n3", "n4", "n5"]);
     let mut faults = Faults { nodes, all: Vec::new() };
