@@ -36,6 +36,7 @@ mod sandbox;
 mod secrets;
 mod setbacks;
 mod skip;
+mod snapshots;
 mod sockets;
 mod spaces;
 mod starts;
