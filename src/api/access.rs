@@ -1,6 +1,7 @@
-//! Who may use which resource, and who has changed what. Wiring round `crdt::access`.
+//! Authorization of API requests, and the audit log. Wiring around `crdt::access`.
 //!
-//! On the host's own socket, whoever gets through ([`peer`](super::peer)) may do everything. From elsewhere a token says what its holder may do.
+//! A caller that is admitted to the local socket ([`peer`](super::peer)) has all rights. A remote caller has the rights
+//! of its token.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -33,54 +34,53 @@ use super::repeats::Repeats;
 use super::routes::{Rule, Rules};
 use super::sign_in::bearer_of;
 
-/// How often an address may come with a bad token in a minute until it gets no more than a word.
+/// Invalid tokens that one address may send per minute before it is rate-limited.
 const FAILURES_MAX: u32 = 20;
 const FAILURES_WITHIN: Duration = Duration::from_secs(60);
 
-/// Of how many addresses failures are counted; with more, counting begins anew.
+/// Maximum number of addresses with a failure count. Beyond it, all counts are reset.
 const ADDRESSES_MAX: usize = 10_000;
 
-/// How many changes may wait to be told to the members. A node that makes more of them in a row leaves out some.
+/// Maximum number of audit entries queued for gossip. Further entries are dropped.
 const DEEDS_WAITING_MAX: usize = 4_096;
 
-/// How many are told at once, and the pause between two times. Every member hears each of them.
+/// Size of a batch of audit entries, and the pause between batches. Every member receives every entry.
 const DEEDS_AT_ONCE: usize = 16;
 const DEEDS_PAUSE: Duration = Duration::from_millis(100);
 
-/// What the holder's name ends with in a token that was made for a browser.
+/// Suffix of the holder's name in a token that was issued for a browser session.
 pub const PAGE_SUFFIX: &str = " (page)";
 
-/// The resource at which a token is exchanged for a session.
+/// The route that exchanges a token for a session.
 pub(super) const SIGN_IN: &str = "sign-in";
 
-/// The resource by which other programs begin workflows.
+/// The webhook route, through which other programs start workflows.
 pub(super) const HOOK: &str = "begin-workflow";
 
-/// Who asks, and what they may do.
+/// The caller's identity and rights.
 #[derive(Clone, Debug)]
 pub(super) struct Access {
-    /// For people: a user of this host, or the holder of a token.
+    /// Display name: a local user, or the holder of a token.
     pub(super) who: String,
-    /// The address that they come from; none: this host's socket.
+    /// The caller's address; `None` on the local socket.
     from: Option<IpAddr>,
-    /// None: the host's own users, who may do everything.
+    /// `None` for local users, who have all rights.
     pub(super) token: Option<Arc<Token>>,
-    /// What names the token.
     pub(super) token_id: Option<String>,
 }
 
 impl Access {
-    /// Of narun itself, which carries out what somebody was allowed to ask for.
+    /// Access for narun itself, when it acts on a request that was already authorized.
     pub(super) fn of_narun(who: &str) -> Self {
         Self { who: who.to_owned(), from: None, token: None, token_id: None }
     }
 
-    /// Whom a token was made for; nothing for the host's own users.
+    /// The token's holder; empty for local users.
     pub(super) fn holder(&self) -> String {
         self.token.as_ref().map(|token| token.holder.clone()).unwrap_or_default()
     }
 
-    /// The person behind it: a browser's session is the same as the token that it came from.
+    /// The user behind the request. A browser session counts as the token that it was created from.
     pub(super) fn person(&self) -> String {
         match &self.token {
             Some(token) => token.holder.trim_end_matches(PAGE_SUFFIX).to_owned(),
@@ -88,19 +88,19 @@ impl Access {
         }
     }
 
-    /// For the audit log.
+    /// Builds an audit entry for this caller.
     pub(super) fn deed(&self, action: &str, subject: &str) -> NewDeed {
         let from = self.from.map(|address| address.to_string()).unwrap_or_default();
         NewDeed { who: self.who.clone(), from, action: action.to_owned(), subject: subject.to_owned() }
     }
 
-    /// The user as whom they may run programs, if there is one alone.
+    /// The user that the caller may run programs as, if the token allows exactly one.
     pub(super) fn only_user(&self) -> Option<String> {
         let users = &self.token.as_ref()?.run_as;
         users.first().filter(|_| users.len() == 1).cloned()
     }
 
-    /// Whether they may have a program run as this specification says.
+    /// Checks that the caller may run a program with this specification.
     pub(super) fn may_run(&self, spec: &ServiceSpec) -> Result<(), Refusal> {
         let Some(token) = self.token.as_ref().filter(|token| token.right != Right::Admin) else { return Ok(()) };
         let confinement = &spec.confinement;
@@ -112,28 +112,28 @@ impl Access {
         ];
         match fields.into_iter().find(|(_, is_set)| *is_set) {
             Some((field, _)) => Err(not_allowed(format!(
-                "`{field}` needs the right `admin`, and this token has `{}`",
+                "`{field}` requires the role `admin`, but this token has `{}`",
                 token.right.word()
             ))),
             None => Ok(()),
         }
     }
 
-    /// Whether they may run programs as this user; none: narun's own.
+    /// Checks that the caller may run programs as `user`. `None` means narun's own user.
     pub(super) fn may_run_as(&self, user: Option<&str>) -> Result<(), Refusal> {
         let Some(token) = self.token.as_ref().filter(|token| token.right != Right::Admin) else { return Ok(()) };
         if user.is_some_and(|user| token.run_as.contains(user)) {
             return Ok(());
         }
         let text = match user {
-            Some(user) => format!("this token lets nobody run programs as `{user}`"),
-            None => "without `user`, a program runs as narun's own user, and this token does not let it".to_owned(),
+            Some(user) => format!("this token does not allow running programs as `{user}`"),
+            None => "without `user`, a program runs as narun's own user, which this token does not allow".to_owned(),
         };
         let allowed: Vec<String> = token.run_as.iter().map(|user| format!("`{user}`")).collect();
         Err(not_allowed(text).hint(match allowed.is_empty() {
-            true => "`narun token create --role operate --run-as USER` makes one that does".to_owned(),
+            true => "`narun token create --role operate --run-as USER` creates a token that allows it".to_owned(),
             false => {
-                format!("it is good for {}: `user` of the specification, or `--user`, says so", allowed.join(", "))
+                format!("the token allows {}: set `user` in the specification, or pass `--user`", allowed.join(", "))
             }
         }))
     }
@@ -143,11 +143,11 @@ fn not_allowed(text: String) -> Refusal {
     Refusal::new(RefusalCode::NotAllowed, text)
 }
 
-/// What was changed by a request whose path does not say so: part of an answer. None: nothing was.
+/// Response extension that names the changed object if the path does not. `None` means that nothing changed.
 #[derive(Clone, Debug)]
 pub(super) struct Subject(pub(super) Option<String>);
 
-/// What guards the resources.
+/// State of the authorization middleware.
 #[derive(Clone)]
 pub(super) struct Gate {
     pub(super) rules: Arc<Rules>,
@@ -157,7 +157,7 @@ pub(super) struct Gate {
     pub(super) repeats: Arc<Repeats>,
 }
 
-/// Lets a request through, if whoever asks may.
+/// Middleware that rejects unauthorized requests and audits changes.
 pub(super) async fn guard(
     State(gate): State<Gate>,
     ConnectInfo(caller): ConnectInfo<Caller>,
@@ -191,14 +191,14 @@ pub(super) async fn guard(
     response
 }
 
-/// What stands in a path in place of `{name}` and the like.
+/// Returns the values of the path parameters, such as `{name}`.
 fn named_in(pattern: &str, path: &str) -> String {
     let pairs = pattern.split('/').zip(path.split('/')).filter(|(pattern, _)| pattern.starts_with('{'));
     let names: Vec<String> = pairs.map(|(_, name)| unescaped(name)).collect();
     names.join(" ")
 }
 
-/// Why somebody may not.
+/// A rejected request.
 struct Refused(Refusal, StatusCode);
 
 impl IntoResponse for Refused {
@@ -220,7 +220,7 @@ impl IntoResponse for Refused {
 }
 
 fn too_many() -> Refused {
-    let refusal = Refusal::new(RefusalCode::Limit, "too many bad tokens have come from this address");
+    let refusal = Refusal::new(RefusalCode::Limit, "too many invalid tokens from this address");
     Refused(refusal, StatusCode::TOO_MANY_REQUESTS)
 }
 
@@ -239,7 +239,7 @@ impl Gate {
             Origin::Elsewhere(connection) => connection,
         };
         let from = Some(connection.address);
-        // Nobody needs a token to show one, but nobody may try many.
+        // Signing in requires no prior authentication, but failed attempts are rate-limited.
         if rule.is_some_and(|rule| rule.name == SIGN_IN) && self.failures.has_many(connection.address) {
             return Err(too_many());
         }
@@ -249,7 +249,7 @@ impl Gate {
         let needed = rule.and_then(|rule| rule.right).unwrap_or(Right::Read);
         let (view, now) = (self.node.view(), SystemClock.now().wall);
         let told = request.headers().get(AUTHORIZATION).map(|value| value.to_str().unwrap_or_default());
-        // Most programs that send webhooks can be told an address, and no header.
+        // Most webhook senders can be configured with a URL, but not with a header.
         let query = rule.filter(|rule| rule.name == HOOK).and_then(|_| request.uri().query());
         let told = told.or_else(|| query?.split('&').find_map(|pair| pair.strip_prefix("token=")));
         let token = match told {
@@ -263,13 +263,13 @@ impl Gate {
         connection.prove();
         if !token.right.covers(needed) {
             let text = format!(
-                "this needs the right `{}`, and the token of `{}` has `{}`",
+                "this request requires the role `{}`, but the token of `{}` has `{}`",
                 needed.word(),
                 token.holder,
                 token.right.word()
             );
             return Err(Refused(
-                not_allowed(text).hint("`narun token create --role` makes others"),
+                not_allowed(text).hint("`narun token create --role` creates a token with another role"),
                 StatusCode::FORBIDDEN,
             ));
         }
@@ -277,11 +277,11 @@ impl Gate {
         Ok(Access { who, from, token: Some(Arc::new(token)), token_id: Some(id) })
     }
 
-    /// Answers somebody without a good token.
+    /// Rejects a caller without a valid token.
     fn unknown(&self, from: Option<IpAddr>, wrong: Option<String>) -> Refused {
         let Some(wrong) = wrong else {
-            let refusal = Refusal::new(RefusalCode::NoToken, "this needs a token");
-            let hint = "send it as `Authorization: Bearer TOKEN`; `narun token create` makes one on any node";
+            let refusal = Refusal::new(RefusalCode::NoToken, "this request requires a token");
+            let hint = "send it as `Authorization: Bearer TOKEN`; `narun token create` creates one on any node";
             return Refused(refusal.hint(hint), StatusCode::UNAUTHORIZED);
         };
         let is_new = from.is_none_or(|address| self.failures.count(address) <= FAILURES_MAX);
@@ -290,29 +290,29 @@ impl Gate {
         }
         tracing::warn!(from = from.map(|from| from.to_string()), reason = wrong, "api caller refused");
         let refusal = Refusal::new(RefusalCode::NoToken, wrong);
-        Refused(refusal.hint("`narun token list` shows those that are good"), StatusCode::UNAUTHORIZED)
+        Refused(refusal.hint("`narun token list` shows the valid tokens"), StatusCode::UNAUTHORIZED)
     }
 }
 
-/// The good token that is told in a header, with its identifier.
+/// Validates the token in an `Authorization` header, and returns it with its ID.
 fn token_of(view: &View, told: &str, now: Wall) -> Result<(String, Token), String> {
-    // Prometheus 2.42 leaves out the scheme when it asks for targets.
+    // Prometheus 2.42 omits the scheme in service discovery requests.
     let (scheme, text) = told.trim().split_once(' ').unwrap_or(("bearer", told));
     if !scheme.eq_ignore_ascii_case("bearer") {
-        return Err("the header `Authorization` has to be `Bearer TOKEN`".to_owned());
+        return Err("the `Authorization` header must be `Bearer TOKEN`".to_owned());
     }
     let bearer: Bearer = text.parse().map_err(|error: crate::crdt::access::TokenError| error.to_string())?;
     known(view, &bearer, now)
 }
 
-/// The same token as all nodes know it, if it is good.
+/// Looks up a bearer token in the catalog and checks that it is valid.
 pub(super) fn known(view: &View, bearer: &Bearer, now: Wall) -> Result<(String, Token), String> {
     if bearer.cluster != view.me.cluster {
         return Err("this token is for another cluster".to_owned());
     }
     let id = bearer.id();
     let known = view.tokens.binary_search_by(|known| known.id.cmp(&id)).ok().map(|place| &view.tokens[place].token);
-    // The comparison of hashes takes the same time whatever they are.
+    // `blake3::Hash` compares in constant time.
     let known = known.filter(|known| blake3::Hash::from_bytes(known.hash) == blake3::Hash::from_bytes(bearer.hash()));
     match known {
         None => Err(format!("the token `{id}` was revoked, or is not known on this node yet")),
@@ -321,18 +321,18 @@ pub(super) fn known(view: &View, bearer: &Bearer, now: Wall) -> Result<(String, 
     }
 }
 
-/// Bad tokens, by the address that they came from.
+/// Counts of invalid tokens by source address.
 #[derive(Debug, Default)]
 pub(super) struct Failures(Mutex<BTreeMap<IpAddr, (Instant, u32)>>);
 
 impl Failures {
-    /// Whether as many have come from an address as are answered.
+    /// Whether an address has reached the failure limit.
     fn has_many(&self, address: IpAddr) -> bool {
         let counts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         counts.get(&address).is_some_and(|(since, count)| *count >= FAILURES_MAX && since.elapsed() < FAILURES_WITHIN)
     }
 
-    /// Counts one more, and says how many there were lately.
+    /// Records a failure and returns the count for the current window.
     fn count(&self, address: IpAddr) -> u32 {
         let mut counts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if counts.len() >= ADDRESSES_MAX {
@@ -348,12 +348,12 @@ impl Failures {
     }
 }
 
-/// Where it is noted who has changed what.
+/// Queue of audit entries to be gossiped.
 #[derive(Clone, Debug)]
 pub struct Deeds(mpsc::Sender<NewDeed>);
 
 impl Deeds {
-    /// Tells all members, until the last clone of this is gone.
+    /// Spawns a task that gossips entries to all members until the last clone is dropped.
     pub fn start(node: NodeHandle) -> Self {
         let (sender, mut waiting) = mpsc::channel::<NewDeed>(DEEDS_WAITING_MAX);
         tokio::spawn(async move {
@@ -361,7 +361,7 @@ impl Deeds {
             while waiting.recv_many(&mut some, DEEDS_AT_ONCE).await > 0 {
                 for deed in some.drain(..) {
                     if let Err(refusal) = node.request(Wish::NoteDeed(Box::new(deed.clone()))).await {
-                        tracing::warn!(?deed, %refusal, "a change could not be noted");
+                        tracing::warn!(?deed, %refusal, "cannot record an audit entry");
                     }
                 }
                 tokio::time::sleep(DEEDS_PAUSE).await;
@@ -370,7 +370,7 @@ impl Deeds {
         Self(sender)
     }
 
-    /// Nobody is told.
+    /// Discards all entries.
     #[cfg(test)]
     pub(super) fn nowhere() -> Self {
         Self(mpsc::channel(1).0)
@@ -378,7 +378,7 @@ impl Deeds {
 
     pub(super) fn note(&self, deed: NewDeed) {
         if let Err(mpsc::error::TrySendError::Full(deed)) = self.0.try_send(deed) {
-            tracing::warn!(?deed, "too many changes at once: this one is not noted");
+            tracing::warn!(?deed, "too many changes at once: audit entry dropped");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Who has changed what, on any node. Wiring.
+//! The cluster-wide audit log. Wiring.
 
 use axum::Json;
 use axum::extract::State;
@@ -9,10 +9,10 @@ use super::ApiState;
 use super::error::{ApiError, Params};
 use super::wire::access::{Audit, Deed};
 
-/// How many are told where nothing is said.
+/// Default number of entries returned.
 const TOLD_DEFAULT: usize = 1_000;
 
-/// `GET /v1/audit`: the oldest first
+/// `GET /v1/audit`: oldest first
 pub(super) async fn list(
     State(state): State<ApiState>,
     Params(wanted): Params<Audit>,

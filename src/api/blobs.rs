@@ -1,4 +1,4 @@
-//! The bytes of binaries on their way into the store, and out of it. Wiring.
+//! Upload and download of blobs. Wiring.
 
 use std::io;
 
@@ -21,15 +21,16 @@ use super::ApiState;
 use super::error::{ApiError, invalid};
 use super::wire::Blob;
 
-/// How many pieces of an upload may wait for the disk. A piece is what the socket gave at once, at most some hundred KiB.
+/// Maximum number of upload chunks waiting for the disk. A chunk is one socket read, at most a few hundred KiB.
 const PIECES_MAX: usize = 8;
 
-/// `POST /v1/blobs`: the body is the content; the answer comes when it is durable. An upload that breaks leaves nothing
+/// `POST /v1/blobs`: stores the request body and responds once it is durable. An interrupted upload leaves nothing
+/// behind
 pub(super) async fn upload(State(state): State<ApiState>, body: Body) -> Result<Json<Blob>, ApiError> {
     let (pieces, content) = mpsc::channel(PIECES_MAX);
     let mut head = Vec::with_capacity(HEAD_LEN);
     let (stored, broken) = tokio::join!(state.blobs.import(content.boxed()), feed(body, pieces, &mut head));
-    // The break is the cause of what the store then says.
+    // If the body failed, the store's error is only a consequence.
     if let Some(refusal) = broken {
         return Err(refusal.into());
     }
@@ -41,8 +42,8 @@ pub(super) async fn upload(State(state): State<ApiState>, body: Body) -> Result<
     Ok(Json(Blob { hash: hash.to_string(), size, platforms, no_program }))
 }
 
-/// Hands the body to the store piece by piece, and says why if that was not all of it. When the store gives up, the rest of the
-/// body is read all the same: a client that still writes would never see the answer.
+/// Streams the body to the store, and returns the error if the body was incomplete. If the store fails, the rest of the
+/// body is still read, because a client that is still writing would never see the response.
 async fn feed(body: Body, mut pieces: mpsc::Sender<io::Result<Bytes>>, head: &mut Vec<u8>) -> Option<Refusal> {
     let mut stream = body.into_data_stream();
     let mut size = 0;
@@ -52,13 +53,13 @@ async fn feed(body: Body, mut pieces: mpsc::Sender<io::Result<Bytes>>, head: &mu
                 size += piece.len() as u64;
                 head.extend(piece.iter().take(HEAD_LEN - head.len()));
                 if size <= BLOB_LEN_MAX {
-                    // Fails only when the store has given up, and that is told by the store.
+                    // Fails only if the store has failed, which the store reports itself.
                     let _ = pieces.send(Ok(piece)).await;
                     continue;
                 }
-                Refusal::new(RefusalCode::Limit, format!("an upload has at most {BLOB_LEN_MAX} bytes"))
+                Refusal::new(RefusalCode::Limit, format!("the upload is too large: the limit is {BLOB_LEN_MAX} bytes"))
             }
-            Err(error) => invalid(format!("the upload broke off after {size} bytes: {error}")),
+            Err(error) => invalid(format!("the upload was interrupted after {size} bytes: {error}")),
         };
         let _ = pieces.send(Err(io::Error::other(refusal.message.clone()))).await;
         return Some(refusal);
@@ -66,7 +67,7 @@ async fn feed(body: Body, mut pieces: mpsc::Sender<io::Result<Bytes>>, head: &mu
     None
 }
 
-/// `GET /v1/blobs/{hash}`: whether the blob is whole on this node
+/// `GET /v1/blobs/{hash}`: whether this node has the complete blob
 pub(super) async fn info(State(state): State<ApiState>, Path(hash): Path<String>) -> Result<Json<Blob>, ApiError> {
     let hash: BlobHash = hash.parse().map_err(invalid)?;
     match state.blobs.size(hash).await? {
@@ -75,7 +76,7 @@ pub(super) async fn info(State(state): State<ApiState>, Path(hash): Path<String>
     }
 }
 
-/// `GET /v1/blobs/{hash}/content`: the bytes of a binary that a service has; this node fetches them if it has to
+/// `GET /v1/blobs/{hash}/content`: the content of a service's binary, which this node fetches if necessary
 pub(super) async fn content(State(state): State<ApiState>, Path(hash): Path<String>) -> Result<Response, ApiError> {
     let hash: BlobHash = hash.parse().map_err(invalid)?;
     let view = state.node.view();
@@ -86,7 +87,8 @@ pub(super) async fn content(State(state): State<ApiState>, Path(hash): Path<Stri
     give(&state, &view, hash, image.size, None).await
 }
 
-/// The content of a blob, from this node or the members that hold it; `author` has brought it, if that is known.
+/// Responds with the content of a blob, from this node or from members that hold it. `author` is the node that it was
+/// uploaded to, if known.
 pub(super) async fn give(
     state: &ApiState,
     view: &View,

@@ -1,6 +1,6 @@
-//! The API from the other end: typed requests to a node's socket. A shell.
+//! The typed API client. A shell.
 //!
-//! A connection is made for each request: a local socket costs microseconds, and no state is left that could go stale.
+//! Each request opens its own connection: on a local socket that costs microseconds, and no state can go stale.
 
 mod access;
 mod cron;
@@ -48,64 +48,61 @@ use super::wire::{
     ServiceUsage, SetAddresses, SharedFile, Status, Ticket, Version, WaitFor, WaitForDrain, Waited,
 };
 
-/// Longest answer that is taken whole. A list of ten thousand instances has some ten megabytes.
+/// Maximum size of a buffered response. A list of 10,000 instances takes about 10 MB.
 const ANSWER_LEN_MAX: usize = 256 * 1024 * 1024;
 
-/// Longest line of a stream of lines: one line of output in JSON, escaped.
+/// Maximum length of a line in a JSON lines stream, which holds one escaped line of output.
 const LINE_LEN_MAX: usize = 8 * 1024 * 1024;
 
-/// Longest that a connection to a local socket may take: only a node with a full backlog lets anybody wait.
+/// Connect timeout. On a local socket, connecting blocks only if the node's backlog is full.
 const CONNECT_WITHIN: Duration = Duration::from_secs(5);
 
-/// A command that waits longer than this for an answer tells its user what it waits for.
+/// A command that waits longer than this for a response reports what it is waiting for.
 const SLOW_AFTER: Duration = Duration::from_secs(1);
 
-/// How much longer than asked for a held-back answer may take on its way.
+/// Extra time allowed for the response to a long poll.
 const HELD_ANSWER_SLACK: Duration = Duration::from_secs(5);
 
-/// How long the answer to a removal may take: 30 s for another member to take the vote over, and 10 s for it to hear of the removal.
+/// Timeout of a node removal: 30 s for another member to take over the vote, and 10 s for it to learn of the removal.
 const HANDED_OVER_WITHIN: Duration = Duration::from_secs(45);
 
-/// How long a copy of a node may take at least: some ten gigabytes of binaries to a slow disk.
+/// Minimum timeout of a backup: enough to copy about 10 GB of binaries to a slow disk.
 const BACKUP_WITHIN: Duration = Duration::from_secs(1_800);
 
-/// What requests about cron wait for.
-const LEDGER: &str = "the voters of the ledger";
+/// What requests to the ledger wait for.
+const LEDGER: &str = "the ledger's voters";
 
 type RequestBody = UnsyncBoxBody<Bytes, io::Error>;
 
-/// Why a request was not answered as wished.
+/// Why a request failed.
 #[derive(Debug, thiserror::Error)]
 pub enum ClientError {
-    /// No node answers at the socket.
-    #[error("no node answers at {place}: {cause}")]
+    /// The node is unreachable.
+    #[error("cannot connect to a node at {place}: {cause}")]
     NoNode {
-        /// The socket, or the address.
+        /// The socket path or URL.
         place: String,
-        /// What the system says.
         cause: io::Error,
     },
-    /// It is not certain who answers there. It was shown no token.
+    /// The server could not be authenticated. The token was not sent.
     #[error("`{place}` cannot be trusted: {why}")]
     Untrusted {
-        /// The address.
+        /// The URL.
         place: String,
-        /// What is wrong.
         why: String,
     },
-    /// The node refused it.
+    /// The node refused the request.
     #[error("{}", .0.message)]
     Refused(ErrorWords),
-    /// The node did not answer in time.
-    #[error("the node did not answer within {0:?}")]
+    #[error("the node did not respond within {0:?}")]
     TimedOut(Duration),
-    /// The connection broke, or the answer is none of ours.
-    #[error("the node's answer broke off: {0}")]
+    /// The connection failed, or the response is malformed.
+    #[error("incomplete response from the node: {0}")]
     Broken(String),
 }
 
 impl ClientError {
-    /// Whether the node refused because there is no such thing.
+    /// Whether the node responded with `not_found`.
     pub fn is_not_found(&self) -> bool {
         matches!(self, Self::Refused(words) if words.code == "not_found")
     }
@@ -121,26 +118,26 @@ fn broken(error: impl std::fmt::Display) -> ClientError {
     ClientError::Broken(error.to_string())
 }
 
-/// A node's API.
+/// A client for a node's API.
 #[derive(Clone, Debug)]
 pub struct Client {
     place: Place,
     timeout: Duration,
-    /// What a slow answer waits for, as users read it.
+    /// What a slow request is waiting for, as shown to the user.
     awaits: &'static str,
     teller: Option<Teller>,
 }
 
-/// Where a node answers.
+/// The node's endpoint.
 #[derive(Clone, Debug)]
 enum Place {
-    /// At a socket of this host.
+    /// A local unix socket.
     Socket(PathBuf),
-    /// By HTTP.
+    /// HTTP or HTTPS.
     Remote(Arc<Remote>),
 }
 
-/// Reports a slow answer, once.
+/// Reports a slow response, once.
 #[derive(Clone, Debug)]
 struct Teller {
     tell: fn(&str),
@@ -148,22 +145,22 @@ struct Teller {
 }
 
 impl Client {
-    /// The API at `socket`, each of whose answers may take `timeout`; streams may take as long as they will.
+    /// A client for the API at `socket`. `timeout` applies to each response, but not to streams.
     pub fn new(socket: impl Into<PathBuf>, timeout: Duration) -> Self {
         Self { place: Place::Socket(socket.into()), timeout, awaits: "this node", teller: None }
     }
 
-    /// The API of a node elsewhere.
+    /// A client for a remote node.
     pub fn remote(remote: Remote, timeout: Duration) -> Self {
         Self { place: Place::Remote(Arc::new(remote)), timeout, awaits: "the node", teller: None }
     }
 
-    /// The same with another time for answers, which are not told when they are slow.
+    /// Sets another timeout, and disables reporting of slow responses.
     pub fn within(self, timeout: Duration) -> Self {
         Self { timeout, teller: None, ..self }
     }
 
-    /// Calls `tell` with what the client waits for, once, when an answer takes longer than a second.
+    /// Calls `tell` once, with what the client is waiting for, if a response takes longer than a second.
     pub fn telling(self, tell: fn(&str)) -> Self {
         Self { teller: Some(Teller { tell, has_told: Arc::default() }), ..self }
     }
@@ -178,7 +175,7 @@ impl Client {
         Self { timeout: Duration::from_millis(held_ms) + HELD_ANSWER_SLACK, teller: None, ..self.clone() }
     }
 
-    /// The socket that it speaks to; none: it asks a node elsewhere.
+    /// The socket path; `None` for a remote node.
     pub fn socket(&self) -> Option<&Path> {
         match &self.place {
             Place::Socket(path) => Some(path),
@@ -186,24 +183,23 @@ impl Client {
         }
     }
 
-    /// The node's version.
     pub async fn version(&self) -> Result<Version, ClientError> {
         self.get("/v1/version").await
     }
 
-    /// The cluster at a glance.
+    /// A summary of the cluster.
     pub async fn status(&self) -> Result<Status, ClientError> {
         self.awaiting(LEDGER).get("/v1/status").await
     }
 
-    /// Ends instances, keeper and node; does not wait for the end.
+    /// Stops the instances, the keeper and the node, without waiting for them to exit.
     pub async fn stop(&self) -> Result<(), ClientError> {
         self.send(Method::POST, "/v1/stop", empty()).await.map(drop)
     }
 
-    /// Copies the node into an empty directory of its host. Takes as long as its disk.
+    /// Backs up the node into an empty directory on its host. The duration depends on the disk.
     pub async fn backup(&self, backup: &Backup) -> Result<BackedUp, ClientError> {
-        let patient = Self { timeout: self.timeout.max(BACKUP_WITHIN), ..self.awaiting("the disk to take the copy") };
+        let patient = Self { timeout: self.timeout.max(BACKUP_WITHIN), ..self.awaiting("the backup to be written") };
         patient.post("/v1/backup", backup).await
     }
 
@@ -222,39 +218,39 @@ impl Client {
         self.post(&node_path(name, "/labels"), label).await
     }
 
-    /// Says where a member can be reached.
+    /// Sets the addresses of a member.
     pub async fn address_node(&self, name: &str, addresses: &SetAddresses) -> Result<NodeSet, ClientError> {
         self.post(&node_path(name, "/addresses"), addresses).await
     }
 
-    /// Gives a member nothing new, and moves away what it runs.
+    /// Stops placing work on a member, and moves its instances away.
     pub async fn drain_node(&self, name: &str) -> Result<NodeSet, ClientError> {
         self.post(&node_path(name, "/drain"), &()).await
     }
 
-    /// Undoes that.
+    /// Makes a drained member available again.
     pub async fn uncordon_node(&self, name: &str) -> Result<NodeSet, ClientError> {
         self.post(&node_path(name, "/uncordon"), &()).await
     }
 
-    /// Waits until a member is not draining any more, or the time is over; gives it as it is then.
+    /// Waits until a member has finished draining or the timeout expires, and returns its state.
     pub async fn wait_for_drain(&self, name: &str, wanted: &WaitForDrain) -> Result<Node, ClientError> {
         let query = query_text(&[("timeout_ms", &wanted.timeout_ms.to_string())]);
         self.holding(wanted.timeout_ms).get(&format!("{}?{query}", node_path(name, "/wait"))).await
     }
 
-    /// Takes a member's membership away, for good.
+    /// Removes a member permanently.
     pub async fn remove_node(&self, name: &str, force: bool) -> Result<RemovedNode, ClientError> {
         let path = format!("/v1/nodes/{}?force={force}", escaped(name));
         decode(&self.handing_over().send(Method::DELETE, &path, empty()).await?)
     }
 
-    /// Takes the node that answers out of its cluster, for good; it ends.
+    /// Permanently removes the connected node from its cluster. The node then exits.
     pub async fn leave(&self, force: bool) -> Result<HasLeft, ClientError> {
         decode(&self.handing_over().send(Method::POST, &format!("/v1/leave?force={force}"), empty()).await?)
     }
 
-    /// The same API for requests that wait until a vote in the ledger was handed on.
+    /// A client for requests that wait until a ledger vote has been handed over.
     fn handing_over(&self) -> Self {
         Self { timeout: self.timeout.max(HANDED_OVER_WITHIN), ..self.awaiting("another member to take over its vote") }
     }
@@ -269,7 +265,7 @@ impl Client {
         self.get(&service_path(name, "")).await
     }
 
-    /// What the instances of a service use right now.
+    /// The current resource usage of a service's instances.
     pub async fn usage(&self, name: &str) -> Result<ServiceUsage, ClientError> {
         self.get(&service_path(name, "/usage")).await
     }
@@ -279,20 +275,20 @@ impl Client {
         self.get(&service_path(name, "/history")).await
     }
 
-    /// Stores a revision. May take as long as its `timeout_ms` more.
+    /// Stores a revision. The request's `timeout_ms` is added to the client's timeout.
     pub async fn deploy(&self, deploy: &Deploy) -> Result<Revised, ClientError> {
         let timeout = self.timeout + Duration::from_millis(deploy.timeout_ms);
         let patient = Self { timeout, ..self.awaiting("the nodes that would run it") };
         patient.post("/v1/services", deploy).await
     }
 
-    /// Forgets a service, and after a day its data, unless that is kept.
+    /// Deletes a service. Its data is deleted a day later, unless `keep_data` is set.
     pub async fn delete(&self, name: &str, keep_data: bool) -> Result<Deleted, ClientError> {
         let path = service_path(name, &format!("?keep_data={keep_data}"));
         decode(&self.send(Method::DELETE, &path, empty()).await?)
     }
 
-    /// Changes how many instances are wanted.
+    /// Changes the number of replicas.
     pub async fn scale(&self, name: &str, scale: &Scale) -> Result<Revised, ClientError> {
         self.post(&service_path(name, "/scale"), scale).await
     }
@@ -302,7 +298,7 @@ impl Client {
         self.post(&service_path(name, "/stop"), &()).await
     }
 
-    /// Undoes that.
+    /// Starts a stopped service.
     pub async fn start_service(&self, name: &str) -> Result<Revised, ClientError> {
         self.post(&service_path(name, "/start"), &()).await
     }
@@ -312,17 +308,17 @@ impl Client {
         self.post(&service_path(name, "/restart"), &()).await
     }
 
-    /// Has one instance start anew.
+    /// Restarts one instance.
     pub async fn restart_instance(&self, name: &str, node: Option<String>) -> Result<InstanceRestarted, ClientError> {
         self.post(&format!("/v1/instances/{}/restart", escaped(name)), &InstanceRestart { node }).await
     }
 
-    /// Tells every instance of a service to read its files again.
+    /// Signals every instance of a service to reload its files.
     pub async fn reload_service(&self, name: &str) -> Result<Revised, ClientError> {
         self.post(&service_path(name, "/reload"), &()).await
     }
 
-    /// Waits until a revision has arrived or failed, or the time is over.
+    /// Waits until a revision has rolled out or failed, or the timeout expires.
     pub async fn wait(&self, name: &str, wanted: &WaitFor) -> Result<Waited, ClientError> {
         let query =
             query_text(&[("revision", &wanted.revision.to_string()), ("timeout_ms", &wanted.timeout_ms.to_string())]);
@@ -334,7 +330,7 @@ impl Client {
         self.get("/v1/images").await
     }
 
-    /// The size of a blob on the node; none: it is not there.
+    /// The size of a blob, or `None` if the node does not have it.
     pub async fn blob(&self, hash: BlobHash) -> Result<Option<Blob>, ClientError> {
         match self.get(&format!("/v1/blobs/{hash}")).await {
             Ok(blob) => Ok(Some(blob)),
@@ -343,7 +339,7 @@ impl Client {
         }
     }
 
-    /// Uploads a blob, for as long as it takes. An error of `content` breaks the upload off, and leaves nothing on the node.
+    /// Uploads a blob, without a timeout. An error in `content` aborts the upload, which leaves nothing on the node.
     pub async fn upload(&self, content: BoxStream<'static, io::Result<Bytes>>) -> Result<Blob, ClientError> {
         let body = StreamBody::new(content.map_ok(Frame::data)).boxed_unsync();
         let response = self.respond(Method::POST, "/v1/blobs", body).await?;
@@ -360,13 +356,13 @@ impl Client {
         self.post("/v1/files", new).await
     }
 
-    /// Forgets a shared file.
+    /// Deletes a shared file.
     pub async fn delete_file(&self, name: &str, force: bool) -> Result<FileDeleted, ClientError> {
         let path = format!("/v1/files/{}?force={force}", escaped(name));
         decode(&self.send(Method::DELETE, &path, empty()).await?)
     }
 
-    /// The content of a shared file, for as long as it takes; the node may have to fetch it first.
+    /// Downloads a shared file, without a timeout. The node may have to fetch it first.
     pub async fn file_content(&self, name: &str) -> Result<BoxStream<'static, io::Result<Bytes>>, ClientError> {
         self.content(&format!("/v1/files/{}/content", escaped(name))).await
     }
@@ -381,33 +377,31 @@ impl Client {
         self.post("/v1/secrets", new).await
     }
 
-    /// Has a secret sealed anew.
+    /// Re-encrypts a secret.
     pub async fn rotate_secret(&self, name: &str) -> Result<SecretRenewed, ClientError> {
         self.post(&format!("/v1/secrets/{}/rotate", escaped(name)), &()).await
     }
 
-    /// Forgets a secret.
+    /// Deletes a secret.
     pub async fn delete_secret(&self, name: &str, force: bool) -> Result<SecretDeleted, ClientError> {
         let path = format!("/v1/secrets/{}?force={force}", escaped(name));
         decode(&self.send(Method::DELETE, &path, empty()).await?)
     }
 
-    /// The tickets that the node made.
+    /// The tickets that the node issued.
     pub async fn tickets(&self) -> Result<Vec<Ticket>, ClientError> {
         self.get("/v1/tickets").await
     }
 
-    /// Makes a ticket.
     pub async fn create_ticket(&self, new: &NewTicket) -> Result<MadeTicket, ClientError> {
         self.post("/v1/tickets", new).await
     }
 
-    /// Makes a ticket worthless.
     pub async fn revoke_ticket(&self, id: &str) -> Result<(), ClientError> {
         self.send(Method::DELETE, &format!("/v1/tickets/{}", escaped(id)), empty()).await.map(drop)
     }
 
-    /// Lines of output. The stream ends after [`LogEvent::End`]; without that it was broken off, and its last item says so.
+    /// Streams log lines. The stream ends with [`LogEvent::End`], or with an error if it was interrupted.
     pub async fn logs(&self, query: &Logs) -> Result<BoxStream<'static, Result<LogEvent, ClientError>>, ClientError> {
         let mut pairs: Vec<(&str, String)> = Vec::new();
         let texts = [
@@ -439,7 +433,7 @@ impl Client {
         decode(&self.send(Method::POST, path, full(bytes)).await?)
     }
 
-    /// Sends a request and takes its whole answer, within the time.
+    /// Sends a request and reads the whole response, within the timeout.
     async fn send(&self, method: Method, path: &str, body: RequestBody) -> Result<Bytes, ClientError> {
         let answer = async { whole(self.respond(method, path, body).await?).await };
         let answer = tokio::time::timeout(self.timeout, self.told_when_slow(answer));
@@ -459,13 +453,13 @@ impl Client {
         answer.await
     }
 
-    /// Sends a request and gives back an answer that is no refusal.
+    /// Sends a request and returns the response. An error status becomes an error.
     async fn respond(&self, method: Method, path: &str, body: RequestBody) -> Result<Response<Incoming>, ClientError> {
         let request = self.ask(method, path).header(CONTENT_TYPE, "application/json").body(body).map_err(broken)?;
         self.exchange(request).await
     }
 
-    /// The head of a request.
+    /// Builds the head of a request.
     fn ask(&self, method: Method, path: &str) -> hyper::http::request::Builder {
         match &self.place {
             Place::Socket(_) => Request::builder().method(method).uri(path).header(HOST, "narun"),
@@ -493,20 +487,20 @@ async fn connect(socket: &Path) -> Result<Sender, ClientError> {
     let no_node = |cause| ClientError::NoNode { place: socket.display().to_string(), cause };
     let stream = tokio::time::timeout(CONNECT_WITHIN, socket::connect(socket))
         .await
-        .map_err(|_| no_node(io::Error::new(io::ErrorKind::TimedOut, "too many commands wait for it already")))?
+        .map_err(|_| no_node(io::Error::new(io::ErrorKind::TimedOut, "too many pending connections")))?
         .map_err(no_node)?;
     shake_hands(stream).await
 }
 
-/// Begins to speak HTTP.
+/// Performs the HTTP/1 handshake.
 async fn shake_hands(stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static) -> Result<Sender, ClientError> {
     let (sender, connection) = http1::handshake(TokioIo::new(stream)).await.map_err(broken)?;
-    // Carries the bytes of this one exchange, and ends with it.
+    // Drives the connection, and finishes with this one request.
     tokio::spawn(connection.with_upgrades());
     Ok(sender)
 }
 
-/// An error with its causes: hyper's own texts name only the step.
+/// Formats an error with its causes, because hyper's own messages name only the failed step.
 fn chain(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     let mut source = error.source();
@@ -520,7 +514,7 @@ fn chain(error: &dyn std::error::Error) -> String {
 fn refusal(status: StatusCode, body: &[u8]) -> ClientError {
     match serde_json::from_slice::<ErrorBody>(body) {
         Ok(body) => ClientError::Refused(body.error),
-        Err(_) => broken(format!("HTTP status {status} without an error of ours")),
+        Err(_) => broken(format!("HTTP status {status} without a narun error body")),
     }
 }
 
@@ -533,7 +527,7 @@ fn full(bytes: Vec<u8>) -> RequestBody {
 }
 
 fn decode<T: DeserializeOwned>(body: &[u8]) -> Result<T, ClientError> {
-    serde_json::from_slice(body).map_err(|error| broken(format!("it cannot be read: {error}")))
+    serde_json::from_slice(body).map_err(|error| broken(format!("cannot decode the body: {error}")))
 }
 
 async fn whole(response: Response<Incoming>) -> Result<Bytes, ClientError> {
@@ -541,7 +535,7 @@ async fn whole(response: Response<Incoming>) -> Result<Bytes, ClientError> {
     Ok(limited.collect().await.map_err(broken)?.to_bytes())
 }
 
-/// The body's JSON lines. Ends with an error unless it came to the last one.
+/// Decodes a body of JSON lines. Ends with an error if the body ends before the final event.
 fn lines<T: DeserializeOwned + Send + 'static>(
     body: Incoming,
     is_last: fn(&T) -> bool,
@@ -564,12 +558,12 @@ fn lines<T: DeserializeOwned + Send + 'static>(
                 return Ok(Some((event, reading)));
             }
             if reading.rest.len() > LINE_LEN_MAX {
-                return Err(broken(format!("a line has more than {LINE_LEN_MAX} bytes")));
+                return Err(broken(format!("a line is longer than {LINE_LEN_MAX} bytes")));
             }
             match reading.body.frame().await {
                 Some(Ok(frame)) => reading.rest.extend_from_slice(frame.data_ref().map_or(&[][..], |data| data)),
                 Some(Err(error)) => return Err(broken(chain(&error))),
-                None => return Err(broken("the node went away")),
+                None => return Err(broken("the node closed the connection")),
             }
         }
     })
@@ -584,7 +578,7 @@ fn service_path(name: &str, rest: &str) -> String {
     format!("/v1/services/{}{rest}", escaped(name))
 }
 
-/// A text as one part of a path or a query (RFC 3986, 2.3).
+/// Percent-encodes a path segment or query value (RFC 3986, 2.3).
 fn escaped(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
     for byte in text.bytes() {
@@ -593,7 +587,7 @@ fn escaped(text: &str) -> String {
             other => out.push_str(&format!("%{other:02X}")),
         }
     }
-    // A part of only dots would be taken for a step in the path.
+    // A segment of only dots would be interpreted as `.` or `..`.
     if out.bytes().all(|byte| byte == b'.') { out.replace('.', "%2E") } else { out }
 }
 

@@ -1,4 +1,4 @@
-//! Commands in a shell, in the form that the clients of an earlier web page know: `/api/jobs`. Each is a job. Wiring.
+//! The srun-compatible API, `/api/jobs`. Each shell command runs as a job. Wiring.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -30,13 +30,13 @@ use super::wire::jobs::NewJob;
 use super::wire::sessions::JobEvents;
 use super::{ApiState, Ending, jobs};
 
-/// The name of such jobs, by which they are found again.
+/// The job name that identifies jobs submitted through this API.
 const NAME: &str = "command";
 
-/// How many are listed: those clients know no pages.
+/// Maximum number of jobs listed. srun clients do not paginate.
 const LISTED_MAX: usize = 1_000;
 
-/// How long a job that is deleted may take to end: the usual grace, and some more.
+/// How long a deleted job may take to exit: the default grace period plus a margin.
 const ENDS_WITHIN: Duration = Duration::from_secs(20);
 
 /// `GET /api/version`
@@ -48,7 +48,7 @@ pub(super) async fn version() -> Json<Version> {
     })
 }
 
-/// `GET /api/jobs`, the newest first
+/// `GET /api/jobs`, newest first
 pub(super) async fn list(State(state): State<ApiState>) -> Result<Json<Vec<Command>>, ApiError> {
     let mut query = TaskQuery { limit: PAGE_MAX, ..TaskQuery::default() };
     let mut commands = Vec::new();
@@ -57,7 +57,7 @@ pub(super) async fn list(State(state): State<ApiState>) -> Result<Json<Vec<Comma
             Answer::Tasks(page) => page,
             answer => {
                 let why = unanswered(&state, &answer).await;
-                return Err(Refusal::new(RefusalCode::Unavailable, format!("the jobs are not known: {why}")).into());
+                return Err(Refusal::new(RefusalCode::Unavailable, format!("cannot list jobs: {why}")).into());
             }
         };
         commands.extend(page.tasks.iter().filter_map(command_of));
@@ -79,7 +79,7 @@ pub(super) async fn run(
     }
     let mut spec =
         json!({ "name": NAME, "tag": "v1", "runMode": "job", "command": "/bin/sh", "args": ["-c", new.command] });
-    // Those clients cannot name a user.
+    // srun clients cannot specify a user.
     if let Some(user) = access.only_user() {
         spec["user"] = json!(user);
     }
@@ -101,7 +101,7 @@ pub(super) async fn stop(State(state): State<ApiState>, Path(id): Path<String>) 
     info(State(state), Path(id)).await
 }
 
-/// `POST /api/jobs/{id}/restart`: the same command as a new job; one that runs is stopped first
+/// `POST /api/jobs/{id}/restart`: stops the job if it is running, and submits its command as a new job
 pub(super) async fn restart(
     State(state): State<ApiState>,
     Extension(access): Extension<Access>,
@@ -114,7 +114,7 @@ pub(super) async fn restart(
     info(State(state), Path(again.job_id)).await
 }
 
-/// `DELETE /api/jobs/{id}`: stopped, if it runs, and forgotten
+/// `DELETE /api/jobs/{id}`: stops the job if it is running, and deletes it
 pub(super) async fn delete(State(state): State<ApiState>, Path(id): Path<String>) -> Result<StatusCode, ApiError> {
     let mut task = find(&state, &id).await?;
     if task.run.end.is_none() {
@@ -130,7 +130,7 @@ pub(super) async fn delete(State(state): State<ApiState>, Path(id): Path<String>
     Ok(StatusCode::NO_CONTENT)
 }
 
-/// `GET /api/jobs/{id}/logs`: a WebSocket with the output as it comes. It is closed when the job is over.
+/// `GET /api/jobs/{id}/logs`: a WebSocket that streams the output, and closes when the job finishes.
 pub(super) async fn logs(
     State(state): State<ApiState>,
     Extension(Ending(ending)): Extension<Ending>,
@@ -138,7 +138,7 @@ pub(super) async fn logs(
     upgrade: Result<WebSocketUpgrade, WebSocketUpgradeRejection>,
 ) -> Result<Response, ApiError> {
     let upgrade =
-        upgrade.map_err(|rejection| invalid(format!("this resource is a WebSocket: {}", rejection.body_text())))?;
+        upgrade.map_err(|rejection| invalid(format!("this endpoint requires a WebSocket: {}", rejection.body_text())))?;
     let task = find(&state, &id).await?;
     Ok(upgrade.on_upgrade(async move |socket| {
         let (mut out, told) = socket.split();
@@ -165,12 +165,12 @@ pub(super) async fn logs(
                 return;
             }
         }
-        // Whoever listened may have gone.
+        // The client may have disconnected.
         let _ = out.close().await;
     }))
 }
 
-/// The text of some more bytes. A character that is not whole yet waits in `rest`.
+/// Decodes the next bytes as UTF-8. An incomplete character is kept in `rest`.
 fn text_of(rest: &mut Vec<u8>, bytes: &[u8]) -> String {
     rest.extend_from_slice(bytes);
     let whole = match std::str::from_utf8(rest) {
@@ -183,11 +183,11 @@ fn text_of(rest: &mut Vec<u8>, bytes: &[u8]) -> String {
 }
 
 fn shown(task: &Task) -> Result<Command, Refusal> {
-    let not_found = || format!("the job `{}` is no command of this API", task.run.id);
+    let not_found = || format!("job `{}` was not submitted through this API", task.run.id);
     command_of(task).ok_or_else(|| Refusal::new(RefusalCode::NotFound, not_found()))
 }
 
-/// A job as those clients know it; none for other jobs.
+/// Converts a job to srun's format. Returns `None` for jobs that were not submitted through this API.
 fn command_of(task: &Task) -> Option<Command> {
     let spec = spec_of(&task.new.body).ok().filter(|spec| spec.name.as_str() == NAME)?;
     let status = match task.state() {

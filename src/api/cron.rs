@@ -1,8 +1,8 @@
-//! Cron specs as the ledger has them: what became of their slots, runs out of turn, pause and resume. Wiring.
+//! Cron routes: history, manual runs, pause and resume. Wiring.
 //!
-//! The catalog says what a cron spec is, the ledger what became of it: a history is asked of the ledger. Only where no voter of it can be
-//! reached is it what this node knows of its own runs. Invariant: an answer that may be old says how old, and one that is not the
-//! ledger's whose it is.
+//! The catalog holds the cron spec and the ledger holds its history. If no voter is reachable, the history falls back
+//! to this node's own runs. Invariant: a response that may be stale states its age, and a response that does not come
+//! from the ledger names its source.
 
 mod barred;
 pub(super) mod problems;
@@ -38,13 +38,14 @@ use super::wire::Part;
 use super::wire::Revised;
 use super::wire::cron::{Cron, CronHistory, CronJob, CronRow, CronsWanted, HistoryWanted, RunAsked, RunNow};
 
-/// How many nodes' series of one spec are asked for at once: each is one message to a voter.
+/// Maximum number of cron jobs queried concurrently. Each query is one message to a voter.
 pub(super) const JOBS_AT_ONCE: usize = 16;
 
-/// How often a request for a run is put anew where its fate is not known. It has a number: the ledger takes it once.
+/// Maximum attempts of a run request whose outcome is unknown. The ledger deduplicates by request ID.
 const RUN_TURNS: usize = 3;
 
-/// Not again after this: each turn takes up to [`ASK_WITHIN`](crate::ledger::raft::ASK_WITHIN), and whoever asks has given the whole 15 s.
+/// No attempt starts after this time: each takes up to [`ASK_WITHIN`](crate::ledger::raft::ASK_WITHIN), and the
+/// client's timeout is 15 s.
 const RUN_AGAIN_WITHIN: Duration = Duration::from_secs(5);
 
 /// `GET /v1/cron/{name}/history`
@@ -55,7 +56,7 @@ pub(super) async fn history(
 ) -> Result<Json<CronHistory>, ApiError> {
     let view = state.node.view();
     let name = service_name(&name)?;
-    // What was deleted is remembered by the ledger for a day.
+    // The ledger keeps the history of a deleted spec for a day.
     let there = find(&view, name.as_str());
     let node = wanted.node.as_deref().map(|node| member(&view, node)).transpose()?;
     let jobs = match &there {
@@ -76,13 +77,13 @@ pub(super) async fn history(
     Ok(Json(history))
 }
 
-/// Most runs of each cron spec in their list: a screen has no room for more.
+/// Maximum number of runs per cron spec in the list. More would not fit on a screen.
 const RUNS_MAX: usize = 50;
 
-/// How many due times are told of each.
+/// Number of upcoming due times listed per cron spec.
 const NEXT: usize = 3;
 
-/// How long the ledger may take for all of a list: what it knows is told without its last word.
+/// Time allowed for all ledger queries of a list. Specs that are not answered in time are listed without runs.
 const LIST_WITHIN: Duration = Duration::from_secs(3);
 
 /// `GET /v1/cron`
@@ -144,7 +145,7 @@ fn cron_of(service: &ServiceView, rows: Option<Vec<CronRow>>) -> Cron {
     }
 }
 
-/// A history as the ledger tells it.
+/// Builds a history from the ledger's responses.
 fn told(
     view: &View,
     name: &ServiceName,
@@ -167,13 +168,13 @@ fn told(
             row
         }));
     }
-    // Stable, so that each node's own order stays where two were due at once. Text of one form sorts as the time does.
+    // The sort is stable, so each node's order is kept for equal due times. The timestamps sort chronologically.
     history.rows.sort_by(|one, other| other.scheduled_at.cmp(&one.scheduled_at));
     Ok(history)
 }
 
-/// A history as this node alone can tell it, which no voter has answered. Refused with that where it was not asked about this node, or
-/// knows nothing of the name.
+/// Builds a history from this node's own runs when no voter responded. Fails if the request is about another node, or
+/// if this node knows nothing of the name.
 async fn own(
     state: &ApiState,
     view: &View,
@@ -193,7 +194,7 @@ async fn own(
         }),
         None => {
             let why = unanswered(state, answer).await;
-            let text = format!("the history of `{name}` cannot be told: {why}");
+            let text = format!("cannot read the history of `{name}`: {why}");
             Err(Refusal::new(RefusalCode::Unavailable, text).hint(LEDGER_HINT))
         }
     }
@@ -206,7 +207,7 @@ pub(super) async fn own_runs(state: &ApiState, name: &ServiceName) -> Result<Vec
     }
 }
 
-/// How soon after its deploy a node holds the lease of a spec, where one can; and how often to look.
+/// How long to wait for a node to take the lease of a newly deployed spec, and the polling interval.
 const LEASED_WITHIN: Duration = Duration::from_secs(3);
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 
@@ -220,13 +221,13 @@ pub(super) async fn run(
     let service = find(&view, &name)?;
     let node = asked.node.as_deref().map(|node| member(&view, node)).transpose()?;
     if scope(service)? == CronScope::Node && node.is_none() {
-        let text = format!("`{name}` has `cronScope: node`: each node runs it for itself");
-        return Err(Refusal::new(RefusalCode::Invalid, text).hint("say which node with `--node NAME`").into());
+        let text = format!("`{name}` has `cronScope: node`: each node runs it independently");
+        return Err(Refusal::new(RefusalCode::Invalid, text).hint("select a node with `--node NAME`").into());
     }
     let job = jobs_of(&view, service, node)?.remove(0);
     let mut request = [0; 16];
     getrandom::fill(&mut request).map_err(|error| {
-        let text = format!("the system gives no random bytes for a request's number: {error}");
+        let text = format!("cannot generate a random request ID: {error}");
         Refusal::new(RefusalCode::Unavailable, text)
     })?;
     let command = Command::Ask { job, request, at: SystemClock.now().wall };
@@ -234,7 +235,7 @@ pub(super) async fn run(
     let mut answer = Answer::Unknown;
     for _ in 0..RUN_TURNS {
         answer = state.ledger.ask(Question::Propose(command.clone())).await;
-        // A spec that was deployed a moment ago has a job as soon as a node holds its lease.
+        // A newly deployed spec has a cron job only once a node holds its lease.
         while matches!(answer, Answer::Applied { reply: Reply::Refused(CommandError::NoJob), .. })
             && Instant::now() < leased_until
         {
@@ -274,7 +275,7 @@ async fn suspend(
     revise(&state, service.clone(), Request::Suspend { service, suspended }).await
 }
 
-/// Who runs a slot; refused for what has no slots.
+/// The spec's `cronScope`. Fails if it is not a cron spec.
 fn scope(service: &ServiceView) -> Result<CronScope, Refusal> {
     match &service.current.spec.mode {
         RunMode::Cron(cron) => Ok(cron.scope),
@@ -285,14 +286,14 @@ fn scope(service: &ServiceView) -> Result<CronScope, Refusal> {
     }
 }
 
-/// The series of slots that a spec has; at least one.
+/// The cron jobs of a spec; at least one.
 pub(super) fn jobs_of(view: &View, service: &ServiceView, node: Option<&NodeView>) -> Result<Vec<JobKey>, Refusal> {
     let key = |node: Option<NodeKey>| JobKey { name: service.name.clone(), node };
     match (scope(service)?, node) {
         (CronScope::Cluster, None) => Ok(vec![key(None)]),
         (CronScope::Cluster, Some(_)) => {
-            let text = format!("`{}` has `cronScope: cluster`: one node runs it for all", service.name);
-            Err(Refusal::new(RefusalCode::Invalid, text).hint("leave `--node` out"))
+            let text = format!("`{}` has `cronScope: cluster`: one node runs it for the whole cluster", service.name);
+            Err(Refusal::new(RefusalCode::Invalid, text).hint("omit `--node`"))
         }
         (CronScope::Node, Some(node)) => Ok(vec![key(Some(node.key))]),
         (CronScope::Node, None) => Ok(view.nodes.iter().map(|node| key(Some(node.key))).collect()),
@@ -304,7 +305,7 @@ fn member<'a>(view: &'a View, name: &str) -> Result<&'a NodeView, Refusal> {
     super::nodes::find(view, name.as_str())
 }
 
-/// What the ledger knows of a job; none: nothing. Fails with an answer that is none.
+/// The ledger's record of a cron job, if it has one. Any other response is returned as the error.
 async fn account(state: &ApiState, job: JobKey) -> Result<(JobKey, Option<Account>), Answer> {
     match state.ledger.ask(Question::History { job: job.clone() }).await {
         Answer::History(account) => Ok((job, account)),
@@ -312,42 +313,42 @@ async fn account(state: &ApiState, job: JobKey) -> Result<(JobKey, Option<Accoun
     }
 }
 
-pub(super) const LEDGER_HINT: &str = "`narun status` shows who votes in the ledger and who of them is down";
+pub(super) const LEDGER_HINT: &str = "`narun status` shows the ledger's voters and which of them are down";
 
-/// Why no run was asked for.
+/// Explains why a run request failed.
 async fn not_asked(state: &ApiState, name: &str, answer: &Answer) -> Refusal {
     match answer {
         Answer::Applied { reply: Reply::Refused(CommandError::NoJob), .. } => {
             let text = format!("the ledger does not know `{name}` yet: no node holds its lease");
-            Refusal::new(RefusalCode::Unavailable, text).hint(format!("`narun why {name}` says what it waits for"))
+            Refusal::new(RefusalCode::Unavailable, text).hint(format!("`narun why {name}` shows what it is waiting for"))
         }
         Answer::Applied { reply: Reply::Refused(CommandError::Full), .. } => {
-            let text = format!("too many runs of `{name}` were asked for and not begun");
-            Refusal::new(RefusalCode::Limit, text).hint(format!("`narun why {name}` says what they wait for"))
+            let text = format!("too many runs of `{name}` are already waiting to start");
+            Refusal::new(RefusalCode::Limit, text).hint(format!("`narun why {name}` shows what they are waiting for"))
         }
         Answer::Unknown => {
             let text =
-                format!("it is not known whether the run of `{name}` was asked for: the ledger has not answered");
-            Refusal::new(RefusalCode::TimedOut, text).hint(format!("`narun cron history {name}` shows it if so"))
+                format!("the ledger did not respond: the run of `{name}` may or may not have been requested");
+            Refusal::new(RefusalCode::TimedOut, text).hint(format!("`narun cron history {name}` shows whether it was"))
         }
         answer => {
             let why = unanswered(state, answer).await;
-            let text = format!("no run of `{name}` was asked for: {why}");
+            let text = format!("cannot request a run of `{name}`: {why}");
             Refusal::new(RefusalCode::Unavailable, text).hint(LEDGER_HINT)
         }
     }
 }
 
-/// Why a question had no answer that fits it.
+/// Explains why a ledger request did not get the expected response.
 pub(super) async fn unanswered(state: &ApiState, answer: &Answer) -> String {
     match answer {
         Answer::NotLeader { .. } | Answer::Unknown => {
             let why = ledger(state).await.why;
-            why.unwrap_or_else(|| "the ledger's voters do not answer this node".to_owned())
+            why.unwrap_or_else(|| "the ledger's voters do not respond to this node".to_owned())
         }
         other => {
-            tracing::error!(?other, "the ledger's answer does not fit the question");
-            "the ledger answered something else than was asked; see this node's log".to_owned()
+            tracing::error!(?other, "unexpected response from the ledger");
+            "unexpected response from the ledger; see this node's log".to_owned()
         }
     }
 }
@@ -365,7 +366,7 @@ fn job_of(node: Option<String>, account: Option<&Account>, name_of: &dyn Fn(&Nod
     }
 }
 
-/// Whether a revision lets none of its slots be fired.
+/// Whether a revision is paused or stopped, so that no slot fires.
 pub(super) fn is_suspended(revision: &RevisionView) -> bool {
     match &revision.spec.mode {
         RunMode::Cron(cron) => revision.stopped || cron.policy.suspend,

@@ -1,4 +1,4 @@
-//! Cron specs at the API, with a ledger that is a stand-in.
+//! Tests of the cron routes against a fake ledger.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -26,20 +26,20 @@ use crate::time::Wall;
 pub(crate) const N1: NodeKey = NodeKey([b'1'; 32]);
 pub(crate) const N2: NodeKey = NodeKey([b'2'; 32]);
 
-/// What a ledger holds, and what it was asked. A run that is asked for ends at once.
+/// The fake ledger's state and the requests it received. A requested run finishes immediately.
 #[derive(Default)]
 pub(crate) struct Held {
     pub(crate) accounts: BTreeMap<JobKey, Account>,
     pub(crate) standing: LedgerStatus,
     pub(crate) failed: Vec<FailedJob>,
-    /// How the next run ends; none: nobody takes it.
+    /// The outcome of the next run; `None` if no node claims it.
     pub(crate) outcome: Option<RunEnd>,
-    /// How many answers are lost on the way, from now on.
+    /// How many of the next responses are lost.
     pub(crate) lost: u32,
     pub(crate) asked: Vec<Question>,
 }
 
-/// A ledger in memory; none: nobody in reach leads or votes.
+/// An in-memory ledger. `None` means that no voter is reachable.
 pub(crate) struct FakeLedger(pub(crate) Mutex<Option<Held>>);
 
 impl FakeLedger {
@@ -150,7 +150,7 @@ pub(crate) fn account() -> Account {
     }
 }
 
-/// The view of the API's tests, with a cron spec beside the service.
+/// The API tests' view, with a cron spec added.
 pub(crate) fn with_cron(fields: &str) -> View {
     let mut view = view();
     let current = revision(1, &format!("{{name: nightly, tag: v1, cronSchedule: '0 2 * * *', {fields}}}"));
@@ -164,7 +164,7 @@ pub(crate) fn held() -> Held {
     Held { accounts: BTreeMap::from([(job(None), account())]), standing, ..Held::default() }
 }
 
-/// An engine that knows two runs of its own, one of them from the keeper alone; and one that knows none.
+/// An engine with two runs of its own, one of them known only from the keeper.
 pub(crate) fn own(_: &Request) -> Result<Response, Refusal> {
     let done = Run { end: Some(ended(RunStatus::Success, Some(0))), ..run(60) };
     let open = Run { is_started: true, started: Some(Wall(120_000)), ..run(120) };
@@ -236,12 +236,12 @@ async fn with_nobody_in_reach_the_reason_is_named() {
     let n2 = HistoryWanted { node: Some("n2".into()), limit: None };
     let words = refused(api.client.cron_history("nightly", &n2).await.unwrap_err());
     assert_eq!(words.code, "unavailable");
-    assert!(words.message.contains("`nightly` cannot be told: no voter of the ledger has answered"), "{words:?}");
+    assert!(words.message.contains("cannot read the history of `nightly`: no ledger voter has responded"), "{words:?}");
     let api = Api::start_with(with_cron(""), idle, nobody()).await;
     let words = refused(api.client.cron_history("gone", &everything()).await.unwrap_err());
-    assert!(words.message.contains("`gone` cannot be told: no voter"), "the ledger may know it: {words:?}");
+    assert!(words.message.contains("cannot read the history of `gone`: no ledger voter"), "the ledger may know it: {words:?}");
     let words = refused(api.client.cron_run("nightly", &RunNow::default()).await.unwrap_err());
-    assert!(words.message.contains("no run of `nightly` was asked for: no voter"), "{words:?}");
+    assert!(words.message.contains("cannot request a run of `nightly`: no ledger voter"), "{words:?}");
     let status = api.client.status().await.unwrap();
     assert!(!status.cron_fires && status.ledger.why.is_some());
 }
@@ -274,7 +274,7 @@ async fn following_a_cron_run_ends_with_its_last_attempt() {
     held.accounts.get_mut(&job(None)).unwrap().runs.push(open);
     let (api, ledger) = started(with_cron(""), held).await;
     let end = async {
-        // It is looked at once before it ends.
+        // Let the handler poll the run once before it finishes.
         while !ledger.asked().iter().any(|question| matches!(question, Question::History { .. })) {
             tokio::task::yield_now().await;
         }
@@ -284,7 +284,7 @@ async fn following_a_cron_run_ends_with_its_last_attempt() {
     };
     let (events, ()) = tokio::join!(followed(&api, "efef"), end);
     assert_eq!(events, [LogEvent::Live, LogEvent::End]);
-    // With the name of an attempt, as older versions have shown it.
+    // Also accept an attempt ID, which older versions displayed.
     let attempt = format!("{}00000009", "ef".repeat(12));
     assert_eq!(followed(&api, &attempt).await, [LogEvent::Live, LogEvent::End]);
 }

@@ -1,5 +1,4 @@
-//! The description of the API in OpenAPI 3.1, for programs that are made from it. It is generated from the code by a test, which also holds it
-//! against the code.
+//! Serves the OpenAPI 3.1 description. A test generates it from the code and checks that it is current.
 
 use axum::http::header::CONTENT_TYPE;
 use axum::response::IntoResponse;

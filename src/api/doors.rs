@@ -1,4 +1,4 @@
-//! What the API needs of the rest of the node, as small doors that the wiring fills. Plain traits.
+//! The backend traits through which the API uses the rest of the node. The wiring implements them.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -29,34 +29,34 @@ use crate::node::stores::StoreReport;
 use crate::node::usage::ServiceUsage;
 use crate::node::usage::gather::UsageGather;
 
-/// The blob store as uploads meet it.
+/// The blob store, as used by the API.
 pub trait BlobDoor: Send + Sync {
-    /// Stores what `content` gives, and answers once it is whole and durable: its hash and its size in bytes. When `content`
-    /// gives an error, or the disk is full, nothing is left behind.
+    /// Stores `content`, and returns its hash and size in bytes once it is durable. If `content` fails or the disk is
+    /// full, nothing is left behind.
     fn import(&self, content: BoxStream<'static, io::Result<Bytes>>)
     -> BoxFuture<'_, Result<(BlobHash, u64), Refusal>>;
-    /// Refuses if uploads of these sizes would not fit the store's limit.
+    /// Fails if uploads of these sizes would exceed the store's limit.
     fn check_limit(&self, sizes: BTreeMap<BlobHash, u64>) -> BoxFuture<'_, Result<(), Refusal>>;
-    /// The part that an upload in pieces fills. None if the blob is whole here.
+    /// Opens the partial blob that a piecewise upload fills. Returns `None` if the blob is already complete.
     fn open_part(&self, manifest: Manifest) -> BoxFuture<'_, Result<Option<Arc<Part>>, Refusal>>;
-    /// Makes a blob of a part that has all its pieces.
+    /// Turns a part that has all its pieces into a blob.
     fn finish(&self, part: Arc<Part>) -> BoxFuture<'_, Result<(), Refusal>>;
-    /// Has a node remove blobs, and say which are left. The error is for people.
+    /// Makes a node remove blobs and report the remaining ones. The error is a message for users.
     fn clean(&self, node: NodeKey, cleanup: Cleanup) -> BoxFuture<'_, Result<StoreReport, String>>;
-    /// What this node has exchanged with members.
+    /// This node's blob traffic with other members.
     fn traffic(&self) -> Traffic;
-    /// The size in bytes of a blob that is whole here; none: it is not.
+    /// The size of a blob in bytes, or `None` if it is not complete on this node.
     fn size(&self, hash: BlobHash) -> BoxFuture<'_, Result<Option<u64>, Refusal>>;
-    /// The content of a blob. Where it is not here, it is fetched from these members first.
+    /// The content of a blob. A missing blob is first fetched from the members in `from`.
     fn read(&self, hash: BlobHash, size: u64, from: Vec<NodeKey>) -> BoxFuture<'_, Result<Content, Refusal>>;
 }
 
-/// Content, piece by piece.
+/// A stream of bytes.
 pub type Content = BoxStream<'static, io::Result<Bytes>>;
 
-/// Makes copies of the node.
+/// Backs up the node.
 pub trait BackupDoor: Send + Sync {
-    /// Copies it into an empty directory; gives back how many binaries are in it.
+    /// Copies the node into an empty directory, and returns the number of binaries copied.
     fn copy_to<'a>(&'a self, to: &'a Path) -> BoxFuture<'a, Result<usize, Refusal>>;
 }
 
@@ -92,11 +92,11 @@ impl LogDoor for Gather {
     }
 }
 
-/// What the instances of all nodes use.
+/// The resource usage of instances on all nodes.
 pub trait UsageDoor: Send + Sync {
-    /// That of one service's instances, from all nodes that run some.
+    /// The usage of one service's instances, from all nodes that run any.
     fn query<'a>(&'a self, service: &'a ServiceName) -> BoxFuture<'a, ServiceUsage>;
-    /// That of this node's instances.
+    /// The usage of this node's instances.
     fn own(&self) -> BoxFuture<'_, Vec<(InstanceId, Usage)>> {
         Box::pin(std::future::ready(Vec::new()))
     }
@@ -112,16 +112,17 @@ impl UsageDoor for UsageGather {
     }
 }
 
-/// The ledger as those meet it who ask for people.
+/// The ledger, as used by the API.
 pub trait LedgerDoor: Send + Sync {
-    /// Asks whoever can answer, for some seconds. [`Answer::NotLeader`]: nobody could, and nothing was done.
+    /// Sends a request to a voter that can serve it, retrying for a few seconds. [`Answer::NotLeader`] means that no
+    /// voter could, and that nothing was done.
     fn ask(&self, question: Question) -> BoxFuture<'_, Answer>;
-    /// The same within this time.
+    /// Like `ask`, with an explicit timeout.
     fn ask_within(&self, question: Question, within: Duration) -> BoxFuture<'_, Answer> {
         let _ = within;
         self.ask(question)
     }
-    /// Who votes and who leads, as this node sees it; without voters where it is none itself.
+    /// The voters and the leader, as this node sees them. The voters are empty if this node is not one.
     fn standing(&self) -> LedgerStatus;
 }
 
@@ -139,17 +140,17 @@ impl LedgerDoor for Ledger {
     }
 }
 
-/// The transport as those meet it who want to know how it fares.
+/// The transport's diagnostics.
 pub trait NetworkDoor: Send + Sync {
-    /// How often what was refused, dropped or lost since the start, by name; all names, also those of what never happened.
+    /// Named counters of what was refused, dropped or lost since the start, including zero counters.
     fn counted(&self) -> Vec<(&'static str, u64)>;
     /// Members that speak a newer major version of the protocol than this node.
     fn newer(&self) -> Vec<NodeKey>;
-    /// Members to which no connection stands, with what came of each of their addresses.
+    /// Members without a connection, each with the failures of its addresses.
     fn unreachable(&self) -> Vec<(NodeKey, String)> {
         Vec::new()
     }
-    /// What keeps others from reaching this node.
+    /// Why other nodes cannot reach this node, if known.
     fn remark(&self) -> Option<Remark> {
         None
     }
@@ -166,7 +167,7 @@ impl NetworkDoor for Transport {
 
     fn unreachable(&self) -> Vec<(NodeKey, String)> {
         let causes = |failures: Vec<AddressFailure>| match &failures[..] {
-            [] => "no address of it is known".to_owned(),
+            [] => "no known address".to_owned(),
             some => some.iter().map(AddressFailure::to_string).collect::<Vec<_>>().join("; "),
         };
         self.notices().unreachable.into_iter().map(|(key, failures)| (key, causes(failures))).collect()
@@ -177,20 +178,20 @@ impl NetworkDoor for Transport {
     }
 }
 
-/// Tells the node to end its instances, its keeper and itself.
+/// Asks the node to stop its instances and its keeper, and to exit.
 #[derive(Clone, Debug)]
 pub struct StopSender(mpsc::Sender<()>);
 
 impl StopSender {
-    /// The sender, and where the node listens for the word.
+    /// The sender, and the receiver for the node.
     pub fn new() -> (Self, mpsc::Receiver<()>) {
         let (sender, receiver) = mpsc::channel(1);
         (Self(sender), receiver)
     }
 
-    /// Says the word; saying it twice is saying it once.
+    /// Requests the stop. Idempotent.
     pub(crate) fn stop(&self) {
-        // A full queue holds the word already, and a closed one belongs to a node that is stopping.
+        // A full channel already holds the request, and a closed one means that the node is stopping.
         let _ = self.0.try_send(());
     }
 }

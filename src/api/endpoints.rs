@@ -1,4 +1,4 @@
-//! Where the ready instances of a service can be reached. Wiring.
+//! The endpoints of a service's ready instances. Wiring.
 
 use axum::Json;
 use axum::extract::{Path, State};
@@ -19,7 +19,7 @@ pub(super) async fn list(
 ) -> Result<Json<Vec<Endpoint>>, ApiError> {
     let view = state.node.view();
     let service = find(&view, &name)?;
-    // One without the host's network is reached by nobody else.
+    // An instance outside the host's network namespace is unreachable from elsewhere.
     let is_open = service.current.spec.confinement.network == Network::Host;
     let ready = |one: &&InstanceView| one.service == service.name && one.ready && is_open;
     Ok(Json(view.instances.iter().filter(ready).flat_map(|one| of(&view, one, &service.current.spec)).collect()))

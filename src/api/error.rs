@@ -1,4 +1,4 @@
-//! Refusals as HTTP answers, and requests that are not well-formed as refusals. Pure.
+//! Converts refusals to HTTP responses, and malformed requests to refusals. Pure.
 
 use axum::Json;
 use axum::extract::{FromRequest, FromRequestParts, Query, Request};
@@ -12,13 +12,14 @@ use crate::node::engine::effect::{Refusal, RefusalCode};
 
 use super::wire::{ErrorBody, ErrorWords};
 
-/// Longest body of a request in JSON: a specification may have 1 MiB, and JSON may double it by escaping.
+/// Maximum size of a JSON request body. A specification may be 1 MiB, and JSON escaping may double that.
 pub(super) const REQUEST_LEN_MAX: usize = 2 * 1024 * 1024 + 64 * 1024;
 
-/// How much of a longer one is read all the same: most callers look for the answer only when they have sent everything.
+/// How much of an oversized body is read and discarded, because most clients read the response only after sending
+/// everything.
 const PASSED_OVER_MAX: usize = 64 * 1024 * 1024;
 
-/// A refusal on its way out.
+/// A refusal as an HTTP response.
 #[derive(Debug)]
 pub(super) struct ApiError(pub(super) Refusal);
 
@@ -36,7 +37,7 @@ impl IntoResponse for ApiError {
     }
 }
 
-/// The HTTP status of a refusal. Programs should look at the code word: it says more.
+/// The HTTP status of a refusal. Clients should use the error code, which is more specific.
 pub(super) fn status(code: RefusalCode) -> StatusCode {
     match code {
         RefusalCode::NotFound => StatusCode::NOT_FOUND,
@@ -50,12 +51,12 @@ pub(super) fn status(code: RefusalCode) -> StatusCode {
     }
 }
 
-/// An invalid request, for people.
+/// A refusal of an invalid request.
 pub(super) fn invalid(message: impl std::fmt::Display) -> Refusal {
     Refusal::new(RefusalCode::Invalid, message)
 }
 
-/// A JSON body of a known form; refused with our own error where it is not.
+/// Extracts a JSON body, and rejects an invalid one in narun's error format.
 pub(super) struct Body<T>(pub(super) T);
 
 impl<T: DeserializeOwned, S: Send + Sync> FromRequest<S> for Body<T> {
@@ -75,23 +76,23 @@ impl<T: DeserializeOwned, S: Send + Sync> FromRequest<S> for Body<T> {
             }
         }
         if len > REQUEST_LEN_MAX {
-            let text = format!("the request is too long: at most {REQUEST_LEN_MAX} bytes are taken here");
+            let text = format!("the request is too large: the limit is {REQUEST_LEN_MAX} bytes");
             let mut response = refused(invalid(text));
             *response.status_mut() = StatusCode::PAYLOAD_TOO_LARGE;
             return Err(response);
         }
         let bytes: &[u8] = if bytes.is_empty() { b"{}" } else { &bytes };
-        // Lists would be taken for the values of an object without its keys.
+        // serde would accept an array as the fields of a struct, in order.
         if !bytes.trim_ascii_start().starts_with(b"{") {
-            return Err(refused(invalid("the request's body has to be a JSON object")));
+            return Err(refused(invalid("the request body must be a JSON object")));
         }
         serde_json::from_slice(bytes)
             .map(Self)
-            .map_err(|error| refused(invalid(format!("the request's body is not what belongs here: {error}"))))
+            .map_err(|error| refused(invalid(format!("invalid request body: {error}"))))
     }
 }
 
-/// A query string of a known form; refused with our own error where it is not.
+/// Extracts a query string, and rejects an invalid one in narun's error format.
 pub(super) struct Params<T>(pub(super) T);
 
 impl<T: DeserializeOwned, S: Send + Sync> FromRequestParts<S> for Params<T> {
@@ -99,7 +100,7 @@ impl<T: DeserializeOwned, S: Send + Sync> FromRequestParts<S> for Params<T> {
 
     async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, ApiError> {
         let Query(value) = Query::from_request_parts(parts, state).await.map_err(|rejection| {
-            invalid(format!("the request's query is not what belongs here: {}", rejection.body_text()))
+            invalid(format!("invalid query string: {}", rejection.body_text()))
         })?;
         Ok(Self(value))
     }
@@ -121,7 +122,7 @@ mod tests {
         for (body, status, words) in [
             ("[2]", 400, "JSON object"),
             ("{\"replicas\":2,\"nodee\":\"n1\"}", 400, "`nodee`"),
-            (&format!("{{\"node\":\"{}\"}}", "x".repeat(3 << 20)), 413, "at most"),
+            (&format!("{{\"node\":\"{}\"}}", "x".repeat(3 << 20)), 413, "the limit is"),
         ] {
             let (found, answer) = post(body).await;
             assert_eq!(found, status, "{answer}");

@@ -1,4 +1,4 @@
-//! Secrets for exports: collected here and encrypted for people at once. Wiring.
+//! Exports secrets, which are collected on this node and immediately encrypted for the user. Wiring.
 
 use std::time::Duration;
 
@@ -20,7 +20,7 @@ use super::services::unexpected;
 use super::wire::Hidden;
 use super::wire::exchange::{PlainSecret, SecretsExport, SecretsExported};
 
-/// How long other nodes have to give this one the secrets that it cannot read.
+/// How long to wait for other nodes to share the secrets that this node cannot read.
 const GIVEN_WITHIN: Duration = Duration::from_secs(15);
 
 /// `POST /v1/secrets/export`
@@ -33,12 +33,12 @@ pub(super) async fn secrets(
             Lock::Passphrase(passphrase.expose().to_owned().into())
         }
         (None, recipients) if !recipients.is_empty() => Lock::Recipients(recipients),
-        _ => return Err(invalid("wanted one of `recipients` and `passphrase`").into()),
+        _ => return Err(invalid("expected exactly one of `recipients` and `passphrase`").into()),
     };
     let names: Vec<SecretName> = state.node.view().secrets.iter().map(|secret| secret.name.clone()).collect();
     let names: Vec<SecretName> =
         names.into_iter().filter(|name| !asked.without.iter().any(|one| one == name.as_str())).collect();
-    // First all, since other nodes are asked for some.
+    // Request all secrets first, because some must come from other nodes.
     for name in &names {
         match state.node.request(Request::AskForSecret { name: name.clone() }).await? {
             Response::SecretStored { .. } => {}
@@ -54,9 +54,9 @@ pub(super) async fn secrets(
         let view = state.node.view();
         let missing: Vec<String> =
             names.iter().filter(|name| !is_readable(&view, name)).map(|name| format!("`{name}`")).collect();
-        let text = format!("this node cannot read {}, and no node that can has answered", missing.join(", "));
+        let text = format!("this node cannot read {}, and no node that can has responded", missing.join(", "));
         return Err(Refusal::new(RefusalCode::Unavailable, text)
-            .hint("`narun secret list -o json` shows which nodes can; or leave it out: `--without-secret NAME`")
+            .hint("`narun secret list -o json` shows which nodes can read a secret; `--without-secret NAME` omits it")
             .into());
     }
     let mut plain = Vec::new();
@@ -68,13 +68,13 @@ pub(super) async fn secrets(
     }
     let count = plain.len();
     let text = Zeroizing::new(serde_json::to_vec(&plain).map_err(invalid)?);
-    // A passphrase is stretched for a second.
+    // Stretching a passphrase takes about a second.
     let sealed = tokio::task::spawn_blocking(move || lock(&text, &lock_with)).await;
     let sealed = sealed.map_err(|error| Refusal::new(RefusalCode::Unavailable, error))?.map_err(invalid)?;
     Ok(Json(SecretsExported { sealed: BASE64.encode(&sealed), count }))
 }
 
-/// The value of a secret; none if it was deleted meanwhile.
+/// The value of a secret, or `None` if it has been deleted in the meantime.
 async fn value_of(state: &ApiState, name: SecretName) -> Result<Option<SecretValue>, Refusal> {
     let text = name.to_string();
     let unchanged = NewSecret { name, description: None, services: None, nodes: None };

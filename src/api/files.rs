@@ -26,7 +26,7 @@ pub(super) async fn list(State(state): State<ApiState>, Params(asked): Params<Pa
     (next, Json(part.into_iter().map(|file| shared(&view, file)).collect()))
 }
 
-/// `POST /v1/files`: its content must have been uploaded to this node before
+/// `POST /v1/files`: the content must already have been uploaded to this node
 pub(super) async fn add(
     State(state): State<ApiState>,
     Body(asked): Body<NewFile>,
@@ -53,20 +53,20 @@ pub(super) async fn delete(
     }
 }
 
-/// `GET /v1/files/{name}/content`: its bytes; of a folder those of its archive
+/// `GET /v1/files/{name}/content`: the file's content, or a folder's archive
 pub(super) async fn content(State(state): State<ApiState>, Path(name): Path<String>) -> Result<Response, ApiError> {
     let view = state.node.view();
     let file = view.files.iter().find(|file| file.name.as_str() == name).ok_or_else(|| {
         let refusal = Refusal::new(RefusalCode::NotFound, format!("no shared file `{name}`"));
         match nearest(&name, view.files.iter().map(|file| file.name.as_str())) {
             Some(near) => refusal.hint(format!("did you mean `{near}`?")),
-            None => refusal.hint("`narun files list` shows all of them"),
+            None => refusal.hint("`narun files list` lists the shared files"),
         }
     })?;
     blobs::give(&state, &view, file.content.hash, file.content.size, None).await
 }
 
-/// A file that is to be stored, in checked words.
+/// Validates a request to store a file.
 pub(super) fn new_file(asked: &NewFile) -> Result<input::NewFile, Refusal> {
     let services = |names: &Vec<String>| names.iter().map(|name| ServiceName::new(name)).collect::<Result<_, _>>();
     Ok(input::NewFile {

@@ -1,7 +1,7 @@
-//! Follows a job over all its attempts, on whichever nodes they run. A shell.
+//! Follows a job across all its attempts and nodes. A shell.
 //!
-//! The ledger says which node has an attempt, and that node's log what happens. So whoever follows hears of output as soon as it is
-//! written, and of the end of a job whose node is gone.
+//! The ledger identifies the node of each attempt, and that node's log provides the events. A client thus receives
+//! output as soon as it is written, and also learns that a job has ended when its node is gone.
 
 use std::io;
 use std::pin::pin;
@@ -27,53 +27,53 @@ use super::jobs::{find, waits_for};
 use super::ledger::name_of;
 use super::wire::sessions::JobEvents;
 
-/// How many events may wait for a slow reader.
+/// Maximum number of events buffered for a slow reader.
 const EVENTS_MAX: usize = 16;
 
-/// The pause before a node is asked again that did not answer, and before the ledger is.
+/// Pause before retrying a node that did not respond, or the ledger.
 const AGAIN_AFTER: Duration = Duration::from_millis(500);
 
-/// How long a job may wait until whoever follows it is told what for: longer than nodes take to say what they can run.
+/// How long a job may be queued before the client is told why. Longer than nodes take to report what they can run.
 const WAITS_SILENTLY: Duration = Duration::from_secs(2);
 
-/// How many nodes are asked at once for what is left of an earlier attempt.
+/// Number of nodes queried concurrently for the log of an earlier attempt.
 const ASKED_AT_ONCE: usize = 16;
 
-/// What is heard of a job.
+/// An update about a followed job.
 pub(super) enum Heard {
     /// An event of an attempt.
     Event(u32, LogEvent),
-    /// Something to tell the user.
+    /// A notice for the user.
     Notice(String),
-    /// What follows happens now.
+    /// The following events are live.
     Live,
-    /// How it stands; nothing follows.
+    /// The job's state; the last update.
     Over(Box<Task>),
 }
 
-/// A job that is followed for as long as this lives.
+/// Follows a job until dropped.
 pub(super) struct Followed {
     heard: mpsc::Receiver<Heard>,
     _task: JoinSet<()>,
 }
 
 impl Followed {
-    /// Begins to follow a job. What comes through `keys` goes to the attempt that runs.
+    /// Starts following a job. Input from `keys` goes to the running attempt.
     pub(super) fn begin(state: ApiState, task: Task, wanted: JobEvents, keys: mpsc::Receiver<Typed>) -> Self {
         let (tell, heard) = mpsc::channel(EVENTS_MAX);
         let mut follower = Follower { state, task, wanted, tell, keys };
         let mut running = JoinSet::new();
         running.spawn(async move {
             if let Err(Stop::Forgotten) = follower.run().await {
-                let text = "the job has ended, and is not kept any more";
-                // Whoever listened may have gone.
+                let text = "the job has finished, and its record is no longer kept";
+                // The client may have disconnected.
                 let _ = follower.tell(Heard::Notice(text.to_owned())).await;
             }
         });
         Self { heard, _task: running }
     }
 
-    /// What is heard next.
+    /// The next update.
     pub(super) async fn next(&mut self) -> Option<Heard> {
         self.heard.recv().await
     }
@@ -81,26 +81,26 @@ impl Followed {
 
 struct Follower {
     state: ApiState,
-    /// As it was heard of last.
+    /// The last known state of the job.
     task: Task,
     wanted: JobEvents,
     tell: mpsc::Sender<Heard>,
     keys: mpsc::Receiver<Typed>,
 }
 
-/// Why a job is not followed any more.
+/// Why following stopped.
 enum Stop {
-    /// Nobody listens.
+    /// The client has disconnected.
     NobodyListens,
-    /// The ledger has forgotten it.
+    /// The ledger has dropped the job.
     Forgotten,
 }
 
-/// How a look at an attempt came to its end.
+/// The result of following an attempt on its node.
 enum Look {
-    /// All of it was told.
+    /// All events were delivered.
     Whole,
-    /// After this event something may be missing.
+    /// Events after this number may be missing.
     Until(u64),
 }
 
@@ -130,7 +130,7 @@ impl Follower {
         self.tell.send(heard).await.map_err(|_| Stop::NobodyListens)
     }
 
-    /// Whether there is such an attempt; where the job is followed, one is awaited for as long as there may be one.
+    /// Whether the attempt exists. When following, waits for it until the job has finished.
     async fn has_begun(&mut self, attempt: u32) -> Result<bool, Stop> {
         let mut told = None;
         loop {
@@ -142,14 +142,14 @@ impl Follower {
             }
             let known = self.task.clone();
             let change = changed(&self.state, &known);
-            // Most are taken at once.
+            // Most jobs are assigned immediately.
             let patience = tokio::time::sleep(WAITS_SILENTLY);
             self.task = tokio::select! {
                 task = change => task?,
                 () = patience => {
                     let why = waits_for(&self.state, &known).await;
                     if let Some(why) = why.filter(|why| told.as_ref() != Some(why)) {
-                        self.tell(Heard::Notice(format!("the job waits for {why}"))).await?;
+                        self.tell(Heard::Notice(format!("the job is waiting for {why}"))).await?;
                         told = Some(why);
                     }
                     changed(&self.state, &known).await?
@@ -159,13 +159,13 @@ impl Follower {
         }
     }
 
-    /// Waits until the ledger has something new of the job, or for a while.
+    /// Waits until the job changes in the ledger, or for a timeout.
     async fn await_change(&mut self) -> Result<(), Stop> {
         self.task = changed(&self.state, &self.task).await?;
         Ok(())
     }
 
-    /// The node that has an attempt, as far as the ledger knows.
+    /// The node of an attempt, if the ledger still records it.
     fn node_of(&self, attempt: u32) -> Option<NodeKey> {
         self.task.run.node.filter(|_| self.task.run.attempt == attempt)
     }
@@ -175,7 +175,7 @@ impl Follower {
         Ask::Attempt { instance, from, follow }
     }
 
-    /// Tells all of an attempt; to its end, if the job is followed.
+    /// Sends the events of an attempt; when following, until the attempt ends.
     async fn show(&mut self, attempt: u32, mut from: From) -> Result<(), Stop> {
         let mut was_told = false;
         while let Some(node) = self.node_of(attempt).filter(|_| self.wanted.follow && self.task.run.end.is_none()) {
@@ -185,7 +185,7 @@ impl Follower {
                 Err(why) => {
                     if !std::mem::replace(&mut was_told, true) {
                         let name = name_of(&self.state.node.view(), &node);
-                        self.tell(Heard::Notice(format!("cannot follow its output on node `{name}`: {why}"))).await?;
+                        self.tell(Heard::Notice(format!("cannot follow the job's output on node `{name}`: {why}"))).await?;
                     }
                     tokio::time::sleep(AGAIN_AFTER).await;
                     self.await_change().await?;
@@ -195,7 +195,7 @@ impl Follower {
         self.show_rest(attempt, from).await
     }
 
-    /// Follows an attempt on its node, until that has told all, or the ledger knows it better.
+    /// Follows an attempt on its node until the log ends, or the ledger reports that the attempt is over.
     async fn look(&mut self, attempt: u32, node: NodeKey, from: From) -> Result<Result<Look, String>, Stop> {
         let question = self.question(attempt, from, true);
         let Session { mut answers, keys: mut way_in } = match Session::ask(&*self.state.sessions, node, &question).await
@@ -205,7 +205,7 @@ impl Follower {
         };
         let Self { state, task, tell, keys, .. } = self;
         let mut last = from.after;
-        // A program that does not read must not hold up its output.
+        // A program that does not read its input must not block its output.
         let mut typing = pin!(async {
             while let Some(typed) = keys.recv().await {
                 if way_in.send(&typed).await.is_err() {
@@ -247,14 +247,14 @@ impl Follower {
         }
     }
 
-    /// Tells what is left of an attempt that is over, from whichever node has it.
+    /// Sends the remaining events of a finished attempt, from whichever node has them.
     async fn show_rest(&mut self, attempt: u32, from: From) -> Result<(), Stop> {
         let view = self.state.node.view();
         let known = self.node_of(attempt);
         let door = &*self.state.sessions;
         let question = self.question(attempt, from, false);
         let found = match known {
-            // Nobody else has anything.
+            // No other node has this attempt.
             Some(node) => vec![(node, first_answer(door, node, &question).await)],
             None => {
                 let ask = async |node: NodeKey| (node, first_answer(door, node, &question).await);
@@ -285,7 +285,7 @@ impl Follower {
                 true => Ok(()),
                 false => {
                     let text =
-                        format!("the output of attempt {attempt} is missing; no answer from {}", silent.join(", "));
+                        format!("the output of attempt {attempt} is missing; no response from {}", silent.join(", "));
                     self.tell(Heard::Notice(text)).await
                 }
             };
@@ -299,7 +299,7 @@ impl Follower {
                 Some(Ok(Answer::Refused(why, _))) => return self.tell(Heard::Notice(why)).await,
                 Some(Ok(Answer::Alive)) => None,
                 Some(Err(error)) => {
-                    return self.tell(Heard::Notice(format!("the rest of its output is missing: {error}"))).await;
+                    return self.tell(Heard::Notice(format!("the rest of the job's output is missing: {error}"))).await;
                 }
             };
         }
@@ -307,25 +307,25 @@ impl Follower {
     }
 }
 
-/// What a node has of an attempt: the first event, and where the others come from. None: it has nothing.
+/// The first event of an attempt and the stream of the rest, or `None` if the node has no log of it.
 type Found = Option<(LogEvent, BoxStream<'static, io::Result<Answer>>)>;
 
-/// Asks a node for what it has of an attempt. Fails with the reason, for people.
+/// Queries a node for its log of an attempt. The error is a message for users.
 async fn first_answer(door: &dyn SessionDoor, node: NodeKey, question: &Ask) -> Result<Found, String> {
     let Session { mut answers, keys } = Session::ask(door, node, question).await?;
     Ok(match answers.next().await {
-        // The way in is kept open: its end would be taken for that of whoever asks.
+        // Keep the input half open: the node would treat its closing as a disconnect.
         Some(Ok(Answer::Event(first))) => Some((first, answers.map(move |answer| (&keys, answer).1).boxed())),
         Some(Err(error)) => return Err(error.to_string()),
         _ => None,
     })
 }
 
-/// Waits until the ledger has something new of a job, or for a while. Gives it as it is then.
+/// Waits until a job changes in the ledger, or for a timeout, and returns its state.
 async fn changed(state: &ApiState, task: &Task) -> Result<Task, Stop> {
     let begun = Instant::now();
     let question = Question::Await { watched: Watched::One(task.run.id), since: task.changed };
-    // Whatever the answer is, the job is looked at as it is now.
+    // The job is read again regardless of the response.
     drop(state.ledger.ask_within(question, AWAITED_WITHIN).await);
     let new = match find(state, &task.run.id.to_string()).await {
         Ok(new) if new.changed != task.changed => return Ok(new),
@@ -333,7 +333,7 @@ async fn changed(state: &ApiState, task: &Task) -> Result<Task, Stop> {
         Err(refusal) if refusal.code == RefusalCode::NotFound => return Err(Stop::Forgotten),
         Err(_) => task.clone(),
     };
-    // The ledger may have answered at once that it cannot.
+    // Avoid a busy loop if the ledger failed immediately.
     tokio::time::sleep_until(begun + AGAIN_AFTER).await;
     Ok(new)
 }

@@ -1,7 +1,8 @@
-//! How a node proves who it is to somebody who is about to show it a token. Pure, but for the question to the engine.
+//! How a node proves its identity to a client before the client sends a token. Pure, except for the request to the
+//! engine.
 //!
-//! A certificate that no authority knows says nothing by itself. So the node signs the one of this connection by its own key, and shows from
-//! what its membership follows. Whoever knows the cluster, as each token does, can check both.
+//! A self-signed certificate proves nothing. The node therefore signs the connection's certificate with its own key,
+//! and attaches its membership proof. A client can verify both from the cluster ID, which every token contains.
 
 use std::sync::Arc;
 
@@ -22,25 +23,25 @@ use super::peer::{Caller, Origin};
 use super::services::unexpected;
 use super::wire::access::{Identity, Nonce};
 
-/// The purpose of these signatures.
+/// The domain separator of these signatures.
 const DOMAIN: &str = "narun/https/1";
 
-/// Longest nonce, in bytes.
+/// Maximum nonce length, in bytes.
 const NONCE_LEN_MAX: usize = 64;
 
-/// What a node proves its membership with.
+/// What a node needs to prove its membership.
 pub struct OwnIdentity {
-    /// Its key.
+    /// Signs with the node's key.
     pub signatures: Arc<dyn Signatures>,
-    /// How its cluster began.
+    /// The cluster's founding record.
     pub founding: Founding,
 }
 
-/// What is signed.
+/// The signed statement.
 #[derive(minicbor::Encode, minicbor::Decode)]
 #[cbor(map)]
 struct Word {
-    /// BLAKE3 of the certificate; none with plain HTTP.
+    /// BLAKE3 of the certificate; `None` with plain HTTP.
     #[n(0)]
     #[cbor(with = "minicbor::bytes")]
     certificate: Option<[u8; 32]>,
@@ -67,7 +68,7 @@ pub(super) async fn identity(
     Params(Nonce { nonce }): Params<Nonce>,
 ) -> Result<Json<Identity>, ApiError> {
     if nonce.len() > NONCE_LEN_MAX {
-        return Err(invalid(format!("the nonce has {} bytes, and {NONCE_LEN_MAX} are the most", nonce.len())).into());
+        return Err(invalid(format!("the nonce is {} bytes long: the limit is {NONCE_LEN_MAX}", nonce.len())).into());
     }
     let statements = match state.node.request(Request::Prove).await? {
         Response::Standing(statements) => statements,
@@ -89,13 +90,13 @@ pub(super) async fn identity(
     }))
 }
 
-/// Checks that a member of this cluster has shown that certificate, and answers this nonce. Fails with the reason, for people.
+/// Checks that a member of `cluster` signed this certificate and nonce. The error is a message for users.
 pub(super) fn check(
     signatures: &dyn Signatures,
     told: &Identity,
     (cluster, certificate, nonce): (ClusterId, [u8; 32], &str),
 ) -> Result<NodeKey, String> {
-    let unreadable = || "what it says of itself cannot be read".to_owned();
+    let unreadable = || "its identity proof is malformed".to_owned();
     let proof = BASE64.decode(told.proof.as_bytes()).ok().and_then(|proof| minicbor::decode::<Proof>(&proof).ok());
     let Proof { word, founding, statements } = proof.ok_or_else(unreadable)?;
     let key: NodeKey = told.key.parse().map_err(|_| unreadable())?;
@@ -104,7 +105,7 @@ pub(super) fn check(
     }
     let said: Word = minicbor::decode(&word.body).map_err(|_| unreadable())?;
     if !word.is_by(signatures, DOMAIN, &key) || said.certificate != Some(certificate) || said.nonce != nonce {
-        return Err("somebody stands between you and it, and would read all that you send".to_owned());
+        return Err("the connection is intercepted between you and the node, so a third party could read your requests".to_owned());
     }
     let mut trust = Trust::new(&founding);
     for statement in &statements {
@@ -112,7 +113,7 @@ pub(super) fn check(
     }
     match trust.verdict().members.contains_key(&key) {
         true => Ok(key),
-        false => Err(trust.verdict().gone.get(&key).map_or_else(|| "it is no member".to_owned(), ToString::to_string)),
+        false => Err(trust.verdict().gone.get(&key).map_or_else(|| "it is not a member".to_owned(), ToString::to_string)),
     }
 }
 
@@ -138,7 +139,7 @@ mod tests {
         assert_eq!(check(&told(&own, [7; 32]), cluster, "once"), Ok(own.key()));
         assert!(check(&told(&own, [7; 32]), cluster, "again").unwrap_err().contains("between"));
         assert!(check(&told(&own, [8; 32]), cluster, "once").unwrap_err().contains("between"));
-        assert!(check(&told(&stranger, [7; 32]), cluster, "once").unwrap_err().contains("no member"));
+        assert!(check(&told(&stranger, [7; 32]), cluster, "once").unwrap_err().contains("not a member"));
         assert!(check(&told(&own, [7; 32]), ClusterId([0; 32]), "once").unwrap_err().contains("another cluster"));
     }
 }

@@ -1,4 +1,4 @@
-//! Finds stored programs by the names that people give them. Pure.
+//! Resolves user-supplied names to stored programs. Pure.
 
 use std::collections::BTreeMap;
 
@@ -7,17 +7,17 @@ use crate::ids::BlobHash;
 use crate::node::engine::effect::{Refusal, RefusalCode};
 use crate::node::engine::references::{Reference, Referred};
 
-/// What to do if there is none.
-pub(crate) const NOT_STORED: &str = "`narun list-images` shows them; programs of the hosts themselves are not stored";
+/// The hint for a name that matches nothing.
+pub(crate) const NOT_STORED: &str = "`narun list-images` lists the stored programs; programs installed on hosts are not stored";
 
-/// Before the digits of a digest.
+/// The prefix of a digest.
 const DIGEST: &str = "blake3:";
 
-/// Fewest digits of a digest that count as one: names are often as short.
+/// Minimum number of digits in a digest prefix. Shorter strings are often names.
 const DIGITS_MIN: usize = 6;
 
-/// The program that a name means, for all its platforms: that of a service, the newest if it has several; or one by a name or digest of
-/// `narun list-images`, with or without the platform.
+/// Resolves a name to a program's images for all platforms. The name is a service (its newest program), or an image
+/// name or digest from `narun list-images`, with or without the platform.
 pub(crate) fn named(images: Vec<Image>, name: &str) -> Result<Vec<ImageRef>, String> {
     let wanted = name.trim();
     let means: [&dyn Fn(&Image) -> bool; 3] = [
@@ -31,7 +31,7 @@ pub(crate) fn named(images: Vec<Image>, name: &str) -> Result<Vec<ImageRef>, Str
         },
     ];
     let Some(means) = means.into_iter().find(|means| images.iter().any(means)) else {
-        return Err(format!("no stored program is called `{name}`"));
+        return Err(format!("no stored program is named `{name}`"));
     };
     let mut newest: BTreeMap<(String, String), Image> = BTreeMap::new();
     for image in images.into_iter().filter(|image| means(image)) {
@@ -50,8 +50,8 @@ pub(crate) fn named(images: Vec<Image>, name: &str) -> Result<Vec<ImageRef>, Str
     Ok(newest.into_values().map(image_of).collect())
 }
 
-/// All blobs that a name means: that of an image, with or without its platform, of a shared file or of a service; or the
-/// first digits of one digest.
+/// Resolves a name to blobs. The name is an image (with or without its platform), a shared file, a service, or a unique
+/// digest prefix.
 pub(super) fn blobs_named(
     mut blobs: BTreeMap<BlobHash, Referred>,
     name: &str,
@@ -73,10 +73,10 @@ pub(super) fn blobs_named(
     let digits = digest.strip_prefix(DIGEST).unwrap_or(&digest);
     blobs.retain(|hash, _| digits.len() >= DIGITS_MIN && hash.to_string().starts_with(digits));
     match blobs.len() {
-        0 => Err(Refusal::new(RefusalCode::NotFound, format!("no image is called `{name}`"))
-            .hint(format!("`narun image list --all` shows them; of a digest, give at least {DIGITS_MIN} digits"))),
+        0 => Err(Refusal::new(RefusalCode::NotFound, format!("no image is named `{name}`"))
+            .hint(format!("`narun image list --all` lists the images; a digest needs at least {DIGITS_MIN} digits"))),
         1 => Ok(blobs),
-        several => Err(Refusal::new(RefusalCode::Invalid, format!("{several} digests begin with `{digits}`"))
+        several => Err(Refusal::new(RefusalCode::Invalid, format!("{several} digests start with `{digits}`"))
             .hint("give more digits")),
     }
 }

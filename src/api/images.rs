@@ -15,7 +15,7 @@ pub(super) async fn list(State(state): State<ApiState>) -> Json<Vec<Image>> {
     Json(images(&state.node.view()))
 }
 
-/// By object name. One that several revisions name is as old as the first of them.
+/// The images, sorted by object name. An image that several revisions share has the time of the earliest.
 pub(super) fn images(view: &View) -> Vec<Image> {
     let mut images: BTreeMap<(String, BlobHash), Image> = BTreeMap::new();
     for service in view.services.iter() {

@@ -1,4 +1,4 @@
-//! One instance at a time, wherever it runs. Wiring.
+//! Operations on a single instance, on any node. Wiring.
 
 use axum::Json;
 use axum::extract::{Path, State};
@@ -13,14 +13,14 @@ use super::ApiState;
 use super::error::{ApiError, Body, invalid};
 use super::wire::{InstanceRestart, InstanceRestarted};
 
-/// `POST /v1/instances/{instance}/restart`: at once, whatever pause it has
+/// `POST /v1/instances/{instance}/restart`: restarts immediately, skipping any backoff
 pub(super) async fn restart(
     State(state): State<ApiState>,
     Path(name): Path<String>,
     Body(asked): Body<InstanceRestart>,
 ) -> Result<Json<InstanceRestarted>, ApiError> {
     let instance = parse_instance(&name)
-        .ok_or_else(|| invalid(format!("`{name}` is no instance: one is named `<service>-<index>`")))?;
+        .ok_or_else(|| invalid(format!("invalid instance name `{name}`: expected `<service>-<index>`")))?;
     let view = state.node.view();
     let is_meant = |one: &&InstanceView| {
         one.index == instance.index && asked.node.as_ref().is_none_or(|node| one.node.as_str() == node)
@@ -30,16 +30,16 @@ pub(super) async fn restart(
         [one] => one,
         [] => {
             return Err(Refusal::new(RefusalCode::NotFound, format!("there is no instance `{name}`"))
-                .hint(format!("`narun service info {}` shows those that are there", instance.service))
+                .hint(format!("`narun service info {}` lists the instances", instance.service))
                 .into());
         }
         [one, other, ..] => {
-            let text = format!("`{name}` is on the nodes `{}` and `{}`", one.node, other.node);
-            return Err(Refusal::new(RefusalCode::Conflict, text).hint("`--node` says which one is meant").into());
+            let text = format!("`{name}` exists on both nodes `{}` and `{}`", one.node, other.node);
+            return Err(Refusal::new(RefusalCode::Conflict, text).hint("select one with `--node`").into());
         }
     };
     let unanswered = |why: &dyn std::fmt::Display| {
-        Refusal::new(RefusalCode::Unavailable, format!("node `{}` cannot be asked: {why}", one.node))
+        Refusal::new(RefusalCode::Unavailable, format!("cannot reach node `{}`: {why}", one.node))
     };
     let question = Question::Restart { instance };
     let session = Session::ask(&*state.sessions, one.node_key, &question).await;
@@ -51,6 +51,6 @@ pub(super) async fn restart(
         }
         Some(Ok(_)) => Ok(Json(InstanceRestarted { instance: name, node: one.node.to_string() })),
         Some(Err(error)) => Err(unanswered(&error).hint("versions before 0.10 restart whole services only").into()),
-        None => Err(unanswered(&"it gave no answer").into()),
+        None => Err(unanswered(&"no response").into()),
     }
 }

@@ -1,7 +1,7 @@
-//! Jobs that users submit: taken, shown, cancelled and deleted. Wiring.
+//! Job and queue routes: submit, show, cancel and delete. Wiring.
 //!
-//! The engine checks a job and says what a node needs in order to run it; the ledger has it from then on. Whoever asks about
-//! jobs asks the ledger's leader, so that a job is found as soon as it was submitted.
+//! The engine validates a job and prepares what a node needs to run it; from then on the ledger owns the job. Queries
+//! go to the ledger's leader, so that a job is visible as soon as it is submitted.
 
 use std::time::Duration;
 
@@ -38,19 +38,19 @@ use super::wire::jobs::{Job, JobDeleted, JobWait, Jobs, NewJob, Queue, QueueChan
 use super::wire::{ImageRef, NewFile};
 use super::{ApiState, Ending};
 
-/// How many jobs are listed if nobody says otherwise.
+/// Default number of jobs listed.
 const LIMIT_DEFAULT: u32 = 50;
 
-/// The header with the number of the last change.
+/// The header that carries the sequence number of the last change.
 pub(super) const CHANGED_HEADER: &str = "narun-changed";
 
-/// Longest text for `owner`, `request_id`, and each key and value of `metadata`.
+/// Maximum length of `owner`, `request_id`, and each key and value of `metadata`.
 const TEXT_LEN_MAX: usize = 256;
 
-/// Most pairs in `metadata`.
+/// Maximum number of pairs in `metadata`.
 const METADATA_MAX: usize = 32;
 
-/// Longest command line in a list: a screen is not wider.
+/// Maximum length of a command line in a list. No screen is wider.
 const COMMAND_LEN_MAX: usize = 1_000;
 
 /// `POST /v1/jobs`
@@ -91,7 +91,7 @@ async fn submitted(state: &ApiState, task: NewTask) -> Result<Json<Submitted>, A
     let (own, body) = (task.id, task.body.clone());
     match state.submits.submit(&*state.ledger, task).await {
         Ok(id) if id != own && spec_of(&find(state, &id.to_string()).await?.new.body)? != spec_of(&body)? => {
-            let text = format!("the job `{id}` has the same `request_id`, and is another one");
+            let text = format!("`request_id` was already used for job `{id}`, with a different specification");
             Err(Refusal::new(RefusalCode::Conflict, text).into())
         }
         Ok(id) => Ok(Json(Submitted { job_id: id.to_string() })),
@@ -99,7 +99,7 @@ async fn submitted(state: &ApiState, task: NewTask) -> Result<Json<Submitted>, A
     }
 }
 
-/// Fetches what a job runs, should another node have it. Gives the job's identifier.
+/// Fetches the job's blobs that this node lacks, and returns the job's ID.
 async fn with_blobs_here(state: &ApiState, task: Task) -> Result<RunId, Refusal> {
     for blob in &task.new.blobs {
         if state.blobs.size(blob.hash).await?.is_none() {
@@ -112,7 +112,7 @@ async fn with_blobs_here(state: &ApiState, task: Task) -> Result<RunId, Refusal>
     Ok(task.run.id)
 }
 
-/// `GET /v1/jobs/{id}/spec`: what was submitted
+/// `GET /v1/jobs/{id}/spec`: the job as it was submitted
 pub(super) async fn spec(State(state): State<ApiState>, Path(id): Path<String>) -> Result<Json<NewJob>, ApiError> {
     let task = find(&state, &id).await?;
     let (revision, spec) = (revision_of(&task.new.body)?, spec_of(&task.new.body)?);
@@ -144,14 +144,14 @@ pub(super) async fn spec(State(state): State<ApiState>, Path(id): Path<String>) 
 }
 
 fn unreadable() -> Refusal {
-    Refusal::new(RefusalCode::Unavailable, "this version of narun cannot read what the job runs")
+    Refusal::new(RefusalCode::Unavailable, "this version of narun cannot read the job's specification")
 }
 
 fn revision_of(body: &TaskBody) -> Result<Revision, Refusal> {
     minicbor::decode(&body.0).map_err(|_| unreadable())
 }
 
-/// What a job runs.
+/// Decodes a job's specification.
 pub(super) fn spec_of(body: &TaskBody) -> Result<ServiceSpec, Refusal> {
     ServiceSpec::from_stored(&revision_of(body)?.spec).map_err(|_| unreadable())
 }
@@ -166,14 +166,14 @@ fn check_texts(asked: &NewJob) -> Result<(), Refusal> {
     for (name, text) in texts {
         if text.len() > TEXT_LEN_MAX {
             return Err(invalid(format!(
-                "a text of `{name}` has {} bytes, at most {TEXT_LEN_MAX} are taken",
+                "a value of `{name}` is {} bytes long: the limit is {TEXT_LEN_MAX}",
                 text.len()
             )));
         }
     }
     if asked.metadata.len() > METADATA_MAX {
         return Err(invalid(format!(
-            "`metadata` has {} pairs, at most {METADATA_MAX} are taken",
+            "`metadata` has {} pairs: the limit is {METADATA_MAX}",
             asked.metadata.len()
         )));
     }
@@ -186,7 +186,7 @@ pub(super) async fn list(State(state): State<ApiState>, Params(asked): Params<Jo
     let mut page = page(&state, query.clone()).await?;
     if let Some(since) = asked.changed_after.filter(|_| page.tasks.is_empty() && asked.timeout_ms > 0) {
         let question = Question::Await { watched: Watched::All, since: since.max(page.changed) };
-        // Whatever the answer is, the jobs are shown as they are now.
+        // The jobs are read again regardless of the response.
         drop(state.ledger.ask_within(question, Duration::from_millis(asked.timeout_ms)).await);
         page = self::page(&state, query).await?;
     }
@@ -213,12 +213,12 @@ fn query_of(asked: &Jobs) -> Result<TaskQuery, Refusal> {
     let state = |word: &str| {
         TaskState::ALL.into_iter().find(|state| state.word() == word).ok_or_else(|| {
             let all: Vec<String> = TaskState::ALL.iter().map(|state| format!("`{}`", state.word())).collect();
-            invalid(format!("`{word}` is no state of a job: there are {}", all.join(", ")))
+            invalid(format!("invalid job state `{word}`: expected one of {}", all.join(", ")))
         })
     };
     let pair = |text: &str| {
         let (key, value) =
-            text.split_once('=').ok_or_else(|| invalid(format!("`{text}` is no `KEY=VALUE` of `metadata`")))?;
+            text.split_once('=').ok_or_else(|| invalid(format!("invalid `metadata` filter `{text}`: expected `KEY=VALUE`")))?;
         Ok::<_, Refusal>((key.to_owned(), value.to_owned()))
     };
     fn parts(text: &Option<String>) -> impl Iterator<Item = &str> {
@@ -239,27 +239,27 @@ fn query_of(asked: &Jobs) -> Result<TaskQuery, Refusal> {
 async fn page(state: &ApiState, query: TaskQuery) -> Result<crate::ledger::task::TaskPage, Refusal> {
     match state.ledger.ask(Question::Tasks(query)).await {
         Answer::Tasks(page) => Ok(page),
-        answer => Err(refused(state, &answer, "jobs cannot be looked up").await),
+        answer => Err(refused(state, &answer, "cannot look up jobs").await),
     }
 }
 
-/// The job whose identifier begins with these digits.
+/// Finds the job with this ID prefix.
 pub(super) async fn find(state: &ApiState, digits: &str) -> Result<Task, Refusal> {
     let digits = digits.trim().to_ascii_lowercase();
     if digits.is_empty() || digits.len() > 32 || !digits.bytes().all(|digit| digit.is_ascii_hexdigit()) {
-        return Err(invalid(format!("`{digits}` is no job: its identifier has up to 32 hexadecimal digits"))
-            .hint("`narun job list` shows them"));
+        return Err(invalid(format!("invalid job ID `{digits}`: expected up to 32 hexadecimal digits"))
+            .hint("`narun job list` lists the jobs"));
     }
     let query = TaskQuery { id: Some(digits.clone()), limit: 2, ..TaskQuery::default() };
     let mut found = page(state, query).await?.tasks;
     match (found.pop(), found.pop()) {
         (Some(task), None) => Ok(task),
         (Some(_), Some(_)) => {
-            Err(Refusal::new(RefusalCode::Conflict, format!("several jobs begin with `{digits}`"))
+            Err(Refusal::new(RefusalCode::Conflict, format!("several job IDs start with `{digits}`"))
                 .hint("give more digits"))
         }
         (None, _) => Err(Refusal::new(RefusalCode::NotFound, format!("no job `{digits}`"))
-            .hint("`narun job list` shows all that are kept")),
+            .hint("`narun job list` lists the retained jobs")),
     }
 }
 
@@ -271,14 +271,14 @@ pub(super) async fn info(State(state): State<ApiState>, Path(id): Path<String>) 
     Ok(Json(Job { waits_for, argv, ..job_of(&state.node.view(), &task) }))
 }
 
-/// What a job runs, word by word.
+/// A job's command and arguments.
 fn words_of(body: &TaskBody) -> Result<Vec<String>, Refusal> {
     let (revision, spec) = (revision_of(body)?, spec_of(body)?);
     let program = revision.images.first().map(|image| image.file_name.clone());
     Ok(spec.command.into_iter().chain(program).chain(spec.args).collect())
 }
 
-/// What a job waits for, for people.
+/// Describes what a queued job is waiting for.
 pub(super) async fn waits_for(state: &ApiState, task: &Task) -> Option<String> {
     if task.state() != TaskState::Queued {
         return None;
@@ -286,24 +286,24 @@ pub(super) async fn waits_for(state: &ApiState, task: &Task) -> Option<String> {
     let queue = task.new.queue.as_str();
     let is_paused = all_queues(state).await.is_ok_and(|all| all.iter().any(|one| one.queue == queue && one.paused));
     if is_paused {
-        return Some(format!("the queue `{queue}` is paused"));
+        return Some(format!("the queue `{queue}`, which is paused"));
     }
     if let Some(pin) = task.pin {
         let view = state.node.view();
         let node = view.nodes.iter().find(|node| node.key == pin.node);
         let trouble = match node {
-            Some(node) if node.status != NodeStatus::Alive => format!(", and which is {}", node.status.word()),
+            Some(node) if node.status != NodeStatus::Alive => format!(" and is {}", node.status.word()),
             Some(node) => {
-                node.drain.as_ref().map(|drain| format!(", and which is {}", drain.word())).unwrap_or_default()
+                node.drain.as_ref().map(|drain| format!(" and is {}", drain.word())).unwrap_or_default()
             }
-            None => ", and which is no member any more".to_owned(),
+            None => " but is no longer a member".to_owned(),
         };
-        return Some(format!("the node `{}`, where its workspace is{trouble}", name_of(&view, &pin.node)));
+        return Some(format!("node `{}`, which holds its workspace{trouble}", name_of(&view, &pin.node)));
     }
     match state.node.request(Request::WhyWaits(task.new.body.clone())).await {
         Ok(effect::Response::Waits(Some(why))) => Some(format!("a node that can run it: {why}")),
         _ if task.run.attempt > 0 => Some("the next attempt".to_owned()),
-        _ => Some("a free place on a node".to_owned()),
+        _ => Some("free capacity on a node".to_owned()),
     }
 }
 
@@ -319,7 +319,7 @@ pub(super) async fn wait(
     if !is_news {
         let question = Question::Await { watched: Watched::One(task.run.id), since: asked.since };
         let changed = state.ledger.ask_within(question, Duration::from_millis(asked.timeout_ms));
-        // Whatever the answer is, the job is shown as it is now.
+        // The job is read again regardless of the response.
         if ending.run_until_cancelled(changed).await.is_some() {
             let task = find(&state, &id).await?;
             return Ok(Json(job_of(&state.node.view(), &task)));
@@ -336,7 +336,7 @@ pub(super) async fn cancel(State(state): State<ApiState>, Path(id): Path<String>
     Ok(Json(job_of(&state.node.view(), &task)))
 }
 
-/// `POST /v1/jobs/{id}/retry`: submits it once more
+/// `POST /v1/jobs/{id}/retry`: resubmits the job
 pub(super) async fn retry(
     State(state): State<ApiState>,
     Extension(access): Extension<Access>,
@@ -352,7 +352,7 @@ pub(super) async fn retry(
 pub(super) fn random() -> Result<[u8; 16], Refusal> {
     let mut bytes = [0; 16];
     getrandom::fill(&mut bytes).map_err(|error| {
-        Refusal::new(RefusalCode::Unavailable, format!("the system gives no random bytes for an identifier: {error}"))
+        Refusal::new(RefusalCode::Unavailable, format!("cannot generate a random ID: {error}"))
     })?;
     Ok(bytes)
 }
@@ -371,9 +371,9 @@ pub(super) async fn delete(
     };
     let job_id = task.run.id.to_string();
     if task.run.end.is_none() {
-        let text = format!("the job `{job_id}` is {}", task.state().word());
+        let text = format!("job `{job_id}` is {}", task.state().word());
         return Err(Refusal::new(RefusalCode::Conflict, text)
-            .hint(format!("`narun job cancel {job_id}` ends it"))
+            .hint(format!("`narun job cancel {job_id}` cancels it"))
             .into());
     }
     propose(&state, Command::Discard { task: task.run.id }, "the job was not deleted").await?;
@@ -388,7 +388,7 @@ pub(super) async fn queues(State(state): State<ApiState>) -> Result<Json<Vec<Que
 async fn all_queues(state: &ApiState) -> Result<Vec<Queue>, Refusal> {
     let queues = match state.ledger.ask(Question::Queues).await {
         Answer::Queues(queues) => queues,
-        answer => return Err(refused(state, &answer, "queues cannot be looked up").await),
+        answer => return Err(refused(state, &answer, "cannot look up queues").await),
     };
     let queue = |counts: crate::ledger::task::QueueCounts| Queue {
         queue: counts.name.to_string(),
@@ -425,7 +425,7 @@ pub(super) async fn change_queue(
     changed.map(Json).ok_or_else(|| Refusal::new(RefusalCode::NotFound, format!("no queue `{name}`")).into())
 }
 
-/// Gives the ledger a command that may be given twice.
+/// Proposes an idempotent command to the ledger, retrying while the outcome is unknown.
 pub(super) async fn propose(state: &ApiState, command: Command, failed: &str) -> Result<(), Refusal> {
     let mut answer = Answer::Unknown;
     for _ in 0..TURNS {
@@ -443,8 +443,8 @@ pub(super) async fn propose(state: &ApiState, command: Command, failed: &str) ->
 pub(super) async fn refused(state: &ApiState, answer: &Answer, failed: &str) -> Refusal {
     match answer {
         Answer::Applied { reply: Reply::Refused(CommandError::Full), .. } => {
-            Refusal::new(RefusalCode::Limit, format!("{failed}: the ledger has no room for more jobs or queues"))
-                .hint("`narun queue set --keep` says how many ended jobs are kept")
+            Refusal::new(RefusalCode::Limit, format!("{failed}: the ledger has reached its limit of jobs or queues"))
+                .hint("`narun queue set --keep` sets how many finished jobs are kept")
         }
         Answer::Applied { reply: Reply::Refused(error), .. } => {
             Refusal::new(RefusalCode::Conflict, format!("{failed}: {error}"))
@@ -456,7 +456,7 @@ pub(super) async fn refused(state: &ApiState, answer: &Answer, failed: &str) -> 
     }
 }
 
-/// A job as users see it.
+/// Converts a job to its wire form.
 pub(super) fn job_of(view: &View, task: &Task) -> Job {
     let run = &task.run;
     let revision = minicbor::decode::<Revision>(&task.new.body.0).ok();
@@ -492,7 +492,7 @@ pub(super) fn job_of(view: &View, task: &Task) -> Job {
     }
 }
 
-/// What a step of a workflow runs: its command, or the first line of its script that does something.
+/// The command of a workflow step, or the first line of its script that is neither blank nor a comment.
 fn of_step(spec: &ServiceSpec) -> Option<Vec<String>> {
     let is_step = spec.command.as_deref() == Some(STEP_PROGRAM) && spec.args.first()? == STEP_COMMAND;
     let recipe = spec.args.get(1).filter(|_| is_step)?;
@@ -504,7 +504,7 @@ fn of_step(spec: &ServiceSpec) -> Option<Vec<String>> {
     Some(lines.next().into_iter().map(str::to_owned).collect())
 }
 
-/// A command line for people, cut to a screen's length.
+/// A command line for display, truncated to `COMMAND_LEN_MAX`.
 fn command_of(spec: &ServiceSpec, images: &[Image]) -> String {
     let step = of_step(spec);
     if let Some([line]) = step.as_deref() {

@@ -1,4 +1,4 @@
-//! Who votes in the ledger, who leads, and whether cron specs are fired with that. Wiring; the judgement is pure.
+//! The ledger's status: its voters, its leader, and whether cron specs can fire. Wiring; the evaluation is pure.
 
 use std::time::Duration;
 
@@ -12,8 +12,9 @@ use crate::node::engine::view::{NodeStatus, View};
 use super::ApiState;
 use super::wire::cron::{Ledger, Voter};
 
-/// How long a node that hears no leader asks others how the ledger stands: a little longer than those are asked who know no more than itself. Whoever
-/// looks at the cluster waits for it, and it is the more needed the less of the cluster answers.
+/// How long a node without a leader waits for other nodes to report the ledger's status. It is slightly longer than the
+/// time spent on nodes that know no more than this one, and short because `narun status` waits for it, most often when
+/// much of the cluster is down.
 const ASK_WITHIN: Duration = Duration::from_millis(1_500);
 
 /// `GET /v1/ledger`
@@ -21,8 +22,8 @@ pub(super) async fn standing(State(state): State<ApiState>) -> Json<Ledger> {
     Json(ledger(&state).await)
 }
 
-/// How the ledger stands: from here where this node is in the group and hears its leader, else from whoever does. One that votes no more is not
-/// told so, and would take the voters of its time for those of today.
+/// The ledger's status: the local one if this node is in the group and has a leader, otherwise that of a node that
+/// does. A former voter is not notified of its removal, and would report an outdated voter set.
 pub(super) async fn ledger(state: &ApiState) -> Ledger {
     let own = state.ledger.standing();
     let standing = if own.leader.is_none() {
@@ -36,7 +37,7 @@ pub(super) async fn ledger(state: &ApiState) -> Ledger {
     judge(&state.node.view(), &standing)
 }
 
-/// What follows from who votes, who leads and who is in reach.
+/// Derives the status from the voters, the leader and their reachability.
 fn judge(view: &View, standing: &LedgerStatus) -> Ledger {
     let voters: Vec<Voter> = standing.voters.iter().map(|key| voter(view, key)).collect();
     let is_in_reach =
@@ -44,11 +45,11 @@ fn judge(view: &View, standing: &LedgerStatus) -> Ledger {
     let number = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
     let (quorum, in_reach) = (number(voters.len() / 2 + 1), number(voters.iter().filter(is_in_reach).count()));
     let why = if voters.is_empty() {
-        Some("no voter of the ledger has answered this node".to_owned())
+        Some("no ledger voter has responded to this node".to_owned())
     } else if in_reach < quorum {
-        Some(format!("{in_reach} of {} voters are in reach, and {quorum} are needed", voters.len()))
+        Some(format!("{in_reach} of {} voters are reachable, but the quorum is {quorum}", voters.len()))
     } else if standing.leader.is_none() {
-        Some("no voter leads at the moment: they are electing one, or do not reach one another".to_owned())
+        Some("the ledger has no leader: the voters are electing one, or cannot reach each other".to_owned())
     } else {
         None
     };
@@ -72,7 +73,7 @@ fn voter(view: &View, key: &NodeKey) -> Voter {
     Voter { node: name_of(view, key), status: status.to_owned() }
 }
 
-/// A node as people call it; of one that is no member any more, the first digits of its key.
+/// A node's name or, for a former member, a prefix of its key.
 pub(super) fn name_of(view: &View, key: &NodeKey) -> String {
     let found = view.nodes.iter().find(|node| node.key == *key);
     found.map_or_else(|| key.short(), |node| node.name.to_string())
@@ -105,10 +106,10 @@ mod tests {
         assert_eq!((well.quorum, well.in_reach, well.fires, well.leader.as_deref()), (2, 2, true, Some("n3")));
         assert_eq!(well.voters[1], Voter { node: "n2".into(), status: "down".into() });
         for (found, why) in [
-            (judged(b"123", None), "no voter leads"),
-            (judged(b"12x", Some(b'1')), "1 of 3 voters are in reach, and 2 are needed"),
-            (judged(b"2", Some(b'2')), "0 of 1 voters are in reach, and 1 are needed"),
-            (judged(b"", None), "no voter of the ledger has answered"),
+            (judged(b"123", None), "has no leader"),
+            (judged(b"12x", Some(b'1')), "1 of 3 voters are reachable, but the quorum is 2"),
+            (judged(b"2", Some(b'2')), "0 of 1 voters are reachable, but the quorum is 1"),
+            (judged(b"", None), "no ledger voter has responded"),
         ] {
             assert!(!found.fires && found.why.as_deref().is_some_and(|told| told.contains(why)), "{found:?}");
         }

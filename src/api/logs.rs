@@ -1,4 +1,4 @@
-//! Lines of output from all nodes, as a stream of JSON lines. Wiring.
+//! Log lines from all nodes, as a stream of JSON lines. Wiring.
 
 use axum::Extension;
 use axum::extract::State;
@@ -19,13 +19,13 @@ use super::stream::{Form, Piece};
 use super::wire::{self, LogEvent, LogLine};
 use super::{ApiState, Ending};
 
-/// Longest text to look for: a line is not longer.
+/// Maximum length of a search string. No line is longer.
 const GREP_LEN_MAX: usize = 64 * 1024;
 
-/// How much earlier a caller who comes back begins: lines of several nodes do not come in the exact order of their times.
+/// How far back a resumed stream starts, because lines from several nodes do not arrive in exact time order.
 const MARGIN_NS: u64 = 2_000_000_000;
 
-/// `GET /v1/logs`: the last of all is `end`
+/// `GET /v1/logs`: the last event is `end`
 pub(super) async fn query(
     State(state): State<ApiState>,
     Extension(Ending(ending)): Extension<Ending>,
@@ -34,15 +34,15 @@ pub(super) async fn query(
 ) -> Result<Response, ApiError> {
     let mut query = query_of(&asked)?;
     if let Some(last) = &form.last {
-        let last: u64 = last.parse().map_err(|_| invalid(format!("`{last}` is no identifier of a line")))?;
+        let last: u64 = last.parse().map_err(|_| invalid(format!("invalid log line ID `{last}`")))?;
         (query.since_ns, query.tail) = (Some(last.saturating_sub(MARGIN_NS)), None);
     }
     let unknown = query.service.clone().or_else(|| query.instance.as_ref().map(|instance| instance.service.clone()));
     let unknown =
         unknown.filter(|name| state.node.view().service(name.as_str()).is_none() && job_digits(name).is_none());
-    // Logs outlive their service: this is worth a word and no refusal.
+    // Logs outlive their service, so an unknown service gets a notice and not an error.
     let notice = unknown.map(|name| LogEvent::Notice {
-        message: format!("no service `{name}` in the catalog; showing what is kept of its output"),
+        message: format!("no service `{name}` in the catalog; showing its retained output"),
     });
     // Following a run ends with the run.
     let followed = Some(query.clone()).filter(|query| query.follow && query.run.is_some());
@@ -77,20 +77,20 @@ fn ns_of(timestamp: &str) -> Option<u64> {
 fn query_of(asked: &wire::Logs) -> Result<LogQuery, Refusal> {
     let instance = asked.instance.as_deref().map(|text| {
         parse_instance(text)
-            .ok_or_else(|| invalid(format!("`{text}` is no instance: one is named `<service>-<index>`")))
+            .ok_or_else(|| invalid(format!("invalid instance name `{text}`: expected `<service>-<index>`")))
     });
     let stream = asked.stream.as_deref().map(|word| {
-        Stream::of_word(word).ok_or_else(|| invalid(format!("`{word}` is no stream: `stdout`, `stderr` or `narun`")))
+        Stream::of_word(word).ok_or_else(|| invalid(format!("invalid stream `{word}`: expected `stdout`, `stderr` or `narun`")))
     });
     let run = asked.run.as_deref().map(|digits| match digits {
-        "" => Err(invalid("a run is named by the first digits of its identifier, or all of them")),
+        "" => Err(invalid("the run ID is empty: expected an ID or a prefix of one")),
         _ if digits.len() <= 32 && digits.bytes().all(|digit| digit.is_ascii_hexdigit()) => {
             Ok(digits.to_ascii_lowercase())
         }
-        _ => Err(invalid(format!("`{digits}` is no run: its identifier has hexadecimal digits, 32 at most"))),
+        _ => Err(invalid(format!("invalid run ID `{digits}`: expected up to 32 hexadecimal digits"))),
     });
     if asked.grep.as_ref().is_some_and(|text| text.len() > GREP_LEN_MAX) {
-        return Err(invalid(format!("the text to look for has more than {GREP_LEN_MAX} bytes")));
+        return Err(invalid(format!("the search string is too long: the limit is {GREP_LEN_MAX} bytes")));
     }
     Ok(LogQuery {
         service: asked.app.as_deref().map(ServiceName::new).transpose().map_err(invalid)?,
@@ -106,7 +106,7 @@ fn query_of(asked: &wire::Logs) -> Result<LogQuery, Refusal> {
     })
 }
 
-/// What a caller sees of an item; positions are between nodes.
+/// Converts an item to its wire form. Positions are used only between nodes.
 fn event_of(item: LogItem) -> Option<LogEvent> {
     match item {
         LogItem::Line(record) => Some(LogEvent::Line(line_of(record))),
@@ -114,7 +114,7 @@ fn event_of(item: LogItem) -> Option<LogEvent> {
             Some(LogEvent::Missed { node_id: node.to_string(), instance_id: instance.to_string(), lines })
         }
         LogItem::Notice(message) => Some(LogEvent::Notice { message }),
-        // The rest of it comes in another line.
+        // The remainder follows in a later line.
         LogItem::Piece(record) => Some(LogEvent::Line(line_of(record))),
         LogItem::Live => Some(LogEvent::Live),
         LogItem::Position(..) => None,

@@ -1,7 +1,8 @@
-//! What Prometheus reads: this node's instances, runs and network, and how the cluster stands. Wiring.
+//! Prometheus metrics for this node's instances, runs and network, and for the cluster. Wiring.
 //!
-//! What a node does itself is told by that node alone, so that sums over all nodes are right. What is known everywhere, such as how many instances
-//! a service wants, is told by every node: `max` takes one of them. Labels are names of services, schedules, queues and nodes, which are limited.
+//! A node reports only its own activity, so sums over all nodes are correct. Cluster-wide values, such as a service's
+//! desired instances, are reported by every node; aggregate them with `max`. Label values are names of services,
+//! schedules, queues and nodes, so their cardinality is bounded.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
@@ -34,28 +35,28 @@ use super::ApiState;
 use super::wait::counts;
 use super::wire::events::Event;
 
-/// How long the ledger may take: whoever scrapes waits for it.
+/// Timeout of a ledger query. It is short because the scraper waits for it.
 const LEDGER_WITHIN: Duration = Duration::from_secs(1);
 
-/// How late runs begin, in seconds.
+/// Histogram buckets for the start delay of runs, in seconds.
 const DELAYS: [f64; 9] = [0.01, 0.05, 0.1, 0.5, 1.0, 5.0, 15.0, 60.0, 300.0];
 
 type Labels = Vec<(&'static str, String)>;
 type Totals = Family<Labels, Counter<u64>>;
 
-/// What has happened since somebody read the metrics first.
+/// The counters that persist between scrapes.
 pub struct Metrics {
-    /// When counting began. What happened before was counted by the process before this one.
+    /// When counting started. Earlier events were counted by the previous process.
     began: Wall,
-    /// The log index up to which the ledger was read. Held while it is read, so that nothing counts twice.
+    /// The log index up to which the ledger has been read. Locked while reading, so that nothing is counted twice.
     known: tokio::sync::Mutex<u64>,
     runs: Totals,
     jobs: Totals,
     slots: Totals,
     delays: Family<Labels, Histogram>,
-    /// How often instances have ended for want of memory, by service and name.
+    /// Out-of-memory exits by service and instance.
     kills: Mutex<BTreeMap<(ServiceName, String), u64>>,
-    /// The schedules that are counted, and when a run of each has succeeded last, in seconds since 1970.
+    /// The schedules that have metrics, each with the Unix time of its last successful run.
     schedules: Mutex<BTreeMap<ServiceName, Option<f64>>>,
 }
 
@@ -77,7 +78,7 @@ impl Default for Metrics {
     }
 }
 
-/// `GET /metrics`, in OpenMetrics
+/// `GET /metrics`, in OpenMetrics or the Prometheus text format
 pub(super) async fn scrape(State(state): State<ApiState>, headers: HeaderMap) -> impl IntoResponse {
     let view = state.node.view();
     state.metrics.count(&state, &view).await;
@@ -94,7 +95,7 @@ pub(super) async fn scrape(State(state): State<ApiState>, headers: HeaderMap) ->
     }
 }
 
-/// The older form, which people and simple programs ask for: there a counter has the name of its samples.
+/// Converts OpenMetrics to the older Prometheus text format, in which a counter is named like its samples.
 fn as_plain(text: &str) -> String {
     let counters: BTreeSet<&str> =
         text.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.strip_suffix(" counter")).collect();
@@ -130,7 +131,7 @@ fn text(
     text
 }
 
-#[expect(clippy::cast_precision_loss, reason = "no count is that great")]
+#[expect(clippy::cast_precision_loss, reason = "no count is that large")]
 fn float(number: impl TryInto<u64>) -> f64 {
     number.try_into().unwrap_or_default() as f64
 }
@@ -154,18 +155,18 @@ fn counter(registry: &mut Registry, name: &str, help: &str, rows: impl IntoItera
 fn of_cluster(registry: &mut Registry, state: &ApiState, view: &View, problems: usize) {
     let version = ("version", env!("CARGO_PKG_VERSION").to_owned());
     let name = ("node", view.me.name.as_ref().map(ToString::to_string).unwrap_or_default());
-    gauge(registry, "node_info", "The node that answers", [(vec![version, name], 1.0)]);
+    gauge(registry, "node_info", "Name and version of this node", [(vec![version, name], 1.0)]);
     let mut nodes: BTreeMap<&str, u64> = ["alive", "suspect", "down"].map(|word| (word, 0)).into();
     view.nodes.iter().for_each(|node| *nodes.entry(node.status.word()).or_default() += 1);
     let nodes = nodes.into_iter().map(|(status, count)| (vec![("status", status.to_owned())], float(count)));
-    gauge(registry, "nodes", "Members, as this node sees them", nodes);
-    gauge(registry, "problems", "What `narun status` names", [(vec![], float(problems))]);
+    gauge(registry, "nodes", "Number of members by status, as seen by this node", nodes);
+    gauge(registry, "problems", "Number of problems in `narun status`", [(vec![], float(problems))]);
     let traffic = state.blobs.traffic();
-    counter(registry, "blob_sent_bytes", "Binaries and files sent to members", [(vec![], float(traffic.sent))]);
+    counter(registry, "blob_sent_bytes", "Bytes of blobs sent to members", [(vec![], float(traffic.sent))]);
     counter(
         registry,
         "blob_received_bytes",
-        "Binaries and files received from members",
+        "Bytes of blobs received from members",
         [(vec![], float(traffic.received))],
     );
 
@@ -178,34 +179,34 @@ fn of_cluster(registry: &mut Registry, state: &ApiState, view: &View, problems: 
         service.wanted.iter().map(|wanted| u64::from(wanted.desired)).sum()
     };
     let rows = view.services.iter().map(|service| (of(&service.name), float(desired(service))));
-    gauge(registry, "service_instances_desired", "Instances that a service wants", rows);
+    gauge(registry, "service_instances_desired", "Number of desired instances of a service", rows);
     let rows = view
         .services
         .iter()
         .map(|service| (of(&service.name), float(ready.get(&service.name).copied().unwrap_or_default())));
-    gauge(registry, "service_instances_ready", "Instances that do their work", rows);
+    gauge(registry, "service_instances_ready", "Number of ready instances of a service", rows);
 
     let standing = state.ledger.standing();
     let leads = standing.leader == Some(view.me.key);
-    gauge(registry, "ledger_leads", "1 where this node leads the ledger", [(vec![], f64::from(u8::from(leads)))]);
+    gauge(registry, "ledger_leads", "1 if this node leads the ledger", [(vec![], f64::from(u8::from(leads)))]);
     let has_leader = standing.leader.is_some();
     let rows = (!standing.voters.is_empty()).then_some((vec![], f64::from(u8::from(has_leader))));
     gauge(
         registry,
         "ledger_has_leader",
-        "1 where this voter knows a leader: without one, no slot is fired and no job taken",
+        "1 if this voter knows a leader; without one, no slot fires and no job is accepted",
         rows,
     );
     let events =
         state.network.counted().into_iter().map(|(name, count)| (vec![("event", name.to_owned())], float(count)));
-    counter(registry, "network_events", "What the network has refused, dropped or lost", events);
+    counter(registry, "network_events", "Connections and messages refused, dropped or lost", events);
     if let Some((cpu, memory)) = own_usage() {
-        counter(registry, "node_cpu_seconds", "Processor time of the node's own process", [(vec![], cpu)]);
-        gauge(registry, "node_memory_bytes", "Its memory", [(vec![], memory)]);
+        counter(registry, "node_cpu_seconds", "CPU time of the node process", [(vec![], cpu)]);
+        gauge(registry, "node_memory_bytes", "Resident memory of the node process", [(vec![], memory)]);
     }
 }
 
-/// Processor time in seconds and memory in bytes of this process (proc_pid_stat(5)).
+/// This process's CPU time in seconds and resident memory in bytes (proc_pid_stat(5)).
 fn own_usage() -> Option<(f64, f64)> {
     let stat = std::fs::read_to_string("/proc/self/stat").ok()?;
     let fields: Vec<&str> = stat.rsplit_once(')')?.1.split_whitespace().collect();
@@ -222,7 +223,7 @@ fn of_queues(registry: &mut Registry, queues: &[QueueCounts]) {
             |word: &str, count| (vec![("queue", queue.name.to_string()), ("state", word.to_owned())], float(count));
         [row("queued", queue.queued), row("running", queue.running)]
     });
-    gauge(registry, "queue_jobs", "Jobs that wait and that run", rows);
+    gauge(registry, "queue_jobs", "Number of queued and running jobs", rows);
 }
 
 fn of_instances(registry: &mut Registry, view: &View, used: &[(InstanceId, Usage)]) {
@@ -232,47 +233,47 @@ fn of_instances(registry: &mut Registry, view: &View, used: &[(InstanceId, Usage
     };
     let rows =
         own.iter().map(|one| (of(&one.service, one.index), f64::from(u8::from(one.state == InstanceState::Running))));
-    gauge(registry, "instance_up", "1 where an instance of this node runs", rows);
+    gauge(registry, "instance_up", "1 if an instance on this node is running", rows);
     let rows = own.iter().map(|one| (of(&one.service, one.index), f64::from(one.restarts)));
-    counter(registry, "instance_restarts", "How often it was started again after it had ended by itself", rows);
+    counter(registry, "instance_restarts", "Restarts of an instance after it exited", rows);
     let rows = |value: fn(&Usage) -> Option<f64>| {
         used.iter().filter_map(|(id, usage)| Some((of(&id.service, id.index), value(usage)?))).collect::<Vec<_>>()
     };
     gauge(
         registry,
         "instance_memory_bytes",
-        "Memory of an instance with all its descendants",
+        "Memory of an instance and its child processes",
         rows(|usage| usage.memory.map(float)),
     );
     let cpu = rows(|usage| usage.cpu_us.map(|micros| float(micros) / 1e6));
-    counter(registry, "instance_cpu_seconds", "Its processor time since its last start", cpu);
+    counter(registry, "instance_cpu_seconds", "CPU time of an instance since its last start", cpu);
 }
 
 impl Metrics {
     fn register(&self, registry: &mut Registry) {
-        registry.register("schedule_runs", "Runs that were over on this node, by how", self.runs.clone());
+        registry.register("schedule_runs", "Cron runs finished on this node, by state", self.runs.clone());
         registry.register(
             "schedule_delay_seconds",
-            "How long after its due time a run began on this node",
+            "Delay between the due time and the start of a run on this node",
             self.delays.clone(),
         );
         registry.register(
             "schedule_slots_passed",
-            "Slots without a run, told by the node that leads the ledger",
+            "Slots without a run, reported by the ledger's leader",
             self.slots.clone(),
         );
-        registry.register("jobs", "Jobs that were over on this node, by how", self.jobs.clone());
+        registry.register("jobs", "Jobs finished on this node, by state", self.jobs.clone());
         let kills = self.kills.lock().unwrap_or_else(PoisonError::into_inner).clone();
         let rows = kills.into_iter().map(|((service, instance), count)| {
             (vec![("service", service.to_string()), ("narun_instance", instance)], float(count))
         });
-        counter(registry, "instance_out_of_memory", "How often an instance has ended for want of memory", rows);
+        counter(registry, "instance_out_of_memory", "Out-of-memory exits of an instance", rows);
         let schedules = self.schedules.lock().unwrap_or_else(PoisonError::into_inner).clone();
         let rows = schedules.into_iter().filter_map(|(name, at)| Some((vec![("schedule", name.to_string())], at?)));
-        gauge(registry, "schedule_last_success_timestamp_seconds", "When a run on this node has succeeded last", rows);
+        gauge(registry, "schedule_last_success_timestamp_seconds", "Time of the last successful run on this node", rows);
     }
 
-    /// Takes up what has happened since the last time.
+    /// Counts the ledger's events since the last scrape.
     async fn count(&self, state: &ApiState, view: &View) {
         let mut known = self.known.lock().await;
         let leads = state.ledger.standing().leader == Some(view.me.key);
@@ -339,7 +340,7 @@ impl Metrics {
         }
     }
 
-    /// Takes up what has happened to the instances of this node.
+    /// Counts the out-of-memory exits of this node's instances.
     pub(super) fn count_kills(&self, view: &View, events: &[Event]) {
         let me = view.me.name.as_ref().map(|name| name.as_str());
         let killed =
@@ -352,7 +353,7 @@ impl Metrics {
         }
     }
 
-    /// Deleted schedules are not told any more: their names may be as many as the days.
+    /// Drops the metrics of deleted services and schedules, so that label cardinality stays bounded.
     fn forget_deleted(&self, view: &View) {
         let mut kills = self.kills.lock().unwrap_or_else(PoisonError::into_inner);
         kills.retain(|(service, _), _| view.service(service.as_str()).is_some());

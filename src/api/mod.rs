@@ -1,10 +1,11 @@
-//! HTTP/1.1 and JSON, over the local socket and by HTTPS: what the CLI, and every program, speaks with a node. Wiring.
+//! The API: HTTP/1.1 and JSON, over the local socket and over HTTPS. The CLI and all other clients use it. Wiring.
 //!
-//! `routes` has all resources with what one needs to use them, `access` checks that, and `door` lets other hosts in. One file a resource. Reading is answered from the node's view, changing goes through the node's handle; nothing is decided
-//! here beyond whether a request is well-formed. `client` is the same API seen from the other end. The wire types of `wire`
-//! are a contract: keys are added, never renamed.
+//! `routes` lists all routes with the role that each requires, `access` enforces the roles, and the HTTPS listener
+//! admits remote clients. Each resource has its own file. Reads are served from the node's view, and writes go through
+//! the node's handle; nothing is decided here beyond whether a request is well-formed. `client` is the typed client.
+//! The types in `wire` are a contract: keys are added, never renamed.
 //!
-//! Invariant: an answer to a change is given only after the node has confirmed it.
+//! Invariant: a write is acknowledged only after the node has confirmed it.
 
 pub mod access;
 pub mod client;
@@ -93,54 +94,49 @@ use peer::{Caller, Doorkeeper};
 use sign_in::{Links, PageUrl};
 pub use submits::Submits;
 
-/// What every resource can reach.
+/// The state shared by all handlers.
 #[derive(Clone)]
 pub struct ApiState {
     /// The engine.
     pub node: NodeHandle,
-    /// The blob store.
     pub blobs: Arc<dyn BlobDoor>,
-    /// Uploads that wait for their content.
+    /// Uploads that are waiting for their content.
     pub uploads: Arc<uploads::Uploads>,
-    /// Copies of this node.
     pub backup: Arc<dyn BackupDoor>,
     /// All nodes' logs.
     pub logs: Arc<dyn LogDoor>,
-    /// What all nodes' instances use.
+    /// The resource usage of instances on all nodes.
     pub usage: Arc<dyn UsageDoor>,
-    /// The ledger.
     pub ledger: Arc<dyn LedgerDoor>,
-    /// The network.
     pub network: Arc<dyn NetworkDoor>,
-    /// The key by which this node reads secrets.
+    /// The key with which this node decrypts secrets.
     pub vault: Arc<Vault>,
-    /// The way to what runs, on all nodes.
+    /// Opens sessions to programs on any node.
     pub sessions: Arc<dyn SessionDoor>,
-    /// Jobs on their way into the ledger.
+    /// Jobs waiting to be proposed to the ledger.
     pub submits: Arc<Submits>,
-    /// The list of all services.
+    /// The cached list of services.
     pub listed: Arc<services::Listed>,
-    /// What is counted for Prometheus.
     pub metrics: Arc<Metrics>,
-    /// Where it is noted who has changed what.
+    /// The audit queue.
     pub deeds: Deeds,
-    /// How the node proves who it is.
+    /// What the node needs to prove its identity.
     pub identity: Arc<OwnIdentity>,
-    /// What has happened.
+    /// The event journal and the audit log.
     pub journal: Journal,
-    /// Links that wait for their browsers.
+    /// Unused sign-in links.
     pub links: Arc<Links>,
-    /// Where the page is.
+    /// The URL of the web UI.
     pub page: PageUrl,
-    /// Ends the node.
+    /// Stops the node.
     pub stop: StopSender,
 }
 
-/// How long answers under way may go on when the API ends: enough for every answer but a stream of lines, which has no end.
+/// How long responses in flight may take at shutdown. Enough for everything except endless streams.
 const LAST_ANSWERS_WITHIN: Duration = Duration::from_secs(1);
 
-/// Serves the API until `shutdown` is ready, and then for a moment the answers under way. When this returns, nobody can connect
-/// any more: `narun stop` takes that for the end of the node.
+/// Serves the API until `shutdown` completes, then briefly waits for responses in flight. After this returns, no client
+/// can connect, which `narun stop` takes to mean that the node has stopped.
 pub async fn serve(
     listener: Doorkeeper,
     state: ApiState,
@@ -151,11 +147,11 @@ pub async fn serve(
     let (ending, ended) = oneshot::channel::<()>();
     let shutdown = async move {
         shutdown.await;
-        // Fails only when nobody serves any more.
+        // Fails only if the server has already stopped.
         let _ = ending.send(());
     };
     let out_of_time = async {
-        // An error means that the serving ended by itself; then this must not be faster than its result.
+        // An error means that the server stopped by itself. Its result must win the `select!`.
         if ended.await.is_err() {
             std::future::pending::<()>().await;
         }
@@ -168,7 +164,7 @@ pub async fn serve(
     }
 }
 
-/// Cancelled when the API has ended: what has no end of its own ends with it, and lets go of the node.
+/// Cancelled when the API has stopped, so that endless streams end and release the node.
 #[derive(Clone)]
 struct Ending(CancellationToken);
 

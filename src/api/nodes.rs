@@ -1,4 +1,4 @@
-//! The members: reading, labels, addresses, drains. Wiring.
+//! Node routes: listing, labels, addresses, drains and removal. Wiring.
 
 use std::time::Duration;
 
@@ -54,7 +54,7 @@ pub(super) async fn address(
     set(&state, &node, Request::AddressNode { node: node.clone(), addresses: asked.addresses }).await
 }
 
-/// `POST /v1/nodes/{name}/drain`: answers as soon as it is wanted durably; `/wait` tells how far it is
+/// `POST /v1/nodes/{name}/drain`: responds once the request is durable; `/wait` reports the progress
 pub(super) async fn drain(State(state): State<ApiState>, Path(name): Path<String>) -> Result<Json<NodeSet>, ApiError> {
     let node = member(&state, &name)?;
     set(&state, &node, Request::DrainNode { node: node.clone() }).await
@@ -69,7 +69,7 @@ pub(super) async fn uncordon(
     set(&state, &node, Request::UncordonNode { node: node.clone() }).await
 }
 
-/// `GET /v1/nodes/{name}/wait`: answers when the node is not draining any more, or at the latest when the time is over
+/// `GET /v1/nodes/{name}/wait`: responds when the node has finished draining, or when the timeout expires
 pub(super) async fn wait(
     State(state): State<ApiState>,
     Path(name): Path<String>,
@@ -95,7 +95,7 @@ async fn set(state: &ApiState, node: &NodeName, request: Request) -> Result<Json
     }
 }
 
-/// The name of a member that is there, in this node's eyes: a slip of the finger is told here, with what was meant.
+/// Resolves the name of a member in this node's view. A typo fails here, with a suggestion.
 fn member(state: &ApiState, name: &str) -> Result<NodeName, Refusal> {
     let name = NodeName::new(name).map_err(invalid)?;
     find(&state.node.view(), name.as_str()).map(|node| node.name.clone())
@@ -112,7 +112,7 @@ pub(super) fn find<'a>(view: &'a View, name: &str) -> Result<&'a NodeView, Refus
     })
 }
 
-/// `DELETE /v1/nodes/{name}`: answers once the node's vote in the ledger, if it has one, was handed on
+/// `DELETE /v1/nodes/{name}`: responds once the node's ledger vote, if any, has been handed over
 pub(super) async fn remove(
     State(state): State<ApiState>,
     Path(name): Path<String>,
@@ -125,7 +125,7 @@ pub(super) async fn remove(
     }
 }
 
-/// `POST /v1/leave`: the same for the node that answers
+/// `POST /v1/leave`: removes the responding node in the same way
 pub(super) async fn leave(
     State(state): State<ApiState>,
     Params(Departure { force }): Params<Departure>,

@@ -1,5 +1,7 @@
-//! Parts of long lists, by name. The answer's `Link` header names the next part (RFC 8288), relative to the address that was asked: a proxy may
-//! show the API at another one. Pure.
+//! Pagination of lists by name. Pure.
+//!
+//! The `Link` header (RFC 8288) points to the next page. It is relative to the request URL, because a proxy may serve
+//! the API at another address.
 
 use axum::http::HeaderName;
 use axum::http::header::LINK;
@@ -7,10 +9,10 @@ use axum::http::header::LINK;
 use super::client::query_text;
 use super::wire::Part;
 
-/// The names of a list's next part, if there is one.
+/// The `Link` header for the next page, if there is one.
 pub(super) type Next = Option<[(HeaderName, String); 1]>;
 
-/// The part that is asked for: without limits all of the list, in its own order.
+/// Selects the requested page. Without parameters, returns the whole list in its original order.
 pub(super) fn part<'a, T>(asked: &Part, all: &'a [T], name: impl Fn(&T) -> &str) -> (Vec<&'a T>, Next) {
     if asked.limit.is_none() && asked.after.is_none() {
         return (all.iter().collect(), None);

@@ -1,4 +1,4 @@
-//! Who is at the other end of a connection: judged once, when it is taken. Wiring round `exec::peer`.
+//! Identifies the process behind a local connection, once, when it is accepted. Wiring around `exec::peer`.
 
 use std::io;
 
@@ -13,14 +13,14 @@ use crate::node::engine::effect::{Refusal, RefusalCode};
 
 use super::door::Connection;
 
-/// The socket, with what is needed to tell an instance.
+/// The local socket, with the keeper's process ID for recognizing instances.
 pub struct Doorkeeper {
     listener: UnixListener,
     keeper: watch::Receiver<Option<i32>>,
 }
 
 impl Doorkeeper {
-    /// At this socket; `keeper` is the process number of the keeper, while there is one.
+    /// `keeper` holds the keeper's process ID while a keeper is running.
     pub fn new(listener: UnixListener, keeper: watch::Receiver<Option<i32>>) -> Self {
         Self { listener, keeper }
     }
@@ -35,7 +35,7 @@ impl Listener for Doorkeeper {
         let peer = stream.peer_cred().ok();
         let verdict = match peer.and_then(|peer| peer.pid()) {
             Some(pid) => peer::check(pid, *self.keeper.borrow()).map_err(|error| not_allowed(&error.to_string())),
-            None => Err(not_allowed("the caller's process is not known")),
+            None => Err(not_allowed("cannot identify the calling process")),
         };
         let origin = Origin::Host(peer.map(|peer| user_of(peer.uid())).unwrap_or_default());
         (stream, Caller { verdict, origin })
@@ -46,10 +46,10 @@ impl Listener for Doorkeeper {
     }
 }
 
-/// Whoever is at the other end.
+/// The client of a connection.
 #[derive(Clone, Debug)]
 pub struct Caller {
-    /// Whether they may use the API at all. A process is judged when it connects: its number may be another process's later.
+    /// Whether the client may use the API at all. It is decided at connection time, because process IDs are reused.
     pub(super) verdict: Result<(), Refusal>,
     pub(super) origin: Origin,
 }
@@ -57,9 +57,9 @@ pub struct Caller {
 /// Where a caller comes from.
 #[derive(Clone, Debug)]
 pub(super) enum Origin {
-    /// This host: the name of the user.
+    /// The local socket, with the user's name.
     Host(String),
-    /// By HTTP.
+    /// HTTP or HTTPS.
     Elsewhere(Connection),
 }
 

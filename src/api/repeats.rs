@@ -1,6 +1,7 @@
-//! Changes that can be asked for again: with one `Idempotency-Key`, a request is carried out once. A shell.
+//! Idempotent writes: requests with the same `Idempotency-Key` are executed once. A shell.
 //!
-//! This node remembers the answers, as long as it runs. A job's key goes into the ledger instead, which knows it on all nodes.
+//! The responses are cached in this node's memory. A job's key goes into the ledger instead, and so applies on all
+//! nodes.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -20,46 +21,46 @@ use super::error::{ApiError, REQUEST_LEN_MAX, invalid};
 
 pub(super) const KEY_HEADER: HeaderName = HeaderName::from_static("idempotency-key");
 
-/// Set in an answer that was given before.
+/// Marks a replayed response.
 const REPEATED_HEADER: HeaderName = HeaderName::from_static("idempotency-replayed");
 
 const KEY_LEN_MAX: usize = 255;
 
-/// How long an answer is remembered, how many are, and how long one may be.
+/// Limits of the response cache: lifetime, number of entries, and size of an entry.
 const KEPT_FOR: Duration = Duration::from_secs(600);
 const KEPT_MAX: usize = 10_000;
 const ANSWER_LEN_MAX: usize = 16 << 10;
 
-/// Resources with a way of their own: content is known by its hash, and the ledger knows the keys of jobs.
+/// Routes that deduplicate by other means: uploads by content hash, and jobs in the ledger.
 const OTHERWISE: [&str; 4] = ["upload", "begin-upload", "continue-upload", "submit-job"];
 
-/// Who asks, for what, and with which key.
+/// The caller, the request URI and the idempotency key.
 type Key = (String, String, String);
 
-/// Locked while the request is carried out; then it has what was asked and what was answered.
+/// Locked while the request executes. Afterwards it holds the request's hash and the response.
 type Answered = Arc<tokio::sync::Mutex<Option<Kept>>>;
 
 struct Kept {
     asked: blake3::Hash,
     status: StatusCode,
     kind: Option<HeaderValue>,
-    /// None: too long to be remembered.
+    /// `None` if the body was too large to cache.
     body: Option<Vec<u8>>,
 }
 
-/// The answers of the last minutes.
+/// The cache of recent responses.
 #[derive(Default)]
 pub(super) struct Repeats(Mutex<Answers>);
 
 #[derive(Default)]
 struct Answers {
     by_key: BTreeMap<Key, Answered>,
-    /// The keys with the times at which they came, the oldest first.
+    /// The keys with their arrival times, oldest first.
     order: VecDeque<(Instant, Key)>,
 }
 
 impl Repeats {
-    /// Lets a request through, unless it was carried out before. The flag says whether it was.
+    /// Executes a request, or replays its earlier response. The flag is true for a replay.
     pub(super) async fn once(&self, who: &str, name: &str, request: Request, next: Next) -> (Response, bool) {
         let key = match key_of(request.headers()) {
             Ok(Some(key)) if request.method() == Method::POST && !OTHERWISE.contains(&name) => key,
@@ -71,10 +72,10 @@ impl Repeats {
             Ok(answered) => answered,
             Err(refusal) => return (ApiError(refusal).into_response(), false),
         };
-        // Who asks again has often given up on the first answer. The work goes on without them.
+        // Spawned, so that the request completes even if the client disconnects and retries.
         let work = tokio::spawn(carry_out(answered, request, next));
         let stopped = |_| {
-            let refusal = Refusal::new(RefusalCode::Unavailable, "the request was not carried out to its end");
+            let refusal = Refusal::new(RefusalCode::Unavailable, "the request did not complete");
             (ApiError(refusal).into_response(), false)
         };
         work.await.unwrap_or_else(stopped)
@@ -90,7 +91,7 @@ impl Repeats {
             return Ok(answered.clone());
         }
         if by_key.len() >= KEPT_MAX {
-            let text = format!("over {KEPT_MAX} requests with an `Idempotency-Key` came within ten minutes");
+            let text = format!("too many requests with an `Idempotency-Key`: the limit is {KEPT_MAX} in ten minutes");
             return Err(Refusal::new(RefusalCode::Limit, text));
         }
         order.push_back((Instant::now(), key.clone()));
@@ -103,7 +104,7 @@ pub(super) fn key_of(headers: &HeaderMap) -> Result<Option<String>, Refusal> {
     let Some(value) = headers.get(KEY_HEADER) else { return Ok(None) };
     match value.to_str() {
         Ok(text) if (1..=KEY_LEN_MAX).contains(&text.len()) => Ok(Some(text.to_owned())),
-        _ => Err(invalid(format!("`Idempotency-Key` has to be 1 to {KEY_LEN_MAX} ASCII characters"))),
+        _ => Err(invalid(format!("`Idempotency-Key` must be 1 to {KEY_LEN_MAX} ASCII characters"))),
     }
 }
 
@@ -124,7 +125,7 @@ async fn carry_out(answered: Answered, request: Request, next: Next) -> (Respons
     }
     let (parts, body) = response.into_parts();
     let Ok(body) = to_bytes(body, usize::MAX).await else {
-        let refusal = Refusal::new(RefusalCode::Unavailable, "the answer ended early");
+        let refusal = Refusal::new(RefusalCode::Unavailable, "the response ended early");
         return (ApiError(refusal).into_response(), false);
     };
     let kind = parts.headers.get(CONTENT_TYPE).cloned();
@@ -137,10 +138,10 @@ impl Kept {
     fn again(&self, asked: blake3::Hash) -> Response {
         let conflict = |text: &str| ApiError(Refusal::new(RefusalCode::Conflict, text)).into_response();
         if asked != self.asked {
-            return conflict("another request had the same `Idempotency-Key`");
+            return conflict("this `Idempotency-Key` was already used for a different request");
         }
         let Some(body) = &self.body else {
-            return conflict("this was done before, and its answer was too long to be remembered");
+            return conflict("this request was already executed, but its response was too large to cache");
         };
         let mut response = (self.status, Body::from(body.clone())).into_response();
         response.headers_mut().insert(REPEATED_HEADER, HeaderValue::from_static("true"));

@@ -1,6 +1,6 @@
-//! All resources: their names, what one has to be allowed to do to use them, and what answers. Wiring.
+//! The route table: each route's name, required role and handler. Wiring.
 //!
-//! A name is a contract: it stands in the audit log and in the description of the API.
+//! Route names are a contract: they appear in the audit log and in the OpenAPI description.
 
 use std::collections::BTreeMap;
 
@@ -18,7 +18,7 @@ use super::{
     tickets, tokens, uploads, usage, volumes, why, workflows,
 };
 
-/// A resource with one of its methods.
+/// A path and method, with their handler.
 pub(super) struct Route {
     pub(super) rule: Rule,
     pub(super) method: Method,
@@ -26,13 +26,13 @@ pub(super) struct Route {
     handler: MethodRouter<ApiState>,
 }
 
-/// What holds for whoever uses a route.
+/// The access rule of a route.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Rule {
     pub(super) name: &'static str,
-    /// None: anybody may use it, also without a token.
+    /// `None` if the route requires no token.
     pub(super) right: Option<Right>,
-    /// Whether it stands in the audit log who did that. Jobs name their owners themselves.
+    /// Whether requests are recorded in the audit log. Job submissions are not, because a job records its owner.
     pub(super) is_noted: bool,
 }
 
@@ -72,13 +72,13 @@ fn delete<H: Handler<T, ApiState>, T: 'static>(
     route(Some(right), name, Method::DELETE, path, routing::delete(handler))
 }
 
-/// For everybody.
+/// A route that requires no token.
 fn open<H: Handler<T, ApiState>, T: 'static>(name: &'static str, path: &'static str, handler: H) -> Route {
     route(None, name, Method::GET, path, routing::get(handler))
 }
 
 impl Route {
-    /// The same without a line in the audit log.
+    /// Excludes the route from the audit log.
     fn unnoted(mut self) -> Self {
         self.rule.is_noted = false;
         self
@@ -208,7 +208,7 @@ pub(super) fn routes() -> Vec<Route> {
     ]
 }
 
-/// What leads requests to their resources, and the rules for those who ask.
+/// Builds the router and its access rules.
 pub(super) fn table() -> (Router<ApiState>, Rules) {
     let (mut router, mut rules) = (Router::new(), Rules::new());
     for Route { rule, method, path, handler } in routes() {

@@ -1,7 +1,7 @@
 //! Waits for the end of a run: one start of an instance, or a cron run with all its attempts. Wiring.
 //!
-//! The view has the last start of each instance, the ledger has the cron runs. The log lines of the run name its
-//! service, so that usually a single job is looked up.
+//! The view has the last start of each instance, and the ledger has the cron runs. The run's log lines name its
+//! service, so usually only one cron job is looked up.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -25,14 +25,14 @@ use super::ApiState;
 use super::cron::{JOBS_AT_ONCE, jobs_of, own_runs};
 use super::wait::has_process;
 
-/// How often to ask the ledger about an open run. People do not notice the delay, and a question costs a voter
+/// How often the ledger is polled about an active run. Users do not notice the delay, and a query costs a voter
 /// microseconds.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
 
-/// After this time an unknown run counts as missing: news of a start reaches every node sooner.
+/// After this time an unknown run counts as missing. A start reaches every node sooner.
 const KNOWN_WITHIN: Duration = Duration::from_secs(3);
 
-/// What the log lines have told so far.
+/// What the log lines have revealed so far.
 #[derive(Debug, Default)]
 pub(super) struct Seen {
     /// The services that wrote them.
@@ -62,7 +62,7 @@ enum RunState {
     Over,
     /// There is no such run.
     Unknown,
-    /// The ledger does not answer.
+    /// The ledger does not respond.
     Unanswered,
 }
 
@@ -74,13 +74,13 @@ pub(super) async fn over(state: &ApiState, query: &LogQuery, mut seen: watch::Re
     if let Some(digits) = query.service.as_ref().and_then(job_digits) {
         return of_job_alone(state, digits).await;
     }
-    // A job that has written nothing yet is known by the ledger alone.
+    // Only the ledger knows of a job that has written no output yet.
     if super::jobs::find(state, digits).await.is_ok() {
         return of_job_alone(state, digits).await;
     }
     let begun = Instant::now();
     let mut was_known = false;
-    // The job that the run belongs to, once found.
+    // The cron job that the run belongs to, once found.
     let mut job = None;
     loop {
         let standing = state.node.when(|view| {
@@ -103,7 +103,7 @@ pub(super) async fn over(state: &ApiState, query: &LogQuery, mut seen: watch::Re
             // It existed, and has been dropped from the history.
             (RunState::Unknown, _) if was_known || job.is_some() || !services.is_empty() => return None,
             (RunState::Unknown, _) if begun.elapsed() >= KNOWN_WITHIN => {
-                return Some(format!("no run `{digits}` is known, and no output of it is kept"));
+                return Some(format!("no run `{digits}` is known, and no output from it is retained"));
             }
             (RunState::Unknown, _) => {}
         }
@@ -111,7 +111,7 @@ pub(super) async fn over(state: &ApiState, query: &LogQuery, mut seen: watch::Re
     }
 }
 
-/// Waits until a job that somebody has submitted is over.
+/// Waits until a job has finished.
 async fn of_job_alone(state: &ApiState, digits: &str) -> Option<String> {
     loop {
         let task = match super::jobs::find(state, digits).await {
@@ -124,7 +124,7 @@ async fn of_job_alone(state: &ApiState, digits: &str) -> Option<String> {
             }
         };
         let question = Question::Await { watched: Watched::One(task.run.id), since: task.changed };
-        // Whatever the answer is, the job is looked at again.
+        // The job is read again regardless of the response.
         if !matches!(state.ledger.ask_within(question, AWAITED_WITHIN).await, Answer::Changed(_)) {
             tokio::time::sleep(LOOK_EVERY).await;
         }
@@ -144,7 +144,7 @@ fn of_instances(view: &View, digits: &str) -> RunState {
     }
 }
 
-/// The jobs to search: those whose output was seen, or all that match the query.
+/// The cron jobs to search: those whose output was seen, or all that match the query.
 fn jobs(view: &View, query: &LogQuery, seen: &BTreeSet<ServiceName>) -> Vec<JobKey> {
     let meant = query.service.as_ref().or(query.instance.as_ref().map(|instance| &instance.service));
     let is_cron = |service: &ServiceView| matches!(service.current.spec.mode, RunMode::Cron(_));
@@ -155,13 +155,13 @@ fn jobs(view: &View, query: &LogQuery, seen: &BTreeSet<ServiceName>) -> Vec<JobK
     };
     let jobs = names.into_iter().flat_map(|name| match view.service(name.as_str()) {
         Some(service) => jobs_of(view, service, None).unwrap_or_default(),
-        // The ledger keeps deleted jobs for a day.
+        // The ledger keeps deleted cron jobs for a day.
         None => vec![JobKey { name: name.clone(), node: None }],
     });
     jobs.collect()
 }
 
-/// Searches these jobs for the run; also returns the job in which it is open.
+/// Searches these cron jobs for the run, and also returns the cron job in which it is active.
 async fn of_crons(state: &ApiState, jobs: Vec<JobKey>, digits: &str) -> (RunState, Option<JobKey>) {
     let asked = jobs.into_iter().map(|job| of_job(state, job, digits));
     let mut answers = futures::stream::iter(asked).buffer_unordered(JOBS_AT_ONCE);
@@ -180,7 +180,7 @@ async fn of_crons(state: &ApiState, jobs: Vec<JobKey>, digits: &str) -> (RunStat
 async fn of_job(state: &ApiState, job: JobKey, digits: &str) -> (JobKey, RunState) {
     let standing = match state.ledger.ask(Question::History { job: job.clone() }).await {
         Answer::History(account) => of_runs(account.iter().flat_map(|account| &account.runs), digits),
-        // No voter answers, but this node knows its own runs.
+        // No voter responds, but this node knows its own runs.
         _ => match own_runs(state, &job.name).await {
             Ok(own) => match of_runs(own.iter().map(|own| &own.run), digits) {
                 RunState::Unknown => RunState::Unanswered,

@@ -1,7 +1,8 @@
-//! What the terminal of a program shows, for those who cannot interpret its output: browsers. Wiring round `avt`.
+//! Server-side terminal emulation for clients that cannot interpret escape sequences, such as browsers. Wiring around
+//! `avt`.
 //!
-//! Output is taken in as it comes, and told as pictures: the rows that have changed, those that have left at the top, and the cursor. However much a
-//! program writes, there are no more pictures than eyes can follow.
+//! Output is fed to the emulator as it arrives, and sent as frames: the changed rows, the rows that scrolled off the
+//! top, and the cursor. The frame rate is bounded, however much a program writes.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -15,23 +16,23 @@ use crate::exec::terminal::Size;
 
 use super::wire::sessions::{JobEvent, Screen, Span};
 
-/// The time between two pictures: that of a display.
+/// Minimum time between two frames, about one display refresh.
 const PAUSE: Duration = Duration::from_millis(16);
 
-/// Most rows that one picture tells of those that have left at the top. A program that writes more in that time shows them to nobody.
+/// Maximum number of scrolled-off rows per frame. Older rows are dropped.
 const LEFT_MAX: usize = 2_000;
 
-/// Most columns and rows that are shown: each cell takes memory here, and no screen has more.
+/// Maximum number of columns and of rows. Each cell takes memory, and no screen is larger.
 const SIDE_MAX: u16 = 1_000;
 
-/// The longest end of a piece of output that waits for the rest of its character.
+/// Maximum length of a UTF-8 character, which bounds the incomplete tail of a chunk.
 const CHARACTER_LEN_MAX: usize = 4;
 
-/// The screen of a program that somebody looks at.
+/// The emulated screen of one client.
 pub(super) struct Drawn {
-    /// None: whoever looks interprets the output.
+    /// `None` if the client interprets the output itself.
     picture: Option<Picture>,
-    /// When the next picture is told; none: nothing has changed.
+    /// When the next frame is due; `None` if nothing has changed.
     due: Option<Instant>,
     last: Instant,
 }
@@ -41,7 +42,7 @@ impl Drawn {
         Self { picture: is_wanted.then(Picture::new), due: None, last: Instant::now() }
     }
 
-    /// Whether an event is shown by a picture that follows.
+    /// Feeds an event to the emulator. Returns true if a later frame will show it.
     pub(super) fn takes(&mut self, event: &LogEvent) -> bool {
         let Some(picture) = &mut self.picture else { return false };
         match &event.what {
@@ -53,7 +54,6 @@ impl Drawn {
         true
     }
 
-    /// The terminal has another size now.
     pub(super) fn resize(&mut self, size: Size) {
         if let Some(picture) = &mut self.picture {
             picture.resize(size);
@@ -61,7 +61,7 @@ impl Drawn {
         }
     }
 
-    /// The next picture, once it is time for it.
+    /// Waits for the next frame.
     pub(super) async fn next(&mut self) -> JobEvent {
         loop {
             match self.due {
@@ -74,7 +74,7 @@ impl Drawn {
         }
     }
 
-    /// What was not told yet, without a pause: something else happens.
+    /// Returns the pending frame immediately, so that it precedes another event.
     pub(super) fn rest(&mut self) -> Option<JobEvent> {
         self.due.take()?;
         self.last = Instant::now();
@@ -85,11 +85,11 @@ impl Drawn {
 struct Picture {
     terminal: Terminal,
     changes: Changes,
-    /// The beginning of a character.
+    /// The bytes of an incomplete character.
     rest: Vec<u8>,
 }
 
-/// What was not told yet.
+/// Changes since the last frame.
 #[derive(Default)]
 struct Changes {
     rows: Vec<bool>,
@@ -126,7 +126,7 @@ impl Picture {
 
     fn write(&mut self, bytes: &[u8]) {
         self.rest.extend_from_slice(bytes);
-        // A character may come in two pieces.
+        // A character may be split across chunks.
         let whole = match std::str::from_utf8(&self.rest) {
             Err(error) if error.error_len().is_none() && self.rest.len() - error.valid_up_to() < CHARACTER_LEN_MAX => {
                 error.valid_up_to()
@@ -163,7 +163,7 @@ impl Picture {
     }
 }
 
-/// A row in pieces that look alike.
+/// Splits a row into spans of equal style.
 fn spans(row: &Row) -> Vec<Span> {
     let differ = |one: &Cell, other: &Cell| one.pen() != other.pen() || one.width() != other.width();
     let mut spans: Vec<Span> = row.chunks(differ).map(|cells| span(&cells)).collect();

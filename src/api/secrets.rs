@@ -1,6 +1,6 @@
 //! Secrets: listing, storing, rotating, deleting. Wiring.
 //!
-//! Values are encrypted here, as soon as they arrive: engine and database never see them.
+//! Values are encrypted here as soon as they arrive, so the engine and the database never see them.
 
 use std::sync::Arc;
 
@@ -24,17 +24,17 @@ use super::page::{Next, part};
 use super::services::unexpected;
 use super::wire::{NewSecret, Part, Secret, SecretDeleted, SecretDeletion, SecretRenewed, SecretStored};
 
-/// How often storing is tried if somebody else stores another value at the same time.
+/// Maximum attempts to store a value when another client writes the same secret concurrently.
 const TRIES_MAX: usize = 5;
 
-/// `GET /v1/secrets`: never with their values
+/// `GET /v1/secrets`: never includes values
 pub(super) async fn list(State(state): State<ApiState>, Params(asked): Params<Part>) -> (Next, Json<Vec<Secret>>) {
     let view = state.node.view();
     let (part, next) = part(&asked, &view.secrets, |secret| secret.name.as_str());
     (next, Json(part.into_iter().map(|secret| told(&view, secret)).collect()))
 }
 
-/// `POST /v1/secrets`: a new one, another value, or only other settings
+/// `POST /v1/secrets`: creates a secret, or changes its value or settings
 pub(super) async fn set(
     State(state): State<ApiState>,
     Body(asked): Body<NewSecret>,
@@ -48,7 +48,7 @@ async fn store(state: &ApiState, asked: &NewSecret) -> Result<SecretStored, Refu
     let Some(value) = value_of(asked)? else {
         return match has_settings {
             true => change(state, new).await,
-            false => Err(invalid("wanted `value` or `value_base64`")),
+            false => Err(invalid("expected `value` or `value_base64`")),
         };
     };
     let mut tries = 0;
@@ -147,17 +147,17 @@ fn value_of(asked: &NewSecret) -> Result<Option<SecretValue>, Refusal> {
         (Some(text), None) => SecretValue::new(text.expose().as_bytes().to_vec()),
         (None, Some(text)) => match BASE64.decode(text.expose().as_bytes()) {
             Ok(bytes) => SecretValue::new(bytes),
-            Err(_) => return Err(refused("`value_base64` is not base 64".to_owned())),
+            Err(_) => return Err(refused("`value_base64` is not valid base64".to_owned())),
         },
         (None, None) => return Ok(None),
-        (Some(_), Some(_)) => return Err(refused("wanted one of `value` and `value_base64`, not both".to_owned())),
+        (Some(_), Some(_)) => return Err(refused("expected `value` or `value_base64`, not both".to_owned())),
     };
     match value.expose().len() {
         0 => Err(refused(format!("the value of `{}` is empty", asked.name))),
         1..=VALUE_LEN_MAX => Ok(Some(value)),
         len => {
-            let text = format!("the value of `{}` is {len} bytes long, at most {VALUE_LEN_MAX} are taken", asked.name);
-            Err(Refusal::new(RefusalCode::Limit, text).hint("`narun files add` stores what is long and not secret"))
+            let text = format!("the value of `{}` is {len} bytes long: the limit is {VALUE_LEN_MAX}", asked.name);
+            Err(Refusal::new(RefusalCode::Limit, text).hint("`narun files add` stores large content that is not secret"))
         }
     }
 }

@@ -25,13 +25,13 @@ use super::page::part;
 use super::wire::{self, Deleted, Instance, Part, Placement, Revised, Revision, Service, Waited};
 use super::{files, wait};
 
-/// Longest that one request waits; a caller that has more patience asks again.
+/// Maximum duration of a long poll. A client that wants to wait longer repeats the request.
 pub(super) const WAIT_MAX: Duration = Duration::from_secs(60);
 
-/// Longest that a deploy may wait for other nodes' disks: a node that has not answered by then is cut off.
+/// Maximum time that a deploy waits for other nodes to store it. A node that has not responded by then is unreachable.
 const ACKS_TIMEOUT_MAX: Duration = Duration::from_secs(600);
 
-/// The whole list as it was told last, with the view that it is of. Programs ask for it again and again, and it seldom changes.
+/// The serialized list of services, cached with its view. Clients poll the list, and it seldom changes.
 #[derive(Default)]
 pub struct Listed(tokio::sync::Mutex<Option<(Arc<View>, Bytes)>>);
 
@@ -89,7 +89,7 @@ pub(super) async fn deploy(
     access.may_run(&spec)?;
     let images = images_of(&asked.images)?;
     if asked.acks == 0 {
-        return Err(invalid("`acks` must be at least 1: the node that takes the deploy counts").into());
+        return Err(invalid("`acks` must be at least 1: the node that accepts the deploy counts as one").into());
     }
     let service = spec.name.clone();
     let files: Vec<_> = asked.files.iter().map(|file| own_file(file, &service)).collect::<Result<_, _>>()?;
@@ -176,7 +176,7 @@ pub(super) async fn reload(State(state): State<ApiState>, Path(name): Path<Strin
     revise(&state, service.clone(), Request::Reload { service }).await
 }
 
-/// `POST /v1/services/{name}/restore`: brings back a service that was deleted
+/// `POST /v1/services/{name}/restore`: restores a deleted service
 pub(super) async fn restore(
     State(state): State<ApiState>,
     Path(name): Path<String>,
@@ -186,7 +186,7 @@ pub(super) async fn restore(
     revise(&state, service.clone(), Request::Restore { service, revision }).await
 }
 
-/// `POST /v1/services/{name}/rollback`: goes back to an earlier revision
+/// `POST /v1/services/{name}/rollback`: rolls back to an earlier revision
 pub(super) async fn roll_back(
     State(state): State<ApiState>,
     Path(name): Path<String>,
@@ -196,7 +196,7 @@ pub(super) async fn roll_back(
     revise(&state, service.clone(), Request::RollBack { service, revision }).await
 }
 
-/// `GET /v1/services/{name}/wait`: answers when the revision has arrived or failed, or at the latest when the time is over
+/// `GET /v1/services/{name}/wait`: responds when the revision has rolled out or failed, or when the timeout expires
 pub(super) async fn wait(
     State(state): State<ApiState>,
     Path(name): Path<String>,
@@ -233,10 +233,10 @@ pub(super) async fn revise(
     }
 }
 
-/// The engine answered a request with another request's answer: a broken promise, but no reason to end the node.
+/// The engine sent a response of the wrong type. That is a bug, but no reason to stop the node.
 pub(super) fn unexpected(response: &Response) -> Refusal {
-    tracing::error!(?response, "the engine's answer does not fit the request");
-    Refusal::new(RefusalCode::Unavailable, "the node answered something else than was asked; see its log")
+    tracing::error!(?response, "unexpected response from the engine");
+    Refusal::new(RefusalCode::Unavailable, "internal error: unexpected response; see the node's log")
 }
 
 pub(super) fn service_name(text: &str) -> Result<ServiceName, Refusal> {
@@ -254,9 +254,9 @@ pub(super) fn find<'a>(view: &'a View, name: &str) -> Result<&'a ServiceView, Re
     })
 }
 
-/// The name that was probably meant.
+/// The closest name, for a "did you mean" hint.
 pub(super) fn nearest<'a>(name: &str, names: impl Iterator<Item = &'a str>) -> Option<&'a str> {
-    // A slip of the finger or two: turned letters, a letter too many or too few.
+    // Allow one or two typos: transposed, extra or missing letters.
     let close = (name.chars().count() / 3).clamp(1, 2);
     let distances = names.map(|near| (strsim::damerau_levenshtein(name, near), near));
     distances.filter(|(distance, _)| *distance <= close).min().map(|(_, near)| near)
@@ -269,7 +269,7 @@ pub(super) fn images_of(asked: &[wire::ImageRef]) -> Result<Vec<Image>, Refusal>
         if let Some(same) = images.iter().find(|other| other.platform == platform) {
             let (first, second) = (&same.file_name, &image.file_name);
             return Err(invalid(format!(
-                "`{first}` and `{second}` are both for {platform}: one binary for each platform"
+                "`{first}` and `{second}` are both for {platform}: only one binary per platform is allowed"
             )));
         }
         let hash: BlobHash = image.hash.parse().map_err(invalid)?;
@@ -278,12 +278,12 @@ pub(super) fn images_of(asked: &[wire::ImageRef]) -> Result<Vec<Image>, Refusal>
     Ok(images)
 }
 
-/// Refuses an image whose content is not whole on this node, or has another size than was said.
-/// Makes sure that the content of an image is on this node: another one may have it, of an earlier revision.
+/// Ensures that this node has an image's complete content, with the declared size. Another node may have it from an
+/// earlier revision.
 pub(super) async fn expect_blob(state: &ApiState, image: &Image) -> Result<(), Refusal> {
     match state.blobs.size(image.hash).await? {
         Some(size) if size == image.size => return Ok(()),
-        Some(size) => return Err(invalid(format!("`{}` has {size} bytes, not {}", image.file_name, image.size))),
+        Some(size) => return Err(invalid(format!("`{}` has {size} bytes, expected {}", image.file_name, image.size))),
         None => {}
     }
     let view = state.node.view();
@@ -291,7 +291,7 @@ pub(super) async fn expect_blob(state: &ApiState, image: &Image) -> Result<(), R
     let holders: Vec<NodeKey> =
         view.nodes.iter().filter(|node| holders.contains(&node.name)).map(|node| node.key).collect();
     match holders.is_empty() {
-        // It is stored before its first piece is given.
+        // `read` stores the whole blob before it returns the stream.
         false => state.blobs.read(image.hash, image.size, holders).await.map(drop),
         true => Err(Refusal::new(
             RefusalCode::NotFound,
@@ -311,8 +311,8 @@ pub(super) fn service_of(view: &View, service: &ServiceView) -> Service {
     }
 }
 
-/// What is wanted and what runs, node by node: first the nodes of the specification, then those that run what it does not
-/// want there, last what no node can take.
+/// Desired and running instances per node: first the nodes with desired instances, then those with only surplus
+/// instances, then the instances that no node can take.
 fn placements(view: &View, service: &ServiceView) -> Vec<Placement> {
     let mut running: BTreeMap<&NodeName, Vec<String>> = BTreeMap::new();
     for instance in view.instances_of(&service.name) {
@@ -397,7 +397,7 @@ fn image_ref(image: &Image) -> wire::ImageRef {
     }
 }
 
-/// The tag that an instance was started with; none if its revision is not kept any more.
+/// The tag that an instance was started with, or `None` if its revision is no longer kept.
 fn tag_of(service: &ServiceView, instance: &InstanceView) -> Option<String> {
     if instance.current {
         return Some(service.current.spec.tag.clone());

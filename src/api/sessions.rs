@@ -1,4 +1,4 @@
-//! Jobs as they run, and commands beside instances: as lines, and as WebSockets that can be typed into. Wiring.
+//! Following and attaching to jobs, and running commands beside instances, over JSON lines and WebSockets. Wiring.
 
 use axum::Extension;
 use axum::extract::ws::rejection::WebSocketUpgradeRejection;
@@ -35,10 +35,10 @@ use super::stream::{ALIVE_EVERY, Form, Piece};
 use super::wire::sessions::{At, JobEvent, JobEvents, NewExec, Told};
 use super::{ApiState, Ending};
 
-/// How much typed input may wait for a program, in messages.
+/// Maximum number of input messages buffered for a program.
 const KEYS_MAX: usize = 16;
 
-/// `GET /v1/jobs/{id}/events`: the last of them is `job`
+/// `GET /v1/jobs/{id}/events`: the last event is `job`
 pub(super) async fn events(
     State(state): State<ApiState>,
     Extension(Ending(ending)): Extension<Ending>,
@@ -51,10 +51,10 @@ pub(super) async fn events(
         let parts =
             last.split_once('.').and_then(|(attempt, number)| Some((attempt.parse().ok()?, number.parse().ok()?)));
         let (attempt, number) =
-            parts.ok_or_else(|| invalid(format!("`{last}` is no identifier of an event of a job")))?;
+            parts.ok_or_else(|| invalid(format!("invalid job event ID `{last}`")))?;
         (wanted.first_attempt, wanted.after) = (Some(attempt), number);
     }
-    // Nobody types.
+    // This route accepts no input.
     let (_, keys) = mpsc::channel(1);
     let watching = Watching::begin(state, task, wanted, keys);
     let pieces = futures::stream::unfold(watching, async |mut watching| {
@@ -101,13 +101,13 @@ pub(super) async fn attach(
                     return;
                 }
             }
-            // Whoever listened may have gone.
+            // The client may have disconnected.
             let _ = out.close().await;
         };
         let take = async {
             while let Some(typed_now) = next_typed(&mut told).await {
                 if typed.send(typed_now).await.is_err() {
-                    // The job has ended, and its output may not have been told yet.
+                    // The job has finished, but its output may not have been sent yet.
                     std::future::pending::<()>().await;
                 }
             }
@@ -120,12 +120,12 @@ pub(super) async fn attach(
     }))
 }
 
-/// Somebody who follows a job, and may want to see its terminal rather than its output.
+/// A client that follows a job, optionally as a rendered screen instead of raw output.
 struct Watching {
     state: ApiState,
     followed: Followed,
     drawn: Drawn,
-    /// What comes after a picture.
+    /// The update to send after the pending frame.
     next: Option<Heard>,
 }
 
@@ -140,7 +140,7 @@ impl Watching {
         Self { followed: Followed::begin(state.clone(), task, wanted, keys), state, drawn, next: None }
     }
 
-    /// What is to be told next. Nothing is lost if this is given up.
+    /// The next update. Cancel-safe.
     async fn next(&mut self) -> Option<Said> {
         if let Some(heard) = self.next.take() {
             return Some(Said::Heard(heard));
@@ -178,7 +178,7 @@ pub(super) async fn exec(
                 Ok((answers, keys, drawn)) => carry((answers, keys, drawn), &mut out, &mut told).await,
                 Err(refusal) => Some(refused(refusal)),
             };
-            // Whoever asked may have gone.
+            // The client may have disconnected.
             if let Some(last) = last {
                 let _ = out.send(last).await;
             }
@@ -193,7 +193,7 @@ pub(super) async fn exec(
 
 type Answers = futures::stream::BoxStream<'static, std::io::Result<Answer>>;
 
-/// Finds the instance that is asked for, and has the command begin beside it.
+/// Reads the request, finds the instance, and starts the command beside it.
 async fn begin(
     state: &ApiState,
     access: &Access,
@@ -204,7 +204,7 @@ async fn begin(
         _ => None,
     };
     let Some(Told::Exec(new)) = asked else {
-        return Err(invalid("the first message has to say what to run: `{\"kind\": \"exec\", …}`"));
+        return Err(invalid("the first message must specify the command: `{\"kind\": \"exec\", …}`"));
     };
     if new.command.first().is_none_or(String::is_empty) {
         return Err(invalid("no command was given"));
@@ -225,7 +225,7 @@ async fn begin(
     let asked = Session::ask(&*state.sessions, node, &question).await;
     let session = asked.map_err(|why| {
         let name = super::ledger::name_of(&state.node.view(), &node);
-        Refusal::new(RefusalCode::Unavailable, format!("node `{name}` cannot be asked: {why}"))
+        Refusal::new(RefusalCode::Unavailable, format!("cannot reach node `{name}`: {why}"))
     })?;
     state.deeds.note(access.deed("exec", &new.instance));
     let mut drawn = Drawn::new(new.screen);
@@ -233,14 +233,14 @@ async fn begin(
     Ok((session.answers, session.keys, drawn))
 }
 
-/// Where an instance runs, or a job.
+/// Finds the node that runs an instance or a job.
 async fn place_of(state: &ApiState, new: &NewExec) -> Result<(NodeKey, InstanceId, Option<TaskBody>), Refusal> {
     let view = state.node.view();
     let name = &new.instance;
     let Some(id) = parse_instance(name).filter(|id| view.service(id.service.as_str()).is_some()) else {
         if view.service(name).is_some() {
             return Err(invalid(format!("`{name}` is a service: name one of its instances, such as `{name}-0`"))
-                .hint(format!("`narun service info {name}` shows them")));
+                .hint(format!("`narun service info {name}` lists them")));
         }
         let task = find(state, name).await.map_err(|refusal| match refusal.code {
             RefusalCode::Invalid | RefusalCode::NotFound => {
@@ -250,7 +250,7 @@ async fn place_of(state: &ApiState, new: &NewExec) -> Result<(NodeKey, InstanceI
                 let hint = near.map(|near| format!("did you mean `{near}`?")).unwrap_or_else(|| {
                     "`narun service info` shows the instances of a service, `narun job list` the jobs".to_owned()
                 });
-                Refusal::new(RefusalCode::NotFound, format!("no instance and no job `{name}`")).hint(hint)
+                Refusal::new(RefusalCode::NotFound, format!("no instance or job `{name}`")).hint(hint)
             }
             _ => refusal,
         })?;
@@ -275,14 +275,14 @@ async fn place_of(state: &ApiState, new: &NewExec) -> Result<(NodeKey, InstanceI
         }
         [] => {
             let place = new.node.as_ref().map(|node| format!(" on node `{node}`")).unwrap_or_default();
-            Err(Refusal::new(RefusalCode::Conflict, format!("`{name}` does not run{place}"))
+            Err(Refusal::new(RefusalCode::Conflict, format!("`{name}` is not running{place}"))
                 .hint(format!("`narun service info {}` shows what runs where", id.service)))
         }
         [one, other, ..] => Err(Refusal::new(
             RefusalCode::Conflict,
-            format!("`{name}` runs on the nodes `{}` and `{}`", one.node, other.node),
+            format!("`{name}` is running on both nodes `{}` and `{}`", one.node, other.node),
         )
-        .hint("`--node` says which one is meant")),
+        .hint("select one with `--node`")),
     }
 }
 
@@ -293,11 +293,11 @@ fn place_of_job(task: Task) -> Result<(NodeKey, InstanceId, Option<TaskBody>), R
             let instance = InstanceId { service: job_service(task.run.id), index: task.run.attempt.saturating_sub(1) };
             Ok((node, instance, Some(task.new.body)))
         }
-        _ => Err(Refusal::new(RefusalCode::Conflict, format!("the job `{}` is {}", task.run.id, state.word()))),
+        _ => Err(Refusal::new(RefusalCode::Conflict, format!("job `{}` is {}", task.run.id, state.word()))),
     }
 }
 
-/// Carries input and output of a command. Gives what is to be said at the end.
+/// Relays a command's input and output, and returns the final message, if any.
 async fn carry(
     (mut answers, mut keys, mut drawn): (Answers, Keys, Drawn),
     out: &mut SplitSink<WebSocket, Message>,
@@ -321,7 +321,7 @@ async fn carry(
             let event = match answer {
                 Some(Ok(Answer::Event(event))) if drawn.takes(&event) => continue,
                 Some(Ok(Answer::Event(event))) => event,
-                // Proxies close what is silent for a minute.
+                // Proxies close connections that are idle for a minute.
                 Some(Ok(Answer::Alive)) => {
                     out.send(Message::Ping(Bytes::new())).await.ok()?;
                     continue;
@@ -331,7 +331,7 @@ async fn carry(
                 }
                 Some(Ok(Answer::End)) | None => return None,
                 Some(Err(error)) => {
-                    let message = format!("the connection to its node broke, and the command ends: {error}");
+                    let message = format!("lost the connection to the node, which stops the command: {error}");
                     return Some(text(&JobEvent::Refused { message, hint: None }));
                 }
             };
@@ -347,7 +347,7 @@ async fn carry(
                 resize.send_replace(Some(*size));
             }
             if keys.send(&typed).await.is_err() {
-                // What has happened is told by its output.
+                // The output side reports the failure.
                 std::future::pending::<()>().await;
             }
         }
@@ -361,10 +361,10 @@ async fn carry(
 fn upgraded(upgrade: Result<WebSocketUpgrade, WebSocketUpgradeRejection>) -> Result<WebSocketUpgrade, Refusal> {
     upgrade
         .map(|upgrade| upgrade.protocols([PROTOCOL]))
-        .map_err(|rejection| invalid(format!("this resource is a WebSocket: {}", rejection.body_text())))
+        .map_err(|rejection| invalid(format!("this endpoint requires a WebSocket: {}", rejection.body_text())))
 }
 
-/// What is typed next; none when nobody is there any more.
+/// The next input, or `None` when the client has disconnected.
 async fn next_typed(told: &mut SplitStream<WebSocket>) -> Option<Typed> {
     loop {
         match told.next().await?.ok()? {
@@ -401,7 +401,7 @@ fn message_of(state: &ApiState, heard: Heard) -> Message {
     }
 }
 
-/// Output as it is, and everything else in JSON.
+/// Sends output as a binary message, and every other event as JSON.
 fn message_of_event(attempt: u32, event: LogEvent) -> Message {
     match event.what {
         What::Output(stream, bytes) => {

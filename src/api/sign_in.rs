@@ -1,8 +1,8 @@
-//! How browsers sign in: by a link that is good once, or by a token. Wiring.
+//! Browser sign-in, with a single-use link or a token. Wiring.
 //!
-//! A session is a token in two halves. One is a cookie, which no script can read; the other is kept by the page, which no other site and
-//! no other port of this host can read. Neither says anything without the other. So there is nothing that a node has to remember, every
-//! node knows the session, and whoever revokes the token ends it.
+//! A session is a token split into two halves. One is a cookie, which no script can read. The web UI stores the other,
+//! which no other site or port can read. Neither half is useful alone. Nodes therefore keep no session state, every
+//! node accepts the session, and revoking the token ends it.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -28,22 +28,22 @@ use super::error::{ApiError, Body, Params, invalid};
 use super::wire::Hidden;
 use super::wire::access::{EndOfSession, MadeLink, MadeSession, NewLink, NewSession, Session};
 
-/// How long a link is good for: time enough for a browser to start.
+/// Lifetime of a link: long enough for a browser to start.
 const GOOD_FOR: Duration = Duration::from_secs(60);
 
-/// Most links that wait for their browser.
+/// Maximum number of unused links.
 const LINKS_MAX: usize = 100;
 
-/// The header with the page's half of a session.
+/// The header that carries the web UI's half of a session.
 pub(super) const KEY_HEADER: &str = "narun-key";
 
-/// The same for a WebSocket, which can be opened with no header but this: the name of a protocol that begins with it.
+/// Prefix of the subprotocol that carries that half for a WebSocket, on which browsers can set no other header.
 const KEY_PROTOCOL: &str = "narun-key.";
 
-/// The protocol that nodes agree to.
+/// The WebSocket subprotocol that nodes accept.
 pub(super) const PROTOCOL: &str = "narun";
 
-/// Links that were made here and not used yet.
+/// The unused links issued by this node.
 #[derive(Default)]
 pub struct Links(Mutex<Vec<Link>>);
 
@@ -60,13 +60,13 @@ impl Links {
         let mut links = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         links.retain(|link| link.until > Instant::now());
         if links.len() >= LINKS_MAX {
-            return Err(Refusal::new(RefusalCode::Limit, format!("{LINKS_MAX} links wait for their browsers already")));
+            return Err(Refusal::new(RefusalCode::Limit, format!("too many unused sign-in links: the limit is {LINKS_MAX} links")));
         }
         links.push(link);
         Ok(())
     }
 
-    /// A link that is still good. It is not any more.
+    /// Consumes the link with this code, if it has not expired.
     fn take(&self, code: &str) -> Option<Link> {
         let hash = blake3::hash(code.trim().as_bytes());
         let mut links = self.0.lock().unwrap_or_else(PoisonError::into_inner);
@@ -89,36 +89,36 @@ pub(super) async fn create_link(
     Ok((Extension(subject), Json(MadeLink { code, url: state.page.clone(), good_for_seconds: GOOD_FOR.as_secs() })))
 }
 
-/// `POST /v1/session`: for everybody who has a good link or token
+/// `POST /v1/session`: requires only a valid link or token
 pub(super) async fn sign_in(
     State(state): State<ApiState>,
     headers: HeaderMap,
     Body(asked): Body<NewSession>,
 ) -> Result<Response, ApiError> {
     if is_from_another_site(&headers) {
-        return Err(Refusal::new(RefusalCode::NotAllowed, "another site has sent this request").into());
+        return Err(Refusal::new(RefusalCode::NotAllowed, "cross-site requests are not allowed").into());
     }
     let (token, temporary) = match (&asked.code, &asked.token) {
         (Some(code), None) => match state.links.take(code) {
             Some(link) => (link.token, link.is_temporary),
             None => {
-                let refusal = Refusal::new(RefusalCode::NoToken, "this link was used, or is older than a minute");
-                return Err(refusal.hint("`narun ui` makes another one").into());
+                let refusal = Refusal::new(RefusalCode::NoToken, "this link was already used, or is more than a minute old");
+                return Err(refusal.hint("`narun ui` creates a new one").into());
             }
         },
         (None, Some(token)) => (token.expose().parse().map_err(refused)?, false),
-        _ => return Err(invalid("give either the `code` of a link or a `token`").into()),
+        _ => return Err(invalid("expected either the `code` of a link or a `token`").into()),
     };
     let now = SystemClock.now().wall;
     let (id, known) = known(&state.node.view(), &token, now).map_err(refused)?;
     let key = random::<32>()?;
     let cookie = HEXLOWER.encode(&joined(&token.secret, &key));
     let age = known.expires.0.saturating_sub(now.0) / 1_000;
-    // A browser sends back to a page by HTTP only what it got without this.
+    // Browsers do not send a `Secure` cookie over plain HTTP.
     let is_secure = headers.get(ORIGIN).is_some_and(|origin| origin.as_bytes().starts_with(b"https:"));
     let secure = if is_secure { "; Secure" } else { "" };
     let name = cookie_name(token.cluster);
-    // Without a path, the cookie goes back to the API alone, wherever a proxy shows that.
+    // Without a `Path`, the cookie is sent only to the API, under whatever prefix a proxy serves it.
     let cookie = format!("{name}={cookie}; HttpOnly; SameSite=Strict; Max-Age={age}{secure}");
     let made = MadeSession {
         key: Hidden::new(HEXLOWER.encode(&key)),
@@ -132,7 +132,7 @@ fn refused(why: impl std::fmt::Display) -> Refusal {
     Refusal::new(RefusalCode::NoToken, why)
 }
 
-/// `GET /v1/session`: who asks, and what they may do
+/// `GET /v1/session`: the caller's identity and rights
 pub(super) async fn show(Extension(access): Extension<Access>) -> Json<Session> {
     Json(session_of(&access.who, access.token_id.as_deref().zip(access.token.as_deref())))
 }
@@ -162,12 +162,12 @@ fn session_of(who: &str, known: Option<(&str, &Token)>) -> Session {
     }
 }
 
-/// Browsers send the cookies of a host to all of its ports: those of two clusters must not be mixed up.
+/// Browsers send a host's cookies to all its ports, so the name includes the cluster.
 fn cookie_name(cluster: ClusterId) -> String {
     format!("narun-{}", cluster.short())
 }
 
-/// The token of a session whose two halves have come.
+/// Reassembles a session's token from its two halves.
 pub(super) fn bearer_of(headers: &HeaderMap, cluster: ClusterId) -> Option<Bearer> {
     if is_from_another_site(headers) {
         return None;
@@ -184,7 +184,7 @@ pub(super) fn bearer_of(headers: &HeaderMap, cluster: ClusterId) -> Option<Beare
     Some(Bearer { cluster, secret: joined(&cookie, &key) })
 }
 
-/// What browsers say of whoever makes them send a request (Fetch Metadata Request Headers, 2.1).
+/// Whether the browser reports that another site initiated the request (Fetch Metadata Request Headers, 2.1).
 fn is_from_another_site(headers: &HeaderMap) -> bool {
     headers.get("sec-fetch-site").is_some_and(|site| ["cross-site", "same-site"].iter().any(|other| site == other))
 }
@@ -196,12 +196,12 @@ fn joined(one: &[u8; 32], other: &[u8; 32]) -> [u8; 32] {
 fn random<const LEN: usize>() -> Result<[u8; LEN], Refusal> {
     let mut bytes = [0; LEN];
     getrandom::fill(&mut bytes).map_err(|error| {
-        Refusal::new(RefusalCode::Unavailable, format!("the system gives no random bytes: {error}"))
+        Refusal::new(RefusalCode::Unavailable, format!("cannot generate random bytes: {error}"))
     })?;
     Ok(bytes)
 }
 
-/// Where the page is, for whoever sits at this host; none: nowhere.
+/// The URL of the web UI for local users, if it is served.
 pub type PageUrl = Option<Arc<str>>;
 
 #[cfg(test)]

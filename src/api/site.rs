@@ -1,6 +1,6 @@
-//! The page: files of `src/ui/`, as they are. Wiring.
+//! Serves the web UI's files unmodified. Wiring.
 //!
-//! The page knows nothing but the API, and has no rights of its own, so that everybody may have its files.
+//! The web UI uses only the API and has no rights of its own, so its files require no token.
 
 use std::io::Write;
 use std::sync::OnceLock;
@@ -19,8 +19,8 @@ use crate::node::engine::effect::{Refusal, RefusalCode};
 
 use super::error::ApiError;
 
-/// The page may run its own scripts and ask its own node, and nothing else: whatever a program prints cannot become code, and nobody
-/// else is asked. Texts are put into the page as texts, which browsers with trusted types enforce.
+/// The web UI may run only its own scripts and contact only its own node, so program output cannot become code. Text is
+/// inserted only as text, which browsers with Trusted Types enforce.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' data:; connect-src 'self'; \
                       base-uri 'none'; form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'; trusted-types 'none'";
 
@@ -28,7 +28,7 @@ struct File {
     name: &'static str,
     kind: &'static str,
     content: &'static [u8],
-    /// Made when somebody asks for it first.
+    /// Computed on first use.
     packed: OnceLock<Packed>,
 }
 
@@ -98,7 +98,7 @@ impl File {
         let headers = [
             (CONTENT_TYPE, self.kind),
             (ETAG, tag.as_str()),
-            // It is asked each time whether they are still those: after an upgrade they belong together.
+            // Revalidate on every use, so that files of different versions are never mixed after an upgrade.
             (CACHE_CONTROL, "no-cache"),
             (VARY, "accept-encoding"),
             (CONTENT_SECURITY_POLICY, POLICY),
@@ -124,7 +124,7 @@ pub(super) async fn page(asked: HeaderMap) -> Response {
 pub(super) async fn file(Path(name): Path<String>, asked: HeaderMap) -> Result<Response, ApiError> {
     match FILES.iter().find(|file| file.name == name) {
         Some(file) => Ok(file.answer(&asked)),
-        None => Err(Refusal::new(RefusalCode::NotFound, format!("the page has no file `{name}`")).into()),
+        None => Err(Refusal::new(RefusalCode::NotFound, format!("the web UI has no file `{name}`")).into()),
     }
 }
 
@@ -132,7 +132,7 @@ pub(super) async fn file(Path(name): Path<String>, asked: HeaderMap) -> Result<R
 mod tests {
     use super::*;
 
-    /// What a browser takes for the whole page, in bytes.
+    /// Size budget of the compressed web UI, in bytes.
     const SIZE_MAX: usize = 100_000;
 
     #[test]

@@ -1,7 +1,7 @@
 //! The API's socket file. A shell.
 //!
-//! A socket's path may have at most 107 bytes (unix(7)), a data directory's may have more: so the socket is named through a
-//! descriptor of its folder, `/proc/self/fd/<n>/narun.sock`, at both ends.
+//! A socket path is limited to 107 bytes (unix(7)), and a data directory's path may be longer. Both ends therefore
+//! address the socket through a file descriptor of its directory: `/proc/self/fd/<n>/narun.sock`.
 
 use std::fs::{self, File, OpenOptions};
 use std::io;
@@ -20,38 +20,38 @@ const BACKLOG: Backlog = Backlog::MAXALLOWABLE;
 /// Pause before a client retries on a full backlog. The node accepts many connections in that time.
 const AGAIN_AFTER: Duration = Duration::from_millis(10);
 
-/// Only the node's own user may speak to it; root may do all.
+/// Only the node's own user, and root, may connect.
 const SOCKET_MODE: u32 = 0o600;
 
-/// A socket that cannot be made.
+/// Failure to create the socket.
 #[derive(Debug, thiserror::Error)]
-#[error("cannot {step} the API's socket {path}: {cause}")]
+#[error("cannot {step} the API socket {path}: {cause}")]
 pub struct SocketError {
     step: &'static str,
     path: PathBuf,
     cause: io::Error,
 }
 
-/// Listens at `path`, with mode 0600 from its first moment. A socket that stands there is replaced: whoever calls this holds the
-/// data directory's lock, so it is a dead node's. Must be called inside of a tokio runtime.
+/// Listens at `path`, with mode 0600 from the start. An existing socket is replaced: the caller holds the data
+/// directory's lock, so the socket belongs to a dead node. Must be called inside a tokio runtime.
 pub fn bind(path: &Path) -> Result<UnixListener, SocketError> {
     let failed = |step: &'static str| move |cause: io::Error| SocketError { step, path: path.to_owned(), cause };
-    let (folder, name) = open_folder(path).map_err(failed("find the folder of"))?;
+    let (folder, name) = open_folder(path).map_err(failed("open the directory of"))?;
     let there = through(&folder, &name);
     if let Ok(found) = fs::symlink_metadata(&there) {
         use std::os::unix::fs::FileTypeExt;
         if !found.file_type().is_socket() {
-            let cause = io::Error::other("a file that is no socket stands there");
+            let cause = io::Error::other("the existing file is not a socket");
             return Err(failed("replace")(cause));
         }
     }
-    // Bound under another name, narrowed, and only then opened to callers and put in place: at no moment can another user
-    // connect, and at no moment is there no socket.
+    // Bind under a temporary name, restrict the mode, listen, then rename. Another user can never connect, and the path
+    // never lacks a socket.
     let fresh = through(&folder, &format!("{name}.{}", std::process::id()));
     let _ = fs::remove_file(&fresh);
     let listener =
         listen(&fresh, BACKLOG).inspect_err(|_| drop(fs::remove_file(&fresh))).map_err(failed("listen at"))?;
-    fs::rename(&fresh, &there).inspect_err(|_| drop(fs::remove_file(&fresh))).map_err(failed("put in place"))?;
+    fs::rename(&fresh, &there).inspect_err(|_| drop(fs::remove_file(&fresh))).map_err(failed("rename"))?;
     UnixListener::from_std(listener).map_err(failed("watch"))
 }
 
@@ -78,7 +78,7 @@ pub async fn connect(path: &Path) -> io::Result<UnixStream> {
 
 fn open_folder(path: &Path) -> io::Result<(File, String)> {
     let name = path.file_name().and_then(|name| name.to_str());
-    let name = name.ok_or_else(|| io::Error::new(io::ErrorKind::InvalidInput, "the path names no file"))?;
+    let name = name.ok_or_else(|| io::Error::new(io::ErrorKind::InvalidInput, "the path has no file name"))?;
     let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
     let flags = nix::libc::O_PATH | nix::libc::O_DIRECTORY | nix::libc::O_CLOEXEC;
     Ok((OpenOptions::new().read(true).custom_flags(flags).open(folder)?, name.to_owned()))
@@ -123,7 +123,7 @@ mod tests {
         let file = dir.path().join("precious");
         fs::write(&file, "x").unwrap();
         let error = bind(&file).unwrap_err().to_string();
-        assert!(error.contains("no socket") && error.contains("precious"), "{error}");
+        assert!(error.contains("not a socket") && error.contains("precious"), "{error}");
         assert_eq!(fs::read_to_string(&file).unwrap(), "x");
     }
 

@@ -1,4 +1,4 @@
-//! The node and its cluster at a glance, and the end of the node. Wiring.
+//! Health, status, stop and backup of the node. Wiring.
 
 use std::time::Duration;
 
@@ -23,12 +23,12 @@ use super::wait::counts;
 use super::wire::cron::Ledger;
 use super::wire::{API_VERSION, BackedUp, Backup, Health, Problem, ServiceCount, Status, Version};
 
-/// `GET /health`: whether the node's process works; for everybody
+/// `GET /health`: whether the node process is alive; requires no token
 pub(super) async fn health() -> Json<Health> {
     Json(Health { status: "ok".to_owned() })
 }
 
-/// `GET /ready`: whether the node is to be sent requests; for everybody
+/// `GET /ready`: whether the node should receive requests; requires no token
 pub(super) async fn ready(State(state): State<ApiState>) -> (StatusCode, Json<Health>) {
     let view = state.node.view();
     let me = view.nodes.iter().find(|node| node.is_me);
@@ -59,19 +59,19 @@ pub(super) async fn now(state: &ApiState) -> Status {
     status
 }
 
-/// `POST /v1/stop`: ends instances, keeper and node; the answer comes before that
+/// `POST /v1/stop`: responds first, then stops the instances, the keeper and the node
 pub(super) async fn stop(State(state): State<ApiState>) -> StatusCode {
     state.stop.stop();
     StatusCode::ACCEPTED
 }
 
-/// `POST /v1/backup`: copies this node into a directory of its host
+/// `POST /v1/backup`: backs up this node into a directory on its host
 pub(super) async fn backup(
     State(state): State<ApiState>,
     Body(wanted): Body<Backup>,
 ) -> Result<Json<BackedUp>, ApiError> {
     if !wanted.to.is_absolute() {
-        return Err(invalid(format!("`{}` is no absolute path", wanted.to.display())).into());
+        return Err(invalid(format!("`{}` is not an absolute path", wanted.to.display())).into());
     }
     let binaries = state.backup.copy_to(&wanted.to).await?;
     Ok(Json(BackedUp { to: wanted.to, binaries }))
@@ -79,7 +79,7 @@ pub(super) async fn backup(
 
 /// Current binaries and shared files that no member has, not even one that is down.
 fn lost_blobs(view: &View) -> impl Iterator<Item = Problem> {
-    /// News of a deploy may overtake that of its upload.
+    /// The update about a deploy may arrive before the one about its upload.
     const HEARD_WITHIN: Duration = Duration::from_secs(5);
     let now = SystemClock.now().wall;
     let is_lost = move |hash, stored_at| view.copies.of(hash).is_empty() && now.since(stored_at) > HEARD_WITHIN;
@@ -115,8 +115,8 @@ fn status_of(view: &View, network: &dyn NetworkDoor, ledger: Ledger) -> Status {
         let node = view.nodes.iter().find(|node| node.key == key)?;
         Some(Problem {
             subject: node.name.to_string(),
-            message: format!("cannot be connected to: {causes}"),
-            hint: format!("where it has another address now, `narun node address {} HOST:PORT` says so", node.name),
+            message: format!("cannot connect: {causes}"),
+            hint: format!("if its address has changed, set it with `narun node address {} HOST:PORT`", node.name),
         })
     });
     let remark = network.remark().into_iter().map(|Remark { message, hint }| Problem {
@@ -149,7 +149,7 @@ fn count(view: &View, service: &ServiceView) -> ServiceCount {
         stopped: service.current.stopped || is_suspended(&service.current),
         desired: service.wanted.iter().map(|wanted| wanted.desired).sum(),
         running: number(wanted().filter(|instance| instance.state == InstanceState::Running).count()),
-        // Also those of an earlier revision: they do their work until they are replaced.
+        // Includes instances of earlier revisions, which keep serving until they are replaced.
         ready: number(wanted().filter(|instance| counts(instance)).count()),
     }
 }

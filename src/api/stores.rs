@@ -1,4 +1,4 @@
-//! What all nodes store and why, and its removal. Wiring.
+//! The blobs that nodes store, the reasons, and their removal. Wiring.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -25,7 +25,8 @@ use crate::node::engine::references::{Reference, Referred, Release};
 use crate::node::engine::view::{NodeStatus, NodeView};
 use crate::node::stores::StoreReport;
 
-/// How long a node that still keeps a deleted blob is asked again, and how often: the question may overtake the news.
+/// How long and how often to retry a node that still keeps a deleted blob. The request may arrive before the catalog
+/// update.
 const HEARD_WITHIN: Duration = Duration::from_secs(2);
 const ASK_EVERY: Duration = Duration::from_millis(100);
 
@@ -48,12 +49,12 @@ pub(super) async fn list(State(state): State<ApiState>) -> Json<Vec<Store>> {
     Json(reports(&state).await.into_iter().map(told).collect())
 }
 
-/// `GET /v1/blobs`: all that is stored in the cluster, and why
+/// `GET /v1/blobs`: all blobs in the cluster, and why they are kept
 pub(super) async fn blobs(State(state): State<ApiState>) -> Result<Json<Vec<StoredBlob>>, ApiError> {
     Ok(Json(described(&state, known(&state).await?).await))
 }
 
-/// `GET /v1/images/{name}`: the blobs that a digest or the name of an image, service or shared file means
+/// `GET /v1/images/{name}`: the blobs that match a digest, or the name of an image, service or shared file
 pub(super) async fn info(
     State(state): State<ApiState>,
     Path(name): Path<String>,
@@ -61,7 +62,7 @@ pub(super) async fn info(
     Ok(Json(described(&state, blobs_named(known(&state).await?, &name)?).await))
 }
 
-/// `DELETE /v1/images/{name}`: removes those blobs from all nodes, unless something needs one of them
+/// `DELETE /v1/images/{name}`: removes the matching blobs from all nodes, unless one of them is needed
 pub(super) async fn delete(
     State(state): State<ApiState>,
     Path(name): Path<String>,
@@ -71,14 +72,14 @@ pub(super) async fn delete(
     let (released, freed) = release(&state, Release::Of(named.clone()), dry_run || !force).await?;
     if let Some(reference) = released.first().filter(|_| !force) {
         let text = format!("`{name}` is kept for {}; nothing was deleted", reference.text);
-        return Err(Refusal::new(RefusalCode::Conflict, text).hint("`--force` gives that up").into());
+        return Err(Refusal::new(RefusalCode::Conflict, text).hint("`--force` deletes it anyway").into());
     }
     named.extend(freed);
     let nodes = clean(&state, &Cleanup { named, ..Cleanup::default() }, dry_run).await;
     Ok((Extension(Subject((!dry_run).then_some(name))), Json(Cleaned { released, nodes })))
 }
 
-/// `POST /v1/stores/gc`: has all nodes remove what they can do without
+/// `POST /v1/stores/gc`: makes all nodes remove the blobs that they do not need
 pub(super) async fn collect(
     State(state): State<ApiState>,
     Body(Collection { keep, dry_run }): Body<Collection>,
@@ -93,7 +94,7 @@ pub(super) async fn collect(
     Ok((Extension(Subject((!dry_run).then_some(subject))), Json(Cleaned { released, nodes })))
 }
 
-/// The blobs that some node takes for cached, although too few others keep them. Gossip may not have told it yet.
+/// The blobs that a node regards as only cached although too few other nodes keep them. That node's view may be stale.
 async fn short_of_copies(state: &ApiState) -> BTreeSet<BlobHash> {
     let reports = reports(state).await.into_iter().filter_map(|(_, answer)| answer.ok());
     let (mut cached, mut kept) = (BTreeSet::new(), BTreeMap::<BlobHash, u32>::new());
@@ -108,7 +109,7 @@ async fn short_of_copies(state: &ApiState) -> BTreeSet<BlobHash> {
     cached
 }
 
-/// All blobs that something refers to, or that a node has.
+/// All blobs that are referenced, or stored on some node.
 async fn known(state: &ApiState) -> Result<BTreeMap<BlobHash, Referred>, Refusal> {
     let mut known = match state.node.request(Request::References).await? {
         Response::References(known) => known,
@@ -151,7 +152,7 @@ async fn described(state: &ApiState, blobs: BTreeMap<BlobHash, Referred>) -> Vec
         }
     };
     let mut blobs: Vec<StoredBlob> = blobs.into_iter().map(told).collect();
-    // The view may be a moment behind a removal.
+    // The view may lag behind a removal.
     blobs.retain(|blob| !blob.kept_for.is_empty() || !blob.nodes.is_empty());
     blobs.sort_by_cached_key(|blob| blob.kept_for.first().map(|first| (first.name.clone(), first.revision)));
     blobs
@@ -211,7 +212,7 @@ async fn clean_node(state: &ApiState, node: &NodeView, cleanup: &Cleanup) -> Cle
             None => break None,
             Some(_) if Instant::now() < deadline => sleep(ASK_EVERY).await,
             Some(Item { reason: Reason::Unknown, .. }) => {
-                break Some("it has not heard yet what services and jobs need".to_owned());
+                break Some("it does not know yet what services and jobs need".to_owned());
             }
             Some(item) => break Some(format!("it still keeps `blake3:{}`: {}", item.hash.short(), item.reason.word())),
         }
@@ -219,7 +220,7 @@ async fn clean_node(state: &ApiState, node: &NodeView, cleanup: &Cleanup) -> Cle
     CleanedStore { node: node.name.to_string(), freed, error }
 }
 
-/// What each node has, by its name.
+/// Each node's store report, by node name.
 async fn reports(state: &ApiState) -> Vec<(String, Result<StoreReport, String>)> {
     let view = state.node.view();
     let answers = join_all(view.nodes.iter().map(|node| ask(state, node, Cleanup::default()))).await;

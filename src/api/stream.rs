@@ -1,6 +1,7 @@
-//! Answers that come piece by piece: as lines of JSON, as Server-Sent Events, or through a WebSocket, whichever the caller asks for. Wiring.
+//! Streaming responses: JSON lines, Server-Sent Events or a WebSocket, as the client chooses. Wiring.
 //!
-//! Pieces may have identifiers. A caller that comes back with the last one, as browsers do by themselves, gets what follows it.
+//! Items may have IDs. A client that reconnects with the last ID, as browsers do automatically, resumes after that
+//! item.
 
 use std::convert::Infallible;
 use std::io;
@@ -23,24 +24,24 @@ use tokio_util::sync::CancellationToken;
 use super::peer::{Caller, Origin};
 use super::sign_in::PROTOCOL;
 
-/// How often a silent stream is kept alive: proxies close it after a minute.
+/// Keep-alive interval of an idle stream. Proxies close idle connections after a minute.
 pub(super) const ALIVE_EVERY: Duration = Duration::from_secs(15);
 
-/// The protocol of those who take several pieces in one message, a line each.
+/// The WebSocket subprotocol that batches several items per message, one per line.
 const MANY_PROTOCOL: &str = "narun.lines";
 
-/// How many at most. A browser is busy for longer with messages than with what is in them.
+/// Maximum number of items per message. A browser spends more time per message than on its content.
 const AT_ONCE: usize = 500;
 
-/// A piece of an answer, with its identifier, if whoever has it can go on after it.
+/// An item of a stream, with its ID if a client can resume after it.
 pub(super) struct Piece<T>(pub(super) Option<String>, pub(super) T);
 
-/// In which form a caller wants pieces.
+/// The stream format that a client requested.
 pub(super) struct Form {
     upgrade: Option<WebSocketUpgrade>,
     is_local: bool,
     is_sse: bool,
-    /// The last piece that the caller has.
+    /// The ID of the last item that the client received.
     pub(super) last: Option<String>,
 }
 
@@ -59,7 +60,7 @@ impl<S: Send + Sync> FromRequestParts<S> for Form {
 }
 
 impl Form {
-    /// Sends the pieces, until they or the API end.
+    /// Streams the items until they end or the API stops.
     pub(super) fn answer<T: Serialize + Send + 'static>(
         self,
         pieces: impl Stream<Item = Piece<T>> + Send + 'static,
@@ -83,7 +84,7 @@ impl Form {
                             return;
                         }
                     }
-                    // Whoever listened may have gone.
+                    // The client may have disconnected.
                     let _ = out.close().await;
                 };
                 tokio::select! {
@@ -99,7 +100,7 @@ impl Form {
             }
             false => {
                 let lines = pieces.map(|Piece(_, piece)| line(&piece)).boxed();
-                // JSON may begin with white space, so that nobody has to know of this.
+                // JSON allows leading whitespace, so clients need not know about these keep-alives.
                 let lines = match self.is_local {
                     true => lines,
                     false => with_signs_of_life(lines, || Ok(Bytes::from_static(b" "))),
@@ -111,7 +112,7 @@ impl Form {
     }
 }
 
-/// Is over once the caller has closed the socket. Whoever reads it answers pings, too.
+/// Completes when the client closes the socket. Reading the socket also answers pings.
 pub(super) async fn gone(told: SplitStream<WebSocket>) {
     told.take_while(|message| future::ready(message.is_ok())).for_each(|_| future::ready(())).await;
 }
@@ -122,7 +123,7 @@ fn line<T: Serialize>(piece: &T) -> io::Result<Bytes> {
     Ok(line.into())
 }
 
-/// One event (HTML Living Standard, 9.2). JSON has no line ends of its own.
+/// Formats a server-sent event (HTML Living Standard, 9.2). Compact JSON contains no newlines.
 fn event<T: Serialize>(Piece(id, piece): &Piece<T>) -> io::Result<Bytes> {
     let data = serde_json::to_string(piece).map_err(io::Error::other)?;
     let id = id.as_ref().map(|id| format!("id: {id}\n")).unwrap_or_default();
@@ -137,7 +138,7 @@ fn with_signs_of_life<T: Send + 'static>(
         ticks.tick().await;
         Some((None, ticks))
     });
-    // The end of the pieces is the end of all.
+    // The merged stream ends when the items end.
     let pieces = pieces.map(|piece| Some(Some(piece))).chain(futures::stream::once(future::ready(Some(None))));
     let all = futures::stream::select(pieces, alive);
     let all = all.take_while(|one| future::ready(!matches!(one, Some(None))));

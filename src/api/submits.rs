@@ -1,4 +1,4 @@
-//! Submits jobs to the ledger, as many together as wait while one entry is being written. A shell.
+//! Submits jobs to the ledger, batching those that arrive while an entry is being written. A shell.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
@@ -11,28 +11,28 @@ use crate::ledger::task::NewTask;
 
 use super::doors::LedgerDoor;
 
-/// Most bytes of one entry, and most jobs: half of what a question may have.
+/// Maximum bytes and jobs per entry. The size is half the limit of a ledger request.
 const BATCH_LEN_MAX: usize = 256 << 10;
 const BATCH_MAX: usize = 1_000;
 
-/// What a job takes beside its body, roughly, in bytes.
+/// Approximate size of a job without its body, in bytes.
 const OVERHEAD: usize = 512;
 
-/// How often a command is given anew whose fate is not known. The ledger takes it once.
+/// Maximum attempts of a command whose outcome is unknown. The ledger applies it only once.
 pub(super) const TURNS: usize = 3;
 
 type Waiting = (NewTask, oneshot::Sender<Result<RunId, Answer>>);
 
-/// The jobs that wait to be submitted.
+/// The jobs waiting to be submitted.
 #[derive(Debug, Default)]
 pub struct Submits {
     waiting: Mutex<Vec<Waiting>>,
-    /// Whose holder submits what waits.
+    /// The holder of this lock submits the waiting jobs.
     turn: tokio::sync::Mutex<()>,
 }
 
 impl Submits {
-    /// Submits a job. Fails with the ledger's answer.
+    /// Submits a job. The error is the ledger's response.
     pub(super) async fn submit(&self, ledger: &dyn LedgerDoor, task: NewTask) -> Result<RunId, Answer> {
         let (told, mut submitted) = oneshot::channel();
         self.lock().push((task, told));
@@ -40,7 +40,7 @@ impl Submits {
             let turn = self.turn.lock().await;
             match submitted.try_recv() {
                 Ok(result) => return result,
-                // Who had it on the way has gone away. Nobody knows whether the ledger has it.
+                // The task that was submitting this job was cancelled, so the outcome is unknown.
                 Err(oneshot::error::TryRecvError::Closed) => return Err(Answer::Unknown),
                 Err(oneshot::error::TryRecvError::Empty) => {}
             }
@@ -53,7 +53,7 @@ impl Submits {
                     Answer::Applied { reply: Reply::Submitted(ids), .. } => ids.get(place).copied(),
                     _ => None,
                 };
-                // Fails if the asker has gone away.
+                // Fails if the caller has disconnected.
                 let _ = told.send(result.ok_or_else(|| answer.clone()));
             }
         }
@@ -63,7 +63,7 @@ impl Submits {
         self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The jobs of the next entry, in order; at least one, if there is any.
+    /// Takes the next batch, in order. It has at least one job if any is waiting.
     fn next(&self) -> Vec<Waiting> {
         let mut waiting = self.lock();
         let (mut len, mut count) = (0, 0);

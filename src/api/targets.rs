@@ -1,4 +1,4 @@
-//! What there is to be scraped, for Prometheus' service discovery by HTTP; and the metrics of programs, through their node. Wiring.
+//! Prometheus HTTP service discovery, and a proxy for the metrics of programs. Wiring.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -24,17 +24,17 @@ use super::ApiState;
 use super::error::{ApiError, invalid};
 use super::wire::metrics::Targets;
 
-/// How long a program may take to tell its metrics: Prometheus waits for ten seconds.
+/// Timeout for a program's metrics. Prometheus waits for ten seconds.
 const TOLD_WITHIN: Duration = Duration::from_secs(9);
 
-/// Longest page of metrics that is handed on.
+/// Maximum size of a proxied metrics response.
 const PAGE_LEN_MAX: usize = 64 << 20;
 
 /// `GET /v1/metrics/targets`
 pub(super) async fn list(State(state): State<ApiState>, headers: HeaderMap) -> Json<Vec<Targets>> {
     let view = state.node.view();
     let mut groups = Vec::new();
-    // Who asks on this node's own host reaches it there, also if no other host does.
+    // A local client can reach this node at the address it used, even if the node advertises none.
     let own = headers.get(HOST).and_then(|host| host.to_str().ok()).filter(|host| host.contains(':'));
     for node in view.nodes.iter() {
         let here = own.filter(|_| node.is_me).map(str::to_owned);
@@ -61,46 +61,46 @@ pub(super) async fn list(State(state): State<ApiState>, headers: HeaderMap) -> J
     Json(groups)
 }
 
-/// Where an instance shows its metrics, if it does.
+/// The metrics endpoint of an instance, if it has one.
 fn metrics_of<'a>(view: &'a View, instance: &InstanceView) -> Option<&'a Metrics> {
     view.service(instance.service.as_str())?.current.spec.metrics.as_ref()
 }
 
-/// `GET /v1/instances/{instance}/metrics`: what the program says, for an instance of this node
+/// `GET /v1/instances/{instance}/metrics`: proxies the metrics of an instance on this node
 pub(super) async fn of_instance(State(state): State<ApiState>, Path(name): Path<String>) -> Result<Response, ApiError> {
     let metrics = find(&state.node.view(), &name)?;
     let asked = tokio::time::timeout(TOLD_WITHIN, ask(&metrics)).await;
-    let told = asked.unwrap_or_else(|_| Err("it does not answer in time".to_owned()));
+    let told = asked.unwrap_or_else(|_| Err("timed out".to_owned()));
     let (kind, page) = told
-        .map_err(|why| Refusal::new(RefusalCode::Unavailable, format!("`{name}` does not tell its metrics: {why}")))?;
+        .map_err(|why| Refusal::new(RefusalCode::Unavailable, format!("cannot read the metrics of `{name}`: {why}")))?;
     Ok(([(CONTENT_TYPE, kind)], Body::from(page)).into_response())
 }
 
-/// Where an instance of this node shows its metrics.
+/// The metrics endpoint of an instance on this node.
 fn find(view: &View, name: &str) -> Result<Metrics, Refusal> {
     let not_found = |text: String| Refusal::new(RefusalCode::NotFound, text);
     let id = parse_instance(name);
-    let id = id.ok_or_else(|| invalid(format!("`{name}` is no instance: one is named `<service>-<index>`")))?;
+    let id = id.ok_or_else(|| invalid(format!("invalid instance name `{name}`: expected `<service>-<index>`")))?;
     let is_it = |one: &&InstanceView| one.service == id.service && one.index == id.index && one.pid.is_some();
     let all: Vec<&InstanceView> = view.instances.iter().filter(is_it).collect();
     let own = all.iter().find(|one| one.node_key == view.me.key);
     let own = own.ok_or_else(|| match all.first() {
         Some(other) => not_found(format!("`{name}` runs on node `{}`", other.node))
-            .hint("each node hands on the metrics of its own instances"),
-        None => not_found(format!("`{name}` does not run")),
+            .hint("each node serves the metrics of its own instances only"),
+        None => not_found(format!("`{name}` is not running")),
     })?;
     let metrics = metrics_of(view, own);
     let metrics =
         metrics.ok_or_else(|| not_found(format!("`{}` has no `metrics` in its specification", id.service)))?;
     let service = view.service(id.service.as_str());
     if service.is_some_and(|service| service.current.spec.confinement.network != Network::Host) {
-        let text = format!("`{name}` has a network of its own, in which this node cannot ask it");
+        let text = format!("`{name}` has its own network namespace, which this node cannot reach");
         return Err(Refusal::new(RefusalCode::Unavailable, text));
     }
     Ok(metrics.clone())
 }
 
-/// Asks a program on this host.
+/// Fetches the metrics of a program on this host.
 async fn ask(metrics: &Metrics) -> Result<(String, bytes::Bytes), String> {
     fn told(error: impl std::fmt::Display) -> String {
         error.to_string()
@@ -113,7 +113,7 @@ async fn ask(metrics: &Metrics) -> Result<(String, bytes::Bytes), String> {
         request.header("accept", "application/openmetrics-text, text/plain").body(Empty::<bytes::Bytes>::new());
     let response = sender.send_request(request.map_err(told)?).await.map_err(told)?;
     if !response.status().is_success() {
-        return Err(format!("it answers with HTTP status {}", response.status()));
+        return Err(format!("it responded with HTTP status {}", response.status()));
     }
     let kind =
         response.headers().get(CONTENT_TYPE).and_then(|kind| kind.to_str().ok()).unwrap_or("text/plain").to_owned();

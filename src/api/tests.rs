@@ -1,4 +1,4 @@
-//! The API over a real socket, with a task in the engine's place.
+//! Tests of the API over a real socket, with a fake engine.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -52,7 +52,7 @@ use crate::platform::Platform;
 use crate::spec::ServiceSpec;
 use crate::time::Wall;
 
-/// A network with a past, in which the node with the second key speaks a newer version.
+/// A network with nonzero counters, in which `n2` speaks a newer protocol version.
 struct Counted;
 
 impl NetworkDoor for Counted {
@@ -65,14 +65,14 @@ impl NetworkDoor for Counted {
     }
 }
 
-/// A node that has founded its cluster.
+/// The identity of a cluster's founder.
 fn own_identity() -> OwnIdentity {
     let keys = Identity::generate();
     let founding = Founding { founder: keys.key(), name: node_name("n1"), at: Wall(1), nonce: [1; 16] };
     OwnIdentity { signatures: Arc::new(keys), founding }
 }
 
-/// A network in which nobody can be asked.
+/// A session backend that reaches no node.
 struct NoSessions;
 
 impl SessionDoor for NoSessions {
@@ -81,7 +81,7 @@ impl SessionDoor for NoSessions {
     }
 }
 
-/// A node with two binaries.
+/// A backup backend that reports two binaries.
 struct Copied;
 
 impl super::doors::BackupDoor for Copied {
@@ -90,7 +90,7 @@ impl super::doors::BackupDoor for Copied {
     }
 }
 
-/// A ledger of which nobody answers.
+/// A ledger with no reachable voter.
 struct Closed;
 
 impl LedgerDoor for Closed {
@@ -103,7 +103,7 @@ impl LedgerDoor for Closed {
     }
 }
 
-/// One instance that uses something, and one node that does not answer.
+/// Reports the usage of one instance, and one node that does not respond.
 struct Used;
 
 impl UsageDoor for Used {
@@ -119,10 +119,10 @@ impl UsageDoor for Used {
     }
 }
 
-/// What the engine's stand-in answers.
+/// The fake engine's request handler.
 pub(crate) type Answer = fn(&Request) -> Result<Response, Refusal>;
 
-/// A node whose engine, store and logs are stand-ins, and whose API is real.
+/// A real API server with a fake engine, store and logs.
 pub(crate) struct Api {
     pub(crate) client: Client,
     pub(crate) view: watch::Sender<Arc<View>>,
@@ -189,12 +189,12 @@ impl Api {
         std::mem::take(&mut *self.asked.lock().unwrap())
     }
 
-    /// Ends the API, as a node that stops does.
+    /// Shuts the API down, as a stopping node does.
     pub(crate) fn end(&mut self) {
         self.shutdown = None;
     }
 
-    /// Sends bytes as they are and takes all that comes back.
+    /// Sends a raw request, and returns the status and the JSON body.
     pub(crate) async fn raw(&self, request: &str) -> (u16, Value) {
         let mut stream = socket::connect(self.client.socket().unwrap()).await.unwrap();
         stream.write_all(request.as_bytes()).await.unwrap();
@@ -206,7 +206,7 @@ impl Api {
     }
 }
 
-/// A store in memory that is full at 1 MiB.
+/// An in-memory store that is full at 1 MiB.
 #[derive(Default)]
 struct Store {
     blobs: Mutex<BTreeMap<BlobHash, u64>>,
@@ -241,7 +241,7 @@ impl BlobDoor for Store {
     }
 
     fn open_part(&self, _: Manifest) -> BoxFuture<'_, Result<Option<Arc<Part>>, Refusal>> {
-        // As a node before 0.12 answers.
+        // Respond as 0.4.0 does.
         async { Err(Refusal::new(RefusalCode::NotFound, "no resource `/v1/uploads`")) }.boxed()
     }
 
@@ -347,7 +347,6 @@ pub(crate) fn node(text: &str, status: NodeStatus) -> NodeView {
     }
 }
 
-/// A node that is drained.
 pub(crate) fn drained(text: &str) -> NodeView {
     let drain = DrainView { since: Wall(9_000), asked_at: "n2".into(), left: Vec::new() };
     NodeView { drain: Some(drain), ..node(text, NodeStatus::Alive) }
@@ -404,8 +403,8 @@ fn instance(index: u32, node: &str, state: InstanceState) -> InstanceView {
 
 const WEB: &str = "name: web\ntag: v1\nnodes: [{name: n1, replicas: 2}, {name: n9, replicas: 1}]\n";
 
-/// Two nodes; `web` wants two instances on `n1`, of which one runs, and one on `n9`, which is no member; `n2` runs one that is
-/// not wanted there.
+/// Two nodes. `web` has two desired instances on `n1`, of which one is running, and one on `n9`, which is not a member.
+/// `n2` runs a surplus instance.
 pub(crate) fn view() -> View {
     let current = revision(2, WEB);
     let past = RevisionView { status: RevisionStatus::Past, ..revision(1, WEB) };
@@ -450,7 +449,7 @@ pub(crate) fn view() -> View {
     }
 }
 
-/// The same view, with everything that `web` wants in place.
+/// Like `view`, but with `web` fully rolled out.
 pub(crate) fn settled() -> View {
     let mut view = view();
     Arc::make_mut(&mut Arc::make_mut(&mut view.services)[0]).wanted =
@@ -846,7 +845,7 @@ async fn waiting_ends_when_all_is_in_place() {
     api.view.send_replace(Arc::new(scaled_down));
     let waited = api.client.wait("web", &soon).await.unwrap();
     assert_eq!((waited.outcome.as_str(), waited.ready), ("waiting", 2));
-    assert_eq!(waited.reasons, ["instance `web-2` on node `n1` has not ended"]);
+    assert_eq!(waited.reasons, ["instance `web-2` on node `n1` has not exited"]);
 
     let long = wire::WaitFor { revision: 2, timeout_ms: 20_000 };
     let (waited, ()) = tokio::join!(api.client.wait("web", &long), async {
@@ -914,7 +913,7 @@ async fn what_runs_once_is_waited_for_to_its_end() {
 #[tokio::test]
 async fn a_slow_answer_is_told_once_with_what_it_waits_for() {
     static TOLD: Mutex<Vec<String>> = Mutex::new(Vec::new());
-    /// A ledger whose voters do not agree for a while.
+    /// A ledger that is slow to respond.
     struct Slow;
     impl LedgerDoor for Slow {
         fn ask(&self, _: Question) -> BoxFuture<'_, LedgerAnswer> {
@@ -935,7 +934,7 @@ async fn a_slow_answer_is_told_once_with_what_it_waits_for() {
     assert!(TOLD.lock().unwrap().is_empty(), "it was fast");
     client.ledger().await.unwrap();
     client.ledger().await.unwrap();
-    assert_eq!(*TOLD.lock().unwrap(), ["waiting for the voters of the ledger"]);
+    assert_eq!(*TOLD.lock().unwrap(), ["waiting for the ledger's voters"]);
 }
 
 #[tokio::test]
@@ -995,7 +994,7 @@ async fn a_followed_line_is_not_held_back() {
     }
 }
 
-/// What comes of a run that is followed to its end.
+/// Follows a run to its end and returns the events.
 pub(crate) async fn followed(api: &Api, run: &str) -> Vec<LogEvent> {
     let asked = wire::Logs { run: Some(run.into()), follow: true, ..Default::default() };
     let events = api.client.logs(&asked).await.unwrap().map(Result::unwrap).collect();

@@ -1,4 +1,4 @@
-//! The tickets that this node made. Wiring.
+//! The tickets that this node issued. Wiring.
 
 use std::time::Duration;
 
@@ -21,7 +21,7 @@ use super::wire::{MadeTicket, NewTicket, Ticket};
 /// `GET /v1/tickets`
 pub(super) async fn list(State(state): State<ApiState>) -> Json<Vec<Ticket>> {
     let view = state.node.view();
-    // The view is made anew when something changes, and that a ticket expires is no change.
+    // The view is rebuilt only on changes, and expiry is not a change.
     let now = SystemClock.now().wall;
     let tickets = view.tickets.iter().filter(|ticket| ticket.expires > now).map(|ticket| Ticket {
         id: ticket.id.clone(),
@@ -37,17 +37,17 @@ pub(super) async fn create(
     State(state): State<ApiState>,
     Body(asked): Body<NewTicket>,
 ) -> Result<(Extension<Subject>, Json<MadeTicket>), ApiError> {
-    // How long a ticket may live, and how many it may admit, is the engine's to say.
+    // The engine validates the ticket's lifetime and number of uses.
     let ttl = Duration::from_secs(asked.ttl_seconds);
     let mut secret = [0; 32];
     getrandom::fill(&mut secret).map_err(|error| {
-        Refusal::new(RefusalCode::Unavailable, format!("the system gives no random bytes for a ticket: {error}"))
+        Refusal::new(RefusalCode::Unavailable, format!("cannot generate random bytes for a ticket: {error}"))
     })?;
     let role = match &asked.role {
         None => Role::MEMBER,
         Some(word) => Role::of_word(word).ok_or_else(|| {
-            Refusal::new(RefusalCode::Invalid, format!("`{word}` is no role"))
-                .hint("there are `member` and `operator-only`")
+            Refusal::new(RefusalCode::Invalid, format!("invalid role `{word}`"))
+                .hint("the roles are `member` and `operator-only`")
         })?,
     };
     match state.node.request(Request::CreateTicket { ttl, uses: asked.uses, role, secret }).await? {
@@ -66,7 +66,7 @@ pub(super) async fn create(
 
 /// `DELETE /v1/tickets/{id}`
 pub(super) async fn revoke(State(state): State<ApiState>, Path(id): Path<String>) -> Result<StatusCode, ApiError> {
-    // Users have the ticket itself at hand more often than its identifier.
+    // Accept the ticket itself too, which users have at hand more often than its ID.
     let ticket = id.parse::<crate::crdt::ticket::Ticket>().map_or(id, |ticket| ticket.id());
     match state.node.request(Request::RevokeTicket { ticket }).await? {
         Response::Revoked => Ok(StatusCode::NO_CONTENT),

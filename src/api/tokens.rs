@@ -1,4 +1,4 @@
-//! Tokens, with which the API is used from other hosts. Wiring.
+//! Tokens for remote access to the API. Wiring.
 
 use std::time::Duration;
 
@@ -40,11 +40,11 @@ pub(super) async fn create(
 ) -> Result<(Extension<Subject>, Json<MadeToken>), ApiError> {
     let right = Right::of_word(&asked.role).ok_or_else(|| {
         let words: Vec<String> = Right::ALL.iter().map(|right| format!("`{}`", right.word())).collect();
-        invalid(format!("`{}` is no role", asked.role)).hint(format!("there are {}", words.join(", ")))
+        invalid(format!("invalid role `{}`", asked.role)).hint(format!("the roles are {}", words.join(", ")))
     })?;
     let mut secret = [0; 32];
     getrandom::fill(&mut secret).map_err(|error| {
-        Refusal::new(RefusalCode::Unavailable, format!("the system gives no random bytes for a token: {error}"))
+        Refusal::new(RefusalCode::Unavailable, format!("cannot generate random bytes for a token: {error}"))
     })?;
     let bearer = Bearer { cluster: state.node.view().me.cluster, secret };
     let new = input::NewToken {
@@ -65,7 +65,7 @@ pub(super) async fn create(
 
 /// `DELETE /v1/tokens/{id}`
 pub(super) async fn revoke(State(state): State<ApiState>, Path(id): Path<String>) -> Result<StatusCode, ApiError> {
-    // Users have the token itself at hand more often than its identifier.
+    // Accept the token itself too, which users have at hand more often than its ID.
     let id = id.parse::<Bearer>().map_or(id, |bearer| bearer.id());
     match state.node.request(Request::RevokeToken { id }).await? {
         Response::Revoked => Ok(StatusCode::NO_CONTENT),

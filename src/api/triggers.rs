@@ -1,7 +1,7 @@
-//! Begins runs of workflows at due times, and when something happens. Wiring.
+//! Starts workflow runs on schedules and on events. Wiring.
 //!
-//! The node that leads the ledger does so. The ledger takes each slot once, and none before a later one: so two nodes that both
-//! believe to lead do no harm, and a new leader goes on where the last one was.
+//! The ledger's leader does this. The ledger accepts each slot once, and never after a later slot. Two nodes that both
+//! believe they lead therefore do no harm, and a new leader continues where the previous one stopped.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -32,13 +32,13 @@ use super::events;
 use super::wire::events::Event;
 use super::workflows::{begin, planned, runs, send_failed, without_inputs};
 
-/// How often it is looked whether this node leads, and what is due.
+/// How often leadership and due slots are checked.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
-/// How many missed slots are looked at.
+/// Maximum number of missed slots examined.
 const MISSED_MAX: usize = 1_000;
 
-/// A workflow that something else than people begins.
+/// A workflow whose triggers are enabled.
 struct Triggered {
     file: Arc<WorkflowFile>,
     workflow: Workflow,
@@ -46,18 +46,18 @@ struct Triggered {
 }
 
 impl Triggered {
-    /// Whether an event begins it. Those from before it was deployed do not.
+    /// Whether an event triggers the workflow. Events from before its deploy do not.
     fn wants(&self, event: &Event) -> bool {
         self.workflow.triggers.wants(&event.kind) && event.timestamp >= self.file.at.to_string()
     }
 }
 
-/// Runs until the node ends.
+/// Runs until the node stops.
 pub async fn keep(state: ApiState) {
     let me = state.node.view().me.key;
     let mut known: BTreeMap<ServiceName, Triggered> = BTreeMap::new();
     let mut feed: Option<(String, BoxStream<'static, Event>)> = None;
-    // The last event that was looked at, and since when this node looks at them.
+    // The last processed event, and when this node started processing events.
     let (mut last, mut since): (Option<String>, Option<Wall>) = (None, None);
     let mut ticks = tokio::time::interval(LOOK_EVERY);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -82,7 +82,7 @@ pub async fn keep(state: ApiState) {
             known.values().flat_map(|one| &one.workflow.triggers.events).map(String::as_str).collect();
         let wanted = wanted.join(",");
         if feed.as_ref().map_or("", |(kinds, _)| kinds) != wanted {
-            // What has happened since the workflow was deployed counts, too.
+            // Events since the workflow was deployed count too.
             let since = since.unwrap_or_else(|| SystemClock.now().wall);
             let follow = || events::follow(state.clone(), &wanted, last.as_deref(), since).ok();
             feed = if wanted.is_empty() { None } else { follow().map(|events| (wanted.clone(), events)) };
@@ -101,21 +101,21 @@ async fn next_of(feed: &mut Option<(String, BoxStream<'static, Event>)>) -> Opti
     }
 }
 
-/// Takes up what users have changed.
+/// Updates `known` from the catalog.
 fn renew(known: &mut BTreeMap<ServiceName, Triggered>, workflows: &[WorkflowView]) {
     known.retain(|name, known| workflows.iter().any(|one| one.name == *name && Arc::ptr_eq(&one.file, &known.file)));
     for WorkflowView { name, file } in workflows {
         if known.contains_key(name) || file.is_paused {
             continue;
         }
-        // What a later version wrote is left to nodes that can read it.
+        // A workflow written by a later version is left to nodes that can parse it.
         let Ok(workflow) = Workflow::parse(&file.text) else { continue };
         let schedule = workflow.triggers.cron.as_ref().and_then(|cron| cron.slots(name.as_str()).ok());
         known.insert(name.clone(), Triggered { file: file.clone(), workflow, schedule });
     }
 }
 
-/// Begins what is due.
+/// Starts the runs that are due.
 async fn fire(state: &ApiState, known: &BTreeMap<ServiceName, Triggered>) {
     let with_cron = known.iter().filter_map(|(name, known)| {
         Some((name, known, known.schedule.as_ref()?, known.workflow.triggers.cron.as_ref()?))
@@ -131,7 +131,7 @@ async fn fire(state: &ApiState, known: &BTreeMap<ServiceName, Triggered>) {
         with_slots: true,
         ..FlowQuery::default()
     };
-    // If the ledger does not answer, the slots are late.
+    // If the ledger does not respond, the slots are retried at the next tick.
     let Ok(page) = runs(state, query).await else { return };
     for (name, known, schedule, cron) in due {
         let after = page.slots.get(name).map_or(known.file.at, |last| last.wall().max(known.file.at));
@@ -149,7 +149,7 @@ async fn fire(state: &ApiState, known: &BTreeMap<ServiceName, Triggered>) {
     }
 }
 
-/// Begins a run that nobody waits for. If that is refused, a failed run says so.
+/// Starts a run that no client is waiting for. A refusal is recorded as a failed run.
 async fn begin_alone(
     state: &ApiState,
     (view, workflow): (&WorkflowView, &Workflow),
@@ -163,8 +163,8 @@ async fn begin_alone(
         Err(refusal) => Err(refusal),
     };
     let Err(error) = begun else { return };
-    tracing::warn!(workflow = %workflow.name, cause, %error, "a run has not begun");
-    // Without the ledger, nothing can be noted; a slot is tried again.
+    tracing::warn!(workflow = %workflow.name, cause, %error, "cannot start a workflow run");
+    // Without the ledger nothing can be recorded. A slot is retried.
     if error.code != RefusalCode::Unavailable
         && let Ok(new) = without_inputs(view, cause.to_owned())
     {
@@ -176,14 +176,14 @@ fn is_due(schedule: &Schedule, after: Wall, now: Wall) -> bool {
     schedule.last_at_or_before(now).is_some_and(|last| last > after)
 }
 
-/// The slot to run now, of those after `after`, as the policies of the schedule say.
+/// Selects the slot after `after` that should run now, according to the schedule's policies.
 fn slot_of(schedule: &Schedule, cron: &CronSpec, after: Wall, now: Wall, has_open: bool) -> Option<Wall> {
     let policy = &cron.policy;
     let last = schedule.last_at_or_before(now).filter(|last| *last > after && !policy.suspend)?;
     let is_late = |slot: Wall| slot.plus(Duration::from_secs(policy.starting_deadline_seconds)) < now;
     match policy.catch_up {
         CatchUp::None => Some(last).filter(|last| !is_late(*last)),
-        // What is late is neither skipped nor run beside others.
+        // A late slot waits for the active run: it is neither skipped nor run concurrently.
         CatchUp::Latest => Some(last).filter(|last| !is_late(*last) || !has_open),
         CatchUp::All { window_seconds } => {
             let from = Wall(now.0.saturating_sub(window_seconds.saturating_mul(1_000))).max(after);
@@ -199,7 +199,7 @@ async fn begin_for(state: &ApiState, triggered: &Triggered, event: &Event) {
     let value = serde_json::to_value(event).unwrap_or_default();
     let causes = causes_of(state, event).await;
     if causes.contains(&workflow.name) {
-        tracing::debug!(workflow = %workflow.name, event = event.kind, "a run of the workflow has led to the event itself");
+        tracing::debug!(workflow = %workflow.name, event = event.kind, "ignoring an event caused by the workflow's own run");
         return;
     }
     let given = workflow.triggers.of_events.filled("event", &value);
@@ -207,8 +207,8 @@ async fn begin_for(state: &ApiState, triggered: &Triggered, event: &Event) {
     begin_alone(state, (&view, workflow), given, &format!("event {}", event.kind), with).await;
 }
 
-/// The workflows whose runs have led to an event: that of the run, or of the run whose step the job was, and those that have
-/// led to this one.
+/// The workflows that caused an event: the workflow of its run, or of the run that its job is a step of, and the
+/// workflows that caused that run.
 async fn causes_of(state: &ApiState, event: &Event) -> Vec<ServiceName> {
     let Some(run) = &event.run else { return Vec::new() };
     let flow = match event.kind.as_str() {

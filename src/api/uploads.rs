@@ -1,7 +1,7 @@
-//! Uploads that send only what the node lacks. Wiring.
+//! Incremental uploads, which send only what the node lacks. Wiring.
 //!
-//! The client sends the manifest, and is told what is missing. It sends that, and is told again. After a break it begins
-//! with the manifest: what had arrived is not missing any more.
+//! The client sends the manifest, and the node responds with the missing parts. The client sends those and gets the
+//! same kind of response. After an interruption the client resends the manifest; parts that had arrived are kept.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -26,25 +26,25 @@ use crate::blobs::swarm::Portion;
 use crate::ids::BlobHash;
 use crate::node::engine::effect::{Refusal, RefusalCode};
 
-/// How long an upload waits for its content to begin.
+/// How long an upload waits for its content to start.
 const CONTENT_WITHIN: Duration = Duration::from_secs(60);
 
-/// How long one piece may take: a megabyte at 16 kbit/s. A client that has vanished holds its part for so long.
+/// Timeout for one piece: a megabyte at 16 kbit/s. A client that has vanished holds its part for this long.
 const PIECE_WITHIN: Duration = Duration::from_secs(600);
 
-/// How many uploads may wait for their content. Each holds a file and a manifest.
+/// Maximum number of uploads waiting for content. Each holds a file and a manifest.
 const WAITING_MAX: usize = 256;
 
-/// Uploads between their two requests, by blob and number.
+/// Uploads between their two requests, by blob hash and a random number.
 #[derive(Default)]
 pub struct Uploads(Mutex<BTreeMap<(BlobHash, u64), Arc<Part>>>);
 
-/// `POST /v1/uploads`: begins or resumes an upload as the command line makes it; the body is the blob's manifest
+/// `POST /v1/uploads`: starts or resumes an incremental upload, as the CLI does; the body is the blob's manifest
 pub(super) async fn begin(State(state): State<ApiState>, body: Body) -> Result<Json<Upload>, ApiError> {
     let bytes = axum::body::to_bytes(body, MANIFEST_LEN_MAX).await;
     let manifest = bytes.ok().and_then(|bytes| Manifest::decode(&bytes));
     let manifest =
-        manifest.ok_or_else(|| invalid("the body is not a manifest").hint("`POST /v1/blobs` takes plain content"))?;
+        manifest.ok_or_else(|| invalid("the body is not a manifest").hint("`POST /v1/blobs` accepts plain content"))?;
     let hash = manifest.hash();
     let Some(part) = state.blobs.open_part(manifest).await? else { return Ok(Json(Upload::default())) };
     let upload = progress(&state, part.clone()).await?;
@@ -53,7 +53,7 @@ pub(super) async fn begin(State(state): State<ApiState>, body: Body) -> Result<J
         let mut waiting = state.uploads.0.lock().await;
         if waiting.len() >= WAITING_MAX {
             return Err(
-                Refusal::new(RefusalCode::Limit, format!("{WAITING_MAX} uploads wait for their content")).into()
+                Refusal::new(RefusalCode::Limit, format!("too many pending uploads: the limit is {WAITING_MAX}")).into()
             );
         }
         waiting.insert(key, part);
@@ -65,7 +65,7 @@ pub(super) async fn begin(State(state): State<ApiState>, body: Body) -> Result<J
     Ok(Json(upload))
 }
 
-/// `POST /v1/uploads/{hash}`: the bytes that an upload was told are missing
+/// `POST /v1/uploads/{hash}`: sends the parts that were reported missing
 pub(super) async fn content(
     State(state): State<ApiState>,
     Path(hash): Path<String>,
@@ -76,9 +76,9 @@ pub(super) async fn content(
     let mut reader = StreamReader::new(body.into_data_stream().map_err(io::Error::other));
     let received = match part {
         Some((_, part)) => receive(&part, &mut reader).await.map(|()| part),
-        None => Err(Refusal::new(RefusalCode::NotFound, format!("no upload of `{}` has begun", hash.short()))),
+        None => Err(Refusal::new(RefusalCode::NotFound, format!("no upload of `{}` is in progress", hash.short()))),
     };
-    // A client that still writes would never see the answer.
+    // Drain the body: a client that is still writing would never see the response.
     let _ = tokio::time::timeout(CONTENT_WITHIN, tokio::io::copy(&mut reader, &mut tokio::io::sink())).await;
     Ok(Json(progress(&state, received?).await?))
 }
@@ -88,14 +88,14 @@ async fn receive(part: &Arc<Part>, reader: &mut (impl AsyncRead + Unpin)) -> Res
         let next = tokio::time::timeout(PIECE_WITHIN, next_portion(part, reader))
             .await
             .unwrap_or_else(|late| Err(late.into()));
-        let Some((portion, bytes)) = next.map_err(|error| invalid(format!("the upload broke off: {error}")))? else {
+        let Some((portion, bytes)) = next.map_err(|error| invalid(format!("the upload was interrupted: {error}")))? else {
             return Ok(());
         };
         let verdict =
             part.accept(portion, bytes).await.map_err(|error| Refusal::new(RefusalCode::Unavailable, error))?;
         if verdict == Verdict::Wrong {
-            return Err(Refusal::new(RefusalCode::Conflict, "it changed while it was being uploaded")
-                .hint("do it again when it is finished"));
+            return Err(Refusal::new(RefusalCode::Conflict, "the file changed while it was being uploaded")
+                .hint("try again when the file is completely written"));
         }
     }
 }
@@ -106,7 +106,7 @@ async fn next_portion(part: &Part, reader: &mut (impl AsyncRead + Unpin)) -> io:
     Ok(Some((portion, bytes)))
 }
 
-/// What is missing. If nothing is, the blob is durable.
+/// The missing parts. If there are none, the blob is made durable first.
 async fn progress(state: &ApiState, part: Arc<Part>) -> Result<Upload, Refusal> {
     let missing = part.missing();
     if missing.is_empty() {

@@ -1,4 +1,4 @@
-//! What the instances of a service use right now, from all nodes. Wiring.
+//! The current resource usage of a service's instances on all nodes. Wiring.
 
 use axum::Json;
 use axum::extract::{Path, State};

@@ -18,7 +18,7 @@ use super::error::{ApiError, Params, invalid};
 use super::services::{service_name, unexpected};
 use super::wire::volumes::{DeletedVolume, Volume, VolumeDeletion, VolumesDeleted};
 
-/// How many services are asked about at once.
+/// Number of services queried concurrently.
 const ASKED_AT_ONCE: usize = 16;
 
 /// `GET /v1/volumes`

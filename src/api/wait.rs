@@ -1,9 +1,8 @@
-//! How far a revision has come: what `--wait` waits for. Pure.
+//! Rollout progress of a revision, which `--wait` waits for. Pure.
 //!
-//! A revision has arrived when every instance that it wants is ready at it and its binaries stand on as many nodes as
-//! they should. It has failed when one of those instances cannot start or fails again and again, or when another
-//! revision took its place. narun goes on trying all the same. With `restart: never` it has arrived when all instances
-//! have exited with code 0.
+//! A revision is done when all its instances are ready at that revision and its binaries have enough copies. It has
+//! failed when an instance cannot start or is in a crash loop, or when another revision replaced it; narun keeps
+//! retrying regardless. With `restart: never`, it is done when all instances have exited with code 0.
 
 use std::collections::BTreeMap;
 
@@ -13,14 +12,11 @@ use crate::node::engine::rollbacks::ROLLBACK;
 use crate::node::engine::view::{InstanceState, InstanceView, RevisionView, ServiceView, View};
 use crate::spec::{Restart, RunMode};
 
-/// What is to be said of a revision.
+/// The state of a rollout.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Verdict {
-    /// It has arrived.
     Done,
-    /// Something is missing yet.
     Waiting,
-    /// It will not arrive.
     Failed,
 }
 
@@ -35,16 +31,15 @@ impl Verdict {
     }
 }
 
-/// How far a revision has come.
+/// The progress of a rollout.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Progress {
-    /// In a word.
     pub verdict: Verdict,
-    /// How many instances are wanted.
+    /// Number of desired instances.
     pub desired: u32,
-    /// How many of those are ready.
+    /// Number of desired instances that are ready.
     pub ready: u32,
-    /// With `restart: never`: how many instances run now.
+    /// With `restart: never`, the number of running instances.
     pub running: Option<u32>,
     /// What is missing, or what failed.
     pub reasons: Vec<String>,
@@ -56,7 +51,7 @@ impl Progress {
     }
 }
 
-/// How far revision `revision` of `name` has come in `view`.
+/// The progress of revision `revision` of `name` in `view`.
 pub fn progress(view: &View, name: &ServiceName, revision: u32) -> Progress {
     let Some(service) = view.service(name.as_str()) else {
         return Progress::failed(format!("service `{name}` was deleted"));
@@ -75,7 +70,7 @@ pub fn progress(view: &View, name: &ServiceName, revision: u32) -> Progress {
     }
     let mut reasons = Vec::new();
     if current.number < revision {
-        reasons.push(format!("revision {revision} has not come to this node"));
+        reasons.push(format!("revision {revision} has not reached this node"));
     }
     let instances = || view.instances_of(name).iter();
     if current.stopped {
@@ -104,9 +99,9 @@ pub fn progress(view: &View, name: &ServiceName, revision: u32) -> Progress {
             reasons.push(describe(instance));
         }
     }
-    // Surplus instances must have ended, too.
+    // Surplus instances must have exited too.
     let surplus = instances().filter(|instance| !instance.wanted && has_process(instance.state));
-    reasons.extend(surplus.map(|instance| format!("instance {} has not ended", place(instance))));
+    reasons.extend(surplus.map(|instance| format!("instance {} has not exited", place(instance))));
     reasons.extend(short(view, service, &ready));
     let desired = service.wanted.iter().map(|wanted| wanted.desired).sum();
     Progress { running: is_once.then_some(running), ..finish(desired, ready.values().sum(), reasons, failed) }
@@ -121,31 +116,31 @@ fn finish(desired: u32, ready: u32, missing: Vec<String>, failed: Vec<String>) -
     Progress { verdict, desired, ready, running: None, reasons }
 }
 
-/// Whether an instance counts for its service: it is ready, or has ended well and its service wants no more of it.
+/// Whether an instance counts as ready: it is running and ready, or has finished successfully and is not restarted.
 pub(super) fn counts(instance: &InstanceView) -> bool {
     instance.ready && matches!(instance.state, InstanceState::Running | InstanceState::Finished)
 }
 
-/// Whether it does as the current revision wants it.
+/// Whether an instance is ready at the current revision.
 fn is_ready(instance: &InstanceView) -> bool {
     instance.current && counts(instance)
 }
 
-/// What is said of a revision that was rolled back by narun.
+/// The failure message for a revision that narun rolled back automatically.
 fn undone(service: &ServiceView, revision: u32) -> Option<String> {
     let next = service.history.iter().rev().find(|later| later.number > revision)?;
     let (reason, like) = (next.reason.as_ref()?, next.like?);
     let name = &service.name;
-    Some(format!("revision {revision} of `{name}` was undone, revision {} is like {like} again: {reason}", next.number))
+    Some(format!("revision {revision} of `{name}` was rolled back, revision {} restores revision {like}: {reason}", next.number))
 }
 
-/// Whether its revision is rolled back when its time is over: until then it is tried again.
+/// Whether the instance's revision will be rolled back at its deadline. Until then the instance is retried.
 fn is_undone_soon(service: &ServiceView, instance: &InstanceView) -> bool {
     let current = &service.current;
     instance.replaced && instance.pending.is_none() && current.spec.rolls_back() && current.cause != ROLLBACK
 }
 
-/// Whether waiting longer for an instance at this revision is of no use, unless something changes.
+/// Whether an instance has failed at this revision, so that waiting longer is pointless.
 fn has_failed(instance: &InstanceView, revision: u32) -> bool {
     if let Some(pending) = &instance.pending {
         return pending.cannot_start && pending.revision == revision;
@@ -163,7 +158,7 @@ pub(super) fn has_process(state: InstanceState) -> bool {
     matches!(state, InstanceState::Starting | InstanceState::Running | InstanceState::Stopping)
 }
 
-/// Rows of the wanted state for which no node has an instance to show, not even a pending one.
+/// Describes desired instances that no node reports, not even as pending.
 fn short(view: &View, service: &ServiceView, ready: &BTreeMap<&NodeName, u32>) -> Vec<String> {
     let on = |node: &NodeName| {
         view.instances_of(&service.name).iter().filter(|instance| instance.wanted && instance.node == *node).count()
@@ -194,7 +189,7 @@ fn missing_copies(view: &View, name: &ServiceName, revision: &RevisionView) -> V
     copies
         .filter(|(_, count)| (*count as u64) < u64::from(wanted))
         .map(|(image, count)| {
-            format!("{count} of {wanted} copies of `{}` stand", image.object_name(name, &revision.spec.tag))
+            format!("{count} of {wanted} copies of `{}` are stored", image.object_name(name, &revision.spec.tag))
         })
         .collect()
 }
@@ -208,7 +203,7 @@ fn describe(instance: &InstanceView) -> String {
     match (instance.state, instance.current, instance.ready) {
         (InstanceState::Running, false, _) => text.push_str(&format!(" at revision {}", instance.revision)),
         (InstanceState::Running, true, false) => match &instance.unhealthy {
-            Some(wrong) => text.push_str(&format!(", and not healthy yet: {wrong}")),
+            Some(wrong) => text.push_str(&format!(", but not healthy yet: {wrong}")),
             None => text.push_str(", but not ready yet"),
         },
         _ => {}
@@ -224,14 +219,14 @@ fn describe(instance: &InstanceView) -> String {
     text
 }
 
-/// Whether a reason is about a program that was started.
+/// Whether a reason concerns a program that was started.
 fn is_of_program(reason: &str) -> bool {
     ["exited with code", "ended by signal", "not healthy", "port ", "`/", "it has not said", "`preStart`", "it says"]
         .iter()
         .any(|start| reason.starts_with(start))
 }
 
-/// What an instance waits for that cannot be started yet, by the reason that its node gives.
+/// Classifies what an instance is waiting for, from the reason that its node reports.
 pub(crate) fn awaited(reason: Option<&str>) -> &'static str {
     match reason {
         Some(reason) if reason.contains("secret `") => "waits for its secrets",

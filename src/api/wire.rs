@@ -1,7 +1,7 @@
-//! The forms of the API, in JSON. Pure, plain data.
+//! The JSON types of the API. Pure, plain data.
 //!
-//! A contract: keys may be added, and are never renamed or given another meaning. Times are RFC 3339 in UTC, sizes are bytes,
-//! hashes and keys are hexadecimal. What is not known is `null`.
+//! These types are a contract: keys may be added, but are never renamed or redefined. Times are RFC 3339 in UTC, sizes
+//! are in bytes, and hashes and keys are hexadecimal. Unknown values are `null`.
 
 pub mod access;
 pub mod commands;
@@ -20,41 +20,40 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
-/// The version of this API, as it stands in the paths.
+/// The API version, as it appears in paths.
 pub const API_VERSION: u32 = 1;
 
-/// A part of a list, in the order of names. The answer's `Link` header has the next one.
+/// Pagination of a list that is sorted by name. The response's `Link` header points to the next page.
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug, Default)]
 #[serde(default)]
 pub struct Part {
-    /// What comes after this name.
+    /// Return the items after this name.
     pub after: Option<String>,
-    /// How many at most; all, if nothing is said.
+    /// Maximum number of items. Default: all.
     pub limit: Option<std::num::NonZeroU32>,
 }
 
-/// The body of every refusal.
+/// The body of every error response.
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
 pub struct ErrorBody {
-    /// What was refused.
     pub error: ErrorWords,
 }
 
-/// Why something was refused.
+/// An error.
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
 pub struct ErrorWords {
-    /// A stable word, one of [`RefusalCode::word`](crate::node::engine::effect::RefusalCode::word).
+    /// A stable error code, one of [`RefusalCode::word`](crate::node::engine::effect::RefusalCode::word).
     pub code: String,
-    /// For people.
+    /// A human-readable message.
     pub message: String,
     /// What to do about it.
     pub hint: Option<String>,
 }
 
-/// `GET /health` and `GET /ready`, which answer without a token
+/// `GET /health` and `GET /ready`, which require no token
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
 pub struct Health {
@@ -66,7 +65,7 @@ pub struct Health {
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
 pub struct Version {
-    /// The node's version of narun.
+    /// The node's narun version.
     pub version: String,
     /// The API's version.
     pub api: u32,
@@ -77,17 +76,17 @@ pub struct Version {
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
 #[serde(deny_unknown_fields)]
 pub struct Backup {
-    /// A directory on the node's host, by its absolute path: it is made, or empty.
+    /// Absolute path of a directory on the node's host. It must be empty or not exist.
     pub to: PathBuf,
 }
 
-/// The answer to [`Backup`].
+/// The response to [`Backup`].
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
 pub struct BackedUp {
-    /// The directory.
+    /// The backup directory.
     pub to: PathBuf,
-    /// How many binaries are in it.
+    /// Number of binaries in the backup.
     pub binaries: usize,
 }
 
@@ -95,57 +94,58 @@ pub struct BackedUp {
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[derive(Serialize, Deserialize, Clone, PartialEq, Debug)]
 pub struct Status {
-    /// The name of the node that answered.
+    /// The name of the responding node.
     pub node: Option<String>,
-    /// Its key.
+    /// The node's public key.
     pub key: String,
-    /// The cluster.
+    /// The cluster ID.
     pub cluster: String,
-    /// How often that node has started.
+    /// How many times the node has started.
     pub boot: u64,
-    /// Its version of narun.
+    /// The node's narun version.
     pub version: String,
     /// All members.
     pub nodes: Vec<Node>,
-    /// All services and cron specs, counted.
+    /// Instance counts of all services and cron specs.
     pub services: Vec<ServiceCount>,
-    /// What is wrong, worst first.
+    /// Current problems, most severe first.
     pub problems: Vec<Problem>,
-    /// Whether slots of cron specs are fired now; see `ledger`.
+    /// Whether cron specs can currently fire; see `ledger`.
     pub cron_fires: bool,
-    /// What the answering node's network has refused, dropped or lost since its start, by name; what never happened is left out.
+    /// Counters of what the node's network layer has refused, dropped or lost since it started. Zero counters are
+    /// omitted.
     #[serde(default)]
     pub network: BTreeMap<String, u64>,
-    /// How the ledger stands, which decides about slots.
+    /// The status of the ledger, which decides cron slots.
     #[serde(default)]
     pub ledger: cron::Ledger,
 }
 
-/// How a service stands.
+/// The instance counts of a service.
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
 pub struct ServiceCount {
-    /// Its name.
+    /// The service's name.
     pub service: String,
     /// `service` or `cron`.
     pub mode: String,
-    /// Whether its user stopped it, or paused it.
+    /// Whether a user stopped or paused the service.
     pub stopped: bool,
-    /// How many instances are wanted.
+    /// Number of desired instances.
     pub desired: u32,
-    /// How many of those run.
+    /// Number of desired instances that are running.
     pub running: u32,
-    /// How many of those are ready at the current revision.
+    /// Number of desired instances that are ready at the current revision.
     pub ready: u32,
 }
 
-/// Something that is wrong.
+/// A problem in the cluster.
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
 pub struct Problem {
-    /// The thing.
+    /// The affected object.
     pub subject: String,
-    /// What is wrong with it.
+    /// A description of the problem.
     pub message: String,
     /// What to do.
     pub hint: String,
@@ -155,44 +155,42 @@ pub struct Problem {
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
 pub struct Node {
-    /// Its name.
     pub name: String,
-    /// Its key.
+    /// The node's public key.
     pub key: String,
     /// `alive`, `suspect`, `down` or `unknown`.
     pub status: String,
-    /// Since when.
+    /// When the node entered this status.
     pub since: String,
-    /// Whether it is the node that answered.
+    /// Whether this is the responding node.
     pub is_me: bool,
     /// `linux`.
     pub os: Option<String>,
     /// `amd64`, `arm64`.
     pub arch: Option<String>,
-    /// Its version of narun.
+    /// The node's narun version.
     pub version: Option<String>,
-    /// Where it can be reached.
+    /// The addresses that the node advertises.
     pub addresses: Vec<String>,
-    /// Its labels.
     pub labels: BTreeMap<String, String>,
-    /// When it became a member.
+    /// When the node joined the cluster.
     pub joined_at: String,
-    /// When it was started last.
+    /// When the node last started.
     pub started_at: Option<String>,
-    /// How many instances it reports running.
+    /// Number of running instances that the node reports.
     pub instances: u32,
     /// `member` or `operator-only`.
     pub role: String,
-    /// What its host offers; null until it has reported.
+    /// The host's resources; null until the node has reported them.
     #[serde(default)]
     pub capacity: Option<Capacity>,
-    /// How far it is drained; null where it is not to be.
+    /// The progress of a drain; null if none was requested.
     #[serde(default)]
     pub drain: Option<Drain>,
-    /// Where people say that it can be reached, beside `addresses`.
+    /// Addresses set by a user, in addition to `addresses`.
     #[serde(default)]
     pub set_addresses: Vec<String>,
-    /// Where it answers the API by HTTPS for other hosts, `HOST:PORT`; null: nowhere.
+    /// The `HOST:PORT` of the node's HTTPS listener; null if it has none.
     #[serde(default)]
     pub http: Option<String>,
 }
@@ -202,7 +200,7 @@ pub struct Node {
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug, Default)]
 #[serde(deny_unknown_fields)]
 pub struct SetAddresses {
-    /// `HOST:PORT`, best first, in place of those that were set before.
+    /// `HOST:PORT` addresses in order of preference. They replace any that were set before.
     pub addresses: Vec<String>,
 }
 
@@ -211,7 +209,7 @@ pub struct SetAddresses {
 #[derive(Serialize, Deserialize, Clone, Copy, PartialEq, Eq, Debug, Default)]
 #[serde(deny_unknown_fields)]
 pub struct Departure {
-    /// Whether the node goes even where the ledger may lose its majority with it.
+    /// Remove the node even if the ledger may lose its majority.
     #[serde(default)]
     pub force: bool,
 }
@@ -220,9 +218,9 @@ pub struct Departure {
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
 pub struct RemovedNode {
-    /// Its name.
+    /// The node's name.
     pub node: String,
-    /// False where it was no member any more.
+    /// False if the node had already been removed.
     pub removed: bool,
 }
 
@@ -230,41 +228,41 @@ pub struct RemovedNode {
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
 pub struct HasLeft {
-    /// True: another member has written it down.
+    /// True: another member has stored the removal.
     pub left: bool,
 }
 
-/// What a node's host offers.
+/// The resources of a node's host.
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
 pub struct Capacity {
-    /// Processors that are switched on.
+    /// Number of online CPUs.
     pub cores: u32,
     /// Memory in bytes, without swap.
     pub memory_bytes: u64,
     /// The kernel's release.
     pub kernel: String,
-    /// The version of Landlock's interface; 0: none.
+    /// The Landlock ABI version; 0 if Landlock is unavailable.
     pub landlock_abi: u32,
-    /// The control groups that are mounted: `none`, `v1`, `v2` or `hybrid`.
+    /// The mounted cgroup hierarchy: `none`, `v1`, `v2` or `hybrid`.
     pub cgroup: String,
-    /// The controllers whose groups the node can make.
+    /// The controllers for which the node can create cgroups.
     pub cgroup_controllers: Vec<String>,
     /// Whether the node runs as root.
     pub is_root: bool,
 }
 
-/// How far a node is drained.
+/// The progress of a node's drain.
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
 pub struct Drain {
-    /// `draining` while anything is left there, then `drained`.
+    /// `draining` while instances remain, then `drained`.
     pub state: String,
-    /// Since when.
+    /// When the drain was requested.
     pub since: String,
-    /// The node that was asked.
+    /// The node that received the request.
     pub asked_at: String,
-    /// What is still there.
+    /// The remaining instances.
     pub left: Vec<Left>,
 }
 
@@ -274,7 +272,7 @@ pub struct Drain {
 pub struct Left {
     /// `<service>-<index>`.
     pub instance: String,
-    /// Why it is still there.
+    /// Why the instance remains.
     pub reason: String,
 }
 
@@ -283,33 +281,33 @@ pub struct Left {
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug, Default)]
 #[serde(deny_unknown_fields)]
 pub struct Label {
-    /// Values by key.
+    /// Labels to set.
     #[serde(default)]
     pub set: BTreeMap<String, String>,
-    /// Keys.
+    /// Keys of the labels to remove.
     #[serde(default)]
     pub remove: BTreeSet<String>,
 }
 
-/// The answer to that.
+/// The response to `POST /v1/nodes/{name}/labels`
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
 pub struct Labelled {
-    /// The node.
+    /// The node's name.
     pub node: String,
-    /// All its labels from now on; those of a node that is down as it reported them last, with what users set over them.
+    /// The resulting labels. For a down node, its last reported labels, overridden by those that users set.
     pub labels: BTreeMap<String, String>,
-    /// False where nothing had to be changed.
+    /// False if nothing changed.
     pub changed: bool,
 }
 
-/// The answer to `POST /v1/nodes/{name}/drain` and `/uncordon`
+/// The response to `POST /v1/nodes/{name}/drain` and `/uncordon`
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
 pub struct NodeSet {
-    /// The node.
+    /// The node's name.
     pub node: String,
-    /// False where it was so already.
+    /// False if nothing changed.
     pub changed: bool,
 }
 
@@ -318,7 +316,7 @@ pub struct NodeSet {
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
 #[serde(deny_unknown_fields)]
 pub struct WaitForDrain {
-    /// How long to hold the answer back while the node is draining, in milliseconds.
+    /// How long to wait while the node is draining, in milliseconds.
     pub timeout_ms: u64,
 }
 
@@ -326,13 +324,12 @@ pub struct WaitForDrain {
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
 pub struct Service {
-    /// Its name.
+    /// The service's name.
     pub service: String,
-    /// The revision that is carried out.
+    /// The current revision.
     pub revision: Revision,
-    /// How many instances belong on which node, and what runs there.
+    /// Desired and running instances per node.
     pub placements: Vec<Placement>,
-    /// All its instances.
     pub instances: Vec<Instance>,
 }
 
@@ -340,19 +337,19 @@ pub struct Service {
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
 pub struct Placement {
-    /// The node; null: no node can take these instances now.
+    /// The node's name; null if no node can currently take these instances.
     pub node: Option<String>,
-    /// As of a node; null where the node is no member.
+    /// The node's status; null if it is not a member.
     pub node_status: Option<String>,
     /// `os/arch`; null until the node has reported.
     pub node_platform: Option<String>,
-    /// How many are wanted there.
+    /// Number of desired instances on the node.
     pub desired: u32,
-    /// False: the current revision wants none on that node.
+    /// False if the current revision places no instance on the node.
     pub in_spec: bool,
-    /// How many run there.
+    /// Number of running instances on the node.
     pub running: u32,
-    /// The names of those that run there.
+    /// The names of the running instances.
     pub instance_ids: Vec<String>,
 }
 
@@ -360,7 +357,7 @@ pub struct Placement {
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
 pub struct Revision {
-    /// Counted from 1.
+    /// The revision number, starting at 1.
     pub revision: u32,
     /// `<n>-<hash8>`.
     pub id: String,
@@ -372,33 +369,33 @@ pub struct Revision {
     pub mode: String,
     /// The schedule of a cron spec.
     pub cron_schedule: Option<String>,
-    /// Whether its instances are to be stopped.
+    /// Whether the service is stopped.
     pub stopped: bool,
     /// `deploy`, `scale`, `stop`, `start`, `restart`, `reload`, `pause`, `resume`, `restore` or `rollback`.
     pub cause: String,
-    /// The node that took it.
+    /// The node that accepted the revision.
     pub author: String,
-    /// When.
+    /// When the revision was created.
     pub at: String,
-    /// Its binaries.
+    /// The revision's binaries.
     pub images: Vec<ImageRef>,
     /// The whole specification, in YAML.
     pub spec: String,
-    /// Of a cron spec: whether no slot of it is fired, because it is paused or stopped.
+    /// For a cron spec, whether it is paused or stopped, so that no slot fires.
     #[serde(default)]
     pub suspended: bool,
-    /// Whether its binaries and files were given up, so that there is no rollback to it.
+    /// Whether the revision's binaries and files were released, which rules out a rollback to it.
     #[serde(default)]
     pub released: bool,
-    /// Of a rollback that no user asked for: what had failed.
+    /// For an automatic rollback, what had failed.
     #[serde(default)]
     pub reason: Option<String>,
-    /// Of a rollback: the number of the revision that it goes back to.
+    /// For a rollback, the number of the revision that it restores.
     #[serde(default)]
     pub like: Option<u32>,
 }
 
-/// A binary as a revision names it.
+/// A reference from a revision to a binary.
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
 pub struct ImageRef {
@@ -420,53 +417,52 @@ pub struct ImageRef {
 pub struct Instance {
     /// `<service>-<index>`.
     pub instance: String,
-    /// Its service.
     pub service: String,
-    /// Its index.
     pub index: u32,
     /// The node that runs it.
     pub node: String,
-    /// What is thought of that node.
+    /// The status of that node.
     pub node_status: String,
-    /// `pending`, `fetching`, `starting`, `running`, `stopping`, `backoff`, `crash-loop` (it fails again and again, and is tried again at `retry_at`), `unreachable`; `stopped`: its
-    /// node must not run it for now, and `error` says why; or `finished`: it has ended by itself and is not started again.
+    /// `pending`, `fetching`, `starting`, `running`, `stopping`, `backoff`, `crash-loop` (it keeps failing, and is
+    /// retried at `retry_at`), `unreachable`, `stopped` (its node must not run it for now; see `error`) or `finished`
+    /// (it exited and is not restarted).
     pub state: String,
-    /// Whether it has been up long enough to count, or has finished with exit code 0.
+    /// Whether the instance has been up long enough to count as ready, or has finished with exit code 0.
     pub ready: bool,
-    /// The revision that it was started by.
+    /// The revision that the instance was started with.
     pub revision: u32,
-    /// Whether that satisfies the current one.
+    /// Whether the instance satisfies the current revision.
     pub current: bool,
-    /// Whether the current revision wants it there.
+    /// Whether the current revision places the instance on this node.
     pub wanted: bool,
-    /// Its current or last start.
+    /// The ID of the current or last run.
     pub run: Option<String>,
-    /// Its first process.
+    /// The ID of the main process.
     pub pid: Option<u32>,
-    /// When it was started last.
+    /// When the instance last started.
     pub started_at: Option<String>,
-    /// How often it was started again after it ended by itself.
+    /// How many times the instance was restarted after it exited.
     pub restarts: u32,
-    /// How its last start ended.
+    /// How the last run ended.
     pub exit: Option<Exit>,
-    /// Why it does not run.
+    /// Why the instance is not running.
     pub error: Option<String>,
-    /// When it is tried again, while it waits for that.
+    /// The time of the next retry, if one is scheduled.
     #[serde(default)]
     pub retry_at: Option<String>,
-    /// The revision that is to take its place and cannot yet.
+    /// The revision that is waiting to replace the instance.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pending: Option<PendingRevision>,
-    /// What of its sandbox it has, while it runs.
+    /// The sandbox features in effect, while the instance is running.
     #[serde(default)]
     pub enforced: Enforced,
-    /// The tag that it was started with; null if its revision is not kept any more.
+    /// The tag that the instance was started with; null if its revision is no longer kept.
     #[serde(default)]
     pub tag: Option<String>,
-    /// What its last health check has found wrong, while it runs.
+    /// Why the last health check failed, while the instance is running.
     #[serde(default)]
     pub unhealthy: Option<String>,
-    /// Its ports by their names, while it runs.
+    /// Ports by name, while the instance is running.
     #[serde(default)]
     pub ports: BTreeMap<String, u16>,
 }
@@ -476,18 +472,16 @@ pub struct Instance {
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug, Default)]
 #[serde(deny_unknown_fields)]
 pub struct InstanceRestart {
-    /// Its node, where several have an instance of that name.
+    /// The node; required if several nodes have an instance of that name.
     #[serde(default)]
     pub node: Option<String>,
 }
 
-/// The answer to that: it was asked to stop, and starts anew.
+/// The response to a restart: the instance was asked to stop, and will start again.
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
 pub struct InstanceRestarted {
-    /// Its name.
     pub instance: String,
-    /// Its node.
     pub node: String,
 }
 
@@ -499,64 +493,62 @@ pub struct Endpoint {
     pub name: String,
     /// `HOST:PORT`, as other nodes reach it.
     pub address: String,
-    /// The instance.
     pub instance: String,
-    /// Its node.
     pub node: String,
-    /// The path, for a page with metrics.
+    /// The URL path, for a metrics endpoint.
     #[serde(default)]
     pub path: Option<String>,
 }
 
-/// A revision that is to take the place of an instance, which is kept until it can.
+/// A revision that is waiting to replace an instance. The instance keeps running until then.
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
 pub struct PendingRevision {
-    /// Its number.
+    /// The revision number.
     pub revision: u32,
-    /// True: the instance's node has found that it cannot start there. False: its binary is not there yet.
+    /// True if the node has found that the revision cannot start there; false if its binary has not arrived yet.
     pub cannot_start: bool,
-    /// Why; null: the binary is on its way.
+    /// The reason; null while the binary is being fetched.
     pub reason: Option<String>,
 }
 
-/// What of its sandbox an instance has.
+/// The sandbox features in effect for an instance.
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug, Default)]
 pub struct Enforced {
-    /// The version of Landlock's interface whose rules hold; null without Landlock.
+    /// The Landlock ABI version in effect; null without Landlock.
     pub landlock_abi: Option<u32>,
-    /// What was asked for and is not enforced, a line each.
+    /// Features that were requested but are not enforced, one per entry.
     #[serde(default)]
     pub missing: Vec<String>,
 }
 
-/// `GET /v1/services/{name}/usage`: what the instances of a service use, each with all its descendants.
+/// `GET /v1/services/{name}/usage`: the resource usage of each instance, including its child processes.
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[derive(Serialize, Deserialize, Clone, PartialEq, Debug, Default)]
 pub struct ServiceUsage {
-    /// Those that run.
+    /// The running instances.
     pub instances: Vec<InstanceUsage>,
-    /// Nodes that run some and did not answer.
+    /// Nodes that run instances but did not respond.
     pub silent: Vec<Silent>,
-    /// The last hour, a figure for each minute, the oldest first.
+    /// One sample per minute for the last hour, oldest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub past: Vec<PastUsage>,
 }
 
-/// What all instances of a service have used together within a minute.
+/// The combined usage of a service's instances in one minute.
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
 pub struct PastUsage {
-    /// Which one.
+    /// The minute.
     pub timestamp: String,
     /// Memory, in bytes.
     pub memory: u64,
-    /// Processor time in that minute, in microseconds.
+    /// CPU time in that minute, in microseconds.
     pub cpu_us: u64,
 }
 
-/// What one instance uses. What this host does not count is `null`.
+/// The resource usage of one instance. Values that the host does not measure are `null`.
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[derive(Serialize, Deserialize, Clone, PartialEq, Debug)]
 pub struct InstanceUsage {
@@ -564,72 +556,72 @@ pub struct InstanceUsage {
     pub instance: String,
     /// The node that runs it.
     pub node: String,
-    /// Which start of it.
+    /// The run ID.
     pub run: String,
-    /// Memory now, in bytes.
+    /// Current memory, in bytes.
     pub memory: Option<u64>,
-    /// Whether that is the sum over its processes, since no controller counts it: what they share counts for each.
+    /// True if no memory controller is available, so that `memory` is the sum over all processes and counts shared
+    /// pages repeatedly.
     pub memory_is_summed: bool,
-    /// The most memory so far, in bytes.
+    /// Peak memory, in bytes.
     pub memory_peak: Option<u64>,
-    /// The memory that it cannot exceed, in bytes.
+    /// The memory limit, in bytes.
     pub memory_max: Option<u64>,
-    /// How many of its processes the kernel killed for lack of memory.
+    /// Number of processes killed by the OOM killer.
     pub oom_kills: Option<u64>,
-    /// Processor time so far, in microseconds.
+    /// Total CPU time, in microseconds.
     pub cpu_us: Option<u64>,
-    /// How long it was held back because it had used up its processor time, in microseconds.
+    /// Total time throttled by the CPU limit, in microseconds.
     pub throttled_us: Option<u64>,
-    /// In how many periods it was held back.
+    /// Number of periods in which the instance was throttled.
     pub throttled_periods: Option<u64>,
-    /// Processes and threads now.
+    /// Current number of processes and threads.
     pub pids: Option<u64>,
-    /// The most so far.
+    /// Peak number of processes and threads.
     pub pids_peak: Option<u64>,
-    /// How many it cannot exceed.
+    /// The limit on processes and threads.
     pub pids_max: Option<u64>,
-    /// How much it waits for processors.
+    /// Time spent waiting for CPU.
     pub cpu_pressure: Option<Pressure>,
-    /// How much it waits for memory.
+    /// Time spent waiting for memory.
     pub memory_pressure: Option<Pressure>,
-    /// How much it waits for disks.
+    /// Time spent waiting for I/O.
     pub io_pressure: Option<Pressure>,
-    /// What its working directory and logs take on the disk, in bytes, measured within the last minutes.
+    /// Disk usage of the working directory and logs, in bytes. It may be a few minutes old.
     #[serde(default)]
     pub disk: Option<u64>,
 }
 
-/// How much of the last ten seconds was spent waiting, in per cent.
+/// The percentage of the last ten seconds that was spent waiting.
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[derive(Serialize, Deserialize, Clone, Copy, PartialEq, Debug)]
 pub struct Pressure {
-    /// In which at least one task waited.
+    /// Time in which at least one task was waiting.
     pub some_percent: f64,
-    /// In which all tasks did.
+    /// Time in which all tasks were waiting.
     pub full_percent: f64,
 }
 
-/// A node that did not answer.
+/// A node that did not respond.
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
 pub struct Silent {
-    /// Its name.
     pub node: String,
-    /// Why, as far as is known.
+    /// The reason, as far as it is known.
     pub reason: String,
 }
 
-/// How a process ended.
+/// How a process exited.
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
 pub struct Exit {
-    /// Its exit code, when it exited by itself.
+    /// The exit code, if the process exited normally.
     pub code: Option<i32>,
-    /// The signal that ended it.
+    /// The signal that terminated the process.
     pub signal: Option<i32>,
-    /// When.
+    /// When the process exited.
     pub at: String,
-    /// How many of its processes the kernel killed because they had used up their memory.
+    /// Number of the instance's processes killed by the OOM killer.
     #[serde(default)]
     pub oom_kills: u32,
 }
@@ -643,22 +635,22 @@ pub struct Deploy {
     pub spec: String,
     /// The binaries, which must have been uploaded before, unless `dry_run`.
     pub images: Vec<ImageRef>,
-    /// On how many nodes' disks the revision must be before the answer.
+    /// Number of nodes that must have stored the revision before the response is sent.
     #[serde(default = "one")]
     pub acks: u32,
-    /// How long to wait for those, in milliseconds.
+    /// How long to wait for `acks`, in milliseconds.
     #[serde(default = "acks_timeout_default_ms")]
     pub timeout_ms: u64,
     /// Check everything and store nothing.
     #[serde(default)]
     pub dry_run: bool,
-    /// For a dry run, the first lines of those binaries that are scripts, by their hashes: so nodes find interpreters before an upload.
+    /// For a dry run, the first line of each script, by hash. Lets nodes look for the interpreter before the upload.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub first_lines: BTreeMap<String, String>,
-    /// Shared files that are stored with it; their content must have been uploaded before, unless `dry_run`.
+    /// Shared files to store with the revision. Their content must have been uploaded before, unless `dry_run`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub files: Vec<NewFile>,
-    /// Store it, and start nothing before `POST /v1/services/{name}/start`.
+    /// Store the revision, but start nothing until `POST /v1/services/{name}/start`.
     #[serde(default)]
     pub stopped: bool,
 }
@@ -671,17 +663,16 @@ fn acks_timeout_default_ms() -> u64 {
     10_000
 }
 
-/// The answer to a change of a service.
+/// The response to a change of a service.
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
 pub struct Revised {
-    /// Its name.
     pub service: String,
     /// The number of the current revision.
     pub revision: u32,
-    /// False where what was asked for was so already.
+    /// False if nothing changed.
     pub changed: bool,
-    /// For a dry run, why nodes that would run it could not start it.
+    /// For a dry run, why the target nodes could not start the service.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub obstacles: Vec<Obstacle>,
 }
@@ -690,9 +681,7 @@ pub struct Revised {
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
 pub struct Obstacle {
-    /// Its name.
     pub node: String,
-    /// Why.
     pub reason: String,
 }
 
@@ -701,7 +690,7 @@ pub struct Obstacle {
 #[derive(Serialize, Deserialize, Clone, Copy, PartialEq, Eq, Debug)]
 #[serde(deny_unknown_fields)]
 pub struct Deletion {
-    /// Whether working directories and logs stay for good.
+    /// Keep working directories and logs permanently.
     #[serde(default)]
     pub keep_data: bool,
 }
@@ -710,9 +699,8 @@ pub struct Deletion {
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
 pub struct Deleted {
-    /// Its name.
     pub service: String,
-    /// False where there was none.
+    /// False if the service did not exist.
     pub existed: bool,
 }
 
@@ -721,7 +709,7 @@ pub struct Deleted {
 #[derive(Serialize, Deserialize, Clone, Copy, PartialEq, Eq, Debug, Default)]
 #[serde(deny_unknown_fields)]
 pub struct Restoration {
-    /// The revision to bring back; null: the last one.
+    /// The revision to restore. Default: the last one.
     #[serde(default)]
     pub revision: Option<u32>,
 }
@@ -731,7 +719,7 @@ pub struct Restoration {
 #[derive(Serialize, Deserialize, Clone, Copy, PartialEq, Eq, Debug, Default)]
 #[serde(deny_unknown_fields)]
 pub struct Rollback {
-    /// The revision to go back to; null: the newest earlier one that ran something else.
+    /// The revision to roll back to. Default: the newest earlier revision that ran something different.
     #[serde(default)]
     pub revision: Option<u32>,
 }
@@ -741,9 +729,9 @@ pub struct Rollback {
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
 #[serde(deny_unknown_fields)]
 pub struct Scale {
-    /// How many instances.
+    /// The number of instances.
     pub replicas: u32,
-    /// On which node; needed where the specification names several.
+    /// The node; required if the specification names several.
     #[serde(default)]
     pub node: Option<String>,
 }
@@ -753,26 +741,26 @@ pub struct Scale {
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
 #[serde(deny_unknown_fields)]
 pub struct WaitFor {
-    /// The revision, as a deploy answered it.
+    /// The revision number that the deploy returned.
     pub revision: u32,
-    /// How long to hold the answer back, in milliseconds.
+    /// How long to wait, in milliseconds.
     pub timeout_ms: u64,
 }
 
-/// How far a revision has come.
+/// The progress of a revision's rollout.
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
 pub struct Waited {
-    /// `done`, `waiting` (the time is over) or `failed`.
+    /// `done`, `waiting` (the timeout expired) or `failed`.
     pub outcome: String,
-    /// How many instances are wanted.
+    /// Number of desired instances.
     pub desired: u32,
-    /// How many of those are ready. With `restart: never`: how many have exited with code 0.
+    /// Number of ready instances or, with `restart: never`, of instances that exited with code 0.
     pub ready: u32,
-    /// With `restart: never`: how many run now. Null for services that are kept running.
+    /// With `restart: never`, the number of running instances; otherwise null.
     #[serde(default)]
     pub running: Option<u32>,
-    /// What is missing, or what failed, one thing a line.
+    /// What is missing or has failed, one item per entry.
     pub reasons: Vec<String>,
 }
 
@@ -784,7 +772,7 @@ pub struct Image {
     pub object_name: String,
     /// In bytes.
     pub size: u64,
-    /// When the revision was made that brought it.
+    /// When the revision that added the image was created.
     pub modified: String,
     /// The service's tag.
     pub tag: String,
@@ -794,7 +782,7 @@ pub struct Image {
     pub arch: String,
     /// `blake3:<64 hexadecimal digits>`.
     pub digest: String,
-    /// The nodes that hold it whole.
+    /// The nodes that hold a complete copy.
     pub nodes: Vec<String>,
     /// How many nodes should hold it.
     pub copies_wanted: u32,
@@ -806,25 +794,24 @@ pub struct Image {
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
 pub struct SharedFile {
-    /// Its name.
     pub name: String,
-    /// In bytes; of a folder that of its archive.
+    /// In bytes; for a folder, the size of its archive.
     pub size: u64,
     /// When this content was stored.
     pub modified: String,
-    /// What it was called where it came from.
+    /// The name of the uploaded file.
     pub original_filename: String,
     /// `blake3:<64 hexadecimal digits>`.
     pub digest: String,
     /// Whether it is a folder.
     pub directory: bool,
-    /// Whether the file could be executed where it came from.
+    /// Whether the uploaded file was executable.
     pub executable: bool,
     /// The services whose current revisions mount it.
     pub used_by: Vec<String>,
     /// The nodes that hold its content.
     pub nodes: Vec<String>,
-    /// The service that it was deployed with, and goes with.
+    /// The service that the file was deployed with, and is deleted with.
     #[serde(default)]
     pub service: Option<String>,
     /// The services that may mount it; empty: all.
@@ -837,33 +824,32 @@ pub struct SharedFile {
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
 #[serde(deny_unknown_fields)]
 pub struct NewFile {
-    /// What it is to be called.
+    /// The name to store the file under.
     pub name: String,
     /// The blob that holds its content.
     pub hash: String,
-    /// The size of that, in bytes.
+    /// The size of the blob, in bytes.
     pub size: u64,
-    /// Whether it is a folder, and the blob a tar archive of it.
+    /// Whether the blob is a tar archive of a folder.
     #[serde(default)]
     pub directory: bool,
-    /// Whether the file can be executed.
+    /// Whether the file is executable.
     #[serde(default)]
     pub executable: bool,
-    /// What it is called where it comes from.
+    /// The name of the uploaded file.
     #[serde(default)]
     pub original_filename: String,
-    /// The services that may mount it, empty: all; null: as before.
+    /// The services that may mount the file. Empty allows all; null keeps the current setting.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub services: Option<Vec<String>>,
 }
 
-/// The answer to that.
+/// The response to `POST /v1/files`
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
 pub struct FileStored {
-    /// Its name.
     pub name: String,
-    /// False where it had this content before.
+    /// False if the file already had this content.
     pub changed: bool,
 }
 
@@ -872,18 +858,17 @@ pub struct FileStored {
 #[derive(Serialize, Deserialize, Clone, Copy, PartialEq, Eq, Debug)]
 #[serde(deny_unknown_fields)]
 pub struct FileDeletion {
-    /// Even where services mount it.
+    /// Delete the file even if services mount it.
     #[serde(default)]
     pub force: bool,
 }
 
-/// The answer to that.
+/// The response to `DELETE /v1/files/{name}`
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
 pub struct FileDeleted {
-    /// Its name.
     pub name: String,
-    /// False where there was none.
+    /// False if the file did not exist.
     pub existed: bool,
 }
 
@@ -891,13 +876,12 @@ pub struct FileDeleted {
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
 pub struct Secret {
-    /// Its name.
     pub name: String,
     /// Free text.
     pub description: String,
     /// When it was created.
     pub created: String,
-    /// When the present value was stored.
+    /// When the current value was stored.
     pub updated: String,
     /// Version of the value, from 1.
     pub version: u32,
@@ -909,25 +893,23 @@ pub struct Secret {
     pub nodes: Vec<String>,
     /// Nodes that can decrypt it.
     pub readable_by: Vec<String>,
-    /// Nodes that could decrypt the present value at some time.
+    /// Nodes that have ever been able to decrypt the current value.
     pub known_to: Vec<String>,
     /// Number of completed rotations.
     pub sealing: u32,
 }
 
-/// A text without `Debug` output, wiped on drop.
+/// A string that is omitted from `Debug` output and wiped on drop.
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Default)]
 #[serde(transparent)]
 pub struct Hidden(String);
 
 impl Hidden {
-    /// Takes ownership of a text.
     pub fn new(text: String) -> Self {
         Self(text)
     }
 
-    /// The text.
     pub fn expose(&self) -> &str {
         &self.0
     }
@@ -945,17 +927,16 @@ impl Drop for Hidden {
     }
 }
 
-/// `POST /v1/secrets`. Fields that are left out keep their values.
+/// `POST /v1/secrets`. Omitted fields keep their values.
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
 #[serde(deny_unknown_fields)]
 pub struct NewSecret {
-    /// Its name.
     pub name: String,
     /// The value, if it is text.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub value: Option<Hidden>,
-    /// The value in base64, if not.
+    /// The value in base64, if it is binary.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub value_base64: Option<Hidden>,
     /// Free text.
@@ -969,27 +950,25 @@ pub struct NewSecret {
     pub nodes: Option<Vec<String>>,
 }
 
-/// The answer to that.
+/// The response to `POST /v1/secrets`
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
 pub struct SecretStored {
-    /// Its name.
     pub name: String,
-    /// The present version.
+    /// The current version.
     pub version: u32,
-    /// Whether the value is a new one.
+    /// Whether the value changed.
     pub changed: bool,
     /// Services that keep the previous value until they restart.
     pub until_restart: Vec<String>,
 }
 
-/// The answer to `POST /v1/secrets/{name}/rotate`
+/// The response to `POST /v1/secrets/{name}/rotate`
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
 pub struct SecretRenewed {
-    /// Its name.
     pub name: String,
-    /// What `sealing` will be when this is done.
+    /// The value of `sealing` once the rotation has completed.
     pub sealing: u32,
 }
 
@@ -1003,17 +982,16 @@ pub struct SecretDeletion {
     pub force: bool,
 }
 
-/// The answer to that.
+/// The response to `DELETE /v1/secrets/{name}`
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
 pub struct SecretDeleted {
-    /// Its name.
     pub name: String,
-    /// False where there was none.
+    /// False if the secret did not exist.
     pub existed: bool,
 }
 
-/// A blob on the node that answers. `POST /v1/blobs`, `GET /v1/blobs/{hash}`
+/// A blob on the responding node. `POST /v1/blobs`, `GET /v1/blobs/{hash}`
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
 pub struct Blob {
@@ -1021,25 +999,26 @@ pub struct Blob {
     pub hash: String,
     /// In bytes.
     pub size: u64,
-    /// What it runs on, if it is a program, such as `linux/amd64`; `any/any` for a script. To uploads only.
+    /// The platforms that the program runs on, such as `linux/amd64`, or `any/any` for a script. Only in upload
+    /// responses.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub platforms: Vec<String>,
-    /// Why it is no program. To uploads only.
+    /// Why the blob is not an executable. Only in upload responses.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub no_program: Option<String>,
 }
 
-/// A ticket of the node that answers. `GET /v1/tickets`
+/// A ticket issued by the responding node. `GET /v1/tickets`
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
 pub struct Ticket {
-    /// Names it without giving it away.
+    /// Identifies the ticket without revealing it.
     pub id: String,
-    /// Until when it is good.
+    /// When the ticket expires.
     pub expires: String,
     /// How many more members it admits.
     pub uses_left: u32,
-    /// What it makes of them: `member` or `operator-only`.
+    /// The role of the admitted members: `member` or `operator-only`.
     pub role: String,
 }
 
@@ -1048,30 +1027,30 @@ pub struct Ticket {
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
 #[serde(deny_unknown_fields)]
 pub struct NewTicket {
-    /// How long it is good for, in seconds.
+    /// The ticket's lifetime, in seconds.
     pub ttl_seconds: u64,
     /// How many members it admits.
     pub uses: u32,
-    /// What it makes of them: `member`, or `operator-only`; not given: `member`.
+    /// The role of the admitted members: `member` (default) or `operator-only`.
     #[serde(default)]
     pub role: Option<String>,
 }
 
-/// The answer to that: the only time that the ticket is shown.
+/// The response to `POST /v1/tickets`. The ticket is never shown again.
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
 pub struct MadeTicket {
     /// The ticket itself.
     pub ticket: String,
-    /// Names it from now on.
+    /// Identifies the ticket in later requests.
     pub id: String,
-    /// Until when it is good.
+    /// When the ticket expires.
     pub expires: String,
     /// How many members it admits.
     pub uses: u32,
 }
 
-/// The query of `GET /v1/logs`; everything that is given must hold.
+/// The query of `GET /v1/logs`. A line must match all given filters.
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug, Default)]
 #[serde(deny_unknown_fields)]
@@ -1082,47 +1061,44 @@ pub struct Logs {
     pub node: Option<String>,
     /// An instance.
     pub instance: Option<String>,
-    /// The first digits of a run's identifier, or all of them.
+    /// A run ID, or a prefix of one.
     pub run: Option<String>,
     /// `stdout`, `stderr` or `narun`.
     pub stream: Option<String>,
-    /// Nanoseconds since 1970, included.
+    /// Nanoseconds since the Unix epoch, inclusive.
     pub since_ns: Option<u64>,
-    /// Nanoseconds since 1970, excluded.
+    /// Nanoseconds since the Unix epoch, exclusive.
     pub until_ns: Option<u64>,
-    /// Of each instance the last so many lines for which the rest holds.
+    /// Return only this many of the last matching lines of each instance.
     pub tail: Option<u64>,
-    /// A text that the line holds.
+    /// A substring that the line must contain.
     pub grep: Option<String>,
-    /// Whether to go on with what is written from now on.
+    /// Keep streaming new lines.
     #[serde(default)]
     pub follow: bool,
 }
 
-/// One line of the answer to that. The answer is whole only when it ends with `end`.
+/// One line of the response to `GET /v1/logs`. The response is complete only if it ends with `end`.
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
 #[serde(tag = "kind", rename_all = "snake_case")]
 pub enum LogEvent {
     /// A line.
     Line(LogLine),
-    /// So many lines are gone.
+    /// Some lines were lost.
     Missed {
-        /// On this node.
         node_id: String,
-        /// Of this instance.
         instance_id: String,
-        /// How many.
+        /// The number of lost lines.
         lines: u64,
     },
-    /// Something to tell the user.
+    /// A notice for the user.
     Notice {
-        /// The text.
         message: String,
     },
-    /// What was written before the query has come; from here on it is live.
+    /// All existing lines have been sent; the following lines are live.
     Live,
-    /// That was all.
+    /// The end of the response.
     End,
 }
 
@@ -1130,7 +1106,7 @@ pub enum LogEvent {
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
 pub struct LogLine {
-    /// When it was read off the pipe, with nanoseconds.
+    /// When the line was read from the pipe, with nanosecond precision.
     pub timestamp: String,
     /// The service.
     pub app_name: String,
@@ -1138,18 +1114,18 @@ pub struct LogLine {
     pub instance_id: String,
     /// The node.
     pub node_id: String,
-    /// The start of the instance, or the cron run.
+    /// The run of the instance, or the cron run.
     pub run_id: String,
     /// `stdout`, `stderr` or `narun`.
     pub stream: String,
-    /// Its place among the lines of its instance on its node.
+    /// The line's sequence number within its instance and node.
     pub seq: u64,
-    /// Its text; where its bytes are no UTF-8, with a mark in place of what is not.
+    /// The text. Invalid UTF-8 is replaced by a placeholder character.
     pub message: String,
-    /// Its very bytes in base 64, where they are no UTF-8.
+    /// The raw bytes in base64, if they are not valid UTF-8.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub message_base64: Option<String>,
-    /// True: the next line of the same run and stream continues it. It was too long, or is not finished yet.
+    /// True if the next line of the same run and stream continues this one, which was too long or is unfinished.
     #[serde(skip_serializing_if = "std::ops::Not::not", default)]
     pub cut: bool,
 }

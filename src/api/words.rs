@@ -1,21 +1,21 @@
-//! Words for people that the command line and the API share. Pure.
+//! Text formatting that the CLI and the API share. Pure.
 
 use chrono::{DateTime, SecondsFormat};
 
 use super::wait::awaited;
 use super::wire::PendingRevision;
 
-/// Why a revision does not take the place of an instance yet.
+/// Explains why a revision has not replaced an instance yet.
 pub(crate) fn pending(pending: &PendingRevision) -> String {
     let PendingRevision { revision, cannot_start, reason } = pending;
     match (cannot_start, reason) {
         (true, Some(reason)) => format!("revision {revision} cannot start here: {reason}"),
         (false, Some(reason)) => format!("revision {revision} {}: {reason}", awaited(Some(reason))),
-        (_, None) => format!("revision {revision} takes its place once its binary is here"),
+        (_, None) => format!("revision {revision} replaces it once the binary has arrived"),
     }
 }
 
-/// A moment of the API, or what it says instead, to the second.
+/// Truncates an API timestamp to seconds. Other text is returned unchanged.
 pub(crate) fn seconds(moment: &str) -> String {
     match DateTime::parse_from_rfc3339(moment) {
         Ok(moment) => moment.to_utc().to_rfc3339_opts(SecondsFormat::Secs, true),
@@ -31,7 +31,7 @@ pub(crate) fn count(number: usize, noun: &str) -> String {
     }
 }
 
-/// The first digits of a long identifier.
+/// The short form of an ID.
 pub(crate) fn short(text: &str) -> &str {
     text.get(..10).unwrap_or(text)
 }
@@ -42,7 +42,7 @@ pub(crate) fn size(bytes: u64) -> String {
     if bytes < 1024 {
         return format!("{bytes} B");
     }
-    // Sizes for people: the lost digits are not shown.
+    // The precision loss is invisible at one decimal place.
     #[expect(clippy::cast_precision_loss)]
     let mut number = bytes as f64 / STEP;
     let mut units = ["KiB", "MiB", "GiB", "TiB"].into_iter().peekable();

@@ -1,7 +1,7 @@
 //! Workflows and their runs. Wiring.
 //!
-//! A run is put together here: each step is checked by the engine as a job is, and the ledger has all of them from then on. Whoever
-//! asks about runs asks the ledger's leader.
+//! A run is assembled here: the engine validates each step as a job, and from then on the ledger owns them all. Queries
+//! about runs go to the ledger's leader.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -46,20 +46,20 @@ use super::wire::workflows::{
 };
 use super::{ApiState, Ending, image_names};
 
-/// How many runs are listed if nobody says otherwise.
+/// Default number of runs listed.
 const LIMIT_DEFAULT: u32 = 50;
 
-/// From how many steps on a run counts as one that changes all the time. Whoever waits for it is told several changes together, since each
-/// answer has all steps.
+/// A run with more steps than this is assumed to change constantly. Its changes are batched for waiting clients,
+/// because each response contains all steps.
 const MANY_STEPS: usize = 100;
 
-/// For how long changes of such a run are gathered.
+/// How long the changes of such a run are batched.
 const GATHERED_FOR: Duration = Duration::from_millis(100);
 
-/// Most bytes of steps in one entry of the ledger: half of what a question may have.
+/// Maximum bytes of steps per ledger entry: half the limit of a ledger request.
 const BATCH_LEN_MAX: usize = 256 << 10;
 
-/// What a step takes beside the body of its task, roughly, in bytes.
+/// Approximate size of a step without its job's body, in bytes.
 const OVERHEAD: usize = 1_024;
 
 /// `POST /v1/workflows`
@@ -73,7 +73,7 @@ pub(super) async fn deploy(
     super::events::kinds_of(Some(&parsed.triggers.events.join(",")))?;
     let name = parsed.name.clone();
     let known = state.node.view().workflows.iter().find(|one| one.name == name).map(|one| one.file.clone());
-    // What it needs may come later.
+    // Only a warning, because what the workflow needs may be added later.
     let warning = steps_of(&state, &parsed, None).await.err().map(|refusal| refusal.message);
     let deployed = |revision: u32, changed: bool| {
         let subject = Subject(Some(name.to_string()).filter(|_| changed && !asked.dry_run));
@@ -102,7 +102,7 @@ fn may_run<'a>(access: &Access, steps: impl Iterator<Item = &'a workflow::Step>)
 }
 
 fn in_step(step: &str, refusal: Refusal) -> Refusal {
-    Refusal { message: format!("the step `{step}`: {}", refusal.message), ..refusal }
+    Refusal { message: format!("step `{step}`: {}", refusal.message), ..refusal }
 }
 
 /// `GET /v1/workflows`
@@ -111,7 +111,7 @@ pub(super) async fn list(State(state): State<ApiState>) -> Json<Vec<Workflow>> {
     if view.workflows.is_empty() {
         return Json(Vec::new());
     }
-    // Without the ledger, the workflows are shown all the same.
+    // The workflows are listed even if the ledger is unavailable.
     let last = runs(&state, FlowQuery { is_newest: true, ..FlowQuery::default() }).await.unwrap_or_default();
     Json(view.workflows.iter().map(|known| Workflow { spec: None, ..shown(known, &last) }).collect())
 }
@@ -128,14 +128,14 @@ fn find_workflow(view: &View, name: &str) -> Result<WorkflowView, Refusal> {
         let refusal = Refusal::new(RefusalCode::NotFound, format!("no workflow `{name}`"));
         match nearest(name, view.workflows.iter().map(|known| known.name.as_str())) {
             Some(near) => refusal.hint(format!("did you mean `{near}`?")),
-            None => refusal.hint("`narun workflow list` shows all; `narun workflow deploy FILE` makes one"),
+            None => refusal.hint("`narun workflow list` lists the workflows; `narun workflow deploy FILE` creates one"),
         }
     })
 }
 
 fn shown(known: &WorkflowView, runs: &FlowPage) -> Workflow {
     let WorkflowFile { number, text, at, by, is_paused } = &*known.file;
-    // It was checked when it was deployed; a later version may have written what this one cannot read.
+    // The file was validated at deploy, but a later version may have written what this one cannot parse.
     let parsed = workflow::Workflow::parse(text).ok();
     let mut steps: Vec<String> = Vec::new();
     for step in parsed.iter().flat_map(|parsed| &parsed.steps) {
@@ -180,7 +180,7 @@ pub(super) async fn delete(
     }
 }
 
-/// `POST /v1/workflows/{name}/pause`: nothing but people begins runs from now on
+/// `POST /v1/workflows/{name}/pause`: disables the workflow's triggers
 pub(super) async fn pause(
     State(state): State<ApiState>,
     Extension(access): Extension<Access>,
@@ -189,7 +189,7 @@ pub(super) async fn pause(
     set_paused(&state, access, &name, true).await
 }
 
-/// `POST /v1/workflows/{name}/resume`: what was missed meanwhile is not caught up
+/// `POST /v1/workflows/{name}/resume`: enables the triggers, without catching up on missed ones
 pub(super) async fn resume(
     State(state): State<ApiState>,
     Extension(access): Extension<Access>,
@@ -227,13 +227,13 @@ pub(super) async fn run(
     let parsed = read(&known.file.text)?;
     let mut new = planned(&known, &parsed, &asked.inputs, access.who.clone())?;
     if let Some(text) = asked.request_id.or(key_of(&headers)?) {
-        // The name is a part of it: the same text may begin a run of each workflow.
+        // The name is hashed too, so that the same key can be used once per workflow.
         new.request = first_half(blake3::hash(format!("{name}/{text}").as_bytes()).as_bytes());
     }
     begin(&state, &access, new, &parsed, None).await
 }
 
-/// `POST /v1/workflows/{name}/hook`: another program begins a run, with what it has to tell
+/// `POST /v1/workflows/{name}/hook`: starts a run from a webhook, with inputs taken from its body
 pub(super) async fn hook(
     State(state): State<ApiState>,
     Extension(access): Extension<Access>,
@@ -243,19 +243,19 @@ pub(super) async fn hook(
     let known = find_workflow(&state.node.view(), &name)?;
     let parsed = read(&known.file.text)?;
     let Some(given) = &parsed.triggers.webhook else {
-        let text = format!("the workflow `{name}` takes no webhooks");
-        return Err(Refusal::new(RefusalCode::Conflict, text).hint("`on: {webhook: true}` in its file lets it").into());
+        let text = format!("workflow `{name}` does not accept webhooks");
+        return Err(Refusal::new(RefusalCode::Conflict, text).hint("add `on: {webhook: true}` to its file").into());
     };
     if known.file.is_paused {
-        let text = format!("the workflow `{name}` is paused");
-        return Err(Refusal::new(RefusalCode::Conflict, text).hint("`narun workflow resume` ends that").into());
+        let text = format!("workflow `{name}` is paused");
+        return Err(Refusal::new(RefusalCode::Conflict, text).hint("`narun workflow resume` resumes it").into());
     }
     let given = given.filled("body", &body).map_err(invalid)?;
     let new = planned(&known, &parsed, &given, access.who.clone())?;
     begin(&state, &access, new, &parsed, None).await
 }
 
-/// A run of a workflow that was given this.
+/// A new run of a workflow with the given inputs.
 pub(super) fn planned(
     known: &WorkflowView,
     parsed: &workflow::Workflow,
@@ -287,12 +287,12 @@ pub(super) fn without_inputs(known: &WorkflowView, owner: String) -> Result<NewF
 
 fn read(text: &str) -> Result<workflow::Workflow, Refusal> {
     workflow::Workflow::parse(text).map_err(|mistakes| {
-        invalid(format!("this version of narun cannot run the workflow:\n{mistakes}")).hint("deploy it anew")
+        invalid(format!("this version of narun cannot run the workflow:\n{mistakes}")).hint("deploy it again")
     })
 }
 
-/// Puts a run together, and gives it to the ledger. `before` is the run that it repeats. What runs is what was deployed, by
-/// somebody who may run that: whoever begins it has nothing else to prove.
+/// Assembles a run and submits it to the ledger. `before` is the run that it retries. The steps were authorized at
+/// deploy, so the caller needs no further rights.
 pub(super) async fn begin(
     state: &ApiState,
     access: &Access,
@@ -314,13 +314,13 @@ pub(super) async fn begin(
     Ok(Json(WorkflowBegun { run_id: id.to_string() }))
 }
 
-/// Gives the ledger a run. Gives the identifier of the one that there is.
+/// Submits a run to the ledger, and returns the ID of the new or already existing run.
 async fn send(state: &ApiState, new: NewFlow, steps: Vec<FlowStep>) -> Result<RunId, Refusal> {
     let own = new.id;
-    let failed = "the workflow was not run";
+    let failed = "cannot start the workflow";
     let id = match ask(state, Command::BeginFlow(Box::new(new))).await {
         Answer::Applied { reply: Reply::Submitted(ids), .. } => ids.first().copied().unwrap_or(own),
-        // An earlier run goes on, and this one was not to begin beside it.
+        // An earlier run is still active, and this one may not overlap it.
         Answer::Applied { reply: Reply::Skipped(open), .. } => open,
         answer => return Err(refused(state, &answer, failed).await),
     };
@@ -330,7 +330,7 @@ async fn send(state: &ApiState, new: NewFlow, steps: Vec<FlowStep>) -> Result<Ru
     Ok(id)
 }
 
-/// Notes a run that could not begin: nobody was there to be told.
+/// Records a run that could not start, because there is no client to report the error to.
 pub(super) async fn send_failed(state: &ApiState, new: NewFlow, error: &Refusal) -> Result<RunId, Refusal> {
     let id = RunId(random()?);
     let failed = StepEnd { error: Some(error.message.clone()), ..StepEnd::new(Outcome::Failed, new.at) };
@@ -338,7 +338,7 @@ pub(super) async fn send_failed(state: &ApiState, new: NewFlow, error: &Refusal)
     send(state, NewFlow { id, request: id.0, ..new }, vec![step]).await
 }
 
-/// The steps of a run, each of which was checked as a job is.
+/// Builds the steps of a run, validating each as a job.
 async fn steps_of(
     state: &ApiState,
     workflow: &workflow::Workflow,
@@ -376,14 +376,14 @@ async fn steps_of(
                 let metadata = [("step".to_owned(), step.title())].into();
                 new.task = Some(Box::new(NewTask { metadata, ..task }));
             }
-            Work::Uses { workflow, .. } => return Err(invalid(format!("the steps of `{workflow}` are not here"))),
+            Work::Uses { workflow, .. } => return Err(invalid(format!("the steps of `{workflow}` were not expanded"))),
         }
         steps.push(new);
     }
     Ok((steps, scopes))
 }
 
-/// The stored program of a step, for all its platforms; none if it has none.
+/// The images of a step's stored program, for all platforms; empty if the step has none.
 fn stored_program(view: &View, name: &str) -> Result<Vec<Image>, Refusal> {
     if name.is_empty() {
         return Ok(Vec::new());
@@ -392,17 +392,19 @@ fn stored_program(view: &View, name: &str) -> Result<Vec<Image>, Refusal> {
     images_of(&found.map_err(|error| invalid(error).hint(image_names::NOT_STORED))?)
 }
 
-/// Which steps of the run before are not run once more: those that have succeeded, if nothing before them is run again. A plan
-/// is made anew if it was not applied: something else may have changed since, and be it the attempt to apply it. So are archives that are not
-/// kept any more, and all that was done in a workspace, which went with its run.
+/// Which steps of the previous run can be reused: those that succeeded and depend on nothing that runs again. These run
+/// again even if they succeeded:
+/// - a plan that was not applied, because anything may have changed since, if only through the failed apply
+/// - a step whose archive is no longer stored
+/// - all steps of a workspace, which was deleted with its run
 fn kept(steps: &[(workflow::Step, u32)], before: &Flow, view: &View) -> Vec<bool> {
     let outcome = |number: usize| before.steps.get(number)?.end.as_ref().map(|end| end.outcome);
     let has_succeeded = |(number, (step, _)): (usize, &(workflow::Step, u32))| {
-        // A workflow that it uses may have changed since.
+        // A workflow included with `uses` may have changed since.
         let is_it = before.steps.get(number).is_some_and(|before| before.name == step.name && before.link == step.link);
         is_it && !step.link.is_always && outcome(number) == Some(Outcome::Succeeded)
     };
-    // One whose condition was false has done nothing, and does nothing again.
+    // A step whose condition was false did nothing, and will do nothing again.
     let was_left_out =
         |number: usize| outcome(number) == Some(Outcome::Skipped) && !steps[number].0.link.condition.is_empty();
     let is_up = |name: &NodeName| view.nodes.iter().any(|node| node.name == *name && node.status == NodeStatus::Alive);
@@ -451,7 +453,7 @@ async fn add_steps(state: &ApiState, flow: RunId, steps: Vec<FlowStep>, failed: 
     Ok(())
 }
 
-/// Gives the ledger a command that may be given twice.
+/// Proposes an idempotent command to the ledger, retrying while the outcome is unknown.
 async fn ask(state: &ApiState, command: Command) -> Answer {
     let mut answer = Answer::Unknown;
     for _ in 0..TURNS {
@@ -466,26 +468,26 @@ async fn ask(state: &ApiState, command: Command) -> Answer {
 pub(super) async fn runs(state: &ApiState, query: FlowQuery) -> Result<FlowPage, Refusal> {
     match state.ledger.ask(Question::Flows(query)).await {
         Answer::Flows(page) => Ok(page),
-        answer => Err(refused(state, &answer, "runs cannot be looked up").await),
+        answer => Err(refused(state, &answer, "cannot look up runs").await),
     }
 }
 
-/// The run whose identifier begins with these digits, whole.
+/// Finds the run with this ID prefix, including its steps.
 async fn find(state: &ApiState, digits: &str) -> Result<Flow, Refusal> {
     let digits = digits.trim().to_ascii_lowercase();
     if digits.is_empty() || digits.len() > 32 || !digits.bytes().all(|digit| digit.is_ascii_hexdigit()) {
-        return Err(invalid(format!("`{digits}` is no run: its identifier has up to 32 hexadecimal digits"))
-            .hint("`narun workflow runs` shows them"));
+        return Err(invalid(format!("invalid run ID `{digits}`: expected up to 32 hexadecimal digits"))
+            .hint("`narun workflow runs` lists the runs"));
     }
     let mut found = runs(state, FlowQuery { id: Some(digits.clone()), limit: 2, ..FlowQuery::default() }).await?.flows;
     match (found.pop(), found.pop()) {
         (Some(flow), None) => Ok(flow),
         (Some(_), Some(_)) => {
-            Err(Refusal::new(RefusalCode::Conflict, format!("several runs begin with `{digits}`"))
+            Err(Refusal::new(RefusalCode::Conflict, format!("several run IDs start with `{digits}`"))
                 .hint("give more digits"))
         }
         (None, _) => Err(Refusal::new(RefusalCode::NotFound, format!("no run `{digits}`"))
-            .hint("`narun workflow runs` shows all that are kept")),
+            .hint("`narun workflow runs` lists the retained runs")),
     }
 }
 
@@ -498,7 +500,7 @@ pub(super) async fn list_runs(
     let states: Vec<String> = states.map(str::to_owned).collect();
     let known: Vec<&str> = ["running", "waiting", "succeeded", "failed", "cancelled", "rejected"].into();
     if let Some(wrong) = states.iter().find(|state| !known.contains(&state.as_str())) {
-        return Err(invalid(format!("`{wrong}` is no state of a run: there are `{}`", known.join("`, `"))).into());
+        return Err(invalid(format!("invalid run state `{wrong}`: expected one of `{}`", known.join("`, `"))).into());
     }
     let query = FlowQuery {
         id: None,
@@ -530,13 +532,13 @@ pub(super) async fn run_info(
     Ok(Json(with_reasons(&state, run_of(&state.node.view(), &flow)).await))
 }
 
-/// A run with what its queued steps wait for.
+/// Adds what a run's queued steps are waiting for.
 async fn with_reasons(state: &ApiState, mut run: WorkflowRun) -> WorkflowRun {
-    /// For how many steps it is looked up: others mostly wait for the same.
+    /// Maximum number of steps looked up. The others usually wait for the same thing.
     const LOOKED_UP_MAX: usize = 5;
     for step in run.steps.iter_mut().filter(|step| step.state == "queued").take(LOOKED_UP_MAX) {
         let Some(job) = &step.job_id else { continue };
-        // It may have begun since.
+        // The step may have started since.
         if let Ok(task) = super::jobs::find(state, job).await {
             step.waits_for = super::jobs::waits_for(state, &task).await;
         }
@@ -558,7 +560,7 @@ pub(super) async fn wait(
         let news = async {
             if !has_changed(&flow) {
                 let question = Question::Await { watched: Watched::Flow(Some(flow.new.id)), since: asked.since };
-                // Whatever the answer is, the run is shown as it is then.
+                // The run is read again regardless of the response.
                 drop(state.ledger.ask_within(question, Duration::from_millis(asked.timeout_ms)).await);
             }
             if is_busy {
@@ -570,7 +572,7 @@ pub(super) async fn wait(
         }
         flow = find(&state, &flow.new.id.to_string()).await?;
         if !has_changed(&flow) {
-            // Whoever waits for long wants to know for what.
+            // Nothing has changed for a long time, so report what the run is waiting for.
             return Ok(Json(with_reasons(&state, run_of(&state.node.view(), &flow)).await));
         }
     }
@@ -588,7 +590,7 @@ pub(super) async fn cancel(
     Ok(Json(run_of(&state.node.view(), &flow)))
 }
 
-/// `POST /v1/workflow-runs/{id}/retry`: runs what has not succeeded once more
+/// `POST /v1/workflow-runs/{id}/retry`: reruns the steps that did not succeed
 pub(super) async fn retry(
     State(state): State<ApiState>,
     Extension(access): Extension<Access>,
@@ -596,14 +598,14 @@ pub(super) async fn retry(
 ) -> Result<Json<WorkflowBegun>, ApiError> {
     let before = find(&state, &id).await?;
     if before.end.is_none() {
-        let text = format!("the run `{}` is not over", before.new.id);
+        let text = format!("run `{}` has not finished", before.new.id);
         return Err(Refusal::new(RefusalCode::Conflict, text)
-            .hint(format!("`narun workflow cancel {}` ends it", before.new.id))
+            .hint(format!("`narun workflow cancel {}` cancels it", before.new.id))
             .into());
     }
     if before.end.is_some_and(|end| end.outcome == Outcome::Succeeded) {
-        let text = format!("all of the run `{}` has succeeded", before.new.id);
-        let hint = format!("`narun workflow run {}` runs the workflow once more", before.new.workflow);
+        let text = format!("run `{}` has succeeded: there is nothing to retry", before.new.id);
+        let hint = format!("`narun workflow run {}` runs the workflow again", before.new.workflow);
         return Err(Refusal::new(RefusalCode::Conflict, text).hint(hint).into());
     }
     let parsed = read(&before.new.text)?;
@@ -613,7 +615,7 @@ pub(super) async fn retry(
     begin(&state, &access, new, &parsed, Some(&before)).await
 }
 
-/// `GET /v1/workflow-runs/{id}/artifacts`: what a step has left for later ones, as a tar archive
+/// `GET /v1/workflow-runs/{id}/artifacts`: a step's artifacts, as a tar archive
 pub(super) async fn artifacts(
     State(state): State<ApiState>,
     Path(id): Path<String>,
@@ -630,17 +632,17 @@ pub(super) async fn artifacts(
         [(_, archive)] => *archive,
         [] if found.is_empty() => {
             let text =
-                format!("the steps of the run `{}` have left no artifacts, or they are not kept any more", flow.new.id);
+                format!("run `{}` produced no artifacts, or they are no longer kept", flow.new.id);
             return Err(Refusal::new(RefusalCode::NotFound, text).into());
         }
         [] => {
-            let text = format!("no artifacts of a step `{}`", asked.step.unwrap_or_default());
+            let text = format!("no artifacts for step `{}`", asked.step.unwrap_or_default());
             return Err(Refusal::new(RefusalCode::NotFound, text)
-                .hint(format!("there are those of `{}`", names()))
+                .hint(format!("these steps have artifacts: `{}`", names()))
                 .into());
         }
         _ => {
-            let text = format!("these steps have left artifacts: `{}`", names());
+            let text = format!("several steps have artifacts: `{}`", names());
             return Err(Refusal::new(RefusalCode::Conflict, text).hint("name one of them").into());
         }
     };
@@ -654,9 +656,9 @@ pub(super) async fn delete_run(
 ) -> Result<Json<WorkflowRun>, ApiError> {
     let flow = find(&state, &id).await?;
     if flow.end.is_none() {
-        let text = format!("the run `{}` is not over", flow.new.id);
+        let text = format!("run `{}` has not finished", flow.new.id);
         return Err(Refusal::new(RefusalCode::Conflict, text)
-            .hint(format!("`narun workflow cancel {}` ends it", flow.new.id))
+            .hint(format!("`narun workflow cancel {}` cancels it", flow.new.id))
             .into());
     }
     propose(&state, Command::DiscardFlow { flow: flow.new.id }, "the run was not deleted").await?;
@@ -693,8 +695,8 @@ async fn decide(
     let flow = find(state, id).await?;
     let is_bound = access.token.as_ref().is_some_and(|token| token.right != Right::Admin);
     if is_approved && is_bound && flow.new.person == access.person() {
-        let text = "nobody approves a run that they have begun";
-        return Err(Refusal::new(RefusalCode::NotAllowed, text).hint("another person can").into());
+        let text = "you cannot approve a run that you started";
+        return Err(Refusal::new(RefusalCode::NotAllowed, text).hint("another user must approve it").into());
     }
     let conflict = |text: String| Refusal::new(RefusalCode::Conflict, text);
     let asks = |step: &&(usize, &FlowStep)| step.1.question.is_some() && step.1.begun.is_some() && step.1.end.is_none();
@@ -702,10 +704,10 @@ async fn decide(
     let named = asking.iter().filter(|(_, step)| asked.step.as_ref().is_none_or(|name| *name == step.name));
     let number = match named.collect::<Vec<_>>()[..] {
         [(number, _)] => *number as u32,
-        [] if asking.is_empty() => return Err(conflict(format!("the run `{}` asks nobody", flow.new.id)).into()),
+        [] if asking.is_empty() => return Err(conflict(format!("run `{}` is not waiting for approval", flow.new.id)).into()),
         _ => {
             let names: Vec<&str> = asking.iter().map(|(_, step)| step.name.as_str()).collect();
-            let text = format!("the run `{}` asks at these steps: `{}`", flow.new.id, names.join("`, `"));
+            let text = format!("run `{}` is waiting for approval at these steps: `{}`", flow.new.id, names.join("`, `"));
             return Err(conflict(text).hint("name one of them").into());
         }
     };
@@ -716,10 +718,10 @@ async fn decide(
         let is_known = |wanted: &String| plans.iter().any(|(_, plan)| plan.hash.starts_with(wanted));
         let is_named = |plan: &Plan| wanted.iter().any(|wanted| plan.hash.starts_with(wanted));
         let wrong = match wanted.iter().find(|wanted| !is_known(wanted)) {
-            Some(wrong) => Some(format!("the question is about no plan `{wrong}`")),
+            Some(wrong) => Some(format!("the approval does not cover a plan `{wrong}`")),
             None => {
                 let other = plans.iter().find(|(_, plan)| !is_named(plan));
-                other.map(|(step, plan)| format!("the question is also about the plan `{}` of `{step}`", plan.hash))
+                other.map(|(step, plan)| format!("the approval also covers plan `{}` of `{step}`", plan.hash))
             }
         };
         if let Some(text) = wrong {
@@ -728,7 +730,7 @@ async fn decide(
     }
     let (by, at) = (access.who.clone(), SystemClock.now().wall);
     let ruling = Ruling { flow: flow.new.id, step: number, is_approved, by, at };
-    propose(state, Command::Rule(ruling), "nothing was decided").await?;
+    propose(state, Command::Rule(ruling), "the decision was not recorded").await?;
     let flow = find(state, &flow.new.id.to_string()).await?;
     Ok(Json(run_of(&state.node.view(), &flow)))
 }

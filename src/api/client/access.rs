@@ -1,4 +1,4 @@
-//! Tokens and the audit log, from the client's end. A shell.
+//! Client methods for tokens and the audit log. A shell.
 
 use hyper::Method;
 
@@ -11,17 +11,16 @@ impl Client {
         self.get("/v1/tokens").await
     }
 
-    /// Makes a token.
     pub async fn create_token(&self, new: &NewToken) -> Result<MadeToken, ClientError> {
         self.post("/v1/tokens", new).await
     }
 
-    /// Makes a link that signs a browser in.
+    /// Creates a sign-in link for a browser.
     pub async fn create_link(&self, new: &NewLink) -> Result<MadeLink, ClientError> {
         self.post("/v1/links", new).await
     }
 
-    /// The token that it shows; none: it speaks to a node of this host.
+    /// The client's token; `None` on a local socket.
     pub fn token(&self) -> Option<String> {
         match &self.place {
             Place::Socket(_) => None,
@@ -29,7 +28,7 @@ impl Client {
         }
     }
 
-    /// Where a browser finds the page of the node elsewhere that it speaks to.
+    /// The URL of the remote node's web UI.
     pub fn page(&self) -> Option<String> {
         match &self.place {
             Place::Socket(_) => None,
@@ -37,12 +36,11 @@ impl Client {
         }
     }
 
-    /// Makes a token worthless.
     pub async fn revoke_token(&self, id: &str) -> Result<(), ClientError> {
         self.send(Method::DELETE, &format!("/v1/tokens/{}", escaped(id)), empty()).await.map(drop)
     }
 
-    /// Who has changed what, the oldest first.
+    /// Audit entries, oldest first.
     pub async fn audit(&self, wanted: &Audit) -> Result<Vec<Deed>, ClientError> {
         let since = wanted.since_ms.map(|since| ("since_ms", since.to_string()));
         let limit = wanted.limit.map(|limit| ("limit", limit.to_string()));

@@ -1,4 +1,4 @@
-//! Cron specs and the ledger, from the client's end. A shell.
+//! Client methods for cron specs and the ledger. A shell.
 
 use super::{Client, ClientError, LEDGER, escaped, query_text};
 use crate::api::wire::Revised;
@@ -10,7 +10,7 @@ impl Client {
         self.awaiting(LEDGER).get("/v1/cron").await
     }
 
-    /// What became of a cron spec.
+    /// The run history of a cron spec.
     pub async fn cron_history(&self, name: &str, wanted: &HistoryWanted) -> Result<CronHistory, ClientError> {
         let limit = wanted.limit.map(|limit| limit.to_string());
         let pairs = [("node", &wanted.node), ("limit", &limit)];
@@ -18,22 +18,22 @@ impl Client {
         self.awaiting(LEDGER).get(&format!("{}?{}", path(name, "history"), query_text(&pairs))).await
     }
 
-    /// Asks for a run of a cron spec out of turn.
+    /// Requests a manual run of a cron spec.
     pub async fn cron_run(&self, name: &str, run: &RunNow) -> Result<RunAsked, ClientError> {
         self.awaiting(LEDGER).post(&path(name, "run"), run).await
     }
 
-    /// Lets no slot of a cron spec be fired.
+    /// Pauses a cron spec, so that no slot fires.
     pub async fn cron_pause(&self, name: &str) -> Result<Revised, ClientError> {
         self.post(&path(name, "pause"), &()).await
     }
 
-    /// Undoes that, and a stop too.
+    /// Resumes a paused or stopped cron spec.
     pub async fn cron_resume(&self, name: &str) -> Result<Revised, ClientError> {
         self.post(&path(name, "resume"), &()).await
     }
 
-    /// How the ledger stands.
+    /// The status of the ledger.
     pub async fn ledger(&self) -> Result<Ledger, ClientError> {
         self.awaiting(LEDGER).get("/v1/ledger").await
     }

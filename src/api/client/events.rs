@@ -1,4 +1,4 @@
-//! What happens in the cluster, from the client's end. A shell.
+//! Client methods for cluster events. A shell.
 
 use futures::stream::BoxStream;
 use hyper::Method;
@@ -7,7 +7,7 @@ use super::{Client, ClientError, empty, lines, query_text};
 use crate::api::wire::events::{EventLine, Events};
 
 impl Client {
-    /// Events. The stream ends after [`EventLine::End`]; without that it was broken off, and its last item says so.
+    /// Streams events. The stream ends with [`EventLine::End`], or with an error if it was interrupted.
     pub async fn events(
         &self,
         wanted: &Events,

@@ -1,4 +1,4 @@
-//! What an export needs.
+//! Client methods for exports.
 
 use std::io;
 
@@ -12,17 +12,17 @@ use super::{Client, ClientError, chain, empty, escaped};
 use crate::api::wire::exchange::{SecretsExport, SecretsExported};
 
 impl Client {
-    /// The content of a service's binary, for as long as it takes; the node may have to fetch it first.
+    /// Downloads a service's binary, without a timeout. The node may have to fetch it first.
     pub async fn blob_content(&self, hash: &str) -> Result<BoxStream<'static, io::Result<Bytes>>, ClientError> {
         self.content(&format!("/v1/blobs/{}/content", escaped(hash))).await
     }
 
-    /// All secrets, encrypted for people.
+    /// All secrets, encrypted for export.
     pub async fn export_secrets(&self, export: &SecretsExport) -> Result<SecretsExported, ClientError> {
         self.awaiting("other nodes").holding(SECRETS_WITHIN_MS).post("/v1/secrets/export", export).await
     }
 
-    /// The bytes of a resource.
+    /// Downloads a resource.
     pub(super) async fn content(&self, path: &str) -> Result<BoxStream<'static, io::Result<Bytes>>, ClientError> {
         let patient = self.awaiting("another node to send it");
         let response = patient.told_when_slow(self.respond(Method::GET, path, empty())).await?;
@@ -31,5 +31,5 @@ impl Client {
     }
 }
 
-/// How long the secrets may take: other nodes may have to give this one some, and a passphrase is stretched.
+/// Timeout of a secrets export. The node may have to obtain secrets from other nodes, and stretches a passphrase.
 const SECRETS_WITHIN_MS: u64 = 30_000;

@@ -1,4 +1,4 @@
-//! Jobs and queues, from the client's end. A shell.
+//! Client methods for jobs and queues. A shell.
 
 use hyper::Method;
 use hyper::header::LINK;
@@ -10,9 +10,7 @@ use crate::api::wire::jobs::{Job, JobDeleted, JobWait, Jobs, NewJob, Queue, Queu
 /// A page of jobs.
 #[derive(Debug)]
 pub struct Page {
-    /// The jobs.
     pub jobs: Vec<Job>,
-    /// Whether there are more.
     pub has_more: bool,
     /// For [`Jobs::changed_after`].
     pub changed: u64,
@@ -24,7 +22,7 @@ impl Client {
         self.awaiting(LEDGER).post("/v1/jobs", new).await
     }
 
-    /// A page of jobs, the newest first.
+    /// A page of jobs, newest first.
     pub async fn jobs(&self, wanted: &Jobs) -> Result<Page, ClientError> {
         let texts = [
             ("state", &wanted.state),
@@ -54,34 +52,33 @@ impl Client {
         answer.await.map_err(|_| ClientError::TimedOut(patient.timeout))?
     }
 
-    /// The job whose identifier begins with these digits.
+    /// The job with this ID prefix.
     pub async fn job(&self, id: &str) -> Result<Job, ClientError> {
         self.awaiting(LEDGER).get(&path(id, "")).await
     }
 
-    /// Waits until a job has changed, or the time is over; gives it as it is then.
+    /// Waits until a job changes or the timeout expires, and returns its state.
     pub async fn wait_for_job(&self, id: &str, wanted: &JobWait) -> Result<Job, ClientError> {
         let (since, timeout) = (wanted.since.to_string(), wanted.timeout_ms.to_string());
         let query = query_text(&[("since", &since), ("timeout_ms", &timeout)]);
         self.holding(wanted.timeout_ms).get(&format!("{}?{query}", path(id, "/wait"))).await
     }
 
-    /// What was submitted as a job.
+    /// The specification that a job was submitted with.
     pub async fn job_spec(&self, id: &str) -> Result<NewJob, ClientError> {
         self.awaiting(LEDGER).get(&path(id, "/spec")).await
     }
 
-    /// Ends a job.
     pub async fn cancel_job(&self, id: &str) -> Result<Job, ClientError> {
         self.awaiting(LEDGER).post(&path(id, "/cancel"), &()).await
     }
 
-    /// Submits a job once more.
+    /// Resubmits a job.
     pub async fn retry_job(&self, id: &str) -> Result<Submitted, ClientError> {
         self.awaiting(LEDGER).post(&path(id, "/retry"), &()).await
     }
 
-    /// Forgets a job that has ended.
+    /// Deletes a finished job.
     pub async fn delete_job(&self, id: &str) -> Result<JobDeleted, ClientError> {
         decode(&self.awaiting(LEDGER).send(Method::DELETE, &path(id, ""), empty()).await?)
     }

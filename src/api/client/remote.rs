@@ -1,7 +1,8 @@
-//! A node on another host, by HTTPS. A shell.
+//! Connections to a remote node over HTTPS. A shell.
 //!
-//! The token goes to nobody but a member of the cluster that it is for. A node proves that by its own key, whatever certificate it has
-//! ([`identity`](crate::api::identity)). Where a proxy answers, the authorities that this host trusts have to know its certificate.
+//! The token is sent only to a member of the cluster that issued it. A node proves its membership with its own key,
+//! regardless of its certificate ([`identity`](crate::api::identity)). A proxy needs a certificate from a CA that this
+//! host trusts.
 
 use std::io;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -26,27 +27,28 @@ use crate::node::identity::Identity as Keys;
 
 use super::{CONNECT_WITHIN, ClientError, Sender, broken, chain, decode, empty, shake_hands, whole};
 
-/// Where a node answers by HTTP, and with what it is asked.
+/// The URL of a remote node, and the token to use there.
 #[derive(Debug)]
 pub struct Remote {
-    /// As the user has written it.
+    /// As given by the user.
     url: String,
     host: String,
     port: u16,
-    /// The path below which a proxy shows the API, without a `/` at its end.
+    /// The path prefix under which a proxy serves the API, without a trailing `/`.
     prefix: String,
     is_plain: bool,
     token: Bearer,
     authorization: HeaderValue,
-    /// The hash of a certificate that was found to be a member's.
+    /// The hash of the certificate that has already been verified.
     known: Mutex<Option<[u8; 32]>>,
 }
 
 impl Remote {
-    /// A node at `https://HOST:PORT/PREFIX`; `http://` is for nodes and proxies on this host alone, since everybody on the way could read the token.
+    /// Parses `https://HOST:PORT/PREFIX`. `http://` is accepted only for loopback addresses, because it exposes the
+    /// token.
     pub fn new(url: &str, token: Bearer) -> Result<Self, String> {
-        let wrong = || format!("`{url}` names no node: write it as `https://HOST:PORT`");
-        // What is copied often brings these along.
+        let wrong = || format!("invalid node URL `{url}`: expected `https://HOST:PORT`");
+        // Pasted URLs often include quotes or whitespace.
         let url = url.trim_matches(['"', '\'', ' ', '\n', '\r', '\t']);
         let uri: Uri = url.parse().map_err(|_| wrong())?;
         let host = uri.host().filter(|host| !host.is_empty()).ok_or_else(wrong)?;
@@ -59,18 +61,18 @@ impl Remote {
         let is_here =
             host == "localhost" || host.parse::<std::net::IpAddr>().is_ok_and(|address| address.is_loopback());
         if is_plain && !is_here {
-            return Err(format!("`{url}`: everybody between here and there could read the token; write `https://`"));
+            return Err(format!("`{url}`: anyone on the network path could read the token; use `https://`"));
         }
         let mut authorization = HeaderValue::try_from(format!("Bearer {token}")).map_err(|_| wrong())?;
         authorization.set_sensitive(true);
         let port = uri.authority().and_then(|authority| authority.as_str().rsplit_once(':')).map(|(_, port)| port);
         let has_port = port.is_some_and(|port| !port.is_empty() && port.bytes().all(|byte| byte.is_ascii_digit()));
         if has_port && uri.port_u16().is_none() {
-            return Err(format!("`{url}` has no port that there can be: the greatest is 65535"));
+            return Err(format!("invalid port in `{url}`: the maximum is 65535"));
         }
         let port = uri.port_u16().unwrap_or(if is_plain { 80 } else { 443 });
         let prefix = uri.path().trim_end_matches('/');
-        // The address of a resource was copied.
+        // The user may have pasted an API URL.
         let prefix = prefix.strip_suffix("/v1").unwrap_or(prefix).to_owned();
         Ok(Self { url: url.to_owned(), host, port, prefix, is_plain, token, authorization, known: Mutex::default() })
     }
@@ -79,7 +81,7 @@ impl Remote {
         self.token.to_string()
     }
 
-    /// Where browsers find its page.
+    /// The URL of the node's web UI.
     pub(super) fn page(&self) -> String {
         let scheme = if self.is_plain { "http" } else { "https" };
         format!("{scheme}://{}{}/", self.authority(), self.prefix)
@@ -90,12 +92,12 @@ impl Remote {
         format!("{host}:{}", self.port)
     }
 
-    /// The head of a request.
+    /// Builds the head of a request, with the token.
     pub(super) fn ask(&self, method: Method, path: &str) -> Builder {
         self.ask_openly(method, path).header(AUTHORIZATION, self.authorization.clone())
     }
 
-    /// The same without the token.
+    /// Builds the head of a request, without the token.
     fn ask_openly(&self, method: Method, path: &str) -> Builder {
         let uri = format!("{}{path}", self.prefix);
         Request::builder().method(method).uri(uri).header(HOST, self.authority())
@@ -127,7 +129,7 @@ impl Remote {
             .iter()
             .map(|one| one.clone().into_owned())
             .collect();
-        let first = certificates.first().ok_or_else(|| broken("it has shown no certificate"))?;
+        let first = certificates.first().ok_or_else(|| broken("the server presented no certificate"))?;
         let hash = *blake3::hash(first).as_bytes();
         let mut sender = shake_hands(stream).await?;
         if self.known() != Some(hash) {
@@ -135,7 +137,7 @@ impl Remote {
                 let is_known = by_authorities(&certificates, &name);
                 is_known.map_err(|error| ClientError::Untrusted {
                     place: self.url.clone(),
-                    why: format!("{why}, and no authority that this host trusts vouches for it ({error})"),
+                    why: format!("{why}, and its certificate is not signed by a trusted CA ({error})"),
                 })?;
             }
             *self.known.lock().unwrap_or_else(PoisonError::into_inner) = Some(hash);
@@ -148,7 +150,7 @@ impl Remote {
         *self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Whether a member answers, which has shown the certificate of this hash itself.
+    /// Checks that the server is a member, and that the certificate with this hash is that member's own.
     async fn check(&self, sender: &mut Sender, hash: [u8; 32]) -> Result<(), String> {
         let mut nonce = [0; 16];
         getrandom::fill(&mut nonce).map_err(|error| error.to_string())?;
@@ -158,15 +160,15 @@ impl Remote {
             let response = sender.send_request(asked.map_err(broken)?).await.map_err(|error| broken(chain(&error)))?;
             decode::<Identity>(&whole(response).await?)
         };
-        let told = timeout(CONNECT_WITHIN, answer).await.map_err(|_| "it does not answer".to_owned())?;
-        let told = told.map_err(|_| "it does not say who it is, as a node of narun does".to_owned())?;
+        let told = timeout(CONNECT_WITHIN, answer).await.map_err(|_| "the server does not respond".to_owned())?;
+        let told = told.map_err(|_| "the server does not identify itself as a narun node".to_owned())?;
         identity::check(&Keys::generate(), &told, (self.token.cluster, hash, &nonce)).map(drop)
     }
 }
 
-/// Whether authorities that this host trusts vouch for these certificates.
+/// Verifies a certificate chain against this host's trusted CAs.
 fn by_authorities(certificates: &[CertificateDer<'static>], name: &ServerName<'_>) -> Result<(), String> {
-    let (first, others) = certificates.split_first().ok_or("there is none")?;
+    let (first, others) = certificates.split_first().ok_or("no certificate")?;
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
     let verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), Arc::new(ring::default_provider()));
@@ -175,7 +177,7 @@ fn by_authorities(certificates: &[CertificateDer<'static>], name: &ServerName<'_
     verified.map(drop).map_err(|error| error.to_string())
 }
 
-/// Takes any certificate whose key the other end has: it is looked at once the connection stands.
+/// Accepts any certificate whose key the server holds. The certificate is verified after the handshake.
 #[derive(Debug)]
 struct Later(Arc<CryptoProvider>);
 
@@ -236,7 +238,7 @@ mod tests {
         assert!(remote("http://10.0.0.1:7471").unwrap_err().contains("could read the token"));
         assert!(remote("https://n1:99999").unwrap_err().contains("port"));
         for wrong in ["https://", "n1:7471", "ftp://n1", "https://a b"] {
-            assert!(remote(wrong).unwrap_err().contains("names no node"), "{wrong}");
+            assert!(remote(wrong).unwrap_err().contains("invalid node URL"), "{wrong}");
         }
     }
 }

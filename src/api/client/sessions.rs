@@ -1,4 +1,4 @@
-//! Jobs as they run, and commands beside instances, from the client's end. A shell.
+//! Client methods to follow and attach to jobs, and to run commands beside instances. A shell.
 
 use data_encoding::BASE64;
 use futures::stream::{BoxStream, SplitSink, SplitStream};
@@ -14,31 +14,28 @@ use tokio_tungstenite::tungstenite::protocol::Role;
 use super::{Client, ClientError, broken, chain, empty, escaped, lines, query_text};
 use crate::api::wire::sessions::{JobEvent, JobEvents, NewExec, Told};
 
-/// A program to type into.
+/// An interactive connection to a program.
 pub struct Line {
-    /// What comes from it.
     pub from: FromProgram,
-    /// What goes to it.
     pub to: ToProgram,
 }
 
-/// The way out of a program.
+/// The receiving half of a connection to a program.
 pub struct FromProgram(SplitStream<WebSocketStream<TokioIo<Upgraded>>>);
 
-/// The way into a program.
+/// The sending half of a connection to a program.
 pub struct ToProgram(SplitSink<WebSocketStream<TokioIo<Upgraded>>, Message>);
 
-/// What comes from a program.
+/// A message from a program.
 #[derive(Debug)]
 pub enum Come {
-    /// Output: its stream, and what was written.
+    /// The stream number and the bytes written.
     Output(u8, Vec<u8>),
-    /// Anything else.
     Event(Box<JobEvent>),
 }
 
 impl Client {
-    /// What happens to a job. The stream ends after [`JobEvent::Job`]; without that it was broken off, and its last item says so.
+    /// Streams the events of a job. The stream ends with [`JobEvent::Job`], or with an error if it was interrupted.
     pub async fn job_events(
         &self,
         id: &str,
@@ -51,7 +48,7 @@ impl Client {
         Ok(lines(response.into_body(), |event| matches!(event, JobEvent::Job { .. })))
     }
 
-    /// The same, to type into it.
+    /// Attaches to a job, to receive its events and send it input.
     pub async fn attach(&self, id: &str, wanted: &JobEvents) -> Result<Line, ClientError> {
         self.line(&format!("/v1/jobs/{}/attach?{}", escaped(id), query_of(wanted))).await
     }
@@ -87,7 +84,7 @@ impl Client {
 }
 
 impl FromProgram {
-    /// What comes next; none: nothing follows.
+    /// The next message, or `None` at the end.
     pub async fn next(&mut self) -> Result<Option<Come>, ClientError> {
         loop {
             let message = match self.0.next().await {
@@ -101,7 +98,7 @@ impl FromProgram {
                 },
                 Message::Text(text) => match serde_json::from_str(&text) {
                     Ok(event) => Come::Event(Box::new(event)),
-                    // Of a later version.
+                    // An event of a later version.
                     Err(_) => continue,
                 },
                 Message::Close(_) => return Ok(None),
@@ -112,12 +109,12 @@ impl FromProgram {
 }
 
 impl ToProgram {
-    /// Gives it input.
+    /// Sends input.
     pub async fn write(&mut self, bytes: Vec<u8>) -> Result<(), ClientError> {
         self.0.send(Message::Binary(bytes.into())).await.map_err(|error| broken(chain(&error)))
     }
 
-    /// Tells it something.
+    /// Sends a control message.
     pub async fn tell(&mut self, told: &Told) -> Result<(), ClientError> {
         let text = serde_json::to_string(told).map_err(broken)?;
         self.0.send(Message::Text(text.into())).await.map_err(|error| broken(chain(&error)))

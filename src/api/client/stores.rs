@@ -1,4 +1,4 @@
-//! Uploads, and what nodes store.
+//! Client methods for uploads and blob stores.
 
 use futures::TryStreamExt;
 use http_body_util::{BodyExt, StreamBody};
@@ -12,12 +12,12 @@ use crate::blobs::manifest::Manifest;
 use crate::ids::BlobHash;
 
 impl Client {
-    /// Asks what the node lacks of a blob, for as long as it takes: the node copies what it has of it first.
+    /// Returns the parts of a blob that the node lacks. Has no timeout, because the node first copies the parts it has.
     pub async fn begin_upload(&self, manifest: &Manifest) -> Result<Upload, ClientError> {
         decode(&whole(self.respond(Method::POST, "/v1/uploads", full(manifest.encode())).await?).await?)
     }
 
-    /// Sends portions, each as a frame and its bytes, for as long as it takes.
+    /// Sends portions, each as a frame followed by its bytes, without a timeout.
     pub async fn continue_upload(&self, hash: BlobHash, portions: Content) -> Result<Upload, ClientError> {
         let body = StreamBody::new(portions.map_ok(Frame::data)).boxed_unsync();
         decode(&whole(self.respond(Method::POST, &format!("/v1/uploads/{hash}"), body).await?).await?)
@@ -33,18 +33,18 @@ impl Client {
         self.awaiting("other nodes").get("/v1/blobs").await
     }
 
-    /// The blobs that a name means.
+    /// The blobs that a name refers to.
     pub async fn image(&self, name: &str) -> Result<Vec<StoredBlob>, ClientError> {
         self.awaiting("other nodes").get(&format!("/v1/images/{}", escaped(name))).await
     }
 
-    /// Removes the blobs that a name means.
+    /// Removes the blobs that a name refers to.
     pub async fn delete_image(&self, name: &str, how: &ImageDeletion) -> Result<Cleaned, ClientError> {
         let path = format!("/v1/images/{}?force={}&dry_run={}", escaped(name), how.force, how.dry_run);
         decode(&self.awaiting("other nodes").send(Method::DELETE, &path, empty()).await?)
     }
 
-    /// Has all nodes remove what they can do without.
+    /// Runs garbage collection on all nodes.
     pub async fn collect_garbage(&self, how: &Collection) -> Result<Cleaned, ClientError> {
         self.awaiting("other nodes").post("/v1/stores/gc", how).await
     }

@@ -1,4 +1,4 @@
-//! Volumes, ports, and earlier states of services.
+//! Client methods for volumes, endpoints, rollback and restore.
 
 use hyper::Method;
 
@@ -29,12 +29,12 @@ impl Client {
         self.get(&service_path(name, "/endpoints")).await
     }
 
-    /// Goes back to an earlier revision of a service.
+    /// Rolls a service back to an earlier revision.
     pub async fn roll_back(&self, name: &str, rollback: Rollback) -> Result<Revised, ClientError> {
         self.post(&service_path(name, "/rollback"), &rollback).await
     }
 
-    /// Brings back a service that was deleted.
+    /// Restores a deleted service.
     pub async fn restore_service(&self, name: &str, restoration: Restoration) -> Result<Revised, ClientError> {
         self.post(&service_path(name, "/restore"), &restoration).await
     }

@@ -1,4 +1,4 @@
-//! Workflows, from the client's end. A shell.
+//! Client methods for workflows. A shell.
 
 use std::io;
 
@@ -13,7 +13,6 @@ use crate::api::wire::workflows::{
 };
 
 impl Client {
-    /// Deploys a workflow.
     pub async fn deploy_workflow(&self, new: &NewWorkflow) -> Result<WorkflowDeployed, ClientError> {
         self.post("/v1/workflows", new).await
     }
@@ -28,17 +27,16 @@ impl Client {
         self.awaiting(LEDGER).get(&format!("/v1/workflows/{}", escaped(name))).await
     }
 
-    /// Deletes a workflow.
     pub async fn delete_workflow(&self, name: &str) -> Result<WorkflowDeleted, ClientError> {
         decode(&self.send(Method::DELETE, &format!("/v1/workflows/{}", escaped(name)), empty()).await?)
     }
 
-    /// Runs a workflow.
+    /// Starts a workflow run.
     pub async fn run_workflow(&self, name: &str, run: &RunWorkflow) -> Result<WorkflowBegun, ClientError> {
         self.awaiting(LEDGER).post(&format!("/v1/workflows/{}/run", escaped(name)), run).await
     }
 
-    /// Runs of workflows, the newest first.
+    /// Workflow runs, newest first.
     pub async fn workflow_runs(&self, wanted: &WorkflowRuns) -> Result<Vec<WorkflowRun>, ClientError> {
         let numbers = [("limit", wanted.limit.map(u64::from)), ("before", wanted.before)];
         let texts = [("workflow", wanted.workflow.clone()), ("state", wanted.state.clone())];
@@ -48,12 +46,12 @@ impl Client {
         self.awaiting(LEDGER).get(&format!("/v1/workflow-runs?{}", query_text(&pairs))).await
     }
 
-    /// The run whose identifier begins with these digits.
+    /// The workflow run with this ID prefix.
     pub async fn workflow_run(&self, id: &str) -> Result<WorkflowRun, ClientError> {
         self.awaiting(LEDGER).get(&path(id, "")).await
     }
 
-    /// Waits until a run has changed, or the time is over; gives it as it is then.
+    /// Waits until a run changes or the timeout expires, and returns its state.
     pub async fn wait_for_workflow_run(&self, id: &str, wanted: &WorkflowWait) -> Result<WorkflowRun, ClientError> {
         let (since, timeout) = (wanted.since.to_string(), wanted.timeout_ms.to_string());
         let query = query_text(&[("since", &since), ("timeout_ms", &timeout)]);
@@ -69,23 +67,22 @@ impl Client {
         self.content(&format!("{}?{}", path(id, "/artifacts"), query_text(&[("step", &step.to_owned())]))).await
     }
 
-    /// Has nothing but people begin runs of a workflow, or ends that.
+    /// Disables or enables a workflow's triggers.
     pub async fn pause_workflow(&self, name: &str, is_paused: bool) -> Result<WorkflowDeployed, ClientError> {
         let verb = if is_paused { "pause" } else { "resume" };
         self.post(&format!("/v1/workflows/{}/{verb}", escaped(name)), &()).await
     }
 
-    /// Ends a run.
     pub async fn cancel_workflow_run(&self, id: &str) -> Result<WorkflowRun, ClientError> {
         self.awaiting(LEDGER).post(&path(id, "/cancel"), &()).await
     }
 
-    /// Runs what has not succeeded once more.
+    /// Reruns the steps that did not succeed.
     pub async fn retry_workflow_run(&self, id: &str) -> Result<WorkflowBegun, ClientError> {
         self.awaiting(LEDGER).post(&path(id, "/retry"), &()).await
     }
 
-    /// Answers the question of a run.
+    /// Approves or rejects a run that is waiting for approval.
     pub async fn decide_workflow_run(
         &self,
         id: &str,

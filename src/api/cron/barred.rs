@@ -1,4 +1,4 @@
-//! Which members cannot fire a cron spec now, and why. Pure.
+//! Which members are ineligible to run a cron spec, and why. Pure.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,7 @@ use crate::node::engine::eligibility::{Bar, Obstacle, Told, Work, Worker, bar};
 use crate::node::engine::view::{NodeStatus, NodeView, ServiceView, View, clock_off};
 use crate::platform::Platform;
 
-/// Those that cannot: the engine's rules for who may hold a lease, and beside them who is down.
+/// The ineligible members: those that the engine's lease rules exclude, and those that are down.
 pub(super) fn barred(view: &View, service: &ServiceView) -> Vec<Barred> {
     let told = |node: &NodeView| Some(Barred { node: node.name.to_string(), reason: reason(node, service)? });
     view.nodes.iter().filter_map(|node| told(node)).collect()
@@ -32,17 +32,17 @@ fn reason(node: &NodeView, service: &ServiceView) -> Option<String> {
     let text = match bar(work, worker) {
         Some(Bar::Role) => Obstacle::Role.to_string(),
         Some(Bar::NotNamed) => "the specification names other nodes".to_owned(),
-        // It is given no lease that it could not renew, and what it told last may not be so any more.
+        // A down node could not renew a lease, and its last report may be stale.
         _ if node.status == NodeStatus::Down => "it is down".to_owned(),
         Some(Bar::Drained) => "it is drained".to_owned(),
-        Some(Bar::Untold) => "it has not told what it is and has yet".to_owned(),
+        Some(Bar::Untold) => "it has not reported its platform and capacity yet".to_owned(),
         Some(Bar::Unfit(obstacles)) => hindered(&obstacles),
         None => clock_off(node.clock_ahead_ms?),
     };
     Some(text)
 }
 
-/// Constraints are told where there is a binary at all.
+/// Unmet constraints are reported only if there is no other obstacle, such as a missing binary.
 fn hindered(obstacles: &[Obstacle]) -> String {
     let constraint = |obstacle: &Obstacle| match obstacle {
         Obstacle::Unmet(constraint) => Some(format!("`{constraint}`")),
@@ -76,8 +76,8 @@ mod tests {
         let n1 = || node("n1", NodeStatus::Alive);
         for (spec, node, found) in [
             ("", n1(), None),
-            ("", NodeView { os: None, ..n1() }, Some("has not told")),
-            ("constraints: {coresMin: 1}", NodeView { capacity: None, ..n1() }, Some("has not told")),
+            ("", NodeView { os: None, ..n1() }, Some("has not reported")),
+            ("constraints: {coresMin: 1}", NodeView { capacity: None, ..n1() }, Some("has not reported")),
             ("constraints: {coresMin: 1}", n1(), None),
             ("", NodeView { role: Role::OPERATOR, ..n1() }, Some("to operate the cluster from")),
             ("", node("n1", NodeStatus::Down), Some("it is down")),

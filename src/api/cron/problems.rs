@@ -1,4 +1,4 @@
-//! What is wrong with cron specs, as the cluster's status tells it. Wiring; the texts are pure.
+//! Problems with cron specs, for the cluster status. Wiring; the messages are pure.
 
 use std::time::Duration;
 
@@ -13,13 +13,13 @@ use crate::spec::RunMode;
 use super::barred::{barred, can_run};
 use super::{is_suspended, rows};
 
-/// How long voters are asked which runs have failed: whoever looks at the cluster waits for it.
+/// Timeout of the query for failed runs. It is short because the status request waits for it.
 const ASK_WITHIN: Duration = Duration::from_millis(1_500);
 
-/// The first version that can be asked which runs have failed.
+/// The first version that supports the query for failed runs.
 const FIRST_VERSION: (u64, u64) = (0, 5);
 
-/// The cron specs that no node can run, and those whose last run has failed. The latter is known only while the ledger `answers`.
+/// Reports cron specs that no node can run, and, if the ledger `answers`, those whose last run failed.
 pub(in crate::api) async fn problems(state: &ApiState, view: &View, answers: bool) -> Vec<Problem> {
     let crons: Vec<&ServiceView> =
         view.services.iter().map(AsRef::as_ref).filter(|service| is_fired(service)).collect();
@@ -49,7 +49,7 @@ fn nobody(view: &View, service: &ServiceView) -> Option<Problem> {
     Some(Problem {
         subject: service.name.to_string(),
         message: format!("no node can run this schedule: {}", reasons.collect::<Vec<_>>().join("; ")),
-        hint: "bring one of them back, or deploy it with other nodes, constraints or binaries".to_owned(),
+        hint: "make one of these nodes available, or deploy with different nodes, constraints or binaries".to_owned(),
     })
 }
 

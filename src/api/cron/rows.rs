@@ -1,4 +1,4 @@
-//! What the ledger keeps of a job, as rows that people read. Pure.
+//! Converts the ledger's record of a cron job into history rows. Pure.
 
 use data_encoding::HEXLOWER;
 
@@ -10,17 +10,17 @@ use crate::ledger::task::TaskState;
 use crate::ledger::time::Slot;
 use crate::node::engine::view::OwnRun;
 
-/// The rows of one job, newest first.
+/// The rows of one cron job, newest first.
 pub(super) fn rows(account: &Account, name_of: &dyn Fn(&NodeKey) -> String) -> Vec<CronRow> {
     let runs = account.runs.iter().map(|run| (run.scheduled, row_of_run(run, name_of)));
     let gaps = account.gaps.iter().map(|gap| (gap.first.wall(), row_of_gap(gap)));
     let mut rows: Vec<_> = runs.chain(gaps).collect();
-    // Stable: of runs that were due at once, the later one stays first.
+    // The sort is stable: of two runs with the same due time, the later one stays first.
     rows.sort_by_key(|(due, _)| std::cmp::Reverse(*due));
     rows.into_iter().map(|(_, row)| row).collect()
 }
 
-/// The rows of runs as their own node knows them, newest first.
+/// The rows of this node's own runs, newest first.
 pub(super) fn own_rows(runs: &[OwnRun], name_of: &dyn Fn(&NodeKey) -> String) -> Vec<CronRow> {
     let mut runs: Vec<&OwnRun> = runs.iter().collect();
     runs.sort_by_key(|own| std::cmp::Reverse((own.run.scheduled, own.run.fence)));
@@ -31,7 +31,7 @@ pub(super) fn own_rows(runs: &[OwnRun], name_of: &dyn Fn(&NodeKey) -> String) ->
     runs.into_iter().map(row).collect()
 }
 
-/// How a run stands, in one word.
+/// The run's status word.
 fn status(run: &Run) -> &'static str {
     match &run.end {
         Some(end) => word(end.status),
@@ -55,7 +55,7 @@ fn word(status: RunStatus) -> &'static str {
     }
 }
 
-/// The same as of a job.
+/// The run's state in the vocabulary of jobs.
 fn state(run: &Run) -> TaskState {
     match &run.end {
         Some(end) => TaskState::of_end(end.status),
@@ -90,7 +90,7 @@ pub(super) fn row_of_run(run: &Run, name_of: &dyn Fn(&NodeKey) -> String) -> Cro
     }
 }
 
-/// What is to be said of a run beside its status.
+/// The detail shown next to a run's status.
 fn error_of(run: &Run) -> Option<String> {
     match (&run.end, &run.last_failure) {
         (Some(end), _) => reason(end),
@@ -99,23 +99,23 @@ fn error_of(run: &Run) -> Option<String> {
                 reason(failure).unwrap_or_else(|| format!("exited with code {}", failure.code.unwrap_or_default()));
             Some(format!("attempt {}: {how}", run.attempt))
         }
-        (None, None) if run.node.is_none() => Some("its node was lost; another one is to take it over".to_owned()),
+        (None, None) if run.node.is_none() => Some("its node was lost; another node will take it over".to_owned()),
         (None, None) if run.orphaned.is_some() => {
-            Some("its node is not heard of: it counts as lost if that stays so".to_owned())
+            Some("its node is unreachable: the run counts as lost unless the node returns".to_owned())
         }
-        (None, None) if run.is_replaced => Some("it is being ended for a later slot".to_owned()),
+        (None, None) if run.is_replaced => Some("it is being stopped for a later slot".to_owned()),
         (None, None) => None,
     }
 }
 
-/// Why a run, or an attempt, ended as it did, where its exit code does not say all.
+/// Why a run or attempt ended, if the exit code does not explain it.
 fn reason(end: &RunEnd) -> Option<String> {
     let own = end.error.clone();
     own.or_else(|| match (end.status, end.signal) {
-        (RunStatus::Timeout, _) => Some("took longer than `jobTimeoutSeconds` and was ended".to_owned()),
-        (RunStatus::Replaced, _) => Some("was ended for a later slot".to_owned()),
-        (RunStatus::Aborted, _) => Some("was ended with its node, or with its spec".to_owned()),
-        (RunStatus::Lost, _) => Some("its node was lost: nobody knows what became of it".to_owned()),
+        (RunStatus::Timeout, _) => Some("exceeded `jobTimeoutSeconds` and was stopped".to_owned()),
+        (RunStatus::Replaced, _) => Some("was stopped for a later slot".to_owned()),
+        (RunStatus::Aborted, _) => Some("was stopped together with its node or its spec".to_owned()),
+        (RunStatus::Lost, _) => Some("its node was lost: the outcome is unknown".to_owned()),
         (_, Some(signal)) => Some(format!("ended by signal {signal}")),
         (_, None) => None,
     })
@@ -123,13 +123,13 @@ fn reason(end: &RunEnd) -> Option<String> {
 
 fn row_of_gap(gap: &Gap) -> CronRow {
     let (status, why) = match gap.reason {
-        GapReason::Skipped(run) => ("skipped", format!("run {} was still open", short(run))),
+        GapReason::Skipped(run) => ("skipped", format!("run {} was still active", short(run))),
         GapReason::Missed if gap.count == 0 => return row_of_unknown(gap),
         GapReason::Missed => {
-            ("missed", "nobody could claim it in time: no majority of the voters, or no eligible node".to_owned())
+            ("missed", "no node could claim it in time: no majority of the voters, or no eligible node".to_owned())
         }
         GapReason::Suspended => ("suspended", "the spec was suspended, or its only nodes were drained".to_owned()),
-        GapReason::CaughtUp(slot) => ("caught-up", format!("the slot of {} was run in its place", seconds(slot))),
+        GapReason::CaughtUp(slot) => ("caught-up", format!("the slot at {} was run in its place", seconds(slot))),
     };
     let error = match gap.count {
         1 => why,
@@ -147,11 +147,11 @@ fn row_of_gap(gap: &Gap) -> CronRow {
     }
 }
 
-/// Slots of which the ledger has lost what became of them.
+/// The row for slots whose outcome the ledger has lost.
 fn row_of_unknown(gap: &Gap) -> CronRow {
     let (first, last) = (seconds(gap.first), seconds(gap.last));
     let error = format!(
-        "slots from {first} to {last} are not run again: the ledger went on from an earlier state of its disk, and does not know \
+        "slots from {first} to {last} are not run again: the ledger was restored from an earlier state and does not know \
          which of them ran"
     );
     CronRow {
@@ -166,12 +166,12 @@ fn row_of_unknown(gap: &Gap) -> CronRow {
     }
 }
 
-/// The first digits of a run's identifier, as tables show it and `narun logs --run` takes it.
+/// The prefix of a run ID that tables show and `narun logs --run` accepts.
 fn short(run: RunId) -> String {
     HEXLOWER.encode(&run.0[..5])
 }
 
-/// A slot without the milliseconds that it has not got.
+/// Formats a slot without milliseconds, which are always zero.
 fn seconds(slot: Slot) -> String {
     slot.to_string().replace(".000Z", "Z")
 }
@@ -221,10 +221,10 @@ mod tests {
         for (run, status, error) in [
             (run(), "pending", None),
             (Run { is_started: true, ..run() }, "running", None),
-            (Run { is_started: true, is_replaced: true, ..run() }, "running", Some("ended for a later slot")),
-            (Run { is_started: true, orphaned, ..run() }, "running", Some("its node is not heard of")),
+            (Run { is_started: true, is_replaced: true, ..run() }, "running", Some("stopped for a later slot")),
+            (Run { is_started: true, orphaned, ..run() }, "running", Some("its node is unreachable")),
             (Run { last_failure: Some(failed.clone()), ..run() }, "retrying", Some("attempt 2: exited with code 3")),
-            (Run { node: None, ..run() }, "retrying", Some("another one is to take it over")),
+            (Run { node: None, ..run() }, "retrying", Some("another node will take it over")),
             (Run { end: Some(end(RunStatus::Success)), ..run() }, "success", None),
             (Run { end: Some(failed), ..run() }, "failure", None),
             (
@@ -236,7 +236,7 @@ mod tests {
             (Run { end: Some(end(RunStatus::FailureToStart)), ..run() }, "failure-to-start", None),
             (Run { end: Some(end(RunStatus::Replaced)), ..run() }, "replaced", Some("a later slot")),
             (Run { end: Some(end(RunStatus::Aborted)), ..run() }, "aborted", Some("with its node")),
-            (Run { end: Some(end(RunStatus::Lost)), ..run() }, "lost", Some("nobody knows")),
+            (Run { end: Some(end(RunStatus::Lost)), ..run() }, "lost", Some("outcome is unknown")),
         ] {
             let row = told(&run);
             assert_eq!(row.status, status);
@@ -268,11 +268,11 @@ mod tests {
     fn slots_without_a_run_say_how_many_and_why() {
         let gap = |count, reason| row_of_gap(&Gap { first: Slot(60), last: Slot(60 * count), count, reason });
         for (row, status, error) in [
-            (gap(1, GapReason::Skipped(RunId([0xab; 16]))), "skipped", "run ababababab was still open"),
+            (gap(1, GapReason::Skipped(RunId([0xab; 16]))), "skipped", "run ababababab was still active"),
             (
                 gap(1, GapReason::Missed),
                 "missed",
-                "nobody could claim it in time: no majority of the voters, or no eligible node",
+                "no node could claim it in time: no majority of the voters, or no eligible node",
             ),
             (
                 gap(3, GapReason::Suspended),
@@ -283,7 +283,7 @@ mod tests {
             (
                 gap(2, GapReason::CaughtUp(Slot(180))),
                 "caught-up",
-                "2 slots from 1970-01-01T00:01:00Z to 1970-01-01T00:02:00Z: the slot of 1970-01-01T00:03:00Z was run in its \
+                "2 slots from 1970-01-01T00:01:00Z to 1970-01-01T00:02:00Z: the slot at 1970-01-01T00:03:00Z was run in its \
                  place",
             ),
         ] {

@@ -1,4 +1,4 @@
-//! When cron specs are due, for people. Pure, but for the present time.
+//! Formats the due times of cron specs. Pure, except for reading the current time.
 
 use chrono::Utc;
 use serde::Serialize;
@@ -8,14 +8,13 @@ use crate::spec::schedule::Schedule;
 use crate::spec::{RunMode, ServiceSpec};
 use crate::time::Wall;
 
-/// A due time, as it is shown.
+/// A due time, formatted for display.
 #[derive(Serialize, Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Slot {
     /// In UTC.
     pub(crate) scheduled_at: String,
-    /// As clocks of the zone show it.
+    /// In the spec's time zone.
     pub(crate) local_time: String,
-    /// The zone.
     pub(crate) timezone: &'static str,
 }
 
@@ -30,7 +29,7 @@ impl Slot {
 }
 
 impl Slot {
-    /// For one line: in UTC, and as clocks of its zone show it.
+    /// The time in UTC, followed by the local time if the zone is not UTC.
     pub(crate) fn shown(&self) -> String {
         if self.timezone == "UTC" {
             self.scheduled_at.clone()
@@ -40,12 +39,12 @@ impl Slot {
     }
 }
 
-/// The present time by this host's clock.
+/// The current time of this host's clock.
 pub(crate) fn now() -> Wall {
     Wall(u64::try_from(Utc::now().timestamp_millis()).unwrap_or_default())
 }
 
-/// The first `count` slots of a cron spec after `now`; none of a service.
+/// The first `count` slots of a cron spec after `now`; empty for a service.
 pub(crate) fn slots(spec: &ServiceSpec, now: Wall, count: usize) -> Result<Vec<Slot>, String> {
     let RunMode::Cron(cron) = &spec.mode else { return Ok(Vec::new()) };
     let schedule = cron.slots(spec.name.as_str()).map_err(|error| error.to_string())?;

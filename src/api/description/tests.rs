@@ -1,6 +1,6 @@
-//! Makes the description out of the code, and holds both against the answers of a node.
+//! Generates the OpenAPI description from the code, and validates a node's responses against it.
 //!
-//! `NARUN_WRITE_OPENAPI=1 cargo test --lib description` writes it anew.
+//! `NARUN_WRITE_OPENAPI=1 cargo test --lib description` regenerates the file.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -36,12 +36,12 @@ use crate::time::Wall;
 
 const FILE: &str = "src/api/description/openapi.json";
 
-/// What goes to a resource and what comes back.
+/// The request and response types of a route.
 #[derive(Default)]
 struct Form {
     query: Option<Value>,
     body: Option<Value>,
-    /// By media type; none for a type without a form.
+    /// The media type and its schema, if it has one.
     answer: Option<(&'static str, Option<Value>)>,
     status: Option<u16>,
 }
@@ -54,7 +54,7 @@ fn schema<T: JsonSchema>(generator: &mut SchemaGenerator) -> Value {
     generator.subschema_for::<T>().to_value()
 }
 
-/// By the names of routes.
+/// The forms by route name.
 fn forms(of: &mut SchemaGenerator) -> BTreeMap<&'static str, Form> {
     macro_rules! forms {
         ($($name:literal: $($part:ident $(<$kind:ty>)?)+;)+) => {
@@ -217,7 +217,7 @@ fn description() -> Value {
         "info": {
             "title": "narun",
             "version": env!("CARGO_PKG_VERSION"),
-            "description": "Every node answers for the whole cluster. Times are RFC 3339 in UTC, sizes are bytes. Keys may be added at any time.",
+            "description": "Every node serves the API for the whole cluster. Times are RFC 3339 in UTC, and sizes are in bytes. New keys may be added at any time.",
             "license": { "name": "Apache-2.0", "identifier": "Apache-2.0" },
         },
         "servers": [{ "url": "/" }],
@@ -230,7 +230,7 @@ fn description() -> Value {
     })
 }
 
-/// Takes out what only readers and tools of the code understand, and what generators of clients do not.
+/// Removes rustdoc links, and schema forms that client generators do not support.
 fn tidy(value: &mut Value) {
     match value {
         Value::Array(items) => items.iter_mut().for_each(tidy),
@@ -248,7 +248,7 @@ fn tidy(value: &mut Value) {
     }
 }
 
-/// The words of links to code: of ``[`A::b`](path)`` and ``[`A::b`]`` stays `b`.
+/// Replaces rustdoc links by their last segment: ``[`A::b`](path)`` and ``[`A::b`]`` become `b`.
 fn without_links(text: &str) -> String {
     let mut plain = String::new();
     let mut rest = text;
@@ -282,19 +282,19 @@ fn operation(route: &Route, form: Form, error: &Value) -> Value {
     }
     let header = |name: &str, text: &str| json!({ "name": name, "in": "header", "required": false, "description": text, "schema": { "type": "string" } });
     if route.method == axum::http::Method::POST {
-        parameters.push(header("Idempotency-Key", "With the same key, a request is carried out once"));
+        parameters.push(header("Idempotency-Key", "Requests with the same key are executed only once"));
     }
     if form.answer.as_ref().is_some_and(|(kind, _)| *kind == LINES) {
-        parameters.push(header("Last-Event-ID", "Goes on after this event"));
+        parameters.push(header("Last-Event-ID", "Resume the stream after this event"));
     }
     let summary = route.rule.name.replace('-', " ");
     let summary = summary[..1].to_ascii_uppercase() + &summary[1..];
-    let mut good = json!({ "description": "Done" });
+    let mut good = json!({ "description": "Success" });
     if let Some((kind, schema)) = form.answer {
         good["content"][kind] = schema.map_or_else(|| json!({}), |schema| json!({ "schema": schema }));
         if kind == LINES {
             good["description"] =
-                json!("One object for each line; with `Accept: text/event-stream` as events, or through a WebSocket");
+                json!("One object per line; also served as server-sent events (`Accept: text/event-stream`) or over a WebSocket");
         }
     }
     let mut operation = json!({
@@ -303,7 +303,7 @@ fn operation(route: &Route, form: Form, error: &Value) -> Value {
         "parameters": parameters,
         "responses": {
             form.status.unwrap_or(200).to_string(): good,
-            "default": { "description": "Refused", "content": { JSON: { "schema": error } } },
+            "default": { "description": "Error", "content": { JSON: { "schema": error } } },
         },
     });
     match route.rule.right {
@@ -325,10 +325,10 @@ fn the_description_is_that_of_the_code() {
         std::fs::write(&path, &now).unwrap();
     }
     let written = std::fs::read_to_string(&path).unwrap();
-    assert!(written == now, "`NARUN_WRITE_OPENAPI=1 cargo test --lib description` writes {FILE} anew");
+    assert!(written == now, "`NARUN_WRITE_OPENAPI=1 cargo test --lib description` regenerates {FILE}");
 }
 
-/// An engine that does what it is asked.
+/// A fake engine that accepts every request.
 fn willing(request: &Request) -> Result<Response, Refusal> {
     Ok(match request {
         Request::Delete { .. } | Request::DeleteFile { .. } | Request::DeleteSecret { .. } => {
@@ -352,7 +352,7 @@ fn willing(request: &Request) -> Result<Response, Refusal> {
     })
 }
 
-/// Bodies that fit, by the names of routes.
+/// A valid request body for each route name.
 fn body(name: &str) -> Value {
     match name {
         "deploy" => json!({ "spec": "name: web\ntag: v1\ncommand: /bin/true", "images": [] }),

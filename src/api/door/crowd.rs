@@ -1,12 +1,12 @@
-//! How many may be connected by HTTP at once. Those who have shown no token yet make room for others, the oldest first: thousands of idle
-//! connections keep nobody out.
+//! Limits concurrent HTTP connections. Unauthenticated connections are evicted, oldest first, so that idle connections
+//! cannot lock clients out.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use tokio_util::sync::CancellationToken;
 
-/// Most connections at once. Each takes some ten kilobytes with TLS.
+/// Maximum number of connections. Each takes a few tens of kilobytes with TLS.
 const PLACES_MAX: usize = 1_024;
 
 #[derive(Debug, Default)]
@@ -15,12 +15,12 @@ pub(super) struct Crowd(Mutex<Inside>);
 #[derive(Debug, Default)]
 struct Inside {
     next: u64,
-    /// Those who have shown no token.
+    /// Unauthenticated connections.
     strangers: BTreeMap<u64, CancellationToken>,
     known: usize,
 }
 
-/// A connection's place, for as long as this lives.
+/// A connection's permit, released on drop.
 #[derive(Debug)]
 pub(super) struct Place {
     crowd: Arc<Crowd>,
@@ -33,7 +33,7 @@ impl Crowd {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A place for one more. None: all are taken by those who have shown a token.
+    /// Admits a connection. Returns `None` if authenticated connections hold all permits.
     pub(super) fn enter(self: &Arc<Self>) -> Option<Place> {
         let mut inside = self.inside();
         if inside.strangers.len() + inside.known >= PLACES_MAX {
@@ -49,12 +49,12 @@ impl Crowd {
 }
 
 impl Place {
-    /// Cancelled when somebody else needs the place.
+    /// Cancelled when the connection is evicted.
     pub(super) fn turned_out(&self) -> CancellationToken {
         self.turned_out.clone()
     }
 
-    /// Whoever is here has shown a token.
+    /// Marks the connection as authenticated.
     pub(super) fn prove(&self) {
         let mut inside = self.crowd.inside();
         inside.known += usize::from(inside.strangers.remove(&self.number).is_some());

@@ -1,7 +1,7 @@
-//! The API by HTTP, for other hosts and for browsers. A shell.
+//! The HTTPS listener, for other hosts and for browsers. A shell.
 //!
-//! One port speaks HTTPS and, with callers on this host, plain HTTP too: the first byte tells them apart. What a caller may do is judged by
-//! `access`; here it is only made sure that nobody keeps others out.
+//! One port serves HTTPS and, for loopback clients, plain HTTP; the first byte distinguishes them. `access` authorizes
+//! requests. This module only ensures that no client can lock others out.
 
 mod crowd;
 pub mod proxies;
@@ -37,45 +37,43 @@ use crowd::{Crowd, Place};
 use proxies::Proxies;
 use tls::Tls;
 
-/// How long a caller may take for its first byte, and then for a TLS handshake.
+/// Timeout for a client's first byte, and again for the TLS handshake.
 const HELLO_WITHIN: Duration = Duration::from_secs(10);
 
-/// How long it may take for the head of a request. A connection that waits for the next one is closed after that, too.
+/// Timeout for reading request headers. It also closes idle keep-alive connections.
 const HEAD_WITHIN: Duration = Duration::from_secs(60);
 
-/// Pause after an accept that failed: there may be no descriptor left.
+/// Pause after a failed accept, which may mean that file descriptors are exhausted.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-/// The first byte of a TLS connection: a record with a handshake (RFC 8446, 5.1).
+/// The first byte of a TLS connection: a handshake record (RFC 8446, 5.1).
 const TLS_HANDSHAKE: u8 = 0x16;
 
 const SPEAK_TLS: &str = "HTTP/1.1 400 Bad Request\r\ncontent-type: application/json\r\nconnection: close\r\n\r\n\
-    {\"error\":{\"code\":\"invalid\",\"message\":\"this node answers other hosts by HTTPS only\",\"hint\":\"use `https://`\"}}";
+    {\"error\":{\"code\":\"invalid\",\"message\":\"this node requires HTTPS for remote clients\",\"hint\":\"use `https://`\"}}";
 
-/// The door of a node.
+/// A node's HTTPS listener.
 pub struct Door {
-    /// Where it listens.
     pub listener: TcpListener,
-    /// Its certificate.
     pub tls: Tls,
-    /// Whether plain HTTP is answered for other hosts, too.
+    /// Whether remote clients may use plain HTTP too.
     pub allows_plain: bool,
-    /// Whose word counts on who has asked them.
+    /// Proxies whose forwarding headers are trusted.
     pub proxies: Proxies,
 }
 
-/// A caller by HTTP.
+/// An HTTP client's connection.
 #[derive(Clone, Debug)]
 pub(super) struct Connection {
-    /// Where the request comes from, as a trusted proxy says.
+    /// The client's address, as forwarded by a trusted proxy if there is one.
     pub(super) address: IpAddr,
-    /// BLAKE3 of the certificate that the caller was shown; none with plain HTTP.
+    /// BLAKE3 of the certificate presented to the client; `None` with plain HTTP.
     pub(super) certificate: Option<[u8; 32]>,
     place: Arc<Place>,
 }
 
 impl Connection {
-    /// The caller has shown a good token: it is not turned out for others any more.
+    /// Marks the connection as authenticated, which protects it from eviction.
     pub(super) fn prove(&self) {
         self.place.prove();
     }
@@ -89,7 +87,7 @@ struct Shared {
     end: CancellationToken,
 }
 
-/// Serves the API until `shutdown` is ready, and then for a moment the answers under way.
+/// Serves the API until `shutdown` completes, then briefly waits for responses in flight.
 pub async fn serve(door: Door, state: ApiState, shutdown: impl Future<Output = ()>) {
     let Door { listener, tls, allows_plain, proxies } = door;
     let last = Ending(CancellationToken::new());
@@ -105,13 +103,13 @@ pub async fn serve(door: Door, state: ApiState, shutdown: impl Future<Output = (
             Some(_) = tasks.join_next() => {}
             accepted = listener.accept() => match accepted {
                 Ok((stream, peer)) => {
-                    // Where all places are taken by callers with a token, one more is told by its closed connection.
+                    // If authenticated connections hold all permits, the new connection is closed.
                     if let Some(place) = crowd.enter() {
                         tasks.spawn(shared.clone().welcome(stream, peer, place));
                     }
                 }
                 Err(error) => {
-                    tracing::debug!(%error, "cannot accept a connection by HTTP");
+                    tracing::debug!(%error, "cannot accept an HTTP connection");
                     tokio::time::sleep(ACCEPT_PAUSE).await;
                 }
             }
@@ -129,7 +127,7 @@ impl Shared {
         tokio::select! {
             () = turned_out.cancelled() => {}
             served = self.serve(stream, peer, place) => if let Err(error) = served {
-                tracing::debug!(%peer, %error, "a connection by HTTP has failed");
+                tracing::debug!(%peer, %error, "HTTP connection failed");
             }
         }
     }

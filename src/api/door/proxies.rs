@@ -1,4 +1,4 @@
-//! Proxies whose word counts: who has asked them, and below which path they show the API. Pure.
+//! Trusted reverse proxies, which report the client's address and their path prefix. Pure.
 
 use std::net::IpAddr;
 use std::str::FromStr;
@@ -9,13 +9,13 @@ use axum::http::{HeaderMap, Request, Uri};
 const FORWARDED_FOR: &str = "x-forwarded-for";
 const FORWARDED_PREFIX: &str = "x-forwarded-prefix";
 
-/// An address, or a network of them.
+/// An IP address or a CIDR network.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, minicbor::Encode, minicbor::Decode)]
 #[cbor(map)]
 pub struct Proxy {
     #[n(0)]
     address: IpAddr,
-    /// How many of its first bits count.
+    /// The prefix length.
     #[n(1)]
     bits: u8,
 }
@@ -36,7 +36,7 @@ impl FromStr for Proxy {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let wrong = || format!("`{text}` is no address and no network: one is written as `10.0.0.1` or `10.0.0.0/8`");
+        let wrong = || format!("invalid address or network `{text}`: expected a form such as `10.0.0.1` or `10.0.0.0/8`");
         let (address, bits) = text.split_once('/').map_or((text, None), |(address, bits)| (address, Some(bits)));
         let address: IpAddr = address.trim().parse().map_err(|_| wrong())?;
         let most = if address.is_ipv4() { 32 } else { 128 };
@@ -45,7 +45,7 @@ impl FromStr for Proxy {
     }
 }
 
-/// The trusted ones.
+/// The trusted proxies.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Proxies(pub Vec<Proxy>);
 
@@ -54,7 +54,7 @@ impl Proxies {
         self.0.iter().any(|proxy| proxy.contains(address))
     }
 
-    /// Gives the address that a request comes from, and takes the prefix of a trusted proxy off its path.
+    /// Returns the client's address, and strips a trusted proxy's prefix from the request path.
     pub(super) fn take_word<B>(&self, peer: IpAddr, request: &mut Request<B>) -> IpAddr {
         if !self.trust(peer) {
             return peer;
@@ -62,7 +62,7 @@ impl Proxies {
         if let Some(uri) = without_prefix(request.uri(), request.headers()) {
             *request.uri_mut() = uri;
         }
-        // Each proxy appends whom it was asked by. What stands before the first that is not trusted may be anybody's invention.
+        // Each proxy appends its client's address. Entries left of the last untrusted address may be forged.
         let told = request.headers().get_all(FORWARDED_FOR).iter().filter_map(|value| value.to_str().ok());
         let addresses: Vec<&str> = told.flat_map(|value| value.split(',')).map(str::trim).collect();
         let mut nearest = peer;
@@ -77,7 +77,7 @@ impl Proxies {
     }
 }
 
-/// The path without the prefix below which a proxy shows the API, where the proxy has left it on.
+/// Strips the proxy's prefix from the path, if the proxy has not done so.
 fn without_prefix(uri: &Uri, headers: &HeaderMap) -> Option<Uri> {
     let prefix = headers.get(FORWARDED_PREFIX)?.to_str().ok()?.trim_end_matches('/');
     let rest = uri.path().strip_prefix(prefix).filter(|rest| !prefix.is_empty() && rest.starts_with('/'))?;

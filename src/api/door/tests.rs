@@ -1,4 +1,4 @@
-//! The door with real connections, over an API whose engine is a stand-in.
+//! Tests of the HTTPS listener with real connections and a fake engine.
 
 use std::collections::BTreeSet;
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -18,11 +18,11 @@ use crate::node::engine::input::Request;
 use crate::node::engine::view::{TokenView, View};
 use crate::time::Wall;
 
-/// A door on loopback, with a token for each right; that of `Admin` has expired.
+/// A listener on loopback, with one token for each role.
 struct Open {
     api: Api,
     address: SocketAddr,
-    /// Its end closes the door.
+    /// Dropping this stops the listener.
     _end: oneshot::Sender<()>,
 }
 
@@ -71,7 +71,7 @@ impl Open {
         Self { api, address, _end: end }
     }
 
-    /// The status of an answer to a plain request.
+    /// Sends a plain HTTP request and returns the response status.
     async fn ask(&self, method: &str, path: &str, token: &str) -> u16 {
         let mut stream = TcpStream::connect(self.address).await.unwrap();
         let text =
@@ -94,7 +94,7 @@ async fn each_role_may_use_what_it_should() {
         let path: Vec<&str> =
             route.path.split('/').map(|part| if part.starts_with('{') { "abab" } else { part }).collect();
         let (method, path) = (route.method.as_str(), path.join("/"));
-        // Streams and what waits come with their heads.
+        // Only the status line is read, so streams and long polls do not block.
         let Some(needed) = route.rule.right else {
             assert_ne!(open.ask(method, &path, "").await, 401, "{path}");
             continue;
@@ -131,7 +131,7 @@ async fn only_good_tokens_count() {
         tokens.iter_mut().for_each(|one| one.token.expires = Wall(now()));
     });
     assert_eq!(open.ask("GET", "/v1/version", &header(&good)).await, 401, "its time is over");
-    // Whoever goes on gets no more than a word, and a good token still counts.
+    // Repeated failures are rate-limited, but other requests still succeed.
     let mut last = 0;
     for _ in 0..25 {
         last = open.ask("GET", "/v1/version", &header("nonsense")).await;
@@ -142,7 +142,7 @@ async fn only_good_tokens_count() {
 
 #[tokio::test]
 async fn idle_callers_keep_nobody_out() {
-    // Each connection has two ends here.
+    // Both ends of each connection are in this process, so raise the file descriptor limit.
     crate::node::host::prepare_process().unwrap();
     let open = Open::open().await;
     let mut idle = Vec::new();
@@ -160,7 +160,7 @@ async fn the_client_shows_its_token_to_its_cluster_alone() {
     let open = Open::open().await;
     let url = format!("https://{}", open.address);
     let client = |bearer| Client::remote(Remote::new(&url, bearer).unwrap(), Duration::from_secs(20));
-    // The stand-in belongs to another cluster than its founding record says, so that it cannot prove anything.
+    // The fake's cluster ID does not match its founding record, so its identity proof fails.
     let error = client(bearer(Right::Read)).version().await.unwrap_err();
     assert!(matches!(&error, ClientError::Untrusted { why, .. } if why.contains("another cluster")), "{error}");
 }

@@ -1,6 +1,7 @@
-//! The certificate by which callers know the node. A shell.
+//! The node's TLS certificate. A shell.
 //!
-//! Without one of the user's, the node makes its own. Browsers do not know it. `narun` does: `identity` signs it by the node's key.
+//! If the user provides none, the node generates a self-signed certificate. Browsers do not trust it, but `narun` does,
+//! because `identity` signs it with the node's key.
 
 use std::fs;
 use std::io;
@@ -17,51 +18,43 @@ use tokio_rustls::TlsAcceptor;
 
 use crate::folders::durable::write_durably;
 
-/// How often it is looked whether the files were replaced: certificates are renewed while a node runs.
+/// How often the files are checked for changes, because certificates are renewed while a node runs.
 const LOOK_EVERY: Duration = Duration::from_secs(10);
 
-/// Where a certificate and its key stand, in PEM.
+/// The PEM files of a certificate and its key.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Files {
-    /// The certificate, and those that vouch for it.
+    /// The certificate chain.
     pub certificate: PathBuf,
-    /// Its key; may be the same file.
+    /// The private key; may be the same file.
     pub key: PathBuf,
 }
 
-/// Why there is no certificate.
+/// Why the certificate is unavailable.
 #[derive(Debug, thiserror::Error)]
 pub enum TlsError {
-    /// A file cannot be read.
     #[error("cannot read the certificate or key in {path}: {cause}")]
     Read {
-        /// Which one.
         path: PathBuf,
-        /// Why.
         cause: rustls::pki_types::pem::Error,
     },
-    /// They do not belong together, or are of a kind that is not known.
+    /// The certificate and key do not match, or their type is unsupported.
     #[error("cannot use the certificate {path}: {cause}")]
     Use {
-        /// Which one.
         path: PathBuf,
-        /// Why.
         cause: rustls::Error,
     },
-    /// The node's own cannot be made.
-    #[error("cannot make a certificate: {0}")]
+    /// Generating the self-signed certificate failed.
+    #[error("cannot generate a certificate: {0}")]
     Make(rcgen::Error),
-    /// It cannot be written.
     #[error("cannot write the certificate {path}: {cause}")]
     Write {
-        /// Where.
         path: PathBuf,
-        /// Why.
         cause: io::Error,
     },
 }
 
-/// What connections are secured with.
+/// The TLS configuration, reloaded when its files change.
 pub struct Tls {
     files: Files,
     present: Mutex<Present>,
@@ -76,20 +69,20 @@ struct Present {
 }
 
 impl Tls {
-    /// The certificate of the user.
+    /// Loads the user's certificate.
     pub fn given(files: Files) -> Result<Self, TlsError> {
         let present = Mutex::new(load(&files)?);
         Ok(Self { files, present })
     }
 
-    /// The node's own, which is made if it is not there. `names` are those that it is for.
+    /// Loads the node's self-signed certificate, generating one for `names` if it is missing.
     pub fn own(files: Files, names: Vec<String>) -> Result<Self, TlsError> {
         if !files.certificate.exists() || !files.key.exists() {
             let key = rcgen::KeyPair::generate().map_err(TlsError::Make)?;
             let certificate = rcgen::CertificateParams::new(names).and_then(|wanted| wanted.self_signed(&key));
             let texts =
                 [(&files.key, key.serialize_pem()), (&files.certificate, certificate.map_err(TlsError::Make)?.pem())];
-            // A key without its certificate is replaced the next time.
+            // If this is interrupted, the missing certificate causes the key to be regenerated at the next start.
             let _ = fs::remove_file(&files.certificate);
             for (path, text) in texts {
                 let failed = |cause| TlsError::Write { path: path.clone(), cause };
@@ -99,7 +92,7 @@ impl Tls {
         Self::given(files)
     }
 
-    /// For the next connection, with the hash of the certificate.
+    /// The acceptor for the next connection, and the hash of its certificate.
     pub(super) fn acceptor(&self) -> (TlsAcceptor, [u8; 32]) {
         let mut present = self.present.lock().unwrap_or_else(PoisonError::into_inner);
         if present.looked.elapsed() >= LOOK_EVERY {
@@ -107,9 +100,9 @@ impl Tls {
             if modified(&self.files) != present.modified {
                 match load(&self.files) {
                     Ok(new) => *present = new,
-                    // Half of it may be there so far.
+                    // The files may be only partly written.
                     Err(error) => {
-                        tracing::warn!(%error, "the certificate has changed and cannot be used: the former one stays");
+                        tracing::warn!(%error, "cannot load the changed certificate: keeping the previous one");
                     }
                 }
             }

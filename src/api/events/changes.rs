@@ -1,6 +1,6 @@
-//! What has happened between two views of the cluster. Pure.
+//! Derives events from the difference between two views of the cluster. Pure.
 //!
-//! Every node sees the same cluster, and tells by itself what changes there: no node has to be asked, and none can be missing.
+//! Every node sees the whole cluster and derives the events itself, so no other node needs to be queried or available.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,20 +10,20 @@ use crate::ids::ServiceName;
 use crate::node::engine::view::{InstanceState, InstanceView, NodeStatus, NodeView, RevisionView, ServiceView, View};
 use crate::spec::RunMode;
 
-/// How far a revision has come.
+/// The stage of a revision's rollout.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 enum Stage {
     Accepted,
-    /// Some instance was started by it.
+    /// At least one instance of the revision has started.
     Rolling,
-    /// All that it wants are ready.
+    /// All desired instances are ready.
     Healthy,
 }
 
 /// Compares views.
 #[derive(Debug, Default)]
 pub(super) struct Changes {
-    /// How far the present revision of each service has come at best: an instance that fails later does not undo that.
+    /// The furthest stage that each service's current revision has reached. A later failure does not lower it.
     stages: BTreeMap<ServiceName, (String, Stage)>,
 }
 
@@ -32,7 +32,7 @@ fn event(kind: &str, subject: impl ToString, message: String) -> Event {
 }
 
 impl Changes {
-    /// Begins with what there is: nothing of that is news.
+    /// Starts from the current state, which produces no events.
     pub(super) fn since(view: &View) -> Self {
         let mut changes = Self::default();
         for service in view.services.iter() {
@@ -44,7 +44,7 @@ impl Changes {
         changes
     }
 
-    /// What has happened, in a sensible order. Events without a time happened now.
+    /// The events between two views, in a sensible order. Events without a timestamp happened just now.
     pub(super) fn between(&mut self, before: &View, after: &View) -> Vec<Event> {
         let mut events = of_nodes(&before.nodes, &after.nodes);
         let mut touched = self.of_services(before, after, &mut events);
@@ -76,13 +76,13 @@ impl Changes {
         };
         events.extend(named("token", tokens(before), tokens(after)));
         let tickets = |view: &View| {
-            view.tickets.iter().map(|one| (one.id.clone(), format!("good until {}", one.expires))).collect()
+            view.tickets.iter().map(|one| (one.id.clone(), format!("valid until {}", one.expires))).collect()
         };
         events.extend(named("ticket", tickets(before), tickets(after)));
         events
     }
 
-    /// New revisions, and services that are gone. Gives the services whose revision is another one now.
+    /// Adds events for new revisions and deleted services, and returns the services that changed.
     fn of_services(&mut self, before: &View, after: &View, events: &mut Vec<Event>) -> BTreeSet<ServiceName> {
         let mut touched = BTreeSet::new();
         if std::sync::Arc::ptr_eq(&before.services, &after.services) {
@@ -102,7 +102,7 @@ impl Changes {
                 events.push(accepted(service, &service.current));
                 continue;
             };
-            // Several may have followed one another between two looks.
+            // Several revisions may have been added between two views.
             let new = service.history.iter().filter(|one| one.number > known.current.number);
             let new = new.filter(|one| one.number < service.current.number);
             let is_new = known.current.id != service.current.id;
@@ -122,7 +122,7 @@ impl Changes {
         Event { service: Some(service.name.to_string()), ..event("service-deleted", &service.name, message) }
     }
 
-    /// Says if a revision has come further than ever.
+    /// Returns an event if the revision has reached a new stage.
     fn advance(&mut self, service: &ServiceView, instances: &[InstanceView]) -> Option<Event> {
         let (now, RevisionView { id, number, .. }) = (stage(service, instances), &service.current);
         let known = self.stages.entry(service.name.clone()).or_insert_with(|| (id.clone(), Stage::Accepted));
@@ -135,8 +135,8 @@ impl Changes {
         known.1 = now;
         let (kind, what) = match now {
             Stage::Accepted => return None,
-            Stage::Rolling => ("revision-rolling", "takes over"),
-            Stage::Healthy => ("revision-healthy", "runs as it should"),
+            Stage::Rolling => ("revision-rolling", "is rolling out"),
+            Stage::Healthy => ("revision-healthy", "is healthy"),
         };
         Some(of_revision(
             service,
@@ -155,9 +155,9 @@ fn accepted(service: &ServiceView, revision: &RevisionView) -> Event {
     let name = &service.name;
     let told = match (reason, like) {
         (Some(reason), Some(like)) => {
-            event("revision-rolled-back", name, format!("`{name}` is as in revision {like} again: {reason}"))
+            event("revision-rolled-back", name, format!("`{name}` was rolled back to revision {like}: {reason}"))
         }
-        _ => event("revision-accepted", name, format!("revision {number} of `{name}`: {cause} through `{author}`")),
+        _ => event("revision-accepted", name, format!("revision {number} of `{name}`: {cause} via `{author}`")),
     };
     of_revision(service, *number, told)
 }
@@ -184,21 +184,21 @@ fn of_nodes(before: &[std::sync::Arc<NodeView>], after: &[std::sync::Arc<NodeVie
     };
     for node in after {
         match (old.remove(&node.key).map(|known| known.status), node.status) {
-            (None, _) => tell("node-joined", node, "is a member now"),
+            (None, _) => tell("node-joined", node, "joined the cluster"),
             (Some(known), status) if known == status => {}
             (_, NodeStatus::Alive) => tell("node-up", node, "is up"),
-            (_, NodeStatus::Suspect) => tell("node-suspect", node, "does not answer"),
+            (_, NodeStatus::Suspect) => tell("node-suspect", node, "is not responding"),
             (_, NodeStatus::Down) => tell("node-down", node, "is down"),
             _ => {}
         }
     }
     for node in old.into_values() {
-        tell("node-left", node, "is no member any more");
+        tell("node-left", node, "left the cluster");
     }
     events
 }
 
-/// Both are in the order of services, indices and nodes.
+/// Both slices are sorted by service, index and node.
 fn of_instances(
     before: &[InstanceView],
     after: &[InstanceView],
@@ -223,7 +223,7 @@ fn of_instances(
     events.extend(old.filter_map(stopped));
 }
 
-/// An instance that is not wanted any more, and of whose end nothing else is heard.
+/// The event for an instance that disappeared from the view without a reported exit.
 fn stopped(gone: &InstanceView) -> Option<Event> {
     has_process(gone.state).then(|| {
         let name = format!("{}-{}", gone.service, gone.index);
@@ -251,8 +251,8 @@ fn of_instance(known: Option<&InstanceView>, new: &InstanceView, events: &mut Ve
     if let Some(exit) = new.exit.filter(|exit| known.is_none_or(|known| known.exit != Some(*exit))) {
         let how = match (exit.code, exit.signal) {
             (Some(code), _) => format!("exited with code {code}"),
-            (None, Some(signal)) => format!("was ended by signal {signal}"),
-            (None, None) => "has ended".to_owned(),
+            (None, Some(signal)) => format!("was terminated by signal {signal}"),
+            (None, None) => "exited".to_owned(),
         };
         let (kind, why) = match exit.oom_kills {
             0 => ("instance-exited", ""),
@@ -275,17 +275,17 @@ fn of_instance(known: Option<&InstanceView>, new: &InstanceView, events: &mut Ve
     if waits(new.state) && known.is_none_or(|known| !waits(known.state)) {
         let until = new.retry_at.map(|at| format!(" until {at}")).unwrap_or_default();
         let why = new.error.as_ref().map(|error| format!(": {error}")).unwrap_or_default();
-        events.push(tell("instance-backing-off", format!("{place} waits{until}{why}")));
+        events.push(tell("instance-backing-off", format!("{place} is in backoff{until}{why}")));
     }
 }
 
-/// Things that are known by their names, each with what may change about it.
+/// Events for named objects. Each map's value describes the part of the object that may change.
 fn of_names(noun: &str, before: &BTreeMap<String, String>, after: &BTreeMap<String, String>) -> Vec<Event> {
     let changed = after.iter().filter(|(name, what)| before.get(*name) != Some(what));
     let changed =
         changed.map(|(name, what)| event(&format!("{noun}-changed"), name, format!("{noun} `{name}`: {what}")));
     let gone = before.keys().filter(|name| !after.contains_key(*name));
-    let gone = gone.map(|name| event(&format!("{noun}-deleted"), name, format!("{noun} `{name}` is gone")));
+    let gone = gone.map(|name| event(&format!("{noun}-deleted"), name, format!("{noun} `{name}` was removed")));
     changed.chain(gone).collect()
 }
 

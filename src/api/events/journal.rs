@@ -1,6 +1,7 @@
-//! What has happened and who has changed what, on this node's disk. A shell.
+//! The event journal and the audit log on this node's disk. A shell.
 //!
-//! Both are logs like those of instances, with a line of JSON for each piece: they are numbered, checked, bounded and followed in the same way.
+//! Both use the log format of instances, with one JSON line per record, so they are numbered, checksummed, bounded and
+//! followed in the same way.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -25,13 +26,13 @@ use crate::node::shells::Clock;
 
 use super::changes::Changes;
 
-/// Pause between two looks at the view: what changes faster is told together.
+/// Pause between two comparisons of the view. Faster changes are coalesced.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 
-/// The type of a mark in the journal: the node was down, and has not seen what happened meanwhile. No event has it.
+/// The type of a journal marker, which means that the node was down and missed events. No event has this type.
 pub(super) const AWAY: &str = "away";
 
-/// Where it stands, and how its readers hear of something new.
+/// The journal's directories, and the notifier that wakes its readers.
 #[derive(Clone)]
 pub struct Journal {
     events: PathBuf,
@@ -40,7 +41,7 @@ pub struct Journal {
 }
 
 impl Journal {
-    /// In this folder, which need not be there yet.
+    /// A journal in `folder`, which need not exist yet.
     pub fn at(folder: &std::path::Path, growth: Growth) -> Self {
         Self { events: folder.join("events"), deeds: folder.join("audit"), growth }
     }
@@ -49,7 +50,7 @@ impl Journal {
         self.events.clone()
     }
 
-    /// Who has changed what since then, as far as it is kept. Reads the disk.
+    /// Reads the retained audit entries since `since_ns`. Blocks on the disk.
     pub(in crate::api) fn deeds(&self, since_ns: u64) -> std::io::Result<Vec<Deed>> {
         let mut reader = EventReader::open(&self.deeds, From { since_ns, ..From::default() });
         let mut deeds = Vec::new();
@@ -62,7 +63,7 @@ impl Journal {
         }
     }
 
-    /// Writes down what the views show, until the node ends.
+    /// Records the changes between views until the node stops.
     pub async fn keep(self, node: NodeHandle, metrics: Arc<Metrics>) {
         let mut views = node.views();
         let mut before = views.borrow_and_update().clone();
@@ -90,7 +91,7 @@ impl Journal {
         }
     }
 
-    /// The number of the last change of each node that was written down.
+    /// The number of the last recorded audit entry of each node.
     async fn last_deeds(&self) -> BTreeMap<String, u64> {
         let journal = self.clone();
         let known = tokio::task::spawn_blocking(move || journal.deeds(0)).await.ok().and_then(Result::ok);
@@ -109,7 +110,7 @@ fn timed(event: Event) -> Event {
     }
 }
 
-/// What the members report and was not written down yet, the oldest first.
+/// The audit entries that members report and that are not recorded yet, oldest first.
 fn new_deeds(view: &View, last: &mut BTreeMap<String, u64>) -> Vec<Deed> {
     let mut new: Vec<(NodeKey, &Reported)> = Vec::new();
     for (node, deeds) in view.deeds.iter() {
@@ -140,7 +141,7 @@ fn new_deeds(view: &View, last: &mut BTreeMap<String, u64>) -> Vec<Deed> {
     new.into_iter().filter_map(named).collect()
 }
 
-/// Appends lines. What cannot be written is lost, as the output of instances is.
+/// Appends lines. As with instance output, lines that cannot be written are lost.
 async fn write<T: serde::Serialize>(
     writer: &mut Option<LogWriter>,
     dir: &std::path::Path,
@@ -155,7 +156,7 @@ async fn write<T: serde::Serialize>(
         let mut writer = match held {
             Some(writer) => writer,
             None => {
-                LogWriter::open(&dir).inspect_err(|error| tracing::warn!(%error, "events are not written down")).ok()?
+                LogWriter::open(&dir).inspect_err(|error| tracing::warn!(%error, "cannot open the event journal")).ok()?
             }
         };
         for mut line in lines {
@@ -167,7 +168,7 @@ async fn write<T: serde::Serialize>(
     *writer = written.await.ok().flatten();
 }
 
-/// What a piece of one of the logs says.
+/// Decodes a record of either log.
 pub(super) fn read<T: DeserializeOwned>(event: &LogEvent) -> Option<T> {
     match &event.what {
         What::Output(_, line) => serde_json::from_slice(line).ok(),

@@ -1,4 +1,4 @@
-//! What the ledger tells of slots, runs and jobs, as events. Wiring.
+//! Converts the ledger's records of slots, runs and jobs into events. Wiring.
 
 use std::time::Duration;
 
@@ -10,23 +10,23 @@ use crate::ledger::task::TaskState;
 use crate::node::engine::view::View;
 use crate::time::Wall;
 
-/// How long it may take to answer.
+/// Timeout of a ledger query.
 const ASK_WITHIN: Duration = Duration::from_secs(3);
 
-/// A part of what it has to tell.
+/// A page of ledger events.
 pub(super) struct Told {
-    /// With the index of each in the log.
+    /// Each event with its log index.
     pub(super) events: Vec<(u64, Event)>,
     pub(super) upto: u64,
     pub(super) is_last: bool,
     pub(super) is_whole: bool,
 }
 
-/// Asks for what has happened after a log index, and not before `not_before`. Fails with the reason, for people.
+/// Queries the events after a log index, omitting those before `not_before`. The error is a message for users.
 pub(super) async fn ask(state: &ApiState, since: u64, not_before: Wall) -> Result<Told, String> {
     let answer = state.ledger.ask_within(Question::Happened { since }, ASK_WITHIN).await;
     let Answer::Happened(HappeningPage { told, upto, is_whole }) = answer else {
-        return Err("no voter of the ledger tells of schedules and jobs: their events are missing".to_owned());
+        return Err("no ledger voter has responded: events of schedules and jobs are missing".to_owned());
     };
     let (view, is_last) = (state.node.view(), told.is_empty());
     let events = told.iter().filter(|one| one.at >= not_before).map(|one| (one.index, event_of(&view, one))).collect();
@@ -37,29 +37,29 @@ fn event_of(view: &View, happening: &Happening) -> Event {
     let told = match &happening.what {
         Happened::Claimed { job, run, trigger } => {
             let what = match trigger {
-                Trigger::Slot(slot) => format!("the slot {slot} of `{}` has a run", job.name),
-                Trigger::Asked(_) => format!("`{}` runs because somebody has asked for it", job.name),
+                Trigger::Slot(slot) => format!("slot {slot} of `{}` was claimed", job.name),
+                Trigger::Asked(_) => format!("`{}` was triggered manually", job.name),
             };
             Event { run: Some(run.to_string()), ..event("slot-claimed", job.name.to_string(), what) }
         }
         Happened::Passed { job, gap: Gap { first, last, count, reason } } => {
             let slots = match first == last {
-                true => format!("the slot {first}"),
+                true => format!("slot {first}"),
                 false => format!("{count} slots from {first} to {last}"),
             };
             let (kind, why) = match reason {
-                GapReason::Skipped(_) => ("slot-skipped", "an earlier run was not over"),
-                GapReason::Missed => ("slot-missed", "nobody could claim it in time"),
+                GapReason::Skipped(_) => ("slot-skipped", "an earlier run was still active"),
+                GapReason::Missed => ("slot-missed", "no node could claim it in time"),
                 GapReason::Suspended => ("slot-skipped", "it is paused"),
-                GapReason::CaughtUp(_) => ("slot-skipped", "a later one was run in its place"),
+                GapReason::CaughtUp(_) => ("slot-skipped", "a later slot was run in its place"),
             };
-            event(kind, job.name.to_string(), format!("{slots} of `{}` had no run: {why}", job.name))
+            event(kind, job.name.to_string(), format!("{slots} of `{}` did not run: {why}", job.name))
         }
         Happened::RunEnded { job, run } => {
             let ended = ended(view, run);
             match job {
                 Some(job) => {
-                    let message = format!("a run of `{}` is over: {}", job.name, ended.message);
+                    let message = format!("a run of `{}` finished: {}", job.name, ended.message);
                     Event {
                         subject: job.name.to_string(),
                         kind: "run-ended".to_owned(),
@@ -69,7 +69,7 @@ fn event_of(view: &View, happening: &Happening) -> Event {
                     }
                 }
                 None => {
-                    let message = format!("job {} is over: {}", run.id, ended.message);
+                    let message = format!("job {} finished: {}", run.id, ended.message);
                     Event { subject: run.id.to_string(), kind: "job-ended".to_owned(), message, ..ended }
                 }
             }
@@ -77,9 +77,9 @@ fn event_of(view: &View, happening: &Happening) -> Event {
         Happened::Flow { run, workflow, state } => {
             let is_asking = state == "waiting";
             let (kind, what) =
-                if is_asking { ("workflow-waiting", "waits for an answer") } else { ("workflow-ended", "is over") };
+                if is_asking { ("workflow-waiting", "is waiting for approval") } else { ("workflow-ended", "finished") };
             let message = format!(
-                "a run of the workflow `{workflow}` {what}{}",
+                "a run of workflow `{workflow}` {what}{}",
                 if is_asking { String::new() } else { format!(": {state}") }
             );
             Event {

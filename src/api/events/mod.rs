@@ -1,4 +1,5 @@
-//! What happens in the cluster, from two sources: this node's journal, which is made of its views, and the ledger. Wiring.
+//! Cluster events, merged from two sources: this node's journal, which is derived from its views, and the ledger.
+//! Wiring.
 
 mod changes;
 mod journal;
@@ -29,10 +30,10 @@ pub use journal::Journal;
 
 use ledger::Told;
 
-/// How often the ledger is asked while somebody follows.
+/// How often the ledger is polled while a client follows.
 const ASK_EVERY: Duration = Duration::from_millis(500);
 
-/// All types of events.
+/// All event types.
 pub const TYPES: [&str; 29] = [
     "node-joined",
     "node-up",
@@ -65,26 +66,26 @@ pub const TYPES: [&str; 29] = [
     "ticket-deleted",
 ];
 
-/// Those of which the ledger tells.
+/// The types that come from the ledger.
 const OF_THE_LEDGER: [&str; 7] =
     ["slot-claimed", "slot-skipped", "slot-missed", "run-ended", "job-ended", "workflow-waiting", "workflow-ended"];
 
-/// The beginnings of types that are asked for; none: all types.
+/// Parses the requested type prefixes. An empty list means all types.
 pub(super) fn kinds_of(asked: Option<&str>) -> Result<Vec<String>, Refusal> {
     let parts = asked.into_iter().flat_map(|kinds| kinds.split([',', ' '])).map(str::trim);
     let parts = parts.map(|kind| kind.trim_end_matches('*').to_ascii_lowercase()).filter(|kind| !kind.is_empty());
     let kinds: Vec<String> = parts.collect();
     match kinds.iter().find(|kind| !TYPES.iter().any(|known| known.starts_with(kind.as_str()))) {
-        Some(unknown) => Err(invalid(format!("there are no events of the type `{unknown}`"))
-            .hint(format!("there are {}; the first letters of some will do", TYPES.join(", ")))),
+        Some(unknown) => Err(invalid(format!("unknown event type `{unknown}`"))
+            .hint(format!("the types are {}; a prefix selects several", TYPES.join(", ")))),
         None => Ok(kinds),
     }
 }
 
-/// How much earlier another node begins than the one that was asked before: it has heard of some things later.
+/// How far back a different node starts when a client resumes there, because nodes learn of changes at different times.
 const MARGIN_MS: u64 = 10_000;
 
-/// How far somebody has come. The number of the journal counts on one node alone: elsewhere the time does.
+/// A client's position in the stream. The journal number is valid only on one node; other nodes use the time.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 struct Cursor {
     node: String,
@@ -120,7 +121,7 @@ pub(super) async fn list(
 ) -> Result<Response, ApiError> {
     let after = form.last.clone().or_else(|| wanted.after.clone());
     let after: Option<Cursor> = match after {
-        Some(text) => Some(text.parse().map_err(|()| invalid(format!("`{text}` is no identifier of an event")))?),
+        Some(text) => Some(text.parse().map_err(|()| invalid(format!("invalid event ID `{text}`")))?),
         None => None,
     };
     let feed = Feed::open(state, wanted, after)?;
@@ -130,14 +131,14 @@ pub(super) async fn list(
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Phase {
-    /// What has happened so far is told.
+    /// Sending past events.
     Past,
-    /// What happens now.
+    /// Sending live events.
     Now,
     Over,
 }
 
-/// What somebody is told.
+/// The event stream of one client.
 struct Feed {
     state: ApiState,
     journal: BoxStream<'static, io::Result<LogEvent>>,
@@ -145,14 +146,14 @@ struct Feed {
     cursor: Cursor,
     kinds: Vec<String>,
     since: Wall,
-    /// Of what has happened so far, only the last so many.
+    /// Maximum number of past events; the most recent ones are kept.
     last: usize,
     follow: bool,
     ready: VecDeque<Piece<EventLine>>,
     phase: Phase,
 }
 
-/// The events of these types, behind the one with that identifier if there is one, and from that moment on.
+/// Follows the events of the types `kinds`, starting after the event ID `after`, if given, and at the time `since`.
 pub(super) fn follow(
     state: ApiState,
     kinds: &str,
@@ -186,7 +187,7 @@ impl Feed {
             cursor: Cursor { node, journal: from.after, ledger, ms: since_ms },
             state,
             kinds,
-            // The index in the log counts everywhere.
+            // The ledger's log index is valid on every node.
             since: Wall(if ledger > 0 { 0 } else { since_ms }),
             last: wanted.last.map_or(usize::MAX, |last| usize::try_from(last).unwrap_or(usize::MAX)),
             follow: wanted.follow,
@@ -222,7 +223,7 @@ impl Feed {
         OF_THE_LEDGER.iter().any(|kind| self.wants(kind))
     }
 
-    /// Tells what both have from before, in the order of time.
+    /// Queues the past events of both sources in chronological order.
     async fn tell_past(&mut self) {
         let mut journal = VecDeque::new();
         while let Some(Ok(event)) = self.journal.next().await {
@@ -314,7 +315,7 @@ impl Feed {
     }
 }
 
-/// What the ledger tells from now on.
+/// Polls the ledger for new events.
 fn from_now_on(state: ApiState, since: u64) -> impl Stream<Item = Told> {
     futures::stream::unfold((state, since), async |(state, since)| {
         loop {
@@ -327,7 +328,7 @@ fn from_now_on(state: ApiState, since: u64) -> impl Stream<Item = Told> {
     })
 }
 
-/// The name of a node, or the first digits of its key.
+/// The name of a node, or a prefix of its key.
 fn name_of(view: &View, key: &crate::ids::NodeKey) -> String {
     super::ledger::name_of(view, key)
 }

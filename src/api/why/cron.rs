@@ -1,4 +1,4 @@
-//! `narun why` for cron specs: what keeps a slot from being run, and how the last one fared. Pure.
+//! `narun why` for cron specs: what blocks the next slot, and the outcome of the last run. Pure.
 
 use std::time::Duration;
 
@@ -11,16 +11,16 @@ use super::super::cron::slots;
 use super::super::words;
 use super::Finding;
 
-/// What is known of a cron spec.
+/// The inputs for explaining a cron spec.
 pub(super) struct Known<'a> {
     pub(super) service: &'a Service,
     pub(super) ledger: &'a Ledger,
-    /// Or why it is not known.
+    /// The history, or why it is unavailable.
     pub(super) history: &'a Result<CronHistory, String>,
     pub(super) now: Wall,
 }
 
-/// What is to be said, what stands in the way of the next slot first.
+/// The findings, starting with those that block the next slot.
 pub(super) fn findings(known: &Known<'_>) -> Vec<Finding> {
     let name = &known.service.service;
     let mut findings = Vec::new();
@@ -35,13 +35,13 @@ pub(super) fn findings(known: &Known<'_>) -> Vec<Finding> {
             (_, "pause") => "paused",
             _ => "suspended by its specification",
         };
-        let message = format!("{how}, on node {} at {at}: no slot is fired", revision.author);
-        find("paused", true, message, Some(format!("`narun cron resume {name}` fires it again")));
+        let message = format!("{how}, on node {} at {at}: no slot fires", revision.author);
+        find("paused", true, message, Some(format!("`narun cron resume {name}` resumes it")));
     }
     if let Some(why) = known.ledger.why.as_ref().filter(|_| !known.ledger.fires) {
         let hint =
             "a slot is run only when a majority of the voters agree; `narun status` shows which of them are down";
-        find("no majority", false, format!("no slot of any cron spec is fired: {why}"), Some(hint.to_owned()));
+        find("no majority", false, format!("no cron spec can fire: {why}"), Some(hint.to_owned()));
     }
     match known.history {
         Err(why) => find("unknown", false, why.clone(), None),
@@ -52,15 +52,15 @@ pub(super) fn findings(known: &Known<'_>) -> Vec<Finding> {
             if let Some(until) = ahead(history, known.now) {
                 let until = words::seconds(&until.to_string());
                 let message = format!(
-                    "no slot is fired before {until}: a clock was set back, and slots up to then were decided already"
+                    "no slot fires before {until}: a clock was set back, and earlier slots were already decided"
                 );
                 let hint = format!(
-                    "no slot runs twice; `narun cron run {name}` runs it now; if the clock is wrong, set it right"
+                    "no slot runs twice; `narun cron run {name}` runs it now; if the clock is wrong, correct it"
                 );
                 find("ahead", false, message, Some(hint));
             }
             if let Some(as_of) = history.jobs.iter().filter_map(|job| job.as_of.as_deref()).min() {
-                let message = format!("what follows was known at {}: no voter in reach leads", words::seconds(as_of));
+                let message = format!("the following is as of {}: no ledger leader is reachable", words::seconds(as_of));
                 find("old", false, message, None);
             }
             if let Some(node) = &history.only_node {
@@ -69,8 +69,8 @@ pub(super) fn findings(known: &Known<'_>) -> Vec<Finding> {
             let asked: u64 = history.jobs.iter().map(|job| job.asked).sum();
             if asked > 0 {
                 let runs = words::count(usize::try_from(asked).unwrap_or(usize::MAX), "run");
-                let hint = "they begin once the lease is held, and an open run that may not overlap has ended";
-                find("asked", false, format!("{runs} asked for and not begun"), Some(hint.to_owned()));
+                let hint = "they start once a node holds the lease and, if runs may not overlap, the active run has finished";
+                find("asked", false, format!("{runs} requested but not started"), Some(hint.to_owned()));
             }
             for row in open(history) {
                 find(&row.status, row.status != "retrying", format!("run {}", told(row)), None);
@@ -85,9 +85,9 @@ pub(super) fn findings(known: &Known<'_>) -> Vec<Finding> {
                 let well = row.status == "success";
                 let id = row.run_id.as_deref().map(words::short).unwrap_or_default();
                 let hint = format!("`narun logs {name} --run {id}` shows its output");
-                // A success with something to say has left processes behind.
+                // A successful run has an error only if it left processes behind.
                 let hint = (!well || row.error.is_some()).then_some(hint);
-                find(&row.status, well, format!("the last run to end was {}", told(row)), hint);
+                find(&row.status, well, format!("the last finished run was {}", told(row)), hint);
             }
         }
     }
@@ -97,15 +97,15 @@ pub(super) fn findings(known: &Known<'_>) -> Vec<Finding> {
     findings
 }
 
-/// Whose a history is that no voter has told.
+/// The notice for a history that comes from one node instead of the ledger.
 pub(crate) fn only(node: &str) -> String {
-    format!("no voter of the ledger could be reached: these are the runs of node {node} alone, as it knows them itself")
+    format!("no ledger voter is reachable: showing only the runs that node {node} recorded locally")
 }
 
-/// How a run ended, or how it stands, in words.
+/// Describes the outcome or current state of a run.
 pub(crate) fn outcome(row: &CronRow) -> String {
     let mut text = row.status.clone();
-    // What waits for its next attempt says in its error how the last one ended.
+    // For a run that awaits a retry, the error already describes the last attempt.
     if row.status != "retrying" {
         text += &row.exit_code.map(|code| format!(", exit code {code}")).unwrap_or_default();
         if let (Some(attempt), Some(max @ 2..)) = (row.attempts, row.attempts_max) {
@@ -118,17 +118,18 @@ pub(crate) fn outcome(row: &CronRow) -> String {
     text
 }
 
-/// How far ahead the last decided slot has to be: what clocks are off by in everyday life is less.
+/// How far the last decided slot must be in the future to be reported. Normal clock skew is smaller.
 const AHEAD_MIN: Duration = Duration::from_secs(5);
 
-/// What is wrong with a lease.
+/// A problem with a lease.
 struct Bar {
     state: &'static str,
     message: String,
     hint: Option<String>,
 }
 
-/// Why nobody holds the lease, where nobody does and the ledger says so. Of a spec with a lease on each node, those do not count that cannot fire it.
+/// Explains why no node holds the lease, if the ledger reports none. With `cronScope: node`, ineligible nodes are
+/// ignored.
 fn lease(history: &CronHistory) -> Option<Bar> {
     if history.only_node.is_some() {
         return None;
@@ -140,16 +141,16 @@ fn lease(history: &CronHistory) -> Option<Bar> {
         return None;
     }
     if history.barred.is_empty() {
-        let message = "no node holds its lease at this moment: one is given within seconds".to_owned();
+        let message = "no node holds its lease at the moment: it is assigned within seconds".to_owned();
         return Some(Bar { state: "no lease", message, hint: None });
     }
     let barred = history.barred.iter().map(|barred| format!("{} ({})", barred.node, barred.reason));
-    let message = format!("no node holds its lease; these cannot: {}", barred.collect::<Vec<_>>().join("; "));
-    let hint = "bring one of them back, or change the specification's nodes, constraints or binaries".to_owned();
+    let message = format!("no node holds its lease; ineligible nodes: {}", barred.collect::<Vec<_>>().join("; "));
+    let hint = "make one of these nodes available, or change the specification's nodes, constraints or binaries".to_owned();
     Some(Bar { state: "no node", message, hint: Some(hint) })
 }
 
-/// Up to when all series are decided, where that is yet to come.
+/// The time up to which all cron jobs are decided, if it is in the future.
 fn ahead(history: &CronHistory, now: Wall) -> Option<Wall> {
     let decided = history.jobs.iter().filter_map(|job| job.decided_until.as_ref()?.parse::<Wall>().ok());
     decided.min().filter(|until| *until > now.plus(AHEAD_MIN))
@@ -159,7 +160,7 @@ fn open(history: &CronHistory) -> impl Iterator<Item = &CronRow> {
     history.rows.iter().filter(|row| row.run_id.is_some() && row.ended_at.is_none())
 }
 
-/// A run in words.
+/// Describes a run.
 fn told(row: &CronRow) -> String {
     let id = row.run_id.as_deref().map(words::short).unwrap_or_default();
     let due = words::seconds(&row.scheduled_at);
@@ -170,12 +171,12 @@ fn told(row: &CronRow) -> String {
 fn gap_hint(status: &str, name: &str) -> Option<String> {
     let hint = match status {
         "skipped" => {
-            "a run that takes longer than its schedule allows: `concurrencyPolicy` says what becomes of it, `jobTimeoutSeconds` ends \
-             it"
+            "a run took longer than the schedule's interval: `concurrencyPolicy` controls overlaps, and `jobTimeoutSeconds` limits \
+             the run time"
         }
-        _ => "`catchUp` runs missed slots late, and `startingDeadlineSeconds` says how late a run may start",
+        _ => "`catchUp` runs missed slots late, and `startingDeadlineSeconds` sets how late a run may start",
     };
-    Some(format!("{hint}; `narun cron history {name}` shows all"))
+    Some(format!("{hint}; `narun cron history {name}` shows all slots"))
 }
 
 fn next(known: &Known<'_>) -> Option<String> {
@@ -226,7 +227,7 @@ mod tests {
         assert_eq!(
             said(&spec(), &fires(), &Ok(nightly(vec![run("success", 28)]))),
             [
-                "success true the last run to end was ababababab, due at 2026-11-21T10:28:00Z on n1: success, exit code 0, attempt 1/3",
+                "success true the last finished run was ababababab, due at 2026-11-21T10:28:00Z on n1: success, exit code 0, attempt 1/3",
                 DUE
             ]
         );
@@ -256,14 +257,14 @@ mod tests {
         let mut history = nightly(Vec::new());
         assert_eq!(
             said(&paused, &fires(), &Ok(history.clone())),
-            ["paused true paused, on node n1 at 2026-11-21T10:30:00Z: no slot is fired"]
+            ["paused true paused, on node n1 at 2026-11-21T10:30:00Z: no slot fires"]
         );
         let ledger = Ledger { why: Some("1 of 3 voters are in reach, and 2 are needed".into()), ..Ledger::default() };
         let unknown = Err("the history of `nightly` cannot be told: nobody answers".to_owned());
         assert_eq!(
             said(&spec(), &ledger, &unknown),
             [
-                "no majority false no slot of any cron spec is fired: 1 of 3 voters are in reach, and 2 are needed",
+                "no majority false no cron spec can fire: 1 of 3 voters are in reach, and 2 are needed",
                 "unknown false the history of `nightly` cannot be told: nobody answers",
                 DUE
             ]
@@ -271,11 +272,11 @@ mod tests {
         history.jobs[0].holder = None;
         history.jobs[0].asked = 2;
         let found = said(&spec(), &fires(), &Ok(history.clone()));
-        assert!(found[0].starts_with("no lease false no node holds its lease at this moment"), "{found:?}");
-        assert_eq!(found[1], "asked false 2 runs asked for and not begun");
+        assert!(found[0].starts_with("no lease false no node holds its lease at the moment"), "{found:?}");
+        assert_eq!(found[1], "asked false 2 runs requested but not started");
         history.barred.push(Barred { node: "n2".into(), reason: "it is drained".into() });
         let found = said(&spec(), &fires(), &Ok(history));
-        assert_eq!(found[0], "no node false no node holds its lease; these cannot: n2 (it is drained)");
+        assert_eq!(found[0], "no node false no node holds its lease; ineligible nodes: n2 (it is drained)");
     }
 
     #[test]
@@ -284,7 +285,7 @@ mod tests {
         history.jobs[0].decided_until = Some("2026-10-26T00:00:00.000Z".into());
         let found = told(&spec(), &fires(), &Ok(history));
         assert!(
-            found[0].starts_with("ahead false no slot is fired before 2026-10-26T00:00:00Z: a clock was set back"),
+            found[0].starts_with("ahead false no slot fires before 2026-10-26T00:00:00Z: a clock was set back"),
             "{found:?}"
         );
         assert!(found[1].starts_with("due true next due at 2026-10-26T01:00:00Z"), "{found:?}");
@@ -294,8 +295,8 @@ mod tests {
     fn what_one_node_alone_knows_is_no_word_on_the_lease() {
         let own = CronHistory { jobs: Vec::new(), only_node: Some("n3".into()), ..nightly(vec![run("success", 28)]) };
         let found = said(&spec(), &fires(), &Ok(own));
-        assert!(found[0].starts_with("own false no voter of the ledger could be reached"), "{found:?}");
-        assert!(found[1].starts_with("success true the last run to end") && found.len() == 3, "{found:?}");
+        assert!(found[0].starts_with("own false no ledger voter is reachable"), "{found:?}");
+        assert!(found[1].starts_with("success true the last finished run") && found.len() == 3, "{found:?}");
     }
 
     #[test]

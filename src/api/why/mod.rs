@@ -1,6 +1,7 @@
-//! What stands in the way of a service, an instance or a node, and what to do: the words of `narun why`. Pure, but for the question to the ledger.
+//! The messages of `narun why`: what blocks a service, an instance or a node, and what to do about it. Pure, except for
+//! the ledger query.
 //!
-//! Nothing is found out here: every cause was recorded by the node that it concerns, and is put into words.
+//! Nothing is diagnosed here. Each node records its own causes, and this module only formats them.
 
 mod cron;
 
@@ -20,7 +21,7 @@ use super::{ApiState, status, words};
 
 pub(crate) use cron::{only, outcome};
 
-/// `GET /v1/why/{thing}`: what is to be said of a service, a cron spec, an instance or a node
+/// `GET /v1/why/{thing}`: explains the state of a service, a cron spec, an instance or a node
 pub(super) async fn explain(
     State(state): State<ApiState>,
     Path(thing): Path<String>,
@@ -48,40 +49,40 @@ pub(super) async fn explain(
     }
 }
 
-/// What was probably meant by a name that nothing has.
+/// The closest existing name to an unknown one.
 pub(crate) fn meant<'a>(thing: &str, status: &'a Status, services: &'a [Service]) -> Option<&'a str> {
     let instances = services.iter().flat_map(|service| &service.instances).map(|one| one.instance.as_str());
     let named = services.iter().map(|service| service.service.as_str()).chain(instances);
     nearest(thing, named.chain(status.nodes.iter().map(|node| node.name.as_str())))
 }
 
-/// One thing that is to be said.
+/// One finding about a service, cron spec, instance or node.
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[derive(Serialize, Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Finding {
-    /// What it is about.
+    /// The name of the object.
     pub(crate) subject: String,
     /// `service`, `cron`, `instance` or `node`.
     pub(crate) kind: &'static str,
-    /// In a word.
+    /// A short state label.
     pub(crate) state: String,
-    /// Whether it is as it should be.
+    /// Whether this is the desired state.
     pub(crate) well: bool,
-    /// What is so, and why.
+    /// The state and its cause.
     pub(crate) message: String,
-    /// What to do; none where nothing is to be done.
+    /// What to do; null if no action is needed.
     pub(crate) hint: Option<String>,
 }
 
-/// What is known of the cluster.
+/// The cluster state that findings are derived from.
 pub(crate) struct Known<'a> {
     pub(crate) status: &'a Status,
     pub(crate) services: &'a [Service],
-    /// What became of the thing's slots, where it is a cron spec, or why that is not known.
+    /// For a cron spec, its history or why that is unavailable.
     pub(crate) history: Option<Result<CronHistory, String>>,
 }
 
-/// All that is to be said about a name.
+/// All findings about a name.
 pub(crate) fn findings(thing: &str, known: &Known<'_>) -> Vec<Finding> {
     let mut findings = Vec::new();
     if let Some(service) = known.services.iter().find(|service| service.service == thing) {
@@ -100,7 +101,7 @@ pub(crate) fn findings(thing: &str, known: &Known<'_>) -> Vec<Finding> {
     findings
 }
 
-/// The service itself, what is wrong with it as a whole, and each of its instances that is not as it should be.
+/// Findings about the service, its problems, and each instance that is not healthy.
 fn of_service(service: &Service, known: &Known<'_>) -> Vec<Finding> {
     let name = &service.service;
     let finding = |state: &str, well, message: String, hint: Option<&str>| Finding {
@@ -114,14 +115,14 @@ fn of_service(service: &Service, known: &Known<'_>) -> Vec<Finding> {
     if let ("cron", Some(history)) = (service.revision.mode.as_str(), &known.history) {
         let cron = cron::Known { service, ledger: &known.status.ledger, history, now: slots::now() };
         let mut problems = known.problems(name, "cron");
-        // The history says more of it.
+        // The history has more detail about the last run.
         problems.retain(|problem| history.is_err() || !problem.message.starts_with("the last run, "));
         return [problems, cron::findings(&cron)].concat();
     }
     if service.revision.stopped {
         let (author, at) = (&service.revision.author, words::seconds(&service.revision.at));
         let hint = format!("`narun service start {name}` starts it");
-        return vec![finding("stopped", true, format!("stopped by its user, on node {author} at {at}"), Some(&hint))];
+        return vec![finding("stopped", true, format!("stopped by a user on node {author} at {at}"), Some(&hint))];
     }
     let count = known.status.services.iter().find(|count| count.service == *name);
     let (ready, desired) = count.map_or((0, 0), |count| (count.ready, count.desired));
@@ -134,7 +135,7 @@ fn of_service(service: &Service, known: &Known<'_>) -> Vec<Finding> {
 }
 
 impl Known<'_> {
-    /// What the node that was asked holds against a thing as a whole.
+    /// The problems that the responding node reports for a subject.
     fn problems(&self, subject: &str, kind: &'static str) -> Vec<Finding> {
         let own = self.status.problems.iter().filter(|problem| problem.subject == subject);
         own.map(|Problem { subject, message, hint }| Finding {
@@ -148,12 +149,12 @@ impl Known<'_> {
         .collect()
     }
 
-    /// Whether a service runs a program of its hosts, and has no binary.
+    /// Whether a service runs a program installed on the host instead of a deployed binary.
     fn runs_in_place(&self, service: &str) -> bool {
         self.services.iter().any(|found| found.service == service && found.revision.images.is_empty())
     }
 
-    /// Since when a node is what it is.
+    /// When a node entered its current status.
     fn since(&self, node: &str) -> String {
         let found = self.status.nodes.iter().find(|found| found.name == node);
         found.map_or_else(|| "an unknown time".to_owned(), |node| words::seconds(&node.since))
@@ -170,14 +171,14 @@ fn of_instance(instance: &Instance, known: &Known<'_>) -> Finding {
     let mut output = format!("`narun logs --instance {name} --tail 20` shows its last output");
     if instance.enforced.landlock_abi.is_some() {
         output +=
-            "; a `Permission denied` there may come from its sandbox: `landlock` in the specification opens paths";
+            "; a `Permission denied` there may come from its sandbox: `landlock` in the specification grants access to paths";
     }
     let restarts = words::count(instance.restarts as usize, "restart");
     let (well, message, hint) = match instance.state.as_str() {
         state if instance.pending.is_some() => {
             let pending = instance.pending.as_ref().map(words::pending).unwrap_or_default();
             let hint = format!(
-                "that is looked at again by itself, and revision {} is kept until then; a new deploy replaces either",
+                "narun keeps revision {} running and retries; a new deploy replaces both revisions",
                 instance.revision
             );
             (
@@ -188,32 +189,32 @@ fn of_instance(instance: &Instance, known: &Known<'_>) -> Finding {
         }
         "running" if !instance.wanted => (
             false,
-            "runs where its service does not want it: it is on its way elsewhere, or about to be stopped".into(),
+            "is no longer assigned to this node: it is being moved, or is about to be stopped".into(),
             None,
         ),
         "running" if !instance.current => {
-            // The same revision may mean other files or secrets by now.
+            // The same revision may resolve to different files or secrets by now.
             let message = format!(
-                "was started before the latest change, with revision {}: it is replaced once all before it are ready",
+                "was started before the latest change, with revision {}: it is replaced once the preceding instances are ready",
                 instance.revision
             );
             (false, message, None)
         }
         "running" if !instance.ready => {
             let why = match &instance.unhealthy {
-                Some(wrong) => format!("runs, and is not healthy yet: {wrong}"),
-                None => "runs, but is not ready yet".to_owned(),
+                Some(wrong) => format!("is running, but is not healthy yet: {wrong}"),
+                None => "is running, but is not ready yet".to_owned(),
             };
             (false, why, None)
         }
         "running" if error.is_some_and(|error| error.starts_with("cannot give it new files")) => {
-            let hint = "that is tried again every 10 s; `narun logs` has the output of the command in `reload`";
-            (false, because("runs with earlier files"), Some(hint.to_owned()))
+            let hint = "narun retries every 10 s; `narun logs` shows the output of the `reload` command";
+            (false, because("is running with outdated files"), Some(hint.to_owned()))
         }
         "running" => (true, ran(instance), None),
         "finished" if instance.ready => {
             let at = instance.exit.as_ref().map(|exit| words::seconds(&exit.at)).unwrap_or_default();
-            let what = format!("has ended with code 0 at {at}, after which its restart policy wants no other start");
+            let what = format!("exited with code 0 at {at}, and its restart policy does not restart it");
             (true, because(&what), Some(format!("`narun service restart {service}` runs it again")))
         }
         "finished" => {
@@ -221,61 +222,61 @@ fn of_instance(instance: &Instance, known: &Known<'_>) -> Finding {
             (false, because(what), Some(format!("{output}; `narun service restart {service}` runs it again")))
         }
         "pending" => {
-            let message = format!("node {node}, which is {}, has not said anything of it yet", instance.node_status);
-            (false, message, Some(format!("`narun why {node}` shows how that node is")))
+            let message = format!("node {node}, which is {}, has not reported it yet", instance.node_status);
+            (false, message, Some(format!("`narun why {node}` shows the node's state")))
         }
         "fetching" if known.runs_in_place(service) => {
             let hint =
-                format!("install it on {node}, where it is looked for again by itself, or deploy to other nodes");
+                format!("install it on {node}, which checks again automatically, or deploy to other nodes");
             (false, because("waits for its program"), error.map(|_| hint))
         }
         "fetching" => {
             let what = awaited(instance.error.as_deref());
             let hint = match what {
                 "waits for its secrets" => {
-                    "`narun secret list` shows what there is; it starts as soon as it can have them"
+                    "`narun secret list` lists the secrets; the instance starts as soon as they are available"
                 }
                 _ => "`narun list-images` shows which nodes hold the binary, `narun image usage` how much has arrived",
             };
             (false, because(what), error.map(|_| hint.to_owned()))
         }
-        "starting" => (false, "is being started".into(), None),
-        "stopping" => (false, "was asked to stop, and is killed when its grace is over".into(), None),
+        "starting" => (false, "is starting".into(), None),
+        "stopping" => (false, "was asked to stop, and is killed when its grace period expires".into(), None),
         "backoff" => {
             let at = instance.retry_at.as_deref().map(words::seconds);
             let until = at.map(|at| format!(" until {at}")).unwrap_or_default();
-            let what = format!("waits{until} to be started again, after {restarts}");
-            (false, because(&what), Some(format!("it is tried again by itself; {output}")))
+            let what = format!("is in backoff{until}, after {restarts}");
+            (false, because(&what), Some(format!("narun restarts it automatically; {output}")))
         }
         "crash-loop" => {
             let at = instance.retry_at.as_deref().map(words::seconds);
-            let next = at.map(|at| format!(", and is tried again at {at}")).unwrap_or_default();
-            let hint = format!("{output}; `narun service start {service}` tries it at once");
-            (false, because(&format!("fails again and again ({restarts}){next}")), Some(hint))
+            let next = at.map(|at| format!(", and is retried at {at}")).unwrap_or_default();
+            let hint = format!("{output}; `narun service start {service}` retries immediately");
+            (false, because(&format!("keeps failing ({restarts}){next}")), Some(hint))
         }
         "unreachable" => {
             let message =
-                format!("node {node} is down since {}: nobody knows whether it still runs", known.since(node));
-            (false, message, Some(format!("`narun why {node}` shows how that node is")))
+                format!("node {node} has been down since {}: the instance may or may not be running", known.since(node));
+            (false, message, Some(format!("`narun why {node}` shows the node's state")))
         }
         "stopped" => {
             let hint = format!("`narun node info {node}` shows the node's labels, and whether it is drained");
             (false, because(&format!("must not run on node {node} for now")), Some(hint))
         }
-        // A state that a later node has a word for.
+        // A state added by a later version.
         other => (false, because(&format!("is {other}")), None),
     };
     let subject = format!("{name} on {node}");
     Finding { subject, kind: "instance", state: instance.state.clone(), well, message, hint }
 }
 
-/// What is to be said of an instance that is as it should be.
+/// Describes a healthy instance.
 fn ran(instance: &Instance) -> String {
     let since = instance.started_at.as_deref().map(words::seconds).unwrap_or_default();
-    let mut text = format!("runs since {since}");
+    let mut text = format!("running since {since}");
     if instance.restarts > 0 {
         let restarts = words::count(instance.restarts as usize, "restart");
-        text.push_str(&format!(", after {restarts}; it ended last with {}", last_exit(instance)));
+        text.push_str(&format!(", after {restarts}; it last exited with {}", last_exit(instance)));
     }
     for missing in &instance.enforced.missing {
         text.push_str(&format!("; not enforced: {missing}"));
@@ -296,31 +297,31 @@ fn of_node(node: &Node, known: &Known<'_>) -> Vec<Finding> {
     };
     let runs = words::count(node.instances as usize, "instance");
     let mut findings = vec![match node.status.as_str() {
-        "alive" => finding("alive", true, format!("answers since {since}, and runs {runs}"), None),
+        "alive" => finding("alive", true, format!("reachable since {since}, running {runs}"), None),
         "suspect" => {
-            finding("suspect", false, format!("has not answered since {since}, and has a moment to refute that"), None)
+            finding("suspect", false, format!("has not responded since {since}, and will be marked down shortly"), None)
         }
         "down" => {
-            let hint = "see whether the host is up and can be reached; `narun start` there resumes it";
+            let hint = "check that the host is up and reachable; `narun start` on that host restarts the node";
             finding("down", false, format!("out of reach since {since}"), Some(hint.to_owned()))
         }
-        other => finding(other, false, "not heard of since the node that was asked has started".to_owned(), None),
+        other => finding(other, false, "not seen since the responding node started".to_owned(), None),
     }];
     if node.role == "operator-only" {
-        let message = "is a member to operate the cluster from, and runs nothing".to_owned();
+        let message = "is an operator-only member, and runs no workloads".to_owned();
         findings.push(finding("operator-only", true, message, None));
     }
     if let Some(drain) = &node.drain {
         let at = words::seconds(&drain.since);
-        let message = format!("{}, as asked at node {} at {at}: it gets nothing new", drain.state, drain.asked_at);
-        findings.push(finding(&drain.state, true, message, Some(format!("`narun node uncordon {name}` ends that"))));
+        let message = format!("{}, requested on node {} at {at}: it receives no new work", drain.state, drain.asked_at);
+        findings.push(finding(&drain.state, true, message, Some(format!("`narun node uncordon {name}` makes it available again"))));
         let left = drain.left.iter();
         findings.extend(left.map(|left| {
             let message = format!("{} is still there: {}", left.instance, left.reason);
             finding(&drain.state, false, message, None)
         }));
     }
-    // That it is down was said above.
+    // The first finding already says that the node is down.
     let told = known.problems(name, "node").into_iter();
     findings.extend(told.filter(|problem| node.status != "down" || !problem.message.starts_with("out of reach")));
     let here = known.services.iter().flat_map(|service| &service.instances).filter(|one| one.node == *name);
@@ -328,7 +329,7 @@ fn of_node(node: &Node, known: &Known<'_>) -> Vec<Finding> {
     findings
 }
 
-/// How the last start of an instance ended, in words.
+/// Describes how an instance last exited.
 pub(crate) fn last_exit(instance: &Instance) -> String {
     let Some(exit) = &instance.exit else { return String::new() };
     let how = match (exit.code, exit.signal) {

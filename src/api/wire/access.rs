@@ -1,4 +1,4 @@
-//! Tokens, and who changed what. Pure, plain data.
+//! Tokens, sessions and the audit log. Pure, plain data.
 
 use std::sync::Arc;
 
@@ -10,19 +10,19 @@ use super::Hidden;
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
 pub struct Token {
-    /// Names it without giving it away.
+    /// Identifies the token without revealing it.
     pub id: String,
-    /// Whom it was made for.
+    /// The user or program that the token was issued to.
     pub holder: String,
     /// `read`, `operate`, `approve` or `admin`.
     pub role: String,
-    /// As which users its holder may run programs, with `operate`.
+    /// The users that an `operate` token may run programs as.
     pub run_as: Vec<String>,
-    /// When it was made.
+    /// When the token was created.
     pub created: String,
-    /// Until when it is good.
+    /// When the token expires.
     pub expires: String,
-    /// False: its time is over.
+    /// False if the token has expired.
     pub valid: bool,
 }
 
@@ -31,14 +31,14 @@ pub struct Token {
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
 #[serde(deny_unknown_fields)]
 pub struct NewToken {
-    /// Whom it is for.
+    /// The user or program that the token is for.
     pub holder: String,
     /// `read`, `operate`, `approve` or `admin`.
     pub role: String,
-    /// As which users its holder may run programs, with `operate`.
+    /// The users that an `operate` token may run programs as.
     #[serde(default)]
     pub run_as: Vec<String>,
-    /// How long it is good for, in seconds.
+    /// The token's lifetime, in seconds.
     #[serde(default = "thirty_days")]
     pub ttl_seconds: u64,
 }
@@ -47,15 +47,15 @@ fn thirty_days() -> u64 {
     30 * 24 * 3600
 }
 
-/// The answer to that: the only time that the token is shown.
+/// The response to `POST /v1/tokens`. The token is never shown again.
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
 pub struct MadeToken {
     /// The token itself.
     pub token: String,
-    /// Names it from now on.
+    /// Identifies the token in later requests.
     pub id: String,
-    /// Until when it is good.
+    /// When the token expires.
     pub expires: String,
 }
 
@@ -64,26 +64,26 @@ pub struct MadeToken {
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
 #[serde(deny_unknown_fields)]
 pub struct NewLink {
-    /// The token that a browser is to be given.
+    /// The token to hand to a browser.
     pub token: Hidden,
-    /// Whether it was made for that alone, and goes with the browser's session.
+    /// Whether the token was created only for this link, and is revoked at sign-out.
     #[serde(default)]
     pub temporary: bool,
 }
 
-/// A link that signs a browser in, once.
+/// A single-use sign-in link for a browser.
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
 pub struct MadeLink {
-    /// What stands behind `#code=` in the link.
+    /// The value of `#code=` in the link.
     pub code: String,
-    /// Where the page is, for browsers on the node's own host; null: it is shown nowhere.
+    /// The URL of the web UI on the node's own host; null if it is not served.
     pub url: Option<Arc<str>>,
-    /// For how long.
+    /// The link's lifetime.
     pub good_for_seconds: u64,
 }
 
-/// `POST /v1/session`: one of both
+/// `POST /v1/session`: requires exactly one of the two fields
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug, Default)]
 #[serde(default, deny_unknown_fields)]
@@ -94,32 +94,32 @@ pub struct NewSession {
     pub token: Option<Hidden>,
 }
 
-/// A session of a browser. The answer has its other half in a cookie.
+/// A browser session. The response sets the other half as a cookie.
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
 pub struct MadeSession {
-    /// For the header `Narun-Key`, or for `narun-key.KEY` among the protocols of a WebSocket.
+    /// Send this in the `Narun-Key` header, or as the WebSocket subprotocol `narun-key.KEY`.
     pub key: Hidden,
-    /// Whether its token is to be revoked with its end.
+    /// Whether the token should be revoked at sign-out.
     pub temporary: bool,
-    /// Who has signed in.
+    /// The signed-in user.
     #[serde(flatten)]
     pub session: Session,
 }
 
-/// Who asks, and what they may do. `GET /v1/session`
+/// The caller's identity and rights. `GET /v1/session`
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
 pub struct Session {
-    /// The identifier of the token; null: the host's own users need none.
+    /// The token's ID; null for local users, who need no token.
     pub id: Option<String>,
-    /// Whom the token was made for, or the user of the node's host.
+    /// The token's holder, or the local user.
     pub holder: String,
     /// `read`, `operate`, `approve` or `admin`.
     pub role: String,
-    /// As which users they may run programs, with `operate`.
+    /// The users that an `operate` token may run programs as.
     pub run_as: Vec<String>,
-    /// Until when; null: there is no end.
+    /// When the session expires; null if it does not.
     pub expires: Option<String>,
 }
 
@@ -128,23 +128,23 @@ pub struct Session {
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug, Default)]
 #[serde(deny_unknown_fields)]
 pub struct EndOfSession {
-    /// Whether the token is to be revoked, too.
+    /// Also revoke the token.
     #[serde(default)]
     pub revoke: bool,
 }
 
-/// Who a node is, for those who are about to show it a token. `GET /v1/identity`
+/// A node's proof of identity, which clients check before they send a token. `GET /v1/identity`
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
 pub struct Identity {
     /// The name of the node.
     pub node: Option<String>,
-    /// Its key.
+    /// The node's public key.
     pub key: String,
-    /// The cluster.
+    /// The cluster ID.
     pub cluster: String,
-    /// In base64: its signature over the certificate of this connection and the caller's nonce, the founding record of its cluster, and the
-    /// statements from which its membership follows, in CBOR.
+    /// Base64-encoded CBOR: the node's signature over this connection's certificate and the caller's nonce, the
+    /// cluster's founding record, and the statements that prove the node's membership.
     pub proof: String,
 }
 
@@ -153,28 +153,28 @@ pub struct Identity {
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug, Default)]
 #[serde(deny_unknown_fields)]
 pub struct Nonce {
-    /// Any text of up to 64 bytes, which the node signs with what it says.
+    /// Any text of up to 64 bytes, which the node includes in its signature.
     #[serde(default)]
     pub nonce: String,
 }
 
-/// Something that somebody has changed. `GET /v1/audit`
+/// An audit entry. `GET /v1/audit`
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
 pub struct Deed {
-    /// When.
+    /// When the change was made.
     pub timestamp: String,
-    /// The node through which it was changed.
+    /// The node that received the request.
     pub node: String,
-    /// Its number on that node, from 1.
+    /// The entry's sequence number on that node, starting at 1.
     pub number: u64,
-    /// A user of that node's host, or the holder of a token with its identifier.
+    /// A local user of that node, or the holder of a token with its ID.
     pub who: String,
-    /// The address from which it was done; null: the node's own host.
+    /// The client's address; null for the local socket.
     pub from: Option<String>,
-    /// What was done, as the API names it.
+    /// The name of the API operation.
     pub action: String,
-    /// To what.
+    /// The changed object.
     pub subject: String,
 }
 
@@ -183,10 +183,10 @@ pub struct Deed {
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug, Default)]
 #[serde(deny_unknown_fields)]
 pub struct Audit {
-    /// Milliseconds since 1970, included.
+    /// Milliseconds since the Unix epoch, inclusive.
     #[serde(default)]
     pub since_ms: Option<u64>,
-    /// The last so many.
+    /// Return only this many of the most recent entries.
     #[serde(default)]
     pub limit: Option<usize>,
 }

@@ -1,4 +1,4 @@
-//! The forms of `/api/jobs`, as the clients of an earlier web page know them. Pure, plain data.
+//! The types of the srun-compatible API, `/api/jobs`. Pure, plain data.
 
 use serde::{Deserialize, Serialize};
 
@@ -8,11 +8,11 @@ use serde::{Deserialize, Serialize};
 #[serde(rename_all = "camelCase")]
 #[cfg_attr(test, schemars(rename = "CommandVersion"))]
 pub struct Version {
-    /// The node's version of narun.
+    /// The node's narun version.
     pub version: String,
-    /// Empty.
+    /// Always empty.
     pub git_commit: String,
-    /// Empty.
+    /// Always empty.
     pub build_date: String,
 }
 
@@ -20,7 +20,7 @@ pub struct Version {
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
 pub struct NewCommand {
-    /// For `sh -c`.
+    /// The command, run with `sh -c`.
     pub command: String,
 }
 
@@ -29,20 +29,20 @@ pub struct NewCommand {
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
 #[serde(rename_all = "camelCase")]
 pub struct Command {
-    /// Names it.
+    /// The job ID.
     pub id: String,
-    /// For `sh -c`.
+    /// The command, run with `sh -c`.
     pub command: String,
     /// `running`, `completed`, `failed` or `stopped`.
     pub status: String,
-    /// Always 0: it may run on any node.
+    /// Always 0, because the command may run on any node.
     pub pid: u32,
-    /// When it was started, or submitted while it waits.
+    /// When the command started or, while it is queued, when it was submitted.
     pub started_at: String,
-    /// When it has ended.
+    /// When the command finished.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub completed_at: Option<String>,
-    /// With which code it has exited.
+    /// The exit code.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub exit_code: Option<i32>,
 }

@@ -1,4 +1,4 @@
-//! The forms of the API around cron specs and the ledger, in JSON. Pure, plain data. A contract, like the forms beside it.
+//! The JSON types for cron specs and the ledger. Pure, plain data. A contract, like all wire types.
 
 use serde::{Deserialize, Serialize};
 
@@ -7,90 +7,91 @@ use serde::{Deserialize, Serialize};
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug, Default)]
 #[serde(deny_unknown_fields)]
 pub struct HistoryWanted {
-    /// Under `cronScope: node`: of the runs on this node alone.
+    /// With `cronScope: node`, return only this node's runs.
     #[serde(default)]
     pub node: Option<String>,
-    /// At most so many rows, the newest ones.
+    /// Return only this many of the newest rows.
     #[serde(default)]
     pub limit: Option<u64>,
 }
 
-/// What became of a cron spec. `GET /v1/cron/{name}/history`
+/// The history of a cron spec. `GET /v1/cron/{name}/history`
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug, Default)]
 pub struct CronHistory {
-    /// Its name.
+    /// The cron spec's name.
     pub service: String,
-    /// Its series of slots: one or, under `cronScope: node`, one for each node. None where no voter could be reached.
+    /// The spec's cron jobs: one or, with `cronScope: node`, one per node. Empty if no voter was reachable.
     pub jobs: Vec<CronJob>,
-    /// Runs, and slots without one, newest first.
+    /// Runs, and slots without a run, newest first.
     pub rows: Vec<CronRow>,
-    /// Members that cannot fire it now.
+    /// Members that currently cannot run the spec.
     pub barred: Vec<Barred>,
-    /// Where no voter of the ledger could be reached: the node whose own runs these are, as it knows them, and nobody else's. Null: the
-    /// ledger has answered.
+    /// If no voter was reachable, the node whose local records these rows come from. They cover only that node's runs.
+    /// Null if the ledger responded.
     #[serde(default)]
     pub only_node: Option<String>,
 }
 
-/// One series of slots.
+/// One cron job: a series of slots.
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug, Default)]
 pub struct CronJob {
     /// Under `cronScope: node`, the node.
     pub node: Option<String>,
-    /// Whether the ledger knows it. It does once a node was given its lease.
+    /// Whether the ledger knows the cron job, which it does once a node has received the lease.
     pub known: bool,
-    /// The node that holds its lease: it decides the next slot.
+    /// The node that holds the lease, and so decides the next slot.
     pub holder: Option<String>,
     /// The last slot that was decided.
     pub decided_until: Option<String>,
-    /// The newest run that ended with success.
+    /// The most recent successful run.
     pub last_success: Option<String>,
-    /// How many requests for a run wait to be taken.
+    /// Number of manual run requests that are waiting to start.
     pub asked: u64,
-    /// Where nobody leads the ledger: up to when this is known. Null: it is as the cluster has it now.
+    /// If the ledger has no leader, the time up to which this is known. Null if it is current.
     pub as_of: Option<String>,
 }
 
-/// A run, or slots in a row that had none.
+/// A run, or consecutive slots without a run.
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug, Default)]
 pub struct CronRow {
-    /// The run; null where there was none.
+    /// The run ID; null if there was no run.
     pub run_id: Option<String>,
-    /// When it was due; the first of several slots.
+    /// The due time; for several slots, the first.
     pub scheduled_at: String,
-    /// When its first attempt was started.
+    /// When the first attempt started.
     pub started_at: Option<String>,
-    /// When it ended.
+    /// When the run finished.
     pub ended_at: Option<String>,
-    /// A run's: `pending`, `running`, `retrying`, `success`, `failure`, `timeout`, `failure-to-start`, `replaced`, `aborted`, `lost`.
-    /// A slot's without a run: `skipped`, `missed`, `suspended`, `caught-up`.
+    /// For a run: `pending`, `running`, `retrying`, `success`, `failure`, `timeout`, `failure-to-start`, `replaced`,
+    /// `aborted` or `lost`. For slots without a run: `skipped`, `missed`, `suspended` or `caught-up`.
     pub status: String,
-    /// A run's, in the words of jobs: `queued` (before its next attempt), `running`, `succeeded`, `failed`, `timed-out`, `cancelled`, `lost`; a slot's
-    /// without a run: as `status`.
+    /// For a run, its state in the vocabulary of jobs: `queued` (before its next attempt), `running`, `succeeded`,
+    /// `failed`, `timed-out`, `cancelled` or `lost`. For slots without a run, the same as `status`.
     #[serde(default)]
     pub state: String,
-    /// The exit code of its last attempt, where that exited by itself.
+    /// The exit code of the last attempt, if it exited normally.
     pub exit_code: Option<i32>,
-    /// Which attempt this is, or was; null where there was no run.
+    /// The number of the current or last attempt; null if there was no run.
     pub attempts: Option<u32>,
     /// What went wrong, or why there was no run.
     pub error: Option<String>,
-    /// How many attempts there may be, where that is known.
+    /// The maximum number of attempts, if known.
     pub attempts_max: Option<u32>,
-    /// The node of the last attempt; of slots without a run, under `cronScope: node`, the node that they were for.
+    /// The node of the last attempt. For slots without a run and with `cronScope: node`, the node that they belonged
+    /// to.
     pub node: Option<String>,
-    /// `slot` or `asked`; empty where that is not known: the node has begun anew since then, and reaches no voter.
+    /// `slot` or `asked`. Empty if unknown, because the node has restarted since and reaches no voter.
     pub trigger: String,
-    /// How many slots: 1 for a run.
+    /// The number of slots; 1 for a run.
     pub count: u64,
-    /// The last of several slots; of one, that one.
+    /// The due time of the last slot; for a single slot, the same as `scheduled_at`.
     pub last_scheduled_at: String,
     /// The number of the revision that was run.
     pub revision: Option<u32>,
-    /// Which request it answers, where it was asked for.
+    /// The request ID, for a manual run.
     pub request: Option<String>,
 }
 
@@ -99,11 +100,11 @@ pub struct CronRow {
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug, Default)]
 #[serde(default, deny_unknown_fields)]
 pub struct CronsWanted {
-    /// What comes after this name.
+    /// Return the items after this name.
     pub after: Option<String>,
-    /// How many at most; all, if nothing is said.
+    /// Maximum number of items. Default: all.
     pub limit: Option<std::num::NonZeroU32>,
-    /// How many of the last runs to tell of each: 1 if nothing is said.
+    /// Number of recent runs per cron spec. Default: 1.
     pub runs: Option<u32>,
 }
 
@@ -111,27 +112,25 @@ pub struct CronsWanted {
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug, Default)]
 pub struct Cron {
-    /// Its name.
+    /// The cron spec's name.
     pub service: String,
-    /// As it was written.
+    /// The schedule, as written.
     pub cron_schedule: String,
-    /// The zone of its due times.
+    /// The schedule's time zone.
     pub timezone: String,
-    /// Whether no slot is fired, because it is paused or stopped.
+    /// Whether the spec is paused or stopped, so that no slot fires.
     pub suspended: bool,
     /// The next due times.
     pub next: Vec<String>,
-    /// Its last runs, and slots without one, newest first; null: no voter of the ledger has answered.
+    /// Recent runs, and slots without a run, newest first; null if no ledger voter responded.
     pub rows: Option<Vec<CronRow>>,
 }
 
-/// A member that cannot fire a cron spec now.
+/// A member that currently cannot run a cron spec.
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
 pub struct Barred {
-    /// Its name.
     pub node: String,
-    /// Why.
     pub reason: String,
 }
 
@@ -140,12 +139,12 @@ pub struct Barred {
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug, Default)]
 #[serde(deny_unknown_fields)]
 pub struct RunNow {
-    /// On which node; needed under `cronScope: node`, and only there.
+    /// The node; required with `cronScope: node`, and not allowed otherwise.
     #[serde(default)]
     pub node: Option<String>,
 }
 
-/// The answer to that: the ledger has it, and whoever holds the lease runs it.
+/// The response to a run request: the ledger has stored it, and the lease holder will run it.
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
 pub struct RunAsked {
@@ -153,27 +152,26 @@ pub struct RunAsked {
     pub service: String,
     /// The node that was named.
     pub node: Option<String>,
-    /// The number of the request, by which the run is found in the history.
+    /// The request ID, which identifies the run in the history.
     pub request: String,
 }
 
-/// How the ledger stands, as the answering node sees it. `GET /v1/ledger`, and in `GET /v1/status`
+/// The ledger's status, as the responding node sees it. `GET /v1/ledger`, and part of `GET /v1/status`
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug, Default)]
 pub struct Ledger {
-    /// Who votes.
     pub voters: Vec<Voter>,
-    /// Who learns to become a voter.
+    /// Nodes that are catching up to become voters.
     pub learners: Vec<String>,
-    /// Who leads.
+    /// The current leader.
     pub leader: Option<String>,
-    /// How many voters a decision needs.
+    /// Number of voters needed for a decision.
     pub quorum: u32,
-    /// How many of them are in reach.
+    /// Number of reachable voters.
     pub in_reach: u32,
-    /// Whether slots of cron specs are fired.
+    /// Whether cron specs can fire.
     pub fires: bool,
-    /// Why not.
+    /// If `fires` is false, the reason.
     pub why: Option<String>,
 }
 
@@ -181,8 +179,8 @@ pub struct Ledger {
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
 pub struct Voter {
-    /// Its name; of one that is no member any more, the first digits of its key.
+    /// The node's name or, for a former member, a prefix of its key.
     pub node: String,
-    /// As of a node; `removed`: it is no member any more.
+    /// The node's status, or `removed` if it is no longer a member.
     pub status: String,
 }

@@ -1,42 +1,42 @@
-//! What happens in the cluster. Pure, plain data.
+//! Cluster events. Pure, plain data.
 
 use serde::{Deserialize, Serialize};
 
-/// Something that has happened. `GET /v1/events`
+/// A cluster event. `GET /v1/events`
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug, Default)]
 pub struct Event {
-    /// For `after`: whoever goes on there misses nothing.
+    /// Pass this as `after` to resume without missing events.
     #[serde(default)]
     pub id: String,
-    /// When, as far as the node that tells it knows.
+    /// When the event happened, as far as the responding node knows.
     pub timestamp: String,
     /// Such as `node-down`; see the documentation of events.
     #[serde(rename = "type")]
     pub kind: String,
-    /// What it has happened to.
+    /// The affected object.
     pub subject: String,
-    /// For people.
+    /// A human-readable message.
     pub message: String,
-    /// The node where it has happened.
+    /// The node on which the event happened.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node: Option<String>,
     /// The service or cron spec.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub service: Option<String>,
-    /// The number of its revision.
+    /// The revision number.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub revision: Option<u32>,
-    /// The start of an instance, the run of a slot, or the job.
+    /// The ID of the instance's run, the cron run, or the job.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub run: Option<String>,
-    /// How a run has ended, in the words of jobs.
+    /// The run's final state, in the vocabulary of jobs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub state: Option<String>,
-    /// The code with which a program has exited.
+    /// The program's exit code.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub exit_code: Option<i32>,
-    /// The signal that has ended it.
+    /// The signal that terminated the program.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub signal: Option<i32>,
 }
@@ -46,24 +46,24 @@ pub struct Event {
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug, Default)]
 #[serde(deny_unknown_fields)]
 pub struct Events {
-    /// The identifier of the last event that is known; the answer begins with the next one.
+    /// The ID of the last known event. The response starts with the next one.
     #[serde(default)]
     pub after: Option<String>,
-    /// Milliseconds since 1970, included.
+    /// Milliseconds since the Unix epoch, inclusive.
     #[serde(default)]
     pub since_ms: Option<u64>,
-    /// Types, or the beginnings of types, separated by commas.
+    /// Comma-separated types or type prefixes.
     #[serde(default, rename = "type")]
     pub kind: Option<String>,
-    /// Whether to go on with what happens from now on.
+    /// Keep streaming new events.
     #[serde(default)]
     pub follow: bool,
-    /// Of what has happened before, only the last so many.
+    /// Return only this many of the most recent past events.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last: Option<u64>,
 }
 
-/// One line of the answer. An answer that does not follow is whole only when it ends with `end`.
+/// One line of the response. Without `follow`, the response is complete only if it ends with `end`.
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
 #[serde(tag = "kind", rename_all = "snake_case")]
@@ -73,16 +73,15 @@ pub enum EventLine {
     Event(Event),
     /// Events are missing here.
     Missed {
-        /// How many; null: not known.
+        /// The number of missing events; null if unknown.
         events: Option<u64>,
     },
-    /// Something to tell the user.
+    /// A notice for the user.
     Notice {
-        /// The text.
         message: String,
     },
-    /// What had happened before was told; from here on it is live.
+    /// All past events have been sent; the following events are live.
     Live,
-    /// That was all.
+    /// The end of the response.
     End,
 }

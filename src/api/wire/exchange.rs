@@ -1,18 +1,18 @@
-//! The forms of the API for exports, in JSON. Pure, plain data. A contract, like the forms beside it.
+//! The JSON types for exports. Pure, plain data. A contract, like all wire types.
 
 use serde::{Deserialize, Serialize};
 
 use super::Hidden;
 
-/// `POST /v1/secrets/export`: all secrets, encrypted for people. Wanted is one of the two.
+/// `POST /v1/secrets/export`: exports all secrets, encrypted. Requires either `recipients` or `passphrase`.
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug, Default)]
 #[serde(deny_unknown_fields)]
 pub struct SecretsExport {
-    /// Public keys of age.
+    /// The age public keys to encrypt to.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub recipients: Vec<String>,
-    /// A passphrase.
+    /// The passphrase to encrypt with.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub passphrase: Option<Hidden>,
     /// Names of secrets to leave out.
@@ -20,22 +20,21 @@ pub struct SecretsExport {
     pub without: Vec<String>,
 }
 
-/// The answer to that.
+/// The response to `POST /v1/secrets/export`
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
 pub struct SecretsExported {
-    /// An age file in base64. Its plain text is a JSON array of [`PlainSecret`].
+    /// An age file in base64. Its plaintext is a JSON array of [`PlainSecret`].
     pub sealed: String,
-    /// How many secrets are in it.
+    /// Number of exported secrets.
     pub count: usize,
 }
 
-/// A secret in an export, once that is decrypted.
+/// A secret in a decrypted export.
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
 pub struct PlainSecret {
-    /// Its name.
     pub name: String,
-    /// Its value in base64.
+    /// The value in base64.
     pub value_base64: Hidden,
 }

@@ -13,26 +13,25 @@ use super::{ImageRef, NewFile};
 pub struct NewJob {
     /// A specification with `runMode: job`, YAML or JSON.
     pub spec: String,
-    /// Its programs, whose content was uploaded before.
+    /// The job's programs, whose content must already be uploaded.
     pub images: Vec<ImageRef>,
-    /// Files that it mounts and that no other job or service has, whose content was uploaded before.
+    /// Files private to this job, whose content must already be uploaded.
     pub files: Vec<NewFile>,
-    /// If a job was submitted with this text before, at whichever node, that job is the answer.
+    /// An idempotency key. If a job was already submitted with it, on any node, that job is returned.
     pub request_id: Option<String>,
-    /// Who submits it.
+    /// The job's owner.
     pub owner: String,
-    /// Anything that is worth knowing about it.
+    /// Arbitrary key-value pairs.
     pub metadata: BTreeMap<String, String>,
-    /// The job that it repeats with changes; its programs and files need not be uploaded again.
+    /// The job that this one reruns with changes. Its programs and files need not be uploaded again.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub retry_of: Option<String>,
 }
 
-/// The answer to [`NewJob`].
+/// The response to [`NewJob`].
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
 pub struct Submitted {
-    /// Its identifier.
     pub job_id: String,
 }
 
@@ -40,100 +39,98 @@ pub struct Submitted {
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
 pub struct Job {
-    /// Its identifier.
     pub job_id: String,
-    /// Its name, which need not be its own.
+    /// The job's name, which need not be unique.
     pub name: String,
     /// `queued`, `running`, `succeeded`, `failed`, `timed-out`, `cancelled`, `lost` or `dead`.
     pub state: String,
-    /// Whether somebody wants it to end.
+    /// Whether cancellation was requested.
     pub cancelled: bool,
-    /// Where it waits.
+    /// The job's queue.
     pub queue: String,
-    /// Jobs with a greater one go first.
+    /// Jobs with a higher priority start first.
     pub priority: i32,
-    /// What it runs, as on a command line.
+    /// The command line.
     pub command: String,
-    /// The same word by word. Not in lists.
+    /// The command and its arguments. Omitted in lists.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub argv: Vec<String>,
-    /// Who submitted it.
+    /// Who submitted the job.
     pub owner: String,
-    /// As it was given.
+    /// The submitted metadata.
     pub metadata: BTreeMap<String, String>,
-    /// The node that it runs on or ran on last.
+    /// The node of the current or last attempt.
     pub node: Option<String>,
-    /// The number of its last attempt, from 1; 0: it was not started yet.
+    /// The number of the last attempt, starting at 1; 0 if the job has not started.
     pub attempt: u32,
-    /// How many there may be.
+    /// The maximum number of attempts.
     pub attempts_max: u32,
-    /// The exit code of the last attempt that has ended.
+    /// The exit code of the last finished attempt.
     pub exit_code: Option<i32>,
-    /// The signal that ended it.
+    /// The signal that terminated that attempt.
     pub signal: Option<i32>,
     /// What went wrong.
     pub error: Option<String>,
-    /// What it waits for, while it is queued. Not in lists.
+    /// What a queued job is waiting for. Null in lists.
     #[serde(default)]
     pub waits_for: Option<String>,
-    /// When it was submitted.
+    /// When the job was submitted.
     pub submitted_at: String,
-    /// When its first attempt was started.
+    /// When the first attempt started.
     pub started_at: Option<String>,
-    /// When it ended.
+    /// When the job finished.
     pub ended_at: Option<String>,
-    /// The job that it repeats.
+    /// The job that this one reruns.
     pub retry_of: Option<String>,
-    /// Whether it has a terminal.
+    /// Whether the job has a terminal.
     pub terminal: bool,
-    /// Its place in the order of submission.
+    /// The job's position in submission order.
     pub number: u64,
-    /// The number of its last change, for [`JobWait::since`].
+    /// The sequence number of the job's last change, for [`JobWait::since`].
     pub changed: u64,
 }
 
-/// `GET /v1/jobs`, the newest first. The answer's `Link` header has the next page.
+/// `GET /v1/jobs`, newest first. The response's `Link` header points to the next page.
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug, Default)]
 #[serde(default, deny_unknown_fields)]
 pub struct Jobs {
-    /// States, with commas between them.
+    /// Comma-separated states.
     pub state: Option<String>,
-    /// In this queue.
+    /// Only jobs in this queue.
     pub queue: Option<String>,
-    /// Of this owner.
+    /// Only jobs with this owner.
     pub owner: Option<String>,
-    /// `KEY=VALUE`, with commas between them.
+    /// Comma-separated `KEY=VALUE` pairs.
     pub metadata: Option<String>,
-    /// How many at most: 50 if nothing is said, at most 200.
+    /// Maximum number of jobs. Default: 50; limit: 200.
     pub limit: Option<u32>,
-    /// Submitted before the job with this number.
+    /// Only jobs submitted before the job with this number.
     pub before: Option<u64>,
-    /// Only jobs that have changed after this number, in the order of their changes; waits for one if there is none. The answer's header
-    /// `Narun-Changed` has the number for the next request.
+    /// Only jobs that changed after this sequence number, in order of change. Waits for a change if there is none. The
+    /// `Narun-Changed` response header has the number for the next request.
     pub changed_after: Option<u64>,
     /// How long to wait, in milliseconds; at most 20 s.
     pub timeout_ms: u64,
 }
 
-/// `GET /v1/jobs/{id}/wait`: answers when the job has changed, or when the time is over
+/// `GET /v1/jobs/{id}/wait`: responds when the job has changed, or when the timeout expires
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug, Default)]
 #[serde(default, deny_unknown_fields)]
 pub struct JobWait {
-    /// The last known change.
+    /// The sequence number of the last known change.
     pub since: u64,
     /// In milliseconds; at most 20 s.
     pub timeout_ms: u64,
 }
 
-/// The answer to `DELETE /v1/jobs/{id}`.
+/// The response to `DELETE /v1/jobs/{id}`.
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
 pub struct JobDeleted {
-    /// Which one.
     pub job_id: String,
-    /// False if there was none.
+    /// False if the job did not exist.
     pub existed: bool,
 }
 
@@ -141,31 +138,31 @@ pub struct JobDeleted {
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
 pub struct Queue {
-    /// Its name.
+    /// The queue's name.
     pub queue: String,
-    /// Whether its jobs are given to no node.
+    /// Whether the queue is paused, so that its jobs are not assigned to nodes.
     pub paused: bool,
-    /// Jobs that wait.
+    /// Number of queued jobs.
     pub queued: u64,
-    /// Jobs that run.
+    /// Number of running jobs.
     pub running: u64,
-    /// Ended jobs that are kept.
+    /// Number of retained finished jobs.
     pub ended: u64,
-    /// How many ended jobs are kept.
+    /// Maximum number of finished jobs to retain.
     pub keep: u32,
-    /// For how long, in seconds.
+    /// How long to retain finished jobs, in seconds.
     pub keep_seconds: u64,
 }
 
-/// `POST /v1/queues/{name}`: changes what is given
+/// `POST /v1/queues/{name}`: changes the given fields
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug, Default)]
 #[serde(default, deny_unknown_fields)]
 pub struct QueueChange {
-    /// Whether its jobs are given to no node.
+    /// Whether the queue is paused, so that its jobs are not assigned to nodes.
     pub paused: Option<bool>,
-    /// How many ended jobs are kept.
+    /// Maximum number of finished jobs to retain.
     pub keep: Option<u32>,
-    /// For how long, in seconds.
+    /// How long to retain finished jobs, in seconds.
     pub keep_seconds: Option<u64>,
 }

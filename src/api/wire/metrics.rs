@@ -1,15 +1,15 @@
-//! What there is to be scraped. Pure, plain data.
+//! Prometheus scrape targets. Pure, plain data.
 
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-/// Some targets, in the form of Prometheus' service discovery by HTTP. `GET /v1/metrics/targets`
+/// A target group in the format of Prometheus HTTP service discovery. `GET /v1/metrics/targets`
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
 pub struct Targets {
     /// `HOST:PORT`
     pub targets: Vec<String>,
-    /// Labels by name; `__scheme__` and `__metrics_path__` say how to ask.
+    /// The group's labels. `__scheme__` and `__metrics_path__` specify how to scrape it.
     pub labels: BTreeMap<String, String>,
 }

@@ -1,8 +1,9 @@
-//! The life of a job piece by piece, and what is typed into programs, in JSON.
+//! The JSON types for job events, and for input to programs.
 //!
-//! `GET /v1/jobs/{id}/events` gives one [`JobEvent`] a line. `GET /v1/jobs/{id}/attach` and `GET /v1/exec` are WebSockets: there, events are text
-//! messages, but for output, which comes in binary ones: a byte for the stream (1: standard output or the terminal, 2: standard error, 3: narun),
-//! then what was written. Binary messages the other way are input; text messages are [`Told`].
+//! `GET /v1/jobs/{id}/events` returns one [`JobEvent`] per line. `GET /v1/jobs/{id}/attach` and `GET /v1/exec` are
+//! WebSockets, on which events are text messages. Output is the exception, and comes in binary messages: one byte for
+//! the stream (1: standard output or the terminal, 2: standard error, 3: narun), then the data. From the client, binary
+//! messages are input and text messages are [`Told`].
 
 use std::collections::BTreeMap;
 
@@ -10,139 +11,128 @@ use serde::{Deserialize, Serialize};
 
 use super::jobs::Job;
 
-/// Something that has happened to a job, or to a command beside an instance.
+/// An event of a job, or of a command beside an instance.
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
 #[serde(tag = "kind", rename_all = "snake_case")]
 pub enum JobEvent {
     /// An attempt was started.
     Start {
-        /// Which one, and when.
         #[serde(flatten)]
         at: At,
-        /// Its first process.
+        /// The ID of the main process.
         pid: u32,
     },
-    /// A piece of output, as it came: it may begin and end anywhere.
+    /// A chunk of output, with arbitrary boundaries.
     Output {
-        /// Of which attempt, and when.
         #[serde(flatten)]
         at: At,
-        /// `stdout`, `stderr` or `narun`. What a terminal shows is `stdout`.
+        /// `stdout`, `stderr` or `narun`. Terminal output is `stdout`.
         stream: String,
-        /// Its text; where its bytes are no UTF-8, with a mark in place of what is not.
+        /// The text. Invalid UTF-8 is replaced by a placeholder character.
         data: String,
-        /// Its very bytes in base 64, where they are no UTF-8.
+        /// The raw bytes in base64, if they are not valid UTF-8.
         #[serde(skip_serializing_if = "Option::is_none", default)]
         data_base64: Option<String>,
     },
-    /// The terminal has another size.
+    /// The terminal was resized.
     Resize {
-        /// Of which attempt, and when.
         #[serde(flatten)]
         at: At,
-        /// Characters in a row.
         columns: u16,
-        /// Rows.
         rows: u16,
     },
-    /// What the terminal shows now, in place of output, to those who ask for that.
+    /// A frame of the terminal's screen, sent instead of output if the client requested `screen`.
     Screen {
-        /// What has changed since the last one.
+        /// The changes since the previous frame.
         #[serde(flatten)]
         screen: Box<Screen>,
     },
-    /// An attempt has ended.
+    /// An attempt has exited.
     End {
-        /// Which one, and when.
         #[serde(flatten)]
         at: At,
-        /// Its exit code.
         exit_code: Option<i32>,
-        /// The signal that ended it.
+        /// The signal that terminated the attempt.
         signal: Option<i32>,
     },
-    /// So many events are gone: the log was full.
+    /// Events were lost because the log was full.
     Missed {
-        /// Of which attempt; the number is that of the last one that is gone.
+        /// The attempt, and the number of the last lost event.
         #[serde(flatten)]
         at: At,
-        /// How many.
+        /// The number of lost events.
         events: u64,
     },
-    /// Something to tell the user.
+    /// A notice for the user.
     Notice {
-        /// The text.
         message: String,
     },
-    /// It cannot be done.
+    /// The request failed.
     Refused {
-        /// Why.
+        /// The reason.
         message: String,
         /// What to do about it.
         hint: Option<String>,
     },
-    /// All that was there has been told; what follows happens now. Only to those who have attached.
+    /// All past events have been sent; the following events are live. Sent only to attached clients.
     Live,
-    /// Nothing follows: how the job stands.
+    /// The last event, with the job's state.
     Job {
-        /// With the keys of `GET /v1/jobs/{id}`.
+        /// The same object as in `GET /v1/jobs/{id}`.
         job: Box<Job>,
     },
 }
 
-/// The place of an event.
+/// The position of an event.
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
 pub struct At {
-    /// The number of the attempt, from 1.
+    /// The attempt number, starting at 1.
     pub attempt: u32,
-    /// The number of the event in the attempt, from 1, growing by 1.
+    /// The event's number within the attempt, consecutive from 1.
     pub number: u64,
-    /// When, with nanoseconds.
+    /// The time, with nanosecond precision.
     pub timestamp: String,
 }
 
-/// What the terminal of a program shows.
+/// A frame of a program's terminal.
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug, Default)]
 pub struct Screen {
-    /// Characters in a row.
     pub columns: u16,
-    /// Rows.
     pub rows: u16,
-    /// The rows that have changed, by their numbers from 0 at the top.
+    /// The changed rows by row number, starting at 0 at the top.
     pub changed: BTreeMap<u16, Vec<Span>>,
-    /// The rows that have left at the top since the last picture.
+    /// The rows that scrolled off the top since the previous frame.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub left: Vec<Vec<Span>>,
-    /// Column and row of the cursor, from 0; null: it is hidden.
+    /// The cursor's zero-based column and row; null if it is hidden.
     pub cursor: Option<[u16; 2]>,
-    /// Whether arrow keys are to be sent as `ESC O`, not `ESC [`.
+    /// Whether arrow keys must be sent as `ESC O` instead of `ESC [`.
     pub application_keys: bool,
-    /// Whether pasted text is to stand between `ESC [200~` and `ESC [201~`.
+    /// Whether pasted text must be enclosed in `ESC [200~` and `ESC [201~`.
     pub bracketed_paste: bool,
 }
 
-/// Characters in a row that look alike.
+/// Consecutive characters with the same style.
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug, Default)]
 pub struct Span {
-    /// The characters.
     pub text: String,
-    /// A number of the palette with 256 colours, or `#rrggbb`; none: as usual.
+    /// An index into the 256-colour palette, or `#rrggbb`. Omitted for the default colour.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub color: Option<String>,
-    /// The same for the background.
+    /// The background colour, in the same format.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub background: Option<String>,
-    /// Some of `bold`, `faint`, `italic`, `underline`, `strike`, `inverse`, and `wide` for characters that take two places.
+    /// Any of `bold`, `faint`, `italic`, `underline`, `strike`, `inverse`, and `wide` for double-width characters.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub style: Option<String>,
 }
 
 impl JobEvent {
-    /// Of which attempt it is, if it is of one.
+    /// The event's position, if it belongs to an attempt.
     pub fn at(&self) -> Option<&At> {
         match self {
             Self::Start { at, .. }
@@ -155,47 +145,45 @@ impl JobEvent {
     }
 }
 
-/// `GET /v1/jobs/{id}/events`, and the same for `attach`
+/// The query of `GET /v1/jobs/{id}/events` and `/attach`
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug, Default)]
 #[serde(default, deny_unknown_fields)]
 pub struct JobEvents {
-    /// Only this attempt; none: all, one after the other.
+    /// Only this attempt. Default: all attempts, in order.
     pub attempt: Option<u32>,
-    /// Begin with this attempt, and go on with those after it.
+    /// Start with this attempt, and continue with the later ones.
     pub first_attempt: Option<u32>,
-    /// Only events after the one with this number, in the first attempt that is shown.
+    /// Only events after this number, in the first attempt shown.
     pub after: u64,
-    /// Only events that are not older than this, in nanoseconds since 1970.
+    /// Only events at or after this time, in nanoseconds since the Unix epoch.
     pub since_ns: u64,
-    /// Whether to go on to the end of the job.
+    /// Keep streaming until the job finishes.
     pub follow: bool,
-    /// Of what is there, only the last so many bytes of the last attempt's output.
+    /// Return only this many of the last bytes of the last attempt's existing output.
     pub tail: Option<u64>,
-    /// Whether to tell what its terminal shows, in place of output.
+    /// Send frames of the terminal's screen instead of output.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub screen: bool,
 }
 
-/// What somebody tells a program.
+/// A control message from the client.
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
 #[serde(tag = "kind", rename_all = "snake_case")]
 pub enum Told {
-    /// What to run: the first message of `GET /v1/exec`, and of no other.
+    /// The command to run. Valid only as the first message of `GET /v1/exec`.
     Exec(NewExec),
-    /// The terminal has another size now.
+    /// The terminal was resized.
     Resize {
-        /// Characters in a row.
         columns: u16,
-        /// Rows.
         rows: u16,
     },
     /// There is no more input.
     Eof,
-    /// Nobody reads this part of the output any more (1: standard output, 2: standard error): the command is to notice, as in a pipe.
+    /// The client has stopped reading a stream. The command notices this as it would a closed pipe.
     NoReader {
-        /// Which one.
+        /// 1 for standard output, 2 for standard error.
         stream: u8,
     },
 }
@@ -205,17 +193,17 @@ pub enum Told {
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug, Default)]
 #[serde(default, deny_unknown_fields)]
 pub struct NewExec {
-    /// The instance, `<service>-<index>`; or a job that runs, by the first digits of its identifier.
+    /// The instance, `<service>-<index>`, or an ID prefix of a running job.
     pub instance: String,
-    /// Its node, where several have an instance of that name.
+    /// The node; required if several nodes have an instance of that name.
     pub node: Option<String>,
     /// The program and its arguments.
     pub command: Vec<String>,
-    /// Variables beside those of the instance.
+    /// Environment variables to add to those of the instance.
     pub env: BTreeMap<String, String>,
-    /// The size of its terminal, such as `80x24`; none: it gets none.
+    /// The terminal size, such as `80x24`. Omit it to run without a terminal.
     pub terminal: Option<String>,
-    /// Whether to tell what the terminal shows, in place of output.
+    /// Send frames of the terminal's screen instead of output.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub screen: bool,
 }

@@ -1,18 +1,18 @@
-//! The forms of the API around stored blobs, in JSON. Pure, plain data. A contract, like the forms beside it.
+//! The JSON types for stored blobs. Pure, plain data. A contract, like all wire types.
 
 use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
 
-/// How far an upload is. `POST /v1/uploads`
+/// The progress of an upload. `POST /v1/uploads`
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug, Default)]
 pub struct Upload {
-    /// In order. Empty once the blob is whole and durable.
+    /// The missing parts, in order. Empty once the blob is complete and durable.
     pub missing: Vec<Missing>,
 }
 
-/// What the node lacks of one piece.
+/// The missing ranges of one piece.
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug, Default)]
 pub struct Missing {
@@ -26,13 +26,13 @@ pub struct Missing {
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug, Default)]
 pub struct StoredBlob {
-    /// `blake3:` and its hash.
+    /// `blake3:` followed by the hash.
     pub digest: String,
-    /// In bytes; null if nothing refers to it and no node that has it answered.
+    /// In bytes; null if nothing refers to the blob and no node that has it responded.
     pub size: Option<u64>,
-    /// Its names as an image or a shared file.
+    /// The blob's names as an image or a shared file.
     pub names: Vec<String>,
-    /// Why the cluster keeps it. Empty: it is removed soon.
+    /// Why the cluster keeps the blob. If empty, it will be removed soon.
     pub kept_for: Vec<BlobReference>,
     /// The nodes that have it.
     pub nodes: Vec<BlobCopy>,
@@ -41,13 +41,13 @@ pub struct StoredBlob {
     pub fetching: Vec<BlobFetch>,
 }
 
-/// A blob on its way to one node.
+/// A node's download of a blob.
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug, Default)]
 pub struct BlobFetch {
     /// The node's name.
     pub node: String,
-    /// How much of it the node has, from 0 to 100.
+    /// The progress, from 0 to 100.
     pub percent: u32,
 }
 
@@ -61,7 +61,7 @@ pub struct BlobReference {
     pub name: Option<String>,
     /// The number of the revision.
     pub revision: Option<u32>,
-    /// The same for people.
+    /// A human-readable description.
     pub text: String,
 }
 
@@ -71,7 +71,8 @@ pub struct BlobReference {
 pub struct BlobCopy {
     /// The node's name.
     pub node: String,
-    /// `in-use`, `replica`, `uploaded`, `cached`, `unused`, or `unknown` if the node did not answer or does not know yet.
+    /// `in-use`, `replica`, `uploaded`, `cached`, `unused`, or `unknown` if the node did not respond or does not know
+    /// yet.
     pub state: String,
 }
 
@@ -81,21 +82,21 @@ pub struct BlobCopy {
 pub struct Store {
     /// The node's name.
     pub node: String,
-    /// Why it did not answer. All figures are 0 then.
+    /// Why the node did not respond. All figures are then 0.
     pub error: Option<String>,
-    /// How many blobs it has.
+    /// Number of blobs.
     pub blobs: usize,
-    /// Its blobs and their executables, in bytes.
+    /// The size of the blobs and their executables, in bytes.
     pub size: u64,
-    /// Its `--store-limit`, in bytes.
+    /// The node's `--store-limit`, in bytes.
     pub limit: Option<u64>,
-    /// Bytes of unfinished transfers, beside that.
+    /// Bytes of unfinished transfers, not included in `size`.
     pub partial: u64,
     /// Bytes that `narun image gc` would free.
     pub reclaimable: u64,
-    /// Bytes of blobs that it has sent to members since it started.
+    /// Bytes of blobs sent to members since the node started.
     pub sent: u64,
-    /// Bytes of blobs that it has received from members since it started.
+    /// Bytes of blobs received from members since the node started.
     pub received: u64,
 }
 
@@ -104,9 +105,9 @@ pub struct Store {
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug, Default)]
 #[serde(default, deny_unknown_fields)]
 pub struct ImageDeletion {
-    /// Also if it is kept for a rollback or a restore, which is then impossible.
+    /// Delete the image even if it is kept for a rollback or a restore, which then becomes impossible.
     pub force: bool,
-    /// Only says what would happen.
+    /// Only report what would happen.
     pub dry_run: bool,
 }
 
@@ -115,19 +116,19 @@ pub struct ImageDeletion {
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug, Default)]
 #[serde(default, deny_unknown_fields)]
 pub struct Collection {
-    /// Gives up the blobs of all but this many earlier versions of each service. Null: of none.
+    /// Release the blobs of all but this many earlier versions of each service. Null releases none.
     pub keep: Option<u32>,
-    /// Only says what would happen.
+    /// Only report what would happen.
     pub dry_run: bool,
 }
 
-/// What a deletion or a collection has done, or would do.
+/// The result of a deletion or a garbage collection, or of its dry run.
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug, Default)]
 pub struct Cleaned {
-    /// The rollbacks and restores that are not possible any more.
+    /// The rollbacks and restores that are no longer possible.
     pub released: Vec<BlobReference>,
-    /// All nodes.
+    /// The result for each node.
     pub nodes: Vec<CleanedStore>,
 }
 
@@ -139,6 +140,6 @@ pub struct CleanedStore {
     pub node: String,
     /// In bytes.
     pub freed: u64,
-    /// Why it has not removed everything. It removes unused blobs by itself later.
+    /// Why the node did not remove everything. It removes unused blobs automatically later.
     pub error: Option<String>,
 }

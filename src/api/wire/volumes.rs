@@ -1,4 +1,4 @@
-//! The forms of the API around volumes, in JSON. Pure, plain data. A contract, like the forms beside it.
+//! The JSON types for volumes. Pure, plain data. A contract, like all wire types.
 
 use serde::{Deserialize, Serialize};
 
@@ -6,28 +6,27 @@ use serde::{Deserialize, Serialize};
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
 pub struct Volume {
-    /// Its name in the specification.
+    /// The volume's name in the specification.
     pub volume: String,
     /// The instance that it belongs to, `<service>-<index>`.
     pub instance: String,
-    /// Its service.
     pub service: String,
     /// The node that has it.
     pub node: String,
-    /// As of a node.
+    /// The status of that node.
     pub node_status: String,
-    /// What it holds, in bytes; null if its node did not answer, or has not measured it yet.
+    /// The used space, in bytes; null if the node did not respond or has not measured it yet.
     pub size: Option<u64>,
-    /// The most that it can hold, in bytes; null: no limit.
+    /// The size limit, in bytes; null if there is none.
     pub limit: Option<u64>,
-    /// When its node found it first.
+    /// When the node first found the volume.
     pub since: String,
-    /// `used`, `idle` (its instance does not run), `unused` (its service does not want it there), `orphaned` (its service was deleted) or
-    /// `deleting`.
+    /// `used`, `idle` (its instance is not running), `unused` (its service no longer needs it there), `orphaned` (its
+    /// service was deleted) or `deleting`.
     pub state: String,
-    /// The revision that deployed its service anew after a deletion, or 0.
+    /// The revision that redeployed the service after a deletion, or 0.
     pub origin: u32,
-    /// Where its files are, in the data directory of its node.
+    /// The volume's directory, relative to the node's data directory.
     pub folder: String,
 }
 
@@ -36,16 +35,16 @@ pub struct Volume {
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug, Default)]
 #[serde(deny_unknown_fields)]
 pub struct VolumeDeletion {
-    /// Of the instance with this index.
+    /// Only volumes of the instance with this index.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub index: Option<u32>,
-    /// With this name.
+    /// Only volumes with this name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub volume: Option<String>,
-    /// On this node.
+    /// Only volumes on this node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node: Option<String>,
-    /// Only those in the states `unused` and `orphaned`.
+    /// Only volumes that are `unused` or `orphaned`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub unused: bool,
 }
@@ -54,15 +53,14 @@ pub struct VolumeDeletion {
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
 pub struct VolumesDeleted {
-    /// Those that are deleted now, or as soon as their node is back.
+    /// The volumes that are deleted now, or as soon as their node is back.
     pub deleted: Vec<DeletedVolume>,
 }
 
-/// A volume that was given up.
+/// A deleted volume.
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
 pub struct DeletedVolume {
-    /// Its name.
     pub volume: String,
     /// The instance that it belonged to.
     pub instance: String,

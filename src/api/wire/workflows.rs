@@ -11,23 +11,22 @@ use serde::{Deserialize, Serialize};
 pub struct NewWorkflow {
     /// The file, YAML or JSON.
     pub spec: String,
-    /// Whether it is only to be checked.
+    /// Only validate the workflow.
     pub dry_run: bool,
-    /// Whether nothing but people begins its runs, whatever its `on` says. Nothing given: as it is.
+    /// Whether the workflow's triggers (`on`) are disabled, so that only manual runs start. Default: unchanged.
     pub paused: Option<bool>,
 }
 
-/// The answer to [`NewWorkflow`].
+/// The response to [`NewWorkflow`].
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
 pub struct WorkflowDeployed {
-    /// Its name.
     pub workflow: String,
     /// The number of the current revision.
     pub revision: u32,
-    /// False where the file was the same already.
+    /// False if the file is unchanged.
     pub changed: bool,
-    /// Why a run would be refused as things are.
+    /// Why a run would currently be refused.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub warning: Option<String>,
 }
@@ -36,26 +35,25 @@ pub struct WorkflowDeployed {
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug, Default)]
 pub struct Workflow {
-    /// Its name.
+    /// The workflow's name.
     pub workflow: String,
-    /// What it is for.
     pub description: String,
     /// The number of the current revision.
     pub revision: u32,
-    /// When that was deployed.
+    /// When the current revision was deployed.
     pub deployed_at: String,
-    /// Who has deployed it.
+    /// Who deployed the current revision.
     pub deployed_by: String,
-    /// Whether nothing but people begins its runs, whatever its `on` says.
+    /// Whether the workflow's triggers (`on`) are disabled, so that only manual runs start.
     #[serde(default)]
     pub paused: bool,
-    /// What a run can be given.
+    /// The inputs that a run accepts.
     pub inputs: Vec<WorkflowInput>,
-    /// Its steps, in the order of the file.
+    /// The step names, in file order.
     pub steps: Vec<String>,
-    /// Its last run, if that is kept.
+    /// The last run, if it is retained.
     pub last_run: Option<LastRun>,
-    /// The file. Not in lists.
+    /// The workflow file. Omitted in lists.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub spec: Option<String>,
 }
@@ -64,38 +62,34 @@ pub struct Workflow {
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
 pub struct LastRun {
-    /// Its identifier.
     pub run_id: String,
     /// As in [`WorkflowRun::state`].
     pub state: String,
-    /// When it was begun.
+    /// When the run started.
     pub begun_at: String,
 }
 
-/// What a run can be given.
+/// An input of a workflow.
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
 pub struct WorkflowInput {
-    /// Its name.
     pub name: String,
     /// `text`, `number` or `flag`.
     #[serde(rename = "type")]
     pub kind: String,
-    /// Its value if none is given; null: it has to be given.
+    /// The default value; null if the input is required.
     pub default: Option<String>,
-    /// The only values that it takes; empty: any.
+    /// The allowed values. Empty allows any.
     pub options: Vec<String>,
-    /// What it is for.
     pub description: String,
 }
 
-/// The answer to `DELETE /v1/workflows/{name}`.
+/// The response to `DELETE /v1/workflows/{name}`.
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
 pub struct WorkflowDeleted {
-    /// Which one.
     pub workflow: String,
-    /// False if there was none.
+    /// False if the workflow did not exist.
     pub existed: bool,
 }
 
@@ -106,15 +100,14 @@ pub struct WorkflowDeleted {
 pub struct RunWorkflow {
     /// Inputs by name.
     pub inputs: BTreeMap<String, String>,
-    /// If a run was begun with this text before, at whichever node, that run is the answer.
+    /// An idempotency key. If a run was already started with it, on any node, that run is returned.
     pub request_id: Option<String>,
 }
 
-/// The answer to [`RunWorkflow`].
+/// The response to [`RunWorkflow`].
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
 pub struct WorkflowBegun {
-    /// The identifier of the run.
     pub run_id: String,
 }
 
@@ -122,38 +115,36 @@ pub struct WorkflowBegun {
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
 pub struct WorkflowRun {
-    /// Its identifier.
     pub run_id: String,
-    /// The workflow.
     pub workflow: String,
     /// The revision of the workflow that it runs.
     pub revision: u32,
-    /// `running`, `waiting` for somebody to approve, `succeeded`, `failed`, `cancelled` or `rejected`.
+    /// `running`, `waiting` (for approval), `succeeded`, `failed`, `cancelled` or `rejected`.
     pub state: String,
-    /// Whether somebody wants it to end.
+    /// Whether cancellation was requested.
     pub cancelled: bool,
-    /// What it was given.
+    /// The run's input values.
     pub inputs: BTreeMap<String, String>,
-    /// Who began it.
+    /// Who started the run.
     pub owner: String,
-    /// When it was begun.
+    /// When the run started.
     pub begun_at: String,
-    /// When it ended.
+    /// When the run finished.
     pub ended_at: Option<String>,
-    /// The run that it repeats.
+    /// The run that this one retries.
     pub retry_of: Option<String>,
-    /// How many steps it has; one for each combination of a matrix.
+    /// Number of steps, counting each combination of a matrix.
     pub steps_total: u32,
-    /// How many of them are over.
+    /// Number of finished steps.
     pub steps_ended: u32,
-    /// What it asks people.
+    /// The prompt of the pending approval.
     pub question: Option<String>,
-    /// Its steps, in the order of the file. Not in lists.
+    /// The steps, in file order. Omitted in lists.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub steps: Vec<WorkflowStep>,
-    /// Its place in the order in which runs were begun.
+    /// The run's position in start order.
     pub number: u64,
-    /// The number of its last change, for [`WorkflowWait::since`].
+    /// The sequence number of the run's last change, for [`WorkflowWait::since`].
     pub changed: u64,
 }
 
@@ -161,45 +152,45 @@ pub struct WorkflowRun {
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
 pub struct WorkflowStep {
-    /// Its name.
+    /// The step's name.
     pub step: String,
-    /// The values of its matrix.
+    /// The step's matrix values.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub matrix: BTreeMap<String, String>,
-    /// The numbers of the steps that it waits for, from 0.
+    /// The zero-based indices of the steps that this one depends on.
     pub needs: Vec<u32>,
-    /// `pending`, `queued`, `running`, `waiting` for somebody to approve, `succeeded`, `failed`, `timed-out`, `cancelled`, `lost`,
-    /// `skipped` or `rejected`.
+    /// `pending`, `queued`, `running`, `waiting` (for approval), `succeeded`, `failed`, `timed-out`, `cancelled`,
+    /// `lost`, `skipped` or `rejected`.
     pub state: String,
-    /// The question that it asks people.
+    /// The prompt of an approval step.
     pub question: Option<String>,
-    /// The job that runs it, for its output.
+    /// The job that runs the step, and has its output.
     pub job_id: Option<String>,
-    /// The node that it runs on or ran on.
+    /// The node that runs or ran the step.
     pub node: Option<String>,
-    /// The exit code of its program.
+    /// The exit code of the step's program.
     pub exit_code: Option<i32>,
     /// What went wrong.
     pub error: Option<String>,
-    /// When it was started.
+    /// When the step started.
     pub started_at: Option<String>,
-    /// When it ended.
+    /// When the step finished.
     pub ended_at: Option<String>,
-    /// Who has approved or rejected it.
+    /// Who approved or rejected the step.
     pub decided_by: Option<String>,
-    /// What it hands on.
+    /// The outputs that the step passes to later steps.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub outputs: BTreeMap<String, String>,
-    /// What it went through, in order.
+    /// The step's phases, in order.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub phases: Vec<WorkflowPhase>,
-    /// What it waits for while it is `queued`.
+    /// What a `queued` step is waiting for.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub waits_for: Option<String>,
-    /// The plan that it has left for a later step.
+    /// The plan that the step produced for a later step.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub plan: Option<WorkflowPlan>,
-    /// The size of the artifacts that it has left, in bytes.
+    /// The size of the step's artifacts, in bytes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub artifacts_size: Option<u64>,
 }
@@ -209,21 +200,21 @@ pub struct WorkflowStep {
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug, Default)]
 #[serde(default, deny_unknown_fields)]
 pub struct WorkflowArtifacts {
-    /// The step that has left them, with the values of its matrix, as in `test (debian)`. It need not be named where only one has.
+    /// The step, with its matrix values, as in `test (debian)`. Optional if only one step has artifacts.
     pub step: Option<String>,
 }
 
-/// A plan, without its bytes.
+/// A plan, without its content.
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
 pub struct WorkflowPlan {
-    /// BLAKE3 of its bytes.
+    /// BLAKE3 of the plan's content.
     pub hash: String,
-    /// The text about it; of more than 48 KiB its beginning and its end.
+    /// The plan's description. Beyond 48 KiB, only its beginning and end are kept.
     pub text: String,
 }
 
-/// A part of the life of a step.
+/// A phase of a step.
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
 pub struct WorkflowPhase {
@@ -235,27 +226,27 @@ pub struct WorkflowPhase {
     pub took_ms: u64,
 }
 
-/// `GET /v1/workflow-runs`, the newest first. The answer's `Link` header has the next page.
+/// `GET /v1/workflow-runs`, newest first. The response's `Link` header points to the next page.
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug, Default)]
 #[serde(default, deny_unknown_fields)]
 pub struct WorkflowRuns {
-    /// Of this workflow.
+    /// Only runs of this workflow.
     pub workflow: Option<String>,
-    /// States, with commas between them.
+    /// Comma-separated states.
     pub state: Option<String>,
-    /// How many at most: 50 if nothing is said, at most 200.
+    /// Maximum number of runs. Default: 50; limit: 200.
     pub limit: Option<u32>,
-    /// Begun before the run with this number.
+    /// Only runs started before the run with this number.
     pub before: Option<u64>,
 }
 
-/// `GET /v1/workflow-runs/{id}/wait`: answers when the run has changed, or when the time is over
+/// `GET /v1/workflow-runs/{id}/wait`: responds when the run has changed, or when the timeout expires
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug, Default)]
 #[serde(default, deny_unknown_fields)]
 pub struct WorkflowWait {
-    /// The last known change.
+    /// The sequence number of the last known change.
     pub since: u64,
     /// In milliseconds; at most 20 s.
     pub timeout_ms: u64,
@@ -266,9 +257,9 @@ pub struct WorkflowWait {
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug, Default)]
 #[serde(default, deny_unknown_fields)]
 pub struct Decision {
-    /// The step that asks. It need not be named where only one does.
+    /// The approval step. Optional if only one step is waiting.
     pub step: Option<String>,
-    /// The first digits of the hash of the plan that the question is about, several separated by commas: nothing is decided about
-    /// others.
+    /// Comma-separated hash prefixes of the plans under review. The request fails unless they match the approval's
+    /// plans exactly.
     pub plan: Option<String>,
 }
