@@ -16,10 +16,10 @@ import { ago, clock, exact } from "./words.js";
 
 /** @type {[string, string][]} */
 const ROLES = [
-  ["read", "read: sees everything but contents"],
-  ["operate", "operate: also deploys and runs"],
-  ["approve", "approve: sees, and approves workflows"],
-  ["admin", "admin: does everything"],
+  ["read", "read: views everything except file contents"],
+  ["operate", "operate: also deploys and runs programs"],
+  ["approve", "approve: views, and approves workflow runs"],
+  ["admin", "admin: full access"],
 ];
 
 function create() {
@@ -35,14 +35,14 @@ function create() {
     );
     if (!made) return;
     close();
-    reveal(`Token for ${wish.holder}`, "It is shown only now.", made.token);
+    reveal(`Token for ${wish.holder}`, "Copy it now: it will not be shown again.", made.token);
   };
   dialog("New token", (close) => [
     form(
       { name: "Create", send: () => send(close), close },
       field("For", line(wish, "holder", { required: true, autofocus: true })),
       field("Role", choice(wish, "role", ROLES)),
-      wish.role === "operate" && field("Users", line(wish, "users"), "As whom programs may run, such as `app`."),
+      wish.role === "operate" && field("Users", line(wish, "users"), "The users that programs may run as, such as `app`."),
       field("Days", line(wish, "days", { type: "number", min: 1, max: 3650 })),
     ),
   ]);
@@ -61,7 +61,7 @@ export function page() {
         "section.top",
         null,
         h("h1", null, "Access"),
-        h("p", null, "Tokens, with which the cluster is used from elsewhere"),
+        h("p", null, "Tokens for remote access to the cluster"),
         h("div.do", null, h("button.primary", { onclick: create }, "New token")),
       ),
       tokens.value
@@ -77,9 +77,9 @@ export function page() {
                 h(
                   "th",
                   { scope: "row" },
-                  mark(token.valid ? "good" : "off", token.valid ? "good" : "expired"),
+                  mark(token.valid ? "good" : "off", token.valid ? "valid" : "expired"),
                   token.holder,
-                  h("small", null, token.id === me.session?.id ? `${token.id}, this page` : token.id),
+                  h("small", null, token.id === me.session?.id ? `${token.id}, this session` : token.id),
                 ),
                 h("td", null, token.role, token.run_as.length > 0 && h("small", null, `as ${token.run_as.join(", ")}`)),
                 h("td.wide.soft", { title: exact(token.created) }, ago(token.created)),
@@ -90,14 +90,14 @@ export function page() {
                   button("Revoke", () => call("DELETE", `v1/tokens/${token.id}`), {
                     label: `Revoke the token ${token.id}`,
                     kind: "danger",
-                    ask: `Revoke the token \`${token.id}\` of \`${token.holder}\`? Whoever uses it is refused from then on.`,
+                    ask: `Revoke the token \`${token.id}\` of \`${token.holder}\`? Requests that use it will be refused.`,
                   }),
                 ),
               ),
           })
         : waiting(tokens),
       tickets.value?.length > 0 && [
-        h("h2", null, "Tickets, with which hosts join"),
+        h("h2", null, "Join tickets"),
         table({
           id: "tickets",
           items: tickets.value,
@@ -121,12 +121,12 @@ export function page() {
             ),
         }),
       ],
-      h("h2", null, "Who has changed what"),
+      h("h2", null, "Audit log"),
       audit.value
         ? table({
             id: "audit",
             items: [...audit.value].reverse(),
-            empty: "Nobody has changed anything.",
+            empty: "No changes yet.",
             head: ["When", "Who", "What", ["Through", "wide"]],
             row: (/** @type {Deed & { number: number }} */ deed) =>
               h(

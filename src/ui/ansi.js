@@ -16,7 +16,7 @@ const CONTROLS =
 const CONTROL = /[\x00-\x1f\x7f-\x9f]/;
 
 /** What stands at the end of a line that is too long. @type {Span} */
-const REST = { text: " … the rest is in the download", style: "faint" };
+const REST = { text: " … download the log to see the rest", style: "faint" };
 
 /** A sequence whose end has not come yet. */
 const CUT = /\x1b(?:\[[0-9;:<=>?]*[ -/]*|[\]PX^_][^\x07\x1b]*)?$/;

@@ -111,7 +111,7 @@ export async function ask(method, path, body, signal) {
     response = await fetch(new URL(path, base), { method, body, signal, headers: { ...headers(), ...type } });
   } catch (error) {
     if (signal?.aborted) throw error;
-    throw new Refused("the node does not answer", "no_node", null, 0);
+    throw new Refused("the node does not respond", "no_node", null, 0);
   }
   hear(response.headers.get("date"));
   if (response.ok) return response;
@@ -121,7 +121,7 @@ export async function ask(method, path, body, signal) {
   );
   if (response.status === 401 && path !== "v1/session") signedOut.dispatchEvent(new Event("out"));
   throw new Refused(
-    words?.message ?? `the answer was ${response.status}`,
+    words?.message ?? `HTTP status ${response.status}`,
     words?.code ?? "",
     words?.hint ?? null,
     response.status,
@@ -143,14 +143,14 @@ export function upload(file, progress) {
     for (const [name, value] of Object.entries(headers())) request.setRequestHeader(name, value);
     request.responseType = "json";
     request.upload.onprogress = (event) => progress(event.total > 0 ? event.loaded / event.total : 0);
-    request.onerror = () => reject(new Refused("the upload broke off", "no_node", null, 0));
+    request.onerror = () => reject(new Refused("the upload was interrupted", "no_node", null, 0));
     request.onload = () => {
       const { status, response } = request;
       if (status === 200) resolve(response);
       else
         reject(
           new Refused(
-            response?.error?.message ?? `the answer was ${status}`,
+            response?.error?.message ?? `HTTP status ${status}`,
             response?.error?.code ?? "",
             response?.error?.hint ?? null,
             status,

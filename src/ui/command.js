@@ -66,10 +66,10 @@ export function runCommand({ text = "", isTerminal = false, queue } = {}) {
       field(
         "Command",
         lines(wish, "text", { rows: 8, required: true, autofocus: true }),
-        "For `/bin/sh`, on any node of the cluster. Control and Enter runs it.",
+        "Runs in `/bin/sh` on any node. Press Ctrl+Enter to run.",
       ),
       h("div.columns", null, ...place(wish)),
-      check(wish, "isTerminal", "With a terminal, to type into it"),
+      check(wish, "isTerminal", "Use an interactive terminal"),
     ),
   ]);
 }

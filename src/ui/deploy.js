@@ -26,7 +26,7 @@ const QUOTED = /\\(.)|"((?:[^"\\]|\\.)*)"|'([^']*)'/gs;
 
 /** The words of a command line, with quotes as in a shell. @param {string} text */
 export function words(text) {
-  if (text.replace(WORD, "").trim()) throw new Error("A quote in the arguments has no end");
+  if (text.replace(WORD, "").trim()) throw new Error("Unterminated quote in the arguments");
   const plain = (/** @type {string} */ word) =>
     word.replace(QUOTED, (_, one, double, single) => one ?? single ?? double.replace(/\\(["\\$`])/g, "$1"));
   return [...text.matchAll(WORD)].map(([word]) => plain(word));
@@ -41,7 +41,7 @@ export async function decoded(file) {
   try {
     return new TextDecoder(isBig ? "utf-16be" : isLittle ? "utf-16le" : "utf-8", { fatal: true }).decode(bytes);
   } catch {
-    throw new Error(`\`${file.name}\` is no text in UTF-8: save it as that`);
+    throw new Error(`\`${file.name}\` is not valid text: save it as UTF-8`);
   }
 }
 
@@ -61,7 +61,7 @@ const variables = (text) =>
     .filter((line) => line.trim())
     .map((line) => {
       const at = line.indexOf("=");
-      if (at < 1) throw new Error(`The variable \`${line}\` has to be NAME=VALUE`);
+      if (at < 1) throw new Error(`The variable \`${line}\` must have the form NAME=VALUE`);
       return { name: line.slice(0, at).trim(), value: line.slice(at + 1) };
     });
 
@@ -109,8 +109,8 @@ export function deploy({ service: given, files = [], isCron = false } = {}) {
     if (!found || found.revision.spec === service?.revision.spec) return true;
     const { revision, author, at } = found.revision;
     const text = service
-      ? `\`${name}\` was changed meanwhile: revision ${revision}, ${ago(at)}, on node ${author}. Replace that?`
-      : `There is a service \`${name}\` already. Replace its settings by these?`;
+      ? `\`${name}\` has changed in the meantime: revision ${revision}, ${ago(at)}, on node ${author}. Replace it?`
+      : `The service \`${name}\` already exists. Replace its settings?`;
     return confirmed("Replace", text);
   };
 
@@ -193,8 +193,8 @@ export function deploy({ service: given, files = [], isCron = false } = {}) {
       " ",
       h(
         "button",
-        { type: "button", "aria-label": `Leave out ${one.name}`, onclick: () => drop(one.name) },
-        "Leave out",
+        { type: "button", "aria-label": `Remove ${one.name}`, onclick: () => drop(one.name) },
+        "Remove",
       ),
       one.whyNone && h("small", null, ...told(one.whyNone)),
     );
@@ -205,13 +205,13 @@ export function deploy({ service: given, files = [], isCron = false } = {}) {
     const isNew = old.length > 0 && sent.some((one) => !old.includes(one.name));
     return (
       isNew &&
-      h("p.warning", null, ...told(`\`${service?.service}\` runs \`${old.join(", ")}\` now: that is replaced.`))
+      h("p.warning", null, ...told(`\`${service?.service}\` currently runs \`${old.join(", ")}\`, which will be replaced.`))
     );
   };
 
   const invitation = () => {
     if (sent.length > 0) return "Add a program for another platform";
-    if (service) return "Drop a new program here, or keep the one that is there";
+    if (service) return "Drop a new program here, or keep the current one";
     return "Drop a program, a script or a specification here, or choose a file";
   };
 
@@ -226,19 +226,19 @@ export function deploy({ service: given, files = [], isCron = false } = {}) {
       field(
         "Interpreter",
         line(wish, "interpreter", { required: true, placeholder: "python3" }),
-        "What runs the file. The nodes need it.",
+        "The program that runs the file. It must be installed on the nodes.",
       ),
     field("Arguments", line(wish, "args")),
-    field("Variables", lines(wish, "env", { rows: 2, placeholder: "PORT=8080" }), "One in each line."),
+    field("Variables", lines(wish, "env", { rows: 2, placeholder: "PORT=8080" }), "One per line."),
     h(
       "div.columns",
       null,
       wish.isCron
-        ? field("Due", line(wish, "schedule", { required: true }), "`minute hour day month weekday`, in UTC")
+        ? field("Schedule", line(wish, "schedule", { required: true }), "`minute hour day month weekday`, in UTC")
         : field("Instances", line(wish, "replicas", { type: "number", min: 0, max: 10_000, required: true })),
       ...place(wish),
     ),
-    check(wish, "isCron", "Run at due times, rather than all the time"),
+    check(wish, "isCron", "Run on a schedule"),
   ];
 
   dialog(given ? `Deploy ${given.service}` : isCron ? "New schedule" : "Deploy", (close) => {
@@ -261,7 +261,7 @@ export function deploy({ service: given, files = [], isCron = false } = {}) {
         replaced(),
         service &&
           !given &&
-          h("p", null, `${service.service} is there already. Its settings stay, but for what you change here.`),
+          h("p", null, `${service.service} already exists. It keeps its settings, except those you change here.`),
         wish.text ? field("Specification", lines(wish, "text", { rows: 16 })) : fields(),
       ),
     ];

@@ -166,7 +166,7 @@ export function dialog(title, content, closed = () => {}) {
     if (!isTyped || event.target !== element) return;
     event.preventDefault();
     isTyped = false;
-    say("Escape once more gives up what you have typed", "warn");
+    say("Press Escape again to discard your input", "warn");
   };
   element.onclose = () => {
     dialogs.delete(draw);

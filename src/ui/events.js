@@ -52,7 +52,7 @@ export function page() {
         "section.top",
         null,
         h("h1", null, "Events"),
-        h("p", null, `${count(found.length, "event")} of the last day`),
+        h("p", null, `${count(found.length, "event")} in the last day`),
         h(
           "div.do",
           null,
@@ -71,7 +71,7 @@ export function page() {
       table({
         id: "events",
         items: found,
-        empty: "Nothing has happened.",
+        empty: "No events.",
         head: ["When", "What", ["Type", "wide"]],
         row: (event) =>
           h(

@@ -21,7 +21,7 @@ const sending = new Map();
 async function isAgreed(kind, name) {
   const all = await call("GET", `v1/${kind}`);
   const isThere = all.some((/** @type {{ name: string }} */ one) => one.name === name);
-  return !isThere || confirmed("Replace", `There is \`${name}\` already. Replace it?`);
+  return !isThere || confirmed("Replace", `\`${name}\` already exists. Replace it?`);
 }
 
 /** Stores files in the cluster, each under its own name. @param {File[]} files */
@@ -41,7 +41,7 @@ export async function add(files) {
         original_filename: file.name,
         executable: Boolean(blob.platforms?.length),
       });
-      say(stored.changed ? `\`${name}\` is stored` : `\`${name}\` had this content before`);
+      say(stored.changed ? `\`${name}\` was stored` : `\`${name}\` is unchanged`);
     } catch (error) {
       complain(error);
     } finally {
@@ -63,9 +63,9 @@ function setSecret(old) {
   const store = async (/** @type {() => void} */ close) => {
     const name = wish.name.trim();
     if (!old && !(await isAgreed("secrets", name))) return;
-    if (await act(() => call("POST", "v1/secrets", { ...wish, name }), `\`${name}\` is stored`)) close();
+    if (await act(() => call("POST", "v1/secrets", { ...wish, name }), `\`${name}\` was stored`)) close();
   };
-  dialog(old ? `New value of ${old.name}` : "New secret", (close) => [
+  dialog(old ? `New value for ${old.name}` : "New secret", (close) => [
     form(
       { name: "Store", send: () => store(close), close },
       !old && field("Name", line(wish, "name", { required: true, autofocus: true })),
@@ -85,7 +85,7 @@ function remove(kind, name, users) {
   return button("Delete", () => call("DELETE", `v1/${kind}/${named(name)}?force=true`), {
     label: `Delete ${name}`,
     kind: "danger",
-    done: `\`${name}\` is deleted`,
+    done: `\`${name}\` was deleted`,
     ask: `Delete \`${name}\`?${used} This cannot be undone.`,
   });
 }
@@ -105,7 +105,7 @@ export function page() {
         "section.top",
         null,
         h("h1", null, "Files"),
-        h("p", null, "that services mount"),
+        h("p", null, "Shared files that services can mount"),
         h(
           "div.do",
           null,
@@ -188,7 +188,7 @@ export function page() {
                       null,
                       h(
                         "button",
-                        { "aria-label": `New value of ${secret.name}`, onclick: () => setSecret(secret) },
+                        { "aria-label": `New value for ${secret.name}`, onclick: () => setSecret(secret) },
                         "New value",
                       ),
                       remove("secrets", secret.name, secret.used_by),
@@ -236,7 +236,7 @@ export function page() {
                       {
                         label: `Delete the volume ${volume.volume} of ${volume.instance}`,
                         kind: "danger",
-                        ask: `Delete the volume \`${volume.volume}\` of \`${volume.instance}\` on \`${volume.node}\` with all that is in it? This cannot be undone.`,
+                        ask: `Delete the volume \`${volume.volume}\` of \`${volume.instance}\` on \`${volume.node}\` and all its data? This cannot be undone.`,
                       },
                     ),
                 ),

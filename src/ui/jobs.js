@@ -316,15 +316,15 @@ export function detail(id) {
               ? button("Run again", again, { kind: "primary" })
               : button("Cancel job", () => call("POST", `v1/jobs/${job.job_id}/cancel`, {}), {
                   kind: "danger",
-                  ask: `End the job \`${title}\`? Its program is stopped, and it is not tried again.`,
+                  ask: `Cancel the job \`${title}\`? Its program is stopped, and it is not retried.`,
                 }),
             h("button", { onclick: () => edit(job) }, "Edit and run again"),
             isOver(job) &&
-              button("Delete", remove, { kind: "danger", ask: `Delete the job \`${title}\` with its output?` }),
+              button("Delete", remove, { kind: "danger", ask: `Delete the job \`${title}\` and its output?` }),
           ],
         ),
       ),
-      job.waits_for && h("p.panel.note", null, "Waiting: ", ...told(job.waits_for)),
+      job.waits_for && h("p.panel.note", null, "Waiting for ", ...told(job.waits_for)),
       job.error && h("p.panel.note.wrong", null, ...told(job.error)),
       h("pre.panel.command", { tabindex: 0, "aria-label": "Command" }, job.command),
       h(

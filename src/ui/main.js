@@ -121,7 +121,7 @@ function heading(part) {
     h("a.name", { href: "#/" }, "narun"),
     h(
       "nav",
-      { "aria-label": "Parts" },
+      { "aria-label": "Sections" },
       ...names.map((name) =>
         h(
           "a",
@@ -140,7 +140,7 @@ function heading(part) {
     h(
       "details.me",
       null,
-      h("summary", { title: "Who has signed in" }, me.session?.holder ?? ""),
+      h("summary", { title: "Signed-in user" }, me.session?.holder ?? ""),
       h(
         "div.panel",
         null,
@@ -159,9 +159,9 @@ function lost() {
   return h(
     "p.panel.note.wrong",
     { role: "alert", key: "lost" },
-    "The node does not answer; what you see may be old. It is tried again. ",
+    "The node is not responding, so this page may be out of date. Reconnecting. ",
     others.length > 0 && [
-      "Other nodes have this page, too: ",
+      "Other nodes also serve the web UI: ",
       ...others
         .slice(0, 5)
         .map((/** @type {any} */ node) => [h("a", { href: `https://${node.http}/` }, node.name), " "])
@@ -180,7 +180,7 @@ function signInPage() {
     entry.token = "";
   };
   const help =
-    "`narun ui` on a host of the cluster opens this page and signs you in. Or give a token, which `narun token create` makes.";
+    "Run `narun ui` on a cluster host to sign in automatically, or enter a token from `narun token create`.";
   return [
     h(
       "form.panel.sign-in",

@@ -72,7 +72,7 @@ const labels = (node) =>
 
 async function invite() {
   const made = await act(() => call("POST", "v1/tickets", { ttl_seconds: 3600, uses: 1 }));
-  const help = "Run this on the new host within an hour. The ticket is good for one node.";
+  const help = "Run this on the new host within an hour. The ticket is valid for one node.";
   if (made) reveal("Add a node", help, `narun join ${made.ticket}`);
 }
 
@@ -91,7 +91,7 @@ function label(node) {
   dialog(`Labels of ${node.name}`, (close) => [
     form(
       { name: "Store", send: async () => (await act(change)) && close(), close },
-      field("Labels", lines(wish, "text", { rows: 6, autofocus: true }), "One in each line, such as `zone=a`."),
+      field("Labels", lines(wish, "text", { rows: 6, autofocus: true }), "One per line, such as `zone=a`."),
     ),
   ]);
 }
@@ -123,16 +123,16 @@ export function detail(name) {
           null,
           may("operate") &&
             (node.drain
-              ? button("End the drain", post("uncordon"), { done: `\`${name}\` takes instances again` })
+              ? button("Uncordon", post("uncordon"), { done: `\`${name}\` accepts instances again` })
               : button("Drain", post("drain"), {
                   done: `\`${name}\` is being drained`,
-                  ask: `Drain \`${name}\`? What it runs moves to other nodes, and it gets nothing new until you end the drain.`,
+                  ask: `Drain \`${name}\`? Its instances move to other nodes, and it receives no new work until you uncordon it.`,
                 })),
           may("operate") && h("button", { onclick: () => label(node) }, "Labels"),
           may("admin") &&
             button("Remove", remove, {
               kind: "danger",
-              ask: `Remove the node \`${name}\` from the cluster? It stops all that it runs, and can only come back as a new node.`,
+              ask: `Remove the node \`${name}\` from the cluster? It stops all its instances, and can only rejoin as a new node.`,
             }),
         ),
       ),
@@ -152,7 +152,7 @@ export function detail(name) {
       table({
         id: "instances",
         items: here,
-        empty: "It runs nothing.",
+        empty: "No instances.",
         head: ["Instance", "State", ["Started", "wide"], ["Restarts", "num"]],
         row: (one) =>
           h(
@@ -172,7 +172,7 @@ export function detail(name) {
       h(
         "section",
         null,
-        h("h2", null, "Output of all that runs there"),
+        h("h2", null, "Output from this node"),
         own("div", { class: "panel", key: `output ${name}` }, output, { title: `node ${name}`, node: name }),
       ),
     ],

@@ -86,17 +86,17 @@ function shown(problem, all) {
     if (instance)
       return button("Restart", post(`v1/instances/${named(instance)}/restart`, { node: on }), {
         label: `Restart ${instance}`,
-        done: `\`${instance}\` restarts`,
+        done: `\`${instance}\` is restarting`,
       });
     if (service?.mode === "cron")
       return button("Run now", post(`v1/cron/${named(name)}/run`), {
         label: `Run now: ${name}`,
-        done: `\`${name}\` runs`,
+        done: `Requested a run of \`${name}\``,
       });
     if (service)
       return button("Restart", post(`v1/services/${named(name)}/restart`), {
         label: `Restart ${name}`,
-        done: `\`${name}\` restarts`,
+        done: `\`${name}\` is restarting`,
       });
     if (node && !node.drain)
       return button("Drain", post(`v1/nodes/${named(name)}/drain`), {
@@ -130,17 +130,17 @@ function questions() {
     runs.length > 0 &&
     h(
       "ul.panel",
-      { "aria-label": "Questions" },
+      { "aria-label": "Pending approvals" },
       ...runs.map(({ run_id, workflow, question }) =>
         h(
           "li",
           { key: run_id },
-          mark("warn", "a question"),
+          mark("warn", "needs approval"),
           h("span", null, h("b", null, `${workflow}: `), `${question}`),
           h(
             "a.button",
-            { href: `#/workflows/${named(workflow)}/${run_id}`, "aria-label": `Look at ${workflow}` },
-            "Look",
+            { href: `#/workflows/${named(workflow)}/${run_id}`, "aria-label": `Review ${workflow}` },
+            "Review",
           ),
         ),
       ),
@@ -168,8 +168,8 @@ function changes() {
 /** What the whole page says in a sentence. @param {Status} all */
 function sentence(all) {
   const wrong = new Set(all.problems.map((problem) => problem.subject)).size;
-  if (wrong > 0) return wrong === 1 ? "One thing needs a look" : `${wrong} things need a look`;
-  return all.services.length === 0 ? "Nothing runs yet" : "All is well";
+  if (wrong > 0) return wrong === 1 ? "One item needs attention" : `${wrong} items need attention`;
+  return all.services.length === 0 ? "Nothing is deployed yet" : "All is well";
 }
 
 export function page() {
@@ -198,7 +198,7 @@ export function page() {
             count(all.services.length - crons, "service"),
             count(crons, "schedule"),
           ].join(", "),
-          ` · answered by ${all.node}`,
+          ` · served by ${all.node}`,
         ),
         h(
           "div.do",
@@ -245,7 +245,7 @@ export function page() {
                 h("span", null, ...words(event), times > 1 && h("span.soft", null, `, ${times} times`)),
               ),
             ),
-            latest.length === 0 && h("li", null, "Nothing has happened since yesterday."),
+            latest.length === 0 && h("li", null, "No changes in the last day."),
           ),
         ),
       ),

@@ -165,7 +165,7 @@ class Output {
   take(piece) {
     if (piece.kind === "line") this.takeLine(piece);
     else if (piece.kind === "missed")
-      this.remark(`${count(piece.lines, "line")} of ${piece.instance_id} are gone: the log was full`);
+      this.remark(`${count(piece.lines, "line")} of ${piece.instance_id} lost: the log was full`);
     else if (piece.kind === "notice") this.remark(piece.message);
     else this.arrive();
     return piece.kind === "end" && Boolean(this.wanted.run);
@@ -339,7 +339,7 @@ class Output {
       h("input", {
         type: "search",
         "aria-label": `Search the output of ${title}`,
-        placeholder: "Search, as it is written",
+        placeholder: "Search logs",
         oninput: (/** @type {any} */ event) => {
           clearTimeout(this.typing);
           const text = event.target.value;
@@ -366,7 +366,7 @@ class Output {
         },
         "Wrap",
       ),
-      this.isAll && this.rows.length >= LINES_MAX && h("span", null, "Older lines are in the download"),
+      this.isAll && this.rows.length >= LINES_MAX && h("span", null, "Download the log for older lines"),
       !this.isAll &&
         h(
           "button",

@@ -40,19 +40,19 @@ function entries() {
       all.push({
         name: `Run ${service} now`,
         kind: "action",
-        go: post(`v1/cron/${named(service)}/run`, `\`${service}\` runs`),
+        go: post(`v1/cron/${named(service)}/run`, `Requested a run of \`${service}\``),
       });
     else if (stopped)
       all.push({
         name: `Start ${service}`,
         kind: "action",
-        go: post(`v1/services/${named(service)}/start`, `\`${service}\` starts`),
+        go: post(`v1/services/${named(service)}/start`, `\`${service}\` is starting`),
       });
     else
       all.push({
         name: `Restart ${service}`,
         kind: "action",
-        go: post(`v1/services/${named(service)}/restart`, `\`${service}\` restarts`),
+        go: post(`v1/services/${named(service)}/restart`, `\`${service}\` is restarting`),
       });
   }
   for (const { workflow } of workflows().value ?? []) {
@@ -102,7 +102,7 @@ export function palette() {
         "aria-controls": "found",
         "aria-autocomplete": "list",
         "aria-activedescendant": list.length > 0 ? `found-${at}` : null,
-        placeholder: "A name, or what is to be done",
+        placeholder: "Type a name or an action",
         oninput: (/** @type {any} */ event) => {
           [text, at] = [event.target.value.toLowerCase().trim(), 0];
           draw();
@@ -120,7 +120,7 @@ export function palette() {
       }),
       h(
         "ul.found",
-        { id: "found", role: "listbox", "aria-label": "Found" },
+        { id: "found", role: "listbox", "aria-label": "Results" },
         ...list.map((entry, place) =>
           h(
             "li",
@@ -130,7 +130,7 @@ export function palette() {
           ),
         ),
       ),
-      list.length === 0 && h("p.empty", null, "Nothing has that name."),
+      list.length === 0 && h("p.empty", null, "No matches."),
     ];
   });
 }

@@ -156,7 +156,7 @@ function graph(run) {
   };
   return h(
     "section.panel.scroll.graph",
-    { "aria-label": "Order of the steps" },
+    { "aria-label": "Step graph" },
     h(
       "div",
       {
@@ -200,9 +200,9 @@ function show(id, at) {
         fact("State", [step.state, why(step)].filter(Boolean).join(", ")),
         fact("Node", step.node ?? ""),
         fact("Took", took(step.started_at, step.ended_at)),
-        fact("Waits for", step.waits_for ?? ""),
+        fact("Waiting for", step.waits_for ?? ""),
         fact("Phases", phases.join(", ")),
-        ...Object.entries(step.outputs ?? {}).map(([name, value]) => fact(name, value, "Handed on")),
+        ...Object.entries(step.outputs ?? {}).map(([name, value]) => fact(name, value, "Step output")),
         step.plan && fact("Plan", short(step.plan.hash)),
       ),
       step.artifacts_size &&
@@ -219,7 +219,7 @@ function show(id, at) {
             run: step.job_id,
             isOver: step.ended_at !== null,
           })
-        : h("p.soft", null, step.question ?? "It has no output."),
+        : h("p.soft", null, step.question ?? "No output."),
     ];
   });
 }
@@ -243,12 +243,12 @@ function questions(run) {
       call("POST", `v1/workflow-runs/${run.run_id}/${verb}`, { step, plan: plan?.hash ?? null });
   return h(
     "ul.panel",
-    { "aria-label": "Questions" },
+    { "aria-label": "Pending approvals" },
     ...asking.map((step) =>
       h(
         "li",
         { key: title(step) },
-        mark("warn", "a question"),
+        mark("warn", "needs approval"),
         h("span", null, h("b", null, `${title(step)}: `), step.question, plan && ` (plan ${short(plan.hash)})`),
         may("approve") &&
           h(
@@ -293,7 +293,7 @@ export function detail(id) {
               !run.cancelled &&
               button("Cancel run", post("cancel"), {
                 kind: "danger",
-                ask: `End the run \`${name}\`? Its steps are stopped.`,
+                ask: `Cancel the run \`${name}\`? Its steps are stopped.`,
               }),
             run.ended_at && state !== "succeeded" && button("Retry", retry, { kind: "primary" }),
             h("button", { onclick: () => begin(workflow, run.inputs) }, "Run again with changes"),
@@ -304,7 +304,7 @@ export function detail(id) {
       h(
         "dl.facts",
         null,
-        fact("Begun", `${ago(run.begun_at)} by ${person(run.owner)}`, `${exact(run.begun_at)} ${run.owner}`),
+        fact("Started", `${ago(run.begun_at)} by ${person(run.owner)}`, `${exact(run.begun_at)} ${run.owner}`),
         fact("Took", took(run.begun_at, run.ended_at)),
         fact("Revision", String(run.revision)),
         run.retry_of &&
@@ -320,7 +320,7 @@ export function detail(id) {
       table({
         id: "steps",
         items: steps,
-        empty: "Its steps are on their way.",
+        empty: "The steps are being submitted.",
         head: ["Step", "State", ["Node", "wide"], ["Hands on", "wide"], ["Took", "num"], ["", "num"]],
         row: (step) =>
           h(

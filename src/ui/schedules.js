@@ -50,7 +50,7 @@ export function list(all, isBrief = false) {
         { key: cron.service },
         h("th", { scope: "row" }, state(cron), h("a", { href: `#/schedules/${named(cron.service)}` }, cron.service)),
         !isBrief && h("td.wide", null, h("code", null, cron.cron_schedule), h("small", null, cron.timezone)),
-        h("td", null, cron.rows ? runs(cron.rows) : h("span.soft", null, "not known")),
+        h("td", null, cron.rows ? runs(cron.rows) : h("span.soft", null, "unknown")),
         h("td.num.soft", { title: exact(cron.next[0]) }, cron.suspended ? "paused" : ahead(cron.next[0])),
         !isBrief &&
           h(
@@ -71,7 +71,7 @@ export function list(all, isBrief = false) {
               may("operate") &&
                 button("Run now", runNow(cron.service), {
                   label: `Run now: ${cron.service}`,
-                  done: `\`${cron.service}\` runs`,
+                  done: `Requested a run of \`${cron.service}\``,
                 }),
             ),
           ),
@@ -150,9 +150,9 @@ export function detail(name) {
           "div.do",
           null,
           may("operate") && [
-            button("Run now", runNow(name), { kind: "primary", done: `\`${name}\` runs` }),
+            button("Run now", runNow(name), { kind: "primary", done: `Requested a run of \`${name}\`` }),
             revision.suspended
-              ? button("Resume", act("resume"), { done: `\`${name}\` is due again` })
+              ? button("Resume", act("resume"), { done: `\`${name}\` is resumed` })
               : button("Pause", act("pause"), { done: `\`${name}\` is paused` }),
             h("button", { onclick: () => deploy({ service: service.value }) }, "Deploy"),
             button("Delete", remove(name, "schedules"), {
@@ -170,24 +170,24 @@ export function detail(name) {
           h(
             "div",
             null,
-            h("dt", null, "Late by"),
+            h("dt", null, "Start delay"),
             h(
               "dd",
               null,
               span(late[late.length - 1]),
-              spark(late, `Late by, of the last ${late.length} runs; the most is ${span(Math.max(...late))}`),
+              spark(late, `Start delay of the last ${late.length} runs; the maximum is ${span(Math.max(...late))}`),
             ),
           ),
         fact("Next", ahead(next), exact(next)),
         fact("Time zone", zone),
-        fact("Decided by", holder, "The node that holds the lease"),
+        fact("Lease holder", holder, "The node that decides the next slot"),
         fact("Tag", revision.tag),
       ),
       live.value
         ? table({
             id: "slots",
             items: rows,
-            empty: "No due time has passed yet.",
+            empty: "No runs have been due yet.",
             head: ["Due", "Result", ["Node", "wide"], ["Took", "num"], ["Late", "num wide"], ["", "num"]],
             row: (row) =>
               h(
@@ -203,7 +203,7 @@ export function detail(name) {
                 h(
                   "td",
                   { title: row.error ?? "" },
-                  row.trigger === "asked" ? `${row.status}, asked for` : row.status,
+                  row.trigger === "asked" ? `${row.status}, manual` : row.status,
                   row.error && h("small", null, row.error),
                 ),
                 h("td.wide.soft", null, row.node ?? ""),
@@ -222,7 +222,7 @@ export function detail(name) {
                     h(
                       "button",
                       {
-                        "aria-label": `Output of the run of ${clock(row.scheduled_at)}`,
+                        "aria-label": `Output of the run at ${clock(row.scheduled_at)}`,
                         onclick: () => show(name, row),
                       },
                       "Output",

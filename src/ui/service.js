@@ -26,7 +26,7 @@ const change = (name, verb, body) => () => call("POST", `v1/services/${named(nam
 export const remove = (name, part) => async () => {
   await call("DELETE", `v1/services/${named(name)}`);
   location.hash = `#/${part}`;
-  say(`\`${name}\` is deleted`, "good", change(name, "restore"));
+  say(`\`${name}\` was deleted`, "good", change(name, "restore"));
 };
 
 /** @param {Service} service */
@@ -42,17 +42,17 @@ function actions(service) {
   return [
     h("button.primary", { onclick: () => deploy({ service }) }, "Deploy"),
     revision.stopped
-      ? button("Start", change(name, "start"), { done: `\`${name}\` starts` })
-      : button("Restart", change(name, "restart"), { done: `\`${name}\` restarts, one instance after the other` }),
+      ? button("Start", change(name, "start"), { done: `\`${name}\` is starting` })
+      : button("Restart", change(name, "restart"), { done: `\`${name}\` is restarting, one instance at a time` }),
     !revision.stopped &&
       service.instances.length > 1 &&
       button("Restart all at once", restartAll, {
-        done: `\`${name}\` restarts`,
-        ask: `Restart all instances of \`${name}\` at the same time? Nothing answers until they are up again.`,
+        done: `\`${name}\` is restarting`,
+        ask: `Restart all instances of \`${name}\` at the same time? The service is unavailable until they are up again.`,
       }),
     !revision.stopped &&
       button("Stop", change(name, "stop"), {
-        done: `\`${name}\` stops`,
+        done: `\`${name}\` is stopping`,
         ask: `Stop all instances of \`${name}\`? "Start" starts them again.`,
       }),
     h("button", { onclick: () => scale(service) }, "Scale"),
@@ -72,7 +72,7 @@ function scale(service) {
   const send = async (/** @type {() => void} */ close) => {
     const replicas = Number(wish.replicas);
     const body = { replicas, ...(wish.node && { node: wish.node }) };
-    const done = `\`${service.service}\` is to have ${count(replicas, "instance")}`;
+    const done = `\`${service.service}\` is scaling to ${count(replicas, "instance")}`;
     if (await act(change(service.service, "scale", body), done)) close();
   };
   dialog(`Scale ${service.service}`, (close) => [
@@ -132,7 +132,7 @@ function instances(service, used) {
         h("small", { title: why }, why),
       ),
       h("td", null, h("a", { href: `#/nodes/${named(one.node)}` }, one.node)),
-      h("td.wide", null, state, one.retry_at && h("small", null, `again ${ahead(one.retry_at)}`)),
+      h("td.wide", null, state, one.retry_at && h("small", null, `retry ${ahead(one.retry_at)}`)),
       h(
         "td.wide.soft",
         { title: exact(one.started_at) },
@@ -153,7 +153,7 @@ function instances(service, used) {
             one.state !== "unreachable" &&
               button("Restart", () => call("POST", `v1/instances/${named(one.instance)}/restart`, { node: one.node }), {
                 label: `Restart ${one.instance}`,
-                done: `\`${one.instance}\` restarts`,
+                done: `\`${one.instance}\` is restarting`,
               }),
           ),
       ),
@@ -229,9 +229,9 @@ function revisions(name) {
                     "Compare",
                   ),
                   may("operate") &&
-                    button("Go back", back(one.revision), {
-                      label: `Go back to revision ${one.revision}`,
-                      done: `\`${name}\` goes back to revision ${one.revision}`,
+                    button("Roll back", back(one.revision), {
+                      label: `Roll back to revision ${one.revision}`,
+                      done: `\`${name}\` is rolling back to revision ${one.revision}`,
                     }),
                 ),
             ),
@@ -275,7 +275,7 @@ export function detail(name) {
         h("section.top", null, h("h1", null, name)),
         waiting(live),
         isGone &&
-          h("p", null, "If it was deleted within the last day: ", button("Bring it back", change(name, "restore"))),
+          h("p", null, "If it was deleted within the last day: ", button("Restore", change(name, "restore"))),
       ],
     };
   }
@@ -317,7 +317,7 @@ export function detail(name) {
       h(
         "dl.facts",
         null,
-        used && used.used !== null && chart("Processor", "cpu", percent(used.used)),
+        used && used.used !== null && chart("CPU", "cpu", percent(used.used)),
         used && chart("Memory", "memory", size(used.memory)),
         fact(
           "Binaries",

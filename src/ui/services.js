@@ -58,7 +58,7 @@ export function list(all) {
   return table({
     id: "services",
     items: all,
-    empty: filter.text ? "No service has that name." : "No services yet. Drop a program on this page to deploy it.",
+    empty: filter.text ? "No matching services." : "No services yet. Drop a program on this page to deploy it.",
     head: ["Service", "Where", ["Revision", "wide"], ["Processor", "num wide"], ["Memory", "num wide"], ["", "num"]],
     row: (service) => {
       const [kind, word] = health(service);
@@ -85,7 +85,7 @@ export function list(all) {
           used?.chart.length > 1
             ? spark(
                 used.chart.map((/** @type {Sample} */ one) => one.cpu),
-                `Processor: ${percent(used.used ?? 0)}`,
+                `CPU: ${percent(used.used ?? 0)}`,
               )
             : used?.used != null && percent(used.used),
         ),

@@ -120,7 +120,7 @@ class Terminal {
     this.probe = make("span", "probe");
     this.probe.textContent = "M".repeat(100);
     this.input = /** @type {HTMLTextAreaElement} */ (make("textarea", "keys"));
-    this.input.setAttribute("aria-label", `Type into ${wanted.title}. Control and ] three times leaves it.`);
+    this.input.setAttribute("aria-label", `Type into ${wanted.title}. Press Control and ] three times to leave.`);
     for (const name of ["autocapitalize", "autocomplete", "autocorrect"]) this.input.setAttribute(name, "off");
     this.input.spellcheck = false;
     const now = make("div", "now");
@@ -237,7 +237,7 @@ class Terminal {
       if (this.isOver) return;
       if (exec) {
         this.isOver = true;
-        this.tell(this.state || "The connection was lost, and the command ended with it");
+        this.tell(this.state || "The connection was lost, which stopped the command");
         return;
       }
       this.tell("Connection lost, trying again");
@@ -253,10 +253,10 @@ class Terminal {
     } else if (event.kind === "end") {
       const how = event.signal ? `signal ${event.signal}` : `code ${event.exit_code}`;
       if (this.wanted.exec) this.isOver = true;
-      this.tell(`Ended with ${how}`);
+      this.tell(`Exited with ${how}`);
     } else if (event.kind === "job") {
       this.isOver = true;
-      this.tell(`The job ${event.job.state === "running" ? "goes on" : `is over: ${event.job.state}`}`);
+      this.tell(`The job ${event.job.state === "running" ? "is still running" : `has finished: ${event.job.state}`}`);
     } else if (event.kind === "notice" || event.kind === "refused") {
       if (event.kind === "refused") this.isOver = true;
       this.tell([event.message, event.hint].filter(Boolean).join(": "));
@@ -316,7 +316,7 @@ class Terminal {
       this.rows.replaceChildren();
       this.open();
     };
-    const hint = canType ? "Ctrl ] three times leaves the terminal, Ctrl Shift V pastes" : "Read only";
+    const hint = canType ? "Press Ctrl+] three times to leave the terminal, Ctrl+Shift+V to paste" : "Read only";
     render(this.bar, [
       h("span", { role: "status" }, state || hint),
       exec && this.isOver && h("button", { onclick: again }, "Run again"),

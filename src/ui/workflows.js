@@ -187,7 +187,7 @@ export function detail(name, id) {
   const remove = async () => {
     await call("DELETE", path(name));
     location.hash = "#/workflows";
-    say(`\`${name}\` is deleted`, "good", () => call("POST", "v1/workflows", { spec: one.spec }));
+    say(`\`${name}\` was deleted`, "good", () => call("POST", "v1/workflows", { spec: one.spec }));
   };
   const pause = (/** @type {string} */ verb) => () => call("POST", `${path(name)}/${verb}`, {});
   return {
@@ -210,11 +210,11 @@ export function detail(name, id) {
             h("button.primary", { onclick: () => begin(name) }, "Run"),
             h("button", { onclick: () => edit({ text: one.spec ?? "", before: one }) }, "Edit"),
             one.paused
-              ? button("Resume", pause("resume"), { done: `\`${name}\` is not paused` })
-              : button("Pause", pause("pause"), { done: `Only people begin runs of \`${name}\`` }),
+              ? button("Resume", pause("resume"), { done: `\`${name}\` is resumed` })
+              : button("Pause", pause("pause"), { done: `The triggers of \`${name}\` are paused` }),
             button("Delete", remove, {
               kind: "danger",
-              ask: `Delete the workflow \`${name}\`? Runs that have begun go on.`,
+              ask: `Delete the workflow \`${name}\`? Active runs continue.`,
             }),
           ],
         ),
@@ -230,7 +230,7 @@ export function detail(name, id) {
               "tr",
               { key: input.name },
               h("th", { scope: "row" }, input.name, h("small", null, input.options.join(", ") || input.type)),
-              h("td", null, input.default ?? h("span.soft", null, "has to be given")),
+              h("td", null, input.default ?? h("span.soft", null, "required")),
               h("td.wide.soft", null, input.description),
             ),
         }),
@@ -252,10 +252,10 @@ function edit({ text, before }) {
     const seen = before && before.workflow === name ? before.revision : 0;
     // Whoever edits a file has seen the one that it replaces.
     if (changed && known && revision !== seen + 1) {
-      const question = `\`${name}\` has a file of ${person(known.deployed_by)}, revision ${known.revision}. Replace it?`;
+      const question = `\`${name}\` was deployed by ${person(known.deployed_by)} as revision ${known.revision}. Replace it?`;
       if (!(await confirmed("Replace", question))) return;
     }
-    if (!(await act(() => ask(false), changed ? `\`${name}\` is deployed` : `\`${name}\` was the same already`)))
+    if (!(await act(() => ask(false), changed ? `\`${name}\` was deployed` : `\`${name}\` is unchanged`)))
       return;
     close();
     location.hash = `#/workflows/${named(name)}`;
@@ -266,7 +266,7 @@ function edit({ text, before }) {
         name: "Deploy",
         send: () => send(close),
         close,
-        more: h("button", { type: "button", onclick: () => act(() => ask(true), "The file is good") }, "Check"),
+        more: h("button", { type: "button", onclick: () => act(() => ask(true), "The file is valid") }, "Check"),
       },
       field("File", lines(wish, "text", { rows: 22, required: true, autofocus: true })),
     ),
@@ -324,7 +324,7 @@ export async function begin(name, before = {}) {
     form(
       { name: "Run", send: () => send(close), close },
       ...workflow.inputs.map((input, at) => entry(wish, input, at === 0)),
-      workflow.inputs.length === 0 && h("p", null, `Its steps: ${workflow.steps.join(", ")}`),
+      workflow.inputs.length === 0 && h("p", null, `Steps: ${workflow.steps.join(", ")}`),
     ),
   ]);
 }
