@@ -1,4 +1,4 @@
-//! File operations that all parts of the store share. Shell; all of it blocks.
+//! File operations that all parts of the store share. Shell. All operations block.
 
 use std::fs::{self, File};
 use std::io::{self, Read};
@@ -8,10 +8,10 @@ use super::store::{BlobError, file};
 use super::write_back::STEP_LEN;
 use crate::ids::BlobHash;
 
-/// Copies a file into a new one, at the pace of the disk but for the last `unsynced` bytes. File systems that can share
-/// blocks do that (copy_file_range(2)).
+/// Copies a file to a new file, syncing as it goes except for the last `unsynced` bytes. File systems that can share
+/// blocks do so (copy_file_range(2)).
 pub(super) fn copy(mut from: &File, to: &Path, unsynced: u64) -> io::Result<File> {
-    /// The disk is idle while these are copied, so single steps would be slow.
+    /// The disk is idle during each copy, so syncing after every step would be slow.
     const SYNC_EVERY: u64 = 4 * STEP_LEN;
     let mut copy = File::create_new(to)?;
     for _ in 0..from.metadata()?.len().saturating_sub(unsynced) / SYNC_EVERY {
@@ -22,23 +22,23 @@ pub(super) fn copy(mut from: &File, to: &Path, unsynced: u64) -> io::Result<File
     Ok(copy)
 }
 
-/// The hash of a file as it is on the disk.
+/// Hashes the contents of a file.
 pub(super) fn hash_of(path: &Path) -> io::Result<BlobHash> {
     Ok(BlobHash(*blake3::Hasher::new().update_reader(File::open(path)?)?.finalize().as_bytes()))
 }
 
-/// Syncs a file, and gives it its final name durably.
+/// Syncs a file and durably renames it.
 pub(super) fn install(open: &File, from: &Path, to: &Path) -> Result<(), BlobError> {
     open.sync_all().map_err(|cause| file("sync", from, cause))?;
-    fs::rename(from, to).map_err(|cause| file("make", to, cause))?;
-    sync_folder(to.parent().expect("it is in the data directory"))
+    fs::rename(from, to).map_err(|cause| file("create", to, cause))?;
+    sync_folder(to.parent().expect("the path is inside the data directory"))
 }
 
 pub(super) fn sync_folder(folder: &Path) -> Result<(), BlobError> {
     File::open(folder).and_then(|open| open.sync_all()).map_err(|cause| file("sync", folder, cause))
 }
 
-/// Removes a file if it is there.
+/// Removes a file if it exists.
 pub(super) fn remove(path: &Path) -> Result<(), BlobError> {
     match fs::remove_file(path) {
         Err(cause) if cause.kind() != io::ErrorKind::NotFound => Err(file("remove", path, cause)),
@@ -46,7 +46,7 @@ pub(super) fn remove(path: &Path) -> Result<(), BlobError> {
     }
 }
 
-/// The files of a folder, the last written first. What cannot be read is left out.
+/// Lists the files in a directory, most recently modified first. Skips unreadable entries.
 pub(super) fn newest_first(folder: &Path) -> Vec<(PathBuf, fs::Metadata)> {
     let entries = fs::read_dir(folder).into_iter().flatten().flatten();
     let mut files: Vec<_> = entries.filter_map(|entry| Some((entry.path(), entry.metadata().ok()?))).collect();
@@ -54,7 +54,7 @@ pub(super) fn newest_first(folder: &Path) -> Vec<(PathBuf, fs::Metadata)> {
     files
 }
 
-/// Runs blocking work in a thread. It begins at once, and goes on if the caller is cancelled.
+/// Runs blocking work in a thread. The work starts immediately and continues if the caller is cancelled.
 pub(super) fn blocking<T: Send + 'static, F: FnOnce() -> T + Send + 'static>(work: F) -> impl Future<Output = T> {
     let working = tokio::task::spawn_blocking(work);
     async {

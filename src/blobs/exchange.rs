@@ -1,4 +1,4 @@
-//! All transfers of blobs between this node and members: what its fetches and its providers share. Shell.
+//! State shared by all blob transfers between this node and other members, in both directions. Shell.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -21,20 +21,20 @@ use crate::gossip::transport::{Protocol, Transport};
 use crate::ids::{BlobHash, NodeKey};
 use crate::node::engine::input::{BlobEvent, Input};
 
-/// How many blobs are fetched at once: more would only share the same link. Small ones have as many places of their
-/// own, so that a script never waits for a large binary.
+/// Maximum number of concurrent fetches; more would only share the same link. Small blobs have a separate limit of the
+/// same size, so a script never waits behind a large binary.
 const FETCHES_MAX: usize = 4;
 
-/// How many streams are served at once: all fetches of the largest cluster. Most of them are idle.
+/// Maximum number of streams served concurrently: enough for all fetches of the largest cluster. Most are idle.
 const STREAMS_MAX: usize = 2_048;
 
-/// How many of them may be of nodes before 0.12. Each takes a thread.
+/// Maximum number of streams served to 0.4.0 nodes. Each needs a thread.
 const STREAMING_MAX: usize = 64;
 
-/// How often the store is checked for files that somebody has removed, and for abandoned parts: a system call for each.
+/// Interval between checks for externally removed files and abandoned parts. A check costs one system call per file.
 const TIDY_EVERY: Duration = Duration::from_secs(30);
 
-/// The transfers of one node.
+/// The blob transfers of one node.
 #[derive(Debug)]
 pub struct Exchange {
     pub(super) transport: Transport,
@@ -49,31 +49,29 @@ pub struct Exchange {
     large_fetches: Semaphore,
 }
 
-/// A fetch that waits or runs.
+/// A queued or running fetch.
 #[derive(Debug)]
 struct UnderWay {
     order: watch::Sender<Order>,
-    /// Once it is open, members may fetch from it.
+    /// Members may fetch from the part once it is open.
     part: Option<Arc<Part>>,
-    /// The percentage that has come from nodes before 0.12, which fill no part.
+    /// Percentage received from 0.4.0 nodes. Those transfers do not fill a part.
     streamed: u32,
     result: watch::Receiver<Option<Result<(), Arc<FetchError>>>>,
 }
 
-/// Bytes of blobs that were exchanged with members since the node started.
+/// Blob bytes exchanged with members since the node started.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, minicbor::Encode, minicbor::Decode)]
 #[cbor(map)]
 pub struct Traffic {
-    /// To members.
     #[n(0)]
     pub sent: u64,
-    /// From members.
     #[n(1)]
     pub received: u64,
 }
 
 impl Exchange {
-    /// Over an open store; reports to `inputs`.
+    /// Creates the exchange for an open store. Events are sent to `inputs`.
     pub fn new(transport: Transport, store: BlobStore, limits: Limits, inputs: mpsc::Sender<Input>) -> Arc<Self> {
         Arc::new(Self {
             transport,
@@ -89,24 +87,23 @@ impl Exchange {
         })
     }
 
-    /// The store that it fills.
     pub fn store(&self) -> &BlobStore {
         &self.store
     }
 
-    /// What it has moved so far.
+    /// Returns the number of bytes transferred so far.
     pub fn traffic(&self) -> Traffic {
         Traffic { sent: self.throttle.sent(), received: self.received.load(Ordering::Relaxed) }
     }
 
-    /// The blobs that it fetches, each with the percentage that is here.
+    /// Returns the blobs being fetched, each with the percentage received.
     pub fn fetching(&self) -> BTreeMap<BlobHash, u32> {
         let percent = |fetch: &UnderWay| fetch.part.as_deref().map_or(0, Part::percent).max(fetch.streamed);
         locked(&self.under_way).iter().map(|(hash, fetch)| (*hash, percent(fetch))).collect()
     }
 
-    /// Fetches a blob, or adds holders and urgency to its fetch. The engine is told the result, whether or not the
-    /// caller waits for it.
+    /// Fetches a blob, or adds holders and raises the urgency of a fetch in progress. The engine receives the result
+    /// whether or not the caller waits for it.
     pub fn fetch(
         self: &Arc<Self>,
         hash: BlobHash,
@@ -139,20 +136,20 @@ impl Exchange {
         }
     }
 
-    /// Ends a fetch, unless somebody asks for it again first.
+    /// Cancels a fetch, unless the blob is requested again before the fetch stops.
     pub fn cancel(&self, hash: &BlobHash) {
         if let Some(fetch) = locked(&self.under_way).get(hash) {
             fetch.order.send_modify(|order| order.is_cancelled = true);
         }
     }
 
-    /// Serves members from now on, until the transport stops.
+    /// Serves members until the transport stops.
     pub fn serve(self: Arc<Self>) -> impl Future<Output = ()> {
         let [mut pieces, mut blobs] = [Protocol::Pieces, Protocol::Blobs].map(|one| self.transport.accept(one));
         let (mut providing, mut streaming) = (JoinSet::new(), JoinSet::new());
         async move {
             loop {
-                // A stream too many ends unanswered. The member turns to another node, or comes again.
+                // Streams over the limit are closed without a response. The member tries another node or retries.
                 tokio::select! {
                     Some(ended) = providing.join_next() => note_end(ended),
                     Some(ended) = streaming.join_next() => note_end(ended),
@@ -168,7 +165,7 @@ impl Exchange {
         }
     }
 
-    /// Makes the manifests that are missing, as after an upgrade. Then looks after the store, for ever.
+    /// Builds missing manifests, as needed after an upgrade, then runs periodic store maintenance forever.
     pub async fn tidy(self: Arc<Self>) {
         for (hash, size) in self.store.oldest_first().await {
             let make =
@@ -183,7 +180,7 @@ impl Exchange {
         }
     }
 
-    /// Hashes the blobs that may be damaged, and tells the engine of those that are.
+    /// Hashes the blobs that may be damaged and reports the damaged ones to the engine.
     pub(super) async fn check_suspects(&self) {
         let suspects = std::mem::take(&mut *self.store.suspects());
         for hash in suspects {
@@ -191,10 +188,10 @@ impl Exchange {
         }
     }
 
-    /// Tells the engine of blobs and executables whose files are gone.
+    /// Reports blobs and executables whose files are missing to the engine.
     pub async fn report_missing(&self) {
         for hash in self.store.in_thread(BlobStore::take_missing_executables).await {
-            self.report(BlobEvent::ExecutableFailed(hash, "its executable was removed, and is made again".to_owned()))
+            self.report(BlobEvent::ExecutableFailed(hash, "its executable was removed and is being recreated".to_owned()))
                 .await;
         }
         for hash in self.store.in_thread(BlobStore::take_missing).await {
@@ -202,7 +199,7 @@ impl Exchange {
         }
     }
 
-    /// Runs blocking work on a blob, and tells the engine if that has shown the blob to be damaged.
+    /// Runs blocking work on a blob, and notifies the engine if the work finds the blob damaged.
     pub(super) async fn examine<T: Send + 'static>(
         &self,
         hash: BlobHash,
@@ -216,12 +213,12 @@ impl Exchange {
         done
     }
 
-    /// Whether a blob is whole here, and its bytes on the disk are still right.
+    /// Returns whether the blob is stored completely and still matches its hash.
     pub async fn is_sound(&self, hash: BlobHash) -> bool {
         self.examine(hash, move |store| store.verify(&hash).is_ok()).await
     }
 
-    /// Tells the engine, unless the node is stopping.
+    /// Sends an event to the engine, unless the node is stopping.
     pub async fn report(&self, event: BlobEvent) {
         let _ = self.inputs.send(Input::Blob(event)).await;
     }
@@ -230,25 +227,25 @@ impl Exchange {
         self.received.fetch_add(bytes.len() as u64, Ordering::Relaxed);
     }
 
-    /// Notes how much of a blob has come from nodes before 0.12.
+    /// Records how much of a blob has been received from 0.4.0 nodes.
     pub(super) fn note_streamed(&self, hash: &BlobHash, len: u64, size: u64) {
         if let Some(fetch) = locked(&self.under_way).get_mut(hash) {
             fetch.streamed = u32::try_from(100 * len / size.max(1)).unwrap_or(100);
         }
     }
 
-    /// Lets members fetch from a part while its fetch lasts.
+    /// Lets members fetch from a part while its fetch is running.
     pub(super) fn share(&self, part: &Arc<Part>) {
         if let Some(fetch) = locked(&self.under_way).get_mut(&part.manifest().hash()) {
             fetch.part = Some(part.clone());
         }
     }
 
-    /// The part that a peer may fetch from. This node fetches from the peer in turn.
+    /// Returns the part that a peer may fetch from, and adds the peer as a source for this node.
     pub(super) fn trade_with(&self, peer: NodeKey, hash: &BlobHash) -> Option<Arc<Part>> {
         let under_way = locked(&self.under_way);
         let fetch = under_way.get(hash)?;
-        // Also if it is known: it may be back from a restart.
+        // Notify the fetch even of a known peer, which may have restarted.
         fetch.order.send_modify(|order| order.peers.extend([peer]));
         fetch.part.clone()
     }
@@ -264,7 +261,7 @@ impl Exchange {
             let _place = places.acquire().await;
             fetch(&self, hash, size, orders).await
         };
-        // Before the report: whoever hears of a failure may ask again at once.
+        // Remove before reporting: the receiver of a failure may retry immediately.
         locked(&self.under_way).remove(&hash);
         self.report(match &fetched {
             Ok(()) => BlobEvent::Stored(hash, size),
@@ -277,6 +274,6 @@ impl Exchange {
 
 fn note_end(ended: Result<std::io::Result<()>, tokio::task::JoinError>) {
     if let Ok(Err(error)) = ended {
-        tracing::debug!(%error, "sending a blob ended early");
+        tracing::debug!(%error, "blob upload was interrupted");
     }
 }

@@ -1,7 +1,7 @@
-//! Verified programs: `bin/<hash>`, mode 0555. Shell.
+//! Verified executables: `bin/<hash>`, mode 0555. Shell.
 //!
-//! A program is made beside its place, hashed, and renamed. It may run before it is synced, since its blob is durable: at
-//! each start of the node all of them are hashed again, and those that a power cut has damaged are made anew.
+//! An executable is written to a temporary file, hashed and renamed. It may run before it is synced because its blob is
+//! durable: the node rehashes all executables at startup and recreates those damaged by a power failure.
 
 use std::fs::{self, File, Permissions};
 use std::io;
@@ -14,22 +14,22 @@ use super::disk::{self, blocking, remove};
 use super::store::{BlobError, BlobStore, file};
 use super::write_back::{TRICKLED_LEN_MAX, Trickle};
 
-/// Everybody may run it, nobody may write it.
+/// Executable by all, writable by none.
 const MODE: u32 = 0o555;
 
-/// What was found at a start.
+/// The result of verifying the executables at startup.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Verified {
-    /// Ready to run; those that were made again among them.
+    /// Ready to run, including those that were recreated.
     pub sound: Vec<BlobHash>,
-    /// Damaged, and made again from their blobs.
+    /// Damaged, and recreated from their blobs.
     pub remade: Vec<BlobHash>,
-    /// Damaged and removed: their blobs are not whole here.
+    /// Damaged and removed, because this node has no complete copy of their blobs.
     pub removed: Vec<BlobHash>,
 }
 
 impl BlobStore {
-    /// Makes `bin/<hash>`, or checks the one that is there. A blob that turns out to be damaged is removed.
+    /// Creates `bin/<hash>`, or verifies it if it exists. Removes the blob if it turns out to be damaged.
     pub async fn make_executable(&self, hash: &BlobHash) -> Result<PathBuf, BlobError> {
         let target = self.layout().executable(hash);
         if check(&target, hash).await? == Found::Sound {
@@ -41,7 +41,7 @@ impl BlobStore {
         self.export_executable(hash).await
     }
 
-    /// The same, whatever room there is.
+    /// Creates `bin/<hash>` without checking for free space.
     pub(super) async fn export_executable(&self, hash: &BlobHash) -> Result<PathBuf, BlobError> {
         let hash = *hash;
         self.in_thread(move |store| {
@@ -53,30 +53,30 @@ impl BlobStore {
             }
             let trickle = Trickle::reserve();
             let made = store.copy_out(&hash, &unfinished.0, if trickle.is_some() { TRICKLED_LEN_MAX } else { 0 })?;
-            made.set_permissions(Permissions::from_mode(MODE)).map_err(|cause| file("make", &target, cause))?;
-            fs::rename(&unfinished.0, &target).map_err(|cause| file("make", &target, cause))?;
-            // The kernel writes what this does not.
+            made.set_permissions(Permissions::from_mode(MODE)).map_err(|cause| file("create", &target, cause))?;
+            fs::rename(&unfinished.0, &target).map_err(|cause| file("create", &target, cause))?;
+            // The kernel writes back whatever the trickle does not.
             let _ = trickle.map(|trickle| trickle.start(&target));
             store.executables().insert(hash);
-            tracing::info!(blob = %hash.short(), "executable made");
+            tracing::info!(blob = %hash.short(), "executable created");
             Ok(target)
         })
         .await
     }
 
-    /// Removes `bin/<hash>`. The blob stays.
+    /// Removes `bin/<hash>` but keeps the blob.
     pub async fn remove_executable(&self, hash: BlobHash) -> Result<(), BlobError> {
         self.executables().remove(&hash);
         self.in_thread(move |store| remove(&store.layout().executable(&hash))).await
     }
 
-    /// The executables that somebody has removed since this was asked last. It blocks.
+    /// Returns the executables that were removed externally since the last call. Blocks.
     pub(super) fn take_missing_executables(&self) -> Vec<BlobHash> {
         let known = self.executables().clone().into_iter();
         known.filter(|hash| !self.layout().executable(hash).exists() && self.executables().remove(hash)).collect()
     }
 
-    /// Writes a blob that is whole here into a file that is not there yet, and checks it.
+    /// Writes a complete local blob to a new file and verifies the copy.
     pub async fn export(&self, hash: &BlobHash, to: &Path) -> Result<(), BlobError> {
         let (hash, to) = (*hash, to.to_owned());
         self.in_thread(move |store| store.copy_out(&hash, &to, 0).map(drop)).await
@@ -87,14 +87,15 @@ impl BlobStore {
         let copy = disk::copy(&blob, to, unsynced).map_err(|cause| file("write", to, cause))?;
         let found = disk::hash_of(to).map_err(|cause| file("read", to, cause))?;
         if found != *hash {
-            // A sound blob stays: then the place of the copy is the cause.
+            // If the blob is intact it is kept, and the destination is at fault.
             self.verify(hash)?;
             return Err(BlobError::Copy { hash: *hash, found: found.to_string() });
         }
         Ok(copy)
     }
 
-    /// Takes in the files of a folder, if there is one, and removes each that is safe. What cannot be taken in stays for the next start.
+    /// Imports the files in a directory, if it exists, and removes each one once it is stored durably. Files that
+    /// cannot be imported are left for the next startup.
     pub async fn take_in(&self, folder: &Path) {
         let Ok(files) = fs::read_dir(folder) else { return };
         for path in files.filter_map(|entry| entry.ok()).map(|entry| entry.path()) {
@@ -104,14 +105,14 @@ impl BlobStore {
             };
             match taken.await {
                 Ok(_) => drop(fs::remove_file(&path)),
-                Err(error) => tracing::warn!(%error, "a restored binary cannot be taken in: {}", path.display()),
+                Err(error) => tracing::warn!(%error, "cannot import restored binary {}", path.display()),
             }
         }
-        // Fails while something is left in it.
+        // Fails if the directory is not empty.
         let _ = fs::remove_dir(folder);
     }
 
-    /// Hashes every executable again; damaged ones are removed, and made again where their blobs are whole.
+    /// Rehashes every executable. Removes damaged ones, and recreates them if their blobs are complete.
     pub async fn verify_executables(&self) -> Result<Verified, BlobError> {
         let folder = self.layout().executables();
         let mut verified = Verified::default();
@@ -120,14 +121,14 @@ impl BlobStore {
             let path = entry.map_err(|cause| file("list", &folder, cause))?.path();
             let name = path.file_name().and_then(|name| name.to_str());
             let Some(hash) = name.and_then(|name| name.parse::<BlobHash>().ok()) else {
-                tracing::warn!(path = %path.display(), "not made by narun: left alone");
+                tracing::warn!(path = %path.display(), "ignoring a file that narun did not create");
                 continue;
             };
             match check(&path, &hash).await? {
                 Found::Sound => verified.sound.push(hash),
                 Found::Nothing => {}
                 Found::Damaged(found) => {
-                    tracing::error!(blob = %hash, found, "damaged executable: removing it");
+                    tracing::error!(blob = %hash, found, "removing damaged executable");
                     remove(&path)?;
                     match self.make_executable(&hash).await {
                         Ok(_) => {
@@ -135,7 +136,7 @@ impl BlobStore {
                             verified.remade.push(hash);
                         }
                         Err(error) => {
-                            tracing::error!(blob = %hash, %error, "cannot make it again");
+                            tracing::error!(blob = %hash, %error, "cannot recreate the executable");
                             verified.removed.push(hash);
                         }
                     }
@@ -147,7 +148,7 @@ impl BlobStore {
     }
 }
 
-/// What stands under a name.
+/// The state of the file at an executable's path.
 #[derive(PartialEq, Eq)]
 enum Found {
     Nothing,
@@ -155,12 +156,12 @@ enum Found {
     Damaged(String),
 }
 
-/// A finished executable must have its mode as well.
+/// Checks the hash and the mode of an executable.
 async fn check(path: &Path, hash: &BlobHash) -> Result<Found, BlobError> {
     match fs::symlink_metadata(path) {
         Err(cause) if cause.kind() == io::ErrorKind::NotFound => Ok(Found::Nothing),
         Err(cause) => Err(file("examine", path, cause)),
-        Ok(metadata) if !metadata.is_file() => Ok(Found::Damaged("something that is no file".to_owned())),
+        Ok(metadata) if !metadata.is_file() => Ok(Found::Damaged("not a regular file".to_owned())),
         Ok(metadata) if metadata.permissions().mode() & 0o7777 != MODE => {
             let mode = metadata.permissions().mode() & 0o7777;
             Ok(Found::Damaged(format!("a file of mode {mode:04o}")))
@@ -173,12 +174,12 @@ async fn check(path: &Path, hash: &BlobHash) -> Result<Found, BlobError> {
     }
 }
 
-/// A file that is removed again unless it was renamed.
+/// A file that is removed on drop unless it was renamed.
 struct Unfinished(PathBuf);
 
 impl Drop for Unfinished {
     fn drop(&mut self) {
-        // Renamed, or never made: nothing to do. Otherwise the next try replaces it.
+        // Fails if the file was renamed or never created. After any other failure, the next attempt replaces the file.
         let _ = fs::remove_file(&self.0);
     }
 }

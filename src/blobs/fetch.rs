@@ -1,7 +1,7 @@
 //! Fetches one blob from members. Shell.
 //!
-//! It gets the manifest from a holder, opens the part, and then does what a [`Download`] says until no piece is missing.
-//! What was verified stays, so that the next fetch, also after a restart, asks only for the rest.
+//! A fetch gets the manifest from a holder, opens the part, and follows the actions of a [`Download`] until no piece is
+//! missing. Verified pieces are kept, so the next fetch requests only the rest, even after a restart.
 
 mod source;
 
@@ -24,49 +24,48 @@ use super::streaming;
 use super::swarm::{Action, Download, Event, Fault, Outcome, Request, TICK};
 use crate::ids::{BlobHash, NodeKey};
 
-/// How long one holder is waited for before the next is asked for the manifest, too.
+/// How long to wait for a holder before also requesting the manifest from the next one.
 const NEXT_HOLDER_AFTER: Duration = Duration::from_secs(1);
 
-/// How many events of sources may wait. A full queue stops the reading of their streams.
+/// Capacity of the queue of source events. Streams are not read while the queue is full.
 const EVENTS_MAX: usize = 256;
 
-/// Why a blob could not be fetched. What was verified is kept.
+/// Why a blob could not be fetched. Verified pieces are kept.
 #[derive(Debug, thiserror::Error)]
 pub enum FetchError {
-    /// Nobody gave it, or all of it.
-    #[error("no member gave blob {}: {}", hash.short(), listed(faults))]
+    /// No member provided the complete blob.
+    #[error("no member provided blob {}: {}", hash.short(), listed(faults))]
     NoSource {
-        /// The blob.
         hash: BlobHash,
-        /// Who was asked, with the reason.
+        /// The nodes that were tried, each with its failure.
         faults: Vec<(NodeKey, Fault)>,
     },
-    /// This node cannot hold it.
+    /// This node cannot store the blob.
     #[error(transparent)]
     Here(#[from] BlobError),
-    /// Nothing needs it any more, or the node is stopping.
+    /// The blob is not needed any more, or the node is stopping.
     #[error("the fetch was cancelled")]
     Stopped,
 }
 
 fn listed(faults: &[(NodeKey, Fault)]) -> String {
     if faults.is_empty() {
-        return "none is known to have it".to_owned();
+        return "no node is known to have it".to_owned();
     }
     faults.iter().map(|(node, fault)| format!("node {} {fault}", node.short())).collect::<Vec<_>>().join("; ")
 }
 
-/// What is known about a fetch from outside of it.
+/// The inputs of a fetch that can change while it runs.
 #[derive(Clone, Debug)]
 pub(super) struct Order {
     pub(super) holders: BTreeSet<NodeKey>,
-    /// Nodes that fetch the blob from this one.
+    /// Nodes that are fetching the blob from this node.
     pub(super) peers: BTreeSet<NodeKey>,
     pub(super) urgency: Urgency,
     pub(super) is_cancelled: bool,
 }
 
-/// When it succeeds, the blob is whole, verified and durable.
+/// On success, the blob is complete, verified and durable.
 pub(super) async fn fetch(
     exchange: &Arc<Exchange>,
     hash: BlobHash,
@@ -96,7 +95,7 @@ struct Fetch<'a> {
     hash: BlobHash,
     size: u64,
     orders: watch::Receiver<Order>,
-    /// Holders that failed to give the manifest.
+    /// Holders that failed to provide the manifest.
     faults: Vec<(NodeKey, Fault)>,
     seed: u64,
 }
@@ -117,7 +116,7 @@ impl Fetch<'_> {
         Ok(())
     }
 
-    /// Asks one holder after the other, without giving up on slow ones.
+    /// Requests the manifest from one holder after another, without cancelling slow requests.
     async fn manifest(&mut self) -> Result<Manifest, FetchError> {
         let (exchange, hash, size) = (self.exchange, self.hash, self.size);
         let (mut asked, mut answers) = (BTreeSet::new(), FuturesUnordered::new());
@@ -146,7 +145,7 @@ impl Fetch<'_> {
         for (node, fault) in self.faults.drain(..) {
             download.apply(Duration::ZERO, node, Event::Failed(fault));
         }
-        // An upload may bring it meanwhile.
+        // An upload may store the blob in the meantime.
         while !self.exchange.store.has(&self.hash) {
             let now = began.elapsed();
             for (node, action) in download.settle(now) {

@@ -1,4 +1,4 @@
-//! Messages about pieces on a stream of bytes: a length of four bytes, big-endian, then CBOR. Shell.
+//! Framing of piece messages on a byte stream: a four-byte big-endian length, then CBOR. Shell.
 
 use std::io;
 
@@ -6,16 +6,16 @@ use tokio::io::{AsyncRead, AsyncReadExt};
 
 use super::swarm::Portion;
 
-/// The longest frame. An offer has at most 1 KiB, a portion 5 KiB.
+/// Maximum frame length. An offer takes at most 1 KiB, a portion 5 KiB.
 const FRAME_LEN_MAX: usize = 16 << 10;
 
-/// A message as a frame.
+/// Encodes a message as a frame.
 pub(crate) fn frame(message: &impl minicbor::Encode<()>) -> Vec<u8> {
     let body = minicbor::to_vec(message).expect("encoding into memory cannot fail");
     [&(body.len() as u32).to_be_bytes(), &body[..]].concat()
 }
 
-/// The next message. None if the stream ends before it begins.
+/// Reads the next message. Returns `None` if the stream ends before the message starts.
 pub(crate) async fn read<T: for<'b> minicbor::Decode<'b, ()>>(
     reader: &mut (impl AsyncRead + Unpin),
 ) -> io::Result<Option<T>> {
@@ -26,18 +26,18 @@ pub(crate) async fn read<T: for<'b> minicbor::Decode<'b, ()>>(
     };
     let len = u32::from_be_bytes(header) as usize;
     if len > FRAME_LEN_MAX {
-        return Err(invalid(format!("a frame of {len} bytes: at most {FRAME_LEN_MAX} are allowed")));
+        return Err(invalid(format!("frame of {len} bytes is too long: the limit is {FRAME_LEN_MAX}")));
     }
     minicbor::decode(&read_bytes(reader, len).await?).map(Some).map_err(invalid)
 }
 
-/// The bytes that follow the frame of a portion of a blob of `size` bytes.
+/// Reads the data that follows a portion's frame. `size` is the size of the blob.
 pub(crate) async fn read_portion(
     reader: &mut (impl AsyncRead + Unpin),
     portion: &Portion,
     size: u64,
 ) -> io::Result<Vec<u8>> {
-    read_bytes(reader, portion.checked_len(size).ok_or_else(|| invalid("bytes outside of the blob"))?).await
+    read_bytes(reader, portion.checked_len(size).ok_or_else(|| invalid("byte range is outside the blob"))?).await
 }
 
 async fn read_bytes(reader: &mut (impl AsyncRead + Unpin), len: usize) -> io::Result<Vec<u8>> {
@@ -46,7 +46,7 @@ async fn read_bytes(reader: &mut (impl AsyncRead + Unpin), len: usize) -> io::Re
     Ok(bytes)
 }
 
-/// The other side has broken the protocol.
+/// Returns the error for a protocol violation by the peer.
 pub(crate) fn invalid(what: impl std::fmt::Display) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, what.to_string())
 }

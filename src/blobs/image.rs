@@ -1,4 +1,4 @@
-//! A binary for one platform, as a revision names it. Pure.
+//! A revision's binary for one platform. Pure.
 
 use crate::ids::{BlobHash, ServiceName};
 use crate::platform::Platform;
@@ -7,16 +7,14 @@ use crate::platform::Platform;
 #[derive(Clone, PartialEq, Eq, Debug, minicbor::Encode, minicbor::Decode)]
 #[cbor(map)]
 pub struct Image {
-    /// What it runs on.
     #[n(0)]
     pub platform: Platform,
-    /// Its content.
     #[n(1)]
     pub hash: BlobHash,
-    /// Its size in bytes.
+    /// In bytes.
     #[n(2)]
     pub size: u64,
-    /// The name of the file that was deployed, without its folder; for people.
+    /// The name of the deployed file, without its directory. For display only.
     #[n(3)]
     pub file_name: String,
 }

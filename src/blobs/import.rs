@@ -1,4 +1,4 @@
-//! Takes in content whose hash is not known before: it becomes a whole and durable blob, or leaves nothing. Shell.
+//! Imports content whose hash is not known in advance. An import stores a complete, durable blob or nothing. Shell.
 
 use std::io::Write;
 
@@ -10,12 +10,12 @@ use super::manifest::Builder;
 use super::store::{BlobError, BlobStore};
 use super::write_back::WriteBack;
 
-/// How much is read before it is written.
+/// Size of the read buffer.
 const BUFFER_LEN: u64 = 1 << 20;
 
 impl BlobStore {
-    /// Takes in what `reader` holds, at most `size_max` bytes. When it returns the blob is durable; when it fails, or is
-    /// cancelled, nothing is left of it.
+    /// Imports at most `size_max` bytes from `reader`. On success the blob is durable. On failure or cancellation
+    /// nothing is left behind.
     pub async fn import_reader(
         &self,
         reader: impl AsyncRead + Send,

@@ -1,4 +1,4 @@
-//! What one node stores, why, and what it gives up first. Pure.
+//! Which blobs a node stores, why, and which it evicts first. Pure.
 
 use std::collections::BTreeSet;
 
@@ -9,28 +9,28 @@ use crate::ids::BlobHash;
 #[derive(Clone, Copy, PartialEq, Eq, Debug, minicbor::Encode, minicbor::Decode)]
 #[cbor(index_only)]
 pub enum Reason {
-    /// Something runs with it on this node, or is about to.
+    /// A program on this node uses the blob, or is about to.
     #[n(0)]
     InUse,
-    /// It is one of the copies that the cluster keeps.
+    /// One of the copies that the cluster maintains.
     #[n(1)]
     Replica,
-    /// It was just uploaded, for a deploy or a job that is yet to come.
+    /// Recently uploaded for an upcoming deploy or job.
     #[n(2)]
     Uploaded,
-    /// The node has not heard from the cluster and the ledger what is referred to.
+    /// The node has not yet learned from the cluster and the ledger which blobs are referenced.
     #[n(3)]
     Unknown,
-    /// The cluster keeps it, and has enough copies on other nodes.
+    /// The cluster retains the blob and has enough copies on other nodes.
     #[n(4)]
     Cached,
-    /// Nothing refers to it.
+    /// Nothing references the blob.
     #[n(5)]
     Unused,
 }
 
 impl Reason {
-    /// As people and programs read it.
+    /// The name shown to users and in the API.
     pub fn word(self) -> &'static str {
         match self {
             Self::InUse => "in-use",
@@ -47,31 +47,29 @@ impl Reason {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, minicbor::Encode, minicbor::Decode)]
 #[cbor(map)]
 pub struct Item {
-    /// The blob.
     #[n(0)]
     pub hash: BlobHash,
     /// In bytes.
     #[n(1)]
     pub size: u64,
-    /// An executable takes as much room again.
+    /// An executable doubles the space used.
     #[n(2)]
     pub has_executable: bool,
-    /// Why it is there.
     #[n(3)]
     pub reason: Reason,
 }
 
-/// What a user has asked a node to remove. By default nothing.
+/// What a user has asked a node to remove. The default removes nothing.
 #[derive(Clone, PartialEq, Eq, Debug, Default, minicbor::Encode, minicbor::Decode)]
 #[cbor(map)]
 pub struct Cleanup {
-    /// All that it can do without.
+    /// Remove everything that the node does not need.
     #[n(0)]
     pub all: bool,
-    /// These blobs, even if they were just uploaded, unless it needs them.
+    /// Remove these blobs, even if recently uploaded, unless the node needs them.
     #[n(1)]
     pub named: BTreeSet<BlobHash>,
-    /// Cached blobs that stay, because too few other nodes have confirmed their copies.
+    /// Cached blobs to keep because too few other nodes have confirmed their copies.
     #[n(2)]
     pub spared: BTreeSet<BlobHash>,
 }
@@ -80,7 +78,7 @@ pub struct Cleanup {
 #[derive(Clone, PartialEq, Eq, Debug, Default, minicbor::Encode, minicbor::Decode)]
 #[cbor(map)]
 pub struct Inventory {
-    /// The least recently used first.
+    /// Least recently used first.
     #[n(0)]
     pub items: Vec<Item>,
     /// The size that the node tries to stay below.
@@ -89,12 +87,12 @@ pub struct Inventory {
 }
 
 impl Item {
-    /// The bytes that removing this would free.
+    /// Returns the number of bytes that `what` would free.
     pub fn freed_by(&self, what: Sweep) -> u64 {
         self.size * (u64::from(self.has_executable) + u64::from(what == Sweep::Blob))
     }
 
-    /// What the node can do without.
+    /// Returns what the node can safely remove of this item.
     pub fn dispensable(&self) -> Option<Sweep> {
         match self.reason {
             Reason::Cached | Reason::Unused => Some(Sweep::Blob),
@@ -105,17 +103,17 @@ impl Item {
 }
 
 impl Inventory {
-    /// Blobs and executables together, in bytes.
+    /// Total size of blobs and executables, in bytes.
     pub fn size(&self) -> u64 {
         self.items.iter().map(|item| item.freed_by(Sweep::Blob)).sum()
     }
 
-    /// How much of that the node can do without.
+    /// The number of bytes that the node can safely free.
     pub fn reclaimable(&self) -> u64 {
         self.items.iter().filter_map(|item| Some(item.freed_by(item.dispensable()?))).sum()
     }
 
-    /// What to remove for a user.
+    /// Returns what to remove for a user's cleanup request.
     pub fn to_clean(&self, cleanup: &Cleanup) -> Vec<(BlobHash, Sweep)> {
         let what = |item: &Item| match (cleanup.named.contains(&item.hash), item.reason) {
             (true, Reason::Uploaded) => Some(Sweep::Blob),
@@ -125,7 +123,8 @@ impl Inventory {
         self.items.iter().filter_map(|item| Some((item.hash, what(item)?))).collect()
     }
 
-    /// What to remove to get below the limit: what nothing refers to, then the rest, each by its last use.
+    /// Returns what to remove to get below the limit: unreferenced blobs first, then the rest, least recently used
+    /// first within each group.
     pub fn to_evict(&self) -> Vec<(BlobHash, Sweep)> {
         let mut excess = self.limit.map_or(0, |limit| self.size().saturating_sub(limit));
         let mut items = self.items.clone();

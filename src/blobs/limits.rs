@@ -1,45 +1,45 @@
-//! How much disk and bandwidth a node may use for blobs, and how people write that. Pure.
+//! Disk and bandwidth limits for blobs, and their text syntax. Pure.
 
-/// Largest blob, in bytes. A binary of more than this is a mistake, such as a disk image.
+/// Maximum blob size in bytes. A larger binary is a mistake, such as a disk image.
 pub const BLOB_LEN_MAX: u64 = 8 << 30;
 
-/// How fast lost copies are replaced by default, in bytes a second: a twelfth of a gigabit link.
+/// Default rate for replacing lost copies, in bytes per second: a twelfth of a gigabit link.
 pub const REPAIR_DEFAULT: u64 = 10 << 20;
 
-/// The lowest rate, in bytes a second. Below it, members that share it would take the node for stalled.
+/// Minimum rate in bytes per second. Below it, members that share the rate would consider the node stalled.
 const RATE_MIN: u64 = 64 << 10;
 
-/// The smallest store, in bytes.
+/// Minimum store limit, in bytes.
 const STORE_MIN: u64 = 1 << 20;
 
-/// A limit as a user has set it.
+/// A limit set by a user.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, minicbor::Encode, minicbor::Decode)]
 pub enum Limit {
     /// Unlimited.
     #[n(0)]
     Off,
-    /// Bytes, or bytes a second.
+    /// Bytes, or bytes per second.
     #[n(1)]
     At(#[n(0)] u64),
 }
 
-/// The limits of one node. None: not set.
+/// The limits of one node. `None` means not set.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, minicbor::Encode, minicbor::Decode)]
 #[cbor(map)]
 pub struct Limits {
-    /// The size of its blobs and executables together.
+    /// Total size of blobs and executables.
     #[n(0)]
     pub store: Option<Limit>,
-    /// The rate at which it sends blobs to all members together.
+    /// Total rate at which the node sends blobs to members.
     #[n(1)]
     pub upload: Option<Limit>,
-    /// The rate at which it fetches copies that nothing waits for.
+    /// Rate at which the node fetches copies that nothing is waiting for.
     #[n(2)]
     pub repair: Option<Limit>,
 }
 
 impl Limits {
-    /// These, and `others` where these are not set.
+    /// Returns these limits, falling back to `others` for those that are not set.
     #[must_use]
     pub fn or(self, others: Self) -> Self {
         Self {
@@ -69,15 +69,15 @@ impl Limit {
     /// Parses a size such as `20GiB`.
     pub fn size(text: &str) -> Result<Self, String> {
         let limit = Self::parse(text, |unit| bytes_of(&unit.to_ascii_lowercase()));
-        let limit = limit.ok_or_else(|| format!("invalid size `{text}`: expected one such as `20GiB`, or `off`"))?;
-        limit.at_least(STORE_MIN).ok_or_else(|| format!("`{text}` is too small: the least is `1MiB`"))
+        let limit = limit.ok_or_else(|| format!("invalid size `{text}`: expected a size such as `20GiB`, or `off`"))?;
+        limit.at_least(STORE_MIN).ok_or_else(|| format!("`{text}` is too small: the minimum is `1MiB`"))
     }
 
     /// Parses a rate such as `10MiB/s` or `100Mbit/s`.
     pub fn rate(text: &str) -> Result<Self, String> {
         let limit = Self::parse(text, bytes_a_second_of)
-            .ok_or_else(|| format!("invalid rate `{text}`: expected one such as `10MiB/s` or `100Mbit/s`, or `off`"))?;
-        limit.at_least(RATE_MIN).ok_or_else(|| format!("`{text}` is too slow: the least is `64KiB/s`"))
+            .ok_or_else(|| format!("invalid rate `{text}`: expected a rate such as `10MiB/s` or `100Mbit/s`, or `off`"))?;
+        limit.at_least(RATE_MIN).ok_or_else(|| format!("`{text}` is too slow: the minimum is `64KiB/s`"))
     }
 
     fn parse(text: &str, factor_of: impl Fn(&str) -> Option<f64>) -> Option<Self> {

@@ -1,10 +1,11 @@
-//! What a receiver knows of a blob before its bytes. Pure.
+//! The manifest: what a receiver knows about a blob before it has the data. Pure.
 //!
-//! A blob is cut in two ways. *Pieces* have a fixed length, and are what nodes verify and pass on. Each is a subtree of
-//! BLAKE3's tree, so their hashes add up to the blob's hash, and a manifest proves itself whoever sent it.
+//! A blob is split in two ways. *Pieces* have a fixed length and are the unit that nodes verify and forward. Each piece
+//! is a subtree of the BLAKE3 tree, so the piece hashes combine into the blob's hash, and a manifest can be verified
+//! regardless of its sender.
 //!
-//! *Chunks* end where the content says (FastCDC), so that similar blobs share most of them. They only tell a receiver
-//! where to look in its own blobs. What it finds there is verified as a part of a piece: a wrong chunk costs bytes,
+//! *Chunks* have content-defined boundaries (FastCDC), so similar blobs share most of them. They only tell a receiver
+//! where to look in its own blobs. Data found there is verified as part of a piece, so a wrong chunk costs bandwidth,
 //! never correctness.
 
 use std::io::{self, Read, Write};
@@ -16,17 +17,18 @@ use fastcdc::v2020::FastCDC;
 use super::limits::BLOB_LEN_MAX;
 use crate::ids::BlobHash;
 
-/// The shortest piece. Below it, messages would cost more than the bytes.
+/// Minimum piece length. Below it, message overhead would exceed the cost of the data.
 pub const PIECE_LEN_MIN: u64 = 64 << 10;
 
-/// The longest piece. Each stream holds a few in memory.
+/// Maximum piece length. Each stream holds a few pieces in memory.
 pub const PIECE_LEN_MAX: u64 = 1 << 20;
 
-/// How many pieces a blob has at least, within those bounds. Each hop in a swarm costs the time of one.
+/// Minimum number of pieces per blob, within the length bounds. Each hop in a swarm adds the transfer time of one
+/// piece.
 const PIECES_WANTED: u64 = 256;
 
-/// Lengths of chunks. A change costs about twice the average, and the list takes 0.06 % of the blob. With other values,
-/// stored manifests would match nothing.
+/// Chunk lengths. A change costs about twice the average length, and the chunk list takes 0.06% of the blob. If these
+/// values changed, stored manifests would match nothing.
 const CHUNK_LEN_MIN: usize = 4 << 10;
 const CHUNK_LEN_AVERAGE: usize = 16 << 10;
 const CHUNK_LEN_MAX: usize = 64 << 10;
@@ -34,10 +36,10 @@ const CHUNK_LEN_MAX: usize = 64 << 10;
 /// A chunk in a manifest: its fingerprint and its length, both little-endian.
 const CHUNK_ENTRY_LEN: usize = 8 + 4;
 
-/// The longest encoded manifest: the largest blob in the shortest chunks, and room for the pieces.
+/// Maximum length of an encoded manifest: the largest blob in the shortest chunks, plus space for the pieces.
 pub const MANIFEST_LEN_MAX: usize = (BLOB_LEN_MAX / CHUNK_LEN_MIN as u64) as usize * CHUNK_ENTRY_LEN + (1 << 20);
 
-/// The pieces and chunks of one blob. The pieces are known to add up to its hash.
+/// The pieces and chunks of one blob. The piece hashes are guaranteed to combine into the blob's hash.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Manifest(Form);
 
@@ -48,7 +50,7 @@ struct Form {
     hash: BlobHash,
     #[n(1)]
     size: u64,
-    /// The chaining value of each piece. Empty if there is one piece: the hash covers that.
+    /// The chaining value of each piece. Empty for a single piece, which the hash covers.
     #[cbor(n(2), with = "minicbor::bytes")]
     pieces: Vec<u8>,
     /// Empty if there is one piece.
@@ -56,39 +58,39 @@ struct Form {
     chunks: Vec<u8>,
 }
 
-/// Tells chunks apart: the first eight bytes of the hash, and the length.
+/// Identifies a chunk: the first eight bytes of its hash, and its length.
 pub type ChunkId = (u64, u32);
 
-/// The length of all pieces of a blob of this size but the last. Both sides compute it.
+/// The length of every piece but the last, for a blob of this size. Sender and receiver both compute it.
 pub fn piece_len(size: u64) -> u64 {
     1 << (size / PIECES_WANTED).clamp(PIECE_LEN_MIN, PIECE_LEN_MAX).ilog2()
 }
 
-/// How many pieces a blob of this size has. An empty blob has one.
+/// The number of pieces in a blob of this size. An empty blob has one.
 pub fn piece_count(size: u64) -> u32 {
     u32::try_from(size.div_ceil(piece_len(size)).max(1)).unwrap_or(u32::MAX)
 }
 
-/// Where a piece is in a blob of this size, if it has that piece.
+/// The byte range of a piece in a blob of this size, or `None` if there is no such piece.
 pub fn piece_range(size: u64, piece: u32) -> Option<Range<u64>> {
     let start = u64::from(piece) * piece_len(size);
     (piece < piece_count(size)).then(|| start..size.min(start + piece_len(size)))
 }
 
 impl Manifest {
-    /// Reads content to its end.
+    /// Builds a manifest by reading `content` to the end.
     pub fn of(content: impl Read) -> io::Result<Self> {
         let mut builder = Builder::default();
         io::copy(&mut io::BufReader::with_capacity(PIECE_LEN_MAX as usize, content), &mut builder)?;
         Ok(builder.finish())
     }
 
-    /// The manifest of a blob with one piece, which nobody has to send or store. None for larger blobs.
+    /// The manifest of a single-piece blob, which need not be sent or stored. `None` for larger blobs.
     pub fn implied(hash: BlobHash, size: u64) -> Option<Self> {
         (piece_count(size) == 1).then(|| Self(Form { hash, size, pieces: Vec::new(), chunks: Vec::new() }))
     }
 
-    /// None if the bytes are no manifest, or one that contradicts its hash or size.
+    /// Returns `None` if the bytes are not a valid manifest, or if the manifest contradicts its hash or size.
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         let this = Self(minicbor::decode::<Form>(bytes).ok().filter(|form| form.size <= BLOB_LEN_MAX)?);
         if let Some(implied) = Self::implied(this.hash(), this.size()) {
@@ -101,12 +103,11 @@ impl Manifest {
         is_sound.then_some(this)
     }
 
-    /// Its bytes on the wire and on the disk.
+    /// Encodes the manifest for the wire and the disk.
     pub fn encode(&self) -> Vec<u8> {
         minicbor::to_vec(&self.0).expect("encoding into memory cannot fail")
     }
 
-    /// The blob's hash.
     pub fn hash(&self) -> BlobHash {
         self.0.hash
     }
@@ -116,7 +117,7 @@ impl Manifest {
         self.0.size
     }
 
-    /// Whether these bytes are that piece.
+    /// Returns whether `bytes` is the content of `piece`.
     pub fn verifies(&self, piece: u32, bytes: &[u8]) -> bool {
         let range = piece_range(self.size(), piece).filter(|range| range.end - range.start == bytes.len() as u64);
         range.is_some_and(|range| match self.values().get(piece as usize) {
@@ -161,20 +162,20 @@ fn children(values: &[ChainingValue]) -> (ChainingValue, ChainingValue) {
     (subtree(left), subtree(right))
 }
 
-/// Makes a manifest of what is written to it. The size need not be known before.
+/// Builds a manifest of the data written to it. The size need not be known in advance.
 #[derive(Debug, Default)]
 pub struct Builder {
     size: u64,
-    /// Subtrees of [`PIECE_LEN_MIN`], and the one that is being hashed.
+    /// The finished subtrees of [`PIECE_LEN_MIN`] bytes. `hasher` holds the current one.
     values: Vec<ChainingValue>,
     hasher: blake3::Hasher,
     chunks: Vec<u8>,
-    /// Bytes behind the last chunk.
+    /// Bytes after the last chunk.
     uncut: Vec<u8>,
 }
 
 impl Builder {
-    /// The manifest of all that was written.
+    /// Returns the manifest of all data written.
     pub fn finish(mut self) -> Manifest {
         let size = self.size;
         if self.values.is_empty() {
@@ -218,7 +219,7 @@ impl Write for Builder {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.hash(bytes);
         self.uncut.extend_from_slice(bytes);
-        // A cut is final once the longest possible chunk was seen.
+        // A boundary is final once the longest possible chunk has been seen.
         self.cut_down_to(CHUNK_LEN_MAX);
         Ok(bytes.len())
     }

@@ -1,8 +1,8 @@
-//! Converts a store that a version before 0.12 wrote with the file store of `iroh-blobs`. Shell.
+//! Converts a store that 0.4.0 wrote with the `iroh-blobs` file store. Shell.
 //!
-//! There, a blob is whole if `blobs.db` has a tag `whole/<hash>/<size>`. Its bytes are in `data/<hash>.data`, or in the
-//! database if they are few. Files are moved, so the conversion needs no room. The database goes last, so a conversion
-//! that was interrupted is repeated.
+//! In that format, a blob is complete if `blobs.db` has a tag `whole/<hash>/<size>`. The data is in `data/<hash>.data`,
+//! or in the database for small blobs. Files are moved, so the conversion needs no free space. The database is removed
+//! last, so an interrupted conversion is repeated.
 
 use std::error::Error;
 use std::fs;
@@ -29,9 +29,9 @@ impl BlobStore {
         let moved = self.move_tagged(&database, &data);
         moved.map_err(|error| BlobError::Open { path: database.clone(), cause: error.to_string() })?;
         disk::sync_folder(&self.folder(WHOLE))?;
-        // Hash trees and unfinished fetches. What stays only takes room.
+        // Removes hash trees and unfinished fetches. A failure only wastes space.
         let _ = fs::remove_dir_all(data);
-        tracing::info!("the blob store was converted to plain files");
+        tracing::info!("converted the blob store to plain files");
         disk::remove(&database)
     }
 

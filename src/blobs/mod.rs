@@ -1,15 +1,15 @@
-//! Content by its hash.
+//! Content-addressed storage.
 //!
-//! Pure: `image` names a binary by service, tag and platform; `plan` says who should hold which blob; `manifest` cuts a
-//! blob into pieces and chunks; `swarm` decides who sends which piece to whom; `limits` has what a node may use,
-//! and `inventory` what it gives up first.
+//! Pure: `image` names a binary by service, tag and platform; `plan` decides which nodes store which blob; `manifest`
+//! splits a blob into pieces and chunks; `swarm` decides which node sends which piece where; `limits` defines a node's
+//! disk and bandwidth limits; `inventory` decides what to evict first.
 //!
-//! On the disk: `store` holds whole blobs, `part` those that are arriving, and `reuse` fills a part from similar blobs.
-//! `import` takes uploads in, `executable` makes verified programs, `migrate` converts stores from before 0.12.
-//! `write_back` keeps all of that from holding up the disk.
+//! On disk: `store` holds complete blobs, `part` holds those still arriving, and `reuse` fills a part from similar
+//! blobs. `import` stores uploads, `executable` creates verified executables, and `migrate` converts 0.4.0 stores.
+//! `write_back` keeps these writes from saturating the disk.
 //!
 //! Between hosts: `exchange` owns all transfers of a node, `fetch` and `provide` are their two sides, and `streaming`
-//! serves nodes before 0.12. `shell` does all of that for the runtime.
+//! serves 0.4.0 nodes. `shell` connects all of this to the runtime.
 
 #[cfg_attr(not(test), deny(clippy::disallowed_methods, clippy::disallowed_types))]
 pub mod image;
@@ -45,7 +45,7 @@ mod write_back;
 
 pub(crate) use streaming::understands_request;
 
-/// Bytes that do not compress and differ everywhere.
+/// Incompressible, non-repeating test data.
 #[cfg(test)]
 pub(crate) fn noise(len: usize, seed: u8) -> Vec<u8> {
     let mut bytes = vec![0; len];

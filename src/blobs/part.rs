@@ -1,7 +1,7 @@
-//! A blob that is arriving piece by piece, from members or from the command line. Shell.
+//! A blob that is arriving piece by piece, from members or from the CLI. Shell.
 //!
-//! A part is a sparse file of the blob's size. Nothing on the disk says which pieces it has: they are hashed when it is
-//! opened. So a transfer goes on after any crash, and believes nothing that a power cut has left.
+//! A part is a sparse file of the blob's size. Nothing on disk records which pieces are present: they are hashed when
+//! the part is opened. A transfer can therefore resume after any crash without trusting data left by a power failure.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -23,19 +23,20 @@ use super::swarm::{PieceSet, Portion};
 use super::write_back::WriteBack;
 use crate::ids::BlobHash;
 
-/// How long a part that nobody writes to is kept: an upload that broke in the evening goes on in the morning.
+/// How long an idle part is kept: an upload interrupted in the evening can resume in the morning.
 pub const PART_KEPT_FOR: Duration = Duration::from_secs(24 * 3600);
 
-/// How many such parts are kept. Each cancelled build may leave one.
+/// Maximum number of idle parts. Each cancelled build may leave one.
 const IDLE_PARTS_MAX: usize = 8;
 
-/// A larger blob leaves the page cache as it is written, unless peers read it: it would push out the files of services.
+/// A larger blob is evicted from the page cache as it is written, unless peers are reading it. Otherwise it would
+/// displace the files of services.
 const CACHED_LEN_MAX: u64 = 256 << 20;
 
-/// After how many pieces that is done.
+/// Number of pieces between page cache evictions.
 const EVICT_EVERY: u32 = 16;
 
-/// The parts that somebody holds, by their paths. The inner lock is held while one is opened or completed.
+/// The parts in use, by path. The inner lock is held while a part is opened or completed.
 pub(super) type OpenParts = Mutex<BTreeMap<PathBuf, Weak<Claim>>>;
 
 /// Keeps a file in `parts/` from being removed.
@@ -51,26 +52,26 @@ pub struct Part {
     claim: Arc<Claim>,
     /// The verified pieces.
     here: watch::Sender<PieceSet>,
-    /// What is missing of pieces whose other bytes were found in other blobs.
+    /// The missing ranges of pieces that were partly found in other blobs.
     gaps: Mutex<BTreeMap<u32, Vec<Range<u64>>>>,
-    /// Those blobs.
+    /// The blobs that data was reused from.
     bases: Vec<BlobHash>,
     write_back: WriteBack,
 }
 
-/// What became of a portion.
+/// The result of accepting a portion.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Verdict {
-    /// Its piece is here.
+    /// The piece is stored.
     Stored,
-    /// The piece does not match, but some of it came from this disk. All of it is needed now.
+    /// The piece does not match its hash, but some of it came from the local disk. The entire piece must be requested.
     Unclear,
-    /// The sender's bytes do not match.
+    /// The sender's data does not match the hash.
     Wrong,
 }
 
 impl BlobStore {
-    /// Opens the part for a blob, with all that an earlier transfer has left and that other blobs contain.
+    /// Opens the part for a blob, keeping the pieces of an earlier transfer and reusing data from other blobs.
     pub async fn open_part(&self, manifest: Manifest) -> Result<Arc<Part>, BlobError> {
         self.in_thread(|store| {
             let path = store.path(PARTS, &manifest.hash(), manifest.size());
@@ -86,12 +87,12 @@ impl BlobStore {
         .await
     }
 
-    /// Removes parts that nobody holds, or has written to for this long. Gives the bytes that are freed.
+    /// Removes parts that are not in use and have not been written for `idle_for`. Returns the number of bytes freed.
     pub async fn remove_parts(&self, idle_for: Duration) -> u64 {
         self.in_thread(move |store| store.remove_idle_parts(idle_for)).await
     }
 
-    /// The bytes in parts: in all of them, and in those that nobody holds.
+    /// Returns the bytes used by all parts, and by the parts that are not in use.
     pub async fn parts_len(&self) -> (u64, u64) {
         self.in_thread(|store| {
             let (files, open) = (disk::newest_first(&store.folder(PARTS)), locked(store.open_parts()));
@@ -127,18 +128,17 @@ fn is_claimed(open: &BTreeMap<PathBuf, Weak<Claim>>, path: &Path) -> bool {
     open.get(path).is_some_and(|claim| claim.strong_count() > 0)
 }
 
-/// The bytes of a sparse file that take room.
+/// The number of bytes allocated to a sparse file.
 fn on_disk(metadata: &std::fs::Metadata) -> u64 {
     metadata.len().min(metadata.blocks() * 512)
 }
 
 impl Part {
-    /// What it is to become.
     pub fn manifest(&self) -> &Manifest {
         &self.manifest
     }
 
-    /// All that is missing, in order.
+    /// Returns the missing portions, in order.
     pub fn missing(&self) -> Vec<Portion> {
         (0..piece_count(self.manifest.size()))
             .filter(|piece| !self.has(*piece))
@@ -146,7 +146,7 @@ impl Part {
             .collect()
     }
 
-    /// Verifies and stores the bytes of a portion. The work begins at once.
+    /// Verifies and stores the data of a portion. The work starts immediately.
     pub fn accept(
         self: &Arc<Self>,
         portion: Portion,
@@ -156,7 +156,7 @@ impl Part {
         blocking(move || part.complete_piece(&portion, &bytes))
     }
 
-    /// Makes the blob whole and durable. False while pieces are missing.
+    /// Commits the part as a complete, durable blob. Returns false if pieces are missing.
     pub async fn finish(self: &Arc<Self>) -> Result<bool, BlobError> {
         if self.here.borrow().len() < piece_count(self.manifest.size()) {
             return Ok(false);
@@ -175,27 +175,26 @@ impl Part {
         .await
     }
 
-    /// How many bytes are missing.
     pub(super) fn missing_len(&self) -> usize {
         self.missing().iter().filter_map(|portion| portion.checked_len(self.manifest.size())).sum()
     }
 
-    /// How much of it is verified, from 0 to 100.
+    /// The percentage of pieces that are verified.
     pub(super) fn percent(&self) -> u32 {
         100 * self.here.borrow().len() / piece_count(self.manifest.size())
     }
 
-    /// The verified pieces, as they come.
+    /// Subscribes to the set of verified pieces.
     pub(super) fn here(&self) -> watch::Receiver<PieceSet> {
         self.here.subscribe()
     }
 
-    /// Its file, to read verified pieces from.
+    /// Returns a file handle for reading verified pieces.
     pub(super) fn file(&self) -> io::Result<File> {
         self.file.try_clone()
     }
 
-    /// What to ask for to get a piece.
+    /// The portion to request to complete a piece.
     pub(super) fn wanted(&self, piece: u32) -> Portion {
         Portion { piece, ranges: locked(&self.gaps).get(&piece).cloned().unwrap_or_else(|| vec![self.range(piece)]) }
     }
@@ -249,7 +248,7 @@ impl Part {
         self.store_reused(piece, &whole)
     }
 
-    /// Stores a piece that has bytes of other blobs.
+    /// Stores a piece that contains data from other blobs.
     fn store_reused(&self, piece: u32, bytes: &[u8]) -> Result<Verdict, BlobError> {
         if self.store_piece(piece, bytes)? {
             return Ok(Verdict::Stored);
@@ -258,7 +257,7 @@ impl Part {
         Ok(Verdict::Unclear)
     }
 
-    /// False if the bytes are not that piece.
+    /// Returns false if `bytes` does not match the piece's hash.
     fn store_piece(&self, piece: u32, bytes: &[u8]) -> Result<bool, BlobError> {
         let is_right = self.manifest.verifies(piece, bytes);
         if is_right {
@@ -292,11 +291,11 @@ impl Part {
     }
 
     fn range(&self, piece: u32) -> Range<u64> {
-        piece_range(self.manifest.size(), piece).expect("numbers of pieces are checked where they come in")
+        piece_range(self.manifest.size(), piece).expect("piece numbers are validated on receipt")
     }
 }
 
-/// Appends a range of a file.
+/// Appends a range of `file` to `bytes`.
 pub(super) fn read_onto(bytes: &mut Vec<u8>, file: &File, range: &Range<u64>) -> io::Result<()> {
     let at = bytes.len();
     bytes.resize(at + (range.end - range.start) as usize, 0);

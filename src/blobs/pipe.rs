@@ -1,4 +1,4 @@
-//! What blocking code writes, as a stream. Shell.
+//! Exposes the output of blocking code as a stream. Shell.
 
 use std::io::{self, Write};
 
@@ -7,11 +7,11 @@ use futures::StreamExt;
 use futures::stream::BoxStream;
 use tokio::sync::mpsc;
 
-/// How much is handed over at once, and how many such buffers may wait.
+/// The size of one buffer, and the maximum number of queued buffers.
 const BUFFER_LEN: usize = 256 << 10;
 const BUFFERS_MAX: usize = 4;
 
-/// Runs `write` in a thread. Its error is the last item; dropping the stream makes its next write fail.
+/// Runs `write` in a thread. An error from `write` is the last item. Dropping the stream makes the next write fail.
 pub(crate) fn written_by(
     write: impl FnOnce(&mut dyn Write) -> io::Result<()> + Send + 'static,
 ) -> BoxStream<'static, io::Result<Bytes>> {
@@ -20,7 +20,7 @@ pub(crate) fn written_by(
         let mut sink = io::BufWriter::with_capacity(BUFFER_LEN, Pipe(sender.clone()));
         if let Err(error) = write(&mut sink).and_then(|()| sink.flush()) {
             drop(sink);
-            // Fails if the reader is gone, which is then the cause.
+            // Fails if the reader is gone, which then also caused the error.
             let _ = sender.blocking_send(Err(error));
         }
     });

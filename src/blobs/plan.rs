@@ -1,18 +1,18 @@
-//! Who should hold which blob. Pure.
+//! Decides which nodes should store which blob. Pure.
 
 use std::collections::BTreeSet;
 
 use crate::ids::{BlobHash, NodeKey};
 
-/// On how many nodes each binary of a kept revision lives, where there are as many: one may be lost and another be down.
+/// Number of copies of each binary of a retained revision, given enough nodes: one may be lost while another is down.
 pub const COPIES: usize = 3;
 
 /// How soon a blob is needed.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Urgency {
-    /// It replaces a lost copy. Nothing waits for it, so it is fetched at a limited rate.
+    /// Replaces a lost copy. Nothing is waiting for it, so the fetch is rate-limited.
     Repair,
-    /// A program or a person waits for it.
+    /// A program or a user is waiting for the blob.
     Awaited,
 }
 
@@ -21,20 +21,20 @@ pub enum Urgency {
 pub enum Sweep {
     /// The blob, with its executable.
     Blob,
-    /// Only the executable, which can be made again.
+    /// Only the executable, which can be recreated.
     Executable,
 }
 
 /// The nodes that can hold blobs.
 #[derive(Clone, Debug, Default)]
 pub struct Holders {
-    /// Those that are asked first.
+    /// Preferred nodes.
     pub open: BTreeSet<NodeKey>,
-    /// Drained nodes: they are asked where there are too few others.
+    /// Drained nodes, used only if there are too few others.
     pub spared: BTreeSet<NodeKey>,
 }
 
-/// The nodes that should hold a blob, out of those that can: the first ones by rendezvous hashing.
+/// Selects the nodes that should store a blob, by rendezvous hashing.
 pub fn keepers(hash: &BlobHash, nodes: &Holders) -> Vec<NodeKey> {
     let scored = |nodes: &BTreeSet<NodeKey>| {
         let mut scored: Vec<_> = nodes.iter().map(|node| (score(hash, node), *node)).collect();

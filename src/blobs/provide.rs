@@ -1,4 +1,4 @@
-//! Gives pieces to any member that knows the hash: of whole blobs as a seed, of parts as a peer. Shell.
+//! Serves pieces to any member that knows the hash: from complete blobs as a seed, from parts as a peer. Shell.
 
 use std::fs::File;
 use std::io;
@@ -19,10 +19,10 @@ use super::swarm::{OFFER_EVERY, PieceSet, Reply, Request, Seeding, Welcome};
 use super::throttle::TAKER_STALL_MAX;
 use crate::ids::{BlobHash, NodeKey};
 
-/// How many requests are handled at once: the next pieces are read from the disk while one is sent.
+/// Number of requests handled concurrently: the next pieces are read from disk while one is sent.
 const REQUESTS_AT_ONCE: usize = 3;
 
-/// Answers one stream.
+/// Serves one stream.
 pub(super) async fn answer(
     exchange: Arc<Exchange>,
     taker: NodeKey,
@@ -38,13 +38,13 @@ pub(super) async fn answer(
             Some((provider, welcome)) => return provider.serve(welcome, reader, writer).await,
             None => None,
         },
-        _ => return Err(invalid("a stream has to name its blob first")),
+        _ => return Err(invalid("the first request of a stream must name a blob")),
     };
     exchange.throttle.send(&mut writer, &reply.unwrap_or_else(|| frame(&Reply::Absent))).await?;
     writer.shutdown().await
 }
 
-/// One blob for one member.
+/// Serves one blob to one member.
 struct Provider<'a> {
     exchange: &'a Exchange,
     taker: NodeKey,
@@ -56,7 +56,7 @@ struct Provider<'a> {
 
 enum Role {
     Seed,
-    /// With the pieces that are here.
+    /// Watches the set of verified pieces.
     Peer(watch::Receiver<PieceSet>),
 }
 
@@ -73,7 +73,7 @@ impl<'a> Provider<'a> {
         Some((seed, welcome))
     }
 
-    /// Answers requests until the member closes the stream. It may ask for nothing as long as others supply it.
+    /// Serves requests until the member closes the stream. The member may stay idle as long as other nodes supply it.
     async fn serve(
         &self,
         welcome: Welcome,
@@ -103,18 +103,18 @@ impl<'a> Provider<'a> {
     }
 
     async fn reply_to(&self, request: Request) -> io::Result<Vec<u8>> {
-        /// Room for the frames before and behind the bytes.
+        /// Space for the frames before and after the data.
         const FRAMES_LEN: usize = 8 << 10;
         let (portion, insists) = match request {
             Request::Get { portion, insists } => (portion, insists),
             Request::Wrong(piece) => {
                 let hash = self.hash;
                 self.exchange.examine(hash, move |store| check_piece(store, &hash, piece)).await;
-                return Err(io::Error::other(format!("the member found piece {piece} wrong")));
+                return Err(io::Error::other(format!("the member reported piece {piece} as corrupt")));
             }
-            Request::Describe(_) | Request::Join(_) => return Err(invalid("a stream is about one blob")),
+            Request::Describe(_) | Request::Join(_) => return Err(invalid("a stream cannot name a second blob")),
         };
-        let len = portion.checked_len(self.size).ok_or_else(|| invalid("bytes outside of the blob"))?;
+        let len = portion.checked_len(self.size).ok_or_else(|| invalid("byte range is outside the blob"))?;
         let is_granted = match &self.role {
             Role::Seed => self.seeding(|seeding| seeding.grants(portion.piece, insists)),
             Role::Peer(here) => here.borrow().contains(portion.piece),
@@ -138,7 +138,7 @@ impl<'a> Provider<'a> {
         }
     }
 
-    /// Waits until an offer is worth a message of its own. A seed's offer only shrinks.
+    /// Waits until a new offer is worth a separate message. A seed's offer only shrinks.
     async fn has_more_than(&self, offered: &PieceSet) {
         if let Role::Peer(here) = &self.role {
             sleep(OFFER_EVERY).await;
@@ -163,7 +163,7 @@ impl Drop for Provider<'_> {
     }
 }
 
-/// Gives a whole blob up if this piece of it is damaged on the disk.
+/// Discards a complete blob if this piece is damaged on disk.
 fn check_piece(store: &BlobStore, hash: &BlobHash, piece: u32) -> Option<()> {
     let ((file, size), mut bytes) = (store.open_whole(hash).ok()?, Vec::new());
     read_onto(&mut bytes, &file, &piece_range(size, piece)?).ok()?;

@@ -1,6 +1,6 @@
-//! Finds the chunks of a new blob in the blobs that are here. Shell; it blocks.
+//! Finds the chunks of a new blob in the local blobs. Shell. All operations block.
 //!
-//! There is no index to keep: manifests are read when a transfer begins, the newest first.
+//! There is no index to maintain: manifests are read when a transfer starts, newest first.
 
 use std::collections::HashMap;
 use std::fs::File;
@@ -12,14 +12,14 @@ use super::manifest::{ChunkId, Manifest};
 use super::store::{BlobStore, MANIFESTS, WHOLE, parse_name};
 use crate::ids::BlobHash;
 
-/// Most bytes of manifests that are searched: those of 50 GiB, in about 0.1 s. For a blob that is smaller than this, its
-/// size is the limit, because fetching it would be faster.
+/// Maximum total size of the manifests searched: enough for 50 GiB of blobs, in about 0.1 s. For a smaller blob the
+/// limit is the blob's size, because fetching it would be faster.
 const SEARCHED_LEN_MAX: u64 = 32 << 20;
 
-/// Most blobs that chunks are taken from. Each is an open file.
+/// Maximum number of blobs to reuse chunks from. Each needs an open file.
 const BASES_MAX: usize = 32;
 
-/// Where parts of a new blob are on this disk.
+/// The locations of a new blob's data in local blobs.
 #[derive(Debug, Default)]
 pub(super) struct Reusable {
     bases: Vec<(BlobHash, File)>,
@@ -27,7 +27,7 @@ pub(super) struct Reusable {
     runs: Vec<Run>,
 }
 
-/// Chunks that follow one another in both blobs.
+/// Chunks that are consecutive in both blobs.
 #[derive(Debug)]
 struct Run {
     target: Range<u64>,
@@ -52,12 +52,13 @@ impl Reusable {
         this
     }
 
-    /// The blobs that chunks are taken from.
+    /// The blobs that chunks are reused from.
     pub(super) fn bases(&self) -> Vec<BlobHash> {
         self.bases.iter().map(|(hash, _)| *hash).collect()
     }
 
-    /// The bytes of a range of the new blob, unverified, and the gaps in them. None if nothing of it is here.
+    /// Returns the unverified data for a range of the new blob, and the gaps in it. `None` if none of the range is
+    /// available locally.
     pub(super) fn read(&self, range: &Range<u64>) -> Option<(Vec<u8>, Vec<Range<u64>>)> {
         let runs = &self.runs[self.runs.partition_point(|run| run.target.end <= range.start)..];
         let mut runs = runs.iter().take_while(|run| run.target.start < range.end).peekable();
@@ -75,7 +76,7 @@ impl Reusable {
         Some((bytes, gaps))
     }
 
-    /// For each chunk of the new blob, a base and the offset in it.
+    /// Finds a base blob and an offset for each chunk of the new blob.
     fn search(&mut self, store: &BlobStore, manifest: &Manifest) -> HashMap<ChunkId, Option<(usize, u64)>> {
         let mut places: HashMap<_, _> = manifest.chunks().map(|(chunk, _)| (chunk, None)).collect();
         if places.is_empty() {
@@ -104,7 +105,7 @@ impl Reusable {
 }
 
 impl Run {
-    /// Where an offset of the new blob is in the base.
+    /// Maps an offset in the new blob to an offset in the base.
     fn offset_of(&self, target: u64) -> u64 {
         self.offset + (target - self.target.start)
     }

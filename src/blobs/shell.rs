@@ -1,4 +1,4 @@
-//! The node's blobs, as the runtime asks for them. Shell: each request becomes a task, which reports when it is done.
+//! The runtime's interface to the node's blobs. Shell: each request spawns a task that reports when it is done.
 
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
@@ -19,31 +19,32 @@ use super::limits::BLOB_LEN_MAX;
 use super::plan::{Sweep, Urgency};
 use super::store::{BlobError, locked};
 
-/// How many executables are made at once: each hashes and copies as fast as a disk goes.
+/// Maximum number of executables created concurrently. Each hashes and copies at full disk speed.
 pub const EXECUTABLES_MAX: usize = 2;
 
-/// Fetches, makes executables and sweeps. There are as many tasks as the engine asks for, and it asks for a blob once.
+/// Fetches blobs, creates executables and removes blobs. The number of tasks is bounded by the engine, which requests
+/// each blob once.
 #[derive(Clone, Debug)]
 pub struct BlobShell {
     exchange: Arc<Exchange>,
     making: Arc<Semaphore>,
-    /// Ends with the last removal that was asked for. Later work waits for it, so that it is not undone by it.
+    /// Completes when the most recently requested removal does. Later work waits for it, so that a removal cannot undo
+    /// that work.
     removals: Arc<Mutex<Shared<BoxFuture<'static, ()>>>>,
 }
 
 impl BlobShell {
-    /// Reports where the exchange does.
+    /// Creates a shell that reports through the exchange.
     pub fn new(exchange: Arc<Exchange>) -> Self {
         let removals = Arc::new(Mutex::new(async {}.boxed().shared()));
         Self { exchange, making: Arc::new(Semaphore::new(EXECUTABLES_MAX)), removals }
     }
 
-    /// The node's transfers.
     pub fn exchange(&self) -> &Arc<Exchange> {
         &self.exchange
     }
 
-    /// Verifies the executables, and reports what is here: once, at the start.
+    /// Verifies the executables and reports the stored blobs. Called once, at startup.
     pub async fn report_holding(&self) -> Result<(), BlobError> {
         let store = &self.exchange.store;
         for hash in store.verify_executables().await?.sound.into_iter().filter(|hash| store.has(hash)) {
@@ -53,7 +54,7 @@ impl BlobShell {
         Ok(())
     }
 
-    /// Waits until all removals that were asked for are done.
+    /// Waits until all requested removals are done.
     pub fn swept(&self) -> impl Future<Output = ()> + use<> {
         locked(&self.removals).clone()
     }
@@ -81,7 +82,7 @@ impl Blobs for BlobShell {
             let _turn = making.acquire().await;
             let made = exchange.store.make_executable(&hash).await;
             let event = match made {
-                // The engine asks again once it has the blob again.
+                // The engine retries once it has the blob again.
                 _ if !exchange.store.has(&hash) => BlobEvent::Lost(hash),
                 Ok(_) => BlobEvent::Executable(hash),
                 Err(error) => BlobEvent::ExecutableFailed(hash, error.to_string()),
@@ -112,11 +113,11 @@ impl Blobs for BlobShell {
                 Sweep::Executable => exchange.store.remove_executable(hash).await,
             };
             match removed {
-                Ok(()) => tracing::info!(blob = %hash.short(), ?what, "swept"),
-                // The next start finds it again.
-                Err(error) => tracing::warn!(blob = %hash.short(), %error, "cannot sweep"),
+                Ok(()) => tracing::info!(blob = %hash.short(), ?what, "removed"),
+                // The blob is found again at the next startup.
+                Err(error) => tracing::warn!(blob = %hash.short(), %error, "cannot remove blob"),
             }
-            // An upload may have found it just before, and told the engine.
+            // An upload may have just found the blob and reported it to the engine.
             if !exchange.store.has(&hash) {
                 exchange.report(BlobEvent::Lost(hash)).await;
             }

@@ -1,13 +1,13 @@
-//! The blobs on this node's disk: whole and durable, or not there. Shell.
+//! The blobs on this node's disk. A blob is either complete and durable, or absent. Shell.
 //!
-//! The store is plain files, each named `<hash>.<size>`:
+//! The store consists of plain files, each named `<hash>.<size>`:
 //!
-//! | folder | what |
+//! | directory | content |
 //! |---|---|
-//! | `whole/` | the content; a file is moved here after every byte was verified and synced |
-//! | `parts/` | blobs that are arriving, or whose transfer broke off |
-//! | `manifests/`, `trees/` | derived from the content, and made again if they are missing |
-//! | `temp/` | imports whose hash is not known yet; emptied at each start |
+//! | `whole/` | complete blobs; a file is moved here after every byte is verified and synced |
+//! | `parts/` | blobs that are arriving, or whose transfer was interrupted |
+//! | `manifests/`, `trees/` | derived from the content, and rebuilt if missing |
+//! | `temp/` | imports whose hash is not known yet; emptied at startup |
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File, Permissions};
@@ -26,11 +26,10 @@ use super::disk::{self, blocking};
 use super::manifest::{Manifest, piece_count};
 use super::part::OpenParts;
 
-/// How much of the disk an import or a fetch leaves free: the databases of this node have to go on, and a full disk would
-/// stop them.
+/// Disk space that an import or a fetch leaves free, because a full disk would stop the node's databases.
 pub const DISK_RESERVE: u64 = 4 << 20;
 
-/// How many more files there must be room for: for a blob, its executable and the first start of an instance.
+/// Minimum number of free inodes: enough for a blob, its executable and the first start of an instance.
 pub const FILES_RESERVE: u64 = 16;
 
 pub(super) const WHOLE: &str = "whole";
@@ -39,73 +38,64 @@ pub(super) const MANIFESTS: &str = "manifests";
 pub(super) const TREES: &str = "trees";
 const TEMP: &str = "temp";
 
-/// Why something did not work.
+/// An error from the blob store.
 #[derive(Debug, thiserror::Error)]
 pub enum BlobError {
     /// The store cannot be opened.
     #[error("cannot open the blob store `{}`: {cause}", path.display())]
     Open {
-        /// Its folder.
         path: PathBuf,
-        /// Why.
         cause: String,
     },
     /// The disk is full, or would be.
-    #[error("the disk of `{}` is full: {} MiB are needed and {} MiB are free", path.display(), wanted.div_ceil(1 << 20), free >> 20)]
+    #[error("the disk of `{}` is full: {} MiB needed, {} MiB free", path.display(), wanted.div_ceil(1 << 20), free >> 20)]
     Full {
         /// The data directory.
         path: PathBuf,
-        /// The blob's, and the reserve.
+        /// The size of the blob plus the reserve.
         wanted: u64,
-        /// What may be used.
+        /// Available bytes.
         free: u64,
     },
-    /// What was imported is longer than allowed.
-    #[error("it is longer than {0} bytes, the most that is allowed")]
+    /// The imported content exceeds the size limit.
+    #[error("the content is too large: the limit is {0} bytes")]
     TooLong(u64),
-    /// What was imported could not be read to its end.
-    #[error("it could not be read to its end: {0}")]
+    /// The imported content could not be read to the end.
+    #[error("cannot read the content: {0}")]
     Source(io::Error),
     /// A file cannot be written, read or synced.
     #[error("cannot {what} `{}`: {cause}", path.display())]
     File {
-        /// The step.
+        /// The operation that failed.
         what: &'static str,
-        /// The file.
         path: PathBuf,
-        /// Why.
         cause: io::Error,
     },
-    /// There is no such blob here.
     #[error("blob {} is not on this node", .0.short())]
     Missing(BlobHash),
-    /// No more files can be made, though there may be room for their bytes.
-    #[error("the disk of `{}` takes no more files: {free} can be made, and {FILES_RESERVE} are needed", path.display())]
+    /// The file system is out of inodes, although it may have free space.
+    #[error("the disk of `{}` is out of inodes: {free} free, {FILES_RESERVE} needed", path.display())]
     NoFiles {
         /// The data directory.
         path: PathBuf,
-        /// How many there may still be.
+        /// Available inodes.
         free: u64,
     },
-    /// A copy turned out to be something else, though the blob is sound.
-    #[error("a copy of blob {} was not written in full: its bytes hash to {found}", hash.short())]
+    /// A copy has the wrong hash although the blob is intact.
+    #[error("a copy of blob {} was not written completely: its hash is {found}", hash.short())]
     Copy {
-        /// What it should be.
         hash: BlobHash,
-        /// What it is.
         found: String,
     },
-    /// The blob's bytes on this disk are not what they were.
-    #[error("blob {} is damaged on this disk: its bytes hash to {found}; it was removed", hash.short())]
+    /// The blob's file does not match its hash.
+    #[error("blob {} is damaged on this disk and was removed: its hash is {found}", hash.short())]
     Damaged {
-        /// What it should be.
         hash: BlobHash,
-        /// What it is.
         found: String,
     },
 }
 
-/// The store; cheap to clone. Its user holds the lock of the data directory.
+/// The blob store. Cheap to clone. The caller must hold the data directory's lock.
 #[derive(Clone, Debug)]
 pub struct BlobStore {
     inner: Arc<Inner>,
@@ -114,11 +104,11 @@ pub struct BlobStore {
 #[derive(Debug)]
 struct Inner {
     layout: Layout,
-    /// What is whole, with its size in bytes.
+    /// The complete blobs, with their sizes in bytes.
     whole: Mutex<BTreeMap<BlobHash, u64>>,
-    /// Held while a blob is added or removed, so that the list and the folder agree.
+    /// Held while a blob is added or removed, so that `whole` and the directory agree.
     changing: Mutex<()>,
-    /// Held while a whole blob is read to derive something: many members ask for the same at once.
+    /// Held while a manifest or tree is derived from a blob, because many members request the same one at once.
     deriving: Mutex<()>,
     parts: OpenParts,
     executables: Mutex<BTreeSet<BlobHash>>,
@@ -126,7 +116,7 @@ struct Inner {
 }
 
 impl BlobStore {
-    /// Opens the store of a data directory, or makes a new one.
+    /// Opens or creates the store of a data directory.
     pub async fn open(layout: &Layout) -> Result<Self, BlobError> {
         let (whole, changing, deriving, parts, executables, suspects) = Default::default();
         let inner = Inner { layout: layout.clone(), whole, changing, deriving, parts, executables, suspects };
@@ -135,28 +125,28 @@ impl BlobStore {
         Ok(this)
     }
 
-    /// Whether the blob is whole here.
+    /// Returns whether the blob is stored completely.
     pub fn has(&self, hash: &BlobHash) -> bool {
         self.size(hash).is_some()
     }
 
-    /// Its size in bytes, if it is whole here.
+    /// The size of a complete blob, in bytes.
     pub fn size(&self, hash: &BlobHash) -> Option<u64> {
         locked(&self.inner.whole).get(hash).copied()
     }
 
-    /// All whole blobs with their sizes in bytes.
+    /// Lists the complete blobs with their sizes in bytes.
     pub fn list(&self) -> Vec<(BlobHash, u64)> {
         locked(&self.inner.whole).iter().map(|(hash, size)| (*hash, *size)).collect()
     }
 
-    /// The same, in the order in which they were stored.
+    /// Lists the complete blobs in the order in which they were stored.
     pub async fn oldest_first(&self) -> Vec<(BlobHash, u64)> {
         let files = self.in_thread(|store| disk::newest_first(&store.folder(WHOLE))).await;
         files.iter().rev().filter_map(|(path, _)| parse_name(path)).filter(|(hash, _)| self.has(hash)).collect()
     }
 
-    /// Its content, as it is on the disk.
+    /// Opens a blob for reading, without verifying it.
     pub async fn read(&self, hash: BlobHash) -> Result<tokio::fs::File, BlobError> {
         self.in_thread(move |store| Ok(store.open_whole(&hash)?.0.into())).await
     }
@@ -172,17 +162,17 @@ impl BlobStore {
         .await
     }
 
-    /// Makes the folders that are missing. It blocks.
+    /// Creates missing directories. Blocks.
     pub(super) fn make_folders(&self) -> Result<(), BlobError> {
         let _changing = locked(&self.inner.changing);
         let is_new = !self.folder(WHOLE).exists();
         let own = [WHOLE, PARTS, MANIFESTS, TREES, TEMP].map(|name| self.folder(name));
         let shared = [self.layout().blobs(), self.layout().executables(), self.layout().scratch()];
-        // Never the data directory itself.
+        // Never create the data directory itself.
         for folder in shared.iter().chain(&own).filter(|folder| !folder.exists()) {
             fs::create_dir(folder).map_err(|cause| file("create", folder, cause))?;
             if *folder == self.layout().executables() {
-                // Instances of other users pass through it, if they may pass through the data directory.
+                // Instances of other users may traverse this directory if they may traverse the data directory.
                 let mode = |root: fs::Metadata| Permissions::from_mode(root.permissions().mode() & 0o711);
                 let opened =
                     fs::metadata(self.layout().root()).and_then(|root| fs::set_permissions(folder, mode(root)));
@@ -202,12 +192,12 @@ impl BlobStore {
             match parse_name(&path) {
                 Some((hash, size)) if metadata.len() == size => drop(locked(&self.inner.whole).insert(hash, size)),
                 Some((hash, size)) => self.demote(&hash, size),
-                None => tracing::warn!(path = %path.display(), "not made by narun: left alone"),
+                None => tracing::warn!(path = %path.display(), "ignoring a file that narun did not create"),
             }
         }
         for (path, _) in [TEMP, MANIFESTS, TREES].iter().flat_map(|name| disk::newest_first(&self.folder(name))) {
             if !parse_name(&path).is_some_and(|(hash, _)| self.has(&hash)) {
-                // What stays only takes room.
+                // A failure only wastes space.
                 let _ = disk::remove(&path);
             }
         }
@@ -215,7 +205,7 @@ impl BlobStore {
     }
 }
 
-/// For the other files of this folder. What touches the disk blocks.
+/// Helpers for the other blob modules. Those that access the disk block.
 impl BlobStore {
     /// Runs blocking work on the store.
     pub(super) fn in_thread<T: Send + 'static, F: FnOnce(&Self) -> T + Send + 'static>(
@@ -242,25 +232,25 @@ impl BlobStore {
         self.folder(folder).join(format!("{hash}.{size}"))
     }
 
-    /// A file that is removed unless it gets another name.
+    /// Creates a file that is removed unless it is renamed.
     pub(super) fn temporary(&self) -> Result<NamedTempFile, BlobError> {
         NamedTempFile::new_in(self.folder(TEMP)).map_err(|cause| self.write_error(&self.folder(TEMP), cause))
     }
 
-    /// Fails when there is no room for `wanted` more bytes.
+    /// Fails if there is no space for `wanted` more bytes.
     pub(super) fn check_space(&self, wanted: u64) -> Result<(), BlobError> {
         check_room(self.layout().root(), wanted)
     }
 
-    /// Names a full disk as such.
+    /// Converts a write error, reporting a full disk as such.
     pub(super) fn write_error(&self, path: &Path, cause: io::Error) -> BlobError {
         self.check_space(0).err().unwrap_or_else(|| file("write", path, cause))
     }
 
-    /// Makes a blob whole whose every byte was verified.
+    /// Commits a fully verified file as a complete blob.
     pub(super) fn commit(&self, open: &File, path: &Path, manifest: &Manifest) -> Result<(), BlobError> {
         let (hash, size) = (manifest.hash(), manifest.size());
-        // The long sync holds up nobody else.
+        // Sync before taking the lock, so that the slow sync blocks no other task.
         open.sync_data().map_err(|cause| file("sync", path, cause))?;
         let _changing = locked(&self.inner.changing);
         if piece_count(size) > 1 {
@@ -271,7 +261,7 @@ impl BlobStore {
         Ok(())
     }
 
-    /// The file of a whole blob, and its size. One that somebody has removed or cut is not whole from then on.
+    /// Opens a complete blob and returns its size. Demotes the blob if its file was removed or truncated.
     pub(super) fn open_whole(&self, hash: &BlobHash) -> Result<(File, u64), BlobError> {
         let size = self.size(hash).ok_or(BlobError::Missing(*hash))?;
         let path = self.path(WHOLE, hash, size);
@@ -285,32 +275,32 @@ impl BlobStore {
         }
     }
 
-    /// Gives up the blobs whose files somebody has removed or cut, and makes folders again that are gone.
+    /// Demotes and returns the blobs whose files were removed or truncated, and recreates missing directories.
     pub(super) fn take_missing(&self) -> Vec<BlobHash> {
-        // Whoever needs one reports the cause.
+        // The next operation that needs a directory reports the error.
         let _ = self.make_folders();
         let all = self.list().into_iter().map(|(hash, _)| hash);
         all.filter(|hash| matches!(self.open_whole(hash), Err(BlobError::Missing(_)))).collect()
     }
 
-    /// The executables that were reported to be ready.
+    /// The executables that were reported as ready.
     pub(super) fn executables(&self) -> MutexGuard<'_, BTreeSet<BlobHash>> {
         locked(&self.inner.executables)
     }
 
-    /// The blobs that may have given wrong bytes to a similar one, and have not been hashed since.
+    /// Blobs that may have supplied corrupt data to a similar blob and have not been hashed since.
     pub(super) fn suspects(&self) -> MutexGuard<'_, BTreeSet<BlobHash>> {
         locked(&self.inner.suspects)
     }
 
-    /// Hashes a whole blob. A damaged one is not whole from then on.
+    /// Hashes a complete blob, and demotes it if it is damaged.
     pub(super) fn verify(&self, hash: &BlobHash) -> Result<(), BlobError> {
         let (_, size) = self.open_whole(hash)?;
         let path = self.path(WHOLE, hash, size);
         self.expect_hash(hash, size, disk::hash_of(&path).map_err(|cause| file("read", &path, cause))?)
     }
 
-    /// Fails, and gives the blob up, if its file has turned out to have another hash.
+    /// Demotes the blob and fails if `found` is not its hash.
     pub(super) fn expect_hash(&self, hash: &BlobHash, size: u64, found: BlobHash) -> Result<(), BlobError> {
         if found == *hash {
             return Ok(());
@@ -321,16 +311,16 @@ impl BlobStore {
 
     /// Turns a damaged blob into a part, so that only the damaged pieces are fetched again.
     fn demote(&self, hash: &BlobHash, size: u64) {
-        tracing::error!(blob = %hash, "its file is damaged or gone: it is fetched again where it is needed");
+        tracing::error!(blob = %hash, "blob file is damaged or missing; it will be fetched again if needed");
         let _changing = locked(&self.inner.changing);
         locked(&self.inner.whole).remove(hash);
         let path = self.path(WHOLE, hash, size);
-        // A link never replaces a part that is being written. The file may be gone.
+        // Unlike a rename, a link never replaces a part that is being written. The file may be missing.
         let _ = fs::hard_link(&path, self.path(PARTS, hash, size));
         let _ = fs::remove_file(&path);
     }
 
-    /// The manifest of a whole blob.
+    /// Returns the manifest of a complete blob, building it if necessary.
     pub(super) fn manifest(&self, hash: &BlobHash) -> Result<Manifest, BlobError> {
         let (open, size) = self.open_whole(hash)?;
         if let Some(manifest) = self.stored_manifest(hash, size) {
@@ -346,7 +336,7 @@ impl BlobStore {
         Ok(manifest)
     }
 
-    /// The same, if that takes no reading of the blob.
+    /// Returns the manifest if it is available without reading the blob.
     pub(super) fn stored_manifest(&self, hash: &BlobHash, size: u64) -> Option<Manifest> {
         let stored = || Manifest::decode(&fs::read(self.path(MANIFESTS, hash, size)).ok()?);
         Manifest::implied(*hash, size).or_else(stored).filter(|manifest| manifest.hash() == *hash)
@@ -356,21 +346,22 @@ impl BlobStore {
         locked(&self.inner.deriving)
     }
 
-    /// Stores something derived, without a sync: its reader verifies it.
+    /// Stores derived data without syncing it. The reader verifies it.
     pub(super) fn cache(&self, path: &Path, bytes: &[u8]) {
         let stored = NamedTempFile::new_in(self.folder(TEMP)).and_then(|mut temporary| {
             temporary.write_all(bytes)?;
             Ok(temporary.persist(path)?)
         });
         if let Err(error) = stored {
-            tracing::warn!(path = %path.display(), %error, "cannot write it: it is made again when it is needed");
+            tracing::warn!(path = %path.display(), %error, "cannot write cache file; it will be rebuilt when needed");
         }
     }
 }
 
-/// Fails when `wanted` more bytes on the disk of `path` would leave less than [`DISK_RESERVE`], or where no more files can be made.
+/// Fails if writing `wanted` more bytes to the file system of `path` would leave less than [`DISK_RESERVE`], or if the
+/// file system is out of inodes.
 pub fn check_room(path: &Path, wanted: u64) -> Result<(), BlobError> {
-    let stat = statvfs(path).map_err(|errno| file("ask for the free space of", path, errno.into()))?;
+    let stat = statvfs(path).map_err(|errno| file("query the free space of", path, errno.into()))?;
     // The types differ between platforms.
     #[allow(clippy::useless_conversion)]
     let free = u64::from(stat.blocks_available()).saturating_mul(u64::from(stat.fragment_size()));
@@ -378,14 +369,14 @@ pub fn check_room(path: &Path, wanted: u64) -> Result<(), BlobError> {
     if free < wanted {
         return Err(BlobError::Full { path: path.to_owned(), wanted, free });
     }
-    // Some file systems have no fixed number of files, and tell zeros.
+    // Some file systems have no fixed number of inodes and report zero.
     if stat.files() > 0 && stat.files_available() < FILES_RESERVE {
         return Err(BlobError::NoFiles { path: path.to_owned(), free: stat.files_available() });
     }
     Ok(())
 }
 
-/// The hash and size in the name of a file.
+/// Parses the hash and size from a file name.
 pub(super) fn parse_name(path: &Path) -> Option<(BlobHash, u64)> {
     let (hash, size) = path.file_name()?.to_str()?.split_once('.')?;
     Some((hash.parse().ok()?, size.parse().ok()?))
@@ -395,7 +386,7 @@ pub(super) fn file(what: &'static str, path: &Path, cause: io::Error) -> BlobErr
     BlobError::File { what, path: path.to_owned(), cause }
 }
 
-/// No lock of this folder guards anything that a panic could leave half changed.
+/// Ignores poisoning: no blob lock guards state that a panic could leave inconsistent.
 pub(super) fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -1,4 +1,4 @@
-//! Sends blobs to members, all of them together within the node's upload limit. Shell.
+//! Applies the node's upload limit to all outgoing blob transfers together. Shell.
 
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -8,19 +8,19 @@ use tokio::io::{AsyncWrite, AsyncWriteExt};
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep_until, timeout};
 
-/// How long a member may take nothing: longer than it would wait itself.
+/// How long a receiver may stall: longer than it would wait for a sender.
 pub(super) const TAKER_STALL_MAX: Duration = Duration::from_secs(30);
 
-/// Under a limit, streams take turns this many times a second, so that hundreds of them all hear something in time.
+/// Under a limit, streams take turns this many times per second, so that even with hundreds of streams none times out.
 const TURNS_PER_SECOND: u64 = 64;
 
-/// How much unused time is made up for. Timers are late by a millisecond or more.
+/// Maximum unused time that is credited. Timers fire a millisecond or more late.
 const CREDIT_MAX: Duration = Duration::from_millis(20);
 
-/// The way out for all blobs of a node.
+/// The rate limiter for all outgoing blob data of a node.
 #[derive(Debug)]
 pub(super) struct Throttle {
-    /// Bytes a second.
+    /// Bytes per second.
     rate: Option<u64>,
     next_turn: Mutex<Instant>,
     sent: AtomicU64,
@@ -31,7 +31,7 @@ impl Throttle {
         Self { rate, next_turn: Mutex::new(Instant::now()), sent: AtomicU64::new(0) }
     }
 
-    /// Bytes since the node started.
+    /// Bytes sent since the node started.
     pub(super) fn sent(&self) -> u64 {
         self.sent.load(Ordering::Relaxed)
     }
@@ -51,10 +51,10 @@ impl Throttle {
         Ok(())
     }
 
-    /// Waits until the rate allows so many more bytes.
+    /// Waits until the rate allows `len` more bytes.
     pub(super) async fn wait_for_turn(&self, len: usize) {
         let Some(rate) = self.rate else { return };
-        // The lock is fair, and so is the queue.
+        // The lock is fair, so streams are served in order.
         let mut next_turn = self.next_turn.lock().await;
         let turn = (*next_turn).max(Instant::now() - CREDIT_MAX);
         if turn > Instant::now() {

@@ -1,10 +1,11 @@
-//! Brings large files to the disk in small steps. Shell; it blocks.
+//! Writes large files to disk in small steps. Shell. All operations block.
 //!
-//! A sync of the ledger waits for everything that the device was given before it. Left to the kernel, that would be a
-//! whole binary at once. Each step is synced, because starting the write-back only fills the cache of the device.
+//! A ledger sync waits for everything that was queued on the device before it. With the kernel's own write-back, that
+//! could be an entire binary. Each step is synced, because merely starting write-back only fills the device's cache.
 //!
-//! This only sets the pace, and stops at the first error. Whoever needs a file to be durable syncs it, and still hears
-//! of that error: the threads here open the file anew, and Linux tells each opener (fsync(2)).
+//! This module only sets the pace, and stops at the first error. A caller that needs durability syncs the file itself
+//! and still sees that error: the threads here open the file separately, and Linux reports the error to each open file
+//! (fsync(2)).
 
 use std::fs::File;
 use std::io;
@@ -20,27 +21,27 @@ use std::time::Instant;
 use nix::errno::Errno;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
-/// The least that is synced at once. Shorter steps cost more processor time than they save waiting.
+/// Minimum amount synced at once. Smaller steps cost more in CPU time than they save in latency.
 pub(super) const STEP_LEN: u64 = 1 << 20;
 
 /// How many steps a writer may be ahead of the disk: 25 ms of an ordinary SSD.
 const BACKLOG_MAX: usize = 12;
 
-/// A trickle rests so many times as long as its last step has taken.
+/// After each step, a trickle sleeps for this multiple of the step's duration.
 const TRICKLE_RESTS: u32 = 7;
 
-/// How many files trickle at once: together they take half of the disk's time.
+/// Maximum number of concurrent trickles. Together they use half of the disk's time.
 const TRICKLES_MAX: usize = 4;
 
-/// The most that should be left to a trickle. After 30 s, the kernel writes all that remains at once.
+/// Maximum amount to leave to a trickle. After 30 s the kernel writes all remaining data at once.
 pub(super) const TRICKLED_LEN_MAX: u64 = 128 << 20;
 
-/// Syncs a file while it is being written. Each sync takes what was written during the one before.
+/// Syncs a file while it is being written. Each sync covers the data written during the previous one.
 #[derive(Debug)]
 pub(super) struct WriteBack {
     path: PathBuf,
     written: AtomicU64,
-    /// Takes a message for each step. Small files need no thread.
+    /// Receives one message per step. Created lazily, so small files need no thread.
     steps: OnceLock<io::Result<SyncSender<()>>>,
 }
 
@@ -49,7 +50,7 @@ impl WriteBack {
         Self { path: path.to_owned(), written: AtomicU64::new(0), steps: OnceLock::new() }
     }
 
-    /// Counts bytes that were written. Waits while the disk is too far behind.
+    /// Records written bytes. Blocks while the disk is too far behind.
     pub(super) fn wrote(&self, len: u64) {
         let before = self.written.fetch_add(len, Ordering::Relaxed);
         let start = || File::open(&self.path).and_then(|file| follow(move || file.sync_data()));
@@ -62,7 +63,7 @@ impl WriteBack {
     }
 }
 
-/// Calls `sync` once for all steps that wait, until the sender is dropped.
+/// Calls `sync` once for each batch of queued steps, until the sender is dropped.
 fn follow(sync: impl Fn() -> io::Result<()> + Send + 'static) -> io::Result<SyncSender<()>> {
     let (sender, steps) = sync_channel(BACKLOG_MAX);
     spawn(move || {
@@ -75,17 +76,17 @@ fn follow(sync: impl Fn() -> io::Result<()> + Send + 'static) -> io::Result<Sync
     Ok(sender)
 }
 
-/// The right to leave the end of one file to the background.
+/// A permit to write back the end of one file in the background.
 pub(super) struct Trickle(SemaphorePermit<'static>);
 
 impl Trickle {
-    /// None while [`TRICKLES_MAX`] are under way.
+    /// Returns `None` while [`TRICKLES_MAX`] trickles are running.
     pub(super) fn reserve() -> Option<Self> {
         static PLACES: Semaphore = Semaphore::const_new(TRICKLES_MAX);
         PLACES.try_acquire().ok().map(Self)
     }
 
-    /// Writes the end of a finished file, and leaves most of the disk's time to others.
+    /// Writes back the end of a finished file, leaving most of the disk's time to other writers.
     pub(super) fn start(self, path: &Path) -> io::Result<()> {
         let (file, folder) = (File::open(path)?, File::open(path.parent().unwrap_or(path))?);
         let len = file.metadata()?.len();
@@ -97,7 +98,7 @@ impl Trickle {
                 }
                 let began = Instant::now();
                 write_out(&file, step * STEP_LEN)?;
-                // Empties the cache of the device. A sync of the file would write all of it.
+                // Flushes the device's cache. Syncing the file would write all of it.
                 folder.sync_data()?;
                 thread::sleep(began.elapsed() * TRICKLE_RESTS);
             }
@@ -106,10 +107,10 @@ impl Trickle {
     }
 }
 
-/// Hands one step to the device.
+/// Submits one step to the device.
 fn write_out(file: &File, at: u64) -> nix::Result<()> {
     let flags = libc::SYNC_FILE_RANGE_WRITE | libc::SYNC_FILE_RANGE_WAIT_AFTER;
-    // SAFETY: the file is open, and the rest is numbers.
+    // SAFETY: the file descriptor is open, and the other arguments are plain integers.
     Errno::result(unsafe { libc::sync_file_range(file.as_raw_fd(), at as _, STEP_LEN as _, flags) }).map(drop)
 }
 

@@ -21,25 +21,26 @@ use crate::blobs::swarm::{Event, Fault, Reply, Request, STALL_MAX};
 use crate::gossip::transport::{OpenError, Protocol, Stream};
 use crate::ids::{BlobHash, NodeKey};
 
-/// How often arriving bytes are reported. On a slow link, one piece takes longer than [`STALL_MAX`].
+/// Interval at which arriving bytes are reported. On a slow link, one piece takes longer than [`STALL_MAX`].
 const HEARD_EVERY: Duration = Duration::from_secs(1);
 
-/// How many replies are handled at once: pieces are verified and written while the next one is read.
+/// Number of replies handled concurrently: pieces are verified and written while the next one is read.
 const REPLIES_AT_ONCE: usize = 16;
 
-/// From so many missing bytes on, a source gets a connection of its own. For fewer, the handshakes cost more than they save.
+/// A source gets a dedicated connection if at least this many bytes are missing. For less, the handshakes cost more
+/// than they save.
 const DIRECT_LEN_MIN: usize = 4 << 20;
 
-/// How long a source is given to read that its piece was wrong.
+/// How long to wait for a source to read the report that its piece was corrupt.
 const COMPLAINT_WITHIN: Duration = Duration::from_secs(1);
 
-/// Where events go. An error is one of this node's own disk, and ends the fetch.
+/// The channel for source events. An error comes from the local disk and ends the fetch.
 type Reports = mpsc::Sender<(NodeKey, Result<Event, BlobError>)>;
 
 /// A connected source. Dropping it closes the stream.
 #[derive(Debug)]
 pub(super) struct Source {
-    /// Bounded by the open requests that a download allows.
+    /// Bounded by the number of outstanding requests that a download allows.
     requests: mpsc::UnboundedSender<Request>,
     task: JoinHandle<()>,
 }
@@ -57,16 +58,16 @@ impl Source {
         let task = tokio::spawn(async move {
             let fault = run(&exchange, node, &part, to_send, &reports).await;
             if let Ok(fault @ Fault::Wrong(_)) = &fault {
-                tracing::warn!(peer = %node.short(), blob = %part.manifest().hash().short(), %fault, "not asked again");
+                tracing::warn!(peer = %node.short(), blob = %part.manifest().hash().short(), %fault, "excluding the peer from this fetch");
             }
-            // Fails if the fetch is over.
+            // Fails if the fetch has finished.
             let _ = reports.send((node, fault.map(Event::Failed))).await;
         });
         Self { requests, task }
     }
 
     pub(super) fn ask(&self, request: Request) {
-        // Fails if the stream has ended, which is reported.
+        // Fails if the stream has ended, which the stream's task reports.
         let _ = self.requests.send(request);
     }
 }
@@ -77,7 +78,7 @@ impl Drop for Source {
     }
 }
 
-/// Asks a holder for the manifest of a blob.
+/// Requests the manifest of a blob from a holder.
 pub(super) async fn manifest(exchange: &Exchange, node: NodeKey, hash: BlobHash, size: u64) -> Result<Manifest, Fault> {
     let mut stream = begin(exchange.transport.open(node, Protocol::Pieces).await, &Request::Describe(hash)).await?;
     let len = match timeout(STALL_MAX, frames::read(&mut stream)).await.map_err(|_| Fault::Stalled)?? {
@@ -92,7 +93,7 @@ pub(super) async fn manifest(exchange: &Exchange, node: NodeKey, hash: BlobHash,
     }
     exchange.count_received(&bytes);
     let manifest = Manifest::decode(&bytes).filter(|manifest| (manifest.hash(), manifest.size()) == (hash, size));
-    manifest.ok_or_else(|| Fault::Wrong("its manifest does not match the hash and the size".to_owned()))
+    manifest.ok_or_else(|| Fault::Wrong("the manifest does not match the hash and size".to_owned()))
 }
 
 /// Runs until the source fails.
@@ -122,7 +123,7 @@ async fn run(
         while let Some(request) = requests.recv().await
             && send(&mut writer, &request).await.is_ok()
         {}
-        // What has arrived is still read, and then the reader finds the end.
+        // Let the reader drain the received data and detect the end of the stream.
         std::future::pending().await
     };
     let end = tokio::select! {
@@ -137,14 +138,14 @@ async fn run(
                 send(&mut writer, &Request::Wrong(piece)).await?;
                 tokio::io::copy(&mut reader, &mut tokio::io::sink()).await
             };
-            // A favour: it may find its own copy damaged.
+            // Best effort: the source may find that its own copy is damaged.
             let _ = timeout(COMPLAINT_WITHIN, complaint).await;
-            Ok(Fault::Wrong("its bytes do not match the hash".to_owned()))
+            Ok(Fault::Wrong("the data does not match the hash".to_owned()))
         }
     }
 }
 
-/// Reports replies in their order.
+/// Reports replies in the order in which they arrive.
 async fn receive(reader: impl AsyncRead + Unpin + Send, node: NodeKey, part: &Arc<Part>, reports: &Reports) -> End {
     let replies = futures::stream::unfold(Some(reader), |reader| async move {
         let mut reader = reader?;
@@ -156,14 +157,14 @@ async fn receive(reader: impl AsyncRead + Unpin + Send, node: NodeKey, part: &Ar
     let mut events = replies.buffered(REPLIES_AT_ONCE).boxed();
     loop {
         match events.next().await.expect("the last item is an error") {
-            // Fails if the fetch is over, which ends this task.
+            // Fails if the fetch has finished, which aborts this task.
             Ok(event) => drop(reports.send((node, Ok(event))).await),
             Err(end) => return end,
         }
     }
 }
 
-/// Reads a reply. The event of a piece is known once that is verified.
+/// Reads a reply. For a piece, the returned future resolves once the piece is verified.
 async fn next_event(
     reader: &mut (impl AsyncRead + Unpin),
     part: &Arc<Part>,
@@ -204,8 +205,8 @@ async fn send(writer: &mut (impl AsyncWrite + Unpin), request: &Request) -> io::
 fn unexpected(reply: Option<&Reply>) -> Fault {
     match reply {
         Some(Reply::Absent) => Fault::Lacks,
-        Some(_) => Fault::Wrong("an answer to another question".to_owned()),
-        None => Fault::Broken("it closed the stream".to_owned()),
+        Some(_) => Fault::Wrong("unexpected response".to_owned()),
+        None => Fault::Broken("stream closed by the peer".to_owned()),
     }
 }
 

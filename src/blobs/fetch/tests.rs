@@ -1,4 +1,4 @@
-//! Real stores, real transports, and members that do not behave.
+//! Tests with real stores, real transports and misbehaving members.
 
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
@@ -28,22 +28,22 @@ struct Node {
     folder: TempDir,
     key: NodeKey,
     exchange: Arc<Exchange>,
-    /// How often it has played its trick.
+    /// How many times the node has misbehaved.
     tricks: Arc<AtomicUsize>,
     inputs: mpsc::Receiver<Input>,
 }
 
-/// How a member does not behave.
+/// How a member misbehaves.
 #[derive(Clone, Copy)]
 enum Trick {
     None,
-    /// Speaks only what nodes before 0.12 do.
+    /// Speaks only the 0.4.0 protocol.
     Older,
-    /// Ends each stream after so many bytes.
+    /// Closes each stream after this many bytes.
     Cut(usize),
-    /// Changes the byte at this place of each stream.
+    /// Corrupts the byte at this offset of each stream.
     Flip(usize),
-    /// Sends nothing more after so many bytes.
+    /// Stops sending after this many bytes.
     Stall(usize),
 }
 
@@ -63,7 +63,7 @@ impl Node {
         let config = TransportConfig { identity: identity.clone(), listen: "127.0.0.1:0".parse().unwrap() };
         let transport = Transport::start(config, sender.clone()).await.unwrap();
         let store = BlobStore::open(&Layout::new(folder.path())).await.unwrap();
-        // So slow that a repair would outlast the patience of a test.
+        // Slow enough that a repair would exceed the test's timeout.
         let limits = Limits { repair: Some(Limit::At(64 << 10)), ..Limits::default() };
         let (exchange, tricks) = (Exchange::new(transport, store, limits, sender), Arc::<AtomicUsize>::default());
         let protocol = if matches!(trick, Trick::Older) { Protocol::Blobs } else { Protocol::Pieces };
@@ -88,7 +88,7 @@ impl Node {
         self.store().import_reader(bytes, u64::MAX).await.unwrap().0
     }
 
-    /// Gives how many bytes came over the network, or what was wrong with the sources.
+    /// Returns the number of bytes received over the network, or the faults of the sources.
     async fn fetches(&self, bytes: &[u8], from: &[&Node]) -> Result<usize, Vec<(NodeKey, Fault)>> {
         let (hash, before) = (BlobHash::of(bytes), self.exchange.traffic().received);
         let fetch =
@@ -125,14 +125,14 @@ impl Node {
         }
     }
 
-    /// Nothing is left but its disk.
+    /// Discards all state except the disk.
     async fn restart(&mut self) {
         let store = BlobStore::open(&Layout::new(self.folder.path())).await.unwrap();
         self.exchange = Exchange::new(self.exchange.transport.clone(), store, Limits::default(), mpsc::channel(1).0);
     }
 }
 
-/// Stands between an honest provider and its stream.
+/// Proxies the stream of a correct provider and injects the fault.
 async fn play(
     trick: Trick,
     count: Arc<AtomicUsize>,
@@ -210,7 +210,7 @@ async fn a_transfer_that_was_cut_goes_on_with_what_is_still_right() {
     honest.holds(&bytes).await;
     assert!(matches!(one.fetches(&bytes, &[&cutter]).await.unwrap_err()[..], [(_, Fault::Broken(_))]));
     assert_eq!(one.store().list(), [], "a part is not listed");
-    // More than what is missing, so that some of what was verified is hit.
+    // Damage more than is missing, so that some verified pieces are hit.
     one.damage(PARTS, &bytes, 0, 3 * MIB);
     one.restart().await;
     let moved = one.fetches(&bytes, &[&honest]).await.unwrap();
@@ -313,7 +313,7 @@ async fn the_shell_reports_what_has_become_of_each_request() {
     shell.fetch(hash, size, Vec::new(), Urgency::Awaited);
     assert!(matches!(one.event().await, BlobEvent::Lost(of) if of == hash));
     assert!(
-        matches!(one.event().await, BlobEvent::FetchFailed(of, why) if of == hash && why.contains("none is known"))
+        matches!(one.event().await, BlobEvent::FetchFailed(of, why) if of == hash && why.contains("no node is known"))
     );
     assert!(!executable.exists());
 }

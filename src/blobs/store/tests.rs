@@ -1,4 +1,4 @@
-//! A real store in a temporary folder, and on a small disk of its own.
+//! Tests with a real store, in a temporary directory or on a small dedicated file system.
 
 use std::os::unix::fs::PermissionsExt;
 use std::pin::Pin;
@@ -63,7 +63,7 @@ async fn blobs_of_every_size_are_taken_in_and_outlive_the_node() {
     }
     expected.sort();
     assert_eq!(store.list(), expected);
-    // The same again changes nothing.
+    // Importing the same content again changes nothing.
     store.import_reader(&noise(1024, 2)[..], ANY_SIZE).await.unwrap();
     assert_eq!(store.list(), expected);
     drop(store);
@@ -71,7 +71,7 @@ async fn blobs_of_every_size_are_taken_in_and_outlive_the_node() {
     assert_eq!(again.list(), expected);
 }
 
-/// What is durable is told by a copy of the folder as it stands: a crash at this moment would leave just that.
+/// A copy of the directory shows what a crash at this moment would leave.
 #[tokio::test]
 async fn an_acknowledged_blob_is_on_the_disk() {
     let (folder, store) = store().await;
@@ -117,7 +117,7 @@ async fn an_upload_that_breaks_off_leaves_nothing() {
     assert!(matches!(&error, BlobError::Source(cause) if cause.kind() == io::ErrorKind::ConnectionReset));
     until("an empty folder", || files_in(folder.path().join("blobs/temp")) == 0).await;
 
-    // The uploader's request is cancelled, in the middle of a blob whose end never comes.
+    // The upload is cancelled in the middle of a blob that never ends.
     let (mut writer, reader) = tokio::io::duplex(1 << 20);
     let importing = {
         let store = store.clone();
@@ -145,7 +145,7 @@ async fn a_removed_blob_is_gone_at_once() {
     assert!(!data_path(&store, &gone).exists());
     assert!(data_path(&store, &kept).exists());
     store.make_executable(&kept).await.unwrap();
-    // And it can come again.
+    // The blob can be imported again.
     store.import_reader(&noise(1 << 20, 2)[..], ANY_SIZE).await.unwrap();
     store.make_executable(&gone).await.unwrap();
 }
@@ -196,7 +196,7 @@ async fn an_executable_is_the_blob_and_cannot_be_written() {
         assert_eq!(fs::read(&path).unwrap(), bytes);
         assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o7777, 0o555);
         assert_eq!(store.make_executable(&hash).await.unwrap(), path, "a second time is no harm");
-        // The next one makes the folder again.
+        // The next iteration recreates the directory.
         fs::remove_dir_all(path.parent().unwrap()).unwrap();
     }
     assert_eq!(files_in(folder.path().join("tmp")), 0);
@@ -216,7 +216,7 @@ async fn damaged_executables_are_found_at_a_start_and_made_again() {
     }
     flip_a_byte(&layout.executable(&hashes[1]));
     fs::set_permissions(layout.executable(&hashes[2]), fs::Permissions::from_mode(0o755)).unwrap();
-    // The blob of the last one is gone as well.
+    // The last executable's blob is missing too.
     store.remove(hashes[3]).await.unwrap();
     fs::write(layout.executable(&hashes[3]), b"something else").unwrap();
     fs::write(layout.executables().join("README"), b"not ours").unwrap();
@@ -246,12 +246,12 @@ async fn a_blob_damaged_on_the_disk_becomes_no_executable() {
     assert!(!store.has(&hash), "it is not said to be here any more");
     assert!(!Layout::new(folder.path()).executable(&hash).exists());
     assert_eq!(files_in(folder.path().join("tmp")), 0);
-    // A sound copy from outside is taken in its place.
+    // Importing an intact copy replaces the damaged blob.
     store.import_reader(&noise(1 << 20, 1)[..], ANY_SIZE).await.unwrap();
     store.make_executable(&hash).await.unwrap();
 }
 
-/// A file system of its own, of `size`, gone with the value. None where this process may not mount.
+/// A dedicated file system of `size`, unmounted on drop. `None` if this process may not mount.
 struct SmallDisk(TempDir);
 
 impl SmallDisk {
@@ -302,7 +302,7 @@ async fn a_disk_that_takes_no_more_files_refuses_blobs_and_keeps_those_it_has() 
     assert!(matches!(error, BlobError::NoFiles { .. }), "{error}");
     for hash in &kept {
         store.make_executable(hash).await.unwrap_err();
-        // Past the look at the free room: others may take it at any moment.
+        // Bypass the free space check: other processes may use up the space at any moment.
         store.export_executable(hash).await.unwrap_err();
         assert!(store.has(hash), "it is as sound as before");
     }
@@ -312,7 +312,7 @@ async fn a_disk_that_takes_no_more_files_refuses_blobs_and_keeps_those_it_has() 
     }
 }
 
-/// Hands out bytes, and at some point has filled the disk itself.
+/// A reader that fills the disk partway through its data.
 struct Filler {
     bytes: Vec<u8>,
     at: usize,

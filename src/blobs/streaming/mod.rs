@@ -1,4 +1,4 @@
-//! Blobs from and to nodes before 0.12: the verified streaming of `iroh-blobs`, on `/narun/blobs/1`. Shell.
+//! Blob transfers with 0.4.0 nodes: the verified streaming of `iroh-blobs`, on `/narun/blobs/1`. Shell.
 
 mod wire;
 
@@ -33,7 +33,7 @@ use super::write_back::WriteBack;
 use crate::gossip::transport::{Protocol, Stream, StreamReader};
 use crate::ids::{BlobHash, NodeKey};
 
-/// Fetches a blob from one member, from where the last try has stopped. The inner error is the member's.
+/// Fetches a blob from one member, resuming where the last attempt stopped. The inner error is the member's fault.
 pub(super) async fn fetch(
     exchange: &Exchange,
     from: NodeKey,
@@ -76,14 +76,14 @@ pub(super) async fn fetch(
                 }
             }
             Err(DecodeError::ParentHashMismatch { .. } | DecodeError::LeafHashMismatch { .. }) => {
-                return Ok(Err(Fault::Wrong("its bytes do not match the hash".to_owned())));
+                return Ok(Err(Fault::Wrong("the data does not match the hash".to_owned())));
             }
             Err(error) => return Ok(Err(broken(error))),
         }
         next = rest.next().await;
     }
     let committed = store.in_thread(move |store| {
-        // Its beginning may have been through a power cut.
+        // The resumed prefix may have been damaged by a power failure.
         let manifest = File::open(&path).and_then(Manifest::of).map_err(|cause| file("read", &path, cause))?;
         if manifest.hash() != hash {
             disk::remove(&path)?;
@@ -95,7 +95,7 @@ pub(super) async fn fetch(
     Ok(Ok(()))
 }
 
-/// Asks for the end of a blob, and reads the first item.
+/// Requests the rest of a blob and reads the first item.
 async fn request(
     exchange: &Exchange,
     from: NodeKey,
@@ -109,7 +109,7 @@ async fn request(
     let ConnectedNext::StartRoot(root) = connected.next().await.map_err(broken)? else { return Err(Fault::Lacks) };
     match root.next().next().await {
         Ok((content, size)) if size == range.end => Ok(content.next().await),
-        Ok((_, size)) => Err(Fault::Wrong(format!("it claims a size of {size} bytes; the blob has {}", range.end))),
+        Ok((_, size)) => Err(Fault::Wrong(format!("the size is {size} bytes, expected {}", range.end))),
         Err(AtBlobHeaderNextError::NotFound { .. }) => Err(Fault::Lacks),
         Err(error) => Err(broken(error)),
     }
@@ -119,14 +119,14 @@ fn broken(error: impl std::fmt::Display) -> Fault {
     Fault::Broken(error.to_string())
 }
 
-/// Answers one request. A stream that ends unanswered says that the blob is not here.
+/// Serves one request. Closing the stream without a response means that the blob is not stored here.
 pub(super) async fn answer(exchange: Arc<Exchange>, stream: Stream) -> io::Result<()> {
     let (reader, mut writer) = stream.split();
     let mut reader = Receiver::new(reader, TAKER_STALL_MAX);
     let (Request::Get(request), _) = Request::read_async(&mut reader).await? else {
-        return Err(invalid("only single blobs are given"));
+        return Err(invalid("only requests for a single blob are supported"));
     };
-    let Some((0, ranges)) = request.ranges.as_single() else { return Err(invalid("only single blobs are given")) };
+    let Some((0, ranges)) = request.ranges.as_single() else { return Err(invalid("only requests for a single blob are supported")) };
     let (hash, ranges, store) = (BlobHash(*request.hash.as_bytes()), ranges.clone(), exchange.store.clone());
     let mut encoded = written_by(move |sink| encode(&store, &hash, &ranges, sink));
     while let Some(bytes) = encoded.next().await {
@@ -139,7 +139,7 @@ pub(super) async fn answer(exchange: Arc<Exchange>, stream: Stream) -> io::Resul
     writer.shutdown().await
 }
 
-/// Writes the size, then the ranges with their hash tree. The tree is kept, since nodes ask for 16 MiB at a time.
+/// Writes the size, then the ranges with their hash tree. The tree is cached because nodes request 16 MiB at a time.
 fn encode(store: &BlobStore, hash: &BlobHash, ranges: &ChunkRanges, sink: &mut dyn Write) -> io::Result<()> {
     let size = store.size(hash).ok_or(io::ErrorKind::NotFound)?;
     let (blob, path) = (File::open(store.path(WHOLE, hash, size))?, store.path(TREES, hash, size));
@@ -154,13 +154,13 @@ fn encode(store: &BlobStore, hash: &BlobHash, ranges: &ChunkRanges, sink: &mut d
     sink.write_all(&size.to_le_bytes())?;
     encode_ranges_validated(&blob, outboard, ranges, sink).map_err(io::Error::from).inspect_err(|error| {
         if error.kind() != io::ErrorKind::BrokenPipe {
-            // The tree may be what is damaged.
+            // The tree may be damaged rather than the blob.
             let _ = disk::remove(&path);
         }
     })
 }
 
-/// Whether these bytes are a request for a blob, as it comes from a member: for the fuzz targets.
+/// Returns whether `bytes` decodes as a member's blob request. Used by the fuzz targets.
 pub(crate) fn understands_request(bytes: &[u8]) -> bool {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build();
     runtime.is_ok_and(|runtime| {

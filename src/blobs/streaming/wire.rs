@@ -1,7 +1,7 @@
 //! iroh's verified streaming over narun's streams. Shell.
 //!
-//! iroh's protocol relies on two things that a stream of the transport does not do by itself: the end of the request is
-//! told by dropping the sending half, and a peer that stalls ends with an error.
+//! iroh's protocol relies on two things that the transport's streams do not provide: dropping the sending half marks
+//! the end of the request, and a stalled peer causes an error.
 
 use std::io;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use iroh_blobs::util::{RecvStream, SendStream};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader, BufWriter};
 use tokio::time::timeout;
 
-/// Buffer of each half. A larger one makes transfers no faster.
+/// Buffer size of each half. A larger buffer does not speed up transfers.
 const BUFFER_LEN: usize = 16 << 10;
 
 /// The receiving half.
@@ -51,7 +51,7 @@ impl<R: AsyncRead + Unpin + Send> RecvStream for Receiver<R> {
     }
 
     fn stop(&mut self, _code: VarInt) -> io::Result<()> {
-        // Dropping the stream says as much.
+        // Dropping the stream has the same effect.
         Ok(())
     }
 
@@ -60,7 +60,7 @@ impl<R: AsyncRead + Unpin + Send> RecvStream for Receiver<R> {
     }
 }
 
-/// The sending half; dropping it ends the stream in order.
+/// The sending half. Dropping it shuts the stream down cleanly.
 pub(super) struct Sender<W: AsyncWrite + Unpin + Send + 'static> {
     writer: Option<BufWriter<W>>,
     stall_max: Duration,
@@ -92,7 +92,7 @@ impl<W: AsyncWrite + Unpin + Send + 'static> SendStream for Sender<W> {
     }
 
     fn reset(&mut self, _code: VarInt) -> io::Result<()> {
-        // Without the orderly end: what was not yet sent is not sent.
+        // Skip the clean shutdown and discard buffered data.
         self.writer = None;
         Ok(())
     }
@@ -110,10 +110,10 @@ impl<W: AsyncWrite + Unpin + Send + 'static> Drop for Sender<W> {
     fn drop(&mut self) {
         let Some(mut writer) = self.writer.take() else { return };
         let stall_max = self.stall_max;
-        // Outside of a runtime everything is going down, and the stream with it.
+        // Without a runtime the process is exiting, which closes the stream.
         if let Ok(runtime) = tokio::runtime::Handle::try_current() {
             runtime.spawn(async move {
-                // A peer that has gone away needs no end.
+                // Errors are ignored: the peer may be gone.
                 let _ = timeout(stall_max, writer.shutdown()).await;
             });
         }

@@ -1,6 +1,6 @@
-//! One node's fetch of one blob: whom to connect to, and whom to ask for which piece. Pure.
+//! Schedules one node's fetch of one blob: which nodes to connect to, and which piece to request from each. Pure.
 //!
-//! Times are durations since the fetch began: a piece may take less than a millisecond.
+//! Times are durations since the start of the fetch, because a piece may take less than a millisecond.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -12,100 +12,100 @@ use super::{PieceSet, Welcome};
 use crate::blobs::manifest::{piece_count, piece_len};
 use crate::ids::NodeKey;
 
-/// How often [`Download::settle`] is called at least.
+/// Maximum interval between calls to [`Download::settle`].
 pub const TICK: Duration = Duration::from_millis(50);
 
-/// How long a source that owes an answer may be silent before it is dropped. Others are asked for its pieces long before.
+/// How long a source with outstanding requests may be silent before it is dropped. Its pieces are requested from other
+/// sources much earlier.
 pub const STALL_MAX: Duration = Duration::from_secs(10);
 
-/// How many holders are used at once. Each second without a piece adds one.
+/// Number of holders used concurrently. Each second without a piece adds one.
 const HOLDERS_WANTED: u32 = 3;
 
-/// Most sources of each kind. In the largest cluster, a seed introduces a node to 16 peers.
+/// Maximum number of sources of each kind. In the largest cluster, a seed introduces a node to 16 peers.
 const SOURCES_MAX: usize = 20;
 
-/// Most open requests to one source: enough to fill a gigabit link with a round trip of 60 ms.
+/// Maximum outstanding requests per source: enough to fill a gigabit link with a 60 ms round trip.
 const DEPTH_MAX: usize = 32;
 
-/// Open requests cover at least this time, so that a pause of a disk or a thread does not empty a fast link.
+/// Outstanding requests cover at least this time, so that a disk or thread pause does not drain a fast link.
 const QUEUE_TIME_MIN: Duration = Duration::from_millis(20);
 
 /// How many pieces are compared to find a rare one.
 const CANDIDATES_MAX: usize = 32;
 
-/// A piece is overdue for a free source that could have delivered it this many times, but not before [`OVERDUE_MIN`].
+/// A piece is overdue for an idle source that could have delivered it this many times, but not before [`OVERDUE_MIN`].
 const OVERDUE_PACES: u32 = 4;
 const OVERDUE_MIN: Duration = Duration::from_millis(300);
 
-/// What is assumed of a source before its first piece; of a seed, for each node that shares it.
+/// The pace assumed for a source before its first piece. For a seed, it is multiplied by the number of nodes that share
+/// the seed.
 const PACE_ASSUMED: Duration = Duration::from_millis(50);
 
-/// The longest pace that is assumed.
+/// Upper bound of the assumed pace.
 const PACE_ASSUMED_MAX: Duration = Duration::from_secs(2);
 
-/// What happened with another node.
+/// An event concerning another node.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Event {
-    /// It is said to hold the blob.
+    /// The node is reported to hold the blob.
     Holds,
-    /// It fetches the blob, too.
+    /// The node is also fetching the blob.
     Fetches,
-    /// It has answered the connection.
+    /// The node responded to the join request.
     Welcomed(Welcome),
-    /// It offers these pieces now.
+    /// The node's current offer.
     Offered(PieceSet),
-    /// Bytes of it are arriving.
+    /// Data is arriving from the node.
     Heard,
-    /// A piece of it is verified and stored.
+    /// A piece from the node was verified and stored.
     Delivered(u32),
-    /// It has answered, but the piece is still missing.
+    /// The node responded, but the piece is still missing.
     Declined(u32),
-    /// Its stream has ended.
+    /// The stream ended.
     Failed(Fault),
 }
 
-/// What is wrong with a source.
+/// Why a source failed.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum Fault {
-    /// It sent something that is not of the blob, and is not asked again.
-    #[error("sent something else: {0}")]
+    /// The source sent invalid data and is not used again.
+    #[error("sent invalid data: {0}")]
     Wrong(String),
-    /// It does not have the blob.
     #[error("does not have it")]
     Lacks,
-    /// It does not speak the protocol of pieces.
+    /// The source does not support the piece protocol.
     #[error("is starting, or runs narun before 0.12")]
     Older,
-    /// It was silent for [`STALL_MAX`].
+    /// The source was silent for [`STALL_MAX`].
     #[error("sent nothing for {} s", STALL_MAX.as_secs())]
     Stalled,
-    /// It could not be reached, or the stream broke.
-    #[error("broke off: {0}")]
+    /// The source was unreachable, or the stream broke.
+    #[error("failed: {0}")]
     Broken(String),
 }
 
-/// What to do with another node.
+/// An action concerning another node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Action {
-    /// Open a stream, and join.
+    /// Open a stream and join.
     Connect,
-    /// Ask for a piece.
+    /// Request a piece.
     Get {
-        /// Its number.
         piece: u32,
-        /// Although it is not on offer.
+        /// Request the piece even though it is not offered.
         insists: bool,
     },
     /// Close the stream.
     Disconnect,
 }
 
-/// How a fetch has ended.
+/// The result of a fetch.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Outcome {
-    /// All pieces are here.
+    /// All pieces are stored.
     Complete,
-    /// No source has the rest.
+    /// No source has the missing pieces.
     Failed(Vec<(NodeKey, Fault)>),
 }
 
@@ -119,10 +119,10 @@ pub struct Download {
     peers: Vec<NodeKey>,
     sources: BTreeMap<NodeKey, Source>,
     faults: BTreeMap<NodeKey, Fault>,
-    /// When the last piece came from anybody, and from a peer.
+    /// When the last piece arrived from any source, and from a peer.
     last_piece: Duration,
     last_from_peer: Duration,
-    /// Most bytes a second, and when that allows the next request.
+    /// The rate limit in bytes per second, and the earliest time at which it allows the next request.
     rate: Option<u64>,
     next_request: Duration,
     rng: ChaCha8Rng,
@@ -134,20 +134,20 @@ struct Source {
     is_welcomed: bool,
     rank: u32,
     offered: PieceSet,
-    /// Open requests, with their times.
+    /// Outstanding requests, with the times at which they were sent.
     asked: VecDeque<(u32, Duration)>,
-    /// Where the search for the next piece begins. Nodes begin at different places, and so ask for different pieces.
+    /// Where the search for the next piece starts. Nodes start at different positions and so request different pieces.
     start: u32,
     silent_since: Duration,
     last_piece: Duration,
-    /// The time that it takes for a piece, smoothed.
+    /// Smoothed time per piece.
     pace: Option<Duration>,
     /// The shortest time from a request to its piece.
     latency: Option<Duration>,
 }
 
 impl Download {
-    /// For a blob of `size` bytes, of which some pieces may be here already.
+    /// Starts a download of `size` bytes. `here` lists the pieces already stored.
     pub fn new(size: u64, here: &PieceSet, seed: u64) -> Self {
         Self {
             piece_len: piece_len(size),
@@ -164,12 +164,12 @@ impl Download {
         }
     }
 
-    /// Asks for at most so many bytes a second from now on.
+    /// Sets the rate limit, in bytes per second.
     pub fn limit(&mut self, rate: Option<u64>) {
         self.rate = rate;
     }
 
-    /// Takes in what happened.
+    /// Applies an event.
     pub fn apply(&mut self, now: Duration, node: NodeKey, event: Event) {
         let Some(source) = self.sources.get_mut(&node) else { return self.consider(node, event) };
         if !matches!(event, Event::Holds | Event::Fetches) {
@@ -203,7 +203,7 @@ impl Download {
         }
     }
 
-    /// What is to be done now.
+    /// Returns the actions that are due.
     pub fn settle(&mut self, now: Duration) -> Vec<(NodeKey, Action)> {
         let mut actions = Vec::new();
         for (node, _) in self.sources.extract_if(.., |_, source| source.is_stalled(now)) {
@@ -222,7 +222,7 @@ impl Download {
         actions
     }
 
-    /// How the fetch has ended, if it has. Call it after [`Download::settle`].
+    /// Returns the result if the fetch has finished. Call after [`Download::settle`].
     pub fn outcome(&self, now: Duration) -> Option<Outcome> {
         if self.missing.is_empty() {
             return Some(Outcome::Complete);
@@ -230,12 +230,12 @@ impl Download {
         let has_more = |source: &Source| {
             source.is_seed || !source.is_welcomed || self.missing.common(&source.offered, 0).next().is_some()
         };
-        // Peers without a seed would wait for one another for ever.
+        // Peers without a seed would wait for each other forever.
         let is_stuck = now >= self.last_piece + STALL_MAX && !self.sources.values().any(has_more);
         (self.sources.is_empty() || is_stuck).then(|| Outcome::Failed(self.faults.clone().into_iter().collect()))
     }
 
-    /// Notes a node that is not connected as a possible source.
+    /// Records an unconnected node as a potential source.
     fn consider(&mut self, node: NodeKey, event: Event) {
         if matches!(self.faults.get(&node), Some(Fault::Wrong(_) | Fault::Older)) {
             return;
@@ -256,14 +256,14 @@ impl Download {
         let waited = now.saturating_sub(self.last_piece).as_secs() as usize;
         if !self.holders.is_empty() && seeds < SOURCES_MAX.min(HOLDERS_WANTED.min(self.missing.len()) as usize + waited)
         {
-            // At random, so that many nodes spread over many holders.
+            // Choose randomly, so that many nodes spread over many holders.
             return Some((self.holders[self.rng.random_range(0..self.holders.len())], true));
         }
         let peer = self.peers.first().filter(|_| self.sources.len() - seeds < SOURCES_MAX)?;
         Some((*peer, false))
     }
 
-    /// Gives each request to the source that would deliver first, until none has room or anything useful.
+    /// Sends each request to the source that would deliver first, until no source has both capacity and a useful piece.
     fn ask(&mut self, now: Duration, actions: &mut Vec<(NodeKey, Action)>) {
         let mut free: Vec<NodeKey> = self.sources.keys().copied().collect();
         while self.rate.is_none() || self.next_request <= now {
@@ -286,7 +286,7 @@ impl Download {
         }
     }
 
-    /// The piece to ask a source for, and whether that takes insisting.
+    /// Returns the piece to request from a source, and whether the request must insist.
     fn choose(&self, now: Duration, source: &Source) -> Option<(u32, bool)> {
         if let Some(piece) = self.best_of(now, source, &source.offered) {
             return Some((piece, false));
@@ -297,7 +297,8 @@ impl Download {
         (source.is_seed && is_starved).then(|| Some((self.best_of(now, source, &self.missing)?, true)))?
     }
 
-    /// The rarest of these pieces that nobody is asked for. Otherwise, for an idle source, one that is overdue.
+    /// Returns the rarest of `pieces` that has not been requested or, failing that, an overdue piece if the source is
+    /// idle.
     fn best_of(&self, now: Duration, source: &Source, pieces: &PieceSet) -> Option<u32> {
         let wanted = || self.missing.common(pieces, source.start);
         let asked_at = |piece: u32| {
@@ -328,7 +329,7 @@ impl Source {
         self.pace.unwrap_or_else(|| PACE_ASSUMED_MAX.min(PACE_ASSUMED * self.rank.saturating_add(1)))
     }
 
-    /// Whether it may get another request: as many as it answers in a round trip, and one that waits.
+    /// Whether the source can take another request: as many as it serves in one round trip, plus one queued.
     fn has_room(&self) -> bool {
         let under_way =
             self.latency.map_or(1.0, |latency| latency.max(QUEUE_TIME_MIN).div_duration_f64(self.pace()).round());

@@ -1,6 +1,6 @@
-//! What is said on a stream of `/narun/pieces/1`. Pure.
+//! The messages of `/narun/pieces/1`. Pure.
 //!
-//! A stream is about one blob, and begins with `Describe` or `Join`. Requests for pieces are answered in their order.
+//! A stream concerns one blob and starts with `Describe` or `Join`. Piece requests are served in order.
 
 use std::ops::Range;
 
@@ -8,70 +8,68 @@ use super::PieceSet;
 use crate::blobs::manifest::piece_range;
 use crate::ids::{BlobHash, NodeKey};
 
-/// From the node that fetches.
+/// A message from the fetching node.
 #[derive(Clone, PartialEq, Eq, Debug, minicbor::Encode, minicbor::Decode)]
 pub enum Request {
-    /// Asks for the manifest, and nothing else.
+    /// Requests only the manifest.
     #[n(0)]
     Describe(#[n(0)] BlobHash),
-    /// Asks for a welcome, and for offers from then on.
+    /// Requests a welcome, followed by offers.
     #[n(1)]
     Join(#[n(0)] BlobHash),
-    /// Asks for bytes.
+    /// Requests data.
     #[n(2)]
     Get {
-        /// The bytes.
         #[n(0)]
         portion: Portion,
-        /// Whether a seed is to send them even if it has sent that piece before.
+        /// Whether a seed should send the data even if it has already sent this piece.
         #[n(1)]
         insists: bool,
     },
-    /// This piece did not match its hash: the sender should check its disk. Ends the stream.
+    /// This piece did not match its hash, so the provider should check its disk. Ends the stream.
     #[n(3)]
     Wrong(#[n(0)] u32),
 }
 
-/// From the node that provides.
+/// A message from the providing node.
 #[derive(Clone, PartialEq, Eq, Debug, minicbor::Encode, minicbor::Decode)]
 pub enum Reply {
-    /// It neither holds nor fetches the blob.
+    /// The node neither holds nor is fetching the blob.
     #[n(0)]
     Absent,
     /// An encoded manifest of this many bytes follows the frame.
     #[n(1)]
     Manifest(#[n(0)] u32),
-    /// The answer to `Join`.
+    /// The response to `Join`.
     #[n(2)]
     Welcome(#[n(0)] Welcome),
-    /// What may be asked for now: the pieces that a peer has, or that a seed has not sent yet.
+    /// The pieces that may be requested: those that a peer has, or that a seed has not sent yet.
     #[n(3)]
     Offer(#[n(0)] PieceSet),
-    /// These bytes follow the frame.
+    /// The portion's data follows the frame.
     #[n(4)]
     Bytes(#[n(0)] Portion),
-    /// That piece is not on offer any more.
+    /// The piece is not offered any more.
     #[n(5)]
     Declined(#[n(0)] u32),
 }
 
-/// What a source says of itself. A peer says nothing.
+/// A source's description of itself. Empty for a peer.
 #[derive(Clone, PartialEq, Eq, Debug, Default, minicbor::Encode, minicbor::Decode)]
 #[cbor(map)]
 pub struct Welcome {
-    /// How many others fetch from this seed already.
+    /// The number of other nodes already fetching from this seed.
     #[n(0)]
     pub rank: Option<u32>,
-    /// Some of those.
+    /// A subset of those nodes.
     #[n(1)]
     pub peers: Vec<NodeKey>,
 }
 
-/// A piece, or the parts of it that the receiver has not found in other blobs.
+/// A piece, or the ranges of it that the receiver did not find in other blobs.
 #[derive(Clone, PartialEq, Eq, Debug, minicbor::Encode, minicbor::Decode)]
 #[cbor(map)]
 pub struct Portion {
-    /// The number of the piece.
     #[n(0)]
     pub piece: u32,
     /// Offsets in the blob, ascending.
@@ -80,7 +78,7 @@ pub struct Portion {
 }
 
 impl Portion {
-    /// How many bytes it has. None unless its ranges ascend within a piece of a blob of this size.
+    /// The length in bytes. `None` unless the ranges are ascending and within the piece, in a blob of `size` bytes.
     pub fn checked_len(&self, size: u64) -> Option<usize> {
         let mut free = piece_range(size, self.piece)?;
         self.ranges.iter().try_fold(0, |len, range| {

@@ -1,11 +1,11 @@
-//! Who sends which piece of a blob to whom. Pure: the shells and the simulator drive the same code.
+//! Decides which node sends which piece of a blob where. Pure: the shells and the simulator drive the same code.
 //!
-//! A *seed* holds the whole blob. *Peers* are fetching it, and pass on the pieces that they have verified.
+//! A *seed* holds the complete blob. *Peers* are fetching it, and forward the pieces that they have verified.
 //!
-//! A node that wants a blob joins a few seeds. Each seed introduces it to some of the other nodes that have joined, and
-//! offers only pieces that it has not sent yet ([`Seeding`]). So one copy leaves the seed, spread over all peers, which
-//! trade the pieces among themselves. A node asks a seed for a piece that it has sent before only while its peers
-//! deliver too little ([`Download`]).
+//! A node that needs a blob joins a few seeds. Each seed introduces it to some of the other nodes that have joined, and
+//! offers only pieces that it has not sent yet ([`Seeding`]). The seed therefore sends one copy, spread over all peers,
+//! and the peers trade the pieces among themselves. A node requests an already sent piece from a seed only while its
+//! peers deliver too little ([`Download`]).
 
 mod download;
 mod message;
@@ -17,5 +17,6 @@ pub use message::{Portion, Reply, Request, Welcome};
 pub use piece_set::PieceSet;
 pub use seeding::Seeding;
 
-/// Least time between two offers of a peer that travel without a piece. A message costs as much processor time as 16 KiB.
+/// Minimum interval between a peer's offers that are not attached to a piece. A message costs as much CPU time as 16
+/// KiB of data.
 pub const OFFER_EVERY: std::time::Duration = std::time::Duration::from_millis(30);

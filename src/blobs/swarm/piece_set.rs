@@ -1,24 +1,22 @@
 //! A set of the pieces of one blob. Pure.
 
-/// One bit for each piece, the lowest first.
+/// One bit per piece, lowest first.
 #[derive(Clone, PartialEq, Eq, Debug, Default, minicbor::Encode, minicbor::Decode)]
 #[cbor(transparent)]
 pub struct PieceSet(#[cbor(n(0), with = "minicbor::bytes")] Vec<u8>);
 
 impl PieceSet {
-    /// Whether the piece is in the set.
     pub fn contains(&self, piece: u32) -> bool {
         self.0.get(piece as usize / 8).is_some_and(|byte| byte & bit(piece) != 0)
     }
 
-    /// Adds a piece.
     pub fn insert(&mut self, piece: u32) {
         let at = piece as usize / 8;
         self.0.resize(self.0.len().max(at + 1), 0);
         self.0[at] |= bit(piece);
     }
 
-    /// Removes a piece. True if it was there.
+    /// Returns true if the piece was in the set.
     pub fn remove(&mut self, piece: u32) -> bool {
         let was_there = self.contains(piece);
         if was_there {
@@ -27,17 +25,15 @@ impl PieceSet {
         was_there
     }
 
-    /// How many pieces it has.
     pub fn len(&self) -> u32 {
         self.0.iter().map(|byte| byte.count_ones()).sum()
     }
 
-    /// Whether it has none.
     pub fn is_empty(&self) -> bool {
         self.0.iter().all(|byte| *byte == 0)
     }
 
-    /// The pieces in both sets. They begin near `start` and wrap around.
+    /// Iterates over the intersection, starting near `start` and wrapping around.
     pub(super) fn common<'a>(&'a self, other: &'a Self, start: u32) -> impl Iterator<Item = u32> + 'a {
         let len = self.0.len().min(other.0.len());
         let first = start as usize / 8 % len.max(1);
