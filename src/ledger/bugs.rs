@@ -1,9 +1,9 @@
-//! Deliberate bugs that the checker of `ledger::trial` has to find. Pure.
+//! Deliberate bugs that the checker in `ledger::sim` must find. Pure.
 //!
-//! Outside of tests, [`bug!`] is `false` and nothing of this is compiled. In a test, a bug is on for one thread while
-//! its [`Switch`] lives.
+//! Outside tests, [`bug!`] is `false` and none of this is compiled. In a test, a bug is enabled for one thread while
+//! its [`Switch`] exists.
 
-/// Whether this bug is on.
+/// Whether this bug is enabled.
 #[cfg(test)]
 macro_rules! bug {
     ($bug:ident) => {
@@ -11,7 +11,7 @@ macro_rules! bug {
     };
 }
 
-/// Always false outside of tests.
+/// Always false outside tests.
 #[cfg(not(test))]
 macro_rules! bug {
     ($bug:ident) => {
@@ -48,11 +48,11 @@ mod switch {
         StartBeforeClaim,
         /// A later attempt or run gets the fence of an earlier one.
         FenceReused,
-        /// A claim is granted even if its slot was decided before.
+        /// A claim is granted even if its slot is already decided.
         CursorIgnored,
-        /// A claim of a slot that is not due is granted.
+        /// A claim is granted for a slot that is not due.
         EarlyClaimTaken,
-        /// Entries are acknowledged before they are on the disk.
+        /// Entries are acknowledged before they are on disk.
         SyncForgotten,
         /// Members that are down are not counted as voters.
         VotersFromGossip,
@@ -60,29 +60,29 @@ mod switch {
         SnapshotForgetsClaims,
         /// A snapshot has no open runs.
         SnapshotForgetsRuns,
-        /// A node that has lost a lease is not told so, and its claims are granted.
+        /// A node is not notified that it has lost a lease, and its claims are granted.
         LeaseNotTakenAway,
-        /// A session that is over stays open.
+        /// An expired session stays open.
         EndedSessionKept,
-        /// Another node makes an attempt of a run whose node is away, although the spec forbids that.
+        /// Another node retries a run whose node is unreachable, although the spec forbids it.
         OrphanGivenAway,
-        /// A run whose node is away is never given up.
+        /// A run whose node is unreachable is never marked as lost.
         OrphanKeptForEver,
-        /// A retry gets the fence of the attempt before.
+        /// A retry gets the fence of the previous attempt.
         RetryUnderOldFence,
         /// The end of a run is not reported.
         EndNotRecorded,
         /// Slots without a run are not recorded.
         GapsDropped,
-        /// A job whose lease moves starts again where its spec was deployed.
+        /// A cron job whose lease moves restarts from its deploy time.
         CursorLostWithLease,
         /// A slot that was caught up is decided a second time.
         CaughtUpTwice,
-        /// A restarted process launches again what was granted before.
+        /// A restarted process launches earlier grants again.
         GrantLaunchedAgain,
         /// Reports about an earlier attempt count for the current one.
         OldFenceAccepted,
-        /// A claim without an answer is not looked for in the ledger.
+        /// A claim that got no response is not looked up in the ledger.
         UnknownClaimForgotten,
         /// A slot is run after its deadline.
         DeadlineIgnored,
@@ -92,7 +92,7 @@ mod switch {
         ReplacedNotAwaited,
         /// A run may exceed its timeout.
         TimeoutIgnored,
-        /// A grant is used however old it is.
+        /// A grant is used regardless of its age.
         OldGrantCarriedOut,
         /// A spec that was deleted and deployed again gets slots from before the new deploy.
         BegunBeforeDeploy,
@@ -100,33 +100,33 @@ mod switch {
         ClocksNotJudged,
         /// A lease never moves to the node that should have it.
         LeaseNeverMoved,
-        /// A repeated request makes a second task.
+        /// A repeated request creates a second job.
         TaskSubmittedTwice,
-        /// A task is given to a second node while the first one has it.
+        /// A job is assigned to a second node while the first still has it.
         TaskGivenTwice,
-        /// A restarted process launches again the tasks that it had.
+        /// A restarted process launches its earlier jobs again.
         TaskLaunchedAgain,
-        /// A task is launched although the node has lost its session.
+        /// A job is launched although the node has lost its session.
         OldTaskGrantCarriedOut,
         /// Reports about an earlier attempt count for the current one.
         OldTaskReportTaken,
-        /// A task whose node is lost runs again, although its user did not allow that.
+        /// A job whose node is lost runs again, although the user did not allow it.
         LostTaskRerun,
-        /// A task whose node is lost is never given up.
+        /// A job whose node is lost is never marked as lost.
         LostTaskKept,
-        /// The end of a task is not reported.
+        /// The end of a job is not reported.
         TaskEndNotTold,
-        /// A task may exceed its timeout.
+        /// A job may exceed its timeout.
         TaskTimeoutIgnored,
-        /// A cancelled task runs on.
+        /// A cancelled job keeps running.
         TaskCancelIgnored,
-        /// A step of a flow begins before those that it needs are over.
+        /// A workflow step starts before its dependencies have finished.
         StepBegunEarly,
-        /// A flow does not hear of the end of a step.
+        /// A workflow run is not notified of the end of a step.
         StepEndForgotten,
-        /// Steps of a cancelled flow still begin.
+        /// Steps of a cancelled workflow run still start.
         StepsOutliveCancel,
-        /// A step runs on another node than that of its workspace.
+        /// A step runs on a node that does not have its workspace.
         StepLeavesWorkspace,
     }
 
@@ -134,7 +134,7 @@ mod switch {
         ON.get() == Some(bug)
     }
 
-    /// Keeps a bug on in this thread until it is dropped.
+    /// Enables a bug in this thread until dropped.
     pub(in crate::ledger) struct Switch(());
 
     impl Switch {

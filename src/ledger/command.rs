@@ -1,4 +1,4 @@
-//! The commands in the log, and the machine's replies. Pure.
+//! The commands in the log, and the state machine's replies. Pure.
 
 use crate::crdt::document::RevisionId;
 use crate::ids::{NodeKey, RunId, ServiceName};
@@ -12,7 +12,7 @@ use super::time::{LedgerTime, Slot};
 /// What a lease is for.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, minicbor::Encode, minicbor::Decode)]
 pub enum LeaseKey {
-    /// A cron spec. One node in the cluster holds it; under `cronScope: node` each node holds a job of its own.
+    /// A cron job. One node in the cluster holds the lease. With `cronScope: node`, each node has its own cron job.
     #[n(0)]
     Cron(#[n(0)] JobKey),
     /// A service with `singleton: true`.
@@ -20,14 +20,14 @@ pub enum LeaseKey {
     Singleton(#[n(0)] ServiceName),
 }
 
-/// One series of slots.
+/// Identifies a cron job: one series of slots.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, minicbor::Encode, minicbor::Decode)]
 #[cbor(map)]
 pub struct JobKey {
-    /// The name of the spec; all its revisions share the job.
+    /// The name of the spec. All its revisions share the cron job.
     #[n(0)]
     pub name: ServiceName,
-    /// The node, under `cronScope: node`.
+    /// Set with `cronScope: node`.
     #[n(1)]
     pub node: Option<NodeKey>,
 }
@@ -41,25 +41,26 @@ pub struct SessionId(#[n(0)] pub u64);
 #[derive(Clone, PartialEq, Eq, Debug, minicbor::Encode, minicbor::Decode)]
 #[cbor(map)]
 pub struct Stamped {
-    /// The leader's time. The machine takes the greater of this and its own.
+    /// The leader's time. The state machine uses the later of this and its own time.
     #[n(0)]
     pub at: LedgerTime,
     #[n(1)]
     pub command: Command,
-    /// The leader's wall clock, shown to people as the time at which a run was given up. No decision depends on it.
+    /// The leader's wall clock, shown to users as the time at which a run was marked as lost. No decision depends on
+    /// it.
     #[n(2)]
     pub wall: Wall,
 }
 
-/// A command, with who may give it.
+/// A command to the state machine. Each variant names who may propose it.
 #[derive(Clone, PartialEq, Eq, Debug, minicbor::Encode, minicbor::Decode)]
 pub enum Command {
-    /// By a node: opens its session. That ends an earlier session of the node, unless it has the same `life`.
+    /// By a node: opens its session. This ends the node's previous session unless that has the same `life`.
     #[n(0)]
     Open {
         #[n(0)]
         node: NodeKey,
-        /// A random number of each process, so that a process that asks twice gets the same session.
+        /// A random ID of the process, so that a repeated request gets the same session.
         #[n(1)]
         life: u64,
     },
@@ -69,8 +70,8 @@ pub enum Command {
         #[n(0)]
         session: SessionId,
     },
-    /// By the leader: gives a lease to a session, or to nobody. A cron lease is taken from its holder. A singleton's
-    /// lease can only be given while nobody holds it: its holder releases it once its instance has ended, or loses it
+    /// By the leader: grants a lease to a session, or revokes it. A cron lease is taken from its holder. A singleton's
+    /// lease can be granted only while it is free: its holder releases it once its instance has exited, or loses it
     /// with its session.
     #[n(2)]
     Grant {
@@ -78,8 +79,8 @@ pub enum Command {
         lease: LeaseKey,
         #[n(1)]
         to: Option<SessionId>,
-        /// Where the slots begin of a job that is new, or whose spec is back after it was deleted: the first one is
-        /// after this. It is the time of the deploy, or the present time if the deploying node's clock is ahead.
+        /// The initial cursor of a new cron job, or of one whose deleted spec was deployed again: the first slot is
+        /// after this. It is the deploy time, or the current time if the deploying node's clock is ahead.
         #[n(2)]
         begin: Slot,
     },
@@ -111,45 +112,45 @@ pub enum Command {
         fence: Fence,
         #[n(3)]
         end: RunEnd,
-        /// Whether to make another attempt, if [`super::run::Run::attempts_max`] allows one. The run stays open for it.
+        /// Whether to retry, if [`super::run::Run::attempts_max`] allows it. The run stays open for the retry.
         #[n(4)]
         again: bool,
     },
-    /// Asks for the next attempt of a run. By the run's node, or by the holder of the lease if the run has no node.
+    /// Requests the next attempt of a run. By the run's node, or by the lease holder if the run has no node.
     #[n(6)]
     Attempt {
         #[n(0)]
         job: JobKey,
         #[n(1)]
         run: RunId,
-        /// The fence of the attempt before.
+        /// The fence of the previous attempt.
         #[n(2)]
         fence: Fence,
         /// The session of the node that makes the attempt.
         #[n(3)]
         session: SessionId,
     },
-    /// By any node: a user asks for a run now.
+    /// By any node: a user requests an immediate run.
     #[n(7)]
     Ask {
         #[n(0)]
         job: JobKey,
-        /// A random number of the request, so that a request that comes twice counts once.
+        /// A random request ID, so that a repeated request counts once.
         #[cbor(n(1), with = "minicbor::bytes")]
         request: [u8; 16],
         #[n(2)]
         at: Wall,
     },
-    /// By the leader: removes a job whose spec was deleted 24 hours ago.
+    /// By the leader: removes a cron job whose spec was deleted 24 hours ago.
     #[n(8)]
     Forget {
         #[n(0)]
         job: JobKey,
     },
-    /// By the leader: carries the time to the machine when something is due and no other command comes.
+    /// By the leader: advances the state machine's time when something is due and there is no other command.
     #[n(9)]
     Tick,
-    /// By the holder of a lease: gives it up. Nothing may run under it any more.
+    /// By the holder of a lease: releases it. Nothing may still be running under the lease.
     #[n(10)]
     Release {
         #[n(0)]
@@ -157,25 +158,25 @@ pub enum Command {
         #[n(1)]
         session: SessionId,
     },
-    /// By the leader: the spec of a job was deleted. The cursor is kept until [`Command::Forget`].
+    /// By the leader: the spec of a cron job was deleted. The cursor is kept until [`Command::Forget`].
     #[n(11)]
     Retire {
         #[n(0)]
         job: JobKey,
     },
-    /// By any node: users submit tasks. All of them are taken, or none. This and what follows came with 0.8.
+    /// By any node: submits users' jobs, all or none. 0.4.0 does not know this command or the later ones.
     #[n(12)]
     Submit {
         #[n(0)]
         tasks: Vec<NewTask>,
     },
-    /// By the leader: gives tasks to nodes. Those that do not wait any more are passed over.
+    /// By the leader: assigns jobs to nodes. Jobs that are not queued any more are skipped.
     #[n(13)]
     GiveOut {
         #[n(0)]
         grants: Vec<TaskGrant>,
     },
-    /// By a node, about its tasks. Only reports about the current attempt of a task count.
+    /// By a node: reports on its jobs. Only reports about a job's current attempt count.
     #[n(14)]
     Report {
         #[n(0)]
@@ -183,13 +184,13 @@ pub enum Command {
         #[n(1)]
         reports: Vec<TaskReport>,
     },
-    /// By any node: a user cancels a task. If it runs, its node stops it.
+    /// By any node: a user cancels a job. If the job is running, its node stops it.
     #[n(15)]
     Cancel {
         #[n(0)]
         task: RunId,
     },
-    /// By any node: a user removes a task that has ended.
+    /// By any node: a user removes a finished job.
     #[n(16)]
     Discard {
         #[n(0)]
@@ -203,15 +204,15 @@ pub enum Command {
         #[n(1)]
         settings: QueueSettings,
     },
-    /// By any node: a user runs a workflow. Its steps follow. This and what follows came with 0.11.
+    /// By any node: a user starts a workflow run. Its steps follow in separate commands.
     #[n(18)]
     BeginFlow(#[n(0)] Box<NewFlow>),
-    /// By any node: more steps of a flow. It begins with the last ones.
+    /// By any node: adds steps to a workflow run. The run starts when the last steps arrive.
     #[n(19)]
     AddSteps {
         #[n(0)]
         flow: RunId,
-        /// The number of the first one.
+        /// The index of the first of these steps.
         #[n(1)]
         from: u32,
         #[n(2)]
@@ -219,22 +220,22 @@ pub enum Command {
         #[n(3)]
         is_last: bool,
     },
-    /// By the leader: begins and ends steps of flows.
+    /// By the leader: starts and ends steps of workflow runs.
     #[n(20)]
     Advance {
         #[n(0)]
         moves: Vec<FlowMoves>,
     },
-    /// By any node: a user answers the question of a flow.
+    /// By any node: a user approves or rejects a step.
     #[n(21)]
     Rule(#[n(0)] Ruling),
-    /// By any node: a user cancels a flow.
+    /// By any node: a user cancels a workflow run.
     #[n(22)]
     CancelFlow {
         #[n(0)]
         flow: RunId,
     },
-    /// By any node: a user removes a flow that has ended.
+    /// By any node: a user removes a finished workflow run.
     #[n(23)]
     DiscardFlow {
         #[n(0)]
@@ -242,7 +243,7 @@ pub enum Command {
     },
 }
 
-/// Decides all slots of a job up to `upto`.
+/// Decides all slots of a cron job up to `upto`.
 #[derive(Clone, PartialEq, Eq, Debug, minicbor::Encode, minicbor::Decode)]
 #[cbor(map)]
 pub struct Decide {
@@ -251,7 +252,7 @@ pub struct Decide {
     /// The session that holds the lease.
     #[n(1)]
     pub session: SessionId,
-    /// The last decided slot, as far as the author knows.
+    /// The last decided slot, as known to the proposer.
     #[n(2)]
     pub cursor: Slot,
     /// Slots after the cursor that get no run, in order.
@@ -259,22 +260,21 @@ pub struct Decide {
     pub gaps: Vec<Gap>,
     #[n(4)]
     pub claim: Option<Claim>,
-    /// The new cursor: the claimed slot, or the end of the last gap. The claim for a user's request does not move the
-    /// cursor.
+    /// The new cursor: the claimed slot, or the end of the last gap. A claim for a manual run does not move the cursor.
     #[n(5)]
     pub upto: Slot,
 }
 
-/// Asks for permission to run something once.
+/// Requests permission for one run.
 #[derive(Clone, PartialEq, Eq, Debug, minicbor::Encode, minicbor::Decode)]
 #[cbor(map)]
 pub struct Claim {
-    /// Drawn by the claiming node.
+    /// Generated by the claiming node.
     #[n(0)]
     pub run: RunId,
     #[n(1)]
     pub trigger: Trigger,
-    /// When it was due.
+    /// When the run was due.
     #[n(2)]
     pub scheduled: Wall,
     #[n(3)]
@@ -287,7 +287,7 @@ pub struct Claim {
     pub attempts_max: u32,
     #[n(6)]
     pub on_node_loss: OnNodeLoss,
-    /// How many ended runs and how many gaps the job keeps from now on.
+    /// The number of finished runs, and of gaps, that the cron job keeps from this claim on.
     #[n(7)]
     pub history_limit: u32,
 }
@@ -317,10 +317,10 @@ impl Claim {
     }
 }
 
-/// The machine's reply to a command.
+/// The state machine's reply to a command.
 #[derive(Clone, PartialEq, Eq, Debug, minicbor::Encode, minicbor::Decode)]
 pub enum Reply {
-    /// The command was carried out.
+    /// The command was applied.
     #[n(0)]
     Done,
     #[n(1)]
@@ -328,59 +328,59 @@ pub enum Reply {
     /// The run, or its next attempt, may be started under this fence.
     #[n(2)]
     Granted(#[n(0)] Fence),
-    /// The slot was skipped and recorded, because this run is open. A user's request stays in the queue.
+    /// The slot was recorded as skipped because this run is open. A manual request stays queued.
     #[n(3)]
     Skipped(#[n(0)] RunId),
     /// Nothing was changed.
     #[n(4)]
     Refused(#[n(0)] CommandError),
-    /// The tasks of a [`Command::Submit`], in its order: new ones, or those that the same requests have made before.
+    /// The jobs of a [`Command::Submit`], in order: new jobs, or those that the same requests created earlier.
     #[n(5)]
     Submitted(#[n(0)] Vec<RunId>),
 }
 
-/// Why the machine refuses a command.
+/// Why the state machine rejects a command.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error, minicbor::Encode, minicbor::Decode)]
 pub enum CommandError {
-    #[error("the session is over")]
+    #[error("the session has ended")]
     #[n(0)]
     NoSession,
-    #[error("the lease is held by somebody else, or by nobody")]
+    #[error("the session does not hold the lease")]
     #[n(1)]
     NotHolder,
     /// The last decided slot.
-    #[error("slots up to {0} are decided")]
+    #[error("slots up to {0} are already decided")]
     #[n(2)]
     Cursor(#[n(0)] Slot),
-    #[error("the ledger has no such job")]
+    #[error("the ledger has no such cron job")]
     #[n(3)]
     NoJob,
-    #[error("the run is over, or a later attempt was claimed")]
+    #[error("the run has finished, or a later attempt was claimed")]
     #[n(4)]
     PassedOver,
-    #[error("all attempts were made")]
+    #[error("no attempts are left")]
     #[n(5)]
     NoAttemptLeft,
-    /// This is a fault of the command's author.
-    #[error("the command contradicts itself")]
+    /// A bug in the proposer.
+    #[error("the command is inconsistent")]
     #[n(6)]
     Malformed,
-    /// The limits stand in the machine's modules.
-    #[error("the ledger has no room for more of these")]
+    /// The limits are defined in the state machine's modules.
+    #[error("the ledger has reached its limit for this kind of item")]
     #[n(7)]
     Full,
-    /// The holder of a singleton's lease has to release it first.
-    #[error("the lease is held, and its holder has not let go of it")]
+    /// The holder of a singleton's lease must release it first.
+    #[error("the lease has not been released by its holder")]
     #[n(8)]
     Held,
-    /// The job's spec exists or was deleted less than 24 hours ago, or a run of the job is open.
-    #[error("the job may not be forgotten yet")]
+    /// The cron job's spec exists or was deleted less than 24 hours ago, or one of its runs is open.
+    #[error("the cron job cannot be removed yet")]
     #[n(9)]
     Kept,
-    #[error("the attempt before has not ended")]
+    #[error("the previous attempt has not ended")]
     #[n(10)]
     NotEnded,
-    #[error("the ledger has no such task")]
+    #[error("the ledger has no such job")]
     #[n(11)]
     NoTask,
 }

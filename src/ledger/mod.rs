@@ -1,21 +1,21 @@
-//! The ledger: what the cluster has to agree on. It records who holds which lease, who claimed which slot, and what
-//! became of each run.
+//! The ledger: the state that the cluster must agree on. It records which node holds which lease, which node claimed
+//! which slot, and the outcome of each run.
 //!
-//! A Raft group of one, three or five voters keeps one log of [`command::Command`]s. [`machine::Machine`] is the state
-//! that they add up to; it is pure and the same on every voter. Its time is [`time::LedgerTime`], which the leader
-//! stamps on each command and which only grows. Neither a claim nor the end of a session depends on a wall clock.
+//! A Raft group of one, three or five voters keeps one log of [`command::Command`]s. [`machine::Machine`] is the
+//! resulting state; it is pure and identical on every voter. Its time is [`time::LedgerTime`], which the leader stamps
+//! on each command and which never decreases. Neither a claim nor the end of a session depends on a wall clock.
 //!
-//! Each job has a *cursor*: its last decided slot. A [`command::Decide`] names the cursor that its author knew and
-//! covers all slots up to the one that it claims. The machine refuses it if the cursor has moved. So if two nodes claim
-//! one slot, the first claim in the log wins and the other is refused, however late it comes.
+//! Each cron job has a *cursor*: its last decided slot. A [`command::Decide`] names the cursor that its proposer knew
+//! and covers all slots up to the one that it claims. The state machine rejects it if the cursor has moved. If two
+//! nodes claim one slot, the first claim in the log therefore wins and the other is rejected, however late it arrives.
 //!
-//! - `command`, `run`, `task`, `flow`, `question`, `time`: the vocabulary.
+//! - `command`, `run`, `job`, `workflow_run`, `question`, `time`: the shared types.
 //! - `machine`: the replicated state machine.
-//! - `runner`: what each node does: it keeps a session, claims slots and carries out runs.
-//! - `leader`: what the leader does beside the log: sessions, leases and the time.
+//! - `runner`: each node's part: it keeps a session, claims slots and executes runs.
+//! - `leader`: the leader's work outside the log: sessions, leases and time.
 //! - `voters`: which nodes vote.
 //! - `raft`: the shell around all of this: openraft, its storage and its network.
-//! - `trial`: all of it together in simulated time, for tests.
+//! - `sim`: the whole ledger in simulated time, for tests.
 
 // A comment that only repeats a name is no documentation.
 #![allow(missing_docs)]

@@ -1,7 +1,7 @@
-//! What nodes ask the ledger, and its answers. They travel over `/narun/ledger/1`. Pure.
+//! Requests to the ledger and its responses, sent over `/narun/ledger/1`. Pure.
 //!
-//! Any voter takes a question. One that does not lead passes it on to the leader, once. If it knows no leader, it says
-//! so.
+//! Any voter accepts a request. A voter that is not the leader forwards the request to the leader, once, or responds
+//! that it knows no leader.
 
 use crate::ids::{NodeKey, RunId, ServiceName};
 use crate::time::Wall;
@@ -14,44 +14,45 @@ use super::time::Slot;
 
 #[derive(Clone, PartialEq, Eq, Debug, minicbor::Encode, minicbor::Decode)]
 pub enum Question {
-    /// Adds a command to the log. The answer is the machine's reply, once the command is committed and applied.
-    /// Commands that only the leader may give are refused, and so is a `Close` of another node's session.
+    /// Appends a command to the log. The response is the state machine's reply, once the command is committed and
+    /// applied. Leader commands are rejected, as is a `Close` of another node's session.
     #[n(0)]
     Propose(#[n(0)] Command),
-    /// Keeps a session alive. Nothing is written for it.
+    /// Keeps a session alive. Nothing is written to the log.
     #[n(1)]
     Renew {
         #[n(0)]
         session: SessionId,
-        /// The log index up to which the asking node knows all that concerns it.
+        /// The log index up to which the requesting node has all its updates.
         #[n(1)]
         known: u64,
-        /// The asking node's wall clock.
+        /// The requesting node's wall clock.
         #[n(2)]
         wall: Wall,
-        /// The tasks that the node is ready to run. None: it takes none, and is told of none.
+        /// The jobs that the node is ready to run. With `None` it accepts no jobs and gets no job updates.
         #[n(3)]
         offer: Option<Offer>,
     },
-    /// A job's runs and gaps. Any voter answers from what it has applied.
+    /// A cron job's runs and gaps. Any voter responds from its applied state.
     #[n(2)]
     History {
         #[n(0)]
         job: JobKey,
     },
-    /// Who votes and who leads. Any voter answers.
+    /// The voters and the leader. Any voter responds.
     #[n(3)]
     Status,
-    /// The jobs whose last run to end has failed. Any voter answers; those before 0.5 do not know the question.
+    /// The cron jobs whose most recently finished run failed. Any voter responds. 0.4.0 does not know this request or
+    /// the later ones.
     #[n(4)]
     Failed,
-    /// The leader answers, so that whoever has just submitted a task finds it. This and what follows came with 0.8.
+    /// Lists jobs. The leader responds, so that a client finds a job that it has just submitted.
     #[n(5)]
     Tasks(#[n(0)] TaskQuery),
-    /// All queues with their numbers. The leader answers.
+    /// All queues with their counts. The leader responds.
     #[n(6)]
     Queues,
-    /// Waits until something has changed after log index `since`, for some time. The leader answers.
+    /// Waits, with a timeout, until something changes after log index `since`. The leader responds.
     #[n(7)]
     Await {
         #[n(0)]
@@ -59,21 +60,21 @@ pub enum Question {
         #[n(1)]
         since: u64,
     },
-    /// Which of these tasks there are not, by the first bytes of their identifiers. The leader answers.
+    /// Which of these jobs do not exist, by ID prefix. The leader responds.
     #[n(8)]
     Absent(#[n(0)] Vec<TaskStart>),
-    /// What has happened to slots, runs and tasks after log index `since`. Any voter answers. This came with 0.9.
+    /// The events of slots, runs and jobs after log index `since`. Any voter responds.
     #[n(9)]
     Happened {
         #[n(0)]
         since: u64,
     },
-    /// The leader answers. This came with 0.11.
+    /// Lists workflow runs. The leader responds.
     #[n(10)]
     Flows(#[n(0)] FlowQuery),
 }
 
-/// The first eight bytes of a task's identifier, as a number.
+/// The first eight bytes of a job's ID, as a number.
 pub type TaskStart = u64;
 
 #[derive(Clone, PartialEq, Eq, Debug, minicbor::Encode, minicbor::Decode)]
@@ -87,37 +88,36 @@ pub enum Answer {
         #[n(1)]
         reply: Reply,
     },
-    /// The session goes on, and this is what changed for the node.
+    /// The session was renewed. Carries the changes for the node.
     #[n(1)]
     Renewed(#[n(0)] NodeUpdate),
-    /// The session is over.
+    /// The session has ended.
     #[n(2)]
     NoSession,
-    /// See [`Question::History`]. None: there is no such job.
+    /// See [`Question::History`]. `None` if there is no such cron job.
     #[n(3)]
     History(#[n(0)] Option<Account>),
     /// See [`Question::Status`].
     #[n(4)]
     Status(#[n(0)] LedgerStatus),
-    /// This voter does not lead, and did not pass the question on. Nothing was done.
+    /// This voter is not the leader and did not forward the request. Nothing was done.
     #[n(5)]
     NotLeader {
         /// The leader, as far as this voter knows.
         #[n(0)]
         leader: Option<NodeKey>,
     },
-    /// Refused: the claimed slot is not due yet by the voters' clocks.
+    /// Rejected: the claimed slot is not due yet by the voters' clocks.
     #[n(6)]
     Early {
         /// The time by the voters' clocks.
         #[n(0)]
         wall: Wall,
     },
-    /// The outcome is unknown: the command was given to the log, and no result came in time. It may be carried out or
-    /// not.
+    /// The command was proposed, but no result arrived in time. It may or may not be applied.
     #[n(7)]
     Unknown,
-    /// Refused: this node may not ask that.
+    /// Rejected: this node may not make that request.
     #[n(8)]
     NotAllowed,
     /// See [`Question::Failed`].
@@ -129,7 +129,7 @@ pub enum Answer {
     /// See [`Question::Queues`].
     #[n(11)]
     Queues(#[n(0)] Vec<QueueCounts>),
-    /// See [`Question::Await`]: the log index of the last change, which may be an old one.
+    /// See [`Question::Await`]: the log index of the last change. After a timeout it is not newer than `since`.
     #[n(12)]
     Changed(#[n(0)] u64),
     /// See [`Question::Absent`].
@@ -143,13 +143,13 @@ pub enum Answer {
     Flows(#[n(0)] FlowPage),
 }
 
-/// Some of what has happened, in the order of the log.
+/// A page of events, in log order.
 #[derive(Clone, PartialEq, Eq, Debug, Default, minicbor::Encode, minicbor::Decode)]
 #[cbor(map)]
 pub struct HappeningPage {
     #[n(0)]
     pub told: Vec<Happening>,
-    /// The log index up to which this goes: more may follow.
+    /// The log index up to which this page goes. More events may follow.
     #[n(1)]
     pub upto: u64,
     /// Whether nothing is missing at the beginning.
@@ -157,7 +157,7 @@ pub struct HappeningPage {
     pub is_whole: bool,
 }
 
-/// Something that has happened to a slot, a run or a task.
+/// An event of a slot, a run or a job.
 #[derive(Clone, PartialEq, Eq, Debug, minicbor::Encode, minicbor::Decode)]
 #[cbor(map)]
 pub struct Happening {
@@ -174,7 +174,7 @@ pub struct Happening {
 /// See [`Happening`].
 #[derive(Clone, PartialEq, Eq, Debug, minicbor::Encode, minicbor::Decode)]
 pub enum Happened {
-    /// A slot or a request has a run.
+    /// A slot or a manual request got a run.
     #[n(0)]
     Claimed {
         #[n(0)]
@@ -184,7 +184,7 @@ pub enum Happened {
         #[n(2)]
         trigger: Trigger,
     },
-    /// Slots have none.
+    /// Slots got no run.
     #[n(1)]
     Passed {
         #[n(0)]
@@ -192,7 +192,7 @@ pub enum Happened {
         #[n(1)]
         gap: Gap,
     },
-    /// A run is over: of a job, or, without one, a task.
+    /// A run has finished: of a cron job or, if none is named, of a job.
     #[n(2)]
     RunEnded {
         #[n(0)]
@@ -200,7 +200,7 @@ pub enum Happened {
         #[n(1)]
         run: Box<Run>,
     },
-    /// A flow asks people, or is over. This came with 0.11.
+    /// A workflow run is waiting for approval or has finished.
     #[n(3)]
     Flow {
         #[n(0)]
@@ -212,10 +212,10 @@ pub enum Happened {
     },
 }
 
-/// Most jobs in an [`Answer::Failed`]: who has that many failures looks for their common cause.
+/// Maximum cron jobs in an [`Answer::Failed`]. That many failures have a common cause.
 pub const FAILED_MAX: usize = 100;
 
-/// A job whose last run to end has failed.
+/// A cron job whose most recently finished run failed.
 #[derive(Clone, PartialEq, Eq, Debug, minicbor::Encode, minicbor::Decode)]
 #[cbor(map)]
 pub struct FailedJob {
@@ -232,50 +232,49 @@ pub struct NodeUpdate {
     /// The update covers everything up to this log index.
     #[n(0)]
     pub upto: u64,
-    /// Whether this is the complete state: leases and jobs that are not named here are no longer the node's.
+    /// Whether this is the complete state: the node does not have any lease or cron job that is not listed.
     #[n(1)]
     pub is_whole: bool,
-    /// The jobs that changed, of those whose lease or runs the node has.
+    /// The changed cron jobs for which the node has the lease or a run.
     #[n(2)]
     pub jobs: Vec<JobUpdate>,
-    /// Singletons and jobs that are no longer the node's. A job whose lease it has lost stays in [`NodeUpdate::jobs`]
-    /// while it has a run of that job, with `is_held` false.
+    /// Singletons and cron jobs that the node does not have any more. While the node has a run of a cron job whose
+    /// lease it has lost, the cron job stays in `NodeUpdate`'s list of cron jobs, with `is_held` false.
     #[n(3)]
     pub gone: Vec<LeaseKey>,
-    /// Singletons whose lease the node holds now.
+    /// Singletons whose lease the node holds.
     #[n(4)]
     pub singletons: Vec<LeaseKey>,
-    /// By how many milliseconds the node's clock is ahead of the voters' median (negative: behind). None while the
-    /// difference does not cost it its leases.
+    /// Milliseconds by which the node's clock is ahead of the voters' median (negative if behind). `None` unless the
+    /// skew costs the node its leases.
     #[n(5)]
     pub clock_ahead_ms: Option<i64>,
-    /// What changed for the node's tasks.
     #[cbor(n(6), default)]
     pub tasks: TaskUpdate,
 }
 
-/// What changed for the tasks of one node.
+/// What changed for the jobs of one node.
 #[derive(Clone, PartialEq, Eq, Debug, Default, minicbor::Encode, minicbor::Decode)]
 #[cbor(map)]
 pub struct TaskUpdate {
-    /// Whether these are all that the node has.
+    /// Whether `changed` lists all of the node's jobs.
     #[n(0)]
     pub is_whole: bool,
-    /// Those that it has and that changed.
+    /// The node's jobs that changed.
     #[n(1)]
     pub changed: Vec<Task>,
-    /// Those that it does not have any more.
+    /// The jobs that the node does not have any more.
     #[n(2)]
     pub gone: Vec<RunId>,
-    /// Classes of waiting tasks of which the node has not said whether it can run them.
+    /// Classes of queued jobs for which the node has not reported whether it can run them.
     #[n(3)]
     pub unjudged: Vec<ClassSample>,
-    /// The blobs that all tasks need, if that changed.
+    /// The blobs that all jobs need, if the set changed.
     #[n(4)]
     pub blobs: Option<Vec<TaskBlob>>,
 }
 
-/// What a node has to know of one job.
+/// What a node needs to know about one cron job.
 #[derive(Clone, PartialEq, Eq, Debug, minicbor::Encode, minicbor::Decode)]
 #[cbor(map)]
 pub struct JobUpdate {
@@ -290,16 +289,16 @@ pub struct JobUpdate {
     /// The open runs, on any node.
     #[n(3)]
     pub open: Vec<Run>,
-    /// Requests for runs that nobody has claimed yet, oldest first.
+    /// Unclaimed manual run requests, oldest first.
     #[n(4)]
     pub asked: Vec<RunRequest>,
 }
 
-/// A user's request for a run.
+/// A user's request for a manual run.
 #[derive(Clone, PartialEq, Eq, Debug, minicbor::Encode, minicbor::Decode)]
 #[cbor(map)]
 pub struct RunRequest {
-    /// The number of the request, see [`Command::Ask`].
+    /// The request ID. See [`Command::RequestRun`].
     #[cbor(n(0), with = "minicbor::bytes")]
     pub request: [u8; 16],
     #[n(1)]
@@ -307,7 +306,7 @@ pub struct RunRequest {
 }
 
 impl Answer {
-    /// Whether the answer comes from a voter that hears no leader: another one may know more.
+    /// Whether the response comes from a voter that has no contact with a leader. Another voter may know more.
     pub fn is_old(&self) -> bool {
         match self {
             Self::History(Some(account)) => account.as_of.is_some(),
@@ -316,7 +315,7 @@ impl Answer {
         }
     }
 
-    /// How much the answer covers: of two answers to one question, the greater number is the newer one.
+    /// How recent the response is. Of two responses to one request, the newer has the greater number.
     pub fn knows_up_to(&self) -> u64 {
         match self {
             Self::History(Some(account)) => account.as_of.map_or(u64::MAX, |wall| wall.0),
@@ -326,7 +325,7 @@ impl Answer {
     }
 }
 
-/// A job's state and history.
+/// A cron job's state and history.
 #[derive(Clone, PartialEq, Eq, Debug, Default, minicbor::Encode, minicbor::Decode)]
 #[cbor(map)]
 pub struct Account {
@@ -336,25 +335,25 @@ pub struct Account {
     /// The node that holds the lease.
     #[n(1)]
     pub holder: Option<NodeKey>,
-    /// Open runs, then ended ones, newest first.
+    /// Open runs, then finished runs, newest first.
     #[n(2)]
     pub runs: Vec<Run>,
     /// Slots without a run, newest first.
     #[n(3)]
     pub gaps: Vec<Gap>,
-    /// The newest run that ended with success.
+    /// The newest successful run.
     #[n(4)]
     pub last_success: Option<RunId>,
-    /// The moment up to which this is complete, by the leader's clock of that time. Set if the answering voter hears no
-    /// leader; none means that this is the present state.
+    /// The time up to which this is complete, by the clock of the leader at that time. Set if the responding voter has
+    /// no contact with a leader. `None` means that the state is current.
     #[n(5)]
     pub as_of: Option<Wall>,
-    /// Requests for runs that nobody has claimed yet, oldest first.
+    /// Unclaimed manual run requests, oldest first.
     #[cbor(n(6), default)]
     pub asked: Vec<RunRequest>,
 }
 
-/// Who votes and who leads, as one voter sees it.
+/// The voters and the leader, as one voter sees them.
 #[derive(Clone, PartialEq, Eq, Debug, Default, minicbor::Encode, minicbor::Decode)]
 #[cbor(map)]
 pub struct LedgerStatus {

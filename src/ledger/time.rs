@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use crate::time::Wall;
 
-/// Milliseconds for which the ledger has had a leader, approximately. Each leader continues from the last time in the
-/// log by its own boot clock. This time only grows, stands still without a leader, and has no relation to the calendar.
+/// Approximate milliseconds for which the ledger has had a leader. Each leader continues from the last time in the log
+/// using its own boot clock. Ledger time never decreases, stops without a leader, and is unrelated to wall time.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default, minicbor::Encode, minicbor::Decode)]
 #[cbor(transparent)]
 pub struct LedgerTime(#[n(0)] pub u64);

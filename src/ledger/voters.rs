@@ -1,13 +1,13 @@
-//! Which nodes vote in the ledger: one, three or five. Pure.
+//! Chooses the nodes that vote in the ledger: one, three or five. Pure.
 //!
-//! The number follows from the number of members. Only signed statements add and remove members, so a node that is down
-//! still counts: no failure, and no false report of one, makes the majority smaller. A voter that has been down for
-//! [`DEAD_FOR`] is *replaced* by a member that is up.
+//! The number of voters follows from the number of members. Only signed statements add and remove members, so a node
+//! that is down still counts: no failure, and no false report of one, shrinks the majority. A voter that has been down
+//! for [`DEAD_FOR`] is *replaced* by a member that is up.
 //!
-//! A member that is to be removed passes its vote on first. Otherwise the majority would count nodes that never come
-//! back, and could be lost for good.
+//! A member that is about to be removed hands over its vote first. Otherwise the majority would count nodes that never
+//! return, and could be lost permanently.
 //!
-//! The number is odd, because one voter more would tolerate no more failures and would have to be waited for. Two
+//! The number is odd, because one more voter would tolerate no more failures and would have to be waited for. Two
 //! members have one voter: with two, the failure of either would stop the ledger.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,18 +15,18 @@ use std::time::Duration;
 
 use crate::ids::NodeKey;
 
-/// How long a voter has to be down before another member takes its place. A host restarts in less.
+/// How long a voter must be down before another member replaces it. A host restarts in less time.
 pub const DEAD_FOR: Duration = Duration::from_secs(60);
 
 /// A member of the cluster that may vote.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Candidate {
     pub node: NodeKey,
-    /// How long it has been down; none while it is up.
+    /// How long the member has been down. `None` while it is up.
     pub down_for: Option<Duration>,
-    /// Whether its version has a ledger and its clock is near the others'.
+    /// Whether the member's version has a ledger and its clock is near the others'.
     pub can_vote: bool,
-    /// Whether it is about to be removed.
+    /// Whether the member is about to be removed.
     pub is_leaving: bool,
 }
 
@@ -36,10 +36,10 @@ impl Candidate {
     }
 }
 
-/// One change of the set of voters, made as a whole.
+/// One atomic change to the set of voters.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct VoterChange {
-    /// New voters. They have to catch up first.
+    /// New voters. They must catch up first.
     pub join: BTreeSet<NodeKey>,
     pub leave: BTreeSet<NodeKey>,
 }
@@ -52,7 +52,7 @@ pub fn next(members: &[Candidate], current: &BTreeSet<NodeKey>, own: &NodeKey) -
     changes.into_iter().flatten().find(|change| group.is_safe(change))
 }
 
-/// The number of voters for so many members.
+/// The number of voters for this many members.
 fn target(members: usize) -> usize {
     match members {
         0..=2 => 1,
@@ -83,7 +83,7 @@ impl Voters<'_> {
         target(self.members.values().filter(|one| !one.is_leaving).count())
     }
 
-    /// Grows to the target in one step, or as far as there are members that are up: from one voter to three, never to
+    /// Grows to the target in one step, or as far as the members that are up allow: from one voter to three, never to
     /// two.
     fn growth(&self) -> Option<VoterChange> {
         let (now, spares) = (self.current.len(), self.spares());
@@ -98,8 +98,8 @@ impl Voters<'_> {
         Some(self.without(surplus))
     }
 
-    /// Drops voters that are removed or leaving, if no member can take their place: a smaller majority is easier to
-    /// reach than one that counts them. The number stays odd.
+    /// Drops voters that are removed or leaving if no member can replace them: a smaller majority is easier to reach
+    /// than one that counts them. The number stays odd.
     fn departure(&self) -> Option<VoterChange> {
         let removed = self.current.iter().filter(|node| self.flaw(node) == Flaw::Removed).count();
         let staying = self.current.len() - removed;
@@ -107,26 +107,26 @@ impl Voters<'_> {
         (removed > 0).then(|| self.without(self.current.len() - size))
     }
 
-    /// Drops that many voters, those with the strongest reason first.
+    /// Drops `count` voters, those with the strongest reason first.
     fn without(&self, count: usize) -> VoterChange {
         let leave = self.by_flaw().into_iter().rev().take(count).map(|(.., node)| node).collect();
         VoterChange { join: BTreeSet::new(), leave }
     }
 
-    /// Replaces one voter that is gone for good by a member that is up.
+    /// Replaces one permanently lost voter with a member that is up.
     fn replacement(&self) -> Option<VoterChange> {
         let (flaw, _, node) = self.by_flaw().pop()?;
         let spare = self.spares().into_iter().next()?;
         (flaw >= Flaw::Unfit).then(|| VoterChange { join: [spare].into(), leave: [node].into() })
     }
 
-    /// Members that can vote and do not.
+    /// Members that can vote but are not voters.
     fn spares(&self) -> Vec<NodeKey> {
         let spares = self.members.values().filter(|one| one.is_alive() && one.can_vote && !one.is_leaving);
         spares.map(|one| one.node).filter(|node| !self.current.contains(node)).collect()
     }
 
-    /// The voters, with those to replace first at the end. The leader comes last among equals.
+    /// The voters, sorted so that those to replace first are at the end. Among equals, the leader is replaced last.
     fn by_flaw(&self) -> Vec<(Flaw, bool, NodeKey)> {
         let mut voters: Vec<_> = self.current.iter().map(|node| (self.flaw(node), node != self.own, *node)).collect();
         voters.sort_unstable();
@@ -144,7 +144,7 @@ impl Voters<'_> {
         }
     }
 
-    /// A change needs a majority of the present voters that is up, and has to leave one behind.
+    /// A change needs a live majority of the current voters, and must leave a live majority of the new ones.
     fn is_safe(&self, change: &VoterChange) -> bool {
         let then: BTreeSet<_> = self.current.union(&change.join).copied().collect();
         let then: BTreeSet<_> = then.difference(&change.leave).copied().collect();

@@ -1,7 +1,7 @@
-//! Which node should hold which lease, and which jobs are deleted. Pure.
+//! Decides which node should hold which lease, and which cron jobs are deleted. Pure.
 //!
-//! All leases are checked only after something has changed that they depend on. Between two such scans, a round only
-//! looks at the leases that have to move.
+//! All leases are scanned only after something they depend on has changed. Between scans, a round examines only the
+//! leases that must move.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,23 +14,22 @@ use crate::ledger::command::{Command, JobKey, LeaseKey, SessionId};
 use crate::ledger::machine::Machine;
 use crate::time::Mono;
 
-/// Most leases moved in one round. 10,000 leases move within half a second, in batches of some hundred kilobytes.
+/// Maximum leases moved per round. 10,000 leases move within half a second, in batches of a few hundred kilobytes.
 const GRANTS_MAX: usize = 2_000;
 
-/// How long a spec has to be missing before its job counts as deleted. A new leader's copy of the catalog may be
-/// behind.
+/// How long a spec must be missing before its cron job counts as deleted. A new leader's catalog may be stale.
 const ABSENT_FOR: Duration = Duration::from_secs(10);
 
-/// What is left to do.
+/// Pending lease moves and retirements.
 #[derive(Debug, Default)]
 pub(super) struct Assignment {
     /// What the last scan was based on.
     basis: Option<Basis>,
-    /// When all leases were scanned last.
+    /// When all leases were last scanned.
     scanned: Mono,
-    /// Leases that have to move, and when that was last proposed.
+    /// Leases that must move, and when the move was last proposed.
     misplaced: BTreeMap<LeaseKey, Option<Mono>>,
-    /// Jobs without a spec: since when, and when their retirement was last proposed.
+    /// Cron jobs without a spec: since when, and when their retirement was last proposed.
     absent: BTreeMap<JobKey, (Mono, Option<Mono>)>,
 }
 
@@ -100,7 +99,7 @@ impl Assignment {
         self.absent = absent;
     }
 
-    /// The next leases to move. Those that have arrived are removed from the list.
+    /// Returns the next lease moves, and drops completed moves from the list.
     fn moves(&mut self, now: Mono, wants: &Wants, choice: &Choice<'_>) -> Vec<Command> {
         let mut grants = Vec::new();
         self.misplaced.retain(|lease, proposed| {
@@ -125,7 +124,7 @@ impl Assignment {
     }
 }
 
-/// All that decides who should hold a lease.
+/// The inputs that decide which session should hold a lease.
 struct Choice<'a> {
     machine: &'a Machine,
     renewals: &'a Renewals,
@@ -133,17 +132,17 @@ struct Choice<'a> {
 }
 
 impl Choice<'_> {
-    /// Who should get the lease, or nobody. None if it can stay where it is.
+    /// Returns the new holder of the lease, `Some(None)` to revoke it, or `None` to leave it unchanged.
     fn of(&self, lease: &LeaseKey, wanted: &Wanted) -> Option<Option<SessionId>> {
         let holder = self.machine.holder(lease);
         let best = wanted.nodes.iter().find_map(|node| self.fit(node, holder));
         let is_well = match (lease, holder, best) {
             (_, holder, Some(best)) if holder == Some(best) => true,
-            // The holder has to release it first, or lose its session.
+            // The holder must first release the lease or lose its session.
             (LeaseKey::Singleton(_), Some(_), _) => true,
             (_, Some(_), _) if bug!(LeaseNeverMoved) => true,
             (_, _, Some(_)) => false,
-            // No node is fit to hold it. The present holder keeps it and records missed slots, unless its clock is
+            // No node is eligible. The current holder keeps the lease and records missed slots, unless its clock is
             // wrong.
             (_, Some(holder), None) => {
                 self.machine.session(holder).is_none_or(|node| self.clocks.of(&node) != ClockStatus::Off)

@@ -1,8 +1,8 @@
-//! Which wall clocks can be trusted: those near the median of the voters' clocks. Pure.
+//! Decides which wall clocks can be trusted: those near the median of the voters' clocks. Pure.
 //!
-//! Each clock is compared with this host's boot clock, which never jumps. So a step of the leader's own wall clock does
-//! not look like a step of all others. A renewal makes a clock look slow by the time that it took. That is harmless:
-//! one that takes as long as [`OFF`] comes too late for its session.
+//! Each clock is compared with this host's boot clock, which never jumps, so a step in the leader's wall clock does not
+//! look like a step in all the others. The latency of a renewal makes a clock look slow by that amount. This is
+//! harmless: a renewal that takes as long as [`OFF`] is too late for its session.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -11,16 +11,16 @@ use crate::ids::NodeKey;
 use crate::ledger::time::Slot;
 use crate::time::{Mono, Wall};
 
-/// How far from the median a clock may be. Synchronised clocks differ by milliseconds, and a slow renewal adds at most
-/// this much; so no slot is decided more than two seconds early.
+/// Maximum distance of a clock from the median. Synchronised clocks differ by milliseconds, and a slow renewal adds at
+/// most this much, so no slot is decided more than two seconds early.
 const OFF: Duration = Duration::from_secs(2);
 
-/// How near the median a clock has to come to be trusted again. With only one limit, a clock right at it would lose and
-/// regain its leases with each renewal.
+/// How close to the median a clock must come to be trusted again. Without this hysteresis, a clock at the limit would
+/// lose and regain its leases with each renewal.
 const NEAR_AGAIN: Duration = Duration::from_secs(1);
 
-/// How long a new leader waits for the voters' clocks: two rounds of renewals. If two clocks differ, it takes a third
-/// to tell which one is wrong.
+/// How long a new leader waits for the voters' clocks: two rounds of renewals. If two clocks differ, a third is needed
+/// to tell which is wrong.
 const HEARD_WITHIN: Duration = Duration::from_secs(1);
 
 /// Milliseconds by which a wall clock is ahead of this host's boot clock.
@@ -28,7 +28,7 @@ type Lead = i128;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum ClockStatus {
-    /// No renewal came under this leader yet, or the median is unknown.
+    /// This leader has not received a renewal yet, or the median is unknown.
     Unknown,
     /// Near the median.
     Good,
@@ -41,15 +41,14 @@ pub(super) enum ClockStatus {
 pub(super) struct Clocks {
     measured: BTreeMap<NodeKey, (Lead, ClockStatus)>,
     median: Option<Lead>,
-    /// Whether clocks can be judged: a majority of the voters' clocks agree, or all are known, or the wait for them is
-    /// over.
+    /// Whether clocks can be judged: a majority of the voters' clocks agree, all are known, or the wait has timed out.
     is_settled: bool,
     /// Counts the changes of any node's status.
     version: u64,
 }
 
 impl Clocks {
-    /// Records what a node's wall clock showed.
+    /// Records a node's wall clock reading.
     pub(super) fn note(&mut self, node: NodeKey, wall: Wall, now: Mono) {
         self.measured.entry(node).or_insert((0, ClockStatus::Unknown)).0 = lead(wall, now);
     }
@@ -59,8 +58,8 @@ impl Clocks {
         self.measured.retain(|node, _| is_here(node));
     }
 
-    /// Compares all clocks with the median of the voters', which needs a majority of them. Of two in the middle, the
-    /// slower one counts. `term` is the time since this leader began.
+    /// Compares all clocks with the median of the voters' clocks, which requires a majority of them. With an even
+    /// count, the slower middle clock is the median. `term` is the time since this node became leader.
     pub(super) fn judge(&mut self, voters: &BTreeSet<NodeKey>, term: Duration) {
         let known = voters.iter().filter_map(|voter| self.measured.get(voter)).map(|(lead, _)| *lead);
         let mut leads: Vec<Lead> = known.collect();
@@ -85,7 +84,7 @@ impl Clocks {
         self.measured.get(node).map_or(ClockStatus::Unknown, |(_, clock)| *clock)
     }
 
-    /// By how many milliseconds a clock is ahead of the median (negative: behind). None if it is near enough.
+    /// Milliseconds by which a clock is ahead of the median (negative if behind). `None` if it is close enough.
     pub(super) fn ahead(&self, node: &NodeKey) -> Option<i64> {
         let (lead, clock) = self.measured.get(node)?;
         let ahead = lead - self.median.filter(|_| *clock == ClockStatus::Off)?;
@@ -97,15 +96,15 @@ impl Clocks {
         self.version
     }
 
-    /// The voters' time, by this host's boot clock, so that a step of its own wall clock does not move it. None until a
-    /// majority of the voters' clocks is known.
+    /// The voters' median time, extrapolated with the boot clock so that a step in this host's wall clock does not
+    /// affect it. `None` until a majority of the voters' clocks is known.
     pub(super) fn calendar(&self, now: Mono) -> Option<Wall> {
         self.median.and_then(|median| u64::try_from(median + Lead::from(now.0)).ok()).map(Wall)
     }
 
-    /// Where the slots begin of a spec that was deployed at `deployed`, by the clock of the node that took it. If that
-    /// clock was ahead, the present time is used, so that the spec does not start late. Otherwise the deploy time
-    /// counts: no slot before it is run.
+    /// The initial cursor of a spec deployed at `deployed`, by the deploying node's clock. If that clock was ahead, the
+    /// current time is used so that the spec does not start late. Otherwise the deploy time is used, and no earlier
+    /// slot runs.
     pub(super) fn begin(&self, deployed: Slot, now: Mono) -> Slot {
         match self.calendar(now) {
             Some(calendar) if deployed.wall() > calendar.plus(OFF) => Slot::at(calendar),

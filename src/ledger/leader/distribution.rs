@@ -1,7 +1,7 @@
-//! Which node gets which task. Pure.
+//! Assigns jobs to nodes. Pure.
 //!
-//! A node says how many tasks it takes and which classes it can run. Tasks go out by priority and then in the order of
-//! submission, each to the node with the most free places.
+//! Each node reports how many jobs it accepts and which classes it can run. Jobs are assigned by priority, then in
+//! submission order, each to the node with the most free capacity.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
@@ -13,17 +13,17 @@ use crate::ledger::machine::Machine;
 use crate::ledger::task::{Offer, TaskClass, TaskGrant};
 use crate::time::Mono;
 
-/// Most tasks given out by one command: some ten kilobytes in the log.
+/// Maximum jobs assigned by one command: a few tens of kilobytes in the log.
 const GRANTS_MAX: usize = 1_000;
 
 #[derive(Debug, Default)]
 pub(super) struct Distribution {
     offers: BTreeMap<SessionId, Ready>,
-    /// The last proposal, until all its tasks are given out.
+    /// The last proposal, kept until all its jobs are assigned.
     proposed: Option<(Mono, Vec<TaskGrant>)>,
 }
 
-/// What a node is ready to run.
+/// A node's capacity and the classes that it can run.
 #[derive(Debug)]
 struct Ready {
     slots: usize,
@@ -44,7 +44,7 @@ impl Distribution {
     pub(super) fn due(&mut self, now: Mono, machine: &Machine, renewals: &Renewals) -> Option<Command> {
         if let Some((at, grants)) = &self.proposed {
             let is_open = grants.iter().any(|grant| machine.does_task_wait(&grant.task));
-            // Until then the nodes' free places are not known.
+            // Until the proposal is applied, the nodes' free capacity is unknown.
             if is_open && now.since(*at) < PROPOSE_AGAIN {
                 return None;
             }
@@ -78,12 +78,12 @@ impl Distribution {
             && grants.len() < GRANTS_MAX
         {
             let (class, places) = &mut lines[line];
-            // All tasks of a line can only run on the same one, if there is one.
+            // If one job of a line is pinned to a node, all are pinned to that node.
             let pin = machine.node_of_task(task);
             let able = free.iter_mut().filter(|(session, _)| {
                 self.offers[session].able.contains(class) && (pin.is_none() || machine.session(**session) == pin)
             });
-            // No node has a place for the others of this line either.
+            // No node has capacity for the remaining jobs of this line either.
             let Some((session, places_left)) = able.max_by_key(|(_, free)| **free) else { continue };
             grants.push(TaskGrant { task: *task, session: *session });
             *places_left -= 1;

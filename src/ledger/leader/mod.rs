@@ -1,11 +1,11 @@
-//! What the leader does beside the log: it ends sessions, assigns leases and keeps the time. Pure.
+//! The leader's work outside the log: it expires sessions, assigns leases and keeps time. Pure.
 //!
-//! None of this is agreed upon, and none of it has to be. All that the leader proposes goes through the log, so a
-//! leader that judges wrongly delays runs or moves leases for no reason, and no slot gets two runs.
+//! None of this state is replicated, and it need not be. Every proposal goes through the log, so a leader that
+//! misjudges only delays runs or moves leases needlessly; no slot gets two runs.
 //!
-//! Each node that becomes leader starts with a new [`Leader`]. `renewals` knows which sessions are alive, `clocks`
-//! which wall clocks can be trusted, `assignment` who should hold which lease and which jobs are deleted,
-//! `distribution` which node gets which task, and `progress` which steps of workflows are next.
+//! Each new leader starts with a fresh [`Leader`]. `renewals` tracks which sessions are alive, `clocks` which wall
+//! clocks can be trusted, `assignment` which node should hold which lease and which cron jobs are deleted,
+//! `distribution` which node gets which job, and `progress` which workflow steps are next.
 
 mod assignment;
 mod clocks;
@@ -33,39 +33,39 @@ use crate::time::{Mono, Now, Wall};
 
 pub use self::renewals::SESSION_TTL;
 
-/// How far ahead of the voters' time a slot may be decided: as far as the clock of a node that holds leases may be off.
+/// How far ahead of the voters' time a slot may be decided: the maximum clock skew of a lease holder.
 pub const EARLY_MAX: Duration = Duration::from_secs(2);
 
-/// When a proposal that was not applied is repeated. A busy disk commits faster than that, and a proposal that is
-/// applied twice does no harm.
+/// Delay before an unapplied proposal is repeated. Even a busy disk commits faster, and applying a proposal twice is
+/// harmless.
 const PROPOSE_AGAIN: Duration = Duration::from_secs(1);
 
-/// Most jobs forgotten in one round; nothing waits for it.
+/// Maximum cron jobs forgotten per round. Nothing waits for this.
 const FORGETS_MAX: usize = 500;
 
-/// Who should hold which lease, as the engine derives it from catalog and roster.
+/// The desired lease holders, as the engine derives them from the catalog and the roster.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Wants {
-    /// Changes with the content. 0 while nothing is known: then no lease moves and no job counts as deleted.
+    /// Changes with the content. 0 while nothing is known; then no lease moves and no cron job counts as deleted.
     pub version: u64,
-    /// All leases that should exist. A job that is missing here was deleted.
+    /// All leases that should exist. A cron job that is missing here was deleted.
     pub leases: BTreeMap<LeaseKey, Wanted>,
 }
 
-/// Who should hold one lease.
+/// The candidates for one lease.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Wanted {
-    /// The eligible nodes, the preferred one first.
+    /// The eligible nodes, in order of preference.
     pub nodes: Vec<NodeKey>,
-    /// When the spec was deployed, by the clock of the node that took it. It counts for a job that is new, or that is
-    /// back after it was deleted.
+    /// When the spec was deployed, by the deploying node's clock. Used for a cron job that is new, or deployed again
+    /// after deletion.
     pub begin: Slot,
 }
 
-/// The state of one leader, from its election on.
+/// The state of one leader since its election.
 #[derive(Debug)]
 pub struct Leader {
-    /// The ledger's time at one moment of this host's clock.
+    /// A reading of this host's clock and the ledger time at that moment.
     base: (Mono, LedgerTime),
     renewals: Renewals,
     clocks: Clocks,
@@ -78,7 +78,7 @@ pub struct Leader {
 }
 
 impl Leader {
-    /// Begins with all committed entries applied to `machine`. Every session gets a full [`SESSION_TTL`].
+    /// All committed entries must already be applied to `machine`. Every session gets a full [`SESSION_TTL`].
     pub fn begin(now: Mono, machine: &Machine) -> Self {
         Self {
             base: (now, machine.time()),
@@ -92,13 +92,13 @@ impl Leader {
         }
     }
 
-    /// The ledger's time for a new command: that of the last command before this leader, and the time since.
+    /// The ledger time for a new command: the time of the last command before this leader, plus the time elapsed since.
     pub fn stamp(&self, now: Mono, machine: &Machine) -> LedgerTime {
         let (began, base) = self.base;
         (base + now.since(began)).max(machine.time())
     }
 
-    /// Renews a session. False if it is over or about to end.
+    /// Renews a session. Returns false if the session has ended or is being closed.
     pub fn renew(&mut self, session: SessionId, wall: Wall, now: Now, machine: &Machine) -> bool {
         let Some(node) = machine.session(session) else { return false };
         let is_renewed = self.renewals.renew(session, now.mono);
@@ -108,30 +108,29 @@ impl Leader {
         is_renewed
     }
 
-    /// What the node of a session is ready to run from now on.
+    /// Records which jobs the session's node is ready to run.
     pub fn take_offer(&mut self, session: SessionId, offer: Option<&Offer>) {
         self.distribution.take_offer(session, offer);
     }
 
-    /// Gives waiting tasks to nodes. To be called whenever tasks or offers have changed. It costs little if there is
-    /// nothing to give out.
+    /// Assigns queued jobs to nodes. Call whenever jobs or offers change. Cheap if there is nothing to assign.
     pub fn give_out(&mut self, now: Mono, machine: &Machine) -> Option<Command> {
         self.distribution.due(now, machine, &self.renewals)
     }
 
-    /// Begins steps of flows. To be called whenever flows have changed. It costs little if there is nothing to begin.
+    /// Starts workflow steps. Call whenever workflow runs change. Cheap if there is nothing to start.
     pub fn advance(&mut self, now: Mono, machine: &Machine) -> Option<Command> {
         self.progress.due(now, machine)
     }
 
-    /// Says that this host runs; to be called every 200 ms, even if nothing can be proposed. A gap of half a second
-    /// means that the host stood still and missed renewals. Then all sessions get a full [`SESSION_TTL`].
+    /// Records that this host is running. Call every 200 ms, even if nothing can be proposed. A gap of half a second
+    /// means that the host was paused and missed renewals, so all sessions get a full [`SESSION_TTL`].
     pub fn beat(&mut self, now: Mono) {
         self.renewals.beat(now);
     }
 
-    /// What to propose now; to be called every 200 ms while nothing of the last round is pending. Includes a
-    /// [`Leader::beat`]. It costs little if nothing has changed.
+    /// Returns the commands to propose. Call every 200 ms, unless the previous round is still pending. Includes a
+    /// [`Leader::beat`]. Cheap if nothing has changed.
     pub fn due(&mut self, now: Now, machine: &Machine, wants: &Wants, voters: &BTreeSet<NodeKey>) -> Vec<Command> {
         let (mono, time) = (now.mono, self.stamp(now.mono, machine));
         self.renewals.beat(mono);
@@ -153,13 +152,13 @@ impl Leader {
         commands
     }
 
-    /// The time that decides which slots are due, by the voters' clocks. None while those of a majority are unknown.
+    /// The voters' time, which decides which slots are due. `None` until a majority of their clocks is known.
     pub fn calendar(&self, now: Mono) -> Option<Wall> {
         self.clocks.calendar(now)
     }
 
-    /// By how many milliseconds a node's clock is ahead of the voters' median. None while the difference does not cost
-    /// it its leases.
+    /// Milliseconds by which a node's clock is ahead of the voters' median. `None` unless the skew costs the node its
+    /// leases.
     pub fn clock_ahead(&self, node: &NodeKey) -> Option<i64> {
         self.clocks.ahead(node)
     }
@@ -170,8 +169,9 @@ impl Leader {
     }
 }
 
-/// Whether a command decides slots that are not due at `calendar` ([`Leader::calendar`]), or whether that is unknown.
-/// Checking `upto` is enough: the machine refuses later slots. A claim for a user's request decides no slot.
+/// Whether a command decides slots that are not yet due at `calendar` ([`Leader::calendar`]), or decides slots while
+/// `calendar` is unknown. Checking `upto` is enough, because the state machine rejects later slots. A claim for a
+/// manual run decides no slot.
 pub fn is_early(command: &Command, calendar: Option<Wall>) -> bool {
     let slot = match command {
         Command::Decide(decide) if decide.upto != decide.cursor => decide.upto,
@@ -185,7 +185,8 @@ pub fn is_early(command: &Command, calendar: Option<Wall>) -> bool {
     !bug!(EarlyClaimTaken) && !calendar.is_some_and(is_due)
 }
 
-/// Whether to propose something that is due: it was not proposed yet, or so long ago that it must have failed.
+/// Whether to propose something that is due: it has not been proposed, or the proposal is so old that it must have
+/// failed.
 fn is_to_propose(proposed: &mut Option<Mono>, now: Mono) -> bool {
     let is_waited_for = proposed.is_some_and(|at| now.since(at) < PROPOSE_AGAIN);
     if !is_waited_for {

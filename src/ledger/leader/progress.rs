@@ -1,6 +1,6 @@
-//! Which steps of which flows begin. Pure.
+//! Decides which steps of which workflow runs start. Pure.
 //!
-//! What is next follows from the machine's state alone, so that a new leader goes on where the last one was.
+//! The next steps follow from the state machine alone, so a new leader continues where the previous one stopped.
 
 use super::PROPOSE_AGAIN;
 use crate::ledger::command::Command;
@@ -8,12 +8,12 @@ use crate::ledger::flow::FlowMoves;
 use crate::ledger::machine::Machine;
 use crate::time::Mono;
 
-/// Most steps that one command begins, and some more: each is submitted with it.
+/// Soft limit on the steps that one command starts. The same command submits their jobs.
 const STEPS_MAX: usize = 1_000;
 
 #[derive(Debug, Default)]
 pub(super) struct Progress {
-    /// There was nothing to do for flows that have not changed since this log index.
+    /// Workflow runs that have not changed since this log index have nothing to do.
     upto: u64,
     /// The last proposal, and when it was made.
     proposed: Option<(Mono, Vec<FlowMoves>)>,
@@ -36,7 +36,7 @@ impl Progress {
             self.proposed = None;
             return None;
         }
-        // What was proposed and is not applied yet is still next.
+        // A proposal that has not been applied yet yields the same moves again.
         if let Some((at, last)) = &self.proposed
             && *last == moves
             && now.since(*at) < PROPOSE_AGAIN

@@ -1,4 +1,4 @@
-//! Which sessions are alive. Pure.
+//! Tracks which sessions are alive. Pure.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -8,40 +8,40 @@ use crate::ledger::command::{Command, SessionId};
 use crate::ledger::machine::Machine;
 use crate::time::Mono;
 
-/// How long a session lasts without a renewal: four renewals may be lost or late before a node loses its leases, and a
-/// node that has failed blocks its jobs for no more than two seconds.
+/// How long a session lasts without a renewal. Four renewals may be lost or late before a node loses its leases, and a
+/// failed node blocks its cron jobs for at most two seconds.
 pub const SESSION_TTL: Duration = Duration::from_secs(2);
 
-/// How late a beat may be before this host counts as having stood still: two and a half intervals. It read no renewals
-/// in that time, so the nodes cannot be blamed for missing ones.
+/// Gap between beats after which this host counts as having been paused: two and a half intervals. It read no renewals
+/// during the pause, so missing ones are not the nodes' fault.
 const STALL: Duration = Duration::from_millis(500);
 
-/// When each session was renewed last.
+/// When each session was last renewed.
 #[derive(Debug)]
 pub(super) struct Renewals {
     sessions: BTreeMap<SessionId, Renewal>,
     /// The value of [`Machine::sessions_changed`] when the sessions were last compared.
     followed: Option<u64>,
-    /// When this host was last known to run.
+    /// When this host was last known to be running.
     beat: Mono,
 }
 
 #[derive(Debug)]
 struct Renewal {
     renewed: Mono,
-    /// When the end of the session was last proposed.
+    /// When closing the session was last proposed.
     closing: Option<Mono>,
 }
 
 impl Renewals {
-    /// All sessions count as renewed now.
+    /// Treats all sessions as just renewed.
     pub(super) fn begin(now: Mono, machine: &Machine) -> Self {
         let mut renewals = Self { sessions: BTreeMap::new(), followed: None, beat: now };
         renewals.follow(now, machine);
         renewals
     }
 
-    /// False if the end of the session was proposed.
+    /// Returns false if closing the session has been proposed.
     pub(super) fn renew(&mut self, session: SessionId, now: Mono) -> bool {
         let renewal = self.sessions.entry(session).or_insert(Renewal { renewed: now, closing: None });
         if renewal.closing.is_none() {
@@ -50,7 +50,7 @@ impl Renewals {
         renewal.closing.is_none()
     }
 
-    /// After a standstill of this host, all sessions count as renewed now.
+    /// After a pause of this host, treats all sessions as just renewed.
     pub(super) fn beat(&mut self, now: Mono) {
         if now.since(self.beat) > STALL {
             self.sessions.values_mut().for_each(|renewal| renewal.renewed = now);
@@ -58,7 +58,7 @@ impl Renewals {
         self.beat = now;
     }
 
-    /// Adds the machine's new sessions and drops those that are over.
+    /// Adds the state machine's new sessions and drops those that have ended.
     pub(super) fn follow(&mut self, now: Mono, machine: &Machine) {
         if self.followed != Some(machine.sessions_changed()) {
             self.followed = Some(machine.sessions_changed());
@@ -69,7 +69,7 @@ impl Renewals {
         }
     }
 
-    /// Proposes the end of sessions that were not renewed in time.
+    /// Proposes closing the sessions that were not renewed in time.
     pub(super) fn overdue(&mut self, now: Mono) -> Vec<Command> {
         let overdue = self.sessions.iter_mut().filter_map(|(session, renewal)| {
             let is_over = renewal.closing.is_some() || now.since(renewal.renewed) > SESSION_TTL;
@@ -78,12 +78,12 @@ impl Renewals {
         overdue.collect()
     }
 
-    /// Whether a session is open and its end was not proposed.
+    /// Whether a session is open and not being closed.
     pub(super) fn is_here(&self, session: SessionId) -> bool {
         self.sessions.get(&session).is_some_and(|renewal| renewal.closing.is_none())
     }
 
-    /// How many sessions are about to end.
+    /// The number of sessions being closed.
     pub(super) fn closing(&self) -> usize {
         self.sessions.values().filter(|renewal| renewal.closing.is_some()).count()
     }

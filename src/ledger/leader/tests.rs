@@ -1,4 +1,4 @@
-//! Calls a leader by hand.
+//! Tests that drive a leader directly.
 
 use super::*;
 use crate::ids::{RunId, ServiceName};
@@ -27,8 +27,8 @@ fn singleton(name: &str) -> LeaseKey {
 const ROUND: Duration = Duration::from_millis(200);
 const RENEWAL_ROUNDS: u32 = 2;
 
-/// A leader with its machine, which applies all proposals at once, and nodes that renew their sessions while they are
-/// up.
+/// A leader with a state machine that applies all proposals immediately, and nodes that renew their sessions while they
+/// are up.
 struct Cluster {
     machine: Machine,
     leader: Leader,
@@ -303,7 +303,7 @@ fn a_leader_whose_clock_jumps_decides_nothing_ahead_of_time() {
 #[test]
 fn a_spec_begins_when_it_was_deployed_and_at_once_if_that_clock_was_ahead() {
     let mut cluster = Cluster::of(3);
-    // The leader's own clock is ahead, too, which changes nothing.
+    // The leader's own clock is also ahead, which makes no difference.
     cluster.now.wall = cluster.now.wall.plus(500 * SECOND);
     cluster.up = [(1, 0), (2, -500_000), (3, -500_000)].into();
     let truth = Slot(1_800_000_000);
@@ -316,7 +316,7 @@ fn a_spec_begins_when_it_was_deployed_and_at_once_if_that_clock_was_ahead() {
     assert_eq!(cursor(&cluster, "past"), Slot(truth.0 - 90));
     assert_eq!(cursor(&cluster, "now"), Slot(truth.0 + 2), "so far clocks may be apart");
     assert_eq!(cursor(&cluster, "ahead"), truth);
-    // The spec is deleted, and deployed again at the same node.
+    // The spec is deleted and deployed again on the same node.
     let wanted = cluster.wants.leases.remove(&cron("ahead")).unwrap();
     cluster.wants.version += 1;
     cluster.live(20 * SECOND);
@@ -349,7 +349,7 @@ fn of_two_clocks_that_differ_none_is_blamed_before_the_third_one_could_be_heard(
     cluster.live(SECOND);
     cluster.up.insert(3, -5_000);
     cluster.live(SECOND);
-    // A new leader hears the wrong clock first.
+    // A new leader receives the wrong clock's renewal first.
     cluster.leader = Leader::begin(cluster.now.mono, &cluster.machine);
     cluster.round = 1;
     cluster.renew(1);
@@ -360,7 +360,7 @@ fn of_two_clocks_that_differ_none_is_blamed_before_the_third_one_could_be_heard(
     cluster.live(2 * SECOND);
     assert!(cluster.leader.is_clock_good(cluster.now));
     assert_eq!(cluster.holder(&cron("backup")), Some(node(2)));
-    // Without the third clock, the slower of two is believed.
+    // Without the third clock, the slower of the two is trusted.
     cluster.up.remove(&2);
     cluster.leader = Leader::begin(cluster.now.mono, &cluster.machine);
     cluster.live(2 * SECOND);
@@ -469,7 +469,6 @@ fn a_slot_is_early_that_is_over_two_seconds_ahead() {
     assert!(!is_early(&Command::Tick, None));
 }
 
-/// A task that a user submits.
 fn task(number: u8, priority: i32, class: u64) -> NewTask {
     NewTask {
         id: RunId([number; 16]),
@@ -508,10 +507,10 @@ fn tasks_go_out_by_priority_to_nodes_that_can_run_them() {
         grants.iter().map(|grant| (grant.task.0[0], grant.session)).collect::<Vec<_>>()
     };
     cluster.give(Command::Submit { tasks });
-    // The node with the most free places gets the next one; nobody can run the fifth.
+    // The node with the most free capacity gets the next job. No node can run the fifth.
     assert_eq!(given(&mut cluster), [(2, first), (1, second), (3, first)]);
     assert_eq!(given(&mut cluster), []);
-    // A place becomes free, and the fourth can only run there.
+    // Capacity frees up on the only node that can run the fourth job.
     let fence = cluster.machine.tasks_for(&node(2), 0, &Offer::default()).changed[0].run.fence;
     let end =
         RunEnd { status: RunStatus::Success, at: Wall(1), code: Some(0), signal: None, error: None, started: None };
@@ -519,7 +518,7 @@ fn tasks_go_out_by_priority_to_nodes_that_can_run_them() {
     cluster.give(Command::Report { node: node(2), reports: vec![report] });
     assert_eq!(given(&mut cluster), [(4, second)]);
 
-    // A paused queue gives out nothing, and keeps as many ended tasks as it is told.
+    // A paused queue assigns nothing, and keeps the configured number of finished jobs.
     let queue = ServiceName::new("default").unwrap();
     let settings = QueueSettings { is_paused: true, kept_max: 0, ..QueueSettings::default() };
     cluster.give(Command::SetQueue { queue, settings });
@@ -527,7 +526,7 @@ fn tasks_go_out_by_priority_to_nodes_that_can_run_them() {
     assert_eq!(given(&mut cluster), []);
     let counts = cluster.machine.queues().remove(0);
     assert_eq!((counts.queued, counts.running, counts.ended), (1, 3, 0));
-    // Those who follow it have time to hear of its end.
+    // Clients that follow the job have time to see its end.
     let asked = [1, 2, 5].map(|byte| u64::from_be_bytes([byte; 8]));
     assert!(cluster.machine.absent(&asked).is_empty());
     cluster.pass(Duration::from_secs(31));

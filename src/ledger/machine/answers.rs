@@ -1,4 +1,4 @@
-//! What the machine answers without changing: updates for nodes, accounts for people, facts for the leader. Pure.
+//! Read-only queries of the state machine: updates for nodes, history for users, facts for the leader. Pure.
 
 use super::Machine;
 use super::state::Job;
@@ -42,12 +42,12 @@ impl Machine {
         }
     }
 
-    /// All jobs, also those whose spec was deleted.
+    /// All cron jobs, including those whose spec was deleted.
     pub fn jobs(&self) -> impl Iterator<Item = &JobKey> {
         self.state.jobs.keys()
     }
 
-    /// Whether the job exists and its spec was not deleted.
+    /// Whether the cron job exists and its spec was not deleted.
     pub fn has_spec(&self, key: &JobKey) -> bool {
         self.job(key).is_ok_and(|job| job.retired.is_none())
     }
@@ -57,26 +57,26 @@ impl Machine {
         self.index.sessions_changed
     }
 
-    /// The index of the last entry that gave or took a lease.
+    /// The index of the last entry that granted or revoked a lease.
     pub fn leases_changed(&self) -> u64 {
         self.index.leases_changed
     }
 
-    /// Whether a run has to be given up by that time: the next command does it.
+    /// Whether a run or job has a timeout due at `time`. The next command processes it.
     pub fn is_due(&self, time: LedgerTime) -> bool {
         let is_lost = |since: &LedgerTime| *since + super::ORPHAN_GRACE <= time;
         self.index.orphans.first().is_some_and(|(since, ..)| is_lost(since)) || self.is_task_due(time)
     }
 
-    /// Jobs that can be forgotten at that time.
+    /// Cron jobs that can be forgotten at `time`.
     pub fn forgettable(&self, time: LedgerTime) -> impl Iterator<Item = &JobKey> {
         let old = self.index.retired.iter().take_while(move |(since, _)| *since + super::FORGET_AFTER <= time);
         old.map(|(_, key)| key).filter(move |key| self.job(key).is_ok_and(|job| job.is_forgettable(time)))
     }
 
-    /// Whether a node may give this command. It may speak for its own session, and for runs that are its own or have no
-    /// node. It may not give what only the leader gives. A command about something unknown is allowed here, and refused
-    /// by the machine.
+    /// Whether a node may propose this command. A node may act for its own session, and for runs that are its own or
+    /// have no node. It may not propose leader commands. A command about an unknown object passes this check, and the
+    /// state machine rejects it.
     pub fn is_allowed(&self, from: &NodeKey, command: &Command) -> bool {
         let is_own_session = |id: SessionId| self.session(id).is_none_or(|node| node == *from);
         match command {
@@ -109,7 +109,7 @@ impl Machine {
         }
     }
 
-    /// A job's state and history.
+    /// A cron job's state and history.
     pub fn account(&self, key: &JobKey) -> Option<Account> {
         let job = self.job(key).ok()?;
         let newest_first = job.open.iter().rev().chain(job.ended.iter().rev());
@@ -124,7 +124,7 @@ impl Machine {
         })
     }
 
-    /// The jobs whose last run to end has failed, at most [`FAILED_MAX`].
+    /// The cron jobs whose most recently finished run failed, at most [`FAILED_MAX`].
     pub fn failed(&self) -> Vec<FailedJob> {
         let jobs = self.state.jobs.iter().filter(|(_, job)| job.retired.is_none());
         let failed = jobs.filter_map(|(key, job)| {
@@ -141,8 +141,8 @@ impl Machine {
         self.state.wall
     }
 
-    /// What changed for a node after log index `since`. The complete state if `since` is 0 or too long ago; nothing if
-    /// this machine has not applied that index yet.
+    /// What changed for a node after log index `since`. Returns the complete state if `since` is 0 or too old, and
+    /// nothing if this state machine has not applied that index yet.
     pub fn update_for(&self, node: &NodeKey, since: u64) -> NodeUpdate {
         let upto = self.state.applied;
         if since > upto {

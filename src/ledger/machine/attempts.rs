@@ -1,6 +1,6 @@
-//! Reports about attempts, and claims of the next one. Pure.
+//! Reports about attempts, and claims for the next attempt. Pure.
 //!
-//! A report only counts if its fence is that of the run's current attempt.
+//! A report counts only if it carries the fence of the run's current attempt.
 
 use super::state::Job;
 use super::{Entry, Machine};
@@ -21,7 +21,7 @@ impl Machine {
         let job = self.job(key)?;
         let position = job.current(&run, fence).ok_or(CommandError::PassedOver)?;
         let run = &job.open[position];
-        // The node was lost, and another one is to make the next attempt: this one comes too late.
+        // The node was lost and another node will make the next attempt, so this report is too late.
         if run.node.is_none() && run.last_failure.is_none() {
             return Err(CommandError::PassedOver);
         }
@@ -83,7 +83,7 @@ impl Machine {
         if !run.is_waiting() {
             return Err(CommandError::NotEnded);
         }
-        // A run without attempts left does not wait. Only a foreign snapshot could contain one that does.
+        // A run with no attempts left never waits. Only a snapshot from elsewhere could contain such a run.
         if run.attempt >= run.attempts_allowed() {
             return Err(CommandError::NoAttemptLeft);
         }

@@ -1,7 +1,7 @@
-//! Flows: begun, advanced, ended and forgotten. Pure.
+//! The lifecycle of workflow runs: start, progress, end and removal. Pure.
 //!
-//! A step begins when the leader says so, and its task is submitted by the same entry. It ends with its task, by the entry that
-//! ends that. So no step is begun twice, whoever leads.
+//! A step starts on the leader's command, and the same log entry submits its job. The entry that ends the job also ends
+//! the step. No step is therefore started twice, whichever node leads.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::{Excluded, Unbounded};
@@ -25,54 +25,54 @@ use crate::spec::workflow::graph::{Link, Moves, Now, Outcome, next, steps_before
 use crate::spec::workflow::recipe::{Archive, Context, Report, Seen};
 use crate::spec::workflow::{INPUTS_LEN_MAX, title};
 
-/// Most flows that are not over.
+/// Maximum number of unfinished workflow runs.
 const OPEN_MAX: usize = 1_000;
 
-/// Most bytes that all flows take together. Ended ones make room for new ones.
+/// Maximum total size of all workflow runs, in bytes. Finished runs are evicted to make space for new ones.
 const ALL_LEN_MAX: usize = 64 << 20;
 
-/// Most bytes of the outputs of all steps of a flow, for which a later step still has room on its command line.
+/// Maximum total size of a run's step outputs, in bytes, so that they fit on a later step's command line.
 const OUTPUTS_LEN_MAX: usize = 48 << 10;
 
-/// How long an ended flow is kept.
+/// How long a finished run is kept.
 const KEPT: Duration = Duration::from_secs(30 * 24 * 3_600);
 
-/// How long the archives of an ended flow are kept: over a weekend, for a retry.
+/// How long the archives of a finished run are kept: long enough for a retry after a weekend.
 const ARCHIVES_KEPT: Duration = Duration::from_secs(3 * 24 * 3_600);
 
-/// Most archives of all flows: every node is told of all of them.
+/// Maximum number of archives across all runs. The full list is sent to every node.
 const ARCHIVES_MAX: usize = 1_024;
 
-/// How long the steps of a flow may take to arrive. The node that sends them is gone after that.
+/// How long the steps of a run may take to arrive. After that, the sending node is assumed lost.
 const ARRIVES_WITHIN: Duration = Duration::from_secs(60);
 
-/// What is derived from the flows.
+/// Indexes derived from the workflow runs.
 #[derive(Clone, PartialEq, Debug, Default)]
 pub(super) struct FlowIndex {
     requests: BTreeMap<[u8; 16], RunId>,
-    /// In the order in which they were begun.
+    /// Runs by sequence number.
     numbers: BTreeMap<u64, RunId>,
-    /// The same of each workflow.
+    /// The sequence numbers of each workflow's runs.
     of_workflows: BTreeMap<ServiceName, BTreeSet<u64>>,
-    /// Those that are not over, by the log index of their last change.
+    /// Unfinished runs, by the log index of their last change.
     open: BTreeSet<(u64, RunId)>,
-    /// Those that are over, the one that ended first at the front.
+    /// Finished runs, in the order in which they finished.
     ended: BTreeSet<(u64, RunId)>,
     expiring: BTreeSet<(LedgerTime, RunId)>,
-    /// What each takes, in bytes, and all together: nobody goes through a thousand steps because one has ended.
+    /// The size of each run and the total, in bytes, so that the end of one step does not scan a thousand steps.
     sums: BTreeMap<RunId, Sums>,
     len: usize,
-    /// The log index of the last change of any flow.
+    /// The log index of the last change to any run.
     changed: u64,
-    /// The archives of all steps, and how many steps have left each.
+    /// The archives of all steps, each with the number of steps that produced it.
     archives: BTreeMap<BlobHash, (Archive, usize)>,
-    /// The log index of the last change of these.
+    /// The log index of the last change to `archives`.
     pub(super) archives_changed: u64,
-    /// Ended flows with archives, the one that ended first at the front.
+    /// Finished runs with archives, in the order in which they finished.
     archived: BTreeSet<(u64, RunId)>,
 }
 
-/// How many bytes a flow takes.
+/// The size of a run, in bytes.
 #[derive(Clone, Copy, PartialEq, Debug, Default)]
 struct Sums {
     all: usize,
@@ -85,13 +85,13 @@ impl Sums {
     }
 }
 
-/// What a step is told of its flow when it begins.
+/// The data about its workflow run that a step receives when it starts.
 pub(super) struct Told {
-    /// What it knows of others, as JSON.
+    /// The results of other steps, as JSON.
     pub(super) context: String,
-    /// The plan that it applies, with its name.
+    /// The plan that the step applies, with its name.
     pub(super) plan: Option<(String, String)>,
-    /// With the steps that have left them.
+    /// Each archive with the name of the step that produced it.
     pub(super) archives: Vec<(String, Archive)>,
     pub(super) workspace: String,
 }
@@ -106,7 +106,7 @@ impl FlowIndex {
         self.keep_archives(flow.changed, &[], &flow.archives().collect::<Vec<_>>());
     }
 
-    /// Takes up what a flow takes now.
+    /// Recomputes the size of a run.
     fn weigh(&mut self, flow: &Flow) {
         let outputs = flow.steps.iter().map(FlowStep::outputs_len).sum();
         self.put_sums(&flow.new.id, Some(Sums { all: flow.len(), outputs }));
@@ -121,7 +121,7 @@ impl FlowIndex {
         self.len -= before.unwrap_or_default().all;
     }
 
-    /// The archives of a flow have changed at log index `at`.
+    /// Records that a run's archives changed at log index `at`.
     fn keep_archives(&mut self, at: u64, before: &[Archive], after: &[Archive]) {
         if before == after {
             return;
@@ -176,7 +176,7 @@ impl Machine {
             if id == new.id || self.flow(&id).is_some_and(|flow| flow.is_whole) {
                 return Ok(Reply::Submitted(vec![id]));
             }
-            // The node that sent it may be lost, and the request is made once more.
+            // The request is being repeated, and the node that first sent it may be lost.
             self.remove_flow(&id);
         }
         if new.text.len() > TEXT_LEN_MAX || texts_len(&new.inputs) > INPUTS_LEN_MAX {
@@ -217,15 +217,16 @@ impl Machine {
         last.map_or(Ok(()), |last| Err(CommandError::Cursor(last)))
     }
 
-    /// An open flow of a workflow that a slot has begun.
+    /// Returns an open scheduled run of the workflow.
     fn open_slot(&self, workflow: &ServiceName) -> Option<RunId> {
         let mut open = self.index.flows.open.iter().filter_map(|(_, id)| self.flow(id));
         let is_it = |flow: &&Flow| flow.is_whole && flow.new.slot.is_some() && flow.new.workflow == *workflow;
         open.find(is_it).map(|flow| flow.new.id)
     }
 
-    /// Decides the slot of a flow that is about to be whole. Not before: the node that sends it may be lost on the way, and another one
-    /// begins the same slot. Gives the flow in whose favour it was removed.
+    /// Decides the slot of a run whose last steps are arriving. This cannot happen earlier: the sending node may be
+    /// lost partway, and another node then starts the same slot. If the run is skipped, removes it and returns the open
+    /// run that caused the skip.
     fn take_slot(&mut self, entry: Entry, id: &RunId) -> Result<Option<RunId>, CommandError> {
         let Some((workflow, slot, overlap)) =
             self.flow(id).and_then(|flow| Some((flow.new.workflow.clone(), flow.new.slot?, flow.new.overlap)))
@@ -248,7 +249,7 @@ impl Machine {
         Ok(None)
     }
 
-    /// Adds steps to a flow that is not whole. What it has already is passed over, so that a command that comes twice counts once.
+    /// Adds steps to an incomplete run. Steps that the run already has are skipped, so a repeated command counts once.
     pub(super) fn add_steps(
         &mut self,
         entry: Entry,
@@ -286,12 +287,13 @@ impl Machine {
         Ok(Reply::Done)
     }
 
-    /// Does what the leader has decided. It may have judged by an older state: what does not apply any more is passed over.
+    /// Applies the leader's decisions. They may be based on stale state, so those that do not apply any more are
+    /// skipped.
     pub(super) fn advance(&mut self, entry: Entry, moves: &[FlowMoves]) -> Reply {
         for FlowMoves { flow: id, starts, skips, end } in moves {
             let Some(flow) = self.flow(id).filter(|flow| flow.is_whole && flow.end.is_none()) else { continue };
             let is_waiting = |number: &&u32| flow.steps.get(**number as usize).is_some_and(FlowStep::waits);
-            // It may have been cancelled since.
+            // The run may have been cancelled since.
             let may_begin = |number: &&u32| {
                 !flow.is_cancelled || flow.steps[**number as usize].link.is_always || bug!(StepsOutliveCancel)
             };
@@ -304,7 +306,7 @@ impl Machine {
             let applies = starts.iter().any(|number| flow.steps[*number as usize].applies.is_some());
             let applies = applies.then(|| flow.new.workflow.clone());
             let mut asked = Vec::new();
-            // If there is no room for its tasks, the leader tries again.
+            // If there is no space for the jobs, the leader retries.
             if !tasks.is_empty() && self.submit(entry, &tasks).is_err() {
                 continue;
             }
@@ -326,7 +328,7 @@ impl Machine {
                 for number in overtaken {
                     let step = &mut flow.steps[number as usize];
                     let error = Some(
-                        "another plan was applied since this one was made: `narun workflow run` plans anew".to_owned(),
+                        "another plan was applied after this one was made: use `narun workflow run` to plan again".to_owned(),
                     );
                     (step.task, step.end) =
                         (None, Some(StepEnd { error, ..StepEnd::new(Outcome::Failed, entry.wall) }));
@@ -348,21 +350,21 @@ impl Machine {
         Reply::Done
     }
 
-    /// Whether the plan that a step applies is still good: no other flow has applied one since it was made.
+    /// Whether the plan that a step applies is still valid: no other run has applied a plan since it was made.
     fn may_apply(&self, flow: &Flow, step: &FlowStep) -> bool {
         let plan = step.applies.and_then(|plan| flow.steps.get(plan as usize)?.end.as_ref());
         let last = self.state.flows.applied.get(&flow.new.workflow);
         plan.zip(last).is_none_or(|(plan, (at, by))| *by == flow.new.id || *at < plan.index)
     }
 
-    /// Tells those who follow events that a flow asks people, or is over.
+    /// Emits an event if the run is waiting for approval or has finished.
     fn tell_flow(&mut self, entry: Entry, id: &RunId, asks: bool) {
         let Some(flow) = self.flow(id).filter(|flow| asks || flow.end.is_some()) else { return };
         let (workflow, state) = (flow.new.workflow.clone(), flow.brief().state);
         self.news.tell(entry, Happened::Flow { run: *id, workflow, state });
     }
 
-    /// Somebody has answered the question of a step.
+    /// Records a user's decision on an approval step.
     pub(super) fn rule(&mut self, entry: Entry, ruling: &Ruling) -> Result<Reply, CommandError> {
         let flow = self.flow(&ruling.flow).ok_or(CommandError::NoTask)?;
         let step = flow.steps.get(ruling.step as usize).ok_or(CommandError::NoTask)?;
@@ -377,7 +379,8 @@ impl Machine {
         Ok(Reply::Done)
     }
 
-    /// A user wants a flow to end. Steps that run are stopped, also those that run always; others of these still begin.
+    /// Cancels a run. Running steps are stopped, including those marked to run always. Such steps that have not started
+    /// yet still start.
     pub(super) fn cancel_flow(&mut self, entry: Entry, id: &RunId) -> Result<Reply, CommandError> {
         let flow = self.flow(id).ok_or(CommandError::NoTask)?;
         if flow.end.is_some() {
@@ -387,14 +390,14 @@ impl Machine {
         let open: Vec<RunId> = open.collect();
         self.change_flow(entry, id, |flow| {
             flow.is_cancelled = true;
-            // Nobody is asked any more.
+            // Cancel pending approvals.
             let asks = |step: &&mut FlowStep| step.question.is_some() && step.begun.is_some() && step.end.is_none();
             for step in flow.steps.iter_mut().filter(asks) {
                 step.end = Some(StepEnd::new(Outcome::Cancelled, entry.wall));
             }
         });
         for task in open {
-            // An open step has an open task.
+            // Cannot fail: an open step has an open job.
             let _ = self.cancel(entry, &task);
         }
         Ok(Reply::Done)
@@ -408,7 +411,7 @@ impl Machine {
         Ok(Reply::Done)
     }
 
-    /// A task is over. If it was a step, so is that.
+    /// Called when a job finishes. Ends the job's workflow step, if it has one.
     pub(super) fn step_has_ended(&mut self, entry: Entry, id: &RunId) {
         let Some((of, end)) = self.task(id).and_then(|task| Some((task.new.step?, end_of_step(task)?))) else { return };
         let is_its = |flow: &Flow| {
@@ -424,7 +427,7 @@ impl Machine {
         self.end_step(entry, &of.flow, of.step, end);
     }
 
-    /// Removes flows that are too old.
+    /// Removes expired runs and archives.
     pub(super) fn settle_flows(&mut self, entry: Entry) {
         while let Some((due, id)) = self.index.flows.expiring.first().copied()
             && due <= entry.time
@@ -436,7 +439,7 @@ impl Machine {
         }
     }
 
-    /// Archives of ended flows, which only a retry needs, make room for new ones.
+    /// Evicts the archives of finished runs, which only a retry needs, to make space for new ones.
     fn make_room_for_archives(&mut self) {
         while self.index.flows.archives.len() >= ARCHIVES_MAX
             && let Some((_, id)) = self.index.flows.archived.first().copied()
@@ -455,7 +458,7 @@ impl Machine {
         index.keep_archives(self.state.applied, &before, &[]);
     }
 
-    /// A step begins on this node. If it has a workspace, that is there from now on.
+    /// Records that a step starts on `node`. If the step has a workspace, the workspace is bound to that node.
     pub(super) fn note_workspace(&mut self, entry: Entry, task: &RunId, node: NodeKey) {
         let Some(of) = self.task(task).and_then(|task| task.new.step) else { return };
         let Some(flow) = self.flow(&of.flow) else { return };
@@ -469,7 +472,7 @@ impl Machine {
         });
     }
 
-    /// Whether one of these flows is not over.
+    /// Whether any run in this ID range is unfinished.
     pub(super) fn is_flow_open(&self, ids: RangeInclusive<RunId>) -> bool {
         self.state.flows.all.range(ids).any(|(_, flow)| flow.end.is_none())
     }
@@ -499,7 +502,7 @@ impl Machine {
         index.changed = self.state.applied;
     }
 
-    /// All changes of a flow go through here, which keeps the index up to date.
+    /// All changes to a run go through here, which keeps the index up to date.
     fn change_flow(&mut self, entry: Entry, id: &RunId, change: impl FnOnce(&mut Flow)) {
         let Some(flow) = self.state.flows.all.get_mut(id).map(Arc::make_mut) else { return };
         let (index, before) = (&mut self.index.flows, flow.archives().collect::<Vec<_>>());
@@ -511,7 +514,7 @@ impl Machine {
         index.keep_archives(entry.index, &before, &flow.archives().collect::<Vec<_>>());
     }
 
-    /// The same for the end of a step, which comes for each.
+    /// Ends a step and updates the index incrementally, because this happens once for every step.
     fn end_step(&mut self, entry: Entry, id: &RunId, number: u32, end: StepEnd) {
         let Some(flow) = self.state.flows.all.get_mut(id).map(Arc::make_mut) else { return };
         let index = &mut self.index.flows;
@@ -533,22 +536,22 @@ impl Machine {
         self.state.flows.all.get(id).map(|flow| &**flow)
     }
 
-    /// The open flows that have changed after log index `since`, with what is next in each.
+    /// The open runs that changed after log index `since`, each with its next moves.
     pub fn next_moves(&self, since: u64) -> impl Iterator<Item = (u64, FlowMoves)> {
         let changed = self.index.flows.open.range((Excluded((since, RunId([u8::MAX; 16]))), Unbounded));
         changed.filter_map(|(at, id)| Some((*at, self.flow(id)?.moves()?)))
     }
 
-    /// The log index of the last change of a flow, or of any.
+    /// The log index of the last change to the given run, or to any run.
     pub fn last_change_of_flow(&self, id: Option<&RunId>) -> u64 {
         match id {
-            // What was removed has changed, too.
+            // Removal counts as a change.
             Some(id) => self.flow(id).map_or(self.state.applied, |flow| flow.changed),
             None => self.index.flows.changed,
         }
     }
 
-    /// What a task that was not started is told of its flow, if it is a step.
+    /// The workflow data for a job that is a step and has not started yet.
     pub(super) fn told_to(&self, task: &Task) -> Option<Told> {
         let of = task.new.step.filter(|_| !task.run.is_started && task.run.end.is_none())?;
         let flow = self.flow(&of.flow)?;
@@ -565,7 +568,7 @@ impl Machine {
         Some(Told { context, plan, archives, workspace: step.link.workspace.clone() })
     }
 
-    /// Flows for people, the newest first.
+    /// Lists workflow runs, newest first.
     pub fn flows(&self, query: &FlowQuery) -> FlowPage {
         let limit = usize::try_from(query.limit.clamp(1, PAGE_MAX)).unwrap_or(usize::MAX);
         let mut page = FlowPage { changed: self.index.flows.changed, ..FlowPage::default() };
@@ -577,7 +580,7 @@ impl Machine {
         if query.is_newest {
             let newest = index.of_workflows.values().filter_map(|numbers| found(numbers.last()?));
             page.flows = newest.map(|flow| self.told(flow, false)).collect();
-            // Together they would not fit a message.
+            // The inputs of all runs would not fit in one message.
             page.flows.iter_mut().for_each(|flow| flow.new.inputs.clear());
             return page;
         }
@@ -598,7 +601,7 @@ impl Machine {
         page
     }
 
-    /// A flow with where its steps run; without steps and texts, unless it is wanted whole.
+    /// Copies a run for a response. If `is_whole`, adds the node of each running step; otherwise omits steps and texts.
     fn told(&self, flow: &Flow, is_whole: bool) -> Flow {
         if !is_whole {
             let new = NewFlow { text: String::new(), ..flow.new.clone() };
@@ -646,7 +649,7 @@ impl FlowStep {
 }
 
 impl Flow {
-    /// What is next; none if that is nothing.
+    /// The next moves, or `None` if there is nothing to do.
     fn moves(&self) -> Option<FlowMoves> {
         if !self.is_whole || self.end.is_some() {
             return None;
@@ -665,7 +668,7 @@ impl Flow {
         (!is_nothing).then_some(FlowMoves { flow: self.new.id, starts, skips, end })
     }
 
-    /// What a step can see.
+    /// The context that is visible to a step.
     fn context(&self, number: u32) -> Context {
         let links: Vec<&Link> = self.steps.iter().map(|step| &step.link).collect();
         let before = steps_before(&links, number);
@@ -687,20 +690,20 @@ impl Flow {
     }
 }
 
-/// The task of a step that begins, with the node that has its workspace, if there is one.
+/// The job of a starting step and the node that has its workspace, if any.
 fn flow_pin(flow: &Flow, number: u32) -> Option<(RunId, Pin)> {
     let step = flow.steps.get(number as usize)?;
     let node = *flow.workspaces.get(&step.link.workspace).filter(|_| !bug!(StepLeavesWorkspace))?;
     Some((step.task.as_ref()?.id, Pin { node, is_loose: step.link.is_always }))
 }
 
-/// The end of a step as a failure, since there is no room for its archive.
+/// Turns the end of a step into a failure because there is no space for its archive.
 fn without_archive(end: StepEnd) -> StepEnd {
-    let error = Some(format!("the steps of all runs have left {ARCHIVES_MAX} archives already, and no more are kept"));
+    let error = Some(format!("too many archives: the limit is {ARCHIVES_MAX} across all runs"));
     StepEnd { outcome: Outcome::Failed, error, report: Report { archive: None, ..end.report }, ..end }
 }
 
-/// How a step is over whose task is.
+/// The result of a step whose job has finished.
 fn end_of_step(task: &Task) -> Option<StepEnd> {
     let end = task.run.end.as_ref()?;
     let report = task.report.clone().unwrap_or_default();
@@ -721,13 +724,13 @@ fn end_of_step(task: &Task) -> Option<StepEnd> {
     })
 }
 
-/// The end without its outputs, and as a failure, if there is no room for them in the flow.
+/// Drops the step's outputs and fails the step if they exceed the run's limit.
 fn bounded(end: StepEnd, before: usize) -> StepEnd {
     let len = before + texts_len(&end.report.outputs);
     if len <= OUTPUTS_LEN_MAX {
         return end;
     }
-    let error = format!("the outputs of all steps take {len} bytes, at most {OUTPUTS_LEN_MAX} are taken");
+    let error = format!("the outputs of all steps take {len} bytes: the limit is {OUTPUTS_LEN_MAX}");
     let outcome = if end.outcome == Outcome::Succeeded { Outcome::Failed } else { end.outcome };
     let report = Report { outputs: BTreeMap::new(), ..end.report };
     StepEnd { outcome, error: Some(error), report, ..end }

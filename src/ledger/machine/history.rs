@@ -1,14 +1,14 @@
-//! What a job keeps of its ended runs and its gaps. Pure.
+//! A cron job's history of finished runs and gaps. Pure.
 
 use super::Entry;
 use super::state::Job;
 use crate::ledger::run::{Gap, RunEnd, RunStatus};
 
-/// Most ended runs and most gaps that a job keeps, whatever its claims say: the greatest `historyLimit` of a spec.
+/// Maximum finished runs, and gaps, that a cron job keeps regardless of its claims: the largest valid `historyLimit`.
 const HISTORY_MAX: u32 = 1_000;
 
 impl Job {
-    /// Moves an open run to the ended ones.
+    /// Moves an open run to the history.
     pub(super) fn finish(&mut self, position: usize, end: RunEnd) {
         let mut run = self.open.remove(position);
         if end.status == RunStatus::Success {
@@ -21,19 +21,19 @@ impl Job {
         self.cut();
     }
 
-    /// Ends a run about which no more reports are expected.
+    /// Ends a run for which no more reports are expected.
     pub(super) fn give_up(&mut self, entry: Entry, position: usize, status: RunStatus) {
         self.finish(position, RunEnd { status, at: entry.wall, code: None, signal: None, error: None, started: None });
     }
 
-    /// Gives up all runs that wait for their next attempt.
+    /// Ends all runs that are waiting for their next attempt.
     pub(super) fn give_up_waiting(&mut self, entry: Entry, status: RunStatus) {
         while let Some(position) = self.open.iter().position(|run| run.is_waiting()) {
             self.give_up(entry, position, status);
         }
     }
 
-    /// Records slots without a run. A gap that follows on the last one for the same reason extends it.
+    /// Records slots without a run. A gap that directly follows the last one and has the same reason extends it.
     pub(super) fn record_gap(&mut self, gap: Gap) {
         if bug!(GapsDropped) {
             return;

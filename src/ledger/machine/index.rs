@@ -1,7 +1,7 @@
-//! What is derived from the machine's state, so that no command and no question has to go through all jobs. Pure.
+//! Indexes derived from the state, so that no command or query scans all cron jobs. Pure.
 //!
-//! The index is not stored: it is built anew from a snapshot. Every change of a job goes through [`Index::change`],
-//! which compares the job before and after.
+//! The index is not stored; it is rebuilt from a snapshot. Every change to a cron job goes through [`Index::change`],
+//! which compares the cron job before and after.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,22 +19,22 @@ pub(super) struct Index {
     pub(super) sessions: BTreeMap<NodeKey, SessionId>,
     /// The leases of each session.
     pub(super) leases: BTreeMap<SessionId, BTreeSet<LeaseKey>>,
-    /// The jobs with an open run on each node.
+    /// The cron jobs with an open run on each node.
     pub(super) runs: BTreeMap<NodeKey, BTreeSet<JobKey>>,
     /// Runs whose node has no session, and since when.
     pub(super) orphans: BTreeSet<(LedgerTime, JobKey, RunId)>,
-    /// Jobs whose spec was deleted, and when.
+    /// Cron jobs whose spec was deleted, and when.
     pub(super) retired: BTreeSet<(LedgerTime, JobKey)>,
     /// The changes for each node.
     pub(super) watches: BTreeMap<NodeKey, Watch<LeaseKey>>,
-    /// The log index of the last change of any session, and of any lease.
+    /// The log index of the last change to any session, and to any lease.
     pub(super) sessions_changed: u64,
     pub(super) leases_changed: u64,
     pub(super) tasks: TaskIndex,
     pub(super) flows: FlowIndex,
 }
 
-/// The parts of a job that the index depends on.
+/// The parts of a cron job that the index depends on.
 #[derive(Default, PartialEq)]
 pub(super) struct Facets {
     holder: Option<(SessionId, Option<NodeKey>)>,
@@ -54,7 +54,7 @@ impl Facets {
         }
     }
 
-    /// The nodes that are told of changes: the holder's, and those with an open run.
+    /// The nodes that receive updates: the lease holder and the nodes with an open run.
     fn concerned(&self) -> BTreeSet<NodeKey> {
         let holder = self.holder.and_then(|(_, node)| node);
         self.nodes.iter().copied().chain(holder).collect()
@@ -88,7 +88,8 @@ impl Index {
         index
     }
 
-    /// A job has changed at log index `at`. An empty [`Facets`] stands for a job that does not exist.
+    /// Records that a cron job changed at log index `at`. An empty [`Facets`] represents a cron job that does not
+    /// exist.
     pub(super) fn change(&mut self, at: u64, key: &JobKey, before: &Facets, after: &Facets) {
         if before.holder != after.holder {
             let lease = LeaseKey::Cron(key.clone());
@@ -122,7 +123,7 @@ impl Index {
         }
     }
 
-    /// A singleton's lease was given to a session.
+    /// Records that a singleton's lease was granted to a session.
     pub(super) fn give(&mut self, at: u64, session: SessionId, node: Option<NodeKey>, name: &ServiceName) {
         let lease = LeaseKey::Singleton(name.clone());
         if let Some(node) = node {
@@ -132,7 +133,7 @@ impl Index {
         self.leases_changed = at;
     }
 
-    /// A singleton's lease was taken from a session.
+    /// Records that a singleton's lease was taken from a session.
     pub(super) fn take(&mut self, at: u64, session: SessionId, node: Option<NodeKey>, name: &ServiceName) {
         let lease = LeaseKey::Singleton(name.clone());
         if let Some(node) = node {
@@ -142,27 +143,27 @@ impl Index {
         self.leases_changed = at;
     }
 
-    /// A session was opened.
+    /// Records that a session was opened.
     pub(super) fn open(&mut self, at: u64, node: NodeKey, session: SessionId) {
         self.sessions.insert(node, session);
         self.sessions_changed = at;
     }
 
-    /// A session has ended, and its leases were taken before.
+    /// Records that a session has ended. Its leases must already have been taken.
     pub(super) fn close(&mut self, at: u64, node: &NodeKey) {
         self.sessions.remove(node);
         self.sessions_changed = at;
         self.drop_idle(node);
     }
 
-    /// Notes a change for a node. A new watch knows all earlier changes: there were none.
+    /// Records a change for a node. A new watch has a complete history, because there were no earlier changes.
     fn note(&mut self, at: u64, node: NodeKey, lease: &LeaseKey, is_concern: bool) {
         let watch = self.watches.entry(node).or_insert_with(|| Watch::since(at.saturating_sub(1)));
         watch.note(at, lease, is_concern);
         self.drop_idle(&node);
     }
 
-    /// Drops the watch of a node without a session, leases and runs, so that nodes which have left cost nothing.
+    /// Drops the watch of a node that has no session, leases or runs, so that departed nodes cost nothing.
     fn drop_idle(&mut self, node: &NodeKey) {
         if self.sessions.contains_key(node) {
             return;

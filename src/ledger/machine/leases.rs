@@ -1,4 +1,4 @@
-//! Leases, and which jobs exist. Pure.
+//! Leases, and the creation and removal of cron jobs. Pure.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,15 +11,15 @@ use crate::ledger::command::{CommandError, JobKey, LeaseKey, Reply, SessionId};
 use crate::ledger::run::RunStatus;
 use crate::ledger::time::{LedgerTime, Slot};
 
-/// How long a job's cursor is kept after its spec was deleted. If the spec is deployed again within that time, no slot
-/// is claimed twice, even if a clock is off by hours.
+/// How long a cron job's cursor is kept after its spec is deleted. If the spec is deployed again within that time, no
+/// slot is claimed twice, even if a clock is off by hours.
 pub const FORGET_AFTER: Duration = Duration::from_secs(24 * 3_600);
 
-/// Most jobs: ten times what narun is made for. Only the leader creates them.
+/// Maximum number of cron jobs: ten times what narun is designed for. Only the leader creates them.
 const JOBS_MAX: usize = 1_000_000;
 
 impl Machine {
-    /// The leader gives a lease to a session, or to nobody.
+    /// Grants a lease to a session, or revokes it.
     pub(super) fn grant(
         &mut self,
         entry: Entry,
@@ -57,7 +57,7 @@ impl Machine {
         Ok(Reply::Done)
     }
 
-    /// A singleton's lease is only given while nobody holds it: two holders would mean two instances.
+    /// A singleton's lease is granted only while it is free: two holders would mean two instances.
     fn grant_singleton(
         &mut self,
         entry: Entry,
@@ -78,7 +78,7 @@ impl Machine {
         }
     }
 
-    /// The holder gives up a lease.
+    /// Releases a lease at its holder's request.
     pub(super) fn release(
         &mut self,
         entry: Entry,
@@ -105,7 +105,7 @@ impl Machine {
         }
     }
 
-    /// The spec of a job was deleted.
+    /// Records that the spec of a cron job was deleted.
     pub(super) fn retire(&mut self, entry: Entry, key: &JobKey) -> Result<Reply, CommandError> {
         if self.job(key)?.retired.is_none() {
             self.change(entry, key, |job| job.retire(entry));
@@ -113,7 +113,7 @@ impl Machine {
         Ok(Reply::Done)
     }
 
-    /// Removes a job.
+    /// Removes a cron job.
     pub(super) fn forget(&mut self, entry: Entry, key: &JobKey) -> Result<Reply, CommandError> {
         if !self.job(key)?.is_forgettable(entry.time) {
             return Err(CommandError::Kept);
@@ -127,7 +127,7 @@ impl Machine {
 }
 
 impl Job {
-    /// There are no slots while the spec is deleted: if it was, the cursor moves on to `begin`.
+    /// A deleted spec has no slots, so if the spec was deleted, the cursor advances to `begin`.
     fn pass_to(&mut self, session: SessionId, begin: Slot) {
         self.holder = Some(session);
         if self.retired.take().is_some() && !bug!(BegunBeforeDeploy) {
@@ -138,8 +138,8 @@ impl Job {
         }
     }
 
-    /// No slot is decided any more, requests are dropped, and no run is retried. Running attempts go on until their
-    /// nodes end them.
+    /// Stops deciding slots and retrying runs, and drops pending requests. Running attempts continue until their nodes
+    /// stop them.
     fn retire(&mut self, entry: Entry) {
         self.holder = None;
         self.retired = Some(entry.time);
@@ -147,7 +147,7 @@ impl Job {
         self.give_up_waiting(entry, RunStatus::Aborted);
     }
 
-    /// Whether the job and its cursor can be removed.
+    /// Whether the cron job and its cursor can be removed.
     pub(super) fn is_forgettable(&self, time: LedgerTime) -> bool {
         self.open.is_empty() && self.retired.is_some_and(|since| since + FORGET_AFTER <= time)
     }

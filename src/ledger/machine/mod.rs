@@ -1,18 +1,17 @@
 //! The replicated state machine: sessions, leases, cursors and runs. Pure.
 //!
-//! It depends on nothing but the commands and their order, so it is the same on every voter. It has no clock: its time
-//! is the greatest one that a command has carried. Every command is either carried out or refused, and none can make
-//! this code panic.
+//! It depends only on the commands and their order, so it is identical on every voter. It has no clock: its time is the
+//! latest that a command has carried. Every command is either applied or rejected, and none can cause a panic.
 //!
-//! What must hold:
-//! - Each slot up to a job's cursor was decided once: it has a run or belongs to a gap.
-//! - A fence is the log index of the claim of an attempt, so it is greater than all earlier ones.
-//! - A report about an attempt that is not the current one changes nothing.
-//! - A task is given to one node at a time.
+//! Invariants:
+//! - Each slot up to a cron job's cursor was decided once: it has a run or belongs to a gap.
+//! - A fence is the log index of an attempt's claim, so it is greater than all earlier fences.
+//! - A report about an attempt other than the current one changes nothing.
+//! - A job is assigned to one node at a time.
 //!
-//! `sessions`, `leases`, `slots`, `attempts`, `tasks` and `flows` carry out the commands. `history` limits what is kept, `state` is what
-//! a snapshot contains, and `index` and `task_index` are derived from it. `answers`, `task_answers`, `watch` and `news` are for
-//! those who ask.
+//! `sessions`, `leases`, `slots`, `attempts`, `jobs` and `workflow_runs` apply the commands. `history` limits what is
+//! kept, `state` is the content of a snapshot, and `index` and `job_index` are derived from it. `answers`,
+//! `job_answers`, `watch` and the event buffer serve queries.
 
 mod answers;
 mod attempts;
@@ -48,7 +47,7 @@ use super::time::{LedgerTime, Slot};
 use crate::ids::NodeKey;
 use crate::time::Wall;
 
-/// See the module.
+/// The ledger's state machine.
 #[derive(Clone, Debug, Default)]
 pub struct Machine {
     state: State,
@@ -56,7 +55,7 @@ pub struct Machine {
     news: News,
 }
 
-/// The index and the news do not count: a machine that was read from a snapshot knows fewer past changes.
+/// Ignores the index and the recent events: a state machine restored from a snapshot knows fewer past changes.
 impl PartialEq for Machine {
     fn eq(&self, other: &Self) -> bool {
         self.state == other.state
@@ -67,23 +66,23 @@ impl PartialEq for Machine {
 #[derive(Clone, Copy)]
 struct Entry {
     index: u64,
-    /// The machine's time, which includes this entry's.
+    /// The state machine's time, including this entry's.
     time: LedgerTime,
-    /// Only shown to people.
+    /// For display only.
     wall: Wall,
 }
 
 impl Machine {
-    /// A machine without jobs, for a ledger whose data was lost. No job gets a slot up to `floor`.
+    /// An empty state machine for a ledger whose data was lost. No cron job gets a slot up to `floor`.
     pub fn beginning_after(floor: Slot) -> Self {
         Self { state: State { floor, ..State::default() }, ..Self::default() }
     }
 
-    /// Applies the log entry at `index` and returns the reply for its author.
+    /// Applies the log entry at `index` and returns the reply for its proposer.
     ///
     /// # Panics
     ///
-    /// If `index` is not greater than that of the last entry. A log that does that would give out a fence twice.
+    /// If `index` is not greater than that of the last entry. Such a log would issue a fence twice.
     pub fn apply(&mut self, index: u64, stamped: &Stamped) -> Reply {
         assert!(index > self.state.applied, "entry {index} comes after entry {}", self.state.applied);
         self.state.applied = index;
@@ -125,7 +124,8 @@ impl Machine {
         }
     }
 
-    /// All changes of a job go through here, which keeps the index up to date. None if there is no such job.
+    /// All changes to a cron job go through here, which keeps the index up to date. `None` if there is no such cron
+    /// job.
     fn change<T>(&mut self, entry: Entry, key: &JobKey, change: impl FnOnce(&mut Job) -> T) -> Option<T> {
         let sessions = &self.state.sessions;
         let node_of = |session: SessionId| sessions.get(&session).map(|session| session.node);

@@ -1,6 +1,6 @@
-//! The last things that have happened to slots, runs and tasks, for people who follow them. Pure.
+//! Recent events about slots, runs and jobs, for clients that follow them. Pure.
 //!
-//! It is no part of the state: a voter that has started knows what it has applied since its snapshot.
+//! Events are not part of the state: a restarted voter knows only those of the entries applied since its snapshot.
 
 use std::collections::VecDeque;
 
@@ -10,16 +10,16 @@ use crate::ledger::command::{Claim, Decide, JobKey, Reply};
 use crate::ledger::question::{Happened, Happening, HappeningPage};
 use crate::ledger::run::{Gap, GapReason, Run, Trigger};
 
-/// Most that are remembered, some 200 bytes each.
+/// Maximum events kept, about 200 bytes each.
 const KEPT_MAX: usize = 10_000;
 
-/// Most that are told at once, beside others of the same log entry.
+/// Maximum events per page, plus the remaining events of the last log entry.
 const PAGE_MAX: usize = 500;
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct News {
     all: VecDeque<Happening>,
-    /// Up to this log index not all are known.
+    /// Events up to this log index may be missing.
     floor: u64,
 }
 
@@ -37,7 +37,7 @@ impl News {
         self.all.push_back(Happening { index: entry.index, at: entry.wall, what });
     }
 
-    /// What a job has decided.
+    /// Records the events of a cron job's decision.
     pub(super) fn tell_decision(&mut self, entry: Entry, decide: &Decide, reply: &Reply) {
         for gap in &decide.gaps {
             self.tell(entry, Happened::Passed { job: decide.job.clone(), gap: gap.clone() });
@@ -54,7 +54,7 @@ impl News {
         }
     }
 
-    /// The runs of a job that have ended since `last`.
+    /// Records the runs of a cron job that finished after the run `last`.
     pub(super) fn tell_ended(&mut self, entry: Entry, job: &JobKey, ended: &VecDeque<Run>, last: Option<RunId>) {
         let new = ended.iter().rev().take_while(|run| Some(run.id) != last).count();
         for run in ended.iter().skip(ended.len() - new) {
@@ -64,12 +64,12 @@ impl News {
 }
 
 impl Machine {
-    /// What has happened after log index `since`.
+    /// Returns the events after log index `since`.
     pub fn happened(&self, since: u64) -> HappeningPage {
         let first = self.news.all.partition_point(|one| one.index <= since);
         let rest = self.news.all.range(first..);
         let cut = rest.clone().nth(PAGE_MAX).map(|one| one.index);
-        // One entry may bring many: they are told together.
+        // One entry may produce many events, which are returned together.
         let told: Vec<Happening> = rest.take_while(|one| cut.is_none_or(|cut| one.index <= cut)).cloned().collect();
         let upto = cut.unwrap_or(self.state.applied);
         HappeningPage { told, upto, is_whole: since >= self.news.floor || since > self.state.applied }

@@ -1,4 +1,4 @@
-//! Sessions, and what becomes of the runs of nodes that lose theirs. Pure.
+//! Sessions, and what happens to the runs of a node that loses its session. Pure.
 
 use std::time::Duration;
 
@@ -8,15 +8,14 @@ use crate::ids::{NodeKey, RunId};
 use crate::ledger::command::{CommandError, LeaseKey, Reply, SessionId};
 use crate::ledger::run::{OnNodeLoss, Run, RunStatus};
 
-/// How long the ledger waits for a node that is away to report on a run that it has started. A node process restarts in
-/// much less. A service's instance is moved after the same time.
+/// How long the ledger waits for an unreachable node to report on a run that it has started. A node process restarts
+/// much faster. A service's instance is moved after the same time.
 pub const ORPHAN_GRACE: Duration = Duration::from_secs(10);
 
-/// How often a run is started again after its node was lost. Three nodes can fail by chance; if more do, the run may be
-/// the cause.
+/// Maximum reruns after node loss. Three nodes can fail by chance; if more do, the run may be the cause.
 pub(super) const RERUNS_MAX: u32 = 3;
 
-/// Most open sessions: there is one for each node, and narun is made for some hundred nodes.
+/// Maximum open sessions. There is one per node, and narun is designed for a few hundred nodes.
 const SESSIONS_MAX: usize = 4_096;
 
 impl Machine {
@@ -40,7 +39,7 @@ impl Machine {
         Ok(Reply::Opened(id))
     }
 
-    /// Ends a session: its leases are free, and the outcome of its node's runs is uncertain.
+    /// Ends a session. Its leases become free, and the outcome of its node's runs is unknown.
     pub(super) fn close(&mut self, entry: Entry, id: SessionId) -> Result<Reply, CommandError> {
         let node = self.node_of(id)?;
         for lease in self.index.leases.get(&id).cloned().unwrap_or_default() {
@@ -63,7 +62,7 @@ impl Machine {
         Ok(Reply::Done)
     }
 
-    /// Gives up the runs whose nodes have been away for [`ORPHAN_GRACE`].
+    /// Handles the runs whose nodes have had no session for [`ORPHAN_GRACE`] as lost.
     pub(super) fn give_up_orphans(&mut self, entry: Entry) {
         let is_due = |(since, ..): &&(_, _, _)| *since + ORPHAN_GRACE <= entry.time && !bug!(OrphanKeptForEver);
         let due: Vec<_> = self.index.orphans.iter().take_while(is_due).cloned().collect();
@@ -81,8 +80,8 @@ impl Job {
         }
     }
 
-    /// The node is away. Runs that it had not started are lost at once. For those that it had started, the ledger waits
-    /// for its report. Between two attempts, another node may make the next one.
+    /// Handles the loss of a node's session. Runs that the node had not started are lost immediately. For runs that it
+    /// had started, the ledger waits for its report. A run between two attempts may be retried by another node.
     fn lose_node(&mut self, entry: Entry, node: &NodeKey) {
         let mut lost = Vec::new();
         for run in self.open.iter_mut().filter(|run| run.node.as_ref() == Some(node)) {
@@ -101,7 +100,7 @@ impl Job {
         }
     }
 
-    /// The outcome of the current attempt stays unknown.
+    /// Handles an attempt whose outcome will stay unknown.
     fn lose(&mut self, entry: Entry, run: &RunId) {
         let Some(at) = self.position(run) else { return };
         if self.is_to_rerun(&self.open[at]) {
@@ -113,7 +112,7 @@ impl Job {
         }
     }
 
-    /// Whether another node may run this again.
+    /// Whether another node may rerun this run.
     fn is_to_rerun(&self, run: &Run) -> bool {
         run.on_node_loss == OnNodeLoss::Rerun && run.reruns < RERUNS_MAX && !run.is_replaced && self.retired.is_none()
     }

@@ -1,4 +1,4 @@
-//! What happens to jobs when the ledger continues from an older state of its disk. Pure.
+//! What happens to cron jobs when the ledger continues from a rolled-back disk. Pure.
 
 use super::state::Job;
 use super::{Entry, Machine};
@@ -8,12 +8,12 @@ use crate::ledger::time::Slot;
 use crate::time::Wall;
 
 impl Machine {
-    /// Continues at `index` without what was decided since that state. Slots up to now may have been run, so they are
-    /// passed over, and open runs count as lost.
+    /// Continues at `index` without the decisions made after the rolled-back state. Slots up to `now` may already have
+    /// run, so they are skipped, and open runs count as lost.
     ///
     /// # Panics
     ///
-    /// As [`Machine::apply`] does.
+    /// Under the same conditions as [`Machine::apply`].
     pub fn pass_over(&mut self, index: u64, now: Wall) {
         self.apply(index, &Stamped { at: self.time(), command: Command::Tick, wall: now });
         let entry = Entry { index, time: self.state.time, wall: now };

@@ -1,4 +1,4 @@
-//! Decides which slots get a run. This is what makes a slot run at most once. Pure.
+//! Decides which slots get a run. This module guarantees that a slot runs at most once. Pure.
 
 use super::state::Job;
 use super::{Entry, Machine};
@@ -9,15 +9,14 @@ use crate::ledger::run::{Fence, Gap, GapReason, Overlap, RunStatus, Trigger};
 use crate::ledger::time::Slot;
 use crate::time::Wall;
 
-/// Most gaps in one command. Consecutive slots that were missed for the same reason are one gap, and reasons change
-/// rarely.
+/// Maximum gaps in one command. Consecutive slots missed for the same reason form one gap, and reasons rarely change.
 const GAPS_MAX: usize = 256;
 
-/// Most open runs of a job under `concurrencyPolicy: allow` and `replace`; further slots are skipped. A job that is due
-/// every minute gets there if a run takes an hour, and more runs would only slow it down.
+/// Maximum open runs of a cron job under `concurrencyPolicy: allow` and `replace`; further slots are skipped. A cron
+/// job that is due every minute reaches this if a run takes an hour, and more runs would only slow it down.
 const OPEN_MAX: usize = 64;
 
-/// Most waiting requests for runs of one job. People make them one at a time.
+/// Maximum pending manual run requests per cron job. Users make them one at a time.
 const ASKED_MAX: usize = 32;
 
 impl Machine {
@@ -37,7 +36,7 @@ impl Machine {
         Ok(reply)
     }
 
-    /// A user asks for a run.
+    /// Queues a user's request for a manual run.
     pub(super) fn ask(
         &mut self,
         entry: Entry,
@@ -93,7 +92,7 @@ impl Job {
         is_new && is_for && claim.attempts_max > 0
     }
 
-    /// The decision was checked before.
+    /// The caller has validated the decision.
     fn decide(&mut self, entry: Entry, decide: &Decide, node: NodeKey) -> Reply {
         for gap in &decide.gaps {
             self.record_gap(gap.clone());

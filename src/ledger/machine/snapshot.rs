@@ -1,4 +1,4 @@
-//! The machine as bytes: a version, then CBOR (RFC 8949) maps with integer keys. Pure.
+//! The snapshot format of the state machine: a version byte, then CBOR (RFC 8949) maps with integer keys. Pure.
 //!
 //! `tests/size.rs` measures sizes and times.
 
@@ -12,8 +12,8 @@ use super::state::State;
 /// The format version. New fields do not change it: readers skip fields that they do not know.
 const VERSION: u8 = 1;
 
-/// The machine's state at one log index. It shares the jobs with the machine, so it is made in milliseconds and can be
-/// encoded while the machine goes on.
+/// The state at one log index. It shares the cron jobs, jobs and workflow runs with the state machine, so it is created
+/// in milliseconds and can be encoded while the state machine continues.
 #[derive(Clone, Debug)]
 pub struct Frozen {
     state: State,
@@ -28,8 +28,8 @@ pub enum SnapshotError {
     Version(u8),
     #[error("the ledger's snapshot is damaged: {0}")]
     Damaged(#[source] minicbor::decode::Error),
-    /// It breaks a rule that holds in every machine.
-    #[error("the ledger's snapshot contradicts itself: {0}")]
+    /// The snapshot violates an invariant.
+    #[error("the ledger's snapshot is inconsistent: {0}")]
     Contradiction(&'static str),
 }
 
@@ -82,7 +82,7 @@ impl Frozen {
     }
 }
 
-/// Checks the rules that later commands rely on.
+/// Checks the invariants that later commands rely on.
 fn check(state: &State) -> Result<(), &'static str> {
     let is_past = |index: u64| index <= state.applied;
     let nodes: BTreeSet<_> = state.sessions.values().map(|session| session.node).collect();
@@ -90,27 +90,27 @@ fn check(state: &State) -> Result<(), &'static str> {
         return Err("a node has two sessions");
     }
     if !state.sessions.keys().all(|session| is_past(session.0)) {
-        return Err("a session is of later than the snapshot");
+        return Err("a session is newer than the snapshot");
     }
     let holders = state.jobs.values().filter_map(|job| job.holder).chain(state.singletons.values().copied());
     if !holders.into_iter().all(|session| state.sessions.contains_key(&session)) {
-        return Err("a lease is held by a session that is over");
+        return Err("a lease is held by a session that has ended");
     }
     for job in state.jobs.values() {
         if job.open.iter().any(|run| run.end.is_some()) || job.ended.iter().any(|run| run.end.is_none()) {
-            return Err("a run is in the wrong place");
+            return Err("a run is in the wrong list");
         }
         if !job.runs().all(|run| is_past(run.fence.0)) {
-            return Err("a fence is of later than the snapshot");
+            return Err("a fence is newer than the snapshot");
         }
         let ids: BTreeSet<_> = job.runs().map(|run| run.id).collect();
         if ids.len() != job.runs().count() {
-            return Err("two runs have one name");
+            return Err("two runs have the same ID");
         }
     }
     let tasks = &state.tasks.all;
     if !tasks.iter().all(|(id, task)| *id == task.run.id && is_past(task.run.fence.0) && is_past(task.changed)) {
-        return Err("a task is not what it is called, or of later than the snapshot");
+        return Err("a job is stored under the wrong ID or is newer than the snapshot");
     }
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! The machine's state, as a snapshot contains it. Pure.
+//! The state of the state machine, as stored in a snapshot. Pure.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use crate::ledger::task::{QueueSettings, Task};
 use crate::ledger::time::{LedgerTime, Slot};
 use crate::time::Wall;
 
-/// The history limit of a job before its first claim: the default of `historyLimit`.
+/// The history limit of a cron job before its first claim: the default of `historyLimit`.
 const HISTORY_DEFAULT: u32 = 20;
 
 #[derive(Clone, PartialEq, Debug, Default, minicbor::Encode, minicbor::Decode)]
@@ -21,7 +21,7 @@ pub(super) struct State {
     /// The index of the last applied entry.
     #[n(0)]
     pub(super) applied: u64,
-    /// The greatest time that an entry has carried.
+    /// The latest time that an entry has carried.
     #[n(1)]
     pub(super) time: LedgerTime,
     /// The open sessions, at most one for each node.
@@ -30,13 +30,13 @@ pub(super) struct State {
     /// Singletons whose lease is held, with the holder.
     #[n(3)]
     pub(super) singletons: BTreeMap<ServiceName, SessionId>,
-    /// Jobs are shared with the copies for snapshots, so that such a copy is cheap.
+    /// Cron jobs are shared with snapshot copies, which makes those copies cheap.
     #[cbor(n(4), with = "shared")]
     pub(super) jobs: BTreeMap<JobKey, Arc<Job>>,
-    /// The wall clock of the leader that stamped the last entry, shown to people.
+    /// The wall clock of the leader that stamped the last entry. For display only.
     #[cbor(n(5), default)]
     pub(super) wall: Wall,
-    /// No new job gets a slot up to this one: an earlier ledger may have decided it, and its data was lost.
+    /// No new cron job gets a slot up to this one: an earlier ledger whose data was lost may have decided it.
     #[cbor(n(6), default)]
     pub(super) floor: Slot,
     #[cbor(n(7), default)]
@@ -45,33 +45,33 @@ pub(super) struct State {
     pub(super) flows: FlowTable,
 }
 
-/// The flows, with those that have ended and are still kept.
+/// The workflow runs, including finished runs that are still kept.
 #[derive(Clone, PartialEq, Debug, Default, minicbor::Encode, minicbor::Decode)]
 #[cbor(map)]
 pub(super) struct FlowTable {
     #[cbor(n(0), with = "shared")]
     pub(super) all: BTreeMap<RunId, Arc<Flow>>,
-    /// How many were begun so far.
+    /// The number of runs started so far.
     #[n(1)]
     pub(super) count: u64,
-    /// The last slot of each workflow that was decided.
+    /// The last decided slot of each workflow.
     #[cbor(n(2), default)]
     pub(super) slots: BTreeMap<ServiceName, Slot>,
-    /// The last flow of each workflow that has applied a plan, and the log index of that.
+    /// For each workflow, the log index at which a plan was last applied, and the run that applied it.
     #[cbor(n(3), default)]
     pub(super) applied: BTreeMap<ServiceName, (u64, RunId)>,
 }
 
-/// The tasks, with those that have ended and are still kept.
+/// The jobs, including finished jobs that are still kept.
 #[derive(Clone, PartialEq, Debug, Default, minicbor::Encode, minicbor::Decode)]
 #[cbor(map)]
 pub(super) struct TaskTable {
     #[cbor(n(0), with = "shared")]
     pub(super) all: BTreeMap<RunId, Arc<Task>>,
-    /// How many were submitted so far.
+    /// The number of jobs submitted so far.
     #[n(1)]
     pub(super) count: u64,
-    /// The queues with other settings than the default.
+    /// The queues with non-default settings.
     #[n(2)]
     pub(super) queues: BTreeMap<ServiceName, QueueSettings>,
 }
@@ -86,7 +86,7 @@ pub(super) struct Session {
     pub(super) life: u64,
 }
 
-/// One series of slots.
+/// A cron job: one series of slots.
 #[derive(Clone, PartialEq, Debug, minicbor::Encode, minicbor::Decode)]
 #[cbor(map)]
 pub(super) struct Job {
@@ -99,22 +99,22 @@ pub(super) struct Job {
     /// When the spec was deleted.
     #[n(2)]
     pub(super) retired: Option<LedgerTime>,
-    /// How many ended runs and how many gaps are kept.
+    /// The number of finished runs, and of gaps, to keep.
     #[n(3)]
     pub(super) history_limit: u32,
-    /// Runs without an end, oldest first.
+    /// Unfinished runs, oldest first.
     #[n(4)]
     pub(super) open: Vec<Run>,
-    /// Requests that nobody has claimed, oldest first.
+    /// Unclaimed manual run requests, oldest first.
     #[n(5)]
     pub(super) asked: Vec<RunRequest>,
-    /// The run that ended last is at the back.
+    /// The most recently finished run is at the back.
     #[n(6)]
     pub(super) ended: VecDeque<Run>,
     /// The latest gap is at the back.
     #[n(7)]
     pub(super) gaps: VecDeque<Gap>,
-    /// The last run that ended with success, even if it is no longer in the history.
+    /// The last successful run, even if it has left the history.
     #[n(8)]
     pub(super) last_success: Option<RunId>,
 }
@@ -135,13 +135,13 @@ impl Job {
         }
     }
 
-    /// The place of a run among the open ones.
+    /// The position of a run among the open runs.
     pub(super) fn position(&self, run: &RunId) -> Option<usize> {
         self.open.iter().position(|open| open.id == *run)
     }
 
-    /// The place of a run among the open ones, if `fence` is that of its current attempt. Every report about an attempt
-    /// goes through this check.
+    /// The position of a run among the open runs, if `fence` belongs to its current attempt. Every report about an
+    /// attempt goes through this check.
     pub(super) fn current(&self, run: &RunId, fence: Fence) -> Option<usize> {
         self.position(run).filter(|at| self.open[*at].fence == fence || bug!(OldFenceAccepted))
     }

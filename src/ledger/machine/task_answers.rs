@@ -1,4 +1,4 @@
-//! What is asked about tasks: by the nodes that run them, by the leader that gives them out, by people. Pure.
+//! Queries about jobs, from the nodes that run them, the leader that assigns them, and users. Pure.
 
 use std::collections::BTreeSet;
 use std::ops::Bound::{Excluded, Unbounded};
@@ -13,25 +13,25 @@ use crate::ledger::task::{
 };
 use crate::ledger::time::LedgerTime;
 
-/// Most classes that a node is asked to judge at once.
+/// Maximum classes that a node is asked to evaluate at once.
 const SAMPLES_MAX: usize = 16;
 
-/// Most tasks that are looked at for one page. What was not looked at is on the next one.
+/// Maximum jobs scanned for one page. The next page continues the scan.
 const LOOKED_AT_MAX: usize = 50_000;
 
-/// Most bytes of what new steps of a node are told in one answer, beside the rest of it.
+/// Maximum bytes of contexts and plans for a node's new steps in one response, not counting the rest of the response.
 const CONTEXTS_LEN_MAX: usize = 5 << 20;
 
-/// Waiting tasks that can run on the same nodes.
+/// Queued jobs that can run on the same nodes.
 pub struct Line<'a> {
     pub queue: &'a ServiceName,
     pub class: TaskClass,
-    /// In the order in which they are to run.
+    /// In the order in which the jobs should run.
     pub places: &'a BTreeSet<Place>,
 }
 
 impl Machine {
-    /// The waiting tasks of all queues that are not paused.
+    /// The queued jobs of all queues that are not paused.
     pub fn lines(&self) -> impl Iterator<Item = Line<'_>> {
         let queues = self.index.tasks.queues.iter();
         let open = queues.filter(|(name, _)| !self.queue_settings(name).is_paused);
@@ -40,24 +40,24 @@ impl Machine {
         })
     }
 
-    /// Whether a task waits for a node.
+    /// Whether a job is waiting for a node.
     pub fn does_task_wait(&self, id: &RunId) -> bool {
         self.task(id).is_some_and(Task::waits)
     }
 
-    /// The only node that can run a task, if there is one.
+    /// The node that a job is pinned to, if any.
     pub fn node_of_task(&self, id: &RunId) -> Option<NodeKey> {
         self.task(id)?.pin.map(|pin| pin.node)
     }
 
-    /// Whether the next command would change a task because of the time.
+    /// Whether a job has a timeout due at `time`, which the next command would process.
     pub(super) fn is_task_due(&self, time: LedgerTime) -> bool {
         let index = &self.index.tasks;
         index.orphans.first().is_some_and(|(since, _)| *since + ORPHAN_GRACE <= time)
             || index.delayed.first().is_some_and(|(until, _)| *until <= time)
     }
 
-    /// What changed for a node's tasks after log index `since`, see [`Machine::update_for`].
+    /// What changed for a node's jobs after log index `since`. See [`Machine::update_for`].
     pub fn tasks_for(&self, node: &NodeKey, since: u64, offer: &Offer) -> TaskUpdate {
         let index = &self.index.tasks;
         if since > self.state.applied {
@@ -96,7 +96,7 @@ impl Machine {
         }
     }
 
-    /// The classes of waiting tasks that a node has not judged.
+    /// The classes of queued jobs that a node has not evaluated.
     fn unjudged(&self, offer: &Offer) -> Vec<ClassSample> {
         let is_judged = |class: &TaskClass| offer.able.contains(class) || offer.unable.contains(class);
         let lines = self.lines().filter(|line| !is_judged(&line.class));
@@ -113,16 +113,16 @@ impl Machine {
     pub fn last_change(&self, asker: &NodeKey, watched: &Watched) -> u64 {
         let index = &self.index.tasks;
         match watched {
-            // A class that it has to judge is news as well.
+            // A new class to evaluate also counts as a change.
             Watched::Own => index.told.get(asker).copied().unwrap_or_default().max(index.classes_changed),
             Watched::All => index.changed,
-            // What was removed has changed, too.
+            // Removal counts as a change.
             Watched::One(id) => self.task(id).map_or(self.state.applied, |task| task.changed),
             Watched::Flow(id) => self.last_change_of_flow(id.as_ref()),
         }
     }
 
-    /// Tasks for people, the newest first.
+    /// Lists jobs, newest first.
     pub fn tasks(&self, query: &TaskQuery) -> TaskPage {
         let index = &self.index.tasks;
         let limit = usize::try_from(query.limit.clamp(1, PAGE_MAX)).unwrap_or(usize::MAX);
@@ -146,7 +146,7 @@ impl Machine {
         page
     }
 
-    /// The tasks whose identifiers begin with these digits.
+    /// The jobs whose IDs start with `digits`.
     fn tasks_named(&self, digits: &str) -> impl Iterator<Item = &Task> {
         let edge = |rest: char| {
             let digits = digits.chars().chain(std::iter::repeat(rest)).take(2 * size_of::<RunId>());
@@ -161,7 +161,8 @@ impl Machine {
         let mut changed: Vec<&Task> = all.filter(|task| task.changed > since && query.wants(task)).collect();
         changed.sort_unstable_by_key(|task| (task.changed, task.number));
         let rest = changed.get(limit).map(|task| task.changed);
-        // One entry may change many: they come together, even if they are more than a page, or the next one would miss some.
+        // One entry may change many jobs. Return them together, even beyond the page size, or the next page would miss
+        // some.
         let up_to = |last: u64| changed.partition_point(|task| task.changed <= last);
         let whole = rest.map_or(changed.len(), |rest| match up_to(rest - 1) {
             0 => up_to(rest),
@@ -172,7 +173,8 @@ impl Machine {
         TaskPage { tasks: changed.into_iter().cloned().collect(), next: None, changed: last }
     }
 
-    /// Those of the tasks that are not there. Flows are asked about as well: those that are over are not there.
+    /// Returns the given IDs that match no job. The IDs may also name workflow runs, where finished runs count as
+    /// absent.
     pub fn absent(&self, tasks: &[TaskStart]) -> Vec<TaskStart> {
         let edge = |start: &TaskStart, rest: u8| {
             let mut id = [rest; 16];

@@ -1,4 +1,4 @@
-//! What is derived from the tasks, so that nobody has to go through all of them. Pure.
+//! Indexes derived from the jobs, so that nothing has to scan all of them. Pure.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -8,50 +8,50 @@ use crate::ids::{BlobHash, NodeKey, RunId, ServiceName};
 use crate::ledger::task::{Task, TaskBlob, TaskClass};
 use crate::ledger::time::LedgerTime;
 
-/// The place of a waiting task: by priority, then in the order of submission.
+/// The sort key of a queued job: priority, then submission order.
 pub(super) type Place = (Reverse<i32>, u64, RunId);
 
 #[derive(Clone, PartialEq, Debug, Default)]
 pub(super) struct TaskIndex {
     pub(super) requests: BTreeMap<[u8; 16], RunId>,
-    /// In the order of submission.
+    /// Jobs in submission order.
     pub(super) numbers: BTreeMap<u64, RunId>,
     pub(super) queues: BTreeMap<ServiceName, QueueIndex>,
-    /// Until when tasks pause after a failure.
+    /// Jobs that are backing off after a failure, and until when.
     pub(super) delayed: BTreeSet<(LedgerTime, RunId)>,
-    /// Tasks whose node has no session, and since when.
+    /// Jobs whose node has no session, and since when.
     pub(super) orphans: BTreeSet<(LedgerTime, RunId)>,
-    /// Ended tasks by the time at which they are removed.
+    /// Finished jobs, by the time at which they are removed.
     pub(super) expiring: BTreeSet<(LedgerTime, RunId)>,
-    /// The tasks of each node.
+    /// The jobs of each node.
     pub(super) on: BTreeMap<NodeKey, BTreeSet<RunId>>,
-    /// The queued tasks that can only run on it.
+    /// The queued jobs pinned to each node.
     pub(super) pinned: BTreeMap<NodeKey, BTreeSet<RunId>>,
-    /// All blobs that tasks need, and how many need each.
+    /// The blobs that jobs need, each with its reference count.
     pub(super) blobs: BTreeMap<BlobHash, (TaskBlob, usize)>,
     pub(super) bodies_len: usize,
     /// The changes for each node.
     pub(super) watches: BTreeMap<NodeKey, Watch<RunId>>,
-    /// The log index of the last change of any task, of the blobs, and of what each node has.
+    /// The log index of the last change to any job, to the blobs, and to each node's jobs.
     pub(super) changed: u64,
     pub(super) blobs_changed: u64,
     pub(super) told: BTreeMap<NodeKey, u64>,
-    /// Classes of which there were tasks lately, and the log index of the last new one.
+    /// Recently seen job classes, and the log index at which the last new one appeared.
     classes: BTreeSet<TaskClass>,
     pub(super) classes_changed: u64,
 }
 
-/// Most classes that are remembered. With more, nodes are woken up for some that they know.
+/// Maximum classes remembered. Beyond that, nodes are woken for some classes that they already know.
 const CLASSES_MAX: usize = 4_096;
 
 #[derive(Clone, PartialEq, Debug, Default)]
 pub(super) struct QueueIndex {
-    /// Tasks that could be given to a node now.
+    /// Jobs that are ready to be assigned.
     pub(super) waiting: BTreeMap<TaskClass, BTreeSet<Place>>,
-    /// All tasks without a node, with those that pause.
+    /// All jobs without a node, including those that are backing off.
     pub(super) queued: usize,
     pub(super) running: usize,
-    /// By the log index of their last change, which was their end.
+    /// Finished jobs, by the log index of their last change, which was their end.
     pub(super) ended: BTreeSet<(u64, RunId)>,
 }
 
@@ -62,7 +62,7 @@ impl QueueIndex {
 }
 
 impl TaskIndex {
-    /// A task is new.
+    /// Adds a new job.
     pub(super) fn add(&mut self, at: u64, task: &Task) {
         self.requests.insert(task.new.request, task.run.id);
         self.numbers.insert(task.number, task.run.id);
@@ -77,7 +77,7 @@ impl TaskIndex {
         self.enter(at, task);
     }
 
-    /// A task was removed.
+    /// Removes a job.
     pub(super) fn remove(&mut self, at: u64, task: &Task) {
         self.leave(task);
         self.changed = at;
@@ -98,7 +98,7 @@ impl TaskIndex {
         }
     }
 
-    /// Takes up the state of a task that is new or has changed.
+    /// Indexes the state of a new or changed job.
     pub(super) fn enter(&mut self, at: u64, task: &Task) {
         let id = task.run.id;
         self.changed = at;
@@ -128,7 +128,7 @@ impl TaskIndex {
         self.expiring.extend(task.expires.map(|due| (due, id)));
     }
 
-    /// Forgets the state of a task that is about to change.
+    /// Removes the index entries of a job that is about to change.
     pub(super) fn leave(&mut self, task: &Task) {
         let id = task.run.id;
         if let Some(queue) = self.queues.get_mut(&task.new.queue) {
@@ -166,7 +166,7 @@ impl TaskIndex {
         self.classes_changed = at;
     }
 
-    /// Notes a change for the nodes that have the task, or had it. To the one that reported it, it is no news.
+    /// Records a change for the nodes that have or had the job. The node that reported the change is not woken.
     pub(super) fn tell(
         &mut self,
         at: u64,
@@ -183,7 +183,7 @@ impl TaskIndex {
         }
     }
 
-    /// Drops what is kept for a node that has no session any more, once it has no task.
+    /// Drops the state of a node without a session, once it has no jobs.
     pub(super) fn drop_idle(&mut self, node: &NodeKey) {
         if !self.on.contains_key(node) {
             self.watches.remove(node);

@@ -1,6 +1,6 @@
-//! Tasks: submitted, given to nodes, ended and forgotten. Pure.
+//! The lifecycle of jobs: submission, assignment, end and removal. Pure.
 //!
-//! Every change of a task goes through [`Machine::change_task`], which keeps `task_index` up to date.
+//! Every change to a job goes through [`Machine::change_job`], which keeps `job_index` up to date.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,23 +15,23 @@ use crate::ledger::question::Happened;
 use crate::ledger::run::{Fence, OnNodeLoss, Run, RunEnd, RunStatus, Trigger};
 use crate::ledger::task::{BLOBS_MAX, BODY_LEN_MAX, NewTask, Pin, QueueSettings, Task, TaskGrant, TaskReport};
 
-/// Most tasks, with those that have ended. A voter takes about a kilobyte for each.
+/// Maximum number of jobs, including finished ones. Each takes about a kilobyte on a voter.
 const TASKS_MAX: usize = 250_000;
 
-/// Most bytes of all their bodies.
+/// Maximum total size of all job bodies, in bytes.
 const BODIES_LEN_MAX: usize = 256 << 20;
 
-/// Most blobs that all tasks need together: every node is told of all of them.
+/// Maximum number of blobs across all jobs. The full list is sent to every node.
 const ALL_BLOBS_MAX: usize = 4_096;
 
-/// Most queues. Each is looked at when a task is given out.
+/// Maximum number of queues. Assigning a job examines each of them.
 const QUEUES_MAX: usize = 1_000;
 
-/// How long an ended task is kept at least: whoever follows it has to hear of its end.
+/// Minimum time for which a finished job is kept, so that clients that follow it see its end.
 const SURPLUS_KEPT: Duration = Duration::from_secs(30);
 
 impl Machine {
-    /// Takes all of these tasks, or none.
+    /// Accepts all of these jobs, or none.
     pub(super) fn submit(&mut self, entry: Entry, tasks: &[NewTask]) -> Result<Reply, CommandError> {
         let index = &self.index.tasks;
         let is_new = |new: &&NewTask| !index.requests.contains_key(&new.request);
@@ -59,7 +59,7 @@ impl Machine {
 
     fn submit_one(&mut self, entry: Entry, new: &NewTask) -> RunId {
         let known = self.index.tasks.requests.get(&new.request).copied().filter(|_| !bug!(TaskSubmittedTwice));
-        // Identifiers are random: two equal ones are one task.
+        // IDs are random, so equal IDs mean the same job.
         if let Some(id) = known.or(self.state.tasks.all.contains_key(&new.id).then_some(new.id)) {
             return id;
         }
@@ -106,7 +106,7 @@ impl Machine {
         new.id
     }
 
-    /// Gives tasks to nodes. The leader may have judged by an older state: what does not wait any more is passed over.
+    /// Assigns jobs to nodes. The leader's state may have been stale, so jobs that are not queued any more are skipped.
     pub(super) fn give_out(&mut self, entry: Entry, grants: &[TaskGrant]) -> Reply {
         for TaskGrant { task, session } in grants {
             let Some(node) = self.session(*session) else { continue };
@@ -126,7 +126,7 @@ impl Machine {
         Reply::Done
     }
 
-    /// A node reports about its attempts. Reports about others are passed over.
+    /// Applies a node's reports about its current attempts, and ignores all others.
     pub(super) fn take_reports(&mut self, entry: Entry, node: &NodeKey, reports: &[TaskReport]) -> Reply {
         for report in reports {
             let is_current = self.task(&report.task).is_some_and(|task| {
@@ -185,7 +185,7 @@ impl Machine {
         Ok(Reply::Done)
     }
 
-    /// A task can only run on this node from now on.
+    /// Pins a job to a node.
     pub(super) fn pin_task(&mut self, entry: Entry, id: &RunId, pin: Pin) {
         let is_away = self.session_of(&pin.node).is_none();
         self.change_task(entry, id, |task| {
@@ -194,7 +194,7 @@ impl Machine {
         });
     }
 
-    /// The session of a node has ended, or it has a new one.
+    /// Updates a node's jobs after its session has ended or it has opened a new one.
     pub(super) fn tasks_orphaned(&mut self, entry: Entry, node: &NodeKey, is_away: bool) {
         let index = &self.index.tasks;
         let concerned: Vec<RunId> =
@@ -204,7 +204,7 @@ impl Machine {
         }
     }
 
-    /// Does what is due by now: tasks whose node is away are given up, pauses end, and old tasks are removed.
+    /// Processes timeouts: handles jobs whose node is lost, ends backoffs and removes expired jobs.
     pub(super) fn settle_tasks(&mut self, entry: Entry) {
         let is_lost = |since: crate::ledger::time::LedgerTime| since + ORPHAN_GRACE <= entry.time;
         while let Some((since, id)) = self.index.tasks.orphans.first().copied()
@@ -227,7 +227,7 @@ impl Machine {
         }
     }
 
-    /// Says when an ended task expires, and keeps to the number that its queue keeps.
+    /// Sets the expiry of a finished job and enforces its queue's retention count.
     fn has_ended(&mut self, entry: Entry, id: &RunId) {
         let Some(task) = self.task(id) else { return };
         let (queue, run) = (task.new.queue.clone(), Box::new(task.run.clone()));
@@ -251,7 +251,7 @@ impl Machine {
             let until = entry.time + SURPLUS_KEPT;
             task.is_surplus = true;
             task.expires = Some(task.expires.map_or(until, |expires| expires.min(until)));
-            // That is no news to anybody.
+            // This change is not reported to any node.
             self.index.tasks.enter(entry.index, task);
         }
     }
@@ -266,7 +266,7 @@ impl Machine {
         self.change_told_task(entry, id, None, change)
     }
 
-    /// Changes a task as a node has reported it.
+    /// Changes a job. `reporter` is the node that reported the change, if any.
     fn change_told_task<T>(
         &mut self,
         entry: Entry,
@@ -293,7 +293,7 @@ impl Machine {
         self.state.tasks.queues.get(queue).copied().unwrap_or_default()
     }
 
-    /// Whether a node with this session may be given tasks, and how many it has.
+    /// The number of jobs on the session's node. `None` if the session is not open.
     pub fn tasks_of(&self, session: SessionId) -> Option<usize> {
         let node = self.session(session)?;
         Some(self.index.tasks.on.get(&node).map_or(0, std::collections::BTreeSet::len))
@@ -301,7 +301,7 @@ impl Machine {
 }
 
 impl Task {
-    /// Returns whether the task is over.
+    /// Returns whether the job has finished.
     fn take_report(&mut self, entry: Entry, report: &TaskReport) -> bool {
         let run = &mut self.run;
         let started = report.started.or(report.end.as_ref().and_then(|end| end.started));
@@ -315,14 +315,14 @@ impl Task {
             return false;
         }
         if end.status == RunStatus::Lost && self.run.on_node_loss == OnNodeLoss::Rerun {
-            // Its node is back, and has not got it any more.
+            // The node is back but does not have the job any more.
             return self.lose_node(entry);
         }
         self.finish(end);
         true
     }
 
-    /// Its node has been away for too long. Returns whether the task is over.
+    /// Handles the loss of the job's node. Returns whether the job has finished.
     fn lose_node(&mut self, entry: Entry) -> bool {
         if let Some(pin) = self.pin {
             if pin.is_loose && self.run.node.is_none() {
@@ -337,7 +337,7 @@ impl Task {
             return true;
         }
         if self.run.reruns >= RERUNS_MAX {
-            let error = format!("the nodes of {} attempts were lost, one after the other", self.run.reruns + 1);
+            let error = format!("{} consecutive attempts lost their nodes", self.run.reruns + 1);
             self.give_up(entry, RunStatus::Dead, Some(error));
             return true;
         }
@@ -346,7 +346,7 @@ impl Task {
         false
     }
 
-    /// Another attempt may follow, on any node.
+    /// Queues the job for another attempt on any node.
     fn queue_again(&mut self, failure: Option<RunEnd>) {
         let run = &mut self.run;
         (run.node, run.is_started, run.orphaned, run.last_failure) = (None, false, None, failure);

@@ -1,22 +1,22 @@
-//! The changes for one node by log index, so that a renewal is answered with these alone. Pure.
+//! Tracks the changes for one node by log index, so that a renewal's response carries only those changes. Pure.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Most removals that are remembered one by one. A node renews its session every half second and loses few leases in
-/// between; one that has lost more gets the complete state.
+/// Maximum removals remembered individually. A node renews its session every half second and loses few leases in
+/// between. A node that has lost more gets the complete state.
 const GONE_MAX: usize = 1_024;
 
-/// The changes for one node: of leases and jobs, or of tasks. A lease or job *concerns* a node if it holds the lease or has
-/// an open run of the job, and a task if the node runs it.
+/// The changes for one node, either of leases and cron jobs or of jobs. A lease or cron job *concerns* a node that
+/// holds the lease or has an open run of the cron job. A job concerns the node that runs it.
 #[derive(Clone, PartialEq, Debug)]
 pub(super) struct Watch<K> {
-    /// Changes up to this log index are not all known.
+    /// Changes up to this log index may be missing.
     floor: u64,
-    /// The last change of each thing that concerns the node, or did.
+    /// The last change of each key that concerns or concerned the node.
     marks: BTreeMap<K, Mark>,
-    /// What concerns the node, by the log index of the last change.
+    /// Keys that concern the node, by the log index of their last change.
     changed: BTreeMap<u64, BTreeSet<K>>,
-    /// What no longer concerns the node, by the log index at which that ended.
+    /// Keys that stopped concerning the node, by the log index at which they stopped.
     gone: BTreeMap<u64, BTreeSet<K>>,
     /// The number of entries in `gone`.
     gone_count: usize,
@@ -35,7 +35,7 @@ impl<K: Ord + Clone> Watch<K> {
         Self { floor, marks, changed, gone, gone_count: 0 }
     }
 
-    /// Notes a change at log index `at`, and whether the thing concerns the node from then on.
+    /// Records a change at log index `at`, and whether the key concerns the node from then on.
     pub(super) fn note(&mut self, at: u64, key: &K, is_concern: bool) {
         let before = self.marks.insert(key.clone(), Mark { at, is_concern });
         if let Some(before) = before {
@@ -51,8 +51,8 @@ impl<K: Ord + Clone> Watch<K> {
         }
     }
 
-    /// Forgets the oldest removals. All of one log index go together, so that an index is known completely or not at
-    /// all.
+    /// Forgets the oldest removals. All removals of one log index are dropped together, so that an index is known
+    /// completely or not at all.
     fn drop_oldest(&mut self) {
         let Some((at, keys)) = self.gone.pop_first() else { return };
         self.gone_count -= keys.len();
@@ -62,7 +62,7 @@ impl<K: Ord + Clone> Watch<K> {
         self.floor = self.floor.max(at);
     }
 
-    /// Changes up to `floor` are not known one by one.
+    /// Marks changes up to `floor` as not known individually.
     pub(super) fn forget_before(&mut self, floor: u64) {
         self.floor = self.floor.max(floor);
     }
@@ -77,12 +77,12 @@ impl<K: Ord + Clone> Watch<K> {
         since >= self.floor
     }
 
-    /// What concerns the node and has changed after `since`.
+    /// The keys that concern the node and changed after `since`.
     pub(super) fn changed(&self, since: u64) -> impl Iterator<Item = &K> {
         after(&self.changed, since)
     }
 
-    /// What has ceased to concern the node after `since`.
+    /// The keys that stopped concerning the node after `since`.
     pub(super) fn gone(&self, since: u64) -> impl Iterator<Item = &K> {
         after(&self.gone, since)
     }

@@ -1,5 +1,5 @@
-//! Encodes openraft's values for disk and network, as CBOR maps with integer keys (RFC 8949). The encoded forms are
-//! narun's own, so that a later version of openraft with other names can read what this one wrote. Pure.
+//! Encodes openraft's values for disk and network, as CBOR maps with integer keys (RFC 8949). narun defines the encoded
+//! forms, so that they stay readable if a later openraft version renames its fields. Pure.
 
 use std::collections::BTreeSet;
 
@@ -13,15 +13,15 @@ use crate::ledger::command::Stamped;
 
 use super::types::{Entry, LogId, Membership, SnapshotMeta, StoredMembership, TypeConfig, Vote, log_id};
 
-/// A value of openraft with an encoded form.
+/// An openraft value with an encoded form.
 pub(super) trait Form: Sized {
     type Of: for<'b> minicbor::Decode<'b, ()> + minicbor::Encode<()>;
     fn form(&self) -> Self::Of;
-    /// Fails if narun never makes such a form.
+    /// Fails on a form that narun never produces.
     fn read(form: Self::Of) -> Result<Self, Unreadable>;
 }
 
-/// A form that contradicts itself.
+/// An inconsistent form.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub(super) struct Unreadable(pub(super) String);
@@ -94,7 +94,7 @@ impl Form for Membership {
     fn read(form: MembershipForm) -> Result<Self, Unreadable> {
         let voters: Vec<BTreeSet<NodeKey>> = form.voters.into_iter().map(|set| set.into_iter().collect()).collect();
         let nodes: BTreeSet<NodeKey> = form.nodes.into_iter().collect();
-        Self::new(voters, nodes).map_err(|error| Unreadable(format!("a set of voters that cannot be: {error}")))
+        Self::new(voters, nodes).map_err(|error| Unreadable(format!("invalid voter set: {error}")))
     }
 }
 
@@ -148,7 +148,7 @@ pub(super) struct MetaForm {
     /// The last applied entry.
     #[n(0)]
     last: Option<LogIdForm>,
-    /// The entry that set the present voters.
+    /// The entry that set the current voters.
     #[n(1)]
     since: Option<LogIdForm>,
     #[n(2)]

@@ -1,5 +1,5 @@
-//! Pauses all tasks of one simulated process while time goes on for the others, as SIGSTOP (signal(7)) or a host's
-//! standby does. For tests.
+//! Pauses all tasks of one simulated process while time continues for the others, like SIGSTOP (signal(7)) or a
+//! suspended host. For tests.
 
 use std::future::Future;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -26,7 +26,7 @@ impl Gate {
         self.state.lock().unwrap_or_else(PoisonError::into_inner).is_shut = true;
     }
 
-    /// Lets them go on.
+    /// Resumes the tasks behind the gate.
     pub(in crate::ledger) fn open(&self) {
         let waiting = {
             let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);

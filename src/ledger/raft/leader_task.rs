@@ -1,8 +1,8 @@
 //! The task that does the leader's work while this node leads. Shell over `ledger::leader` and `ledger::voters`.
 //!
-//! Its inputs are the questions of nodes (through [`super::Ledger`]), ticks, and openraft's metrics. Its outputs are
-//! answers, proposals, changes of the voters, and the watched [`LedgerStatus`]. It never waits for a commit: the result
-//! of a proposal goes straight from openraft to whoever asked.
+//! Its inputs are requests from nodes (through [`super::Ledger`]), ticks, and openraft's metrics. Its outputs are
+//! responses, proposals, voter changes, and the watched [`LedgerStatus`]. It never waits for a commit: the result of a
+//! proposal goes directly from openraft to the requester.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -34,28 +34,28 @@ use super::types::TypeConfig;
 use super::voter_changes::VoterChanges;
 use super::{Clock, Stopped};
 
-/// How often the leader's own work is done. A session that is over is noticed within a tenth of its lifetime.
+/// Interval of the leader's periodic work. An expired session is detected within a tenth of its TTL.
 const TICK: Duration = Duration::from_millis(200);
 
-/// How often a leader with a wrong clock tries to hand over.
+/// How often a leader with a wrong clock tries to transfer leadership.
 const RESIGN_EVERY: Duration = Duration::from_secs(5);
 
 /// Receives openraft's result of a proposal.
 pub(super) type Proposed = OneshotReceiverOf<TypeConfig, ClientWriteResult<TypeConfig>>;
 
-/// A question for the leader.
+/// A request for the leader.
 pub(super) struct Submission {
     pub(super) asker: NodeKey,
     pub(super) question: Question,
     pub(super) result: oneshot::Sender<SubmissionResult>,
 }
 
-/// What the leader task says to a question at once.
+/// The leader task's immediate response to a request.
 pub(super) enum SubmissionResult {
     Answered(Answer),
     /// The command was proposed. The result follows.
     Proposed(Proposed),
-    /// This node does not lead. Nothing was done.
+    /// This node is not the leader. Nothing was done.
     NotLeading,
 }
 
@@ -78,14 +78,14 @@ pub(super) struct LeaderTask {
 struct Leadership {
     term: u64,
     leader: Leader,
-    /// Proposals of the last round without a result. The next round waits for them, so that nothing is proposed twice
-    /// while a disk is slow.
+    /// Pending proposals of the last round. The next round waits for them, so that a slow disk does not cause duplicate
+    /// proposals.
     round: Vec<Proposed>,
     resigned: Option<tokio::time::Instant>,
 }
 
 impl LeaderTask {
-    /// Runs until `end`, or until openraft has stopped by itself.
+    /// Runs until `end`, or until openraft stops by itself.
     pub(super) async fn run(mut self) -> Result<(), Stopped> {
         let mut ticks = tokio::time::interval(TICK);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -94,13 +94,13 @@ impl LeaderTask {
         let end = self.end.clone();
         let mut metrics = self.raft.metrics();
         let mut news = self.machines.news();
-        // The last term in which this node was looked at as the new leader.
+        // The last term in which this node was detected as the new leader.
         let mut begun = None;
         loop {
             tokio::select! {
                 biased;
                 () = end.cancelled() => return Ok(()),
-                // A new leader begins once its first entry is applied, not at the next tick.
+                // A new leader starts as soon as its first entry is applied, not at the next tick.
                 Ok(()) = metrics.changed(), if leadership.is_none() => {
                     let term = term_that_begins(&metrics.borrow_watched());
                     if term.is_some() && term != begun {
@@ -108,7 +108,7 @@ impl LeaderTask {
                         self.tick(&mut leadership, &mut group).await;
                     }
                 }
-                // Tasks were submitted, or places have become free.
+                // Jobs may have been submitted, or capacity freed.
                 Ok(()) = news.changed(), if leadership.is_some() => {
                     news.borrow_and_update();
                     if let Some(leadership) = &mut leadership {
@@ -132,7 +132,7 @@ impl LeaderTask {
         metrics.borrow_watched().running_state.clone().map_err(|fatal| Stopped(fatal.to_string()))
     }
 
-    /// Begins when this node has become leader, and ends when it is none any more.
+    /// Creates the leadership state when this node becomes leader, and drops it when the node steps down.
     async fn update_leadership(&self, leadership: &mut Option<Leadership>) {
         let (term, is_leader) = {
             let metrics = self.raft.metrics();
@@ -159,7 +159,7 @@ impl LeaderTask {
         }
     }
 
-    /// Whether a majority has answered lately. A leader that is cut off still takes itself for the leader.
+    /// Whether a majority has responded recently. A partitioned leader still believes that it leads.
     async fn has_majority(&self) -> bool {
         self.raft.get_read_log_id(ReadPolicy::LeaseRead).await.is_ok()
     }
@@ -194,13 +194,13 @@ impl LeaderTask {
                     let changed = self.machines.applied().machine.last_change(&submission.asker, &watched);
                     SubmissionResult::Answered(Answer::Changed(changed))
                 }
-                // Any voter answers these without the leader task.
+                // Any voter serves these without the leader task.
                 Question::History { .. } | Question::Status | Question::Failed | Question::Happened { .. } => {
                     SubmissionResult::Answered(Answer::NotAllowed)
                 }
             },
         };
-        // This fails if nobody waits any more. What was proposed goes on.
+        // Fails if the requester has stopped waiting. The proposal still proceeds.
         let _ = submission.result.send(result);
     }
 
@@ -222,7 +222,7 @@ impl LeaderTask {
         }
     }
 
-    /// Begins steps of flows, and gives waiting tasks to nodes.
+    /// Starts workflow steps and assigns queued jobs to nodes.
     async fn give_out(&self, leadership: &mut Leadership) {
         let now = (self.clock)();
         let commands = {
@@ -231,7 +231,7 @@ impl LeaderTask {
             advance.into_iter().chain(leadership.leader.give_out(now.mono, &applied.machine))
         };
         for command in commands {
-            // If this fails, it is tried again at a later tick.
+            // On failure, a later tick retries.
             drop(self.propose(leadership, now, command).await);
         }
     }
@@ -251,7 +251,7 @@ impl LeaderTask {
         }
     }
 
-    /// Adds the time to a command and gives it to the log. None if Raft has stopped.
+    /// Timestamps a command and proposes it. `None` if Raft has stopped.
     async fn propose(&self, leadership: &mut Leadership, now: Now, command: Command) -> Option<Proposed> {
         let at = leadership.leader.stamp(now.mono, &self.machines.applied().machine);
         let (responder, proposed) = ProgressResponder::complete_only();
@@ -262,8 +262,8 @@ impl LeaderTask {
     async fn tick(&mut self, leadership: &mut Option<Leadership>, group: &mut VoterChanges) {
         self.update_leadership(leadership).await;
         if leadership.is_some() && !self.has_majority().await {
-            // No node could renew its session without a majority. If it comes back, this begins anew, with full
-            // sessions.
+            // No node can renew its session without a majority. If the majority returns, leadership restarts and every
+            // session gets a full TTL.
             *leadership = None;
         }
         match leadership {
@@ -279,7 +279,7 @@ impl LeaderTask {
         self.publish(leadership.is_some());
     }
 
-    /// Proposes what is due, once all results of the last round are there.
+    /// Proposes what is due, once all proposals of the last round have a result.
     async fn propose_due(&self, leadership: &mut Leadership, voters: &BTreeSet<NodeKey>) {
         leadership.round.retain_mut(|proposed| proposed.now_or_never().is_none());
         if !leadership.round.is_empty() {
@@ -307,7 +307,7 @@ impl LeaderTask {
                     .any(|one| one.node == **node && one.down_for.is_none() && one.can_vote && !one.is_leaving)
         };
         let Some(other) = voters.iter().find(is_fit) else { return };
-        tracing::warn!(to = %other.short(), "this host's clock is not that of the other voters: another one is to lead");
+        tracing::warn!(to = %other.short(), "this host's clock differs from the other voters' clocks; transferring leadership");
         leadership.resigned = Some(tokio::time::Instant::now());
         // This fails only if Raft has stopped, which the next tick notices.
         let _ = self.raft.trigger().transfer_leader(*other).await;
@@ -325,7 +325,7 @@ impl LeaderTask {
     }
 }
 
-/// The term that this node leads, once it has applied an entry of it.
+/// The term that this node leads, once it has applied an entry of that term.
 fn term_that_begins(metrics: &RaftMetrics<TypeConfig>) -> Option<u64> {
     let applied = metrics.last_applied.map(|last| *last.leader_id);
     applied.filter(|term| metrics.state.is_leader() && *term == metrics.current_term)

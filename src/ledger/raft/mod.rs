@@ -1,13 +1,14 @@
 //! Runs the ledger on openraft, over the mesh and redb. Shell.
 //!
-//! Every node runs this. A node that neither votes nor learns has an empty log and asks the voters. All questions go
-//! through [`Ledger`]: they are answered here, by the leader, or by a voter that passes them on to the leader.
+//! Every node runs this. A node that is neither voter nor learner has an empty log and sends its requests to the
+//! voters. All requests go through [`Ledger`] and are served locally, by the leader, or by a voter that forwards them
+//! to the leader.
 //!
-//! One question never causes two proposals. If a command may have been proposed and no result comes, the answer is
-//! [`Answer::Unknown`], and the asking node reads the ledger to learn what became of it.
+//! One request never causes two proposals. If a command may have been proposed and no result arrives, the response is
+//! [`Answer::Unknown`], and the requesting node reads the ledger to learn the outcome.
 //!
-//! Tasks: those of openraft; `leader_task`, which ends with [`Running`]; `rollback`, which checks this node's disk; and
-//! one for each change of the voters (`voter_changes`). All of them draw their random numbers in a [`runtime::scope`].
+//! Tasks: openraft's own; `leader_task`, which ends with [`Running`]; `rollback`, which checks this node's disk; and
+//! one for each voter change (`voter_changes`). All of them draw their random numbers in a [`runtime::scope`].
 
 mod forms;
 #[cfg(test)]
@@ -61,38 +62,39 @@ use wire::{QUESTION_LEN_MAX, Request, Response};
 
 pub(crate) use wire::understands;
 
-/// How long a question looks for a leader before the answer is that there is none: longer than an election takes.
+/// How long a request looks for a leader before failing: longer than an election takes.
 pub const ASK_WITHIN: Duration = Duration::from_secs(5);
 
 /// How long the leader waits for a majority to write a command to their disks.
 const COMMIT_WITHIN: Duration = Duration::from_secs(2);
 
-/// How long another node may take to answer. It may have to pass the question on to the leader.
+/// How long another node may take to respond. It may have to forward the request to the leader.
 const ANSWER_WITHIN: Duration = Duration::from_millis(2_500);
 
-/// Timeout for session renewals: half the session's lifetime, so that there is time to ask another node. It may hear
-/// the leader when this one does not.
+/// Timeout for session renewals: half the session's TTL, which leaves time to try another node. That node may reach the
+/// leader when this one cannot.
 const RENEWED_WITHIN: Duration = Duration::from_secs(1);
 
-/// How long a voter that passes a renewal on waits for the leader. It has to answer before the asking node's timeout,
-/// so that this node does not take it for unreachable.
+/// How long a voter that forwards a renewal waits for the leader. The voter must respond before the requester's
+/// timeout, or the requester would consider it unreachable.
 const HANDED_ON_WITHIN: Duration = Duration::from_millis(500);
 
-/// How long a question waits for a change. The next one is asked then.
+/// How long a request waits for a change. The caller then sends the next request.
 pub const AWAITED_WITHIN: Duration = Duration::from_secs(20);
 
-/// Pause between two attempts to ask.
+/// Delay between two attempts of a request.
 const PAUSE: Duration = Duration::from_millis(50);
 
-/// How long to look for a newer answer after an old one. A voter that was replaced while it was away hears of no change
-/// any more, and does not know that.
+/// How long to look for a newer response after a stale one. A voter that was replaced while it was offline receives no
+/// more changes, and does not know it.
 const NEWER_WITHIN: Duration = Duration::from_secs(1);
 
-/// After so long without a leader, other nodes may vote than those that this node knows. An election takes a second or
-/// two.
+/// After this long without a leader, the voters may differ from those that this node knows. An election takes a second
+/// or two.
 const CUT_OFF_AFTER: Duration = Duration::from_secs(10);
 
-/// Most questions waiting for the leader task. It never waits for a commit, so this many take some milliseconds.
+/// Capacity of the leader task's request queue. The task never waits for a commit, so a full queue takes a few
+/// milliseconds.
 const SUBMISSIONS_MAX: usize = 4_096;
 
 /// Both clocks of this host.
@@ -101,7 +103,7 @@ pub type Clock = Arc<dyn Fn() -> Now + Send + Sync>;
 #[derive(Clone, Debug)]
 pub struct Settings {
     pub own: NodeKey,
-    /// Where openraft's random numbers come from. Another one at each start, or given by a simulator.
+    /// The seed of openraft's random numbers: different at each startup, or set by a simulator.
     pub seed: u64,
     /// See [`types::SNAPSHOT_EVERY`].
     pub snapshot_every: u64,
@@ -110,23 +112,23 @@ pub struct Settings {
 }
 
 impl Settings {
-    /// The settings outside of tests.
+    /// The production settings.
     pub fn new(own: NodeKey, seed: u64) -> Self {
         Self { own, seed, snapshot_every: types::SNAPSHOT_EVERY, entries_kept: types::ENTRIES_KEPT }
     }
 }
 
-/// The ledger cannot go on, most likely because its disk failed. The node has to stop as well: it does not know what it
-/// has promised.
+/// The ledger cannot continue, most likely because its disk failed. The node must stop too, because it does not know
+/// what it has promised.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("the ledger has stopped: {0}")]
 pub struct Stopped(pub String);
 
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-#[error("the ledger is not founded here: {0}")]
+#[error("cannot create the ledger on this node: {0}")]
 pub struct NotFounded(String);
 
-/// A handle to the ledger, for everything on this node that asks it. Dropping the last one closes the database.
+/// A handle to this node's ledger. Dropping the last handle closes the database.
 #[derive(Clone)]
 pub struct Ledger {
     shared: Arc<Shared>,
@@ -148,7 +150,7 @@ struct Shared {
     routes: Mutex<Routes>,
 }
 
-/// The running ledger. It has to be stopped: dropping it leaves openraft running.
+/// The running ledger. It must be stopped explicitly: dropping it leaves openraft running.
 pub struct Running {
     raft: Raft<TypeConfig, MachineStore>,
     leader_task: JoinHandle<Result<(), Stopped>>,
@@ -156,17 +158,17 @@ pub struct Running {
 }
 
 impl Running {
-    /// Waits until the ledger ends, because it was stopped or cannot go on. Cancelling the wait loses nothing.
+    /// Waits until the ledger is stopped or fails. Cancel safe.
     pub async fn ended(&mut self) -> Result<(), Stopped> {
         (&mut self.leader_task).await.unwrap_or_else(|error| Err(Stopped(error.to_string())))
     }
 
-    /// Stops the ledger. All that was confirmed is on the disk.
+    /// Stops the ledger. Everything that was acknowledged is on disk.
     pub async fn stop(self) {
         self.end.cancel();
-        // This fails if openraft has panicked, which was reported then.
+        // Fails if openraft has panicked, which has already been reported.
         let _ = self.raft.shutdown().await;
-        // The result was taken by [`Running::ended`].
+        // If the task has finished, [`Running::ended`] has taken its result.
         if !self.leader_task.is_finished() {
             let _ = self.leader_task.await;
         }
@@ -240,18 +242,18 @@ impl Ledger {
         Ok((Self { shared: Arc::new(shared) }, running))
     }
 
-    /// Founds a ledger with this node as its only voter. Only the founder of a cluster does that, once: a second ledger
-    /// would never merge with the first.
+    /// Creates a ledger with this node as its only voter. Only the founder of a cluster does this, once: a second
+    /// ledger would never merge with the first.
     pub async fn found(&self) -> Result<(), NotFounded> {
         if self.shared.guard.disk_state() != DiskState::Sound {
-            return Err(NotFounded("this node is not known to have forgotten nothing".to_owned()));
+            return Err(NotFounded("its disk has not passed the rollback check".to_owned()));
         }
         let alone = BTreeMap::from([(self.shared.own, ())]);
         let founded = scope(self.shared.seed, self.shared.raft.initialize(alone)).await;
         founded.map_err(|error| NotFounded(error.to_string()))
     }
 
-    /// Sets who should hold which lease. Every node is told, since any of them may lead.
+    /// Sets the desired lease holders. Every node needs them, because any node may become leader.
     pub fn wants(&self, wants: Arc<Wants>) {
         self.shared.wants.send_replace(wants);
     }
@@ -261,7 +263,7 @@ impl Ledger {
         self.shared.members.send_replace(members);
     }
 
-    /// Who votes and who leads, as this node sees it.
+    /// The voters and the leader, as this node sees them.
     pub fn status(&self) -> watch::Receiver<LedgerStatus> {
         self.shared.status.clone()
     }
@@ -271,7 +273,7 @@ impl Ledger {
         self.shared.guard.watch()
     }
 
-    /// The members know a later process of this node than its disk does: the disk was rolled back.
+    /// Reports that the members know a later boot of this node than its disk does, so the disk was rolled back.
     pub fn doubt(&self) {
         self.shared.guard.doubt();
     }
@@ -281,23 +283,23 @@ impl Ledger {
         self.shared.machines.applied().machine.clone()
     }
 
-    /// Asks within [`ASK_WITHIN`].
+    /// Sends a request with a timeout of [`ASK_WITHIN`].
     pub async fn ask(&self, question: Question) -> Answer {
         self.ask_within(question, ASK_WITHIN).await
     }
 
-    /// Asks one node after the other until one answers or the time is over. [`Answer::NotLeader`] means that nothing
+    /// Tries one node after another until one responds or the timeout expires. [`Answer::NotLeader`] means that nothing
     /// was done.
     pub async fn ask_within(&self, question: Question, within: Duration) -> Answer {
         let deadline = Instant::now() + within;
         scope(self.shared.seed, self.shared.ask_round(&question, deadline)).await
     }
 
-    /// Answers another node's request. The transport has proven who it is and that it is a member.
+    /// Serves another node's request. The transport has authenticated the node as a member.
     pub async fn serve(&self, from: NodeKey, request: &[u8]) -> Vec<u8> {
         let response = match wire::decode(request) {
             Ok(Request::Ask { .. }) if request.len() > QUESTION_LEN_MAX => {
-                Response::Refused(format!("a question of {} bytes, and {QUESTION_LEN_MAX} is the most", request.len()))
+                Response::Refused(format!("request of {} bytes is too large: the limit is {QUESTION_LEN_MAX}", request.len()))
             }
             Ok(Request::Ask { question, by }) => {
                 Response::Answered(scope(self.shared.seed, self.shared.answer(from, &question, by)).await)
@@ -306,14 +308,14 @@ impl Ledger {
                 scope(self.shared.seed, self.shared.guard.answer(&self.shared.raft, from, &request)).await
             }
             Ok(request) => scope(self.shared.seed, self.shared.server.answer(from, request)).await,
-            Err(error) => Response::Refused(format!("it cannot be read: {error}")),
+            Err(error) => Response::Refused(format!("cannot decode the request: {error}")),
         };
         wire::encode(&response)
     }
 }
 
-/// Asks a member who votes and who leads; for a node whose own ledger does not run. None: the member is not in the
-/// group.
+/// Queries a member for the voters and the leader, for a node whose own ledger is not running. `None` if the member is
+/// not in the group.
 pub async fn status_of(wire: &dyn Wire, member: NodeKey, within: Duration) -> Result<Option<LedgerStatus>, Broken> {
     let request = wire::encode(&Request::Ask { question: Question::Status, by: None });
     let response = wire.ask(member, Channel::Question, request, within).await?;
@@ -324,7 +326,7 @@ pub async fn status_of(wire: &dyn Wire, member: NodeKey, within: Duration) -> Re
     }
 }
 
-/// Keeps the newer of two old answers, and limits the time left to find a current one.
+/// Keeps the newer of two stale responses, and limits the time left to find a current one.
 fn keep_newer(old: &mut Option<Answer>, answer: Answer, deadline: &mut Instant) {
     if old.is_none() {
         *deadline = (*deadline).min(Instant::now() + NEWER_WITHIN);
@@ -334,7 +336,7 @@ fn keep_newer(old: &mut Option<Answer>, answer: Answer, deadline: &mut Instant) 
     }
 }
 
-/// The question has to be answered by the leader, if one is known.
+/// The request must go to the leader, if one is known.
 struct AskLeader(Option<NodeKey>);
 
 impl Shared {
@@ -355,7 +357,7 @@ impl Shared {
             if let Some(to) = target {
                 let answered = self.ask_node(to, question, None, deadline);
                 let answered = match question {
-                    // These may arrive twice, so a new leader is asked at once.
+                    // These are safe to repeat, so switch to a new leader immediately.
                     Question::Renew { .. } | Question::Await { .. } => tokio::select! {
                         biased;
                         answered = answered => answered,
@@ -376,7 +378,7 @@ impl Shared {
         }
     }
 
-    /// Updates the routes from a node's reply. Returns the answer to the question, if the reply has one.
+    /// Updates the routes from a node's reply. Returns the response to the request, if the reply has one.
     fn take_answer(
         &self,
         from: NodeKey,
@@ -406,7 +408,7 @@ impl Shared {
         }
     }
 
-    /// The question with the present time. A clock is judged by when its time arrives, and would look slow after
+    /// Refreshes the time in a renewal. A clock is judged by when its reading arrives, and would look slow after
     /// waiting for an election.
     fn with_current_time(&self, question: &Question) -> Question {
         match question {
@@ -417,11 +419,12 @@ impl Shared {
         }
     }
 
-    /// Answers another node's question, or passes it on to the leader. `by` is the node that asked first.
+    /// Serves another node's request, or forwards it to the leader. `by` is the original requester of a forwarded
+    /// request.
     async fn answer(&self, from: NodeKey, question: &Question, by: Option<NodeKey>) -> Answer {
         let within = if matches!(question, Question::Await { .. }) { AWAITED_WITHIN } else { COMMIT_WITHIN };
         let deadline = Instant::now() + within;
-        // Only voters and learners may pass on questions of others.
+        // Only voters and learners may forward requests.
         if by.is_some() && !self.is_in_group(&from) {
             return Answer::NotAllowed;
         }
@@ -429,8 +432,8 @@ impl Shared {
             Ok(answer) => answer,
             Err(AskLeader(Some(leader))) if by.is_none() && leader != self.own && leader != from => {
                 match self.ask_node(leader, question, Some(from), deadline).await {
-                    // This node was replaced while it was away and may not pass on questions: the other one has to ask
-                    // the leader itself.
+                    // This node was replaced while it was offline and may not forward requests. The requester must
+                    // contact the leader directly.
                     Ok(Answer::NotAllowed) => Answer::NotLeader { leader: Some(leader) },
                     Ok(answer) => answer,
                     Err(Broken::Lost(_)) if matches!(question, Question::Propose(_)) => Answer::Unknown,
@@ -441,12 +444,12 @@ impl Shared {
         }
     }
 
-    /// Answers from this node, if it can.
+    /// Serves a request locally, if possible.
     async fn answer_here(&self, asker: NodeKey, question: &Question, deadline: Instant) -> Result<Answer, AskLeader> {
         match question {
             Question::History { job } if self.is_in_group(&self.own) => {
                 return match self.account(job) {
-                    // Another voter may know the job.
+                    // Another voter may know the cron job.
                     None if !self.is_current() => Err(AskLeader(None)),
                     account => Ok(Answer::History(account)),
                 };
@@ -487,7 +490,7 @@ impl Shared {
         self.submit(asker, question, deadline).await
     }
 
-    /// Gives a question to the leader task of this node.
+    /// Sends a request to this node's leader task.
     async fn submit(&self, asker: NodeKey, question: &Question, deadline: Instant) -> Result<Answer, AskLeader> {
         let (result, said) = oneshot::channel();
         let submission = Submission { asker, question: question.clone(), result };
@@ -495,7 +498,7 @@ impl Shared {
             self.submissions.send(submission).await.ok()?;
             said.await.ok()
         });
-        // Without a reply the leader task has ended or is overloaded. It may still propose the command.
+        // No reply means that the leader task has ended or is overloaded. It may still propose the command.
         match submitted.await.ok().flatten() {
             Some(SubmissionResult::Answered(answer)) => Ok(answer),
             Some(SubmissionResult::Proposed(proposed)) => self.applied(proposed, deadline).await,
@@ -535,12 +538,12 @@ impl Shared {
         match wire::decode(&response) {
             Ok(Response::Answered(answer)) => Ok(answer),
             Ok(Response::Refused(cause)) => Err(Broken::Unreached(cause)),
-            Ok(other) => Err(Broken::Lost(format!("no answer to a question: {other:?}"))),
+            Ok(other) => Err(Broken::Lost(format!("unexpected response to a request: {other:?}"))),
             Err(error) => Err(Broken::Lost(error.to_string())),
         }
     }
 
-    /// A job's state and history, with the moment up to which this voter knows it.
+    /// A cron job's state and history, with the time up to which this voter knows it.
     fn account(&self, job: &JobKey) -> Option<Account> {
         let applied = self.machines.applied();
         let account = applied.machine.account(job)?;
@@ -548,8 +551,8 @@ impl Shared {
         Some(Account { as_of: (!self.is_current()).then(as_of), ..account })
     }
 
-    /// Whether this voter leads or hears a leader, and has applied an entry of its term: so it knows all that was decided
-    /// before.
+    /// Whether this voter leads or is in contact with a leader, and has applied an entry of the current term, so that
+    /// it knows all earlier decisions.
     fn is_current(&self) -> bool {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
@@ -562,13 +565,13 @@ impl Shared {
         metrics.borrow_watched().current_leader
     }
 
-    /// Whether a node votes or learns, as far as this one knows.
+    /// Whether a node is a voter or learner, as far as this node knows.
     fn is_in_group(&self, node: &NodeKey) -> bool {
         let metrics = self.raft.metrics();
         metrics.borrow_watched().membership_config.get_node(node).is_some()
     }
 
-    /// Nodes to ask beside the leader: the other voters and, if there are none or they may be outdated, the members
+    /// Nodes to try besides the leader: the other voters and, if there are none or they may be outdated, the members
     /// that are up.
     fn others(&self, leader: Option<NodeKey>) -> Vec<NodeKey> {
         let metrics = self.raft.metrics();
@@ -577,7 +580,7 @@ impl Shared {
         let mut others: Vec<NodeKey> = voters.into_iter().filter(is_other).collect();
         let members = self.members.borrow();
         let is_up = |node: &NodeKey| members.iter().any(|one| one.node == *node && one.down_for.is_none());
-        // Asking a node that is down costs a timeout.
+        // Trying a node that is down costs a timeout.
         others.sort_by_key(|node| !is_up(node));
         if others.iter().any(|voter| Some(*voter) != leader) && !self.is_cut_off() {
             return others;
@@ -588,7 +591,7 @@ impl Shared {
         others
     }
 
-    /// Whether this node has heard no leader for so long that other nodes may vote by now than those that it knows.
+    /// Whether this node has been without a leader for so long that its list of voters may be outdated.
     fn is_cut_off(&self) -> bool {
         self.status.borrow().leader != Some(self.own) && self.server.is_silent_for(CUT_OFF_AFTER)
     }

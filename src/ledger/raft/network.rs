@@ -23,8 +23,8 @@ use super::store::Position;
 use super::types::{LogId, Snapshot, TypeConfig, Vote};
 use super::wire::{Append, Appended, PART_LEN, Part, Request, Response, VoteWanted, decode, encode};
 
-/// How long a voter may take to write entries: its disk may be slow, and sending them again would not help. A heartbeat
-/// has the time that openraft gives it.
+/// How long a voter may take to write entries. Its disk may be slow, and resending would not help. Heartbeats use
+/// openraft's timeout.
 const APPEND_WITHIN: Duration = Duration::from_secs(2);
 
 /// How long the transfer of a whole snapshot may take.
@@ -33,11 +33,11 @@ pub const SNAPSHOT_WITHIN: Duration = Duration::from_secs(120);
 /// How long one part of a snapshot may take.
 const PART_WITHIN: Duration = Duration::from_secs(3);
 
-/// Additional time for the last part, for each mebibyte of the snapshot: the receiver reads all of it and writes it to
-/// its disk before it answers.
+/// Extra time for the last part, per MiB of snapshot: the receiver decodes the snapshot and writes it to disk before it
+/// responds.
 const INSTALL_WITHIN: Duration = Duration::from_millis(200);
 
-/// What a message is for. Large messages and urgent ones do not share a stream.
+/// The purpose of a message. Large messages and urgent ones do not share a stream.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Channel {
     /// Entries, votes and heartbeats.
@@ -46,9 +46,9 @@ pub enum Channel {
     Question,
 }
 
-/// Carries a request to another node, and its answer back.
+/// Carries a request to another node, and its response back.
 pub trait Wire: Send + Sync + 'static {
-    /// Dropping the future gives up on the answer.
+    /// Dropping the future abandons the response.
     fn ask(
         &self,
         to: NodeKey,
@@ -58,18 +58,18 @@ pub trait Wire: Send + Sync + 'static {
     ) -> BoxFuture<'static, Result<Vec<u8>, Broken>>;
 }
 
-/// Why there is no answer.
+/// Why there is no response.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum Broken {
     /// The node has not received the request.
-    #[error("it cannot be reached: {0}")]
+    #[error("unreachable: {0}")]
     Unreached(String),
     /// The node may have received the request.
-    #[error("it did not answer: {0}")]
+    #[error("no response: {0}")]
     Lost(String),
 }
 
-/// Makes a [`Link`] for each node.
+/// Creates a [`Link`] for each node.
 pub(super) struct Network {
     pub(super) wire: Arc<dyn Wire>,
     pub(super) guard: Arc<RollbackGuard>,
@@ -91,7 +91,7 @@ pub(super) struct Link {
 
 type Failure = RPCError<TypeConfig>;
 
-/// The answer does not belong to the request.
+/// The response does not match the request.
 fn wrong(cause: impl ToString) -> Failure {
     NetworkError::from_string(cause).into()
 }
@@ -105,7 +105,7 @@ impl From<Unreadable> for Failure {
 impl Link {
     async fn ask(&self, channel: Channel, request: &Request, within: Duration) -> Result<Response, Failure> {
         if !self.guard.takes_part_with(self.to) {
-            return Err(wrong("it has not said yet what it has seen of this node"));
+            return Err(wrong("the peer has not responded to the rollback check yet"));
         }
         let answer = self.wire.ask(self.to, channel, encode(request), within).await;
         let answer = answer.map_err(|broken| match broken {
@@ -124,7 +124,7 @@ impl Link {
                 let last = last.map(LogId::read).transpose()?;
                 Ok(VoteResponse::new(Vote::read(vote)?, last, is_granted))
             }
-            other => Err(wrong(format!("no answer to a vote: {other:?}"))),
+            other => Err(wrong(format!("unexpected response to a vote request: {other:?}"))),
         }
     }
 
@@ -142,7 +142,7 @@ impl Link {
             match self.ask(Channel::Snapshot, &Request::Part(part), within).await? {
                 Response::Installed(vote) => return Ok(SnapshotResponse::new(Vote::read(vote)?)),
                 Response::Taken if !is_last => offset += len,
-                other => return Err(wrong(format!("no answer to a snapshot: {other:?}"))),
+                other => return Err(wrong(format!("unexpected response to a snapshot: {other:?}"))),
             }
         }
     }
@@ -185,21 +185,21 @@ impl RaftNetworkV2<TypeConfig> for Link {
                 note(last);
                 Ok(AppendEntriesResponse::Success)
             }
-            // openraft trusts this answer, but it comes from another host.
+            // openraft trusts this response, but it comes from another host.
             Response::Appended(Appended::Upto(upto)) => {
                 let upto = upto.map(LogId::read).transpose()?;
                 if upto < before || upto > last.or(before) {
-                    return Err(wrong("it says that it has entries which it was not sent"));
+                    return Err(wrong("the peer acknowledged entries that it was not sent"));
                 }
                 note(upto);
                 Ok(AppendEntriesResponse::PartialSuccess(upto))
             }
             Response::Appended(Appended::Conflict) if before.is_none() => {
-                Err(wrong("it says that nothing is not what it has before the first entry"))
+                Err(wrong("the peer reported a conflict before the first entry"))
             }
             Response::Appended(Appended::Conflict) => Ok(AppendEntriesResponse::Conflict),
             Response::Appended(Appended::Deposed(vote)) => Ok(AppendEntriesResponse::HigherVote(Vote::read(vote)?)),
-            other => Err(wrong(format!("no answer to entries: {other:?}"))),
+            other => Err(wrong(format!("unexpected response to an append request: {other:?}"))),
         }
     }
 
@@ -235,7 +235,7 @@ impl RaftNetworkV2<TypeConfig> for Link {
             closed = cancel => Err(closed.into()),
             sent = tokio::time::timeout(SNAPSHOT_WITHIN, self.send_parts(vote, &snapshot)) => match sent {
                 Ok(sent) => sent.map_err(StreamingError::from),
-                Err(_) => Err(NetworkError::from_string("the snapshot took too long").into()),
+                Err(_) => Err(NetworkError::from_string("the snapshot transfer timed out").into()),
             },
         }
     }
@@ -248,7 +248,7 @@ impl RaftNetworkV2<TypeConfig> for Link {
         let lead = Request::Lead { from: request.from_leader().form(), last: request.last_log_id().map(Form::form) };
         match self.ask(Channel::Raft, &lead, option.hard_ttl()).await? {
             Response::Leading => Ok(Ok(())),
-            other => Err(wrong(format!("no answer to a transfer: {other:?}"))),
+            other => Err(wrong(format!("unexpected response to a leadership transfer: {other:?}"))),
         }
     }
 }

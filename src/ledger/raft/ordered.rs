@@ -1,7 +1,7 @@
-//! A watch channel that wakes its receivers in the order in which they began to wait. Shell.
+//! A watch channel that wakes its receivers in the order in which they started waiting. Shell.
 //!
-//! tokio's own wakes them in a random order that no seed controls. If two voters are sent the same entry at one moment,
-//! their order would vary, and no simulated run could be repeated.
+//! tokio's watch channel wakes them in a random order that no seed controls. If two voters were sent the same entry at
+//! the same moment, their order would vary, and no simulation would be reproducible.
 
 use std::ops::Deref;
 use std::pin::pin;

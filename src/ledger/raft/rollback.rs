@@ -1,8 +1,9 @@
-//! Notices when this voter's disk was rolled back, and keeps the node out of the group until it is safe again. Shell.
+//! Detects that this voter's disk was rolled back, and keeps the node out of the group until it is safe again. Shell.
 //!
-//! A disk can return to an earlier state: a directory is restored from a copy, or a virtual machine from a snapshot.
-//! Such a voter could vote twice in one term, or deny entries that it has confirmed, and then a slot could run twice.
-//! So a voter takes no part before it has asked the others how far they have seen it come:
+//! A disk can return to an earlier state when a directory is restored from a backup, or a virtual machine from a
+//! snapshot. Such a voter could vote twice in one term, or deny entries that it has acknowledged, and a slot could then
+//! run twice. A voter therefore does not participate until it has asked the others for the latest position that they
+//! have seen it reach:
 //!
 //! ```text
 //!              no voter has seen more
@@ -17,16 +18,16 @@
 //!      └── all others were rolled back as well: it continues alone ────────┘
 //! ```
 //!
-//! A voter that could not be reached during the check is asked later. Until it has answered, no Raft messages are
-//! exchanged with it.
+//! A voter that was unreachable during the check is queried later. No Raft messages are exchanged with it until it has
+//! responded.
 //!
-//! Why this is safe: a node that was rolled back does not vote. The leader needs a majority without it to remove it
-//! from the voters, and that majority knows every entry that the node has helped to commit. If there is no such
-//! majority, the group waits.
+//! Why this is safe: a rolled-back node does not vote. The leader needs a majority without that node to remove it from
+//! the voters, and that majority knows every entry that the node helped to commit. If there is no such majority, the
+//! group waits.
 //!
-//! What cannot be noticed: the whole disk is rolled back at once, without a restart of this process, and every voter
-//! that has led or stood for election since that state is gone or was restarted. This looks like a power cut. (If
-//! single files are restored, the node's directory shows that.)
+//! What cannot be detected: the entire disk is rolled back at once, without a restart of this process, and every voter
+//! that has been leader or candidate since that state is gone or was restarted. This looks like a power failure. (If
+//! individual files are restored, the node's data directory shows it.)
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -52,51 +53,51 @@ use super::store::{Log, MachineStore, Position};
 use super::types::{ELECTION_MIN, LogId, TypeConfig};
 use super::wire::{Request, Response, decode, encode};
 
-/// How long this voter waits for the others' answers once the members are known. Running nodes answer as soon as they
-/// are connected, and no election begins earlier than this.
+/// How long this voter waits for the others' responses once the members are known. Running nodes respond as soon as
+/// they are connected, and no election starts earlier than this.
 const CHECK_WITHIN: Duration = ELECTION_MIN;
 
 /// How long to wait for the list of members.
 const MEMBERS_WITHIN: Duration = Duration::from_secs(5);
 
-/// How long nodes that have not answered are asked on: a connection over a bad line takes seconds. After that they are
-/// asked when there are messages for them or from them.
+/// How long to keep retrying nodes that have not responded: connecting over a bad link takes seconds. After that, they
+/// are queried only when there are messages to or from them.
 const ASKED_FOR: Duration = Duration::from_secs(60);
 
-/// How long one answer may take. A voter answers from memory, so this only has to cover a slow connection.
+/// Timeout for one response. A voter responds from memory, so this only has to cover a slow connection.
 const RECALLED_WITHIN: Duration = Duration::from_secs(1);
 
-/// Pause before a node that could not be reached is asked again, during the check and after it.
+/// Delay before retrying an unreachable node, during the check and after it.
 const ASK_AGAIN: Duration = Duration::from_millis(100);
 const ASK_LATER: Duration = Duration::from_secs(1);
 
 /// How long the leader may take to remove this node from the voters. That takes two entries on the disks of a majority.
 const RELEASE_WITHIN: Duration = Duration::from_secs(10);
 
-/// How often a node that was rolled back asks to return, and checks whether it votes again.
+/// How often a rolled-back node requests readmission, and checks whether it is a voter again.
 const RETURN_EVERY: Duration = Duration::from_millis(500);
 
-/// The others' answers have to arrive within this time for this node to continue alone. No host changes its disk so
-/// quickly.
+/// The others' responses must all arrive within this time for this node to continue alone. No host changes its disk
+/// that quickly.
 const ALONE_WITHIN: Duration = Duration::from_secs(2);
 
-/// How long a request to return counts. A node repeats it more often than that.
+/// How long a readmission request stays valid. A node repeats it more often than that.
 const ASKED_LATELY: Duration = Duration::from_secs(15);
 
-/// How long a leader may take to write entries to its own disk that a majority has confirmed: it sends them out first.
+/// How long a leader may take to write committed entries to its own disk. It sends them to the others first.
 const LED_WITHIN: Duration = Duration::from_secs(5);
 
-/// Whether this node's disk has all that the node has promised.
+/// Whether this node's disk holds everything that the node has promised.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum DiskState {
-    /// The other voters are being asked. The node takes no part.
+    /// The check is in progress. The node does not participate.
     #[default]
     Unchecked,
     /// No voter knows of a promise that the disk lacks.
     Sound,
-    /// The disk was rolled back to this position. The node takes no part until it is removed from the voters.
+    /// The disk was rolled back to this position. The node does not participate until it is removed from the voters.
     SetBack(Position),
-    /// The node was removed from the voters at this log position (term and index). It follows the leader since.
+    /// The node was removed from the voters at this log position (term and index), and follows the leader.
     Returning((u64, u64)),
 }
 
@@ -104,18 +105,18 @@ pub enum DiskState {
 #[derive(Default)]
 pub(super) struct RollbackGuard {
     disk_state: watch::Sender<DiskState>,
-    /// How far other nodes have come, by what they have confirmed to this process. It is on their disks; a node that
-    /// comes back with less was rolled back.
+    /// The latest position that each node has acknowledged to this process. That position is on its disk, so a node
+    /// that comes back with less was rolled back.
     seen: Mutex<BTreeMap<NodeKey, Position>>,
-    /// What the last leader has called committed, and since when that is known.
+    /// The position that the last leader reported as committed, and when.
     led: Mutex<Option<(NodeKey, Position, Instant)>>,
-    /// Nodes that have asked to return, and when.
+    /// Nodes that have requested readmission, and when.
     asked: Mutex<BTreeMap<NodeKey, Instant>>,
-    /// Voters that have not answered yet how far they have seen this one come.
+    /// Voters that have not yet reported the position that they have seen this node reach.
     unheard: Mutex<BTreeSet<NodeKey>>,
-    /// Signals that messages are exchanged with one of these, so it may answer now.
+    /// Signals traffic to or from an `unheard` voter, which may therefore be reachable.
     spoken: Notify,
-    /// Whether a member knows a later process of this node.
+    /// Whether a member knows a later boot of this node.
     is_doubted: Mutex<bool>,
     woken: Notify,
 }
@@ -133,7 +134,7 @@ impl RollbackGuard {
         self.disk_state.subscribe()
     }
 
-    /// Whether this node takes part as a voter or learner.
+    /// Whether this node participates as a voter or learner.
     pub(super) fn takes_part(&self) -> bool {
         matches!(self.disk_state(), DiskState::Sound | DiskState::Returning(_))
     }
@@ -147,15 +148,15 @@ impl RollbackGuard {
         !is_unheard && self.takes_part()
     }
 
-    /// Another node has confirmed this position.
+    /// Records a position that another node has acknowledged.
     pub(super) fn note(&self, node: NodeKey, position: Position) {
         let mut seen = lock(&self.seen);
         let known = seen.entry(node).or_default();
         *known = (*known).max(position);
     }
 
-    /// A leader has called this position committed. It counts only after a while, when the leader must have it on its
-    /// own disk.
+    /// Records a position that a leader has reported as committed. It counts only after a delay, when the leader must
+    /// have it on its own disk.
     pub(super) fn note_leader(&self, leader: NodeKey, position: Position) {
         self.note(leader, Position { last: None, ..position });
         let mut led = lock(&self.led);
@@ -173,7 +174,7 @@ impl RollbackGuard {
         self.woken.notify_one();
     }
 
-    /// Answers [`Request::Recall`] and [`Request::Return`].
+    /// Serves [`Request::Recall`] and [`Request::Return`].
     pub(super) async fn answer(
         &self,
         raft: &Raft<TypeConfig, MachineStore>,
@@ -181,17 +182,17 @@ impl RollbackGuard {
         request: &Request,
     ) -> Response {
         match (self.disk_state(), request) {
-            // Its own memory is incomplete, so it cannot tell what it has seen.
+            // This node's own state is incomplete, so it cannot report what it has seen.
             (DiskState::SetBack(position), _) => Response::Forgot(position),
             (_, Request::Recall) => Response::Recalled(lock(&self.seen).get(&from).copied()),
             (DiskState::Unchecked, _) => {
-                Response::Refused("this node does not know yet what its own memory is worth".to_owned())
+                Response::Refused("this node has not finished its own rollback check".to_owned())
             }
             (DiskState::Sound | DiskState::Returning(_), _) => self.release(raft, from).await,
         }
     }
 
-    /// Removes a node that was rolled back from the voters, if this node leads.
+    /// Removes a rolled-back node from the voters, if this node is the leader.
     async fn release(&self, raft: &Raft<TypeConfig, MachineStore>, from: NodeKey) -> Response {
         let GroupView { voters, leader, is_member, is_leader, applied, .. } = GroupView::of(raft);
         if !is_leader {
@@ -214,11 +215,11 @@ impl RollbackGuard {
         let without = raft.change_membership(ChangeMembers::RemoveVoters([from].into()), false);
         match timeout(RELEASE_WITHIN, without).await {
             Ok(Ok(written)) => {
-                tracing::warn!(node = %from.short(), "a voter of the ledger was set back to an earlier state of its disk; it joins the voters anew");
+                tracing::warn!(node = %from.short(), "the disk of a ledger voter was rolled back; removed the voter so that it can rejoin");
                 Response::Released(place(&written.log_id))
             }
             Ok(Err(error)) => Response::Refused(error.to_string()),
-            Err(_) => Response::Refused("no majority agrees in time".to_owned()),
+            Err(_) => Response::Refused("timed out waiting for a majority".to_owned()),
         }
     }
 }
@@ -229,7 +230,7 @@ struct GroupView {
     leader: Option<NodeKey>,
     is_member: bool,
     is_leader: bool,
-    /// The log position of the present set of voters.
+    /// The log position of the current set of voters.
     since: (u64, u64),
     applied: (u64, u64),
 }
@@ -268,18 +269,18 @@ pub(super) struct RollbackCheck {
     pub(super) end: CancellationToken,
 }
 
-/// What the others say to a node that was rolled back.
+/// The other nodes' response to a rolled-back node.
 enum ReturnAnswer {
-    /// It was removed from the voters at this log position.
+    /// The node was removed from the voters at this log position.
     Released((u64, u64)),
-    /// No other node has a group or remembers more.
+    /// No other node has a group or a later state.
     Alone,
-    /// The answer is not clear yet.
+    /// Inconclusive.
     Wait,
 }
 
 impl RollbackCheck {
-    /// Decides at once if there are no other voters. Has to be called before the ledger is used.
+    /// Decides immediately if there are no other voters. Must be called before the ledger is used.
     pub(super) fn begin(&self) {
         if self.log.is_set_back() {
             self.take_no_part();
@@ -295,7 +296,7 @@ impl RollbackCheck {
             biased;
             () = end.cancelled() => {}
             result = self.look_after() => if let Err(error) = result {
-                tracing::debug!(%error, "the ledger's memory is looked after no longer");
+                tracing::debug!(%error, "the ledger's rollback check has stopped");
             }
         }
     }
@@ -332,7 +333,7 @@ impl RollbackCheck {
                     sleep(RETURN_EVERY).await;
                     if self.has_returned(released) {
                         self.log.mark_set_back(false).await?;
-                        tracing::info!("this node votes in the ledger again, with all that the others know");
+                        tracing::info!("this node has caught up and votes in the ledger again");
                         self.take_part();
                     }
                 }
@@ -348,7 +349,7 @@ impl RollbackCheck {
 
     fn take_no_part(&self) {
         self.raft.runtime_config().elect(false);
-        // If this node leads, the others have to elect another leader.
+        // If this node is the leader, the others must elect a new one.
         self.raft.runtime_config().heartbeat(false);
         lock(&self.guard.unheard).clear();
         self.guard.disk_state.send_replace(DiskState::SetBack(self.log.position()));
@@ -356,14 +357,14 @@ impl RollbackCheck {
 
     async fn forget(&self) -> io::Result<()> {
         tracing::warn!(
-            "this node's disk was set back to an earlier state: it has forgotten for whom it voted and what it confirmed; it takes no part in the \
-             ledger until the other voters have let it in anew"
+            "this node's disk was rolled back to an earlier state and has lost votes and acknowledged entries; the node stays out of the \
+             ledger until the other voters readmit it"
         );
         self.take_no_part();
         self.log.mark_set_back(true).await
     }
 
-    /// Read from the disk: Raft's metrics follow with a delay.
+    /// Reads from storage, because Raft's metrics lag.
     fn other_voters(&self) -> BTreeSet<NodeKey> {
         let applied = self.machines.applied().membership.clone();
         let logged = self.log.membership().filter(|logged| logged.log_id() > applied.log_id());
@@ -371,15 +372,15 @@ impl RollbackCheck {
         membership.membership().voter_ids().filter(|voter| *voter != self.own).collect()
     }
 
-    /// Waits for the list of members. Without it there is no connection to any of them.
+    /// Waits for the list of members. Without it, no member can be contacted.
     async fn know_members(&self) {
         let mut members = self.members.clone();
-        // After the timeout, the check goes on without them.
+        // After the timeout, the check continues without the list.
         let _ = timeout(MEMBERS_WITHIN, members.wait_for(|members| !members.is_empty())).await;
     }
 
-    /// Whether another voter has seen this one further than its disk is. All that it has confirmed since its start is
-    /// on that disk.
+    /// Whether another voter has seen this node at a later position than its disk has. Everything that this process has
+    /// acknowledged is on that disk.
     async fn has_forgotten(&self) -> bool {
         let unheard = lock(&self.guard.unheard).clone();
         let mut answers: FuturesUnordered<_> = unheard.into_iter().map(|voter| self.recalled_by(voter)).collect();
@@ -392,12 +393,12 @@ impl RollbackCheck {
         false
     }
 
-    /// How far a voter has seen this one come. None if it does not know.
+    /// The latest position that a voter has seen this node reach. `None` if the voter does not know.
     async fn recalled_by(&self, voter: NodeKey) -> (NodeKey, Option<Position>) {
         let began = Instant::now();
         loop {
             match self.wire.ask(voter, Channel::Question, encode(&Request::Recall), RECALLED_WITHIN).await {
-                // An earlier version does not know the question.
+                // An older version does not know the request.
                 Ok(answer) => {
                     let seen = if let Ok(Response::Recalled(seen)) = decode(&answer) { seen } else { None };
                     return (voter, seen);
@@ -414,7 +415,7 @@ impl RollbackCheck {
         }
     }
 
-    /// Asks all members, since any of them may lead.
+    /// Queries all members, because any of them may be the leader.
     async fn ask_to_return(&self, own: Position) -> ReturnAnswer {
         let began = Instant::now();
         let members = self.members.borrow().clone();
@@ -432,17 +433,17 @@ impl RollbackCheck {
             is_alone &= match answer {
                 Some(Response::Released(at)) => return ReturnAnswer::Released(at),
                 Some(Response::Outside) => true,
-                // Of several nodes that were rolled back, the one that remembers most continues.
+                // Of several rolled-back nodes, the one with the latest position continues.
                 Some(Response::Forgot(theirs)) => (theirs, from) < (own, self.own),
                 _ => false,
             };
         }
-        // Older answers may be outdated.
+        // Older responses may be outdated.
         if is_alone && began.elapsed() < ALONE_WITHIN { ReturnAnswer::Alone } else { ReturnAnswer::Wait }
     }
 
-    /// Whether all other voters were rolled back, so that only this one remembers anything. They must have asked to
-    /// return lately, and confirm it now.
+    /// Whether all other voters were rolled back, so that only this node has intact state. They must have requested
+    /// readmission recently, and must confirm their state again.
     async fn is_left_alone(&self) -> bool {
         let (others, began, position) = (self.other_voters(), Instant::now(), self.log.position());
         let have_asked = {
@@ -460,13 +461,13 @@ impl RollbackCheck {
                 return false;
             }
         }
-        // If one of them had returned meanwhile, this node would have confirmed new entries.
+        // If one of them had rejoined in the meantime, this node would have acknowledged new entries.
         began.elapsed() < ALONE_WITHIN && self.log.position() == position
     }
 
     /// Makes this node the only voter of a group that continues from its disk, as `narun ledger recover` does. The
-    /// others join it again. Slots up to now are passed over, because they may have been run, and later fences are
-    /// greater than any before.
+    /// others rejoin it. Slots up to the current time are skipped because they may have run, and later fences are
+    /// greater than all earlier ones.
     async fn begin_alone(&self) -> io::Result<()> {
         let now = (self.clock)().wall;
         let (vote, snapshot) = recover::alone(&self.log, &self.machines, self.own, now);
@@ -474,8 +475,8 @@ impl RollbackCheck {
         self.log.mark_set_back(false).await?;
         lock(&self.guard.asked).clear();
         tracing::warn!(
-            "the ledger goes on from an earlier state of this node's disk: cron slots up to now are not run again, and each fence from now on is \
-             greater than all before"
+            "the ledger continues from an earlier state of this node's disk: cron slots up to now are not run again, and all new fences are \
+             greater than the earlier ones"
         );
         self.take_part();
         Ok(())

@@ -1,4 +1,4 @@
-//! Which node to ask next. Pure.
+//! Chooses the node to send a request to next. Pure.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -7,31 +7,31 @@ use tokio::time::Instant;
 
 use crate::ids::NodeKey;
 
-/// How long a node that did not answer is asked last. Messages to it may be lost while its own arrive, so it can look
+/// How long an unresponsive node is tried last. Messages to it may be lost while its own arrive, so it can look
 /// healthy.
 const UNHEARD_FOR: Duration = Duration::from_secs(10);
 
-/// What earlier questions have shown about the nodes.
+/// What earlier requests have shown about the nodes.
 #[derive(Debug, Default)]
 pub(super) struct Routes {
-    /// Nodes that did not answer in time, and when.
+    /// Nodes that timed out, and when.
     unheard: BTreeMap<NodeKey, Instant>,
-    /// The last node that answered, or that was said to lead.
+    /// The last node that responded, or that was named as leader.
     contact: Option<NodeKey>,
 }
 
-/// The nodes that were asked one question.
+/// The nodes that were tried for one request.
 #[derive(Debug, Default)]
 pub(super) struct Tried {
     asked: BTreeSet<NodeKey>,
     /// Nodes that the others named as leader.
     told: BTreeSet<NodeKey>,
-    /// The leader that this node knew when it asked the first of them.
+    /// The leader that this node knew at the first attempt.
     leader: Option<NodeKey>,
 }
 
 impl Routes {
-    /// Records whether a node answered.
+    /// Records whether a node responded.
     pub(super) fn note(&mut self, node: NodeKey, is_heard: bool, now: Instant) {
         self.unheard.retain(|_, at| now - *at < UNHEARD_FOR);
         if is_heard {
@@ -41,14 +41,14 @@ impl Routes {
         }
     }
 
-    /// Sets the node to prefer. None: the last one did not answer.
+    /// Sets the preferred node. `None` if the last node did not respond.
     pub(super) fn remember(&mut self, contact: Option<NodeKey>) {
         self.contact = contact;
     }
 
-    /// The next node to ask: the known leader, then the last one that answered, then the others. Those that did not
-    /// answer lately come last. When all were asked, it begins anew: what this node knows of the leader may be old, or
-    /// the leader may not receive its messages.
+    /// The next node to try: the known leader, then the last node that responded, then the others. Recently
+    /// unresponsive nodes come last. Once all were tried, it starts over: this node's view of the leader may be stale,
+    /// or the leader may not receive its messages.
     pub(super) fn next(
         &self,
         tried: &mut Tried,
@@ -71,14 +71,14 @@ impl Routes {
 }
 
 impl Tried {
-    /// A node named the leader. That one is asked once more.
+    /// Records that a node named the leader, which is then tried once more.
     pub(super) fn told(&mut self, leader: NodeKey) {
         if self.told.insert(leader) {
             self.asked.remove(&leader);
         }
     }
 
-    /// After a change of the leader, all nodes may be asked again.
+    /// After a leader change, all nodes may be tried again.
     fn follow(&mut self, leader: Option<NodeKey>) {
         if self.leader != leader {
             *self = Self { leader, ..Self::default() };
@@ -106,7 +106,7 @@ mod tests {
             Self { routes: Routes::default(), tried: Tried::default(), leader: leader.map(node), now: Instant::now() }
         }
 
-        /// The nodes that are asked in so many turns, of voters 1 to 4.
+        /// The nodes that are tried in `turns` attempts, out of voters 1 to 4.
         fn asks(&mut self, turns: usize) -> Vec<u8> {
             let others: Vec<NodeKey> = (1..=4).map(node).collect();
             let mut next =
@@ -129,7 +129,7 @@ mod tests {
             asker.routes.note(node(expected), expected == 2, asker.now);
         }
         assert_eq!(asker.asks(4), [2, 3, 1, 4]);
-        // The next question begins with the node that answered.
+        // The next request starts with the node that responded.
         asker.tried = Tried::default();
         assert_eq!(asker.asks(2), [2, 3]);
         // Timeouts are forgotten after a while.

@@ -1,7 +1,7 @@
 //! The runtime for openraft: tokio with seeded random numbers and ordered watches. Shell.
 //!
-//! In simulated time many nodes share one thread, and one of them may be paused as SIGSTOP pauses a process. All its
-//! tasks then run behind one [`Gate`]. Outside of tests there is none.
+//! In simulated time many nodes share one thread, and one of them may be paused as if by SIGSTOP. All its tasks
+//! therefore run behind one [`Gate`]. Outside tests there is no gate.
 
 use std::future::{Future, poll_fn};
 use std::io;
@@ -22,14 +22,14 @@ type Inner = DeterministicRng<TokioRuntime>;
 #[derive(Debug)]
 pub struct SeededRuntime(Inner);
 
-/// Runs a future that starts or calls openraft. Its random numbers follow from `seed`.
+/// Runs a future that starts or calls openraft, with random numbers derived from `seed`.
 pub fn scope<F: Future>(seed: u64, future: F) -> impl Future<Output = F::Output> {
     Inner::scope(seed, future)
 }
 
-/// Decides whether a simulated process may go on.
+/// Decides whether a simulated process may run.
 pub trait Gate: Send + Sync {
-    /// Ready while the process may go on. Otherwise it wakes the task of `context` once it may.
+    /// Ready while the process may run. Otherwise wakes the task of `context` when it may.
     fn poll_open(&self, context: &mut Context<'_>) -> Poll<()>;
 }
 
@@ -49,7 +49,7 @@ pub fn behind<F: Future>(gate: Arc<dyn Gate>, future: F) -> impl Future<Output =
     })
 }
 
-/// Starts a task behind the gate of the task that calls this.
+/// Spawns a task behind the calling task's gate.
 pub fn spawn<F: Future<Output: Send> + Send + 'static>(future: F) -> JoinHandle<F::Output> {
     match GATE.try_with(Arc::clone) {
         Ok(gate) => tokio::spawn(behind(gate, future)),

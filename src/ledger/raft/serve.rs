@@ -1,7 +1,7 @@
-//! Answers the Raft messages of other nodes. Shell.
+//! Serves the Raft messages of other nodes. Shell.
 //!
-//! Raft does not defend itself against voters that lie. This checks that a node speaks for itself, and that its message
-//! is one that openraft can take.
+//! Raft does not defend against lying voters. This module checks that a node sends messages only in its own name, and
+//! that openraft can safely handle them.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -26,7 +26,7 @@ use super::wire::{Append, Appended, Part, Request, Response, VoteWanted};
 
 pub(super) struct RaftServer {
     raft: Raft<TypeConfig, MachineStore>,
-    /// A snapshot comes in parts. There is one leader, so there is at most one.
+    /// The snapshot being received in parts. There is one leader, so there is at most one.
     incoming: Mutex<Option<Incoming>>,
     clock: Clock,
     heard: Mutex<Option<Heard>>,
@@ -34,20 +34,20 @@ pub(super) struct RaftServer {
     guard: Arc<RollbackGuard>,
 }
 
-/// When a leader was heard last, by both clocks.
+/// The last contact with a leader, by both clocks.
 #[derive(Clone, Copy)]
 struct Heard {
     at: Instant,
     wall: Wall,
 }
 
-/// After so long a silence there is no leader: a majority would have elected another one by then.
+/// After this long without contact there is no leader: a majority would have elected a new one by then.
 const SILENCE_MAX: Duration = Duration::from_secs(2);
 
-/// The parts of a snapshot so far.
+/// The parts of a snapshot received so far.
 struct Incoming {
     from: NodeKey,
-    /// Tells one transfer from another.
+    /// Identifies the transfer.
     covers: SnapshotMeta,
     bytes: BytesMut,
 }
@@ -57,22 +57,22 @@ impl RaftServer {
         Self { raft, incoming: Mutex::new(None), clock, heard: Mutex::new(None), began: Instant::now(), guard }
     }
 
-    /// Whether there is a leader. openraft goes on naming the last one while nobody can win an election.
+    /// Whether there is a leader. openraft keeps naming the last leader while no node can win an election.
     pub(super) fn hears_leader(&self) -> bool {
         self.heard().is_some_and(|heard| heard.at.elapsed() < SILENCE_MAX)
     }
 
-    /// Whether no leader was heard for so long.
+    /// Whether there has been no contact with a leader for `span`.
     pub(super) fn is_silent_for(&self, span: Duration) -> bool {
         self.heard().map_or(self.began, |heard| heard.at).elapsed() >= span
     }
 
-    /// When a leader was heard last, by this host's wall clock. None if there was none since the start of this process.
+    /// The last contact with a leader, by this host's wall clock. `None` if there was none since this process started.
     pub(super) fn heard_at(&self) -> Option<Wall> {
         self.heard().map(|heard| heard.wall)
     }
 
-    /// Notes that Raft has accepted a leader's message.
+    /// Records that Raft has accepted a leader's message.
     fn hear(&self) {
         let heard = Heard { at: Instant::now(), wall: (self.clock)().wall };
         *self.heard.lock().unwrap_or_else(PoisonError::into_inner) = Some(heard);
@@ -82,7 +82,7 @@ impl RaftServer {
         *self.heard.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Answers a request other than [`Request::Ask`].
+    /// Serves a request other than [`Request::Ask`].
     pub(super) async fn answer(&self, from: NodeKey, request: Request) -> Response {
         let speaker = match &request {
             Request::Append(append) => append.vote.node,
@@ -90,15 +90,15 @@ impl RaftServer {
             Request::Part(part) => part.vote.node,
             Request::Lead { from, .. } => from.node,
             Request::Ask { .. } | Request::Recall | Request::Return => {
-                return Response::Refused("questions are answered elsewhere".to_owned());
+                return Response::Refused("not a Raft message".to_owned());
             }
         };
         if speaker != from {
-            return Response::Refused("it speaks for another node".to_owned());
+            return Response::Refused("the message names another node as its sender".to_owned());
         }
         if !self.guard.takes_part_with(from) {
             return Response::Refused(
-                "this node takes no part before it knows that it has forgotten nothing".to_owned(),
+                "this node does not participate until it has passed its rollback check".to_owned(),
             );
         }
         let answered = match request {
@@ -111,7 +111,7 @@ impl RaftServer {
                 Err(error) => Err(error.to_string()),
             },
             Request::Ask { .. } | Request::Recall | Request::Return => {
-                Err("questions are answered elsewhere".to_owned())
+                Err("not a Raft message".to_owned())
             }
         };
         answered.unwrap_or_else(Response::Refused)
@@ -153,7 +153,7 @@ impl RaftServer {
     async fn take_part(&self, from: NodeKey, part: Part) -> Result<Response, Reason> {
         let (vote, meta) = read_part(&part)?;
         let Some(snapshot) = self.assemble(from, meta.clone(), &part)? else { return Ok(Response::Taken) };
-        // Raft would stop this node if the machine could not read a snapshot.
+        // Raft would stop this node if the state machine could not decode the snapshot.
         Machine::decode(&snapshot).map_err(|error| error.to_string())?;
         let installed = self.raft.install_full_snapshot(vote, Snapshot { meta, snapshot }).await;
         let installed = installed.map_err(|error| error.to_string())?;
@@ -161,17 +161,17 @@ impl RaftServer {
         Ok(Response::Installed(installed.vote.form()))
     }
 
-    /// Adds a part. Returns the whole snapshot with the last one.
+    /// Adds a part. Returns the complete snapshot after the last part.
     fn assemble(&self, from: NodeKey, covers: SnapshotMeta, part: &Part) -> Result<Option<Bytes>, Reason> {
         let mut incoming = self.incoming.lock().unwrap_or_else(PoisonError::into_inner);
         if part.offset == 0 {
             *incoming = Some(Incoming { from, covers: covers.clone(), bytes: BytesMut::new() });
         }
         let Some(held) = incoming.as_mut().filter(|held| held.from == from && held.covers == covers) else {
-            return Err("a part of a snapshot that was not begun".to_owned());
+            return Err("snapshot part without a first part".to_owned());
         };
         if held.bytes.len() as u64 != part.offset {
-            return Err("a part of a snapshot that does not follow the one before".to_owned());
+            return Err("snapshot part out of order".to_owned());
         }
         held.bytes.extend_from_slice(&part.bytes);
         let is_whole = held.bytes.len() as u64 == part.total;

@@ -1,8 +1,7 @@
 //! A [`Wire`] over the mesh: `/narun/ledger/1`. Shell.
 //!
-//! Requests and answers are messages with a length before them (four bytes, big-endian). A stream carries one request
-//! after the other and is kept for the next one, so that a claim does not have to wait for protocol negotiation. Large
-//! messages have streams of their own.
+//! Requests and responses are length-prefixed messages (four bytes, big-endian). A stream carries one request at a time
+//! and is reused, so that a claim does not wait for protocol negotiation. Large messages use separate streams.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -23,18 +22,18 @@ use super::Ledger;
 use super::network::{Broken, Channel, Wire};
 use super::wire::FRAME_LEN_MAX;
 
-/// How long a member may take to send a request that it has begun, and to receive the answer.
+/// How long a member may take to finish sending a request, and to receive the response.
 const REQUEST_WITHIN: Duration = Duration::from_secs(20);
 
-/// Most streams to one member for each channel. Together they fit into the slots of the protocol. Further requests
+/// Maximum streams to one member per channel. Together they fit within the protocol's stream limit. Further requests
 /// wait.
 const fn streams_max(channel: Channel) -> usize {
     match channel {
-        // Entries, a heartbeat beside them, and a vote.
+        // Entries, a concurrent heartbeat, and a vote.
         Channel::Raft => 4,
-        // One snapshot is sent at a time, and the one before may still be ending.
+        // One snapshot is sent at a time, but the previous transfer may still be ending.
         Channel::Snapshot => 2,
-        // Five hundred claims a second take some milliseconds each.
+        // Five hundred claims per second, each taking a few milliseconds.
         Channel::Question => 24,
     }
 }
@@ -47,10 +46,10 @@ pub struct Streams {
 
 /// The streams of one channel to one member.
 struct Lane {
-    /// Whether others would have to wait behind its requests.
+    /// Whether the requests are large enough to delay other traffic.
     is_large: bool,
     room: Semaphore,
-    /// Open streams without a request, the last used one at the end.
+    /// Idle open streams, most recently used last.
     idle: Mutex<Vec<Stream>>,
 }
 
@@ -78,11 +77,11 @@ fn lock<T>(held: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl Lane {
-    /// A stream that is still open.
+    /// Takes an idle stream that is still open.
     fn take(&self) -> Option<Stream> {
         loop {
             let mut stream = lock(&self.idle).pop()?;
-            // Nothing is expected on an idle stream: if there is something to read, it is the end.
+            // An idle stream carries no data, so a readable one has been closed.
             if stream.read(&mut [0]).now_or_never().is_none() {
                 return Some(stream);
             }
@@ -114,7 +113,7 @@ impl Lane {
             Ok((place, stream))
         };
         let (_place, mut stream) =
-            timeout_at(deadline, reach).await.unwrap_or_else(|_| Err(unreached(&"no stream in time")))?;
+            timeout_at(deadline, reach).await.unwrap_or_else(|_| Err(unreached(&"timed out opening a stream")))?;
         let asked = timeout_at(deadline, async {
             write_frame(&mut stream, request).await?;
             read_frame(&mut stream).await?.ok_or_else(|| io::ErrorKind::UnexpectedEof.into())
@@ -143,7 +142,7 @@ impl Wire for Streams {
 
 async fn write_frame(stream: &mut (impl AsyncWrite + Unpin), message: &[u8]) -> io::Result<()> {
     let len = u32::try_from(message.len()).ok().filter(|_| message.len() <= FRAME_LEN_MAX);
-    let len = len.ok_or_else(|| io::Error::other(format!("a message of {} bytes is too long", message.len())))?;
+    let len = len.ok_or_else(|| io::Error::other(format!("message of {} bytes is too long", message.len())))?;
     let mut frame = Vec::with_capacity(4 + message.len());
     frame.extend_from_slice(&len.to_be_bytes());
     frame.extend_from_slice(message);
@@ -151,7 +150,7 @@ async fn write_frame(stream: &mut (impl AsyncWrite + Unpin), message: &[u8]) -> 
     stream.flush().await
 }
 
-/// The next message. None if the stream ends before it.
+/// Reads the next message. `None` if the stream ends before it.
 async fn read_frame(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Option<Vec<u8>>> {
     let mut header = [0; 4];
     if stream.read(&mut header[..1]).await? == 0 {
@@ -162,10 +161,10 @@ async fn read_frame(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Option<
         let len = u32::from_be_bytes(header);
         if len as usize > FRAME_LEN_MAX {
             return Err(io::Error::other(format!(
-                "a message of {len} bytes was announced, and {FRAME_LEN_MAX} is the most"
+                "announced message of {len} bytes is too long: the limit is {FRAME_LEN_MAX}"
             )));
         }
-        // Memory is used as the bytes arrive, not as the length announces.
+        // Allocate as the bytes arrive, rather than trusting the announced length.
         let mut message = Vec::new();
         let read = stream.take(u64::from(len)).read_to_end(&mut message).await?;
         if read < len as usize { Err(io::ErrorKind::UnexpectedEof.into()) } else { Ok(Some(message)) }
@@ -173,7 +172,7 @@ async fn read_frame(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Option<
     timeout(REQUEST_WITHIN, rest).await.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
 }
 
-/// Answers other members until the transport stops. The transport limits the streams of each member, and each carries
+/// Serves other members until the transport stops. The transport limits the streams per member, and each stream carries
 /// one request at a time.
 pub async fn serve(transport: Transport, ledger: Ledger) {
     let mut incoming = transport.accept(Protocol::Ledger);
@@ -183,7 +182,7 @@ pub async fn serve(transport: Transport, ledger: Ledger) {
         let ledger = ledger.clone();
         askers.spawn(async move {
             if let Err(error) = answer(&ledger, peer, stream).await {
-                tracing::debug!(peer = %peer.short(), %error, "asker of the ledger went away");
+                tracing::debug!(peer = %peer.short(), %error, "ledger client disconnected");
             }
         });
     }

@@ -1,7 +1,7 @@
 //! Types and settings for openraft. Shell.
 //!
-//! openraft draws its random election timeouts from the task that it runs in. So that a seed can repeat an election,
-//! everything that starts or calls openraft runs in a [`super::runtime::scope`].
+//! openraft draws its random election timeouts from the task that it runs in. To make elections reproducible from a
+//! seed, everything that starts or calls openraft runs in a [`super::runtime::scope`].
 
 use std::fmt;
 use std::time::Duration;
@@ -39,7 +39,7 @@ pub type Membership = openraft::Membership<NodeKey, ()>;
 pub type StoredMembership = openraft::alias::StoredMembershipOf<TypeConfig>;
 /// What a snapshot covers.
 pub type SnapshotMeta = openraft::alias::SnapshotMetaOf<TypeConfig>;
-/// What a snapshot covers, with the encoded machine.
+/// What a snapshot covers, with the encoded state machine.
 pub type Snapshot = openraft::alias::SnapshotOf<TypeConfig, bytes::Bytes>;
 
 pub fn log_id(term: u64, index: u64) -> LogId {
@@ -53,33 +53,32 @@ impl fmt::Display for Stamped {
     }
 }
 
-/// The interval of a leader's heartbeats. One of them, delayed by a fifth as openraft may do, fits into the shortest
-/// election timeout. If one is lost, a voter may ask whether it would win an election, and is told that the others hear
-/// the leader (pre-vote). openraft wakes up five times as often as this, which is most of what an idle node costs.
+/// The interval of a leader's heartbeats. One interval, delayed by a fifth as openraft may do, fits in the shortest
+/// election timeout. If a heartbeat is lost, a voter may start a pre-vote, which the others reject because they are in
+/// contact with the leader. openraft wakes five times per interval, which is most of an idle node's cost.
 pub const HEARTBEAT: Duration = Duration::from_millis(300);
 
-/// The shortest time without a leader after which a voter stands for election.
+/// Minimum election timeout.
 pub const ELECTION_MIN: Duration = Duration::from_millis(500);
 
-/// The longest such time; each voter draws its own. A leader also counts as one for this long after a majority has
-/// answered it.
+/// Maximum election timeout; each voter draws its own. This is also the leader's lease after a majority has responded.
 pub const ELECTION_MAX: Duration = Duration::from_millis(1_000);
 
-/// Applied entries between two snapshots. At some 300 bytes each, the log takes about a megabyte by then, and a restart
-/// applies it in a moment.
+/// Applied entries between two snapshots. At about 300 bytes each, the log reaches about a megabyte, which a restart
+/// applies quickly.
 pub const SNAPSHOT_EVERY: u64 = 4_096;
 
-/// Entries that stay in the log after a snapshot. A voter that was away for a moment gets these and not the snapshot.
+/// Entries kept in the log after a snapshot. A voter that was briefly offline receives these instead of the snapshot.
 pub const ENTRIES_KEPT: u64 = 1_024;
 
-/// Most entries in one message. [`super::store::APPEND_LEN_MAX`] limits their bytes.
+/// Maximum entries in one message. [`super::store::APPEND_LEN_MAX`] limits their size.
 const ENTRIES_MAX: u64 = 1_024;
 
-/// Pause between attempts to reach a voter: the interval of the heartbeats.
+/// Delay between attempts to reach a voter: the heartbeat interval.
 const BACKOFF: &str = "300ms";
 
-/// How long a leader without a majority stays silent, and then sends heartbeats, in turn. While it is silent, the nodes
-/// that hear it can elect another leader. openraft requires twice the longest election timeout.
+/// A leader without a majority alternates between silence and heartbeats, each for this long. During the silence, its
+/// followers can elect another leader. openraft requires at least twice the longest election timeout.
 const PROBE: Duration = Duration::from_millis(2_500);
 
 pub fn config(snapshot_every: u64, entries_kept: u64) -> Config {
@@ -95,13 +94,13 @@ pub fn config(snapshot_every: u64, entries_kept: u64) -> Config {
         // A learner has caught up when it is behind by less than one message.
         replication_lag_threshold: ENTRIES_MAX,
         install_snapshot_timeout: millis(super::network::SNAPSHOT_WITHIN),
-        // Otherwise a voter that was cut off would raise the term when it returns, and depose a leader that all others
-        // hear.
+        // Otherwise a partitioned voter would raise the term when it returns, and depose a healthy leader.
         enable_pre_vote: Some(true),
         // A leader sends entries before they are on its own disk. If it lost them and continued in the same term, it
-        // would reuse their indices, and a follower that has the old entries could not notice.
+        // would reuse their indices, and a follower with the old entries could not detect it.
         enable_leader_restore: Some(false),
-        // A majority may hear a leader that does not hear a majority. It would keep them from electing another one.
+        // A majority may receive from a leader that does not receive from a majority. That leader would prevent them
+        // from electing another.
         quorum_loss_probe_interval: Some(millis(PROBE)),
         backoff: BACKOFF.into(),
         // `rollback` enables elections once it has checked the disk.

@@ -1,7 +1,7 @@
-//! Checks messages before Raft sees them. Pure.
+//! Validates messages before Raft sees them. Pure.
 //!
 //! openraft asserts rules that its own messages always follow: entries are consecutive, and only leaders send them.
-//! Messages of other hosts are checked for these rules here, so that no peer can trip an assert.
+//! This module checks messages from other hosts against those rules, so that no peer can trip an assertion.
 
 use openraft::raft::{AppendEntriesRequest, VoteRequest};
 
@@ -9,7 +9,7 @@ use super::forms::{Form, Unreadable};
 use super::types::{Entry, LogId, SnapshotMeta, TypeConfig, Vote};
 use super::wire::{Append, PART_LEN, Part, Request, SNAPSHOT_LEN_MAX, VoteWanted};
 
-/// Why a request is refused, for an operator.
+/// Why a request is rejected, as text for an operator.
 pub(super) type Reason = String;
 
 /// Whether a correct node could send this request.
@@ -34,12 +34,12 @@ pub(super) fn read_append(append: Append) -> Result<AppendEntriesRequest<TypeCon
     for entry in &entries {
         let follows = last.as_ref().map_or(Some(0), |last| last.index.checked_add(1)) == Some(entry.log_id.index);
         if !follows || last.is_some_and(|last| last.leader_id > entry.log_id.leader_id) {
-            return Err("entries that do not follow one another".to_owned());
+            return Err("entries are not consecutive".to_owned());
         }
         last = Some(entry.log_id);
     }
     if !vote.committed || last.is_some_and(|last| *last.leader_id > vote.leader_id.term) {
-        return Err("entries by a node that does not lead".to_owned());
+        return Err("entries from a node that is not the leader".to_owned());
     }
     Ok(AppendEntriesRequest { vote, prev_log_id: before, entries, leader_commit: committed })
 }
@@ -48,7 +48,7 @@ pub(super) fn read_vote(wanted: VoteWanted) -> Result<VoteRequest<TypeConfig>, R
     let vote = Vote::read(wanted.vote).map_err(|error| error.to_string())?;
     let last = wanted.last.map(LogId::read).transpose().map_err(|error| error.to_string())?;
     if vote.committed {
-        return Err("a candidate that says that it leads".to_owned());
+        return Err("vote request from a node that claims to be the leader".to_owned());
     }
     Ok(VoteRequest { vote, last_log_id: last, leadership_transfer: wanted.is_transfer })
 }
@@ -58,11 +58,11 @@ pub(super) fn read_part(part: &Part) -> Result<(Vote, SnapshotMeta), Reason> {
     let covers = SnapshotMeta::read(part.covers.clone()).map_err(|error| error.to_string())?;
     let end = part.offset.checked_add(part.bytes.len() as u64);
     if part.bytes.len() > PART_LEN || part.total > SNAPSHOT_LEN_MAX || end.is_none_or(|end| end > part.total) {
-        return Err("a snapshot that is too long".to_owned());
+        return Err("snapshot is too long".to_owned());
     }
     let is_led = vote.committed && covers.last_log_id.is_some_and(|last| *last.leader_id <= vote.leader_id.term);
     if !is_led {
-        return Err("a snapshot by a node that does not lead".to_owned());
+        return Err("snapshot from a node that is not the leader".to_owned());
     }
     Ok((vote, covers))
 }

@@ -1,11 +1,11 @@
-//! Carries out the changes of the voters that `ledger::voters` asks for, one at a time, each in its own task. Shell.
+//! Applies the voter changes that `ledger::voters` requests, one at a time, each in its own task. Shell.
 //!
-//! A new voter first catches up as a learner. A change that fails is given up and asked for again.
+//! A new voter first catches up as a learner. A failed change is abandoned and requested again.
 //!
-//! After `narun ledger recover` there may be two groups: the new one, and voters of the old one that came back. They
-//! would not speak to each other if neither needs the other's nodes. So the leader regularly asks the members whether
-//! one of them leads another group. Of the two leaders, the one with the lower log index, apart from small differences,
-//! becomes a learner of the other: a recovery raises the index far beyond any old one.
+//! After `narun ledger recover` there may be two groups: the new one, and voters of the old one that came back. If
+//! neither needs the other's nodes, they would never communicate. The leader therefore regularly asks the members
+//! whether they lead another group. Of the two leaders, the one with the lower log index (ignoring small differences)
+//! becomes a learner of the other; a recovery raises the index far beyond any old one.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -26,34 +26,35 @@ use super::status_of;
 use super::store::MachineStore;
 use super::types::TypeConfig;
 
-/// How long a node may take to catch up, with a large snapshot over a slow link. After that another one is tried.
+/// How long a node may take to catch up, allowing for a large snapshot over a slow link. After that, another node is
+/// tried.
 const CATCH_UP_WITHIN: Duration = Duration::from_secs(60);
 
-/// How long the two steps of a change may take: first both sets of voters, then the new one. If it takes longer, the
-/// majority is lost.
+/// Timeout for the two steps of a change: the joint configuration, then the new one. If they take longer, the majority
+/// is lost.
 const CHANGE_WITHIN: Duration = Duration::from_secs(10);
 
-/// How often members are asked whether they lead another group, how many of them at a time, and how long each may take.
+/// The search for another group's leader: its interval, the members queried per round, and the timeout per query.
 const RIVALS_EVERY: Duration = Duration::from_secs(5);
 const ASKED_MAX: usize = 8;
 const ANSWERED_WITHIN: Duration = Duration::from_secs(1);
 
-/// A recovery raises log indices by 2^32, so these low bits do not tell two groups apart.
+/// A recovery raises log indices by 2^32, so these low bits do not distinguish two groups.
 const RECOVERED_BITS: u32 = 31;
 
-/// The leader's view of the group, with the change under way.
+/// The leader's view of the group, and the change in progress.
 pub(super) struct VoterChanges {
     raft: Raft<TypeConfig, MachineStore>,
     wire: Arc<dyn Wire>,
     change: Option<JoinHandle<()>>,
-    /// When members were asked last, and how many have been asked so far.
+    /// When members were last queried, and how many have been queried so far.
     asked: Option<(Instant, usize)>,
 }
 
 struct CurrentGroup {
     voters: BTreeSet<NodeKey>,
     learners: BTreeSet<NodeKey>,
-    /// Whether a change is half done: its leader did not finish it.
+    /// Whether the group is in a joint configuration, because a leader did not finish a change.
     is_joint: bool,
 }
 
@@ -62,7 +63,7 @@ impl VoterChanges {
         Self { raft, wire, change: None, asked: None }
     }
 
-    /// The voters. During a change, the later set.
+    /// The voters. During a change, the new set.
     pub(super) fn voters(&self) -> BTreeSet<NodeKey> {
         self.current().voters
     }
@@ -79,21 +80,21 @@ impl VoterChanges {
         }
     }
 
-    /// Stops the change under way because this node does not lead any more. The next leader completes it.
+    /// Aborts the change in progress because this node has lost leadership. The next leader completes the change.
     pub(super) fn stop(&mut self) {
         if let Some(change) = self.change.take() {
             change.abort();
         }
     }
 
-    /// Begins the next change, if one is due and none is under way.
+    /// Starts the next change, if one is due and none is in progress.
     pub(super) fn advance(&mut self, members: &[Candidate], own: &NodeKey) {
         if self.change.as_ref().is_some_and(|change| !change.is_finished()) || members.is_empty() {
             return;
         }
         let current = self.current();
         let change = match voters::next(members, &current.voters, own) {
-            // A change that an earlier leader left half done is completed first.
+            // First complete a change that an earlier leader left unfinished.
             _ if current.is_joint => VoterChange::default(),
             Some(change) => change,
             None if current.learners.is_empty() => return self.look_for_rivals(members, &current, *own),
@@ -102,7 +103,7 @@ impl VoterChanges {
         let raft = self.raft.clone();
         let task = async move {
             if let Err(cause) = carry_out(&raft, current, change).await {
-                tracing::warn!(%cause, "the voters could not be changed");
+                tracing::warn!(%cause, "cannot change the ledger's voters");
             }
         };
         // Spawned by openraft's runtime, so that its random numbers come from the seed.
@@ -139,10 +140,10 @@ impl VoterChanges {
                 let Ok(Some(theirs)) = answer else { continue };
                 let leads = theirs.leader == Some(node) && !theirs.voters.contains(&own);
                 if leads && rank(theirs.applied, node) < rank(applied, own) {
-                    tracing::warn!(node = %node.short(), "it leads a ledger of its own, as after a recovery: it follows this one from now on");
+                    tracing::warn!(node = %node.short(), "node leads a separate ledger, as happens after a recovery; making it follow this ledger");
                     let follows = tokio::time::timeout(CATCH_UP_WITHIN, raft.add_learner(node, (), true)).await;
                     if !matches!(follows, Ok(Ok(_))) {
-                        tracing::warn!(node = %node.short(), "it does not follow yet");
+                        tracing::warn!(node = %node.short(), "node is not following this ledger yet");
                     }
                 }
             }
@@ -156,7 +157,7 @@ impl Drop for VoterChanges {
     }
 }
 
-/// Makes one change. An empty one only cleans up: it completes a half-done change, or removes learners.
+/// Applies one change. An empty change only cleans up: it completes an unfinished change, or removes learners.
 async fn carry_out(
     raft: &Raft<TypeConfig, MachineStore>,
     current: CurrentGroup,
@@ -170,7 +171,7 @@ async fn carry_out(
             Err(_) => format!("{} did not catch up within {} s", node.short(), CATCH_UP_WITHIN.as_secs()),
         };
         let learners = ChangeMembers::RemoveNodes(change.join.clone());
-        // The first error is the one to report. Learners that remain are removed by the next change.
+        // Report the first error. The next change removes any remaining learners.
         let _ = tokio::time::timeout(CHANGE_WITHIN, raft.change_membership(learners, false)).await;
         return Err(failed);
     }
@@ -183,7 +184,7 @@ async fn carry_out(
     match tokio::time::timeout(CHANGE_WITHIN, raft.change_membership(changes, false)).await {
         Ok(Ok(_)) => {
             let names: Vec<String> = wanted.iter().map(NodeKey::short).collect();
-            tracing::info!(voters = %names.join(" "), "the ledger's voters were changed");
+            tracing::info!(voters = %names.join(" "), "changed the ledger's voters");
             Ok(())
         }
         Ok(Err(error)) => Err(error.to_string()),

@@ -1,7 +1,7 @@
-//! The messages of `/narun/ledger/1`: requests and their answers. Pure.
+//! The requests and responses of `/narun/ledger/1`. Pure.
 //!
-//! Raft's messages and the nodes' questions share this protocol. The encoded forms are narun's own ([`super::forms`]).
-//! Messages beyond the limits are refused before they are read.
+//! Raft messages and the nodes' ledger requests share this protocol. narun defines the encoded forms
+//! ([`super::forms`]). Messages over the limits are rejected before they are read.
 
 use minicbor::bytes::ByteVec;
 
@@ -14,18 +14,18 @@ use super::store::Position;
 /// The protocol's name on a connection between members.
 pub const PROTOCOL: &str = "/narun/ledger/1";
 
-/// Longest message. The largest ones are entries ([`super::store::APPEND_LEN_MAX`] and some overhead), and the complete
-/// state for one node: ten thousand jobs with an open run each take some 4 MiB.
+/// Maximum message length. The largest messages are entries ([`super::store::APPEND_LEN_MAX`] plus overhead) and the
+/// complete state for one node: ten thousand cron jobs with an open run each take about 4 MiB.
 pub const FRAME_LEN_MAX: usize = 8 << 20;
 
-/// Longest question. A claim that records a thousand gaps takes a tenth of it. So even the longest entry fits into a
-/// message.
+/// Maximum length of a ledger request, so that even the longest entry fits in a message. A claim that records a
+/// thousand gaps takes a tenth of it.
 pub const QUESTION_LEN_MAX: usize = 512 << 10;
 
 /// Bytes of a snapshot in one message, so that a lost message costs little.
 pub const PART_LEN: usize = 1 << 20;
 
-/// Longest snapshot that is accepted. Ten thousand jobs with full histories take a tenth of it.
+/// Maximum accepted snapshot length. Ten thousand cron jobs with full histories take a tenth of it.
 pub const SNAPSHOT_LEN_MAX: u64 = 512 << 20;
 
 #[derive(Clone, Debug, PartialEq, Eq, minicbor::Encode, minicbor::Decode)]
@@ -33,16 +33,16 @@ pub(super) enum Request {
     /// From a leader: new entries, or none as a heartbeat.
     #[n(0)]
     Append(#[n(0)] Append),
-    /// From a candidate: asks for a vote.
+    /// From a candidate: requests a vote.
     #[n(1)]
     Vote(#[n(0)] VoteWanted),
-    /// From a node that may stand for election: asks whether it would get a vote.
+    /// From a potential candidate: asks whether it would get a vote.
     #[n(2)]
     PreVote(#[n(0)] VoteWanted),
     /// From a leader: a part of a snapshot.
     #[n(3)]
     Part(#[n(0)] Part),
-    /// From a leader that hands over: the receiver is to stand for election at once.
+    /// From a leader that transfers leadership: the receiver should start an election immediately.
     #[n(4)]
     Lead {
         #[n(0)]
@@ -50,19 +50,20 @@ pub(super) enum Request {
         #[n(1)]
         last: Option<LogIdForm>,
     },
-    /// From any node: a question.
+    /// From any node: a ledger request.
     #[n(5)]
     Ask {
         #[n(0)]
         question: Question,
-        /// The node that asked first, if a voter passes the question on. It is not passed on again.
+        /// The original requester, if a voter forwards the request. The request is not forwarded again.
         #[n(1)]
         by: Option<NodeKey>,
     },
-    /// From a voter that has started: how far has the receiver seen it come? See [`super::rollback`].
+    /// From a voter at startup: requests the latest position that the receiver has seen it reach. See
+    /// [`super::rollback`].
     #[n(8)]
     Recall,
-    /// From a node whose disk was rolled back: asks to be removed from the voters, so that it can return.
+    /// From a node whose disk was rolled back: requests removal from the voters, so that it can rejoin.
     #[n(9)]
     Return,
 }
@@ -73,7 +74,7 @@ pub(super) enum Request {
 pub(super) struct Append {
     #[n(0)]
     pub(super) vote: VoteForm,
-    /// The entry before the first of these.
+    /// The entry that precedes `entries`.
     #[n(1)]
     pub(super) before: Option<LogIdForm>,
     #[n(2)]
@@ -91,7 +92,7 @@ pub(super) struct VoteWanted {
     pub(super) vote: VoteForm,
     #[n(1)]
     pub(super) last: Option<LogIdForm>,
-    /// Whether the leader itself wants to hand over.
+    /// Whether the election is a leadership transfer.
     #[n(2)]
     pub(super) is_transfer: bool,
 }
@@ -107,7 +108,7 @@ pub(super) struct Part {
     /// Length of the whole snapshot in bytes.
     #[n(2)]
     pub(super) total: u64,
-    /// Where this part begins. Parts come in order, from 0.
+    /// Where this part starts. Parts arrive in order, starting at 0.
     #[n(3)]
     pub(super) offset: u64,
     #[n(4)]
@@ -132,7 +133,7 @@ pub(super) enum Response {
     /// To a part that is not the last one.
     #[n(2)]
     Taken,
-    /// To the last part, and to any part from a deposed leader: the present vote of this node.
+    /// To the last part, and to any part from a deposed leader: this node's current vote.
     #[n(3)]
     Installed(#[n(0)] VoteForm),
     /// To [`Request::Lead`].
@@ -141,33 +142,33 @@ pub(super) enum Response {
     /// To [`Request::Ask`].
     #[n(5)]
     Answered(#[n(0)] Answer),
-    /// To any request: why it is refused, for an operator.
+    /// To any request: why it is rejected, as text for an operator.
     #[n(6)]
     Refused(#[n(0)] String),
-    /// To [`Request::Recall`]. None: the asking node has confirmed nothing to this process.
+    /// To [`Request::Recall`]. `None` if the requester has acknowledged nothing to this process.
     #[n(10)]
     Recalled(#[n(0)] Option<Position>),
-    /// To [`Request::Return`], from the leader: the asking node was no voter at this log position (term and index).
+    /// To [`Request::Return`], from the leader: the requester was not a voter at this log position (term and index).
     #[n(11)]
     Released(#[n(0)] (u64, u64)),
-    /// To the same, from a node whose own disk was rolled back to this position.
+    /// To `Recall` or `Return`, from a node whose own disk was rolled back to this position.
     #[n(12)]
     Forgot(#[n(0)] Position),
-    /// To the same, from a node without a group other than that of the asking node.
+    /// To `Return`, from a node that is in no group other than the requester's.
     #[n(13)]
     Outside,
 }
 
-/// What became of the entries.
+/// The result of an append.
 #[derive(Clone, Debug, PartialEq, Eq, minicbor::Encode, minicbor::Decode)]
 pub(super) enum Appended {
-    /// All are on the disk.
+    /// All entries are on disk.
     #[n(0)]
     All,
-    /// Those up to this one are on the disk.
+    /// The entries up to this one are on disk.
     #[n(1)]
     Upto(#[n(0)] Option<LogIdForm>),
-    /// The entry before them is missing, or is another one.
+    /// The preceding entry is missing or different.
     #[n(2)]
     Conflict,
     /// There is a later leader or candidate.
@@ -183,7 +184,7 @@ pub(super) fn decode<T: for<'b> minicbor::Decode<'b, ()>>(bytes: &[u8]) -> Resul
     minicbor::decode(bytes)
 }
 
-/// Whether a node accepts these bytes as a request or an answer; for `decoders.rs`.
+/// Whether a node accepts these bytes as a request or a response. Used by the fuzz decoders.
 pub(crate) fn understands(bytes: &[u8]) -> bool {
     decode::<Request>(bytes).is_ok_and(|request| super::validate::is_valid(&request))
         | decode::<Response>(bytes).is_ok()
@@ -262,7 +263,7 @@ mod tests {
         }
     }
 
-    /// openraft would take these for faults of its own.
+    /// openraft would treat these as internal errors.
     #[test]
     fn messages_that_no_honest_node_sends_are_refused() {
         let sample = |wanted: &str| {

@@ -1,15 +1,15 @@
-//! A node's part in the ledger: it keeps a session, decides the slots of the jobs whose leases it holds, and carries
-//! out runs. Pure.
+//! A node's part in the ledger: it keeps a session, decides the slots of the cron jobs whose leases it holds, and
+//! executes runs. Pure.
 //!
-//! Inputs are the ledger's answers, the keeper's reports and the time; outputs are [`Act`]s. [`JobRunner::settle`]
-//! derives what comes next from all that is known of a job, so a lost or late answer only causes a delay.
+//! Inputs are the ledger's responses, the keeper's reports and the time; outputs are [`Act`]s. [`Runner::settle`]
+//! derives the next actions from everything known about a cron job, so a lost or late response only causes a delay.
 //!
-//! What must hold: an attempt is launched once, and only under a fence that was granted to this process. If the answer
-//! to a claim is lost, the ledger is read instead: a run in it with a number that this process has drawn is its own.
-//! `questions` has the states of such a claim. Whether a second claim could be granted does not depend on this code:
-//! the machine's cursor prevents it.
+//! Invariant: an attempt is launched once, and only under a fence that was granted to this process. If the response to
+//! a claim is lost, the runner reads the ledger instead: a run whose ID this process generated is its own. `questions`
+//! has the states of such a claim. This code is not what prevents a second claim from being granted; the state
+//! machine's cursor is.
 //!
-//! `tasks` runs what users submit. The leader gives it to this node, so there is nothing to claim.
+//! `jobs` runs the jobs that users submit. The leader assigns them to this node, so there is nothing to claim.
 
 mod questions;
 mod runs;
@@ -44,46 +44,44 @@ use crate::ids::{NodeKey, RunId, ServiceName};
 use crate::spec::{Concurrency, OnNodeLoss as LossPolicy};
 use crate::time::{Mono, Now, Wall};
 
-/// The cron specs that there are.
+/// The existing cron specs.
 pub trait Specs {
-    /// None: the spec was deleted, or this node has not heard of it yet.
+    /// `None` if the spec was deleted, or this node has not received it yet.
     fn job(&self, name: &ServiceName) -> Option<&JobSpec>;
 }
 
-/// What the caller has to do.
+/// An action for the caller to perform.
 #[derive(Clone, PartialEq, Debug)]
 pub enum Act {
-    /// Ask the ledger. Every question gets one answer, if only that the outcome is unknown.
+    /// Send a request to the ledger. Every request gets one response, even if only that the outcome is unknown.
     Ask {
-        /// To be returned with the answer.
+        /// Must be returned with the response.
         id: u64,
-        /// The question.
         question: Question,
     },
     /// Start an attempt.
     Launch {
-        /// The job that it belongs to.
         job: JobKey,
-        /// The keeper's name for it.
+        /// The keeper's ID for the attempt.
         attempt: RunId,
-        /// The run: its fence, its number and its slot go into the environment.
+        /// The run's fence, ID and slot go into the environment.
         run: Box<Run>,
     },
-    /// Start an attempt of a task.
+    /// Start an attempt of a job.
     LaunchTask {
-        /// The keeper's name for it.
+        /// The keeper's ID for the attempt.
         attempt: RunId,
-        /// The task, whose run is as [`Act::Launch`] has it.
+        /// The job, whose run is used as in [`Act::Launch`].
         task: Box<Task>,
     },
-    /// Stop an attempt as its specification says: signal, wait, kill.
+    /// Stop an attempt according to its specification: signal, wait, kill.
     Stop {
-        /// The keeper's name for it.
+        /// The keeper's ID for the attempt.
         attempt: RunId,
     },
     /// The keeper may forget an attempt.
     Acknowledge {
-        /// The keeper's name for it.
+        /// The keeper's ID for the attempt.
         attempt: RunId,
     },
 }
@@ -98,27 +96,27 @@ pub struct JobRunner {
     clock_ahead: Option<i64>,
     jobs: BTreeMap<JobKey, JobView>,
     singletons: BTreeMap<LeaseKey, Fence>,
-    /// Questions without an answer, by their id.
+    /// Outstanding requests, by ID.
     asked: BTreeMap<u64, Topic>,
     next_id: u64,
-    /// Attempts of this node, by the keeper's name.
+    /// This node's attempts, by the keeper's ID.
     attempts: BTreeMap<RunId, Attempt>,
-    /// False until the keeper has said what it holds: before that, no attempt can be reported as lost.
+    /// False until the keeper has reported its attempts. Until then, no attempt can be reported as lost.
     is_keeper_known: bool,
     /// Whether the ledger may have closed runs whose attempts are still in `attempts`.
     is_to_sweep: bool,
-    /// Jobs with an open question or a grant: each renewal matters to them, even if it does not name them.
+    /// Cron jobs with an open request or a grant. Every renewal matters to them, even one that does not list them.
     unsettled: BTreeSet<JobKey>,
-    /// Jobs to look at in the next settle.
+    /// Cron jobs to examine in the next settle.
     dirty: BTreeSet<JobKey>,
-    /// When to look at a job again, by time and by job.
+    /// When to examine each cron job again, indexed by time and by cron job.
     alarms: BTreeSet<(Mono, JobKey)>,
     alarm_of: BTreeMap<JobKey, Mono>,
     tasks: TaskRunner,
 }
 
-/// What a question was about. The time at which it was asked is kept where the answer permits something: it does so
-/// from that moment on.
+/// The subject of a request. Where the response grants something, the topic includes the send time, because the grant's
+/// validity is counted from that moment.
 #[derive(Debug)]
 enum Topic {
     Open,
@@ -135,13 +133,13 @@ enum Topic {
     },
     /// An attempt of a run has ended.
     Ended(JobKey, RunId),
-    /// Reports about these attempts of tasks, and whether each said how it ended.
+    /// Reports about these job attempts, and whether each included the attempt's end.
     Report(Vec<(RunId, bool)>),
     /// The next attempt of a run, after the one with that fence.
     Next(JobKey, RunId, Fence, Mono),
 }
 
-/// A job as the ledger described it last, updated by what this process was granted since.
+/// A cron job as the ledger last described it, plus the grants that this process has received since.
 #[derive(Debug, Default)]
 struct JobView {
     is_held: bool,
@@ -151,7 +149,7 @@ struct JobView {
     /// The log index up to which the fields above are known.
     upto: u64,
     questions: Questions,
-    /// What this process was granted, by run.
+    /// This process's grants, by run.
     grants: BTreeMap<RunId, Grant>,
     /// When the next attempt of a run is due.
     retries: BTreeMap<RunId, Mono>,
@@ -159,7 +157,7 @@ struct JobView {
 }
 
 impl JobRunner {
-    /// `life` is another number for every process of this node.
+    /// `life` must differ for every process of this node.
     pub fn new(me: NodeKey, life: u64) -> Self {
         Self {
             me,
@@ -181,20 +179,20 @@ impl JobRunner {
         }
     }
 
-    /// The singletons whose leases this node holds, as far as it knows. Each has a fence greater than that of any
-    /// earlier holder.
+    /// The singletons whose leases this node holds, as far as it knows. Each fence is greater than that of any earlier
+    /// holder.
     pub fn singletons(&self) -> &BTreeMap<LeaseKey, Fence> {
         &self.singletons
     }
 
-    /// Until this moment no other node can hold this node's leases: its session lasts at least so long. None without a
-    /// session.
+    /// The time until which this node's session is guaranteed to last, so that no other node can hold its leases.
+    /// `None` without a session.
     pub fn sure_until(&self) -> Option<Mono> {
         self.session.sure_until()
     }
 
-    /// Releases the lease of a singleton that does not run here. None if that was asked already, or if this node does
-    /// not hold it.
+    /// Releases the lease of a singleton that is not running here. `None` if the release was already requested, or if
+    /// this node does not hold the lease.
     pub fn release(&mut self, lease: &LeaseKey) -> Option<Act> {
         let is_asked = self.asked.values().any(|topic| matches!(topic, Topic::Release(asked) if asked == lease));
         let session = self.session.id().filter(|_| !is_asked && self.singletons.contains_key(lease))?;
@@ -204,13 +202,13 @@ impl JobRunner {
         acts.pop()
     }
 
-    /// By how many milliseconds this node's clock is ahead of the voters' median (negative: behind). None while the
-    /// difference does not cost it its leases.
+    /// Milliseconds by which this node's clock is ahead of the voters' median (negative if behind). `None` unless the
+    /// skew costs the node its leases.
     pub fn clock_ahead(&self) -> Option<i64> {
         self.clock_ahead
     }
 
-    /// A job whose slots are decided beyond that moment, and its last decided slot: nothing is fired before it.
+    /// A cron job whose slots are decided beyond `moment`, and its last decided slot. Nothing fires before that slot.
     pub fn decided_beyond(&self, moment: Wall) -> Option<(&ServiceName, Slot)> {
         let held = self.jobs.iter().filter(|(_, job)| job.is_held && job.cursor.wall() > moment);
         held.map(|(key, job)| (&key.name, job.cursor)).next()
@@ -221,7 +219,7 @@ impl JobRunner {
         self.session.id().is_some()
     }
 
-    /// Closes the session because this node leaves, which frees its leases. It opens no other one.
+    /// Closes the session, which frees its leases, because this node is leaving. No new session is opened.
     pub fn close(&mut self) -> Option<Act> {
         let session = self.session.close()?;
         let mut acts = Vec::new();
@@ -229,14 +227,14 @@ impl JobRunner {
         acts.pop()
     }
 
-    /// The spec of this name was changed.
+    /// Notifies the runner that the spec `name` has changed.
     pub fn spec_changed(&mut self, name: &ServiceName) {
         let first = JobKey { name: name.clone(), node: None };
         let jobs = self.jobs.range(first..).map(|(key, _)| key).take_while(|key| key.name == *name);
         self.dirty.extend(jobs.cloned());
     }
 
-    /// The wall clock was stepped: slots are due at other moments than before.
+    /// Notifies the runner that the wall clock was stepped, which changes when slots are due.
     pub fn clock_stepped(&mut self) {
         self.dirty.extend(self.jobs.keys().cloned());
     }
@@ -247,7 +245,7 @@ impl JobRunner {
         [alarm, self.session.next_deadline(), self.tasks.next_deadline()].into_iter().flatten().min()
     }
 
-    /// Works out what comes next.
+    /// Returns the next actions.
     pub fn settle(&mut self, now: Now, specs: &impl Specs, rng: &mut ChaCha8Rng) -> Vec<Act> {
         let mut acts = Vec::new();
         self.settle_session(now, &mut acts);
@@ -266,13 +264,13 @@ impl JobRunner {
         acts
     }
 
-    /// Takes the ledger's answer to the question with this id.
+    /// Handles the ledger's response to the request with this ID.
     pub fn answered(&mut self, now: Now, id: u64, answer: Answer) {
         let Some(topic) = self.asked.remove(&id) else { return };
         match topic {
             Topic::Open => self.open_answered(now, &answer),
             Topic::Close => {}
-            // The next renewal says what came of it.
+            // The next renewal shows the result.
             Topic::Release(_) => self.session.hurry(),
             Topic::Renew(asked) => self.renewal_answered(now, asked, answer),
             Topic::Decide(key, decide, asked) => self.decision_answered(now, asked, &key, decide, &answer),
@@ -327,7 +325,7 @@ impl JobRunner {
         }
     }
 
-    /// Decides the slots that are due. Returns when to look again.
+    /// Decides the slots that are due. Returns when to check again.
     fn settle_slots(
         &mut self,
         now: Now,
@@ -337,7 +335,7 @@ impl JobRunner {
         acts: &mut Vec<Act>,
     ) -> Option<Mono> {
         let (session, job, spec) = (self.session.id()?, self.jobs.get_mut(key)?, spec?);
-        // Under `skip` the next run waits for the one before: it is only asked for once that is known to be over.
+        // Under `skip`, the next run is claimed only once the previous run is known to have finished.
         let is_in_doubt = spec.policy.concurrency == Concurrency::Skip && !job.questions.are_runs_settled();
         if !job.is_held || is_in_doubt || !job.questions.may_ask_about_slots(now.mono) {
             return None;
@@ -346,8 +344,8 @@ impl JobRunner {
             slots::Verdict::Wait(until) => return until.map(|wall| now.mono + wall.since(now.wall)),
             slots::Verdict::Decide(decision) => decision,
         };
-        // If the same slot is to be decided as before, the same run is claimed again. If the ledger took the first
-        // claim, it refuses this one and shows the run. What has become too late meanwhile is not claimed again.
+        // If the slot is the same as before, claim the same run again. If the ledger accepted the first claim, it
+        // rejects this one and shows the run. A slot that has become too late is not claimed again.
         let unclear = job.questions.slots.take_claim().filter(|unclear| {
             let before = &unclear.decide;
             let trigger = before.claim.as_ref().map(|claim| claim.trigger);
@@ -376,7 +374,7 @@ impl JobRunner {
         self.dirty.insert(key.clone());
         let Some(job) = self.jobs.get_mut(key) else { return };
         job.questions.slots.settle();
-        // If a renewal has told more of the job already, this answer is old.
+        // This response is stale if a renewal has already brought newer state of the cron job.
         let is_news = |index: &u64, job: &JobView| *index > job.upto;
         match answer {
             Answer::Applied { index, reply: Reply::Granted(fence) } if is_news(index, job) => {
@@ -390,7 +388,7 @@ impl JobRunner {
                         run.is_replaced = true;
                     }
                 }
-                // The ledger's time of the claim is not known here, and nothing here depends on it.
+                // The ledger time of the claim is not known here, and nothing here depends on it.
                 job.open.push(claim.granted(*fence, me, LedgerTime::default()));
             }
             Answer::Applied { index, reply: Reply::Done | Reply::Skipped(_) } if is_news(index, job) => {
@@ -402,27 +400,27 @@ impl JobRunner {
                     job.grants.insert(claim.run, Grant { fence: *fence, at: asked });
                     is_known &= job.open.iter().any(|open| open.id == claim.run);
                 }
-                // `upto` may come from an answer about another run, which said nothing of this one.
+                // `upto` may come from a response about another run, which did not cover this run.
                 if !is_known {
                     job.questions.slots.await_renewal(renewal);
                     self.session.hurry();
                 }
             }
             Answer::Applied { reply: Reply::Refused(CommandError::NoSession), .. } => self.session.lose(),
-            // Another node has decided, or the ledger took this very decision before.
+            // Another node has decided, or the ledger has already applied this very decision.
             Answer::Applied { .. } => {
                 job.questions.slots.may_be_granted(UnclearDecision { decide, may_repeat: false });
                 job.questions.slots.await_renewal(renewal);
                 job.find_grants(me);
                 self.session.hurry();
             }
-            // Nobody leads, or the slot is not due by the voters' clocks: nothing was done now, but an earlier claim
-            // may have been.
+            // There is no leader, or the slot is not due by the voters' clocks. This request did nothing, but an
+            // earlier claim may have been applied.
             Answer::Early { .. } | Answer::NotLeader { .. } | Answer::NotAllowed => {
                 job.questions.slots.may_be_granted(UnclearDecision { decide, may_repeat: true });
                 job.questions.pause_until(now.mono + ASK_AGAIN);
                 job.find_grants(me);
-                // A new leader may not know this node's clock yet: the renewal brings it.
+                // A new leader may not know this node's clock yet. The renewal reports it.
                 self.session.hurry();
             }
             _ => {
@@ -436,8 +434,8 @@ impl JobRunner {
 }
 
 impl JobView {
-    /// Looks for unclear claims among the open runs: one that shows there was granted, since nobody else uses its
-    /// number.
+    /// Looks for unresolved claims among the open runs. A claim whose run appears there was granted, because no other
+    /// process uses its run ID.
     fn find_grants(&mut self, me: NodeKey) {
         if bug!(UnknownClaimForgotten) {
             return;

@@ -1,20 +1,21 @@
-//! What is known of the questions that this node has asked about one job. Pure.
+//! The state of this node's ledger requests about one cron job. Pure.
 //!
-//! The job's slots are one topic, and so is each of its runs. A topic has one question at a time, and a question about one
-//! topic waits for no other. [`QuestionState`] is the state of a topic's last question:
+//! The cron job's slots are one topic, and each of its runs is another. A topic has one request at a time, and topics
+//! do not wait for each other. [`QuestionState`] is the state of a topic's last request:
 //!
 //! ```text
-//!  Settled ──ask──▶ Asked ──the answer says what the ledger holds──▶ Settled
+//!  Settled ──ask──▶ Asked ──the response shows the ledger's state──▶ Settled
 //!                   ▲   │
-//!                   │   └──it does not, or none came──▶ Answered ──a renewal says it──▶ Settled
+//!                   │   └──it does not, or none came──▶ Answered ──a renewal shows it──▶ Settled
 //!                   │                                      │
 //!                   └──ask again── Unclear ◀───────────────┘ the renewal does not show the claim
 //!                                     └──a later renewal shows it──▶ Settled
 //! ```
 //!
-//! A claim asks for permission to start something. If no answer came, the ledger may have granted it, or may grant it later: the
-//! command can still be on its way into the log. So the state carries the claim until its run shows in the ledger, and then the
-//! run is this process's: nobody else claims under these numbers.
+//! A claim requests permission to start something. If no response arrived, the ledger may have granted the claim, or
+//! may grant it later, because the command can still be on its way into the log. The state therefore keeps the claim
+//! until its run appears in the ledger. That run belongs to this process, because no other process claims under these
+//! IDs.
 
 use std::collections::BTreeMap;
 
@@ -23,21 +24,21 @@ use crate::ledger::command::Decide;
 use crate::ledger::run::Fence;
 use crate::time::Mono;
 
-/// The state of the last question about one topic. `C` is what this topic's questions claim.
+/// The state of the last request about one topic. `C` is what the topic's requests claim.
 #[derive(Debug, Default)]
 pub(super) enum QuestionState<C> {
-    /// No question is open.
+    /// No request is open.
     #[default]
     Settled,
-    /// The answer has not come yet.
+    /// The response has not arrived yet.
     Asked {
-        /// A claim of an earlier question that may still be granted.
+        /// The claim of an earlier request, which may still be granted.
         earlier: Option<C>,
     },
-    /// An answer came, if only that the outcome is unknown. What the ledger holds now is known with the answer to this
-    /// renewal.
+    /// A response arrived, possibly only that the outcome is unknown. The response to this renewal will show the
+    /// ledger's state.
     Answered { renewal: u64, claim: Option<C> },
-    /// The ledger did not show the claim, and may still grant it. The next question may be asked.
+    /// The ledger did not show the claim, but may still grant it. The next request may be sent.
     Unclear { claim: C },
 }
 
@@ -46,17 +47,17 @@ impl<C> QuestionState<C> {
         *self = Self::Asked { earlier: self.take_claim() };
     }
 
-    /// An answer came that leaves nothing open but an earlier claim.
+    /// Records a response that leaves nothing open except an earlier claim.
     pub(super) fn settle(&mut self) {
         *self = self.take_claim().map_or(Self::Settled, |claim| Self::Unclear { claim });
     }
 
-    /// An answer came, and the renewal with this number will show what the ledger holds.
+    /// Records a response whose effect the renewal with this number will show.
     pub(super) fn await_renewal(&mut self, renewal: u64) {
         *self = Self::Answered { renewal, claim: self.take_claim() };
     }
 
-    /// The ledger may have granted this, or may grant it later.
+    /// Records a claim that the ledger may have granted, or may grant later.
     pub(super) fn may_be_granted(&mut self, new: C) {
         match self {
             Self::Asked { earlier: claim } | Self::Answered { claim, .. } => *claim = Some(new),
@@ -64,7 +65,7 @@ impl<C> QuestionState<C> {
         }
     }
 
-    /// A claim of which it is not known whether it is granted.
+    /// The claim whose outcome is unknown, if any.
     pub(super) fn claim(&self) -> Option<&C> {
         match self {
             Self::Settled => None,
@@ -73,7 +74,7 @@ impl<C> QuestionState<C> {
         }
     }
 
-    /// Takes that claim out: its outcome is known, or does not matter any more.
+    /// Removes the claim, because its outcome is known or does not matter any more.
     pub(super) fn take_claim(&mut self) -> Option<C> {
         if let Self::Asked { earlier: claim } | Self::Answered { claim, .. } = self {
             return claim.take();
@@ -85,32 +86,32 @@ impl<C> QuestionState<C> {
         matches!(self, Self::Asked { .. })
     }
 
-    /// Whether the next question may be asked.
+    /// Whether the next request may be sent.
     fn is_settled(&self) -> bool {
         matches!(self, Self::Settled | Self::Unclear { .. })
     }
 
-    /// Whether the question waits for a renewal up to `answered`.
+    /// Whether the request is waiting for a renewal up to `answered`.
     fn waits_for(&self, answered: u64) -> bool {
         matches!(self, Self::Answered { renewal, .. } if *renewal <= answered)
     }
 }
 
-/// A decision about slots that the ledger may have taken.
+/// A slot decision that the ledger may have applied.
 #[derive(Debug)]
 pub(super) struct UnclearDecision {
     pub(super) decide: Box<Decide>,
-    /// Whether it is to be asked for again if it was not taken. False: the ledger has refused it.
+    /// Whether to propose the decision again if it was not applied. False if the ledger has rejected it.
     pub(super) may_repeat: bool,
 }
 
-/// All questions about one job.
+/// All requests about one cron job.
 #[derive(Debug, Default)]
 pub(super) struct Questions {
     pub(super) slots: QuestionState<UnclearDecision>,
-    /// The claim for a run is one for its next attempt, after the one with this fence.
+    /// A run's claim is for its next attempt, after the attempt with this fence.
     runs: BTreeMap<RunId, QuestionState<Fence>>,
-    /// No question is asked before this moment: when the last one was asked, no leader took it.
+    /// No request is sent before this time, because the last request found no leader.
     pause: Mono,
 }
 
@@ -143,24 +144,25 @@ impl Questions {
         self.slots.is_settled() && self.are_runs_settled()
     }
 
-    /// Whether all are settled with what the renewals up to `answered` say.
+    /// Whether the renewals up to `answered` settle all requests.
     pub(super) fn are_settled_by(&self, answered: u64) -> bool {
         let is_run_settled = |state: &QuestionState<Fence>| state.is_settled() || state.waits_for(answered);
         (self.slots.is_settled() || self.slots.waits_for(answered)) && self.runs.values().all(is_run_settled)
     }
 
-    /// Whether an answer is still to come that may permit the current attempt of a run.
+    /// Whether an outstanding response may still permit the current attempt of a run.
     pub(super) fn may_be_permitted(&self, run: &RunId) -> bool {
         self.slots.is_asked() || self.runs.get(run).is_some_and(QuestionState::is_asked)
     }
 
-    /// Takes the claim of a run's next attempt if it was granted: the run has a later fence than the attempt before.
+    /// Takes the claim for a run's next attempt if it was granted, that is, if the run's fence is later than the
+    /// previous attempt's.
     pub(super) fn take_granted(&mut self, run: RunId, fence: Fence) -> bool {
         let state = self.runs.get_mut(&run).filter(|state| state.claim().is_some_and(|before| fence > *before));
         state.is_some_and(|state| state.take_claim().is_some())
     }
 
-    /// The renewals up to `answered` have said what the ledger holds. True: a question was waiting for that.
+    /// Settles the requests that were waiting for the renewals up to `answered`. Returns whether there were any.
     pub(super) fn renewed(&mut self, answered: u64) -> bool {
         let mut was_awaited = self.slots.waits_for(answered);
         if was_awaited {
@@ -174,8 +176,8 @@ impl Questions {
         was_awaited
     }
 
-    /// The renewals up to `answered` said less than is known here: what waited for them waits for `next`. True: a
-    /// question did.
+    /// The renewals up to `answered` were older than the local state, so requests that were waiting for them wait for
+    /// `next` instead. Returns whether there were any.
     pub(super) fn put_off(&mut self, answered: u64, next: u64) -> bool {
         let mut is_put_off = self.slots.waits_for(answered);
         if is_put_off {
@@ -188,7 +190,7 @@ impl Questions {
         is_put_off
     }
 
-    /// Drops the claims for runs that are over.
+    /// Drops the claims for finished runs.
     pub(super) fn keep_claims(&mut self, is_open: impl Fn(&RunId) -> bool) {
         for (_, state) in self.runs.iter_mut().filter(|(run, _)| !is_open(run)) {
             state.take_claim();

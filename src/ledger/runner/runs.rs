@@ -16,18 +16,18 @@ use crate::ledger::run::{Fence, Run, RunEnd, RunStatus};
 use crate::spec::workflow::recipe::{Archive, Report};
 use crate::time::{Mono, Now, Wall};
 
-/// How long a grant may be used after it was last confirmed: as long as the session lives under which it was given.
-/// After that the ledger may have recorded the run as lost, and is asked first.
+/// How long a grant may be used after its last confirmation: the TTL of the session under which it was given. After
+/// that the ledger may have recorded the run as lost, so the grant must be confirmed first.
 pub(super) const START_WITHIN: Duration = Duration::from_secs(2);
 
-/// By how many hundredths the pause before a retry varies, so that runs which failed together are not retried together.
+/// Jitter of the retry delay, in percent, so that runs that failed together are not retried together.
 const JITTER: u64 = 20;
 
-/// Permission for the current attempt of a run, given to this process.
+/// This process's permission for the current attempt of a run.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Grant {
     pub(super) fence: Fence,
-    /// When the ledger last confirmed it.
+    /// When the ledger last confirmed the grant.
     pub(super) at: Mono,
 }
 
@@ -40,12 +40,12 @@ impl Grant {
 /// One attempt of a run on this node.
 #[derive(Debug)]
 pub(super) struct Attempt {
-    /// None until the ledger names the job: the keeper does not know it.
+    /// `None` until the ledger names the cron job. The keeper does not know it.
     job: Option<JobKey>,
     phase: Phase,
-    /// Whether the ledger knows that it was started.
+    /// Whether the ledger knows that the attempt has started.
     is_reported: bool,
-    /// Why this node stops it.
+    /// Why this node is stopping the attempt.
     stopping: Option<RunStatus>,
 }
 
@@ -61,7 +61,7 @@ enum Phase {
 }
 
 impl Attempt {
-    /// When it was started, while it runs.
+    /// The start time, while the attempt is running.
     fn started_at(&self) -> Option<Wall> {
         match &self.phase {
             Phase::Running { at, .. } => Some(*at),
@@ -80,31 +80,31 @@ impl Attempt {
 /// An attempt that the keeper holds.
 #[derive(Clone, Copy, Debug)]
 pub struct HeldAttempt {
-    /// The keeper's name for it.
+    /// The keeper's ID for the attempt.
     pub attempt: RunId,
-    /// Whether it belongs to a task.
+    /// Whether the attempt belongs to a job rather than a cron job.
     pub is_task: bool,
-    /// When it was started.
+    /// The start time.
     pub at: Wall,
-    /// Set if it is over.
+    /// Set if the attempt has ended.
     pub ended: Option<Ended>,
 }
 
 /// Whether an attempt whose launch had to wait may still be started.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Permit {
-    /// Yes.
+    /// The attempt may start.
     Stands,
-    /// Not now: the grant was not confirmed lately, so the run may have been recorded as lost. The next renewal
+    /// Not yet: the grant has not been confirmed recently, so the run may have been recorded as lost. The next renewal
     /// decides.
     Unconfirmed,
-    /// No: the ledger has closed the run, or given it to another node.
+    /// The ledger has closed the run or given it to another node.
     Gone,
 }
 
-/// The keeper's name for an attempt. It follows from run and fence, so that a new node process finds its attempts
-/// again. The first twelve bytes are those of the run, so that its number finds the log lines of all attempts; the
-/// fence is mixed into the last four.
+/// The keeper's ID for an attempt. It is derived from the run ID and the fence, so that a restarted node finds its
+/// attempts. The first twelve bytes are those of the run ID, so a search for that ID finds the log lines of all
+/// attempts. The fence is mixed into the last four.
 pub fn attempt_of(run: RunId, fence: Fence) -> RunId {
     let RunId(mut bytes) = run;
     let low = fence.0.to_be_bytes();
@@ -115,7 +115,7 @@ pub fn attempt_of(run: RunId, fence: Fence) -> RunId {
 }
 
 impl JobRunner {
-    /// The open runs of a spec whose current attempt is on this node, as the ledger described them last.
+    /// The open runs of a spec whose current attempt is on this node, as the ledger last described them.
     pub fn open_here(&self, name: &ServiceName) -> impl Iterator<Item = &Run> {
         let jobs = self.jobs.iter().filter(move |(key, _)| key.name == *name);
         jobs.flat_map(|(_, job)| &job.open).filter(|run| run.node == Some(self.me))
@@ -138,7 +138,7 @@ impl JobRunner {
         }
     }
 
-    /// How an attempt of this node ended. None once the ledger has recorded it.
+    /// How an attempt of this node ended. `None` once the ledger has recorded the end.
     pub fn end_of_attempt(&self, attempt: &RunId) -> Option<&RunEnd> {
         match &self.attempts.get(attempt)?.phase {
             Phase::Ended(end) => Some(end),
@@ -146,7 +146,7 @@ impl JobRunner {
         }
     }
 
-    /// The keeper was reached and holds these attempts, each with its start and, if it is over, its end.
+    /// Handles the keeper's list of attempts after connecting to it, each with its start and, if finished, its end.
     pub fn holding(&mut self, now: Now, held: impl IntoIterator<Item = HeldAttempt>) {
         self.is_keeper_known = true;
         let (tasks, held): (Vec<_>, Vec<_>) = held.into_iter().partition(|held| held.is_task);
@@ -162,7 +162,7 @@ impl JobRunner {
         self.dirty.extend(self.jobs.keys().cloned());
     }
 
-    /// This attempt of a task ends because its node is stopped.
+    /// Records that this job attempt is ending because its node is being stopped.
     pub fn node_ends(&mut self, attempt: &RunId) {
         self.tasks.node_ends(attempt);
     }
@@ -176,7 +176,7 @@ impl JobRunner {
                 at: now.wall,
                 code: None,
                 signal: None,
-                error: Some("the process that held it was lost".into()),
+                error: Some("its keeper process was lost".into()),
                 started: attempt.started_at(),
             });
         }
@@ -211,17 +211,17 @@ impl JobRunner {
         }
     }
 
-    /// The program of an attempt has reported something, and is about to end.
+    /// Records the report of an attempt's program, which is about to exit.
     pub fn reported(&mut self, attempt: RunId, report: Report) {
         self.tasks.reported(attempt, report);
     }
 
-    /// Whether the program of an attempt has left an archive that is not stored yet.
+    /// Whether an attempt's program has produced an archive that is not stored yet.
     pub fn leaves_archive(&self, attempt: &RunId) -> bool {
         self.tasks.leaves_archive(attempt)
     }
 
-    /// The archive that the program of an attempt has left is stored, or cannot be.
+    /// Records the result of storing the archive of an attempt's program.
     pub fn archive_stored(&mut self, attempt: &RunId, stored: Result<Archive, String>) {
         self.tasks.archive_stored(attempt, stored);
     }
@@ -234,7 +234,7 @@ impl JobRunner {
         }
     }
 
-    /// Does what comes next for the runs of a job. Returns when to look again.
+    /// Advances the runs of a cron job. Returns when to check again.
     pub(super) fn settle_runs(
         &mut self,
         now: Now,
@@ -261,7 +261,7 @@ impl JobRunner {
     /// Lets the keeper forget ended attempts whose runs the ledger has closed.
     pub(super) fn forget_passed_over(&mut self, acts: &mut Vec<Act>) {
         let has_ended = self.attempts.values().any(|attempt| matches!(attempt.phase, Phase::Ended(_)));
-        // Before the first renewal it is not known what the ledger has closed.
+        // Until the first renewal, it is unknown which runs the ledger has closed.
         if !has_ended || self.known == 0 {
             return;
         }
@@ -273,7 +273,7 @@ impl JobRunner {
         acts.extend(over.map(|(attempt, _)| Act::Acknowledge { attempt }));
     }
 
-    /// Asks for the next attempt of a run, once its pause is over.
+    /// Requests the next attempt of a run once its retry delay has passed.
     fn settle_next(
         &mut self,
         now: Now,
@@ -328,7 +328,8 @@ impl JobRunner {
         job.questions.run(run).settle();
         job.grants.insert(run, Grant { fence: *fence, at: asked });
         job.retries.remove(&run);
-        // A renewal may have shown this grant already. Or `upto` comes from an answer about another run, which did not.
+        // A renewal may have shown this grant already, or `upto` may come from a response about another run, which did
+        // not show it.
         if *index <= job.upto {
             if job.open.iter().any(|open| open.id == run && open.fence < *fence) {
                 job.questions.run(run).await_renewal(renewal);
@@ -370,9 +371,9 @@ impl JobRunner {
                     );
                     acts.push(Act::Launch { job: key.clone(), attempt: id, run: Box::new(run.clone()) });
                 }
-                // This process was not granted the attempt, and no answer is outstanding that could say otherwise.
+                // This process was not granted the attempt, and no outstanding response could grant it.
                 None if self.is_keeper_known && !job.questions.may_be_permitted(&run.id) => {
-                    let error = "its node was away between claim and start".to_owned();
+                    let error = "its node was unavailable between claim and start".to_owned();
                     let (status, error) = (RunStatus::Lost, Some(error));
                     let end = RunEnd { status, at: now.wall, code: None, signal: None, error, started: None };
                     let phase = Phase::Ended(end);
@@ -428,7 +429,7 @@ impl JobRunner {
         {
             known.is_reported = true;
         }
-        // Nothing here depends on what the ledger does with a start that it has taken.
+        // Nothing here depends on what the ledger does with an accepted start report.
         if matches!(answer, Answer::Applied { reply: Reply::Done, .. }) {
             self.dirty.insert(key.clone());
             if let Some(job) = self.jobs.get_mut(key) {
@@ -439,7 +440,7 @@ impl JobRunner {
         }
     }
 
-    /// The next renewal says what the ledger has made of a report about a run.
+    /// Handles the response to a report about a run. The next renewal shows the report's effect.
     pub(super) fn report_answered(&mut self, now: Now, key: &JobKey, run: RunId, answer: &Answer) {
         let renewal = self.session.next_round();
         self.dirty.insert(key.clone());
@@ -458,8 +459,8 @@ impl JobRunner {
     }
 }
 
-/// What an end means for a job with this timeout. A node process that has ended cannot say that it had stopped the program: one that failed
-/// after its time was over had been stopped, and is not tried again.
+/// Classifies an attempt's end, given the timeout. A restarted node cannot know that it had stopped the program, so a
+/// program that failed after its timeout counts as timed out and is not retried.
 pub(super) fn judged(end: &RunEnd, timeout_seconds: u64) -> RunEnd {
     let limit = Duration::from_secs(timeout_seconds);
     let is_over = timeout_seconds > 0 && end.started.is_some_and(|started| end.at.since(started) >= limit);

@@ -1,4 +1,4 @@
-//! This node's session with the ledger: opened, renewed, and opened again when it was lost. Pure.
+//! This node's session with the ledger: opening, renewing, and reopening it after a loss. Pure.
 
 use std::time::Duration;
 
@@ -8,29 +8,30 @@ use crate::ledger::leader::SESSION_TTL;
 use crate::ledger::question::{Answer, Question};
 use crate::time::{Mono, Now};
 
-/// Four renewals within the lifetime that the leader gives a session.
+/// Four renewals per session TTL.
 const RENEW_EVERY: Duration = Duration::from_millis(500);
 
-/// How long a session lasts for sure, counted from when an answered renewal was asked for. The leader counts its full
-/// lifetime from when it received the renewal; half a second is left for what has to end before the session does.
+/// How long a session is guaranteed to last, counted from when a successful renewal was sent. The leader counts the
+/// full TTL from when it received the renewal. Half a second is reserved for whatever must stop before the session
+/// ends.
 const SURE_FOR: Duration = SESSION_TTL.saturating_sub(Duration::from_millis(500));
 
-/// Pause before a question that found no leader is asked again: about the time of an election.
+/// Delay before retrying a request that found no leader: about the duration of an election.
 pub(super) const ASK_AGAIN: Duration = Duration::from_millis(250);
 
 #[derive(Debug)]
 pub(super) struct SessionRenewal {
     life: u64,
     id: Option<SessionId>,
-    /// When to open or renew the session; none while that is under way.
+    /// When to open or renew the session. `None` while that request is in flight.
     due: Option<Mono>,
-    /// Whether to renew again as soon as the renewal under way is answered.
+    /// Whether to renew again as soon as the renewal in flight completes.
     is_hurried: bool,
-    /// This node leaves, and opens no other session.
+    /// This node is leaving and opens no new session.
     is_closed: bool,
-    /// When the last answered renewal was asked for.
+    /// When the last successful renewal was sent.
     renewed: Option<Mono>,
-    /// The number of the last renewal that was asked for, and of the last one that was answered.
+    /// The number of the last renewal sent, and of the last successful one.
     rounds: u64,
     answered: u64,
 }
@@ -49,7 +50,7 @@ impl SessionRenewal {
         }
     }
 
-    /// None without a session, as far as this node knows.
+    /// `None` if this node has no session, as far as it knows.
     pub(super) fn id(&self) -> Option<SessionId> {
         self.id
     }
@@ -58,23 +59,23 @@ impl SessionRenewal {
         self.due.filter(|_| !self.is_closed)
     }
 
-    /// The number of the last renewal that was answered.
+    /// The number of the last successful renewal.
     pub(super) fn answered(&self) -> u64 {
         self.answered
     }
 
-    /// The number of the first renewal that is asked for from now on.
+    /// The number of the next renewal to be sent.
     pub(super) fn next_round(&self) -> u64 {
         self.rounds + 1
     }
 
-    /// Renews the session at once, or again right after the renewal under way: its answer is needed soon.
+    /// Renews the session immediately, or right after the renewal in flight, because the response is needed soon.
     pub(super) fn hurry(&mut self) {
         self.is_hurried = true;
         self.due = self.due.map(|_| Mono(0));
     }
 
-    /// Ends the session for good, and returns its id if it was open.
+    /// Ends the session permanently, and returns its ID if it was open.
     pub(super) fn close(&mut self) -> Option<SessionId> {
         self.is_closed = true;
         self.due = None;
@@ -82,12 +83,12 @@ impl SessionRenewal {
         self.id.take()
     }
 
-    /// See [`JobRunner::sure_until`].
+    /// See [`Runner::sure_until`].
     pub(super) fn sure_until(&self) -> Option<Mono> {
         self.id.and(self.renewed).map(|asked| asked + SURE_FOR)
     }
 
-    /// The ledger says that the session is over.
+    /// Handles the ledger's report that the session has ended.
     pub(super) fn lose(&mut self) {
         self.id = None;
         self.hurry();
@@ -118,7 +119,7 @@ impl JobRunner {
         if let Answer::Applied { reply: Reply::Opened(id), .. } = answer {
             self.session.id = Some(*id);
             self.tasks.session_opened(*id);
-            // A new session holds other leases: the first renewal asks for everything.
+            // A new session holds different leases, so the first renewal requests the complete state.
             self.known = 0;
             self.session.renewed = None;
             self.session.due = Some(now.mono);
@@ -130,7 +131,7 @@ impl JobRunner {
     pub(super) fn renewal_answered(&mut self, now: Now, asked: Mono, answer: Answer) {
         let next = match answer {
             Answer::Renewed(update) => {
-                // Only one renewal is under way at a time, so this answers the last one.
+                // Only one renewal is in flight at a time, so this is the response to the last one.
                 self.session.answered = self.session.rounds;
                 self.session.renewed = Some(asked);
                 self.take_update(asked, update);

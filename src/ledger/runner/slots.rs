@@ -1,4 +1,4 @@
-//! Which slots of a job to decide now: one gets a run, others are passed over with a reason. Pure.
+//! Chooses the slots of a cron job to decide: one gets a run, and others are recorded as gaps with a reason. Pure.
 
 use std::time::Duration;
 
@@ -12,21 +12,20 @@ use crate::spec::schedule::Schedule;
 use crate::spec::{CatchUp, Concurrency, CronPolicy};
 use crate::time::Wall;
 
-/// Most slots counted in one go. More are decided by several commands, so that none of them holds up the node.
+/// Maximum slots counted at once. More slots are decided by several commands, so that none of them stalls the node.
 const COUNT_MAX: u64 = 2_000;
 
-/// How often the slots of a suspended spec are recorded: seldom, because they are many and nobody waits for them, but
+/// How often the slots of a suspended spec are recorded: rarely, because there are many and nothing waits for them, but
 /// often enough that few are left when the spec is resumed.
 const SUSPENDED_EVERY: Duration = Duration::from_secs(600);
 
-/// How late a slot has to be before runs that have ended since count against it. What was open a moment ago the ledger
-/// knows itself.
+/// How late a slot must be before runs that have since ended count against it. The ledger itself knows which runs were
+/// open a moment ago.
 const LATE_MIN: Duration = Duration::from_secs(2);
 
-/// A cron spec, as far as its slots and runs depend on it.
+/// The parts of a cron spec that its slots and runs depend on.
 #[derive(Clone, Debug)]
 pub struct JobSpec {
-    /// When it is due.
     pub schedule: Schedule,
     /// Rules for runs that overlap or fail, and for missed slots.
     pub policy: CronPolicy,
@@ -34,13 +33,13 @@ pub struct JobSpec {
     pub revision: RevisionId,
     /// Slots up to this one count as suspended: until then the spec was paused or deleted.
     pub suspended_until: Slot,
-    /// It has no slots, and runs only when it is asked for.
+    /// The spec has no slots and runs only on request.
     pub is_on_demand: bool,
 }
 
 #[derive(Clone, PartialEq, Debug)]
 pub(super) enum Verdict {
-    /// Nothing before this moment, or before something changes.
+    /// Nothing to do until this time, or until something changes.
     Wait(Option<Wall>),
     Decide(Decision),
 }
@@ -88,7 +87,7 @@ fn slots(cursor: Slot, runs: &UnderWay, spec: &JobSpec, now: Wall) -> Verdict {
         Target::CatchUp(slot) => (slot, true),
         Target::None => return pass(spec, cursor, last, why_missed(cursor, runs, spec)),
     };
-    // Catch-up runs go one at a time: they are neither skipped nor run side by side.
+    // Catch-up runs execute one at a time: they are neither skipped nor run concurrently.
     if is_late && runs.has_open() {
         return Verdict::Wait(None);
     }
@@ -97,7 +96,7 @@ fn slots(cursor: Slot, runs: &UnderWay, spec: &JobSpec, now: Wall) -> Verdict {
         Conflict::None => {}
         Conflict::Later => return Verdict::Wait(None),
         Conflict::Then { run, until } => {
-            // Slots that were too late before that run began are recorded first.
+            // First record the slots that were too late before that run started.
             return match pass(spec, cursor, Slot(target.0 - 1), why_missed(cursor, runs, spec)) {
                 Verdict::Wait(_) => pass(spec, cursor, until.min(last), GapReason::Skipped(run)),
                 missed @ Verdict::Decide(_) => missed,
@@ -124,12 +123,11 @@ fn why_missed(cursor: Slot, runs: &UnderWay, spec: &JobSpec) -> GapReason {
     run.map_or(GapReason::Missed, GapReason::Skipped)
 }
 
-/// What was in the way of a slot when it was due. A slot that is decided late does not suffer from runs that began
-/// since.
+/// What blocked a slot when it was due. A slot that is decided late is not blocked by runs that started since.
 enum Conflict {
     /// Nothing, or a run that the ledger checks itself when the slot is claimed.
     None,
-    /// Runs that began later, for earlier slots: this one waits for its turn.
+    /// Runs that started later, for earlier slots. This slot waits its turn.
     Later,
     /// A run that has ended since. All slots up to its end are skipped.
     Then { run: RunId, until: Slot },
@@ -177,7 +175,7 @@ fn target(cursor: Slot, last: Slot, spec: &JobSpec, now: Wall) -> Target {
     }
 }
 
-/// Passes over the slots after `cursor` up to `until`.
+/// Records the slots after `cursor` up to `until` as a gap.
 fn pass(spec: &JobSpec, cursor: Slot, until: Slot, reason: GapReason) -> Verdict {
     match gap(spec, cursor, until, reason) {
         Some((gap, _)) => Verdict::Decide(Decision { upto: gap.last, gaps: vec![gap], claim: None }),
@@ -185,8 +183,8 @@ fn pass(spec: &JobSpec, cursor: Slot, until: Slot, reason: GapReason) -> Verdict
     }
 }
 
-/// The slots after `cursor` up to `until`, and whether these are all of them; at most [`COUNT_MAX`]. None if there are
-/// none.
+/// A gap of at most [`COUNT_MAX`] slots after `cursor` up to `until`, and whether it covers all of them. `None` if
+/// there are no such slots.
 fn gap(spec: &JobSpec, cursor: Slot, until: Slot, reason: GapReason) -> Option<(Gap, bool)> {
     let max = usize::try_from(COUNT_MAX).unwrap_or(usize::MAX);
     let mut slots = spec.schedule.slots_between(cursor.wall(), until.wall(), max).map(Slot::at);

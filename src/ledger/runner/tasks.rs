@@ -1,8 +1,8 @@
-//! The tasks that the leader has given to this node: launched, stopped and reported. Pure.
+//! Launches, stops and reports the jobs that the leader has assigned to this node. Pure.
 //!
-//! What must hold: an attempt is launched once, and only by the process under whose session it was given out. The ledger
-//! gives it to nobody else before this node's session has been over for some time, and this node launches nothing without
-//! a recent renewal.
+//! Invariant: an attempt is launched once, and only by the process under whose session it was assigned. The ledger
+//! reassigns the job only some time after this node's session has ended, and this node launches nothing without a
+//! recent renewal.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -21,17 +21,17 @@ use crate::spec::workflow::graph::Outcome;
 use crate::spec::workflow::recipe::{Archive, Report};
 use crate::time::{Mono, Now, Wall};
 
-/// How long a program runs before its start is reported. Most are over by then, and one report is enough for them.
+/// How long a program runs before its start is reported. Most programs have finished by then and need only one report.
 const STARTED_TOLD_AFTER: Duration = Duration::from_millis(200);
 
-/// How long an end waits to be reported together with those of other attempts that have only just begun: of short jobs, one entry of the
-/// ledger tells many ends.
+/// How long the report of an end waits for other attempts that have only just started, so that one ledger entry reports
+/// the ends of many short jobs.
 const REPORTED_TOGETHER: Duration = Duration::from_millis(50);
 
-/// Most reports in one command.
+/// Maximum reports in one command.
 const REPORTS_MAX: usize = 1_000;
 
-/// Most bytes that steps report in one command, beside the last one: a question has a limit.
+/// Maximum bytes of step reports in one command, not counting the last report, because requests have a size limit.
 const REPORTS_LEN_MAX: usize = 64 << 10;
 
 fn len_of(report: &Report) -> usize {
@@ -41,34 +41,34 @@ fn len_of(report: &Report) -> usize {
 
 #[derive(Debug, Default)]
 pub(super) struct TaskRunner {
-    /// None: this node takes no tasks.
+    /// `None` if this node accepts no jobs.
     offer: Option<Offer>,
-    /// Classes that this node has to judge.
+    /// Classes that this node must evaluate.
     unjudged: Vec<ClassSample>,
-    /// The blobs that tasks need, if they have changed since somebody asked.
+    /// The blobs that jobs need, if they have changed since they were last taken.
     blobs: Option<Vec<TaskBlob>>,
-    /// The tasks of this node, as the ledger described them last.
+    /// This node's jobs, as the ledger last described them.
     open: BTreeMap<RunId, Task>,
-    /// By the keeper's name.
+    /// By the keeper's attempt ID.
     attempts: BTreeMap<RunId, Attempt>,
-    /// What programs have reported, by the keeper's names.
+    /// The programs' reports, by the keeper's attempt ID.
     reports: BTreeMap<RunId, Report>,
-    /// Attempts that the keeper may forget now.
+    /// Attempts that the keeper may forget.
     recorded: Vec<RunId>,
-    /// Whether the renewal under way asks for tasks, and whether an earlier one was answered with all of them.
+    /// Whether the renewal in flight requests jobs, and whether an earlier one returned the complete list.
     is_asked: bool,
     is_told_all: bool,
     /// The first session of this process.
     first_session: Option<SessionId>,
-    /// When the last answered renewal was asked for.
+    /// When the last successful renewal was sent.
     renewed: Option<Mono>,
     is_keeper_known: bool,
-    /// Whether a report is under way, and until when none is made after a failure.
+    /// Whether a report is in flight, and until when reporting backs off after a failure.
     is_reporting: bool,
     pause: Mono,
-    /// Since when an end waits to be reported with others.
+    /// Since when an end has been waiting to be reported with others.
     holding: Option<Mono>,
-    /// When to look at the attempts again, and whether to do so now.
+    /// When to examine the attempts again, and whether to do so immediately.
     due: Option<Mono>,
     is_dirty: bool,
 }
@@ -76,9 +76,9 @@ pub(super) struct TaskRunner {
 #[derive(Debug)]
 struct Attempt {
     phase: Phase,
-    /// Whether the ledger knows that it was started.
+    /// Whether the ledger knows that the attempt has started.
     is_start_told: bool,
-    /// Why this node stops it.
+    /// Why this node is stopping the attempt.
     stopping: Option<RunStatus>,
 }
 
@@ -90,8 +90,8 @@ enum Phase {
         at: Wall,
     },
     Ended(RunEnd),
-    /// The ledger knows its end since this log index. It is remembered until a renewal has covered that: an older one
-    /// may still name the task.
+    /// The ledger recorded the end at this log index. The attempt is kept until a renewal covers that index, because an
+    /// older renewal may still list the job.
     Recorded(u64),
 }
 
@@ -116,7 +116,7 @@ fn name_of(task: &Task) -> RunId {
     attempt_of(task.run.id, task.run.fence)
 }
 
-/// A step keeps to its time by itself, and knows whether a cancellation came before its work was over.
+/// A step enforces its own timeout, and knows whether a cancellation arrived before its work was done.
 fn status_of_step(end: &RunEnd, report: &Report) -> RunStatus {
     match (end.status, report.own_outcome(end.code)) {
         (RunStatus::Failure | RunStatus::Cancelled, Some(Outcome::TimedOut)) => RunStatus::Timeout,
@@ -127,7 +127,7 @@ fn status_of_step(end: &RunEnd, report: &Report) -> RunStatus {
 }
 
 impl TaskRunner {
-    /// What the next renewal offers, and from which log index on it asks for changes.
+    /// The offer for the next renewal, and the log index from which it requests changes.
     pub(super) fn ask(&mut self, known: u64) -> (Option<Offer>, u64) {
         self.is_asked = self.offer.is_some();
         (self.offer.clone(), if self.is_asked && !self.is_told_all { 0 } else { known })
@@ -141,7 +141,7 @@ impl TaskRunner {
         self.due
     }
 
-    /// Takes a renewal that was asked for at `asked` and covers everything up to log index `upto`.
+    /// Handles a renewal that was sent at `asked` and covers everything up to log index `upto`.
     pub(super) fn take_update(&mut self, asked: Mono, update: TaskUpdate, upto: u64) {
         if !self.is_asked {
             return;
@@ -163,7 +163,7 @@ impl TaskRunner {
         self.attempts.retain(|_, attempt| !matches!(attempt.phase, Phase::Recorded(at) if at <= upto));
     }
 
-    /// Whether a task waits for a renewal before it is launched.
+    /// Whether a job is waiting for a renewal before it is launched.
     fn has_new(&self) -> bool {
         self.open.values().any(|task| !self.attempts.contains_key(&name_of(task)))
     }
@@ -182,7 +182,7 @@ impl TaskRunner {
     pub(super) fn keeper_lost(&mut self, now: Now) {
         self.is_dirty = true;
         for attempt in self.attempts.values_mut().filter(|attempt| !attempt.has_ended()) {
-            let error = Some("the process that held it was lost".to_owned());
+            let error = Some("its keeper process was lost".to_owned());
             let started = attempt.started_at();
             let (status, at) = (RunStatus::Lost, now.wall);
             attempt.phase = Phase::Ended(RunEnd { status, at, code: None, signal: None, error, started });
@@ -205,7 +205,7 @@ impl TaskRunner {
         }
     }
 
-    /// A program has said something, and is about to end.
+    /// Records the report of a program that is about to exit.
     pub(super) fn reported(&mut self, attempt: RunId, report: Report) {
         self.reports.insert(attempt, report);
     }
@@ -222,7 +222,7 @@ impl TaskRunner {
         }
     }
 
-    /// The node is being stopped, and what runs here with it.
+    /// Records that the attempt is ending because the node is being stopped.
     pub(super) fn node_ends(&mut self, attempt: &RunId) {
         if let Some(known) = self.attempts.get_mut(attempt) {
             known.stopping.get_or_insert(RunStatus::Lost);
@@ -236,7 +236,7 @@ impl TaskRunner {
         }
     }
 
-    /// See [`JobRunner::permit`]. None: it is no attempt of a task.
+    /// See [`Runner::permit`]. `None` if this is not an attempt of a job.
     pub(super) fn permit(&self, now: Mono, name: &RunId) -> Option<Permit> {
         let attempt = self.attempts.get(name)?;
         let is_open = self.open.values().any(|task| name_of(task) == *name && !task.is_cancelled);
@@ -247,12 +247,12 @@ impl TaskRunner {
         })
     }
 
-    /// Whether the last renewal is recent enough to launch something: the session lives.
+    /// Whether the last renewal is recent enough to guarantee a live session for a launch.
     fn is_fresh(&self, now: Mono) -> bool {
         self.renewed.is_some_and(|at| now.since(at) <= START_WITHIN) || bug!(OldTaskGrantCarriedOut)
     }
 
-    /// Launches what is new. Returns whether a renewal is needed for that.
+    /// Launches new jobs. Returns whether a launch needs a renewal first.
     fn launch(&mut self, now: Now, acts: &mut Vec<Act>) -> bool {
         let mut is_stale = false;
         for task in self.open.values() {
@@ -270,7 +270,7 @@ impl TaskRunner {
                 self.attempts.insert(name, Attempt::new(Phase::Launching));
                 acts.push(Act::LaunchTask { attempt: name, task: Box::new(task.clone()) });
             } else if self.is_keeper_known {
-                let error = Some("its node was away between claim and start".to_owned());
+                let error = Some("its node was unavailable between claim and start".to_owned());
                 let (status, at) = (RunStatus::Lost, now.wall);
                 let end = RunEnd { status, at, code: None, signal: None, error, started: None };
                 self.attempts.insert(name, Attempt::new(Phase::Ended(end)));
@@ -279,11 +279,11 @@ impl TaskRunner {
         is_stale
     }
 
-    /// Stops what has to end, and forgets what the ledger has given up. Returns when to look again.
+    /// Stops attempts that must end, and forgets those that the ledger has dropped. Returns when to check again.
     fn stop(&mut self, now: Mono, acts: &mut Vec<Act>) -> Option<Mono> {
         let open: BTreeMap<RunId, &Task> = self.open.values().map(|task| (name_of(task), task)).collect();
         let mut due = None;
-        // Before the first renewal it is not known what the ledger has given up.
+        // Until the first renewal, it is unknown which jobs the ledger has dropped.
         let knows_all = self.renewed.is_some();
         self.attempts.retain(|name, attempt| {
             let task = open.get(name);
@@ -322,7 +322,7 @@ impl TaskRunner {
         due
     }
 
-    /// Until when ends are kept back, for others that may follow at once.
+    /// Until when end reports are held back, to batch them with others that may follow shortly.
     fn keeps_back(&mut self, now: Mono) -> Option<Mono> {
         let is_short = |attempt: &Attempt| match attempt.phase {
             Phase::Launching => true,
@@ -338,7 +338,7 @@ impl TaskRunner {
         (now < until && self.attempts.values().any(is_short)).then_some(until)
     }
 
-    /// What the ledger has to be told. Returns the reports with their attempts, and when there is more.
+    /// Returns the reports to send with their attempts, and when more are due.
     fn reports(&mut self, now: Mono) -> (Vec<(RunId, TaskReport)>, Option<Mono>) {
         let kept_back = self.keeps_back(now);
         if kept_back.is_none() {
@@ -381,7 +381,7 @@ impl TaskRunner {
 }
 
 impl JobRunner {
-    /// Says what this node is ready to run. None: it takes no tasks.
+    /// Sets what this node is ready to run. With `None` it accepts no jobs.
     pub fn set_offer(&mut self, offer: Option<Offer>) {
         if self.tasks.offer == offer {
             return;
@@ -390,17 +390,17 @@ impl JobRunner {
         self.session.hurry();
     }
 
-    /// Classes of which the ledger wants to know whether this node can run them.
+    /// The classes for which the ledger needs to know whether this node can run them.
     pub fn take_unjudged(&mut self) -> Vec<ClassSample> {
         std::mem::take(&mut self.tasks.unjudged)
     }
 
-    /// The blobs that tasks need, if they have changed since this was asked last.
+    /// The blobs that jobs need, if they have changed since the last call.
     pub fn take_task_blobs(&mut self) -> Option<Vec<TaskBlob>> {
         self.tasks.blobs.take()
     }
 
-    /// Something has changed for this node in the ledger.
+    /// Notifies the runner that the ledger has changes for this node.
     pub fn has_news(&mut self) {
         self.session.hurry();
     }

@@ -1,4 +1,4 @@
-//! Several [`JobRunner`]s and a ledger in one thread, without Raft and network. Answers are lost, nodes restart and
+//! Several [`Runner`]s and a ledger in one thread, without Raft or a network. Responses are lost, nodes restart and
 //! pause, and the ledger is sometimes unreachable.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,7 +21,7 @@ use crate::spec::schedule::{Schedule, Zone};
 use crate::spec::{CatchUp, Concurrency, CronPolicy, OnNodeLoss};
 use crate::time::{Mono, Now, Wall};
 
-/// When a test begins, in seconds of the calendar.
+/// The start of a test, in Unix seconds.
 const BEGIN: u64 = 1_800_000_000;
 
 /// Milliseconds of one step.
@@ -70,7 +70,7 @@ struct Node {
     /// Down or paused until then.
     away_until: u64,
     processes: BTreeMap<RunId, Process>,
-    /// Answers on their way, and those that came while the node was away.
+    /// Responses in flight, and those that arrived while the node was down or paused.
     mail: Vec<(u64, u64, Answer)>,
 }
 
@@ -92,11 +92,11 @@ struct World {
     rng: ChaCha8Rng,
     /// The ledger cannot be reached until then.
     dark_until: u64,
-    /// Percentage of lost answers. Half of them are lost after the command was carried out.
+    /// Percentage of lost responses. Half of them are lost after the command was applied.
     losses: u32,
-    /// How much longer a grant takes than other answers, in milliseconds.
+    /// Extra latency of a grant compared with other responses, in milliseconds.
     grants_late: u64,
-    /// How long a program runs, in milliseconds, and the percentage that fails.
+    /// How long a program runs, in milliseconds, and the percentage of programs that fail.
     runs_for: u64,
     failures: u32,
     launches: Vec<Launch>,
@@ -173,7 +173,7 @@ impl World {
         }
     }
 
-    /// A node takes its answers, settles and acts.
+    /// A node handles its responses, settles and acts.
     fn live(&mut self, at: usize) {
         let now = self.now();
         let mail = std::mem::take(&mut self.nodes[at].mail);
@@ -293,7 +293,7 @@ impl World {
         reply
     }
 
-    /// A node's process restarts. Its keeper goes on, or is lost with it.
+    /// Restarts a node's process. Its keeper either survives or is lost with it.
     fn restart(&mut self, at: usize, with_keeper: bool, away: u64) {
         let now = self.now();
         let node = &mut self.nodes[at];
@@ -319,7 +319,7 @@ impl World {
         self.nodes[at].runner.holding(now, held);
     }
 
-    /// What holds whatever happened.
+    /// Checks the invariants.
     fn check(&self) {
         for (slot, runs) in &self.granted {
             assert_eq!(runs.len(), 1, "{slot} has two runs");
@@ -579,7 +579,7 @@ fn a_grant_that_a_renewal_tells_first_is_carried_out_once() {
                         let jobs = vec![update.clone()];
                         runner.answered(now, id, Answer::Renewed(NodeUpdate { upto, jobs, ..NodeUpdate::default() }));
                     }
-                    // The claim is granted, and its answer is late.
+                    // The claim is granted, and the response is late.
                     Act::Ask { id, question: Question::Propose(Command::Decide(decide)) } => {
                         assert_eq!(claimed, None, "one slot is due");
                         (claimed, upto) = (Some(id), 9);
@@ -603,7 +603,7 @@ fn a_grant_that_a_renewal_tells_first_is_carried_out_once() {
     }
 }
 
-/// A random mix of lost answers, restarts, pauses and outages of the ledger.
+/// A random mix of lost responses, restarts, pauses and outages of the ledger.
 fn rough(seed: u64) -> World {
     let mut dice = ChaCha8Rng::seed_from_u64(seed);
     let policy = CronPolicy {
@@ -647,8 +647,8 @@ fn no_slot_has_two_runs_and_none_is_forgotten_whatever_happens() {
         let account = world.machine.account(&job()).expect("the job");
         let behind = Slot::at(world.now().wall).0 - account.cursor.0;
         let policy = &world.specs.0.as_ref().unwrap().policy;
-        // Under `catchUp: all`, a job whose runs take longer than the time between two slots stays behind: by the
-        // window and by the run under way, in the worst case three attempts.
+        // Under `catchUp: all`, a cron job whose runs take longer than the slot interval stays behind by the window
+        // plus the current run, which is three attempts at worst.
         let may_be = if matches!(policy.catch_up, CatchUp::All { .. }) { 34 } else { 8 };
         assert!(behind <= may_be, "seed {seed}: {behind} s behind, {policy:?}, {account:?}");
     }
@@ -668,7 +668,7 @@ fn a_seed_repeats_a_life() {
     assert!(!first.0.is_empty());
 }
 
-/// The one question among these acts, with its id.
+/// The only request among these acts, with its ID.
 fn asked(acts: &[Act]) -> (u64, &Question) {
     match acts {
         [Act::Ask { id, question }] => (*id, question),
@@ -676,7 +676,7 @@ fn asked(acts: &[Act]) -> (u64, &Question) {
     }
 }
 
-/// What follows if a claim gets this answer after it already shows in the ledger.
+/// The actions that follow if a claim gets this response after it already appears in the ledger.
 fn answered_late(answer: Answer) -> Vec<Act> {
     let (me, specs) = (NodeKey([1; 32]), One(Some(spec("* * * * * *", CronPolicy::default()))));
     let mut rng = ChaCha8Rng::seed_from_u64(1);
@@ -713,13 +713,13 @@ fn answered_late(answer: Answer) -> Vec<Act> {
 fn a_claim_that_shows_in_the_ledger_before_it_is_answered_is_carried_out_once() {
     for answer in [Answer::Applied { index: 6, reply: Reply::Granted(Fence(6)) }, Answer::Unknown] {
         let acts = answered_late(answer);
-        // After an unknown answer, the session may be renewed first.
+        // After an unknown outcome, the session may be renewed first.
         let launched: Vec<_> = acts.iter().filter(|act| !matches!(act, Act::Ask { .. })).collect();
         assert!(matches!(launched[..], [Act::Launch { run, .. }] if run.fence == Fence(6)), "{acts:?}");
     }
 }
 
-/// The lease moves away and back while a claim is under way. The claimed run is still this process's.
+/// The lease moves away and back while a claim is in flight. The claimed run still belongs to this process.
 #[test]
 fn a_claim_whose_lease_is_told_to_be_gone_before_it_is_answered_is_carried_out_once() {
     for answer in [Answer::Applied { index: 6, reply: Reply::Granted(Fence(6)) }, Answer::Unknown] {

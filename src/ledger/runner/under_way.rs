@@ -1,7 +1,7 @@
-//! When the runs of a job began and ended, by this host's calendar. Pure.
+//! When the runs of a cron job started and ended, by this host's wall clock. Pure.
 //!
 //! Slots are decided late after a pause of the host or of the ledger. A slot is then recorded as skipped if a run was
-//! open when it was due. This covers only what this process has seen; where it does not know, the slot is run.
+//! open when it was due. This covers only what this process has seen; without that knowledge, the slot is run.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -10,8 +10,8 @@ use crate::ledger::run::Run;
 use crate::ledger::time::Slot;
 use crate::time::Wall;
 
-/// Most ended runs remembered. Waiting slots are decided one by one, and each run may be in the way of the following
-/// ones.
+/// Maximum finished runs remembered. Pending slots are decided one by one, and each run may block the slots that follow
+/// it.
 const ENDED_MAX: usize = 64;
 
 #[derive(Debug, Default)]
@@ -34,8 +34,8 @@ impl Span {
 }
 
 impl UnderWay {
-    /// Takes the runs that are open now. Slots after `cursor` are still to be decided. `ended` returns when the program
-    /// of a run ended.
+    /// Updates the set of open runs. Slots after `cursor` are still undecided. `ended` returns when a run's program
+    /// exited.
     pub(super) fn follow(&mut self, open: &[Run], ended: impl Fn(&Run) -> Option<Wall>, cursor: Slot, now: Wall) {
         let is_open = |id: &RunId| open.iter().any(|run| run.id == *id);
         for (run, span) in self.open.extract_if(.., |id, _| !is_open(id)) {
@@ -44,9 +44,9 @@ impl UnderWay {
         for run in open {
             let span =
                 self.open.entry(run.id).or_insert_with(|| Span { began: run.started.unwrap_or(now), ended: None });
-            // The clock may have been set back.
+            // The clock may have been stepped backwards.
             span.began = span.began.min(now);
-            // Between two attempts a run is open as well.
+            // A run is also open between two attempts.
             span.ended = ended(run).filter(|_| !run.is_waiting());
         }
         self.ended.retain(|(_, span)| span.ended.is_some_and(|ended| ended > cursor.wall()));
@@ -57,18 +57,18 @@ impl UnderWay {
         !self.open.is_empty()
     }
 
-    /// Whether a run that is open now was open at that moment.
+    /// Whether a currently open run was open at `moment`.
     pub(super) fn is_open_since(&self, moment: Wall) -> bool {
         self.open.values().any(|span| span.has(moment))
     }
 
-    /// A run that was open at that moment and has ended since, with its end.
+    /// A run that was open at `moment` and has since ended, with its end time.
     pub(super) fn ended_after(&self, moment: Wall) -> Option<(RunId, Wall)> {
         let found = self.ended.iter().find(|(_, span)| span.has(moment))?;
         Some((found.0, found.1.ended?))
     }
 
-    /// A run that was open at any moment between these.
+    /// A run that was open at any time between `from` and `until`.
     pub(super) fn between(&self, from: Wall, until: Wall) -> Option<RunId> {
         let mut all =
             self.open.iter().map(|(run, span)| (*run, span)).chain(self.ended.iter().map(|(run, span)| (*run, span)));

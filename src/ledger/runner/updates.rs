@@ -1,4 +1,4 @@
-//! What a renewal says of the leases and jobs of this node. Pure.
+//! Applies a renewal's updates to this node's leases and cron jobs. Pure.
 
 use std::collections::BTreeSet;
 
@@ -9,8 +9,8 @@ use crate::ledger::question::{JobUpdate, NodeUpdate};
 use crate::ledger::run::Fence;
 use crate::time::Mono;
 
-/// By how many milliseconds a clock offset has to change before it is reported again. The time that a renewal takes
-/// makes it vary, and every member hears of a change.
+/// Minimum change of a clock offset, in milliseconds, before it is reported again. Renewal latency makes the offset
+/// vary, and each change is sent to every member.
 const CLOCK_STEP_MIN: u64 = 2_000;
 
 fn steady(before: Option<i64>, now: Option<i64>) -> Option<i64> {
@@ -21,7 +21,7 @@ fn steady(before: Option<i64>, now: Option<i64>) -> Option<i64> {
 }
 
 impl JobRunner {
-    /// Takes the answer to a renewal that was asked for at `asked`.
+    /// Handles the response to a renewal that was sent at `asked`.
     pub(super) fn take_update(&mut self, asked: Mono, update: NodeUpdate) {
         self.clock_ahead = steady(self.clock_ahead, update.clock_ahead_ms);
         if update.is_whole {
@@ -41,7 +41,7 @@ impl JobRunner {
             }
         }
         for lease in update.singletons {
-            // The lease was granted at this index or before, and the next holder gets it later.
+            // The lease was granted at or before this index, and the next holder gets it later.
             self.singletons.entry(lease).or_insert(Fence(update.upto));
         }
         for job in update.jobs {
@@ -52,14 +52,14 @@ impl JobRunner {
         (self.known, self.is_to_sweep) = (update.upto, true);
     }
 
-    /// The renewal has covered everything up to `upto`, also for jobs that it does not name because they did not
-    /// change.
+    /// The renewal covers everything up to `upto`, including the cron jobs that it omits because they did not change.
     fn settle_questions(&mut self, asked: Mono, upto: u64) {
         let (answered, next) = (self.session.answered(), self.session.next_round());
         for key in std::mem::take(&mut self.unsettled) {
             let Some(job) = self.jobs.get_mut(&key) else { continue };
             if job.upto > upto {
-                // Another answer has told more of this job already: only the next renewal covers that.
+                // Another response has already brought newer state of this cron job, which only the next renewal
+                // covers.
                 if job.questions.put_off(answered, next) {
                     self.session.hurry();
                 }
@@ -81,7 +81,7 @@ impl JobRunner {
         let key = update.job;
         self.dirty.insert(key.clone());
         let job = self.jobs.entry(key.clone()).or_default();
-        // Another answer has told more of this job already.
+        // Another response has already brought newer state of this cron job.
         if upto < job.upto {
             return;
         }
@@ -99,8 +99,8 @@ impl JobRunner {
         questions.keep_claims(is_open);
     }
 
-    /// This node has neither the lease nor a run of a job any more. While a question about the job is open, the job is
-    /// kept: its answer may grant a run, which nobody else would carry out.
+    /// Drops a cron job for which this node has neither the lease nor a run. The cron job is kept while a request about
+    /// it is open, because the response may grant a run that no other node would execute.
     fn drop_job(&mut self, key: &JobKey, upto: u64) {
         let Some(job) = self.jobs.get_mut(key).filter(|job| job.upto <= upto) else { return };
         self.dirty.insert(key.clone());
@@ -113,7 +113,7 @@ impl JobRunner {
         }
     }
 
-    /// Forgets a job that was dropped, once no question about it is open.
+    /// Forgets a dropped cron job once no request about it is open.
     pub(super) fn forget_if_dropped(&mut self, key: &JobKey) {
         let is_over = |job: &JobView| !job.is_held && job.open.is_empty() && job.questions.are_settled();
         if self.jobs.get(key).is_some_and(is_over) {

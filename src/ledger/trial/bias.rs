@@ -1,5 +1,5 @@
-//! What the faults of a trial concentrate on. Some failures take two or three things at once, which rarely coincide if
-//! all faults are drawn evenly.
+//! What a simulation's faults concentrate on. Some failures need two or three conditions at once, which rarely coincide
+//! if all faults are drawn uniformly.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -11,33 +11,34 @@ use super::fabric::MessageFaults;
 use super::faults::{self, Fault, Target};
 use super::history::Moment;
 
-/// Under [`Bias::Anywhere`], one in `ONE_OF` faults is drawn as another bias would draw it. Under the others, one in
-/// `STRAY_ONE_OF` is drawn evenly. That is rarer, because many of them need quiet phases to have an effect.
+/// Under [`Bias::Anywhere`], one in `ONE_OF` faults is drawn by another bias. Under the other biases, one in
+/// `STRAY_ONE_OF` is drawn uniformly. That is rarer, because many biases need quiet phases to have an effect.
 const ONE_OF: u32 = 4;
 const STRAY_ONE_OF: u32 = 40;
 
-/// When the claim of a slot is usually under way, in milliseconds after the slot is due.
+/// When the claim for a slot is usually in flight, in milliseconds after the slot is due.
 const CLAIMED_AFTER: Range<Moment> = 2..11;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) enum Bias {
-    /// All kinds of faults, drawn evenly.
+    /// All kinds of faults, drawn uniformly.
     Nowhere,
-    /// The same, with some faults drawn as the others do.
+    /// Mostly uniform, with some faults drawn by the other biases.
     Anywhere,
-    /// Old messages arrive again when they are no longer true.
+    /// Old messages arrive again after they have become stale.
     Echoes,
     /// Nodes, mostly the leader, fail just when slots are claimed, with quiet phases between.
     Claims,
     /// Nodes are paused just when slots are claimed, and wake up with an old grant.
     Stalls,
-    /// Most nodes are away for longer than runs may be late. The others are well.
+    /// Most nodes are down for longer than runs may be late. The others are healthy.
     Outages,
-    /// One wall clock at a time is wrong for longer than runs may be late. All else is well.
+    /// One wall clock at a time is wrong for longer than runs may be late. Everything else is healthy.
     Clocks,
-    /// Users change, delete and move jobs, and leave enough time for each change to take effect.
+    /// Users change, delete and move cron jobs, and leave enough time for each change to take effect.
     Users,
-    /// Messages are slow, and nodes are paused while an answer is on its way to them: for so long that another node has what it grants.
+    /// Messages are slow, and nodes are paused while a response is in flight to them, for so long that another node
+    /// receives the same grant.
     Delays,
 }
 
@@ -57,8 +58,8 @@ impl Bias {
         usize::try_from(seed % 13).ok().and_then(|place| Self::ALL.get(place).copied()).unwrap_or(Self::Anywhere)
     }
 
-    /// The pause between two faults in milliseconds, if this bias sets it. Each fault needs time to have its effect
-    /// before the next one excuses it.
+    /// The interval between two faults in milliseconds, if this bias sets it. Each fault needs time to take effect
+    /// before the next fault excuses that effect.
     pub(super) fn calm_ms(self) -> Option<(Moment, Moment)> {
         match self {
             Self::Nowhere | Self::Anywhere => None,
@@ -72,10 +73,10 @@ impl Bias {
         }
     }
 
-    /// How long faults come in a brief trial, in milliseconds.
+    /// How long faults are injected in a brief simulation, in milliseconds.
     pub(super) fn lasts(self) -> Moment {
         match self {
-            // Each of its faults takes long, and they come one after the other.
+            // These faults are long and sequential.
             Self::Clocks => 90_000,
             // Changes by users take time.
             Self::Users => 75_000,
@@ -104,7 +105,7 @@ impl Bias {
         }
     }
 
-    /// When the next fault comes, at `from` or soon after it.
+    /// The time of the next fault: at `from` or soon after.
     pub(super) fn moment(self, random: &mut StdRng, from: Moment) -> Moment {
         match self {
             // Slots are due at whole seconds.
@@ -135,8 +136,8 @@ fn strike(random: &mut StdRng, target: &Target) -> Fault {
     }
 }
 
-/// A pause of a node that does not lead. The leader grants its claim and then takes it for lost. Usually only one is
-/// paused, so that another node can make the next attempt.
+/// A pause of a node that is not the leader. The leader grants its claim and then considers it lost. Usually only one
+/// node is paused, so that another node can make the next attempt.
 fn stall(random: &mut StdRng, target: &Target) -> Fault {
     let host = target.member(random);
     let host = if target.leader == Some(host) { target.member(random) } else { host };
@@ -144,7 +145,7 @@ fn stall(random: &mut StdRng, target: &Target) -> Fault {
     Fault::Pause { host, span: random.random_range(span) }
 }
 
-/// Slow messages, and a long pause of a node that does not lead.
+/// Slow messages, and a long pause of a node that is not the leader.
 fn delay(random: &mut StdRng, target: &Target) -> Fault {
     if random.random_range(0..3) == 0 {
         let slow = (random.random_range(40..80), Duration::from_millis(random.random_range(200..500)));
@@ -156,7 +157,7 @@ fn delay(random: &mut StdRng, target: &Target) -> Fault {
     Fault::Pause { host, span: random.random_range(11_000..14_000) }
 }
 
-/// So many members fail that the others are no majority.
+/// So many members fail that the rest are not a majority.
 fn outage(random: &mut StdRng, target: &Target) -> Fault {
     let mut staying = target.members.clone();
     let count = staying.len() / 2 + 1;
@@ -164,7 +165,7 @@ fn outage(random: &mut StdRng, target: &Target) -> Fault {
     Fault::Outage { hosts, with_power: random.random(), down: random.random_range(25_000..45_000) }
 }
 
-/// The clock is mostly behind. Then nothing is due by it, unless somebody notices.
+/// The clock is usually behind, so that no slot is due by it unless the skew is detected.
 fn wrong_clock(random: &mut StdRng, target: &Target) -> Fault {
     let by: i64 =
         if random.random() { random.random_range(2_500..30_000) } else { random.random_range(30_000..600_000) };

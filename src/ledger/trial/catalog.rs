@@ -1,5 +1,5 @@
-//! What users ask for in a trial: jobs that are changed and deleted, and the hosts that may run them. Each host hears
-//! of changes at its own time.
+//! The desired state in a simulation: cron jobs that are changed and deleted, and the hosts that may run them. Each
+//! host receives changes at its own time.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,7 +20,7 @@ use crate::ledger::time::Slot;
 use crate::spec::schedule::{Schedule, Zone};
 use crate::spec::{CatchUp, Concurrency, CronPolicy, OnNodeLoss};
 
-/// More than a trial can make, so that the checker sees the whole history.
+/// More than a simulation can produce, so that the checker sees the whole history.
 const HISTORY_LIMIT: u32 = 1_000;
 
 /// The catalog as one host knows it.
@@ -38,7 +38,7 @@ impl Specs for View {
     }
 }
 
-/// The true state, with its past.
+/// The true state, with its history.
 pub(super) struct Catalog {
     pub(super) jobs: Vec<Job>,
     version: u64,
@@ -53,13 +53,13 @@ pub(super) struct Job {
     begin: Slot,
 }
 
-/// The state of a job from one change to the next.
+/// The state of a cron job from one change to the next.
 #[derive(Clone)]
 pub(super) struct Period {
     pub(super) from: Moment,
-    /// None: the job is deleted.
+    /// `None` if the cron job is deleted.
     pub(super) spec: Option<JobSpec>,
-    /// The hosts that may run it, in order.
+    /// The hosts that may run the cron job, in order.
     pub(super) nodes: Vec<usize>,
 }
 
@@ -130,7 +130,7 @@ impl Catalog {
         Self { jobs: (0..jobs).map(job).collect(), version: 0 }
     }
 
-    /// Deploys all jobs.
+    /// Deploys all cron jobs.
     pub(super) fn deploy(&mut self, now: Moment) {
         for job in &mut self.jobs {
             job.begin = slot_of(now);
@@ -138,10 +138,10 @@ impl Catalog {
         }
     }
 
-    /// Changes, deletes or deploys a job from now on.
+    /// Changes, deletes or deploys a cron job.
     pub(super) fn change(&mut self, number: usize, now: Moment, spec: Option<JobSpec>) {
         let job = &mut self.jobs[number];
-        // A new revision does not change when the job began.
+        // A new revision does not change the cron job's initial cursor.
         if spec.is_some() && job.now().spec.is_none() {
             job.begin = slot_of(now);
         }
@@ -158,7 +158,7 @@ impl Catalog {
         JobSpec { schedule, policy: policy(random, is_long), revision, suspended_until: Slot(0), is_on_demand: false }
     }
 
-    /// Makes the view that all hosts are to receive, after a change of jobs or hosts.
+    /// Builds the view that all hosts will receive, after a change of cron jobs or hosts.
     pub(super) fn publish(&mut self, now: Moment, may_have: impl Fn(usize, usize) -> bool) -> Arc<View> {
         self.version += 1;
         let mut view = View { version: self.version, ..View::default() };

@@ -80,7 +80,7 @@ impl Fabric {
         Arc::new(Port { own, life: *life, fabric: self.clone() })
     }
 
-    /// The process can receive messages from now on.
+    /// Lets the process receive messages.
     pub(in crate::ledger) fn open(&self, own: NodeKey, ledger: Ledger, gate: Gate) {
         self.lock().endpoints.insert(own, Endpoint { ledger, gate });
     }
@@ -92,7 +92,7 @@ impl Fabric {
         *state.lives.entry(own).or_default() += 1;
     }
 
-    /// Nobody receives any more. Ports hold the fabric, and the fabric holds the ledgers.
+    /// Stops all delivery. This breaks a reference cycle: ports hold the fabric, and the fabric holds the ledgers.
     pub(in crate::ledger) fn close_all(&self) {
         self.lock().endpoints.clear();
     }
@@ -102,7 +102,7 @@ impl Fabric {
         self.lock().endpoints.values().map(|endpoint| endpoint.ledger.clone()).collect()
     }
 
-    /// Adds an event to the trace, which has to be the same for the same seed.
+    /// Adds an event to the trace, which must be identical for the same seed.
     pub(in crate::ledger) fn note(&self, from: NodeKey, to: NodeKey, bytes: &[u8]) {
         let at = self.began.elapsed().as_micros();
         let mut state = self.lock();
@@ -133,7 +133,7 @@ impl Fabric {
         (!is_cut && !is_lost).then_some(())
     }
 
-    /// Lets a process answer in a task of its own, because the asking node may give up meanwhile. None if the answer
+    /// Serves a request in a separate task, because the requester may time out in the meantime. `None` if the response
     /// does not arrive.
     async fn served(self: &Arc<Self>, from: NodeKey, to: NodeKey, request: Vec<u8>) -> Option<Result<Vec<u8>, Broken>> {
         let (endpoint, life) = {
@@ -166,7 +166,7 @@ impl Fabric {
         let (fabric, request) = (self.clone(), request.to_vec());
         tokio::spawn(async move {
             sleep(after).await;
-            // Nobody waits for this answer.
+            // The response is discarded.
             let _ = tokio::time::timeout(after, fabric.served(from, to, request)).await;
         });
     }
@@ -190,7 +190,8 @@ impl Wire for Port {
         let (own, life, fabric, deadline) = (self.own, self.life, self.fabric.clone(), Instant::now() + within);
         Box::pin(async move {
             fabric.note(own, to, &request);
-            // The message is delivered even while the asking process is paused. It finds the answer when it goes on.
+            // The message is delivered even while the requesting process is paused. The process finds the response when
+            // it resumes.
             let way = tokio::spawn(async move {
                 fabric.carry(life, own, to).await?;
                 fabric.double(own, to, &request);

@@ -1,4 +1,4 @@
-//! The faults of a trial, drawn from its seed.
+//! The faults of a simulation, drawn from its seed.
 
 use std::collections::BTreeSet;
 
@@ -11,42 +11,42 @@ use super::history::Moment;
 /// Spans are in milliseconds.
 #[derive(Clone, Debug)]
 pub(super) enum Fault {
-    /// Ends a node's process. Its keeper goes on.
+    /// Kills a node's process. Its keeper survives.
     Crash { host: usize, down: Moment },
     /// Cuts a host's power.
     PowerCut { host: usize, down: Moment },
-    /// Cuts a host's power after so many operations of its disk.
+    /// Cuts a host's power after this many disk operations.
     TornWrite { host: usize, operations: u64, down: Moment },
-    /// Ends a node's process after so many steps, or cuts its host's power.
+    /// Kills a node's process or cuts its host's power after this many steps.
     Step { host: usize, steps: u32, with_power: bool, down: Moment },
     /// Cuts the power of all hosts.
     Blackout { down: Moment },
-    /// Ends these hosts' processes, or cuts their power, all at once.
+    /// Kills these hosts' processes or cuts their power, all at once.
     Outage { hosts: BTreeSet<usize>, with_power: bool, down: Moment },
     /// Cuts connections, each in one direction.
     Cut { ways: BTreeSet<(usize, usize)>, span: Moment },
     /// Pauses a node's process.
     Pause { host: usize, span: Moment },
-    /// Sets a wall clock off by so many milliseconds.
+    /// Skews a wall clock by this many milliseconds.
     Clock { host: usize, ahead: i64, span: Moment },
     /// Messages are lost, duplicated and delayed.
     MessageFaults { messages: MessageFaults, span: Moment },
     /// Slows down a disk; the pause is in microseconds.
     SlowDisk { host: usize, pause: u64, span: Moment },
-    /// Changes a job.
+    /// Changes a cron job.
     Redeploy { job: usize },
-    /// Deletes a job, and deploys it again later.
+    /// Deletes a cron job, and deploys it again later.
     Delete { job: usize, back_after: Moment },
-    /// A host may have no jobs.
+    /// Makes a host ineligible for all cron jobs.
     Drain { host: usize, span: Moment },
-    /// Only these hosts may have a job.
+    /// Restricts a cron job to these hosts.
     Constrain { job: usize, to: BTreeSet<usize>, span: Moment },
     /// Removes a member, and lets another host join.
     ReplaceMember,
 }
 
 impl Fault {
-    /// The name in printed numbers.
+    /// The name in the printed statistics.
     pub(super) fn name(&self) -> &'static str {
         match self {
             Self::Crash { .. } => "crash",
@@ -75,7 +75,7 @@ pub(super) struct Target {
     pub(super) jobs: usize,
     /// The hosts that are members.
     pub(super) members: Vec<usize>,
-    /// The host that says that it leads.
+    /// The host that claims to be the leader.
     pub(super) leader: Option<usize>,
 }
 
@@ -90,7 +90,7 @@ impl Target {
     }
 }
 
-/// Draws one of all kinds.
+/// Draws a fault of any kind.
 pub(super) fn draw(random: &mut StdRng, target: &Target) -> Fault {
     let hosts = target.hosts;
     let host = target.any(random);
@@ -168,7 +168,7 @@ fn ways(random: &mut StdRng, hosts: usize) -> BTreeSet<(usize, usize)> {
             let without = |side: BTreeSet<usize>| side.into_iter().filter(|host| *host != one).collect();
             both(&without(some), &without(others))
         }
-        // One direction only: some hosts are not heard by the others, or do not hear them.
+        // One direction only: some hosts cannot send to the others, or cannot receive from them.
         4 => apart(&some, &others),
         // Any connections.
         _ => (0..hosts)

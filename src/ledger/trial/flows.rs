@@ -1,4 +1,4 @@
-//! The flows of a trial: graphs of tasks that users begin and sometimes cancel.
+//! The workflow runs of a simulation: graphs of jobs that users start and sometimes cancel.
 
 use std::collections::BTreeMap;
 
@@ -14,16 +14,16 @@ use crate::ledger::task::NewTask;
 use crate::spec::workflow::graph::Link;
 use crate::time::Wall;
 
-/// Most steps of a flow.
+/// Maximum steps per workflow run.
 const STEPS_MAX: u32 = 8;
 
-/// A flow as a user knows it.
+/// A workflow run as a user knows it.
 pub(super) struct Begun {
     pub(super) id: RunId,
     pub(super) steps: Vec<FlowStep>,
-    /// Whether the ledger has taken all of it.
+    /// Whether the ledger has accepted all its steps.
     pub(super) is_whole: bool,
-    /// When the ledger had taken the wish that it ends.
+    /// When the ledger accepted the cancellation.
     pub(super) cancelled: Option<Moment>,
 }
 
@@ -48,7 +48,7 @@ pub(super) fn draw(random: &mut StdRng, at: Wall) -> (NewFlow, Vec<FlowStep>) {
     let count = random.random_range(1..=STEPS_MAX);
     let step = |number: u32, random: &mut StdRng| {
         let needs = (0..number).filter(|_| random.random_range(0..3) == 0).collect();
-        // Every fourth flow has a workspace, that of half of its steps.
+        // Every fourth run has a workspace, which half of its steps share.
         let has_workspace = id.0[0].is_multiple_of(4) && number.is_multiple_of(2);
         let workspace = if has_workspace { "workspace".to_owned() } else { String::new() };
         let link = Link { needs, is_always: random.random_range(0..6) == 0, workspace, ..Link::default() };

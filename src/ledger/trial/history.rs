@@ -1,4 +1,4 @@
-//! What really happened in a trial: programs and faults. Nothing of this comes from narun.
+//! What really happened in a simulation: programs and faults. None of this comes from narun.
 
 use std::collections::BTreeSet;
 
@@ -9,7 +9,7 @@ use crate::ledger::command::JobKey;
 use crate::ledger::run::Run;
 use crate::time::Wall;
 
-/// Milliseconds since the trial began.
+/// Milliseconds since the simulation started.
 pub(super) type Moment = u64;
 
 /// Everything in the order in which it happened.
@@ -19,19 +19,19 @@ pub(super) struct History {
     pub(super) troubles: Vec<Trouble>,
     /// Power cuts of hosts. The keeper then forgets programs that have ended.
     pub(super) power_cuts: Vec<(usize, Moment)>,
-    /// The voters, whenever they had changed.
+    /// The voters, at each change.
     pub(super) voters: Vec<(Moment, BTreeSet<usize>)>,
-    /// The leader, whenever it had changed.
+    /// The leader, at each change.
     pub(super) leaders: Vec<(Moment, usize)>,
-    /// The number of members, whenever it had changed.
+    /// The number of members, at each change.
     pub(super) members: Vec<(Moment, usize)>,
-    /// How often each kind of fault came.
+    /// How often each kind of fault was injected.
     pub(super) faults: std::collections::BTreeMap<&'static str, u64>,
-    /// Broken promises that were noticed at once.
+    /// Violations that were detected immediately.
     pub(super) violations: Vec<String>,
-    /// The tasks that users have submitted.
+    /// The jobs that users have submitted.
     pub(super) tasks: Vec<Submitted>,
-    /// The flows that they have begun.
+    /// The workflow runs that users have started.
     pub(super) flows: Vec<Begun>,
 }
 
@@ -41,7 +41,7 @@ pub(super) struct Start {
     pub(super) job: JobKey,
     /// The run as it was granted to the node.
     pub(super) run: Run,
-    /// The keeper's name for the attempt.
+    /// The keeper's ID for the attempt.
     pub(super) attempt: RunId,
     pub(super) host: usize,
     pub(super) at: Moment,
@@ -59,11 +59,11 @@ pub(super) struct End {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Cause {
-    /// It ended by itself.
+    /// The program exited by itself.
     Itself,
     /// Its node stopped it.
     Stopped,
-    /// Its host lost its power.
+    /// Its host lost power.
     Power,
 }
 
@@ -82,7 +82,7 @@ pub(super) enum Affected {
     Ways(BTreeSet<(usize, usize)>),
     /// All messages.
     MessageFaults,
-    /// A wall clock. The leader's decides what is due, and is used for runs that the ledger gives up.
+    /// A wall clock. The leader's clock decides what is due, and timestamps runs that the ledger marks as lost.
     Clock,
 }
 
@@ -102,7 +102,7 @@ impl History {
         *self.faults.entry(fault).or_default() += 1;
     }
 
-    /// Notes who votes.
+    /// Records the voters.
     pub(super) fn see_voters(&mut self, at: Moment, voters: BTreeSet<usize>) {
         if self.voters.last().is_none_or(|(_, before)| *before != voters) {
             self.voters.push((at, voters));

@@ -1,4 +1,4 @@
-//! A simulated host. Its clocks, disk and keeper outlive the node's process, which has a real [`JobRunner`] and a real
+//! A simulated host. Its clocks, disk and keeper outlive the node's process, which has a real [`Runner`] and a real
 //! ledger.
 
 use std::collections::BTreeSet;
@@ -32,7 +32,7 @@ use crate::ledger::runner::{Act, JobRunner};
 use crate::ledger::task::TaskClass;
 use crate::time::{Mono, Now, Wall};
 
-/// The wall clock may be wrong, the boot clock is not.
+/// The wall clock may be wrong; the boot clock is always right.
 pub(super) struct HostClock {
     began: Instant,
     /// Milliseconds by which the wall clock is ahead.
@@ -94,7 +94,7 @@ pub(super) struct Host {
     pub(super) is_member: bool,
     pub(super) is_paused: bool,
     pub(super) down_since: Option<Moment>,
-    /// Whether its node runs tasks.
+    /// Whether the node runs jobs.
     pub(super) has_tasks: bool,
 }
 
@@ -102,7 +102,7 @@ pub(super) struct Process {
     pub(super) ledger: Ledger,
     pub(super) gate: Gate,
     pub(super) inbox: UnboundedSender<Input>,
-    /// How many steps the process may still do. None: no limit.
+    /// How many more steps the process may take. `None` means no limit.
     pub(super) steps_left: Arc<Mutex<Option<u32>>>,
     running: Running,
     writer: WriterTask,
@@ -182,7 +182,7 @@ impl Host {
             seed,
             behind(gate.clone(), async move {
                 node.live().await;
-                // This fails at the end of a trial.
+                // Fails at the end of a simulation.
                 let _ = exits.send(exit);
             }),
         ));
@@ -190,7 +190,7 @@ impl Host {
         self.process = Some(Process { ledger, gate, inbox, steps_left, running, writer, node });
     }
 
-    /// Ends the process at once. Its remaining tasks reach neither network nor disk nor keeper.
+    /// Kills the process. Its remaining tasks cannot reach the network, the disk or the keeper.
     pub(super) async fn crash(&mut self, fabric: &Fabric, with_power: bool) {
         fabric.close(self.key);
         if with_power {
@@ -208,7 +208,7 @@ impl Host {
             node.abort();
             gate.open();
             drop((ledger, writer));
-            // It may wait for messages that never come.
+            // Stopping may wait for messages that never arrive.
             tokio::spawn(async move { running.stop().await });
         }
     }

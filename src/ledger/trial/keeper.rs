@@ -28,7 +28,7 @@ const STOPS_WITHIN: Range<u64> = 1..400;
 /// Percentage of starts that fail.
 const START_FAILURES: u32 = 1;
 
-/// How the programs of a job behave.
+/// How the programs of a cron job or job behave.
 #[derive(Clone, Debug)]
 pub(super) struct Behaviour {
     /// How long they run, in milliseconds.
@@ -158,7 +158,7 @@ impl Keeper {
         state.held.remove(&attempt);
     }
 
-    /// Ends all programs with the host's power.
+    /// Kills all programs when the host loses power.
     pub(super) fn lose_power(&self) {
         let (wall, at) = (self.clock.now().wall, self.clock.moment());
         let mut state = self.lock();
@@ -171,7 +171,7 @@ impl Keeper {
     }
 }
 
-/// This fails if the node's process is not there. It asks when it is back.
+/// Sends nothing if the node's process is down. The node queries the keeper when it restarts.
 fn tell(node: Option<&UnboundedSender<Input>>, input: Input) {
     if let Some(node) = node {
         let _ = node.send(input);

@@ -1,14 +1,14 @@
-//! Tests the whole ledger in simulated time: real [`JobRunner`](super::runner::JobRunner)s and a real Raft group on
-//! simulated hosts, disks, keepers and networks, with faults from one seed.
+//! Tests the whole ledger in simulated time: real [`Runner`](super::runner::Runner)s and a real Raft group on simulated
+//! hosts, disks, keepers and networks, with faults from one seed.
 //!
 //! `cluster` has the hosts, `faults` and `bias` decide what is done to them, `history` records what really happened,
-//! and `checker` compares that with the promises. The same seed gives the same trial, to the last message. A trial
-//! starts the nodes, deploys jobs, injects faults, lets everything recover, and then checks.
+//! and `checker` compares that with the guarantees. The same seed gives the same simulation, down to the last message.
+//! A simulation starts the nodes, deploys cron jobs, injects faults, lets everything recover, and then checks.
 //!
 //! A failing seed prints how to repeat it with `NARUN_TRIAL_SEED`. `NARUN_TRIAL_TELL` prints each fault, and
-//! `NARUN_TRIAL_SLOTS` sets how many slots to try.
+//! `NARUN_TRIAL_SLOTS` sets how many slots to simulate.
 
-// The numbers are for people who run the tests with `--nocapture`.
+// The numbers are shown when the tests run with `--nocapture`.
 #![allow(clippy::print_stdout)]
 
 mod bias;
@@ -33,13 +33,13 @@ use super::raft::runtime::scope;
 use crate::ids::NodeKey;
 use crate::time::Wall;
 
-/// The wall clocks' time at the beginning of every trial, in milliseconds.
+/// The wall clock time at the start of every simulation, in milliseconds.
 const EPOCH: Wall = Wall(1_800_000_000_000);
 
 /// The longest pause of a disk without faults, in microseconds.
 const DISK_PAUSE_US: u64 = 2_000;
 
-/// How long a host may take to hear of a change by users, in milliseconds.
+/// How long a user's change may take to reach a host, in milliseconds.
 const VIEW_LAG: Moment = 15_000;
 
 /// The key of a host's node.
@@ -47,23 +47,23 @@ fn node(number: usize) -> NodeKey {
     NodeKey([u8::try_from(number + 1).expect("a small cluster"); 32])
 }
 
-/// The settings of a trial.
+/// The settings of a simulation.
 #[derive(Clone, Copy, Debug)]
 struct Setup {
     seed: u64,
     members: usize,
     jobs: usize,
-    /// How long faults come, in milliseconds.
+    /// How long faults are injected, in milliseconds.
     lasts: Moment,
-    /// How long everything is well at the end, in milliseconds: longer than any deadline and any effect of a fault.
+    /// The fault-free period at the end, in milliseconds: longer than any deadline and any effect of a fault.
     calm_at_end: Moment,
-    /// The pause between two faults, in milliseconds.
+    /// The interval between two faults, in milliseconds.
     calm_ms: (Moment, Moment),
     snapshot_every: u64,
     bias: Bias,
-    /// Whether users submit tasks.
+    /// Whether users submit jobs.
     has_tasks: bool,
-    /// Whether they begin flows.
+    /// Whether users start workflow runs.
     has_flows: bool,
 }
 
@@ -87,21 +87,21 @@ impl Setup {
         .biased(Bias::of(seed))
     }
 
-    /// A shorter and smaller trial with as many failures as possible.
+    /// A shorter and smaller simulation with as many failures as possible.
     fn brief(seed: u64, bias: Bias) -> Self {
         let members = if seed % 3 == 2 { 5 } else { 3 };
-        // With a bias there has to be enough for its faults to hit.
+        // A bias needs enough cron jobs for its faults to hit.
         let jobs = if bias == Bias::Nowhere { 10 } else { 20 };
         let (lasts, calm_ms) = (bias.lasts(), (200, 4_000));
         Self { members, jobs, lasts, calm_at_end: 45_000, calm_ms, ..Self::of(seed) }.biased(bias)
     }
 
-    /// The same with tasks, and few jobs.
+    /// A brief simulation with jobs and few cron jobs.
     fn with_tasks(seed: u64, bias: Bias) -> Self {
         Self { jobs: 2, has_tasks: true, ..Self::brief(seed, bias) }
     }
 
-    /// The same with flows beside the tasks.
+    /// A brief simulation with jobs and workflow runs.
     fn with_flows(seed: u64, bias: Bias) -> Self {
         Self { has_flows: true, ..Self::with_tasks(seed, bias) }
     }
@@ -120,7 +120,7 @@ struct Outcome {
     lasted: Moment,
 }
 
-/// Runs one trial, with or without a deliberate bug.
+/// Runs one simulation, with or without a deliberate bug.
 fn live(setup: Setup, bug: Option<Bug>) -> Outcome {
     let _switch = Switch::on(bug);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();

@@ -1,4 +1,4 @@
-//! The tasks of a trial: what users submit, and how their programs behave.
+//! The jobs of a simulation: what users submit, and how their programs behave.
 
 use std::collections::BTreeSet;
 
@@ -13,22 +13,22 @@ use crate::ledger::run::OnNodeLoss;
 use crate::ledger::task::{ClassSample, NewTask, Offer, TaskBody, TaskClass};
 use crate::time::Wall;
 
-/// How many tasks a host runs at the same time.
+/// How many jobs a host runs concurrently.
 const SLOTS: u32 = 4;
 
-/// How many classes there are. Every host can run all of them, once it was asked.
+/// The number of classes. Every host can run all of them once it has evaluated them.
 const CLASSES: u64 = 3;
 
-/// A task as a user knows it.
+/// A job as a user knows it.
 pub(super) struct Submitted {
     pub(super) new: NewTask,
-    /// What the ledger has answered.
+    /// The ID that the ledger returned.
     pub(super) id: Option<RunId>,
-    /// When the ledger had taken the wish that it ends.
+    /// When the ledger accepted the cancellation.
     pub(super) cancelled: Option<Moment>,
 }
 
-/// The name under which programs of tasks are recorded.
+/// The key under which the programs of jobs are recorded.
 pub(super) fn key() -> JobKey {
     JobKey { name: ServiceName::new("task").expect("it is a name"), node: None }
 }
@@ -59,19 +59,19 @@ pub(super) fn draw(random: &mut StdRng, at: Wall) -> NewTask {
     }
 }
 
-/// How the program of a task behaves: always in the same way.
+/// How a job's program behaves, derived from the job's ID.
 pub(super) fn behaviour(task: &NewTask) -> Behaviour {
     let mut random = StdRng::seed_from_u64(u64::from_be_bytes(*task.id.0.first_chunk().expect("eight of sixteen")));
     let runs_for = match (random.random_range(0..10) < 3, task.step) {
         (true, None) => 500..14_000,
-        // Eight of them, one after the other, have to end in the calm at the end.
+        // Eight sequential steps must finish within the fault-free period at the end.
         (true, Some(_)) => 500..3_000,
         (false, _) => 20..500,
     };
     Behaviour { runs_for, failures: [0, 0, 10, 40][random.random_range(0..4)] }
 }
 
-/// What a host offers that was asked about these classes.
+/// A host's offer after it has evaluated these classes.
 pub(super) fn offer(known: &mut BTreeSet<TaskClass>, asked: Vec<ClassSample>) -> Offer {
     known.extend(asked.into_iter().map(|sample| sample.class));
     Offer { slots: SLOTS, able: known.iter().copied().collect(), unable: Vec::new() }

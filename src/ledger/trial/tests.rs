@@ -1,4 +1,4 @@
-//! Runs trials: random ones, and one for every deliberate bug.
+//! Runs simulations: random ones, and one for every deliberate bug.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
@@ -8,19 +8,19 @@ use nix::time::{ClockId, clock_gettime};
 
 use super::*;
 
-/// How many slots to try unless `NARUN_TRIAL_SLOTS` is set: a minute and a half on two cores, unoptimised. With the
-/// trials of whole nodes (`tests/netsim/random_slots.rs`) they are 20,000.
+/// How many slots to simulate unless `NARUN_TRIAL_SLOTS` is set: a minute and a half on two cores, unoptimised. With
+/// the simulations of whole nodes (`tests/netsim/random_slots.rs`) the total is 20,000.
 const SLOTS: u64 = 14_000;
 
-/// A bug has to be caught within this time of one core.
+/// A bug must be caught within this much CPU time.
 const CAUGHT_WITHIN: Duration = Duration::from_secs(60);
 
 fn number(variable: &str) -> Option<u64> {
     let text = std::env::var(variable).ok()?;
-    Some(text.parse().unwrap_or_else(|_| panic!("{variable} is to be a number, not `{text}`")))
+    Some(text.parse().unwrap_or_else(|_| panic!("{variable} must be a number, not `{text}`")))
 }
 
-/// The processor time of this thread so far.
+/// The CPU time of this thread so far.
 fn cpu_time() -> Duration {
     clock_gettime(ClockId::CLOCK_THREAD_CPUTIME_ID).expect("Linux has this clock").into()
 }
@@ -29,13 +29,13 @@ fn assert_clean(seed: u64, outcome: &Outcome) {
     let violations = &outcome.verdict.violations;
     assert!(
         violations.is_empty(),
-        "{} promises were broken: {violations:#?}\nto live it again: \
+        "{} guarantees were violated: {violations:#?}\nto reproduce: \
          NARUN_TRIAL_SEED={seed} NARUN_TRIAL_TELL=1 cargo test --lib ledger::trial::tests::promises -- --nocapture",
         violations.len()
     );
 }
 
-/// The sums of all trials so far.
+/// The totals of all simulations so far.
 #[derive(Default)]
 struct Sum {
     next: u64,
@@ -106,7 +106,7 @@ fn one_seed_is_one_life() {
     assert_ne!(lived(3), first, "another seed, and the same life");
 }
 
-/// A trial that has what a bug can spoil.
+/// A setup that exercises what the bug affects.
 fn setup_for(bug: Bug, seed: u64, bias: Bias) -> Setup {
     let name = format!("{bug:?}");
     match (name.contains("Step"), name.contains("Task")) {
@@ -116,7 +116,7 @@ fn setup_for(bug: Bug, seed: u64, bias: Bias) -> Setup {
     }
 }
 
-/// `NARUN_TRIAL_LIVES` says how many trials with tasks to run, `NARUN_TRIAL_SEED` from which seed on.
+/// `NARUN_TRIAL_LIVES` sets the number of simulations with jobs, and `NARUN_TRIAL_SEED` the first seed.
 #[test]
 fn tasks_are_run_whatever_happens() {
     let (first, lives) = (number("NARUN_TRIAL_SEED").unwrap_or(0), number("NARUN_TRIAL_LIVES").unwrap_or(6));
@@ -127,7 +127,7 @@ fn tasks_are_run_whatever_happens() {
     }
 }
 
-/// The same with flows. Their leaders die in each state of each step.
+/// Simulations with workflow runs. Leaders die in every state of every step.
 #[test]
 fn flows_end_whatever_happens() {
     let (first, lives) = (number("NARUN_TRIAL_SEED").unwrap_or(0), number("NARUN_TRIAL_LIVES").unwrap_or(12));
@@ -138,7 +138,7 @@ fn flows_end_whatever_happens() {
     }
 }
 
-/// Some seed from this one on catches the bug.
+/// Checks that some seed from `first` on catches the bug.
 fn catch(bug: Bug, bias: Bias, first: u64) {
     let began = cpu_time();
     let first = number("NARUN_TRIAL_SEED").unwrap_or(first);
@@ -157,11 +157,11 @@ fn catch(bug: Bug, bias: Bias, first: u64) {
 fn named<T: Copy + std::fmt::Debug>(variable: &str, all: &[T]) -> Option<T> {
     let name = std::env::var(variable).ok()?;
     let found = all.iter().find(|one| format!("{one:?}") == name);
-    Some(*found.unwrap_or_else(|| panic!("{variable} is to be one of {all:?}, not `{name}`")))
+    Some(*found.unwrap_or_else(|| panic!("{variable} must be one of {all:?}, not `{name}`")))
 }
 
-/// Many brief trials, to look for bugs or for seeds. `NARUN_TRIAL_SEED` is the first seed, `NARUN_TRIAL_LIVES` their
-/// number, `NARUN_TRIAL_LEANING` their bias, and `NARUN_TRIAL_BUG` a deliberate bug.
+/// Many brief simulations, to search for bugs or for seeds. `NARUN_TRIAL_SEED` is the first seed, `NARUN_TRIAL_LIVES`
+/// the number of simulations, `NARUN_TRIAL_LEANING` their bias, and `NARUN_TRIAL_BUG` a deliberate bug.
 #[test]
 #[ignore = "an hour, or as long as one likes"]
 fn many_brief_lives() {

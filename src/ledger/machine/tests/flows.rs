@@ -1,4 +1,4 @@
-//! Flows that come in parts, and from nodes that are lost on the way.
+//! Workflow runs that arrive in parts, from nodes that are lost partway.
 
 use std::collections::BTreeMap;
 
@@ -25,7 +25,7 @@ fn flow(number: u8, request: u8, slot: Option<u64>, overlap: Overlap) -> Box<New
     })
 }
 
-/// A step that asks people.
+/// An approval step.
 fn step() -> FlowStep {
     FlowStep { question: Some("Go on?".to_owned()), ..FlowStep::new("sure", Link::default()) }
 }
@@ -42,10 +42,10 @@ fn known(log: &Log) -> Vec<Flow> {
 fn a_slot_is_decided_by_the_flow_that_is_whole_first() {
     let mut log = Log::default();
     log.give(Command::BeginFlow(flow(1, 1, Some(100), Overlap::Skip)));
-    // Its node is lost; another one begins the slot.
+    // The sending node is lost, and another node starts the slot.
     assert_eq!(log.give(Command::BeginFlow(flow(2, 2, Some(100), Overlap::Skip))), Reply::Submitted(vec![run_id(2)]));
     assert_eq!(log.give(rest(2)), Reply::Done);
-    // The first one was only slow.
+    // The first node was only slow.
     assert_eq!(log.give(rest(1)), Reply::Refused(CommandError::Cursor(Slot(100))));
     assert_eq!(log.give(Command::BeginFlow(flow(3, 3, Some(110), Overlap::Skip))), Reply::Skipped(run_id(2)));
     log.give(Command::BeginFlow(flow(4, 4, Some(120), Overlap::Replace)));

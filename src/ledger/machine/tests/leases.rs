@@ -1,4 +1,4 @@
-//! Leases, and which jobs exist.
+//! Leases, and the creation and removal of cron jobs.
 
 use super::*;
 

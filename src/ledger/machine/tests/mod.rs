@@ -1,4 +1,4 @@
-//! A machine with a log that tests write by hand.
+//! A state machine with a log that tests write directly.
 
 mod attempts;
 mod flows;
@@ -22,7 +22,7 @@ use crate::ledger::question::{Account, JobUpdate};
 use crate::ledger::run::{Fence, Gap, GapReason, OnNodeLoss, Overlap, Run, RunEnd, RunStatus, Trigger};
 use crate::ledger::time::Slot;
 
-/// The cursor of a new job in most tests.
+/// The cursor of a new cron job in most tests.
 const BEGIN: Slot = Slot(100);
 
 fn node(number: u8) -> NodeKey {
@@ -63,7 +63,7 @@ fn claim(slot: u64, number: u8) -> Claim {
     }
 }
 
-/// A machine with its log.
+/// A state machine with its log.
 #[derive(Default)]
 struct Log {
     machine: Machine,
@@ -102,14 +102,14 @@ impl Log {
         self.give(Command::Grant { lease: LeaseKey::Cron(job.clone()), to: Some(to), begin: BEGIN })
     }
 
-    /// Opens a session that holds the job's lease.
+    /// Opens a session that holds the cron job's lease.
     fn holder(&mut self, number: u8, job: &JobKey) -> SessionId {
         let session = self.open(number);
         assert_eq!(self.grant(job, session), Reply::Done);
         session
     }
 
-    /// Decides as a holder does that knows the cursor.
+    /// Decides like a lease holder that knows the cursor.
     fn decide(&mut self, job: &JobKey, session: SessionId, gaps: Vec<Gap>, claim: Option<Claim>) -> Reply {
         let cursor = self.cursor(job);
         let last = gaps.last().map_or(cursor, |gap| gap.last);
@@ -127,7 +127,7 @@ impl Log {
         }
     }
 
-    /// Claims slot 101 by run 1, and starts it.
+    /// Claims a run and starts it.
     fn start(&mut self, job: &JobKey, session: SessionId, claim: Claim) -> Fence {
         let run = claim.run;
         let fence = self.claim(job, session, claim);
@@ -169,7 +169,7 @@ impl Log {
     }
 }
 
-/// The index is the one that is built from the state.
+/// Checks that the index equals one rebuilt from the state.
 fn check_index(machine: &Machine) {
     let comparable =
         |index: &Index| Index { watches: BTreeMap::new(), sessions_changed: 0, leases_changed: 0, ..index.clone() };

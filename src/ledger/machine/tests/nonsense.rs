@@ -1,4 +1,4 @@
-//! Commands that make no sense do no harm.
+//! Nonsensical commands do no harm.
 
 use std::collections::BTreeSet;
 
@@ -8,7 +8,7 @@ use proptest::sample::select;
 use super::model::{JOBS, job_of};
 use super::*;
 
-/// A random command on things that exist.
+/// A random command on existing objects.
 fn wild() -> impl Strategy<Value = Command> {
     let number = || prop_oneof![0..20_u64, 100..140_u64, any::<u64>()];
     let session = move || number().prop_map(SessionId);
@@ -88,8 +88,7 @@ proptest! {
     fn nonsense_does_no_harm(
         turns in proptest::collection::vec(proptest::collection::vec((any::<u64>(), wild()), 0..4), 1..40),
     ) {
-        // The times are random as well. A proper node takes the lease again and again, so that some commands are
-        // accepted.
+        // The times are random too. A well-behaved node repeatedly takes the lease, so that some commands are accepted.
         let mut log = Log::default();
         let job = job("a");
         let mut granted = BTreeSet::new();

@@ -1,5 +1,4 @@
-//! Measures ten thousand jobs with full histories. Prints the sizes and times, and checks the size that ARCHITECTURE.md
-//! states.
+//! Measures ten thousand cron jobs with full histories. Prints the sizes and times, and checks the documented size.
 
 use std::time::Instant;
 

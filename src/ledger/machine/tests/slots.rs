@@ -92,7 +92,7 @@ fn missed_unchecked(first: u64, last: u64) -> Gap {
     Gap { first: Slot(first), last: Slot(last), count: 1, reason: GapReason::Missed }
 }
 
-/// A claim by run `number` for a user's request.
+/// A claim by run `number` for a manual request.
 fn asked(number: u8, request: u8) -> Claim {
     Claim { trigger: Trigger::Asked([request; 16]), scheduled: Wall(7), ..claim(0, number) }
 }

@@ -1,4 +1,4 @@
-//! The machine as bytes.
+//! Snapshot encoding and decoding.
 
 use super::*;
 

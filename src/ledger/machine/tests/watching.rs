@@ -1,4 +1,4 @@
-//! The updates that a node gets.
+//! The updates that a node receives.
 
 use super::*;
 
@@ -11,7 +11,7 @@ pub(super) struct Listener {
 }
 
 impl Listener {
-    /// Asks for the next update.
+    /// Requests the next update.
     pub(super) fn listen(&mut self, machine: &Machine, node: &NodeKey) {
         let update = machine.update_for(node, self.known);
         if update.is_whole {

@@ -12,7 +12,7 @@ use crate::ledger::raft::types::TypeConfig;
 
 use super::{Log, MachineStore, Store, WriterTask};
 
-/// The suite numbers nodes.
+/// The suite identifies nodes by number.
 impl From<u64> for NodeKey {
     fn from(number: u64) -> Self {
         let mut key = [0; 32];
@@ -32,7 +32,7 @@ impl StoreBuilder<TypeConfig, Log, MachineStore, tempfile::TempDir> for OnFile {
     }
 }
 
-/// Memory with a writer task that takes its time.
+/// In-memory storage with a slow writer task.
 struct InMemory;
 
 impl StoreBuilder<TypeConfig, Log, MachineStore, WriterTask> for InMemory {

@@ -1,5 +1,5 @@
-//! A simulated disk whose power can be cut at any operation. Writes without a sync are then lost, kept or torn, sector
-//! by sector. For tests.
+//! A simulated disk whose power can be cut at any operation. Unsynced writes are then lost, kept or torn, sector by
+//! sector. For tests.
 
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -15,7 +15,7 @@ const SECTOR_LEN: usize = 512;
 #[derive(Clone)]
 pub(crate) struct Disk {
     platter: Arc<Mutex<Platter>>,
-    /// The process that it belongs to. Once a later process has taken the disk over, this handle fails.
+    /// The process that owns this handle. Once a later process has taken over the disk, this handle fails.
     life: u64,
 }
 
@@ -27,7 +27,7 @@ struct Platter {
     seen: Vec<u8>,
     /// The operations since the last sync.
     unsynced: Vec<Operation>,
-    /// Writes, changes of length and syncs since the power came back.
+    /// Writes, length changes and syncs since power was restored.
     operations: u64,
     /// The operation at which the power is cut.
     cut_at: Option<u64>,
@@ -47,7 +47,7 @@ impl std::fmt::Debug for Disk {
 }
 
 impl Disk {
-    /// An empty disk. What a power cut destroys follows from `seed`.
+    /// An empty disk. `seed` determines what a power cut destroys.
     pub(crate) fn new(seed: u64) -> Self {
         let platter = Platter {
             life: 0,
@@ -62,7 +62,7 @@ impl Disk {
         Self { platter: Arc::new(Mutex::new(platter)), life: 0 }
     }
 
-    /// The disk for the host's next process. The one before cannot use it any more.
+    /// Hands the disk to the host's next process. The previous process cannot use it any more.
     pub(crate) fn taken_over(&self) -> Self {
         self.restart(None);
         let mut platter = self.lock();
@@ -70,7 +70,7 @@ impl Disk {
         Self { platter: self.platter.clone(), life: platter.life }
     }
 
-    /// The process is killed. The kernel has its writes and brings them to the disk.
+    /// Simulates killing the process. The kernel still flushes its writes to disk.
     pub(crate) fn kill(&self) {
         let mut platter = self.lock();
         platter.sync();
@@ -81,7 +81,7 @@ impl Disk {
         self.lock().has_power
     }
 
-    /// Another disk with what is safe on this one.
+    /// Creates a new disk with this disk's durable content.
     pub(crate) fn copy(&self, seed: u64) -> Self {
         let copy = Self::new(seed);
         copy.lock().durable = self.lock().durable.clone();
@@ -94,7 +94,7 @@ impl Disk {
         self.lock().cut();
     }
 
-    /// The power is back, until the operation `cut_at`.
+    /// Restores power until operation `cut_at`.
     pub(crate) fn restart(&self, cut_at: Option<u64>) {
         let mut platter = self.lock();
         platter.cut();
@@ -102,13 +102,13 @@ impl Disk {
         (platter.operations, platter.cut_at, platter.has_power) = (0, cut_at, true);
     }
 
-    /// Cuts the power after so many more operations.
+    /// Cuts the power after this many more operations.
     pub(crate) fn cut_after(&self, operations: u64) {
         let mut platter = self.lock();
         platter.cut_at = Some(platter.operations + operations);
     }
 
-    /// The number of operations since the power came back.
+    /// The number of operations since power was restored.
     pub(crate) fn operations(&self) -> u64 {
         self.lock().operations
     }
@@ -160,7 +160,7 @@ impl Platter {
         }
         self.has_power = false;
         let unsynced = std::mem::take(&mut self.unsynced);
-        // What had reached the disk: nothing, all, the first operations, or any sectors.
+        // What has reached the disk: nothing, everything, a prefix of the operations, or random sectors.
         let (whole, likely) = match self.random.random_range(0..4_u32) {
             0 => (0, 0.0),
             1 => (unsynced.len(), 1.0),
@@ -230,7 +230,7 @@ impl StorageBackend for Disk {
         let mut platter = self.lock();
         platter.check(self.life)?;
         let at = range(offset, data.len(), platter.seen.len())?;
-        // Recorded before the cut, because it may have been under way.
+        // Recorded before the cut, because the write may have been in progress.
         platter.unsynced.push(Operation::Write(at.start, data.to_vec()));
         platter.step(self.life)?;
         platter.seen[at].copy_from_slice(data);

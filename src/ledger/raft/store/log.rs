@@ -15,18 +15,18 @@ use crate::ledger::raft::types::{Entry, LogId, StoredMembership, TypeConfig, Vot
 use super::rows::{LogContents, Write, encode};
 use super::writer::WriteQueue;
 
-/// Most bytes of entries in one message, except for a single entry. With some overhead they fit into a frame
+/// Maximum bytes of entries in one message, unless it has a single entry. With some overhead they fit in a frame
 /// (`raft::wire::FRAME_LEN_MAX`).
 pub const APPEND_LEN_MAX: usize = 1 << 20;
 
-/// How far a voter has come. A later position is greater.
+/// A voter's progress. A later position compares greater.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, minicbor::Encode, minicbor::Decode)]
 #[cbor(map)]
 pub struct Position {
-    /// The last term in which it has voted or followed a leader.
+    /// The last term in which the voter voted or followed a leader.
     #[n(0)]
     pub term: u64,
-    /// Term and index of its last entry.
+    /// Term and index of the voter's last entry.
     #[n(1)]
     pub last: Option<(u64, u64)>,
 }
@@ -53,7 +53,6 @@ impl Log {
         Self { held: Arc::new(Mutex::new(contents)), queue }
     }
 
-    /// How far this voter has come.
     pub fn position(&self) -> Position {
         let held = lock(&self.held);
         let last = held.entries.last_key_value().map(|(_, (entry, _))| entry.log_id).or(held.purged);
@@ -80,7 +79,7 @@ impl Log {
         lock(&self.held).is_set_back
     }
 
-    /// Returns when the mark is on the disk.
+    /// Returns once the mark is on disk.
     pub async fn mark_set_back(&self, is_set_back: bool) -> Result<(), io::Error> {
         lock(&self.held).is_set_back = is_set_back;
         self.queue.write_through(vec![Write::SetBack(is_set_back)]).await
@@ -100,14 +99,14 @@ impl RaftLogStorage<TypeConfig> for Log {
         Reader { held: self.held.clone() }
     }
 
-    /// The vote has to be on the disk before anybody is told of it.
+    /// The vote must be on disk before any node learns of it.
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
         lock(&self.held).vote = Some(*vote);
         self.queue.write_through(vec![Write::Vote(*vote)]).await
     }
 
-    /// Written with the next append: a sync of its own would double the cost of a claim. After a crash the machine may
-    /// be a little behind, until a leader says what is committed.
+    /// Written with the next append, because a separate sync would double the cost of a claim. After a crash the state
+    /// machine may lag slightly until a leader reports the commit index.
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), io::Error> {
         lock(&self.held).committed = committed;
         Ok(())
@@ -124,7 +123,7 @@ impl RaftLogStorage<TypeConfig> for Log {
     {
         let writes = {
             let mut held = lock(&self.held);
-            // Written after the entry that it names, which was handed over earlier.
+            // Written after the entry that it names, which was queued earlier.
             let committed = held.committed.map(Write::Committed);
             let rows = entries.into_iter().map(|entry| {
                 let (index, row) = (entry.index(), encode(&entry));
@@ -165,7 +164,7 @@ impl RaftLogReader<TypeConfig> for Reader {
         Ok(lock(&self.held).vote)
     }
 
-    /// As many as fit into a message, and at least one.
+    /// Returns as many entries as fit in a message, and at least one.
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<Entry>, io::Error> {
         Ok(fitting(&lock(&self.held).entries, start, end))
     }

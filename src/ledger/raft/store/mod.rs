@@ -1,11 +1,11 @@
 //! The ledger's database: the log, the vote and the last snapshot. Shell.
 //!
-//! There is one redb database, `ledger.redb`, with one writer. Everything that waits during a commit goes into the next
-//! one, so that five hundred claims a second share a few syncs. Raft is told that something is written after the sync,
-//! never before.
+//! There is one redb database, `ledger.redb`, with one writer. All writes queued during a commit go into the next
+//! commit, so that five hundred claims per second share a few syncs. Raft is notified of a write after the sync, never
+//! before.
 //!
-//! Entries since the last snapshot are also kept in memory. Raft may read an entry before it is on the disk, and
-//! openraft counts it only after the sync.
+//! Entries since the last snapshot are also kept in memory. Raft may read an entry before it is on disk, but openraft
+//! counts it only after the sync.
 
 mod log;
 pub mod recover;
@@ -44,7 +44,7 @@ pub struct Store {
     seal: Option<Seal>,
 }
 
-/// Makes copies of the database. It is closed only when no reader is left.
+/// Creates copies of the database. The database stays open while any reader exists.
 #[derive(Clone)]
 pub struct StoreReader {
     path: PathBuf,
@@ -52,7 +52,7 @@ pub struct StoreReader {
 }
 
 impl StoreReader {
-    /// Writes the present contents into a new database.
+    /// Writes the current contents to a new database.
     pub fn copy_to(&self, path: &Path) -> Result<(), StoreError> {
         rows::copy(&self.database, &database::open(path)?).map_err(|error| database::failure(&self.path, error))
     }
@@ -61,9 +61,9 @@ impl StoreReader {
 /// Where the database file comes from.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Origin {
-    /// This node has written it, and nobody has replaced it.
+    /// This node wrote the file, and it has not been replaced.
     Own,
-    /// It was copied, so that an earlier state is no damage.
+    /// The file is a copy, so an earlier state does not indicate damage.
     Copy,
 }
 
@@ -71,7 +71,7 @@ pub enum Origin {
 type Cause = String;
 
 impl Store {
-    /// Opens the database at `path` and checks all of it. Creates it if there is none.
+    /// Opens the database at `path` and verifies all of it, or creates it.
     pub fn open(path: &Path) -> Result<Self, StoreError> {
         Self::open_of(path, Origin::Own)
     }
@@ -85,7 +85,7 @@ impl Store {
         let (mut seal, sealed) = Seal::open(path).map_err(io)?;
         let commits = store.contents.commits;
         if !is_new && origin == Origin::Own && sealed.is_some_and(|sealed| sealed > commits) {
-            let cause = "its last commit cannot be read, and an earlier one would forget for whom this node has voted";
+            let cause = "its last commit cannot be read, and falling back to an earlier one could lose this node's vote";
             return Err(StoreError::Damaged { path: path.to_owned(), cause: cause.to_owned() });
         }
         seal.note(commits);
@@ -106,8 +106,8 @@ impl Store {
         StoreReader { path: self.path.clone(), database: self.database.clone() }
     }
 
-    /// Records that this node's disk was rolled back, so that its promises since are lost. The node takes part again
-    /// once the others have removed it from the voters and added it anew.
+    /// Records that this node's disk was rolled back, so its later promises are lost. The node participates again once
+    /// the others have removed it from the voters and added it back.
     pub fn set_back(&mut self) -> Result<(), StoreError> {
         let written = rows::write(&self.database, [rows::Write::SetBack(true)].iter());
         let commits = written.map_err(|error| database::failure(&self.path, error))?;
@@ -116,13 +116,13 @@ impl Store {
         Ok(())
     }
 
-    /// Tells whether the database waits for free space on the disk.
+    /// Reports whether the database is waiting for free disk space.
     pub fn room(&self) -> Room {
         self.room.clone()
     }
 
-    /// Gives the database to a thread, which ends when log and machine are dropped. From now on writes wait for free
-    /// space on the disk.
+    /// Moves the database to a writer thread, which exits when the log and the state machine are dropped. After this
+    /// call, writes wait for free disk space.
     ///
     /// # Panics
     ///
@@ -135,12 +135,12 @@ impl Store {
         let thread = std::thread::Builder::new().name("narun-ledger".into());
         let handle = thread
             .spawn(move || writer::serve(&database, self.seal, waiting))
-            .expect("a thread can be started at start");
+            .expect("a thread can be spawned at startup");
         (log, machines, handle)
     }
 
-    /// Gives the database to a task, for simulated time. `pace` returns how long the disk takes before a commit and
-    /// after it. Dropping the results is a crash: waiting writes are lost.
+    /// Moves the database to a writer task, for simulated time. `pace` returns the disk's latency before and after a
+    /// commit. Dropping the results simulates a crash: queued writes are lost.
     pub fn run_in_task(self, pace: Pace) -> (Log, MachineStore, WriterTask) {
         let (queue, waiting) = writer::queue();
         let database = self.database;

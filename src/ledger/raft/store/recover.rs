@@ -1,8 +1,8 @@
-//! Makes a new group from the data of one node, after the majority of the old group was lost for good. Shell.
+//! Creates a new group from one node's data after the majority of the old group is permanently lost. Shell.
 //!
-//! All entries in the log are applied, committed or not: a claim that may have been granted counts as granted. Then
-//! this node is the only voter. Its term and log index are raised far beyond what the lost voters can have reached. So
-//! later fences are greater than theirs, and a lost voter that comes back has to follow the later term.
+//! All log entries are applied, committed or not: a claim that may have been granted counts as granted. This node then
+//! becomes the only voter. Its term and log index are raised far beyond what the lost voters can have reached, so later
+//! fences are greater than theirs, and a lost voter that returns must follow the later term.
 
 use std::path::Path;
 
@@ -26,8 +26,8 @@ use super::rows::{self, Contents, Write};
 use super::seal::{self, Seal};
 use super::{Log, MachineStore};
 
-/// By how much terms and log indices are raised: more than years of elections and claims that this node may have
-/// missed.
+/// The amount by which terms and log indices are raised: more than the years of elections and claims that this node may
+/// have missed.
 const BEYOND: u64 = 1 << 32;
 
 /// What a node's database holds for a new group.
@@ -35,13 +35,13 @@ const BEYOND: u64 = 1 << 32;
 pub struct Remains {
     /// The last log index.
     pub last: u64,
-    /// The number of jobs.
+    /// The number of cron jobs.
     pub jobs: usize,
     /// The voters, as far as this node knows.
     pub voters: Vec<NodeKey>,
 }
 
-/// None if the database holds nothing.
+/// Returns `None` if the database is empty.
 pub fn remains(path: &Path) -> Result<Option<Remains>, StoreError> {
     if !path.exists() {
         return Ok(None);
@@ -52,17 +52,17 @@ pub fn remains(path: &Path) -> Result<Option<Remains>, StoreError> {
     Ok(Some(Remains { last: whole.last, jobs: whole.machine.jobs().count(), voters }))
 }
 
-/// Makes `own` the only voter of a new group that continues from the database at `path`. If that is empty, the ledger
-/// begins anew, and slots before `now` count as decided. This is one transaction.
+/// Makes `own` the only voter of a new group that continues from the database at `path`, in one transaction. If the
+/// database is empty, the ledger starts from scratch, and slots before `now` count as decided.
 pub fn recover(path: &Path, own: NodeKey, now: Wall) -> Result<(), StoreError> {
     let commits = recover_in(&database::open(path)?, path, own, now)?;
-    // The file may still have the number of an earlier database.
+    // The seal may still hold the count of an earlier database.
     let io = |error: std::io::Error| StoreError::Io { path: seal::path_beside(path), cause: error.to_string() };
     Seal::open(path).map_err(io)?.0.note(commits);
     Ok(())
 }
 
-/// The same in an open database. `path` is shown in errors.
+/// Like `recover`, for an open database. `path` is shown in errors.
 pub(in crate::ledger::raft) fn recover_in(
     database: &Database,
     path: &Path,
@@ -72,7 +72,7 @@ pub(in crate::ledger::raft) fn recover_in(
     let contents = rows::read(database, path)?;
     let mut whole = Whole::of(contents).unwrap_or_else(|| Whole::anew(now));
     let last = whole.raised();
-    // The machine has to know the new index, so that it can answer what changed since.
+    // The state machine must know the new index to serve queries for later changes.
     whole.machine.apply(last.index, &Stamped { at: whole.machine.time(), command: Command::Tick, wall: now });
     let writes = [
         Write::Snapshot(covers(last, own), Bytes::from(whole.machine.freeze().encode())),
@@ -85,9 +85,9 @@ pub(in crate::ledger::raft) fn recover_in(
     rows::write(database, writes.iter()).map_err(|error| failure(path, error))
 }
 
-/// The same for a running ledger, after its disk was rolled back: a snapshot that makes `own` the only voter, and the
-/// vote with which Raft accepts it, as if a leader had sent it. Decisions since the earlier state are lost, so slots up
-/// to `now` are passed over.
+/// Recovers a running ledger whose disk was rolled back. Returns a snapshot that makes `own` the only voter, and a vote
+/// with which Raft accepts it as if a leader had sent it. Decisions after the rolled-back state are lost, so slots up
+/// to `now` are skipped.
 pub(in crate::ledger::raft) fn alone(log: &Log, machines: &MachineStore, own: NodeKey, now: Wall) -> (Vote, Snapshot) {
     let mut whole = Whole::running(log, machines).unwrap_or_else(|| Whole::anew(now));
     let last = whole.raised();
@@ -97,7 +97,7 @@ pub(in crate::ledger::raft) fn alone(log: &Log, machines: &MachineStore, own: No
     (Vote::from_leader_id(leader, true), snapshot)
 }
 
-/// Stands for the leader that sent the snapshot. The node then follows any later leader, which is itself.
+/// A placeholder for the leader that sent the snapshot. The node then follows any later leader, which will be itself.
 const NOBODY: NodeKey = NodeKey([0; 32]);
 
 fn covers(last: LogId, own: NodeKey) -> SnapshotMeta {
@@ -105,7 +105,7 @@ fn covers(last: LogId, own: NodeKey) -> SnapshotMeta {
     SnapshotMeta { last_log_id: Some(last), last_membership: StoredMembership::new(Some(last), membership) }
 }
 
-/// The state after snapshot and log.
+/// The state after applying the snapshot and the log.
 struct Whole {
     machine: Machine,
     membership: StoredMembership,
@@ -133,7 +133,7 @@ impl Whole {
         Some(Self { machine, membership, term: voted.max(*last.leader_id), last: last.index })
     }
 
-    /// From a running ledger that accepts no entries meanwhile.
+    /// Reads the state of a running ledger, which must not accept entries in the meantime.
     fn running(log: &Log, machines: &MachineStore) -> Option<Self> {
         let (mut machine, applied, membership) = {
             let applied = machines.applied();
@@ -155,7 +155,7 @@ impl Whole {
         log_id(self.term + BEYOND, self.last + BEYOND)
     }
 
-    /// An empty state. Term and index come from the clock, which is beyond any that were counted up.
+    /// An empty state. Term and index come from the clock, which exceeds any value reached by counting.
     fn anew(now: Wall) -> Self {
         let beyond = now.0 / 1_000;
         Self {

@@ -26,18 +26,17 @@ const FORMAT_ROW: &str = "format";
 const VOTE_ROW: &str = "vote";
 /// The last entry known to be committed, or an earlier one.
 const COMMITTED_ROW: &str = "committed";
-/// The last entry that the snapshot covers and the log no longer has.
+/// The last entry that the snapshot covers and that was removed from the log.
 const PURGED_ROW: &str = "purged";
 /// What the snapshot covers.
 const SNAPSHOT_ROW: &str = "snapshot";
-/// Present while the disk is known to have been rolled back and the node does not vote again. Earlier versions ignore
-/// it.
+/// Present from the detection of a disk rollback until the node votes again. Older versions ignore it.
 const SET_BACK_ROW: &str = "set_back";
-/// The number of commits to the database, see [`super::seal`]. Earlier versions leave it unchanged.
+/// The number of commits to the database; see [`super::seal`]. Older versions leave it unchanged.
 const COMMITS_ROW: &str = "commits";
 
-/// Bytes of one part of a snapshot. redb stores a value in consecutive pages whose number is a power of two. Parts of
-/// this size leave no large holes in the file.
+/// Size of one part of a snapshot. redb stores a value in a power-of-two number of consecutive pages, and parts of this
+/// size leave no large holes in the file.
 const PART_LEN: usize = 256 << 10;
 
 /// The first byte of a row.
@@ -58,7 +57,7 @@ pub(super) enum Write {
     SetBack(bool),
 }
 
-/// Vote and log as they were found.
+/// The vote and the log as read from disk.
 #[derive(Default)]
 pub(super) struct LogContents {
     pub(super) vote: Option<Vote>,
@@ -90,14 +89,14 @@ fn decode<T: Form>(row: &[u8]) -> Result<T, Cause> {
             let form = minicbor::decode(form).map_err(|error| error.to_string())?;
             T::read(form).map_err(|error| error.to_string())
         }
-        Some((version, _)) => Err(format!("a row has format {version}, this narun reads {ROW_FORMAT}")),
+        Some((version, _)) => Err(format!("a row has format {version}, expected {ROW_FORMAT}")),
         None => Err("a row is empty".to_owned()),
     }
 }
 
-/// Writes in one transaction, and returns the number of commits once it is on the disk. Every claim waits for this. It
-/// takes one sync and not two, because redb's quick repair (`set_quick_repair`) is off: all pages have checksums, and
-/// opening the database checks all of them anyway.
+/// Writes in one transaction, and returns the commit count once it is on disk. Every claim waits for this. It takes one
+/// sync rather than two because redb's quick repair (`set_quick_repair`) is off: all pages have checksums, and opening
+/// the database verifies all of them anyway.
 pub(super) fn write<'a>(database: &Database, writes: impl Iterator<Item = &'a Write>) -> Result<u64, redb::Error> {
     let transaction = database.begin_write()?;
     let commits;
@@ -233,11 +232,11 @@ impl Rows {
         for (index, row) in &self.log {
             let entry: Entry = decode(row).map_err(|cause| format!("entry {index}: {cause}"))?;
             if entry.log_id.index != *index {
-                return Err(format!("entry {index} says that it is {}", entry.log_id.index));
+                return Err(format!("entry {index} contains index {}", entry.log_id.index));
             }
             let before = log.entries.last_key_value().map(|(last, _)| *last).or(purged.map(|id| id.index));
             if before.is_some_and(|before| before + 1 != *index) {
-                return Err(format!("entry {index} stands alone: the one before is missing"));
+                return Err(format!("the entry before entry {index} is missing"));
             }
             log.entries.insert(*index, (entry, row.len()));
         }

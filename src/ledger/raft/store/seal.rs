@@ -1,21 +1,20 @@
-//! Keeps the number of commits of `ledger.redb` in a small file beside it. Shell.
+//! Keeps the commit count of `ledger.redb` in a small file next to it. Shell.
 //!
-//! redb writes each commit beside the one before. If the later one is damaged, it falls back to the earlier one. That
-//! is right after a power cut that has torn a write, because nobody was told of that commit. It is wrong for a commit
-//! that was synced: this node may have voted by it. The database alone cannot tell the two cases apart. So commits are
-//! counted, and the number is written here after each sync. If the database then opens with a lower number, it is
-//! damaged.
+//! redb keeps the previous commit when it writes a new one, and falls back to it if the new one is damaged. That is
+//! correct after a power failure has torn a write, because that commit was never acknowledged. It is wrong for a synced
+//! commit, which may hold this node's vote. The database alone cannot distinguish the two cases, so commits are counted
+//! and the count is written here after each sync. A database that opens with a lower count is damaged.
 //!
-//! This file is not synced, since that would double the cost of a claim. A crash of the process loses nothing. After a
-//! power cut the number may be some 30 s old, because the kernel had not written it yet, and damage to the commits of
-//! that time is not noticed.
+//! This file is not synced, because that would double the cost of a claim. A process crash loses nothing. After a power
+//! failure the count may be about 30 s old, because the kernel had not written it yet, and damage to the commits of
+//! that period goes undetected.
 
 use std::fs::{File, OpenOptions};
 use std::io;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
-/// The number and the beginning of its hash, because a power cut may leave anything.
+/// The count and a prefix of its hash, because a power failure may leave arbitrary bytes.
 const LEN: usize = 8 + CHECK_LEN;
 const CHECK_LEN: usize = 8;
 
@@ -30,7 +29,7 @@ pub(super) fn path_beside(database: &Path) -> PathBuf {
 }
 
 impl Seal {
-    /// Opens the file for the database at `database`, and returns the number if there is a valid one.
+    /// Opens the seal of the database at `database`, and returns the count if it is valid.
     pub(super) fn open(database: &Path) -> io::Result<(Self, Option<u64>)> {
         let path = path_beside(database);
         let mut options = OpenOptions::new();
@@ -44,13 +43,13 @@ impl Seal {
         Ok((Self { file, path, has_failed: false }, commits))
     }
 
-    /// Notes that so many commits are synced.
+    /// Records the number of synced commits.
     pub(super) fn note(&mut self, commits: u64) {
-        // The database itself is fine, and without this number as safe as any other. One warning is enough.
+        // The database itself is intact, and without the count it is as safe as any other database. Warn only once.
         if let Err(error) = self.file.write_all_at(&form(commits), 0)
             && !std::mem::replace(&mut self.has_failed, true)
         {
-            tracing::warn!(%error, "cannot write {}: damage to the ledger's last commit may not be noticed", self.path.display());
+            tracing::warn!(%error, "cannot write {}: damage to the ledger's last commit may go undetected", self.path.display());
         }
     }
 }

@@ -29,7 +29,7 @@ pub struct Applied {
     pub membership: StoredMembership,
 }
 
-/// The machine of this node, with its snapshots.
+/// This node's state machine and its snapshots.
 #[derive(Clone)]
 pub struct MachineStore {
     applied: Arc<Mutex<Applied>>,
@@ -108,7 +108,7 @@ impl RaftStateMachine<TypeConfig> for MachineStore {
     }
 
     async fn install_snapshot(&mut self, meta: &SnapshotMetaOf<TypeConfig>, snapshot: Bytes) -> Result<(), io::Error> {
-        // A leader's snapshot was checked when it arrived (`raft::serve`), so this does not fail because of a peer.
+        // A leader's snapshot was validated on arrival (`raft::serve`), so a peer cannot make this fail.
         let machine = Machine::decode(&snapshot).map_err(|error| io::Error::other(error.to_string()))?;
         self.queue.write_through(vec![Write::Snapshot(meta.clone(), snapshot)]).await?;
         let applied = machine.applied();
@@ -124,7 +124,7 @@ impl RaftStateMachine<TypeConfig> for MachineStore {
     }
 }
 
-/// Makes a snapshot while the machine goes on.
+/// Builds a snapshot while the state machine continues.
 pub struct Builder {
     meta: SnapshotMeta,
     machine: Frozen,
@@ -134,7 +134,7 @@ pub struct Builder {
 impl RaftSnapshotBuilder<TypeConfig> for Builder {
     type SnapshotData = Bytes;
 
-    /// The snapshot is on the disk when this returns, because openraft purges the log next.
+    /// The snapshot is on disk when this returns, because openraft purges the log next.
     async fn build_snapshot(&mut self) -> Result<Snapshot, io::Error> {
         let meta = self.meta.clone();
         let snapshot = Bytes::from(self.machine.encode());

@@ -1,6 +1,6 @@
-//! Cuts the power at any operation of the disk. What was confirmed is there afterwards, and nothing is half there.
+//! Cuts the power at every disk operation, and checks that acknowledged writes survive and no write is partial.
 
-// The numbers are for people who run the tests with `--nocapture`.
+// The numbers are shown when the tests run with `--nocapture`.
 #![allow(clippy::print_stdout)]
 
 use std::collections::BTreeMap;
@@ -37,13 +37,13 @@ struct Expected {
     snapshot: Option<(SnapshotMeta, Machine)>,
 }
 
-/// One step of a script. It has its own form, so that what is written is not compared with itself.
+/// One step of a script. It is a separate type, so that the written data is not compared with itself.
 #[derive(Clone, Debug)]
 enum Step {
     Append(Vec<Entry>, Option<LogId>),
     Vote(Vote),
     Truncate(u64),
-    /// A snapshot up to there. The log before it is purged.
+    /// Takes a snapshot and purges the log that it covers.
     Snapshot(SnapshotMeta, Box<Machine>),
 }
 
@@ -152,7 +152,7 @@ fn prepared() -> Disk {
     disk
 }
 
-/// Writes until the power is cut. Returns how many steps were confirmed, and whether another one was under way.
+/// Writes until the power is cut. Returns how many steps were acknowledged, and whether another was in progress.
 fn write_until_dark(disk: &Disk, steps: &[Vec<Write>]) -> (usize, bool) {
     let Ok(store) = Store::open_on(disk.clone(), Path::new("ledger.redb")) else { return (0, false) };
     for (number, writes) in steps.iter().enumerate() {
@@ -206,7 +206,7 @@ fn a_cut_at_any_operation_loses_nothing_that_was_confirmed() {
     assert!(cuts > 2_000 && kept > 0 && lost > 0, "{cuts} cuts, {kept} kept, {lost} lost");
 }
 
-/// The same with the queue and the writer: all that Raft was told of has to be there.
+/// Cuts the power under the queue and the writer: every write acknowledged to Raft must survive.
 #[tokio::test(start_paused = true)]
 async fn what_raft_was_told_of_is_there_after_a_cut() {
     let mut told_in_all = 0;

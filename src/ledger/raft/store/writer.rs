@@ -1,7 +1,7 @@
 //! The only writer of `ledger.redb`. Shell.
 //!
-//! Batches are written in the order in which they were handed over. All that wait share one commit, and each is told of
-//! it afterwards. After a failure nothing more is written: later entries would follow on a gap.
+//! Batches are written in submission order. All queued batches share one commit and are notified after it. After a
+//! failure nothing more is written, because later entries would leave a gap.
 
 use std::io;
 use std::sync::Arc;
@@ -17,22 +17,22 @@ use crate::ledger::raft::types::TypeConfig;
 use super::rows::{self, Write};
 use super::seal::Seal;
 
-/// Most waiting batches. They all go into one commit, so this is reached only if one sync takes longer than a thousand
-/// appends. Raft waits then.
+/// Maximum queued batches. They all go into one commit, so this is reached only if one sync takes longer than a
+/// thousand appends. Raft then waits.
 const BATCHES_MAX: usize = 1_024;
 
 /// How long a simulated disk takes. Called once before each commit and once after it.
 pub type Pace = Box<dyn FnMut() -> Duration + Send>;
 
-/// Writes, with the one to tell when they are on the disk.
+/// Writes, and the party to notify once they are on disk.
 pub(super) struct Batch {
     writes: Vec<Write>,
     done: Done,
 }
 
-/// Who is told of the commit.
+/// Who is notified of the commit.
 enum Done {
-    /// Nobody: whoever waits for a later batch learns that this one is written, too.
+    /// No notification. The completion of a later batch implies that this one is written.
     Nobody,
     /// openraft, for entries.
     Flushed(IOFlushed<TypeConfig>),
@@ -46,7 +46,7 @@ impl Done {
         match self {
             Self::Nobody => {}
             Self::Flushed(flushed) => flushed.io_completed(result),
-            // This fails if Raft is stopping and nobody waits any more.
+            // Fails if Raft is stopping and the caller has stopped waiting.
             Self::Waiting(waiting) => drop(waiting.send(result)),
         }
     }
@@ -64,12 +64,12 @@ pub(super) fn queue() -> (WriteQueue, mpsc::Receiver<Batch>) {
 }
 
 impl WriteQueue {
-    /// Returns before the writes are on the disk. They come before all later ones.
+    /// Returns before the writes are on disk. They are ordered before all later writes.
     pub(super) async fn write(&self, writes: Vec<Write>) -> Result<(), io::Error> {
         self.hand_over(writes, Done::Nobody).await
     }
 
-    /// Tells openraft when the entries are on the disk.
+    /// Notifies openraft once the entries are on disk.
     pub(super) async fn append(&self, writes: Vec<Write>, flushed: IOFlushed<TypeConfig>) -> Result<(), io::Error> {
         if bug!(SyncForgotten) {
             flushed.io_completed(Ok(()));
@@ -78,7 +78,7 @@ impl WriteQueue {
         self.hand_over(writes, Done::Flushed(flushed)).await
     }
 
-    /// Returns when the writes are on the disk.
+    /// Returns once the writes are on disk.
     pub(super) async fn write_through(&self, writes: Vec<Write>) -> Result<(), io::Error> {
         let (done, written) = oneshot::channel();
         self.hand_over(writes, Done::Waiting(done)).await?;
@@ -91,22 +91,22 @@ impl WriteQueue {
 }
 
 fn ended() -> io::Error {
-    io::Error::other("what writes the ledger's database has ended")
+    io::Error::other("the ledger's database writer has stopped")
 }
 
-/// Writes until all senders are gone. Runs in a thread of its own.
+/// Writes until all senders are dropped. Runs in a dedicated thread.
 pub(super) fn serve(database: &Database, mut seal: Option<Seal>, mut waiting: mpsc::Receiver<Batch>) {
     let mut state = Ok(());
     while let Some(first) = waiting.blocking_recv() {
         let batches = group(first, &mut waiting);
         let committed = state.and_then(|()| commit(database, &batches));
-        // The number has to be noted before anybody relies on the commit.
+        // The count must be recorded before anything relies on the commit.
         state = committed.map(|commits| seal.iter_mut().for_each(|seal| seal.note(commits)));
         batches.into_iter().for_each(|batch| batch.done.tell(&state));
     }
 }
 
-/// Does the same in a task, on a disk that takes as long as `pace` says.
+/// Like `serve`, but in a task and with the disk latency given by `pace`.
 pub(super) async fn serve_paced(database: Arc<Database>, mut waiting: mpsc::Receiver<Batch>, mut pace: Pace) {
     let mut state = Ok(());
     while let Some(first) = waiting.recv().await {
@@ -118,7 +118,7 @@ pub(super) async fn serve_paced(database: Arc<Database>, mut waiting: mpsc::Rece
     }
 }
 
-/// The first batch and all that wait behind it.
+/// The first batch and all batches queued behind it.
 fn group(first: Batch, waiting: &mut mpsc::Receiver<Batch>) -> Vec<Batch> {
     let mut batches = vec![first];
     while let Ok(batch) = waiting.try_recv() {
@@ -144,7 +144,7 @@ impl WriterTask {
 
     /// Waits until everything is written and all senders are gone.
     pub async fn ended(mut self) {
-        // This fails only after a panic, which was reported then.
+        // Fails only after a panic, which has already been reported.
         let _ = (&mut self.task).await;
     }
 }

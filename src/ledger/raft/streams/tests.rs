@@ -1,6 +1,6 @@
 //! The ledger with real transports on the loopback interface, real files and real time.
 
-// The numbers are for people who run the tests with `--nocapture`.
+// The numbers are shown when the tests run with `--nocapture`.
 #![allow(clippy::print_stdout)]
 
 use std::sync::Arc;
@@ -79,7 +79,7 @@ async fn three_nodes_agree_over_real_connections_and_files() {
     nodes[0].ledger.found().await.unwrap();
     until("three vote", || nodes[0].ledger.status().borrow().voters.len() == 3).await;
 
-    // From a node that does not vote, through one that does.
+    // Send from a non-voter, through a voter.
     let voters = nodes[0].ledger.status().borrow().voters.clone();
     let outside = nodes.iter().find(|node| !voters.contains(&node.key)).unwrap();
     let mut took = Vec::new();
@@ -92,7 +92,7 @@ async fn three_nodes_agree_over_real_connections_and_files() {
     took.sort();
     println!("a command through three real nodes, from a fourth: p50 {:?}, p99 {:?}", took[50], took[99]);
 
-    // The leader stops, and the next one answers.
+    // The leader stops, and the next leader responds.
     let leader = nodes[0].ledger.status().borrow().leader.unwrap();
     let at = nodes.iter().position(|node| node.key == leader).unwrap();
     let gone = nodes.remove(at);
@@ -103,7 +103,7 @@ async fn three_nodes_agree_over_real_connections_and_files() {
     let answer = loop {
         let open = Command::Open { node: asker.key, life: 500 };
         match asker.ledger.ask(Question::Propose(open)).await {
-            // The leader was asked just when it stopped.
+            // The request reached the leader just as it stopped.
             Answer::Unknown | Answer::NotLeader { .. } if began.elapsed() < PATIENCE => {}
             answer => break answer,
         }
@@ -120,7 +120,7 @@ async fn three_nodes_agree_over_real_connections_and_files() {
 async fn a_message_beyond_the_limit_is_refused_before_it_is_read() {
     let (mut near, mut far) = tokio::io::duplex(64);
     near.write_all(b"GET / HTTP").await.unwrap();
-    assert!(read_frame(&mut far).await.unwrap_err().to_string().contains("is the most"));
+    assert!(read_frame(&mut far).await.unwrap_err().to_string().contains("the limit is"));
     let (mut near, mut far) = tokio::io::duplex(64);
     near.write_all(&[0, 0, 0, 9, 1, 2]).await.unwrap();
     drop(near);

@@ -29,10 +29,10 @@ use crate::ledger::trial::fabric::Fabric;
 use crate::ledger::voters::Candidate;
 use crate::time::{Mono, Now, Wall};
 
-/// The wall clocks' time at the beginning of every test.
+/// The wall clock time at the start of every test.
 const EPOCH: Wall = Wall(1_700_000_000_000);
 
-/// How often the members' health is told to all.
+/// How often the members' health is distributed to all nodes.
 const NEWS_EVERY: Duration = Duration::from_millis(500);
 
 pub(super) fn node(number: usize) -> NodeKey {
@@ -49,7 +49,7 @@ struct Host {
     process: Option<Process>,
     down_since: Option<Instant>,
     is_removed: bool,
-    /// How far its clock is ahead.
+    /// How far the host's clock is ahead.
     ahead: Duration,
     starts: u64,
 }
@@ -60,7 +60,7 @@ struct Process {
     writer: WriterTask,
 }
 
-/// Whether a node notices by itself that its disk was rolled back, for example by its directory.
+/// Whether a node detects by itself that its disk was rolled back, for example from its data directory.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Noticed {
     Yes,
@@ -136,7 +136,7 @@ impl TestCluster {
         self.spread_news();
     }
 
-    /// Makes a new group from a stopped host's disk.
+    /// Recovers a new group from a stopped host's disk.
     pub(super) fn recover(&mut self, number: usize) {
         let now = EPOCH.plus(self.fabric.began.elapsed());
         let disk = &self.hosts[number].disk;
@@ -146,7 +146,7 @@ impl TestCluster {
         recover_in(&database, name, node(number), now).unwrap();
     }
 
-    /// A copy of what is safe on a host's disk now.
+    /// Copies the durable content of a host's disk.
     pub(super) fn copy_of(&mut self, number: usize) -> Disk {
         self.hosts[number].disk.copy(self.seed + 1_000 + number as u64)
     }
@@ -176,7 +176,7 @@ impl TestCluster {
         self.spread_news();
     }
 
-    /// Stops a host's process properly.
+    /// Stops a host's process cleanly.
     pub(super) async fn stop(&mut self, number: usize) {
         self.fabric.close(node(number));
         self.stop_renewing(number);
@@ -194,7 +194,7 @@ impl TestCluster {
         self.spread_news();
     }
 
-    /// Lets a host's disk fail while its process runs, and returns how the ledger ended.
+    /// Fails a host's disk while its process runs, and returns how the ledger stopped.
     pub(super) async fn fail_disk(&mut self, number: usize) -> Result<(), Stopped> {
         let host = &mut self.hosts[number];
         host.disk.cut();
@@ -221,7 +221,7 @@ impl TestCluster {
         self.fabric.lock().cut.clear();
     }
 
-    /// Tells every node the members and their health.
+    /// Sends the members and their health to every node.
     pub(super) fn spread_news(&mut self) {
         self.news = Instant::now();
         let candidate = |(number, host): (usize, &Host)| Candidate {
@@ -251,7 +251,7 @@ impl TestCluster {
         sleep(Duration::from_millis(10)).await;
     }
 
-    /// Waits until something holds, and returns how long that took.
+    /// Waits until a condition holds, and returns the time taken.
     pub(super) async fn until(&mut self, what: &str, within: Duration, holds: impl Fn(&Self) -> bool) -> Duration {
         let began = Instant::now();
         while !holds(self) {
@@ -270,14 +270,14 @@ impl TestCluster {
         self.ledger(number).status().borrow().clone()
     }
 
-    /// The node that says that it leads, if all of `among` agree.
+    /// The leader, if it is in `among` and all of `among` agree on it.
     pub(super) fn leader_of(&self, among: &[usize]) -> Option<usize> {
         let leader = self.status(among[0]).leader?;
         let all_agree = among.iter().all(|number| self.status(*number).leader == Some(leader));
         among.iter().copied().find(|number| all_agree && node(*number) == leader)
     }
 
-    /// Waits until there are so many voters, all know them and one leads.
+    /// Waits until there are `voters` voters, all of them know it, and one leads.
     pub(super) async fn until_voters(&mut self, voters: usize) -> usize {
         let agreed = |cluster: &Self| {
             let running: Vec<usize> = cluster.running().collect();
@@ -304,8 +304,8 @@ impl TestCluster {
         session
     }
 
-    /// Opens a session for every node. No clock is trusted and no lease is given before a majority of the voters has
-    /// renewed one.
+    /// Opens a session for every node. No clock is trusted and no lease is granted until a majority of the voters has
+    /// renewed a session.
     pub(super) async fn open_all(&mut self) -> Vec<SessionId> {
         let mut sessions = Vec::new();
         for number in 0..self.hosts.len() {
@@ -337,7 +337,7 @@ impl TestCluster {
         }
     }
 
-    /// These nodes should hold the jobs' leases, in the order that the function returns.
+    /// Sets the candidates for the cron jobs' leases, in the order that `order` returns.
     pub(super) fn want(&self, version: u64, jobs: std::ops::Range<usize>, order: impl Fn(usize) -> Vec<usize>) {
         let lease = |number: usize| {
             let nodes = order(number).into_iter().map(node).collect();
@@ -349,12 +349,12 @@ impl TestCluster {
         }
     }
 
-    /// The holder of a job's lease, as a node knows it.
+    /// The holder of a cron job's lease, as a node knows it.
     pub(super) fn holder(&self, number: usize, of: usize) -> Option<NodeKey> {
         self.ledger(number).shared.machines.applied().machine.account(&job(of))?.holder
     }
 
-    /// Whether two nodes' machines are equal.
+    /// Whether two nodes' state machines are equal.
     pub(super) fn is_same(&self, one: usize, other: usize) -> bool {
         let mine = self.ledger(one).shared.machines.applied().machine.clone();
         mine == self.ledger(other).shared.machines.applied().machine
@@ -381,7 +381,7 @@ impl TestCluster {
         self.ledger(number).shared.machines.applied().machine.session(session)
     }
 
-    /// The last entry that a node has applied, also while it is starting.
+    /// The last entry that a node has applied, even while it is starting.
     pub(super) fn applied(&self, number: usize) -> u64 {
         self.ledger(number).shared.machines.applied().last.map_or(0, |last| last.index)
     }
@@ -396,12 +396,12 @@ impl Drop for TestCluster {
     }
 }
 
-/// The slot so many seconds after a job's first one.
+/// The slot `number` seconds after a cron job's first slot.
 pub(super) fn slot(number: u64) -> Slot {
     Slot(EPOCH.0 / 1_000 + number)
 }
 
-/// A claim of a slot by a holder that knows the one before.
+/// A claim for a slot by a holder that knows the previous slot.
 pub(super) fn claim(of: usize, session: SessionId, number: u64, by: u8) -> Question {
     let mut run = [by; 16];
     run[..8].copy_from_slice(&number.to_be_bytes());

@@ -1,6 +1,6 @@
 //! The whole ledger on several nodes in simulated time.
 
-// The numbers are for people who run the tests with `--nocapture`.
+// The numbers are shown when the tests run with `--nocapture`.
 #![allow(clippy::print_stdout)]
 
 mod cluster;
@@ -20,8 +20,8 @@ use cluster::{TestCluster, claim, job, node, seeded};
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// The longest time from the loss of a leader to the next one's first answer. Nobody notices the loss for the election
-/// timeout, two voters may have drawn the same timeout, and a leader begins its work with a tick.
+/// Maximum time from the loss of a leader to the next leader's first response. The loss goes unnoticed for the election
+/// timeout, two voters may draw the same timeout, and a leader starts its work on a tick.
 const ELECTED_WITHIN: Duration = Duration::from_secs(3);
 
 fn is_granted(answer: &Answer) -> bool {
@@ -70,7 +70,7 @@ async fn five_members_claim_from_everywhere_each_slot_once() {
             .await;
         let mut fences = BTreeSet::new();
         for second in 1..=5 {
-            // All holders at once, and beside each of them a node that does not hold the lease.
+            // All holders claim at once, each alongside a node that does not hold the lease.
             let asked = (0..20).flat_map(|job| {
                 let (holder, other) = (job % 5, (job + 1) % 5);
                 [(holder, true), (other, false)].map(|(number, is_holder)| (job, number, is_holder))
@@ -117,7 +117,7 @@ async fn a_leader_that_is_cut_off_is_followed_by_another_and_grants_nothing() {
             .await;
 
         cluster.cut_off(&[old]);
-        // The old leader cannot commit what it accepts now. A little later it accepts nothing.
+        // The old leader cannot commit what it accepts. A little later it accepts nothing.
         let (doubtful, refused) = (cluster.ledger(old).ask(claim(0, mine, 1, 1)), async {
             tokio::time::sleep(ELECTION_MAX + 2 * ELECTION_MIN).await;
             cluster.ledger(old).ask_within(claim(0, mine, 1, 2), SECOND).await
@@ -268,7 +268,7 @@ async fn a_voter_that_was_replaced_while_it_was_away_tells_nothing_old() {
         assert_eq!((account.as_of, account.runs.len()), (None, 1), "{account:?}");
         let Answer::Status(status) = back.ask(Question::Status).await else { panic!("no standing") };
         assert!(status.leader.is_some() && !status.voters.contains(&node(replaced)), "{status:?}");
-        // It does not stand in the way of a node that asks it first.
+        // The replaced voter does not obstruct a request that goes to it first.
         let session = cluster.open(replaced).await;
         cluster.want(2, 0..1, |_| vec![replaced]);
         cluster
@@ -319,7 +319,7 @@ async fn all_hosts_lose_their_power_and_nothing_that_was_granted() {
         for round in 0..4 {
             cluster.want(1, 0..4, |_| vec![1]);
             cluster.until("the lease is held", 4 * SECOND, |cluster| cluster.holder(1, round) == Some(node(1))).await;
-            // The new leader has heard the voters' clocks.
+            // Let the new leader learn the voters' clocks.
             cluster.pass(SECOND).await;
             for number in 1..=25 {
                 let answer = cluster.ledger(1).ask(claim(round, sessions[1], number, 1)).await;
@@ -338,7 +338,7 @@ async fn all_hosts_lose_their_power_and_nothing_that_was_granted() {
                 let Answer::History(Some(account)) = asked else { panic!("no history: {asked:?}") };
                 assert_eq!((account.cursor, account.runs.len()), (cluster::slot(25), 25), "round {round}");
             }
-            // The sessions go on: every leader gives them their full lifetime.
+            // The sessions survive: every new leader gives them a full TTL.
             for (number, session) in (0..).zip(&sessions) {
                 cluster.renew_from_now(number, *session);
             }
@@ -359,7 +359,7 @@ async fn a_leader_that_lost_what_it_had_sent_gives_its_name_to_nothing_else() {
             let open = move |life| Question::Propose(Command::Open { node: node(leader), life });
             let ledger = cluster.ledger(leader).clone();
             let asked = tokio::spawn(seeded(seed, async move { ledger.ask(open(1)).await }));
-            // At some moment between the sending, the follower's disk and its own.
+            // Crash somewhere between the send, the follower's write and the leader's own write.
             tokio::time::sleep(Duration::from_micros(500 * (seed + 1))).await;
             asked.abort();
             cluster.crash(leader).await;
@@ -410,7 +410,7 @@ async fn a_session_has_its_full_time_under_a_new_leader() {
         let session = cluster.open_all().await[one];
         cluster.want(1, 0..1, |_| vec![one]);
         cluster.until("the lease is held", 2 * SECOND, |cluster| cluster.holder(two, 0) == Some(node(one))).await;
-        // Its last renewal is almost a lifetime old when the leader fails.
+        // The session is close to expiry when the leader fails.
         cluster.stop_renewing(one);
         cluster.pass(SESSION_TTL - SECOND / 2).await;
         cluster.crash(old).await;
@@ -425,7 +425,7 @@ async fn a_session_has_its_full_time_under_a_new_leader() {
     .await;
 }
 
-/// A hash of everything that a test of a few seconds does.
+/// A hash of everything that happens in a simulation of a few seconds.
 async fn lived(seed: u64) -> (String, u64) {
     seeded(seed, async {
         let mut cluster = TestCluster::with_snapshots(5, seed, 64).await;

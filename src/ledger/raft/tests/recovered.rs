@@ -1,4 +1,4 @@
-//! The majority is lost for good, and a remaining voter continues.
+//! The majority is permanently lost, and a remaining voter continues.
 
 use super::cluster::{TestCluster, claim, node, seeded};
 use super::{ELECTED_WITHIN, SECOND, is_granted};
@@ -12,7 +12,7 @@ fn fence(answer: &Answer) -> u64 {
     }
 }
 
-/// Three voters, a job whose lease the first node holds, and a claim.
+/// Three voters, a cron job whose lease the first node holds, and a claim.
 async fn three(seed: u64) -> (TestCluster, u64) {
     let mut cluster = TestCluster::new(3, seed).await;
     cluster.until_voters(3).await;
@@ -56,7 +56,7 @@ async fn the_only_voter_of_two_that_comes_back_follows_the_ledger_that_was_begun
         cluster.until_voters(1).await;
         cluster.open(0).await;
         cluster.crash(0).await;
-        // It never voted and has nothing of the ledger.
+        // This node never voted and has no ledger data.
         cluster.stop(1).await;
         cluster.recover(1);
         cluster.start(1).await;
@@ -78,7 +78,7 @@ async fn the_only_voter_of_two_that_comes_back_follows_the_ledger_that_was_begun
 async fn lost_voters_that_come_back_follow_whatever_they_did_meanwhile() {
     seeded(12, async {
         let (mut cluster, _) = three(12).await;
-        // The other nodes were only out of reach, and continue without this one.
+        // The other nodes were only unreachable, and continue without this one.
         cluster.cut_off(&[0]);
         cluster.until("the others have a leader", ELECTED_WITHIN, |cluster| cluster.leader_of(&[1, 2]).is_some()).await;
         recovered(&mut cluster).await;

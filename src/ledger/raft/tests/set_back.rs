@@ -6,11 +6,11 @@ use crate::ledger::command::{CommandError, Reply, SessionId};
 use crate::ledger::question::Answer;
 use crate::ledger::raft::rollback::DiskState;
 
-/// How long a node may take to vote again after its disk was rolled back. It asks, is removed from the voters, catches
-/// up and is added again.
+/// How long a node may take to vote again after its disk was rolled back. It requests readmission, is removed from the
+/// voters, catches up and is added back.
 const BACK_WITHIN: std::time::Duration = std::time::Duration::from_secs(15);
 
-/// The first node holds the lease of a job and has claimed its first slot.
+/// The first node holds the lease of a cron job and has claimed its first slot.
 async fn claiming(nodes: usize, seed: u64) -> (TestCluster, SessionId) {
     let mut cluster = TestCluster::new(nodes, seed).await;
     cluster.until_voters(if nodes < 3 { 1 } else { nodes }).await;
@@ -23,7 +23,7 @@ async fn claiming(nodes: usize, seed: u64) -> (TestCluster, SessionId) {
     (cluster, session)
 }
 
-/// Claims all slots up to that one.
+/// Claims all slots up to `last`.
 async fn claim_until(cluster: &TestCluster, session: SessionId, last: u64) -> u64 {
     let mut fence = 0;
     for slot in 2..=last {
@@ -75,7 +75,7 @@ async fn the_others_know_more_than_a_disk_that_went_back_as_a_whole() {
             let (mut cluster, session) = claiming(3, seed).await;
             let snapshot = cluster.copy_of(number);
             claim_until(&cluster, session, 20).await;
-            // After a while, what a leader has called committed must be on its disk.
+            // After a while, what a leader has reported as committed must be on its disk.
             cluster.pass(12 * SECOND).await;
             cluster.set_back(number, snapshot, Noticed::No).await;
             cluster
@@ -115,7 +115,7 @@ async fn a_restored_voter_elects_nobody_who_missed_what_it_has_forgotten() {
     .await;
 }
 
-/// An old slot is decided already.
+/// Checks that an old slot is already decided.
 async fn claims_in_vain(cluster: &mut TestCluster, session: SessionId) {
     let mut answer = cluster.ledger(0).ask(claim(0, session, 2, 9)).await;
     for _ in 0..10 {

@@ -5,15 +5,15 @@ use std::collections::BTreeSet;
 use super::Evidence;
 use crate::ledger::trial::history::{Affected, Moment};
 
-/// The largest set of hosts that were up all the time between two moments, could reach each other, and had a majority
-/// of the voters. Every other host was cut off from all of them or from none.
+/// The largest set of hosts that were up throughout the interval, could reach each other, and included a majority of
+/// the voters. Every other host was cut off from all of them or from none.
 pub(super) fn sound_majority(evidence: &Evidence<'_>, from: Moment, until: Moment) -> Option<BTreeSet<usize>> {
     let history = evidence.history;
     let troubles: Vec<_> = history.troubles.iter().filter(|trouble| trouble.is_in(from, until)).collect();
     if troubles.iter().any(|trouble| matches!(trouble.of, Affected::MessageFaults)) {
         return None;
     }
-    // The voters have to be known and must not change.
+    // The voters must be known and must not change.
     let changes = history.voters.iter().any(|(at, _)| (from.saturating_sub(1_000)..=until).contains(at));
     let voters = history.voters.iter().rev().find(|(at, _)| *at <= from).map(|(_, voters)| voters)?;
     if changes {

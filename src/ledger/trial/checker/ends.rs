@@ -5,8 +5,8 @@ use super::{Case, due};
 use crate::ledger::run::{Run, RunEnd, RunStatus, Trigger};
 use crate::ledger::trial::history::{Affected, End, Moment, Start};
 
-/// How long a run may stay open after its last program has ended. That includes pauses before retries and the wait for
-/// a node that is away.
+/// How long a run may stay open after its last program has exited. This includes retry delays and the wait for an
+/// unreachable node.
 const OPEN_FOR: Moment = 35_000;
 
 pub(super) fn check(case: &Case<'_>, violations: &mut Vec<String>) {
@@ -26,7 +26,7 @@ pub(super) fn check(case: &Case<'_>, violations: &mut Vec<String>) {
     }
 }
 
-/// The recorded end is that of the current attempt's program.
+/// Checks that the recorded end is that of the current attempt's program.
 fn check_end(case: &Case<'_>, run: &Run, end: &RunEnd, current: Option<&Start>, violations: &mut Vec<String>) {
     let really = current.and_then(|start| start.end);
     let is_it = |really: End| really.wall == end.at && really.code == end.code;
@@ -34,8 +34,8 @@ fn check_end(case: &Case<'_>, run: &Run, end: &RunEnd, current: Option<&Start>, 
         RunStatus::Success => really.is_some_and(|really| is_it(really) && really.code == Some(0)),
         RunStatus::Failure => really.is_some_and(|really| is_it(really) && really.code != Some(0)),
         RunStatus::Timeout => really.is_some_and(is_it),
-        // The ledger itself ended the run while it waited for its next attempt. If it waited because its node was away,
-        // that node's report came too late.
+        // The ledger itself ended the run while it waited for its next attempt. If it waited because its node was
+        // unreachable, that node's report came too late.
         RunStatus::Replaced if end.code.is_none() && end.signal.is_none() => {
             run.node.is_none() || really.is_none_or(|really| really.code != Some(0))
         }
@@ -56,7 +56,7 @@ fn check_end(case: &Case<'_>, run: &Run, end: &RunEnd, current: Option<&Start>, 
     }
 }
 
-/// Whether a host lost its power after a start. Its keeper then forgot the program or its end.
+/// Whether a host lost power after a start. Its keeper then forgot the program or its end.
 fn lost_power(case: &Case<'_>, start: &Start) -> bool {
     case.evidence.history.power_cuts.iter().any(|(host, at)| *host == start.host && *at >= start.at)
 }
@@ -81,7 +81,7 @@ fn check_loss(case: &Case<'_>, run: &Run, end: &RunEnd, starts: &[&Start], viola
     }
 }
 
-/// Every end is recorded once all faults are over.
+/// Checks that every end is recorded once all faults are over.
 fn check_open(case: &Case<'_>, run: &Run, starts: &[&Start], violations: &mut Vec<String>) {
     let last = starts.iter().map(|start| start.end.map_or(case.evidence.end, |end| end.at)).max();
     let since = last.unwrap_or_else(|| due(crate::ledger::time::Slot::at(run.scheduled)));

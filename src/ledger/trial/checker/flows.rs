@@ -1,4 +1,4 @@
-//! Checks the flows: each ends, its steps run in order, and what is recorded of them is what became of their tasks.
+//! Checks the workflow runs: each finishes, its steps run in order, and their records match the outcomes of their jobs.
 
 use std::collections::BTreeMap;
 
@@ -12,8 +12,8 @@ use crate::ledger::trial::flows::Begun;
 use crate::ledger::trial::history::{Cause, Moment, Start};
 use crate::spec::workflow::graph::Outcome;
 
-/// How long after a cancellation a node may still start what it was given before. One that was paused or cut off may
-/// do so later.
+/// How long after a cancellation a node may still start a job that it was assigned earlier. A node that was paused or
+/// cut off may do so later.
 const STOPS_WITHIN: Moment = 4_000;
 
 pub(super) fn check(evidence: &Evidence<'_>, machine: &Machine, violations: &mut Vec<String>) {
@@ -30,12 +30,12 @@ pub(super) fn check(evidence: &Evidence<'_>, machine: &Machine, violations: &mut
     }
 }
 
-/// Steps that share a workspace run one after another, on the node where it is.
+/// Steps that share a workspace run one after another, on the workspace's node.
 fn check_workspaces(flow: &Flow, begun: &Begun, starts: &BTreeMap<RunId, Vec<&Start>>, violations: &mut Vec<String>) {
     let shares = |number: &usize| !flow.steps[*number].link.workspace.is_empty();
     let outcome = |number: usize| flow.steps[number].end.as_ref().map(|end| end.outcome);
     let sharing: Vec<usize> = (0..flow.steps.len()).filter(shares).collect();
-    // What is lost may run on where nobody sees it, and those that clean up begin elsewhere then.
+    // A lost step may keep running unobserved, and cleanup steps then start elsewhere.
     if sharing.iter().any(|number| outcome(*number) == Some(Outcome::Lost)) {
         return;
     }
@@ -91,7 +91,7 @@ fn check_flow(
         if (end.outcome == Outcome::Skipped) != step.run.is_none() || (step.run.is_none() && !of_step.is_empty()) {
             violations.push(format!("flow {id}: step {number} is {:?}, and was started {of_step:?}", end.outcome));
         }
-        // Tasks that ended long ago may be forgotten.
+        // Jobs that finished long ago may have been removed.
         let query = TaskQuery { id: step.run.map(|run| run.to_string()), limit: 1, ..TaskQuery::default() };
         let task = machine.tasks(&query).tasks.into_iter().next().filter(|_| step.run.is_some());
         let is_same = |state: TaskState| match end.outcome {
@@ -109,7 +109,7 @@ fn check_flow(
             let needed = begun.steps[*need as usize].task.as_ref().expect("every step is a task").id;
             let before = starts.get(&needed).and_then(|starts| starts.last());
             let is_over = |before: &Start| before.end.is_some_and(|end| of_step.iter().all(|one| one.at >= end.at));
-            // What is lost may run on where nobody sees it.
+            // A lost step may keep running unobserved.
             let was_seen = flow.steps[*need as usize].end.as_ref().is_some_and(|end| end.outcome != Outcome::Lost);
             let by_itself = before.is_some_and(|start| start.end.is_some_and(|end| end.cause == Cause::Itself));
             if was_seen && by_itself && !before.is_some_and(|before| is_over(before)) {

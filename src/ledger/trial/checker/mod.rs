@@ -1,7 +1,7 @@
-//! Compares what really happened with what is promised, and with what the ledger says at the end.
+//! Compares what really happened with the guarantees, and with the ledger's final state.
 //!
-//! What happened is the trial's own history of programs and faults. Of narun itself, only the machines at the end are
-//! examined, after all faults are over.
+//! What happened is the simulation's own history of programs and faults. Of narun itself, only the final state machines
+//! are examined, after all faults are over.
 
 mod calm;
 mod ends;
@@ -21,22 +21,22 @@ use crate::ledger::question::Account;
 use crate::ledger::run::Run;
 use crate::ledger::time::Slot;
 
-/// All that is known after a trial.
+/// Everything known after a simulation.
 pub(super) struct Evidence<'a> {
     pub(super) history: &'a History,
     pub(super) catalog: &'a Catalog,
-    /// The machines of all voters.
+    /// The state machines of all voters.
     pub(super) machines: &'a [(usize, Machine)],
     pub(super) hosts: usize,
     pub(super) end: Moment,
 }
 
-/// The result of a trial.
+/// The result of a simulation.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Verdict {
-    /// Broken promises.
+    /// Violated guarantees.
     pub(super) violations: Vec<String>,
-    /// Decided slots, those that had a run, and those for which a run in time was promised whatever happened elsewhere.
+    /// Decided slots, those that had a run, and those for which a timely run was guaranteed despite faults elsewhere.
     pub(super) slots: u64,
     pub(super) runs: u64,
     pub(super) promised: u64,
@@ -59,12 +59,12 @@ impl Verdict {
     }
 }
 
-/// One job with all that is known of it.
+/// One cron job and everything known about it.
 struct Case<'a> {
     evidence: &'a Evidence<'a>,
     job: &'a Job,
     account: &'a Account,
-    /// Its starts in the order in which they happened.
+    /// In chronological order.
     starts: Vec<&'a Start>,
     runs: BTreeMap<RunId, &'a Run>,
 }
@@ -101,7 +101,7 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Verdict {
     verdict
 }
 
-/// All machines are equal, and no failure has made the majority smaller.
+/// Checks that all state machines are equal, and that no failure has shrunk the majority.
 fn check_group(evidence: &Evidence<'_>, violations: &mut Vec<String>) {
     for ((one, first), (other, next)) in evidence.machines.iter().zip(evidence.machines.iter().skip(1)) {
         if first != next {
@@ -127,7 +127,7 @@ impl Case<'_> {
         (0..self.evidence.hosts).find(|host| super::node(*host) == node)
     }
 
-    /// Hosts that were eligible for the job all the time between two moments. Empty if the job was changed.
+    /// Hosts that were eligible for the cron job throughout the interval. Empty if the cron job was changed.
     fn wanted(&self, from: Moment, until: Moment) -> BTreeSet<usize> {
         let mut wanted: Option<BTreeSet<usize>> = None;
         for (number, period) in self.job.periods.iter().enumerate() {
@@ -140,7 +140,7 @@ impl Case<'_> {
         wanted.unwrap_or_default()
     }
 
-    /// Whether the job was changed between two moments.
+    /// Whether the cron job was changed in the interval.
     fn is_changed(&self, from: Moment, until: Moment) -> bool {
         self.job.periods.iter().any(|period| (from..=until).contains(&period.from))
     }

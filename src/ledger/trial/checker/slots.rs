@@ -1,4 +1,4 @@
-//! Checks the slots: each has one record, and a run in time if that was promised.
+//! Checks the slots: each has one record, and a timely run if that was guaranteed.
 
 use std::collections::BTreeMap;
 
@@ -15,10 +15,11 @@ use crate::spec::CatchUp;
 /// How far the ledger may be behind after the faults are over.
 const BEHIND: Moment = 42_000;
 
-/// How long before a slot all has to be well for its run to be promised. Earlier faults may still have effects.
+/// How long before a slot the cluster must be healthy for its run to be guaranteed. Earlier faults may still have
+/// effects.
 const BEFORE: Moment = 5_000;
 
-/// After a job has been deleted for so long, none of its slots may be run.
+/// After a cron job has been deleted for this long, none of its slots may run.
 const DELETED_FOR: Moment = VIEW_LAG + 15_000;
 
 /// The outcome of a slot.
@@ -79,7 +80,7 @@ fn check_chapters(
         if !is_same {
             reached = if number == 0 { period.from } else { period.from + VIEW_LAG + 5_000 };
         }
-        // After a deletion, the job begins again when the ledger hears of it.
+        // After a deletion, the cron job starts again when the ledger learns of the deploy.
         let from = reached.max(period.from);
         let slots = spec.schedule.slots_between(slot_of(from).wall(), slot_of(until).wall(), usize::MAX).map(Slot::at);
         for slot in slots {
@@ -99,7 +100,7 @@ fn check_chapters(
             let gap = gaps.iter().find(|gap| gap.first <= slot && slot <= gap.last);
             let record = records.get(&slot).copied().or(gap.map(|gap| Record::Gap(gap.reason)));
             match record {
-                // If a slot was not decided before the next schedule came, that one decides.
+                // A slot that was undecided when the next schedule arrived is decided by that schedule.
                 None if may_be_anothers(case, number, slot) => {}
                 None => violations.push(format!("{slot} has no record")),
                 Some(record) => check_record(case, slot, record, verdict, violations),
@@ -109,7 +110,7 @@ fn check_chapters(
     }
 }
 
-/// Whether a later schedule decides this slot: one came, and the slot did not have to be decided before.
+/// Whether a later schedule decides this slot: one was deployed, and the slot did not have to be decided before then.
 fn may_be_anothers(case: &Case<'_>, number: usize, slot: Slot) -> bool {
     let periods = &case.job.periods;
     let Some(spec) = &periods[number].spec else { return true };
@@ -147,7 +148,7 @@ fn check_counts(
     }
 }
 
-/// The promise for a slot is kept.
+/// Checks the guarantee for a slot.
 fn check_record(case: &Case<'_>, slot: Slot, record: Record, verdict: &mut Verdict, violations: &mut Vec<String>) {
     let is_missed = matches!(record, Record::Gap(GapReason::Missed | GapReason::CaughtUp(_)));
     // This search is expensive, so only every tenth slot counts in the numbers.
@@ -185,7 +186,7 @@ fn check_deletions(case: &Case<'_>, violations: &mut Vec<String>) {
         let until = back.map_or(case.evidence.end, |back| back.from);
         let from = slot_of(period.from + VIEW_LAG);
         let is_in = |start: &&&super::Start| matches!(start.run.trigger, Trigger::Slot(slot) if slot > from && slot < slot_of(until));
-        // Otherwise the ledger may not have heard of the deletion.
+        // Otherwise the ledger may not have learned of the deletion.
         let sound = sound_majority(case.evidence, period.from + VIEW_LAG, period.from + DELETED_FOR);
         if until > period.from + DELETED_FOR
             && sound.is_some()

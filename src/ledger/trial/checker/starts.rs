@@ -1,5 +1,5 @@
-//! Checks the starts of programs: each has a grant of its own, is in time, and waits for earlier ones if that was
-//! promised.
+//! Checks the starts of programs: each has its own grant, is on time, and waits for earlier runs if that was
+//! guaranteed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,21 +19,21 @@ const EARLY: Moment = 4_000;
 /// that may be off as well.
 const LATE: Moment = 6_000;
 
-/// How long after its timeout a run has ended for sure.
+/// How long after its timeout a run must have ended.
 const TIMEOUT_WITHIN: Moment = 4_000;
 
-/// How long after the ledger has given up a run its node may still start it, because it does not know yet that its
-/// session is over.
+/// How long after the ledger has marked a run as lost its node may still start it, not yet knowing that its session has
+/// ended.
 const GIVEN_UP_WITHIN: Moment = 8_000;
 
-/// How long a node may still start runs of a job after it has become ineligible: it has to hear of that, and the lease
-/// has to move.
+/// How long a node may still start runs of a cron job after it has become ineligible: the change must reach it, and the
+/// lease must move.
 const UNWANTED_FOR: Moment = VIEW_LAG + 15_000;
 
-/// Each fence belongs to one attempt, and is greater than those of all earlier slots of its job.
+/// Each fence belongs to one attempt, and is greater than the fences of all earlier slots of its cron job.
 pub(super) fn check_fences(history: &History, violations: &mut Vec<String>) {
     let mut attempts: BTreeMap<Fence, (RunId, u32)> = BTreeMap::new();
-    // Tasks that are given out together have one fence.
+    // Jobs that are assigned together share a fence.
     for start in history.starts.iter().filter(|start| !is_task(&start.job)) {
         let this = (start.run.id, start.run.attempt);
         if *attempts.entry(start.run.fence).or_insert(this) != this {
@@ -80,7 +80,7 @@ fn policy(case: &Case<'_>, start: &Start) -> CronPolicy {
     case.job.revision(start.run.revision).expect("it was deployed").policy
 }
 
-/// A run starts neither too early nor too late, nor long after the ledger has given it up.
+/// A run starts neither too early nor too late, nor long after the ledger has marked it as lost.
 fn check_time(case: &Case<'_>, start: &Start, violations: &mut Vec<String>) {
     let (run, policy) = (&start.run, policy(case, start));
     let Trigger::Slot(slot) = run.trigger else { return };
@@ -112,12 +112,12 @@ fn check_time(case: &Case<'_>, start: &Start, violations: &mut Vec<String>) {
     }
 }
 
-/// Whether a fault affected the leader around that moment, above all its clock.
+/// Whether a fault, especially of its clock, affected the leader around that moment.
 fn is_leader_troubled(history: &History, leader: Option<usize>, at: Moment) -> bool {
     leader.is_none_or(|leader| is_host_troubled(history, leader, at.saturating_sub(5_000), at))
 }
 
-/// The node is eligible for the job.
+/// Checks that the node is eligible for the cron job.
 fn check_place(case: &Case<'_>, start: &Start, violations: &mut Vec<String>) {
     let from = start.at.saturating_sub(UNWANTED_FOR);
     let was_wanted = case.job.periods.iter().enumerate().any(|(number, period)| {
@@ -150,7 +150,7 @@ fn check_timeout(case: &Case<'_>, start: &Start, violations: &mut Vec<String>) {
     }
 }
 
-/// Other runs of the job may be open only if the spec allows that, or after the ledger has given them up.
+/// Other runs of the cron job may be running only if the spec allows it, or after the ledger has marked them as lost.
 fn check_others(case: &Case<'_>, start: &Start, violations: &mut Vec<String>) {
     if policy(case, start).concurrency == Concurrency::Allow {
         return;

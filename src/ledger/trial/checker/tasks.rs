@@ -1,4 +1,4 @@
-//! Checks the tasks: none is forgotten, none runs twice at once if that was not allowed, and each record is true.
+//! Checks the jobs: none is forgotten, none runs twice at once unless allowed, and each record is accurate.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,7 +10,7 @@ use crate::ledger::task::{Task, TaskQuery};
 use crate::ledger::trial::history::{Affected, Cause, Moment, Start};
 use crate::ledger::trial::tasks::is_task;
 
-/// How long after its timeout, or after it was cancelled, a task has ended for sure.
+/// How long after its timeout or cancellation a job must have ended.
 const STOPS_WITHIN: Moment = 4_000;
 
 pub(super) fn check(evidence: &Evidence<'_>, machine: &Machine, violations: &mut Vec<String>) {
@@ -72,7 +72,7 @@ fn check_starts(task: &Task, starts: &[&Start], violations: &mut Vec<String>) {
         if !is_over && task.new.on_node_loss != OnNodeLoss::Rerun {
             violations.push(format!("task {id} was started at {} while it ran on host {}", next.at, one.host));
         }
-        // Only a program that has failed is tried again.
+        // Only a program that has failed is retried.
         let has_failed = one.end.is_some_and(|end| end.cause == Cause::Itself && end.code != Some(0));
         if !has_failed && task.new.on_node_loss != OnNodeLoss::Rerun {
             violations.push(format!("task {id} was started at {}, and had not failed on host {}", next.at, one.host));
@@ -94,7 +94,7 @@ fn check_end(evidence: &Evidence<'_>, task: &Task, end: &RunEnd, starts: &[&Star
         RunStatus::FailureToStart => current.is_none(),
         RunStatus::Cancelled => task.is_cancelled && was_cancelled(),
         RunStatus::Dead => task.new.on_node_loss == OnNodeLoss::Rerun,
-        // What ran on while the ledger did not hear of its node is stopped when that is back.
+        // A program that kept running while its node was unreachable is stopped when the node returns.
         RunStatus::Lost | RunStatus::Aborted => true,
         RunStatus::Replaced => false,
     };
@@ -104,7 +104,7 @@ fn check_end(evidence: &Evidence<'_>, task: &Task, end: &RunEnd, starts: &[&Star
     }
 }
 
-/// A program ends soon after its timeout, and soon after its task was cancelled, unless something was wrong.
+/// A program ends soon after its timeout or its job's cancellation, unless a fault interfered.
 fn check_stop(evidence: &Evidence<'_>, task: &Task, start: &Start, violations: &mut Vec<String>) {
     let history = evidence.history;
     let timeout = (task.new.timeout_seconds > 0).then(|| start.at + task.new.timeout_seconds * 1_000);

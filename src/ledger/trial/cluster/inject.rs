@@ -1,4 +1,4 @@
-//! Carries out the faults.
+//! Injects the faults.
 
 use std::sync::PoisonError;
 use std::sync::atomic::Ordering;
@@ -119,7 +119,7 @@ impl SimCluster {
         self.hosts[goes].is_member = false;
         self.spread_news();
         self.publish();
-        // It ends when it hears of its removal.
+        // The node exits when it learns of its removal.
         self.note(3_000, Event::Gone { host: goes });
     }
 }

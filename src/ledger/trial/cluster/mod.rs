@@ -1,6 +1,7 @@
-//! A simulated cluster: its hosts, the users' wishes, and an agenda of faults.
+//! A simulated cluster: its hosts, the desired state, and a schedule of faults.
 //!
-//! `submit` gives it tasks. `inject` carries out the faults. `observe` has what members, and the trial itself, can see of the group.
+//! `submit` submits jobs. `inject` injects the faults. `observe` has what the members, and the simulation itself, can
+//! see of the group.
 
 mod inject;
 mod observe;
@@ -22,13 +23,13 @@ use super::history::{Affected, History, Moment};
 use super::host::{Host, Input, ProcessExit};
 use super::{DISK_PAUSE_US, Setup, node};
 
-/// How often members hear of each other's health, in milliseconds.
+/// How often members learn of each other's health, in milliseconds.
 const NEWS_EVERY: Moment = 500;
 
-/// How long after a fault its effects are excused. The host has to recover.
+/// How long after a fault its effects are excused, while the host recovers.
 const AFTERMATH: Moment = 1_500;
 
-/// When users deploy their jobs, and when the first fault may come.
+/// When users deploy their cron jobs, and the earliest time for the first fault.
 const DEPLOYED_AT: Moment = 3_000;
 const FAULTS_FROM: Moment = 9_000;
 
@@ -69,7 +70,7 @@ pub(super) struct SimCluster {
     cuts: BTreeMap<u64, BTreeSet<(usize, usize)>>,
     drained: BTreeSet<usize>,
     constrained: BTreeMap<usize, BTreeSet<usize>>,
-    /// Hosts that crash after some steps: whether they lose their power, and how long they stay down.
+    /// Hosts that crash after some steps: whether they lose power, and how long they stay down.
     step_limits: BTreeMap<usize, (bool, Moment)>,
     exits: (UnboundedSender<ProcessExit>, UnboundedReceiver<ProcessExit>),
     is_calm: bool,
@@ -80,7 +81,7 @@ impl SimCluster {
         let mut random = StdRng::seed_from_u64(setup.seed);
         let fabric = Fabric::new(random.random());
         let history = Arc::new(Mutex::new(History::default()));
-        // One more than there are members. It joins when another one is removed.
+        // One spare host, which joins when a member is removed.
         let host = |number| {
             let mut host = Host::new(number, random.random(), &fabric, &history);
             host.has_tasks = setup.has_tasks;
@@ -136,13 +137,13 @@ impl SimCluster {
         self.agenda.insert((self.now() + after, self.noted), event);
     }
 
-    /// Plans the next fault for that moment or soon after it, as the bias says.
+    /// Schedules the next fault at `earliest` or soon after, according to the bias.
     fn note_fault(&mut self, earliest: Moment) {
         let moment = self.setup.bias.moment(&mut self.random, earliest);
         self.note(moment - self.now(), Event::Fault);
     }
 
-    /// Runs the trial until a moment.
+    /// Runs the simulation until `end`.
     pub(super) async fn live_until(&mut self, end: Moment) {
         loop {
             let due = self.agenda.first_key_value().map_or(end, |((due, _), _)| *due).min(end);
@@ -162,7 +163,7 @@ impl SimCluster {
         }
     }
 
-    /// Ends all faults and begins no new ones.
+    /// Ends all faults and injects no new ones.
     pub(super) async fn calm_down(&mut self) {
         self.is_calm = true;
         let pending = std::mem::take(&mut self.agenda);
@@ -170,7 +171,7 @@ impl SimCluster {
             match event {
                 Event::News | Event::Hear { .. } => drop(self.agenda.insert((due, number), event)),
                 Event::Fault | Event::Submit | Event::Begin => {}
-                // It would lose its power at a later write.
+                // The host would lose power at a later write.
                 Event::Watch { host, life, .. } if self.hosts[host].life != life => {}
                 Event::Watch { host, .. } => self.crash(host, true, 0).await,
                 other => self.handle_event(other).await,
@@ -282,7 +283,7 @@ impl SimCluster {
         self.spread_news();
     }
 
-    /// Ends a process, or its host's power, and starts it again after a while.
+    /// Kills a process or cuts its host's power, and restarts it later.
     async fn crash(&mut self, host: usize, with_power: bool, down: Moment) {
         if self.hosts[host].process.is_none() {
             return;
@@ -369,7 +370,7 @@ impl SimCluster {
         trace.finalize().to_hex().to_string()
     }
 
-    /// Ends all hosts.
+    /// Shuts down all hosts.
     pub(super) async fn end(mut self) {
         let fabric = self.fabric.clone();
         for host in &mut self.hosts {

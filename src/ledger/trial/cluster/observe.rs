@@ -11,7 +11,7 @@ use crate::ledger::trial::faults::Target;
 use crate::ledger::voters::Candidate;
 
 impl SimCluster {
-    /// What a fault can be applied to now.
+    /// The current targets for faults.
     pub(super) fn target(&self) -> Target {
         Target {
             hosts: self.hosts.len(),
@@ -45,7 +45,7 @@ impl SimCluster {
         }
     }
 
-    /// Tells every host which members it can reach.
+    /// Reports to every host which members it can reach.
     pub(super) fn spread_news(&mut self) {
         let cut: BTreeSet<(usize, usize)> = self.cuts.values().flatten().copied().collect();
         let sees = |a: usize, b: usize| !cut.contains(&(a, b)) && !cut.contains(&(b, a));
@@ -88,7 +88,7 @@ impl SimCluster {
         (0..self.hosts.len()).filter(|host| nodes.contains(&self.hosts[*host].key)).collect()
     }
 
-    /// Hosts that say that they lead.
+    /// Hosts that claim to be the leader.
     fn leaders(&self) -> BTreeSet<usize> {
         let leads = |host: &usize| {
             let process = self.hosts[*host].process.as_ref();
@@ -97,7 +97,7 @@ impl SimCluster {
         (0..self.hosts.len()).filter(leads).collect()
     }
 
-    /// The one of them with the latest term.
+    /// The claimed leader with the latest term.
     fn leader(&self) -> Option<(usize, LedgerStatus)> {
         let status = |host: usize| {
             let process = self.hosts[host].process.as_ref().expect("it leads");
@@ -106,7 +106,7 @@ impl SimCluster {
         self.leaders().into_iter().map(status).max_by_key(|(_, status)| status.term)
     }
 
-    /// The machines of all voters.
+    /// The state machines of all voters.
     fn machines(&self) -> Vec<(usize, Machine)> {
         let voters = self.leader().map(|(_, status)| self.numbers(&status.voters)).unwrap_or_default();
         let machine = |host: usize| {
@@ -116,7 +116,7 @@ impl SimCluster {
         voters.into_iter().filter_map(machine).collect()
     }
 
-    /// The same, once all of them have applied the same entries. If that takes too long, as they are.
+    /// The voters' state machines once all have applied the same entries, or as they are after a timeout.
     pub(in crate::ledger::trial) async fn settled_machines(&mut self) -> Vec<(usize, Machine)> {
         for _ in 0..SETTLED_WITHIN {
             let machines = self.machines();

@@ -1,4 +1,4 @@
-//! Users submit tasks, and cancel some.
+//! Users submit jobs, and cancel some.
 
 use std::time::Duration;
 
@@ -14,13 +14,13 @@ use crate::ledger::trial::flows::{self, Begun};
 use crate::ledger::trial::history::Moment;
 use crate::ledger::trial::tasks::{Submitted, draw};
 
-/// The pause between two submissions, in milliseconds.
+/// The interval between two submissions, in milliseconds.
 const EVERY: std::ops::Range<Moment> = 20..600;
 
-/// The pause between two flows, in milliseconds.
+/// The interval between two workflow runs, in milliseconds.
 const FLOW_EVERY: std::ops::Range<Moment> = 200..2_500;
 
-/// How long a user goes on asking if no answer comes.
+/// How many times a user tries if no response arrives.
 const TRIES: usize = 30;
 
 impl SimCluster {
@@ -28,7 +28,7 @@ impl SimCluster {
         let after = self.random.random_range(EVERY);
         self.note(after, Event::Submit);
         let first = draw(&mut self.random, super::super::EPOCH);
-        // Some scripts are started twice: both submit the same request, each at another host.
+        // Some scripts are started twice, and submit the same request to different hosts.
         let is_double = self.random.random_range(0..10) == 0;
         let second = is_double.then(|| {
             let again = draw(&mut self.random, super::super::EPOCH);
@@ -61,7 +61,7 @@ impl SimCluster {
         });
     }
 
-    /// Begins a flow as a node does it for a user: first the flow, then its steps in two parts.
+    /// Starts a workflow run as a node does for a user: first the run, then its steps in two parts.
     pub(super) fn begin_flow(&mut self) {
         let after = self.random.random_range(FLOW_EVERY);
         self.note(after, Event::Begin);
@@ -89,7 +89,7 @@ impl SimCluster {
         let history = self.history.clone();
         tokio::spawn(async move {
             for command in commands {
-                // A command of which nobody knows whether it was taken is given once more.
+                // A command with an unknown outcome is sent again.
                 let reply = given(&ledgers, command).await;
                 if !matches!(reply, Some(Reply::Done | Reply::Submitted(_))) {
                     return;
@@ -109,7 +109,7 @@ impl SimCluster {
         });
     }
 
-    /// Gives a command at one host after the other until its result is known, as users and their scripts do.
+    /// Sends a command to one host after another until its result is known, as users and their scripts do.
     pub(super) fn ask_until(&mut self, command: Command, done: impl FnOnce(&Reply, Moment) + Send + 'static) {
         let mut ledgers: Vec<Ledger> = self.fabric.ledgers();
         if ledgers.is_empty() {

@@ -1,4 +1,4 @@
-//! Random events for the machine.
+//! Random events for the state machine.
 
 use proptest::prelude::*;
 use proptest::sample::{Index as Pick, select};
@@ -6,7 +6,7 @@ use proptest::sample::{Index as Pick, select};
 use super::{JOBS, NODES};
 use crate::ledger::run::{OnNodeLoss, Overlap, RunStatus};
 
-/// The next event. Its numbers choose among what exists.
+/// The next event. Its numbers select among the existing objects.
 #[derive(Clone, Debug)]
 pub(super) enum Act {
     Open { who: u8, is_new_life: bool },

@@ -1,8 +1,8 @@
-//! Random commands by nodes that know little and hear it late, compared with a record that is built from the machine's
-//! answers alone.
+//! Random commands from nodes with partial, stale knowledge, checked against a model built only from the state
+//! machine's replies.
 //!
-//! The record is simple on purpose. It keeps sessions, holders, cursors, each decided slot and each run's current
-//! attempt in plain maps, and searches them from end to end.
+//! The model is deliberately simple. It keeps sessions, holders, cursors, decided slots and each run's current attempt
+//! in plain maps, and searches them linearly.
 
 mod acts;
 mod record;
@@ -20,7 +20,7 @@ use super::*;
 const NODES: u8 = 3;
 pub(super) const JOBS: usize = 3;
 
-/// A node with what it knows.
+/// A node and its view of the ledger.
 #[derive(Default)]
 struct Actor {
     session: SessionId,
@@ -31,14 +31,14 @@ struct Actor {
 #[derive(Default)]
 struct World {
     log: Log,
-    /// Was read from a snapshot at some time and has got the same commands since.
+    /// Restored from a snapshot at some point, and given the same commands since.
     twin: Machine,
     actors: BTreeMap<u8, Actor>,
     record: Record,
     runs: u8,
 }
 
-/// The jobs by number. The last one belongs to node 1 (`cronScope: node`).
+/// The cron jobs by number. The last one belongs to node 1 (`cronScope: node`).
 pub(super) fn job_of(number: usize) -> JobKey {
     let own = (number == 2).then(|| node(1));
     JobKey { node: own, ..job(["a", "b", "own"][number]) }
@@ -116,7 +116,7 @@ impl World {
     fn grant(&mut self, job: &JobKey, who: u8, is_taken: bool) {
         let session = self.actor(who).session;
         let is_known = self.record.cursors.contains_key(job);
-        // The time of a deploy: after all decided slots if the ledger has forgotten the job, otherwise any.
+        // The deploy time: after all decided slots if the ledger has forgotten the cron job, otherwise arbitrary.
         let decided = self.record.slots.get(job).and_then(|slots| slots.keys().last()).copied();
         let begin = if is_known { Slot(103) } else { Slot(decided.unwrap_or(BEGIN.0)) };
         let to = (!is_taken).then_some(session);
@@ -178,7 +178,7 @@ impl World {
         }
     }
 
-    /// The updates that a node got add up to the complete state, of the machine and of its twin.
+    /// Checks that a node's updates add up to the complete state, for both the state machine and its restored copy.
     fn listen(&mut self, who: u8) {
         let (mut of_twin, mut whole) = (Listener::default(), Listener::default());
         let machine = &self.log.machine;
@@ -243,7 +243,7 @@ impl World {
         self.record.cursors.insert(job.clone(), upto);
     }
 
-    /// Why a decision has to be refused, according to the record.
+    /// Why a decision must be rejected, according to the model.
     fn refusal(&self, job: &JobKey, session: SessionId, cursor: Slot) -> Option<CommandError> {
         let actual = self.record.cursors.get(job).copied();
         match actual {
@@ -292,7 +292,7 @@ impl World {
         assert_eq!(reply, if is_there { Reply::Done } else { Reply::Refused(CommandError::NoJob) });
     }
 
-    /// Some run of the job, and one of its fences.
+    /// Picks a run of the cron job, and one of its fences.
     fn pick(&self, job: &JobKey, pick: Pick, is_stale: bool) -> Option<(RunId, Fence)> {
         let runs = self.log.machine.account(job)?.runs;
         let run = pick.get(runs.get(..).filter(|runs| !runs.is_empty())?).id;
@@ -363,7 +363,7 @@ impl World {
         }
     }
 
-    /// What holds after each command.
+    /// Checks the invariants that hold after each command.
     fn check(&mut self) {
         assert_eq!(self.twin, self.log.machine);
         check_index(&self.log.machine);

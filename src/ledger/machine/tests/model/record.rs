@@ -1,4 +1,4 @@
-//! What is known from the machine's answers. No later answer may contradict it.
+//! The model: what is known from the state machine's replies. No later reply may contradict it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -46,13 +46,13 @@ impl Record {
         self.sessions.values().any(|(open, _)| *open == session)
     }
 
-    /// A slot is decided, for the first time.
+    /// Records a slot's outcome, and checks that the slot was not decided before.
     pub(super) fn became(&mut self, job: &JobKey, slot: u64, what: Became) {
         let before = self.slots.entry(job.clone()).or_default().insert(slot, what);
         assert_eq!(before, None, "slot {slot} was decided before");
     }
 
-    /// Every new fence is greater than all before.
+    /// Checks that a new fence is greater than all earlier ones.
     pub(super) fn fence(&mut self, fence: Fence) {
         assert!(fence > self.fence, "{fence:?} after {:?}", self.fence);
         self.fence = fence;
