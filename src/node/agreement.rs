@@ -1,4 +1,4 @@
-//! The ledger as the engine has it: questions go out, answers come back as inputs. Shell.
+//! Connects the engine to the ledger: sends its requests and returns the responses as inputs. Shell.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,17 +15,19 @@ use crate::ledger::raft::{AWAITED_WITHIN, Ledger};
 use crate::ledger::task::Watched;
 use crate::ledger::voters::Candidate;
 
-/// How often a node that is not in the group asks who is: for people to read, and to know whether this node can leave.
+/// How often a node outside the Raft group queries its membership, to show it to users and to know whether it can
+/// leave.
 const LOOK_EVERY: Duration = Duration::from_secs(10);
 
-/// Carries the engine's questions to the ledger. The engine asks one at a time about each job, so that it bounds their number.
+/// Forwards the engine's requests to the ledger. The engine has one request in flight per cron job, which bounds their
+/// number.
 pub struct Questions {
     ledger: Ledger,
     inputs: mpsc::Sender<Input>,
 }
 
 impl Questions {
-    /// Answers go to `inputs`.
+    /// Responses are sent to `inputs`.
     pub fn new(ledger: Ledger, inputs: mpsc::Sender<Input>) -> Self {
         Self { ledger, inputs }
     }
@@ -34,7 +36,7 @@ impl Questions {
 impl Agreement for Questions {
     fn ask(&mut self, id: u64, question: Question) {
         let (ledger, inputs) = (self.ledger.clone(), self.inputs.clone());
-        // It ends within the time that an answer may take.
+        // The task is bounded by the request timeout.
         tokio::spawn(async move {
             let answer = ledger.ask(question).await;
             // Fails only when the node is stopping.
@@ -55,12 +57,12 @@ impl Agreement for Questions {
     }
 }
 
-/// Tells the engine what happens in the ledger without being asked, until the node stops.
+/// Reports ledger changes to the engine until the node stops.
 pub async fn watch(me: NodeKey, ledger: Ledger, inputs: mpsc::Sender<Input>) {
     tokio::join!(watch_group(me, ledger.clone(), inputs.clone()), watch_tasks(ledger, inputs));
 }
 
-/// Tells the engine when this node has been given a task, or when something else has changed about its tasks.
+/// Notifies the engine when a job is assigned to this node or one of its jobs changes.
 async fn watch_tasks(ledger: Ledger, inputs: mpsc::Sender<Input>) {
     let mut since = 0;
     loop {
@@ -72,9 +74,9 @@ async fn watch_tasks(ledger: Ledger, inputs: mpsc::Sender<Input>) {
                     return;
                 }
             }
-            // A recovered ledger counts from elsewhere.
+            // A recovered ledger has a different log index.
             Answer::Changed(at) => since = at,
-            // Renewals say the same, a little later.
+            // Session renewals carry the same information, slightly later.
             _ => tokio::select! {
                 biased;
                 () = inputs.closed() => return,
@@ -84,7 +86,7 @@ async fn watch_tasks(ledger: Ledger, inputs: mpsc::Sender<Input>) {
     }
 }
 
-/// Tells the engine who votes and who leads, whenever that is other than before.
+/// Notifies the engine when the voters or the leader change.
 async fn watch_group(me: NodeKey, ledger: Ledger, inputs: mpsc::Sender<Input>) {
     let (mut own, mut trust) = (ledger.status(), ledger.disk_state());
     let (mut told, mut told_set_back) = (LedgerStatus::default(), false);
@@ -97,13 +99,13 @@ async fn watch_group(me: NodeKey, ledger: Ledger, inputs: mpsc::Sender<Input>) {
             }
         }
         let mut standing = own.borrow_and_update().clone();
-        // Who was a voter and is none any more does not hear of it by itself, and may go on taking itself for one.
+        // A removed voter is not notified, and may still believe that it is a voter.
         if (!standing.voters.contains(&me) || standing.leader.is_none())
             && let Answer::Status(theirs) = ledger.ask(Question::Status).await
         {
             standing = theirs;
         }
-        // How far the log has come is no news.
+        // A change of the applied index alone is not reported.
         standing.applied = 0;
         if standing != told && !standing.voters.is_empty() {
             told = standing.clone();

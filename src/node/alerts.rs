@@ -1,7 +1,9 @@
-//! One line in the node's log for each change that an operator cares about: something is wrong now, or is over; members come and go.
+//! Logs one line for each change that matters to an operator: a problem appears or is resolved, a member joins or
+//! leaves.
 //!
-//! [`Alerts`] is pure. It compares what is wrong now (the problems of `narun status`) with what it has told. A program that fails again and
-//! again is one problem and not one for each try: a problem is told once it has lasted or come back, and is over once it has stayed away.
+//! [`Alerts`] is pure. It compares the current problems (those of `narun status`) with those already logged. A program
+//! that fails repeatedly is a single problem: a problem is logged once it has persisted or recurred, and is resolved
+//! once it has been absent for a while.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -11,31 +13,32 @@ use super::handle::NodeHandle;
 use crate::ids::NodeName;
 use crate::time::Mono;
 
-/// How long after its beginning a problem is told: a deploy shows instances that wait for a moment.
+/// How long a problem must last before it is logged. Instances wait briefly during every deploy.
 const TOLD_AFTER: Duration = Duration::from_secs(1);
 
-/// How long a problem must have stayed away to be over.
+/// How long a problem must be absent to count as resolved.
 const OVER_AFTER: Duration = Duration::from_secs(5);
 
-/// The same for an instance, which may run for a while before it fails again: the longest pause between two tries, and some more.
+/// Like `OVER_AFTER`, for an instance, which may run for a while before it fails again: the longest backoff plus a
+/// margin.
 const INSTANCE_OVER_AFTER: Duration = Duration::from_secs(90);
 
-/// How often it is looked whether a problem has lasted or stayed away.
+/// How often to check whether a problem has persisted or is resolved.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
-/// What was told.
+/// The state that has been logged.
 #[derive(Debug, Default)]
 struct Alerts {
     problems: BTreeMap<Key, Known>,
     members: Option<BTreeSet<NodeName>>,
 }
 
-/// Names a problem, whatever numbers its message has at the moment.
+/// Identifies a problem independently of the numbers in its message.
 type Key = (String, ProblemCode);
 
 #[derive(Debug)]
 struct Known {
-    /// Its text at the beginning.
+    /// The message when the problem first appeared.
     message: String,
     began: Mono,
     seen: Mono,
@@ -72,7 +75,7 @@ impl Alerts {
         };
         let over: Vec<(Key, Known)> = self.problems.extract_if(.., is_over).collect();
         for ((subject, _), known) in over {
-            // Whose trouble is another one now, such as a crash loop, is not well.
+            // A subject whose problem has turned into another, such as a crash loop, has not recovered.
             let is_well = self.problems.keys().all(|(other, _)| *other != subject);
             if known.is_told && is_well {
                 alerts.push(Alert::Over { subject, message: known.message });
@@ -88,7 +91,7 @@ impl Alerts {
         joined.chain(before.difference(&members).cloned().map(Alert::Left)).collect()
     }
 
-    /// Whether time alone may bring news.
+    /// Whether an alert can become due without a change of the view.
     fn is_waiting(&self) -> bool {
         !self.problems.is_empty()
     }
@@ -99,12 +102,12 @@ fn node_of(subject: &str) -> Option<&str> {
     subject.split_once(" on ").map(|(_, node)| node)
 }
 
-/// What is wrong with an instance is told by its own node alone.
+/// Only the node that runs an instance logs its problems.
 fn is_told_here(problem: &Problem, me: Option<&NodeName>) -> bool {
     node_of(&problem.subject).is_none_or(|node| me.is_some_and(|me| me.as_str() == node))
 }
 
-/// Tells until the node ends.
+/// Logs alerts until the node stops.
 pub(super) async fn tell(node: NodeHandle, now: impl Fn() -> Mono) {
     let mut alerts = Alerts::default();
     let mut view = node.views();
@@ -123,9 +126,9 @@ pub(super) async fn tell(node: NodeHandle, now: impl Fn() -> Mono) {
 fn log(alert: &Alert) {
     match alert {
         Alert::Wrong { subject, message } => tracing::warn!("{subject}: {message}"),
-        Alert::Over { subject, message } => tracing::info!("{subject}: no longer: {message}"),
-        Alert::Joined(name) => tracing::info!("{name}: is a member now"),
-        Alert::Left(name) => tracing::info!("{name}: is no member any more"),
+        Alert::Over { subject, message } => tracing::info!("{subject}: resolved: {message}"),
+        Alert::Joined(name) => tracing::info!("{name}: joined the cluster"),
+        Alert::Left(name) => tracing::info!("{name}: left the cluster"),
     }
 }
 
@@ -149,7 +152,7 @@ mod tests {
         View { me: Arc::new(me), problems: Arc::new(problems.into_iter().map(problem).collect()), ..View::default() }
     }
 
-    /// Looks each half second at what `wrong` says of that moment.
+    /// Samples `wrong` every half second and collects the alerts.
     fn lines(seconds: u64, wrong: impl Fn(u64) -> Vec<Wrong>) -> Vec<(u64, Alert)> {
         let mut alerts = Alerts::default();
         let mut lines = Vec::new();
@@ -162,7 +165,7 @@ mod tests {
     #[test]
     fn a_program_that_fails_again_and_again_is_one_line() {
         let wrong = |at: u64| match at {
-            // It fails, and runs for a while, in turn.
+            // The program alternates between failing and running.
             0..60_000 if at % 3_000 < 1_500 => {
                 let state = if at.is_multiple_of(1_000) { "backoff" } else { "starting" };
                 let message = format!("{state}, {} restarts: exited with code 3", at / 3_000);

@@ -1,8 +1,8 @@
-//! Copies of a node that know that they are copies, and nodes out of them. Shell.
+//! Backs up a node and restores it from a backup. Shell.
 //!
-//! A copy has the form of a data directory: the key, both databases as of one moment each, and the binaries as plain files. What its databases remember of their
-//! own files (`place`) does not fit the copied ones, by which a node that is started on it knows that it has forgotten something. Working directories and
-//! logs are not in it.
+//! A backup is laid out like a data directory: the key, a consistent snapshot of each database, and the binaries as
+//! plain files. The file identity recorded in the databases (`copy_detection`) does not match the copied files, so a
+//! node started from a backup knows that it may have lost state. Working directories and logs are not included.
 
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io;
@@ -20,43 +20,38 @@ use crate::crdt::trust::Gone;
 use crate::database::StoreError;
 use crate::ledger::raft::store::{Origin, Store as LedgerStore, StoreReader as LedgerReader};
 
-/// What people read in a copy, and by which a whole one is known: it is written last.
+/// A note for users. It is written last, so it also marks the backup as complete.
 const NOTE: &str = "backup.txt";
 
-/// What it says of a copy that has the key for secrets.
+/// The phrase in the note that marks a backup as containing the secrets key. Restore matches it.
 const WITH_SECRETS: &str = "read the secrets of its services";
 
-/// Why there is no copy, or no node out of one.
+/// Why a backup or restore failed.
 #[derive(Debug, thiserror::Error)]
 pub enum BackupError {
-    /// No node has lived in the directory.
-    #[error("no node has lived in {0}")]
+    #[error("no node found in {0}")]
     NoNode(PathBuf),
-    /// The node runs, or another command uses its directory.
+    /// The node is running, or another command is using its directory.
     #[error(transparent)]
     Lock(#[from] LockError),
-    /// The copy would stand where something is.
-    #[error("{0} is not empty\na backup needs a new or an empty directory")]
+    #[error("{0} is not empty\na backup needs a new or empty directory")]
     NotEmpty(PathBuf),
-    /// The copy would become part of what is copied.
-    #[error("{0} is inside of the node's own data directory")]
+    /// The backup would contain itself.
+    #[error("{0} is inside the node's data directory")]
     Inside(PathBuf),
-    /// That is no copy, or not a whole one.
-    #[error("{at} holds no whole backup: it has no `{lacks}`")]
+    #[error("{at} is not a complete backup: `{lacks}` is missing")]
     NoBackup {
-        /// The directory.
         at: PathBuf,
         /// The first file that is missing.
         lacks: String,
     },
-    /// A binary is not what it was.
+    /// A binary does not match its hash.
     #[error(
-        "the binary {0} in the backup is damaged\ntake another backup, or remove the file: the node fetches it from other members"
+        "the binary {0} in the backup is corrupt\nuse another backup, or remove the file: the node fetches it from other members"
     )]
     Damaged(PathBuf),
-    /// Something lives where the copy should go.
     #[error(
-        "a node lives in {0}, and is not overwritten\nmove that directory away first, if the backup is to take its place"
+        "{0} already contains a node\nto replace it with the backup, move the directory away first"
     )]
     Living(PathBuf),
     /// A database cannot be read or written.
@@ -68,9 +63,7 @@ pub enum BackupError {
     /// A file cannot be written or read.
     #[error("cannot use {path}: {cause}")]
     File {
-        /// Which one.
         path: PathBuf,
-        /// What the system says.
         cause: io::Error,
     },
 }
@@ -79,30 +72,28 @@ fn failed(path: &Path) -> impl FnOnce(io::Error) -> BackupError {
     move |cause| BackupError::File { path: path.to_owned(), cause }
 }
 
-/// A node that can be copied, be it running or not.
+/// A running or stopped node to back up.
 #[derive(Clone)]
 pub struct Original {
-    /// Its data directory.
     pub layout: Layout,
     /// The catalog's database.
     pub catalog: StoreReader,
-    /// The ledger's.
+    /// The ledger's database.
     pub ledger: LedgerReader,
-    /// Its binaries.
     pub blobs: BlobStore,
 }
 
 impl Original {
-    /// Copies the node into `to`, a directory that is empty or not there. Gives back how many binaries it holds.
+    /// Copies the node into `to`, which must be empty or absent. Returns the number of binaries copied.
     pub async fn copy_to(&self, to: &Path) -> Result<usize, BackupError> {
         let to = prepare(to, self.layout.root())?;
         let copy = Layout::new(&to);
         copy_file(&self.layout.identity(), &copy.identity())?;
-        // A node that was last run by version 0.5 has none yet.
+        // A node that was last run by 0.4.0 has no secrets key yet.
         if self.layout.secrets_key().exists() {
             copy_file(&self.layout.secrets_key(), &copy.secrets_key())?;
         }
-        // Copies of databases are written at the pace of the disk.
+        // Copying the databases blocks on the disk.
         let (original, files) = (self.clone(), copy.clone());
         let databases = tokio::task::spawn_blocking(move || -> Result<(), StoreError> {
             original.ledger.copy_to(&files.ledger())?;
@@ -116,8 +107,8 @@ impl Original {
         }
         sync(&copy.binaries())?;
         let note = format!(
-            "A copy of a node of narun, as of {}: its keys, its databases, and {} binaries. Working directories and logs are not in it.\n\
-             Whoever reads it can speak as that node{}. `narun restore` makes a node of it again; there must never be two.\n",
+            "Backup of a narun node, taken at {}: its keys, its databases, and {} binaries. Working directories and logs are not included.\n\
+             Anyone who can read it can impersonate the node{}. Restore it with `narun restore`; never run two copies of a node.\n",
             SystemClock.now().wall,
             blobs.len(),
             if copy.secrets_key().exists() { format!(", and {WITH_SECRETS}") } else { String::new() }
@@ -128,7 +119,7 @@ impl Original {
     }
 }
 
-/// Copies the stopped node of a data directory.
+/// Backs up the stopped node in `data_dir`.
 pub async fn copy_stopped(data_dir: &Path, to: &Path) -> Result<usize, BackupError> {
     let layout = Layout::new(fs::canonicalize(data_dir).map_err(|_| BackupError::NoNode(data_dir.to_owned()))?);
     if !layout.identity().exists() || !layout.database().exists() {
@@ -141,14 +132,14 @@ pub async fn copy_stopped(data_dir: &Path, to: &Path) -> Result<usize, BackupErr
     original.copy_to(to).await
 }
 
-/// Makes a node out of a copy, in a data directory where none lives. It is not started.
+/// Restores a backup into a data directory that contains no node. Does not start the node.
 pub fn restore(backup: &Path, data_dir: &Path) -> Result<(), BackupError> {
     let from = Layout::new(backup);
     check_files(backup, &from)?;
     let layout = Layout::new(data_dir);
     make_dir(data_dir)?;
     let _lock = DataDirLock::take_over(&layout)?;
-    // What a keeper holds belongs to the node that was there.
+    // A keeper's instances belong to the previous node.
     let living = [layout.identity(), layout.database(), layout.ledger(), layout.keeper_socket()];
     if living.iter().any(|file| file.exists()) {
         return Err(BackupError::Living(data_dir.to_owned()));
@@ -165,7 +156,7 @@ pub fn restore(backup: &Path, data_dir: &Path) -> Result<(), BackupError> {
     if from.secrets_key().exists() {
         copy_file(&from.secrets_key(), &layout.secrets_key())?;
     }
-    // The key last: a directory without one is no node's.
+    // The key goes last: a directory without a key does not count as a node.
     for (from, to) in
         [(from.ledger(), layout.ledger()), (from.database(), layout.database()), (from.identity(), layout.identity())]
     {
@@ -174,10 +165,10 @@ pub fn restore(backup: &Path, data_dir: &Path) -> Result<(), BackupError> {
     sync(data_dir)
 }
 
-/// Fails if a copy cannot become a node: people may find out long after they have made it, or moved it.
+/// Fails if the backup is incomplete or corrupt. It may have been made long ago, or moved since.
 fn check_files(backup: &Path, from: &Layout) -> Result<(), BackupError> {
     let note = backup.join(NOTE);
-    // Copies of 0.6 and earlier may have had no key for secrets.
+    // Backups made by 0.4.0 have no secrets key.
     let has_secrets = fs::read_to_string(&note).is_ok_and(|note| note.contains(WITH_SECRETS));
     let needed = [note, from.identity(), from.database(), from.ledger()];
     let needed = needed.into_iter().chain(has_secrets.then(|| from.secrets_key()));
@@ -196,7 +187,7 @@ fn check_files(backup: &Path, from: &Layout) -> Result<(), BackupError> {
     Ok(())
 }
 
-/// Reads both databases as a node would. Opening one changes it, so that copies are read.
+/// Reads both databases as a node would. Opening a database modifies it, so this works on scratch copies.
 fn check_databases(from: &Layout, scratch: &Layout) -> Result<(), BackupError> {
     make_dir(scratch.root())?;
     copy_file(&from.database(), &scratch.database())?;
@@ -206,7 +197,7 @@ fn check_databases(from: &Layout, scratch: &Layout) -> Result<(), BackupError> {
     Ok(())
 }
 
-/// Why the stopped node in `data_dir` is not a member any more, if its database says so. An unreadable database is
+/// Why the stopped node in `data_dir` is no longer a member, if its database records that. An unreadable database is
 /// reported when the node starts.
 pub fn ended_membership(data_dir: &Path) -> Option<Gone> {
     let stored = Store::open(&Layout::new(data_dir).database()).and_then(|store| store.read()).ok()?;
@@ -217,7 +208,7 @@ fn prepare(to: &Path, original: &Path) -> Result<PathBuf, BackupError> {
     make_dir(to)?;
     let to = fs::canonicalize(to).map_err(failed(to))?;
     if to.starts_with(original) {
-        // Fails where it was not empty, and then it was there before.
+        // Fails if the directory is not empty, in which case it existed before.
         let _ = fs::remove_dir(&to);
         return Err(BackupError::Inside(to));
     }
@@ -227,12 +218,12 @@ fn prepare(to: &Path, original: &Path) -> Result<PathBuf, BackupError> {
     }
 }
 
-/// For its owner alone: there is a key in it.
+/// Creates a directory that only its owner can access, because it will contain a key.
 fn make_dir(path: &Path) -> Result<(), BackupError> {
     DirBuilder::new().recursive(true).mode(0o700).create(path).map_err(failed(path))
 }
 
-/// Beside its place, and renamed: a file that is there is whole.
+/// Copies to a temporary name and renames, so that an existing file is always complete.
 fn copy_file(from: &Path, to: &Path) -> Result<(), BackupError> {
     let unfinished = to.with_added_extension("new");
     let copy = || -> io::Result<()> {

@@ -1,4 +1,4 @@
-//! The system's clocks. Shell: the only place in a running node that looks at one.
+//! The system clocks. Shell: the only place in a running node that reads a clock.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -7,11 +7,11 @@ use nix::time::{ClockId, clock_gettime};
 use super::shells::Clock;
 use crate::time::{Mono, Now, Wall};
 
-/// Longest sleep at a stretch: tokio's timers stand still while the host is suspended and know nothing of steps of the wall
-/// clock, so that either is noticed after this time at the latest.
+/// The longest single sleep. Tokio's timers pause while the host is suspended and ignore wall clock steps, so this
+/// bounds the time until either is noticed.
 const SLEEP_MAX: Duration = Duration::from_secs(1);
 
-/// CLOCK_BOOTTIME and the calendar.
+/// CLOCK_BOOTTIME and the wall clock.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct SystemClock;
 

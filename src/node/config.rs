@@ -1,4 +1,4 @@
-//! What the user says about this host's node when it is started. Pure, plain data.
+//! Options for starting this host's node. Pure, plain data.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -10,102 +10,94 @@ use crate::blobs::limits::Limits;
 use crate::crdt::ticket::Ticket;
 use crate::ids::NodeName;
 
-/// Where a node listens for other nodes when it is not told: at all addresses, of IPv4 and IPv6.
+/// The default address for connections from other nodes: all IPv4 and IPv6 addresses.
 pub const LISTEN_DEFAULT: &str = "[::]:7470";
 
 /// How to run this host's node.
 pub struct StartOptions {
-    /// Where all that the node holds stands.
+    /// The directory that holds all of the node's state.
     pub data_dir: PathBuf,
-    /// The name that was asked for. A node keeps the name that it was admitted under: another one is refused.
+    /// The requested name. A node keeps the name it was admitted under; a different name is rejected.
     pub name: Option<NodeName>,
-    /// The name to take where none was asked for: this host's.
+    /// The name to use if none was requested: the host name.
     pub name_default: NodeName,
-    /// Where to listen for other nodes, `HOST:PORT`; none: where it listened before, else [`LISTEN_DEFAULT`].
+    /// Where to listen for other nodes, as `HOST:PORT`. `None` keeps the previous address, or uses [`LISTEN_DEFAULT`].
     pub listen: Option<String>,
-    /// Where others reach it, `HOST:PORT`, best first; empty: what the node finds out about itself.
+    /// Where other nodes reach this node, as `HOST:PORT`, best first. If empty, the node detects its addresses.
     pub advertise: Vec<String>,
-    /// Labels by key.
     pub labels: BTreeMap<String, String>,
-    /// Begin a new cluster, also where a node has lived before.
+    /// Start a new cluster, even if the directory has held a node before.
     pub begins_cluster: bool,
-    /// Where to answer DNS; none: as before.
+    /// Where to serve DNS. `None` keeps the previous setting.
     pub dns: Option<Dns>,
-    /// How many jobs to run at the same time; none: as before.
+    /// How many jobs to run concurrently. `None` keeps the previous setting.
     pub slots: Option<u32>,
-    /// What it may use for blobs; what is not said is as before.
+    /// Resource limits for blobs. Unset fields keep their previous values.
     pub limits: Limits,
-    /// How the API answers by HTTP; what is not said is as before.
+    /// HTTP settings of the API. Unset fields keep their previous values.
     pub http: Http,
-    /// The API's socket; none: `narun.sock` in the data directory.
+    /// The API socket. Defaults to `narun.sock` in the data directory.
     pub api_socket: Option<PathBuf>,
-    /// Called once, when the node serves.
+    /// Called once, when the node is ready.
     pub announce: Announce,
-    /// What the node tells about itself goes there.
+    /// Receives the node's own log.
     pub log: OwnLog,
 }
 
-/// Where the API answers by HTTP when nothing is said: only this host reaches it there.
+/// The API's default HTTP address, reachable only from this host.
 pub const HTTP_DEFAULT: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 7471);
 
-/// How the API answers by HTTP, as far as that is said.
+/// The API's HTTP settings, as far as the user specified them.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Http {
-    /// Where; [`Dns::Off`]: nowhere.
+    /// The listen address. [`Dns::Off`] disables HTTP.
     pub at: Option<Dns>,
     /// Whether other hosts may use plain HTTP.
     pub allows_plain: Option<bool>,
-    /// The certificate, and those that vouch for it; none: the node's own.
+    /// The certificate chain. Defaults to the node's own certificate.
     pub certificate: Option<PathBuf>,
-    /// Its key; none: it stands in the same file.
+    /// The private key. If `None`, the key is in the certificate file.
     pub key: Option<PathBuf>,
-    /// Addresses and networks of proxies whose word counts.
+    /// Addresses and networks of trusted proxies.
     pub proxies: Vec<String>,
 }
 
-/// Whether a node answers DNS.
+/// Whether a node serves DNS, and where.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Dns {
-    /// At this address.
     At(SocketAddr),
-    /// Not any more.
     Off,
 }
 
-/// How to become a member, and then to run.
+/// Options for joining a cluster and then running.
 pub struct JoinOptions {
-    /// How to run.
     pub start: StartOptions,
-    /// What lets it in.
     pub ticket: Ticket,
 }
 
-/// Tells the user that the node serves.
+/// Notifies the user that the node is ready.
 pub type Announce = Box<dyn FnOnce(&Ready) + Send>;
 
-/// A node that serves.
+/// A node that is ready to serve.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Ready {
-    /// Its name.
     pub name: NodeName,
-    /// Where it listens for other nodes.
+    /// The address for connections from other nodes.
     pub listen: String,
-    /// Where its API answers.
     pub api_socket: PathBuf,
-    /// Where it answers by HTTP, too.
+    /// The API's HTTP address, if enabled.
     pub http: Option<SocketAddr>,
-    /// How it came to be.
     pub origin: Origin,
 }
 
-/// How a node came to be what it is.
+/// How a node became a member.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Origin {
-    /// It founded a cluster of one just now; with this ticket others join.
+    /// The node has just founded a cluster. Other nodes join with this ticket.
     Founded(Ticket),
-    /// It became a member just now.
+    /// The node has just joined.
     Joined,
-    /// It was a member before.
+    /// The node was already a member.
     Resumed,
 }
 

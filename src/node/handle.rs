@@ -1,4 +1,4 @@
-//! How the rest of the program speaks with the engine: typed requests in, a watched view out. Wiring.
+//! The interface to the engine: typed requests in, a watched view out. Wiring.
 
 use std::sync::Arc;
 
@@ -8,20 +8,19 @@ use super::engine::effect::{Refusal, RefusalCode, Response};
 use super::engine::input::Request;
 use super::engine::view::View;
 
-/// How many requests may wait for the engine. It takes 256 inputs a turn and a turn lasts milliseconds, so a full queue means
-/// that the node is overloaded; those who ask then wait their turn.
+/// How many requests may be queued for the engine. It takes 256 inputs per turn and a turn lasts milliseconds, so a
+/// full queue means that the node is overloaded; callers then wait.
 pub const COMMANDS_MAX: usize = 256;
 
-/// A request with the way back for its answer.
+/// A request with the channel for its response.
 #[derive(Debug)]
 pub struct Command {
-    /// What is asked for.
     pub request: Request,
-    /// Where the answer goes; the asker may have gone away.
+    /// The caller may have dropped the receiver.
     pub reply: oneshot::Sender<Result<Response, Refusal>>,
 }
 
-/// The door to one node's engine; cheap to clone.
+/// A handle to a node's engine. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct NodeHandle {
     commands: mpsc::Sender<Command>,
@@ -29,13 +28,13 @@ pub struct NodeHandle {
 }
 
 impl NodeHandle {
-    /// A handle over the two ends that the runtime serves.
+    /// Creates a handle from the two channels that the runtime serves.
     pub fn new(commands: mpsc::Sender<Command>, view: watch::Receiver<Arc<View>>) -> Self {
         Self { commands, view }
     }
 
-    /// Asks for a change and waits for the answer, which comes once the change is durable. Refused with `unavailable` when the
-    /// node is stopping.
+    /// Sends a request and waits for the response, which comes once any change is durable. Fails with `unavailable` if
+    /// the node is stopping.
     pub async fn request(&self, request: Request) -> Result<Response, Refusal> {
         let stopping = || Refusal::new(RefusalCode::Unavailable, "this node is stopping");
         let (reply, answer) = oneshot::channel();
@@ -48,18 +47,18 @@ impl NodeHandle {
         self.view.borrow().clone()
     }
 
-    /// The views, as they come.
+    /// A receiver for view updates.
     pub fn views(&self) -> watch::Receiver<Arc<View>> {
         self.view.clone()
     }
 
-    /// Waits until there is a view at all, or the node stops: before its first turn, the engine shows nothing of what it knows.
+    /// Waits until the engine has published its first view, or the node stops. The view is empty before the first turn.
     pub async fn shows(&self) {
-        // Handles never mark a view as seen, so that this is over at once where there was one.
+        // Handles never mark a view as seen, so this returns immediately once there has been one.
         let _ = self.view.clone().changed().await;
     }
 
-    /// Waits until `wanted` makes something of a view, and gives that back; none when the node stops first.
+    /// Waits until `wanted` returns a value for a view. Returns `None` if the node stops first.
     pub async fn when<T>(&self, mut wanted: impl FnMut(&View) -> Option<T>) -> Option<T> {
         let mut view = self.view.clone();
         loop {

@@ -1,6 +1,6 @@
-//! What this host offers: processors, memory, the kernel and what it can do. Shell.
+//! This host's capacity: CPUs, memory, and the kernel and its features. Shell.
 //!
-//! Read once, when the node starts. What cannot be read counts as not there, so that no constraint is taken for met by
+//! Read once, when the node starts. Anything unreadable counts as absent, so that no constraint is considered met by
 //! mistake. The sources are uname(2), sysconf(3), `/proc/meminfo` (proc_meminfo(5)), `/proc/self/mounts` and
 //! `/proc/self/cgroup` (cgroups(7)), and landlock_create_ruleset(2).
 
@@ -13,10 +13,10 @@ use nix::unistd::{AccessFlags, SysconfVar, access, geteuid, sysconf};
 use crate::capacity::{Capacity, CgroupLayout};
 use crate::exec::open_files;
 
-/// Makes landlock_create_ruleset(2) tell the version of its interface and do nothing else.
+/// Makes landlock_create_ruleset(2) return its ABI version and do nothing else.
 const LANDLOCK_CREATE_RULESET_VERSION: libc::c_uint = 1;
 
-/// What this host offers.
+/// Reads this host's capacity.
 pub fn capacity() -> Capacity {
     let read = |path: &str| crate::exec::proc::read(path).unwrap_or_default();
     let mounts = cgroup_mounts(&read("/proc/self/mounts"));
@@ -31,7 +31,7 @@ pub fn capacity() -> Capacity {
     }
 }
 
-/// The release of this host's own time zone data, such as `2026f`, where it has some.
+/// The release of this host's time zone data, such as `2026f`, if it has any.
 pub fn zones() -> Option<String> {
     let first = |path: &str| {
         let mut line = String::new();
@@ -53,10 +53,10 @@ fn zones_release(line: &str) -> Option<String> {
     is_release.then(|| release.to_owned())
 }
 
-/// Sets this process up to be a node, before it has threads: it may open as many files as the host allows, and a file that reaches the limit
-/// of sizes (`ulimit -f`) fails a write instead of ending the process.
+/// Prepares this process to be a node, before it has threads. Raises the limit on open files to the hard limit, and
+/// makes exceeding the file size limit (`ulimit -f`) fail the write instead of killing the process.
 pub(crate) fn prepare_process() -> nix::Result<()> {
-    // SAFETY: installs no handler of ours.
+    // SAFETY: ignoring a signal installs no handler.
     unsafe { signal(Signal::SIGXFSZ, SigHandler::SigIgn) }?;
     open_files::raise().map(drop)
 }
@@ -76,7 +76,7 @@ fn kernel() -> String {
 }
 
 fn landlock_abi() -> u32 {
-    // SAFETY: with this flag the kernel takes a null pointer and the size 0, and only answers with a number (landlock(7)).
+    // SAFETY: with this flag the kernel accepts a null pointer and size 0, and only returns a number (landlock(7)).
     let version = unsafe {
         libc::syscall(
             libc::SYS_landlock_create_ruleset,
@@ -85,14 +85,14 @@ fn landlock_abi() -> u32 {
             LANDLOCK_CREATE_RULESET_VERSION,
         )
     };
-    // An error means that the kernel was built without it, or started without it.
+    // An error means that Landlock is not built in or was disabled at boot.
     u32::try_from(version).unwrap_or(0)
 }
 
-/// Where hierarchies of control groups are mounted.
+/// The mount points of the cgroup hierarchies.
 #[derive(Debug, Default)]
 struct CgroupMounts {
-    /// Of version 1, with the mount's options, which name its controllers.
+    /// The v1 hierarchies, with their mount options, which name the controllers.
     v1: Vec<(PathBuf, Vec<String>)>,
     unified: Option<PathBuf>,
 }
@@ -120,8 +120,8 @@ fn layout(mounts: &CgroupMounts) -> CgroupLayout {
     }
 }
 
-/// The controllers beneath whose own group this process can make groups. `own` is its `/proc/self/cgroup`: a line
-/// `ID:CONTROLLERS:PATH` for each hierarchy, that of the unified one without controllers.
+/// The controllers for which this process can create cgroups below its own. `own` is its `/proc/self/cgroup`, with a
+/// line `ID:CONTROLLERS:PATH` for each hierarchy; the unified hierarchy has no controllers there.
 fn writable_controllers(mounts: &CgroupMounts, own: &str) -> Vec<String> {
     let mut found = BTreeSet::new();
     for line in own.lines() {

@@ -1,5 +1,5 @@
-//! Files of this host that the engine asks about: installed programs, and what instances have left in the data
-//! directory. Shell.
+//! File system operations for the engine: finds host programs, and lists and removes the data that instances leave in
+//! the data directory. Shell.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -23,13 +23,13 @@ use crate::ids::{InstanceId, ServiceName, VolumeId, VolumeName, attempt_digits, 
 use crate::secrets::vault::{self, Vault};
 use crate::workflow::REPOSITORY_LOCK;
 
-/// How the names begin of directories that are being removed: no instance's name does.
+/// The name prefix of directories that are being removed. No instance name starts with it.
 const GONE: &str = ".gone-";
 
-/// How long what was fetched of a repository is kept after its last use.
+/// How long a cached repository is kept after its last use.
 const REPOSITORIES_KEPT: Duration = Duration::from_secs(14 * 24 * 3_600);
 
-/// Looks at files and removes them, each time in a thread of its own.
+/// Inspects and removes files, each time on a blocking thread.
 #[derive(Clone, Debug)]
 pub struct HostFiles {
     layout: Layout,
@@ -38,17 +38,17 @@ pub struct HostFiles {
 }
 
 impl HostFiles {
-    /// Over a data directory, with its key for secrets; reports to `inputs`.
+    /// Operates on a data directory, decrypts secrets with `vault`, and reports to `inputs`.
     pub fn new(layout: Layout, inputs: mpsc::Sender<Input>, vault: Arc<Vault>) -> Self {
         Self { layout, inputs, vault }
     }
 
-    /// Does something that may take a while, and reports what came of it.
+    /// Runs a blocking operation and reports its result.
     fn begin(&self, look: impl FnOnce(&Layout) -> FilesEvent + Send + 'static) {
         let Self { layout, inputs, .. } = self.clone();
         tokio::spawn(async move {
             if let Ok(event) = tokio::task::spawn_blocking(move || look(&layout)).await {
-                // The runtime may be gone: then nobody wants to know.
+                // Fails only if the runtime has stopped.
                 let _ = inputs.send(Input::Files(event)).await;
             }
         });
@@ -61,7 +61,7 @@ impl Files for HostFiles {
         tokio::spawn(async move {
             let sealed = tokio::task::spawn_blocking(move || seal_anew(&vault, sealing)).await;
             if let Ok(event) = sealed {
-                // The runtime may be gone: then nobody wants to know.
+                // Fails only if the runtime has stopped.
                 let _ = inputs.send(Input::Secret(event)).await;
             }
         });
@@ -94,11 +94,11 @@ impl Files for HostFiles {
                 }
             }
             if is_of_flow(&service) {
-                // There may be much of it, and more comes soon.
+                // Workspaces may be large and more will follow soon, so delete them right away.
                 let layout = layout.clone();
                 std::thread::spawn(move || remove_gone(&layout));
             }
-            // Others are removed when files are looked at next: nobody waits for that.
+            // Other data is deleted at the next scan, since nothing waits for it.
             FilesEvent::Removed(service, data)
         });
     }
@@ -114,7 +114,7 @@ impl Files for HostFiles {
                 return FilesEvent::Volumes(volumes(layout));
             }
             tracing::info!(volume = %id, "deleting a volume");
-            // Nobody waits for what may be a lot of files.
+            // Delete in the background, because there may be many files.
             let layout = layout.clone();
             std::thread::spawn(move || remove_gone(&layout));
             FilesEvent::VolumeRemoved(id)
@@ -132,13 +132,13 @@ fn seal_anew(vault: &Vault, sealing: Sealing) -> SecretEvent {
             SecretEvent::Sealed { name, version, readers, sealed }
         }
         Err(error) => {
-            tracing::error!(secret = %name, version, error, "cannot seal a secret for other nodes");
+            tracing::error!(secret = %name, version, error, "cannot re-encrypt a secret for other nodes");
             SecretEvent::Failed { name }
         }
     }
 }
 
-/// Whether somebody can run what is at a path. Whether the user of an instance can is for its start to say.
+/// Whether a path is a file that some user can execute. The launch finds out whether the instance's user can.
 fn is_program(path: &Path) -> bool {
     fs::metadata(path).is_ok_and(|metadata| metadata.is_file() && metadata.mode() & 0o111 != 0)
 }
@@ -149,7 +149,8 @@ fn names(folder: &Path) -> impl Iterator<Item = String> + use<> {
     entries.filter_map(|entry| entry.file_name().into_string().ok())
 }
 
-/// The instances whose directories narun has made: each has a log, which nobody else writes, or a name that nobody else gives.
+/// The instances whose directories narun created. Each has a log, which only narun writes, or a name that only narun
+/// uses.
 fn made(layout: &Layout) -> impl Iterator<Item = InstanceId> + use<> {
     let logs = layout.logs();
     let of_flows = names(&layout.instances()).filter_map(|name| owner_of(&name));
@@ -162,7 +163,7 @@ fn made(layout: &Layout) -> impl Iterator<Item = InstanceId> + use<> {
     logged.chain(of_flows)
 }
 
-/// Whether that is the name of directories of runs of workflows.
+/// Whether a name belongs to the directories of workflow runs.
 fn is_of_flow(service: &ServiceName) -> bool {
     flow_digits(service).or_else(|| attempt_digits(service)).is_some()
 }
@@ -178,7 +179,7 @@ fn files_of(layout: &Layout, instance: &InstanceId) -> impl Iterator<Item = (u32
     })
 }
 
-/// All volumes that there are.
+/// All volumes on the disk.
 fn volumes(layout: &Layout) -> BTreeSet<VolumeId> {
     let of_instance = |folder: String| {
         let owner = owner_of(&folder).into_iter();
@@ -194,7 +195,8 @@ fn volumes(layout: &Layout) -> BTreeSet<VolumeId> {
     names(&layout.volumes()).flat_map(of_instance).collect()
 }
 
-/// Gives directories of an instance another name: at one stroke, so that a start that follows finds nothing or all of them.
+/// Renames an instance's directories for deletion. Renaming is atomic, so a later start never finds a half-deleted
+/// directory.
 fn put_aside(layout: &Layout, instance: &InstanceId, data: Data) -> io::Result<()> {
     match data {
         Data::Logs => put_one_aside(&layout.log_dir(instance), &layout.logs()),
@@ -212,19 +214,20 @@ fn put_one_aside(path: &Path, folder: &Path) -> io::Result<()> {
     match path.symlink_metadata() {
         Ok(metadata) if metadata.is_dir() => {
             let name = path.file_name().unwrap_or_default().to_string_lossy();
-            // What could not be removed before is not in the way.
+            // Avoid the names of earlier directories that could not be removed.
             let gone = |number: u32| folder.join(format!("{GONE}{name}-{number}"));
             let free = (0..).map(gone).find(|gone| !gone.exists()).expect("there are more numbers than directories");
             fs::rename(path, free)
         }
-        // What a link leads to is nobody's here.
+        // Never follow a symlink: its target does not belong to narun.
         Ok(_) => fs::remove_file(path),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         Err(error) => Err(error),
     }
 }
 
-/// Removes what was put aside, also by a process that has ended meanwhile, and what earlier versions have left of jobs.
+/// Removes directories that were renamed for deletion, including by an earlier process, and job files left by earlier
+/// versions.
 fn remove_gone(layout: &Layout) {
     let given = given_dir(Path::new(JOB_PREFIX));
     let is_left = |name: &String| {
@@ -233,7 +236,7 @@ fn remove_gone(layout: &Layout) {
     };
     for folder in names(&layout.instances()).filter(is_left).map(|name| layout.instances().join(name)) {
         if let Err(error) = remove(&folder) {
-            tracing::warn!(path = %folder.display(), %error, "cannot remove what a job was given");
+            tracing::warn!(path = %folder.display(), %error, "cannot remove the files of a finished job");
         }
     }
     let entries = [layout.instances(), layout.volumes(), layout.logs()]
@@ -248,7 +251,7 @@ fn remove_gone(layout: &Layout) {
     }
 }
 
-/// Removes what was fetched of repositories that no step has asked for lately.
+/// Removes cached repositories that no step has used recently.
 fn remove_old_repositories(layout: &Layout) {
     for folder in names(&layout.repositories()).map(|name| layout.repositories().join(name)) {
         let lock = folder.join(REPOSITORY_LOCK);
@@ -256,7 +259,7 @@ fn remove_old_repositories(layout: &Layout) {
         if age.is_none_or(|age| age < REPOSITORIES_KEPT) {
             continue;
         }
-        // Whoever uses it for that long has it still.
+        // A step that has been running for that long still holds the lock.
         let held = fs::File::open(&lock).ok().and_then(|lock| Flock::lock(lock, FlockArg::LockExclusiveNonblock).ok());
         if held.is_some()
             && let Err(error) = remove(&folder)
@@ -309,7 +312,7 @@ mod tests {
             assert_eq!(next(&mut inputs).await, FilesEvent::Removed(service("web"), data));
         }
         let left = |folder: PathBuf| names(&folder).collect::<BTreeSet<_>>();
-        // The answer to the next question comes after what was put aside has gone.
+        // The next scan finishes only after the renamed directories are deleted.
         files.list_data();
         assert_eq!(next(&mut inputs).await, FilesEvent::Data([other(Data::Logs)].into()));
         assert_eq!(left(layout.instances()), ["backup-1".to_owned()].into());

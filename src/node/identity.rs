@@ -1,8 +1,8 @@
-//! Who this node is: its ed25519 key, for as long as its data directory lives. Shell.
+//! This node's identity: an ed25519 key that lasts as long as its data directory. Shell.
 //!
-//! The key is drawn from the system's source on the first start and never changes. Whoever reads the file can speak as this
-//! node, so it is created with mode 0600 and refused when others may read it. The file is written beside its place and
-//! renamed, so that it is never seen half written.
+//! The key is drawn from the system's random source at the first start and never changes. Anyone who reads the file can
+//! impersonate the node, so it is created with mode 0600 and rejected if others can read it. The file is written under
+//! a temporary name and renamed, so it is never seen half written.
 
 use std::fmt;
 use std::fs;
@@ -16,10 +16,10 @@ use crate::crdt::admission::Signatures;
 use crate::folders::durable::write_durably;
 use crate::ids::NodeKey;
 
-/// The first byte of the file: its format.
+/// The format version, which is the first byte of the file.
 const VERSION: u8 = 1;
 
-/// Version, secret, and the first bytes of the secret's hash, by which a damaged file is told from a key.
+/// The file holds the version, the secret, and the first bytes of the secret's hash as a checksum.
 const FILE_LEN: usize = 1 + 32 + CHECK_LEN;
 const CHECK_LEN: usize = 4;
 
@@ -30,52 +30,46 @@ pub struct Identity {
     key: NodeKey,
 }
 
-/// Why there is no identity.
+/// Why the identity cannot be loaded or created.
 #[derive(Debug, thiserror::Error)]
 pub enum IdentityError {
-    /// The file is there and cannot be read.
+    /// The file exists but cannot be read.
     #[error("cannot read the node's key `{}`: {cause}", path.display())]
     Read {
-        /// The file.
         path: PathBuf,
-        /// Why.
         cause: io::Error,
     },
-    /// The file cannot be made.
+    /// The file cannot be created.
     #[error("cannot create the node's key `{}`: {cause}", path.display())]
     Create {
-        /// The file.
         path: PathBuf,
-        /// Why.
         cause: io::Error,
     },
-    /// Others than its owner may read the file.
+    /// Users other than the owner can access the file.
     #[error(
-        "the node's key `{}` has mode {mode:04o}: others can read it and speak as this node\nhint: if nobody has, run `chmod 600 {}`",
+        "the node's key `{}` has mode {mode:04o}: other users can read it and impersonate this node\nhint: if it has not been leaked, run `chmod 600 {}`",
         path.display(),
         path.display()
     )]
     Open {
-        /// The file.
         path: PathBuf,
-        /// Its permission bits.
+        /// The permission bits.
         mode: u32,
     },
     /// The file does not hold a key.
     #[error(
-        "the node's key `{}` is damaged: {found}\nhint: restore it from a backup, or start with a new data directory and join again",
+        "the node's key `{}` is corrupt: {found}\nhint: restore it from a backup, or start with a new data directory and join again",
         path.display()
     )]
     Damaged {
-        /// The file.
         path: PathBuf,
-        /// What is wrong with it.
+        /// What is wrong with the file.
         found: String,
     },
 }
 
 impl Identity {
-    /// Reads the key at `path`, or draws a new one and makes it durable there. Fails without touching a file that is there.
+    /// Reads the key at `path`, or generates one and stores it durably. Never modifies an existing file.
     pub fn load_or_create(path: &Path) -> Result<Self, IdentityError> {
         match fs::metadata(path) {
             Ok(metadata) => Self::load(path, metadata.mode() & 0o777),
@@ -84,17 +78,17 @@ impl Identity {
         }
     }
 
-    /// A new identity that stands on no disk: for the moment, or for a test.
+    /// Generates an identity that is not stored, for temporary use or tests.
     pub fn generate() -> Self {
         Self::of(ed25519::Keypair::generate())
     }
 
-    /// The public half.
+    /// The public key.
     pub fn key(&self) -> NodeKey {
         self.key
     }
 
-    /// Both halves, for the handshake.
+    /// The key pair, for the handshake.
     pub(crate) fn keypair(&self) -> &Keypair {
         &self.keypair
     }
@@ -134,12 +128,12 @@ impl Signatures for Identity {
     }
 
     fn verify(&self, key: &NodeKey, bytes: &[u8], signature: &[u8]) -> bool {
-        // Not every thirty-two bytes are a point on the curve: then nobody holds that key.
+        // Not every 32 bytes are a point on the curve; such a key verifies nothing.
         ed25519::PublicKey::try_from_bytes(&key.0).is_ok_and(|public| PublicKey::from(public).verify(bytes, signature))
     }
 }
 
-/// The secret half is never shown.
+/// Never shows the secret key.
 impl fmt::Debug for Identity {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Identity({})", self.key.short())

@@ -1,4 +1,4 @@
-//! Where things stand in a data directory. Pure: paths only, nothing is looked up.
+//! The paths in a data directory. Pure: nothing is looked up.
 
 use std::path::{Path, PathBuf};
 
@@ -31,7 +31,7 @@ impl Layout {
         self.root.join("identity.key")
     }
 
-    /// The key by which the node reads secrets.
+    /// The key with which the node decrypts secrets.
     pub fn secrets_key(&self) -> PathBuf {
         self.root.join("secrets.key")
     }
@@ -41,27 +41,28 @@ impl Layout {
         self.root.join("catalog.redb")
     }
 
-    /// What this node has of the ledger.
+    /// This node's ledger database.
     pub fn ledger(&self) -> PathBuf {
         self.root.join("ledger.redb")
     }
 
-    /// What this node had of the ledger before that was made one of its own; there until the node was started with it.
+    /// A copy of the ledger database from before `ledger recover`. Exists until the node starts with the recovered
+    /// ledger.
     pub fn before_recovery(&self) -> PathBuf {
         self.root.join("ledger-before-recovery")
     }
 
-    /// How many commits that has had (`ledger/raft/store/seal`).
+    /// The ledger database's commit count (`ledger/raft/store/seal`).
     pub fn ledger_seal(&self) -> PathBuf {
         self.root.join("ledger.seal")
     }
 
-    /// Why this node is no member any more, for people; there only when it is none.
+    /// Explains to users why this node is no longer a member. Exists only in that case.
     pub fn gone(&self) -> PathBuf {
         self.root.join("gone.txt")
     }
 
-    /// Where key and database of a former membership are put aside, by the second when that was done.
+    /// Where the key and database of a former membership are moved. `at` is the time of the move in seconds.
     pub fn former(&self, at: u64) -> PathBuf {
         self.root.join(format!("former-{at}"))
     }
@@ -76,7 +77,7 @@ impl Layout {
         self.root.join("keeper.sock")
     }
 
-    /// What the keeper prints about itself.
+    /// The keeper's own log.
     pub fn keeper_log(&self) -> PathBuf {
         self.root.join("keeper.log")
     }
@@ -96,7 +97,7 @@ impl Layout {
         self.executables().join(hash.to_string())
     }
 
-    /// Binaries of a restored node that its blob store has not taken in yet.
+    /// Binaries of a restored node that its blob store has not imported yet.
     pub fn binaries(&self) -> PathBuf {
         self.root.join("binaries")
     }
@@ -106,23 +107,23 @@ impl Layout {
         self.root.join("tmp")
     }
 
-    /// All working directories, one an instance.
+    /// The working directories, one per instance.
     pub fn instances(&self) -> PathBuf {
         self.root.join("instances")
     }
 
-    /// The working directory of an instance. `origin` is the revision that deployed its service anew after a deletion, or 0: what the deleted
-    /// service has left is not found there.
+    /// The working directory of an instance. `origin` is the revision that recreated its service after a deletion, or
+    /// 0, so that the deleted service's files are not found there.
     pub fn work_dir(&self, instance: &InstanceId, origin: u32) -> PathBuf {
         self.instances().join(folder_of(instance, origin))
     }
 
-    /// What steps of workflows have fetched of git repositories, in one folder for each workflow, user and repository.
+    /// Git repositories cached by workflow steps, one directory per workflow, user and repository.
     pub fn repositories(&self) -> PathBuf {
         self.root.join("repositories")
     }
 
-    /// All volumes, in one folder an instance.
+    /// The volumes, one directory per instance.
     pub fn volumes(&self) -> PathBuf {
         self.root.join("volumes")
     }
@@ -132,22 +133,22 @@ impl Layout {
         self.volumes().join(folder_of(&id.instance, id.origin)).join(id.name.as_str())
     }
 
-    /// What has happened, and who has changed what.
+    /// The events and the audit log.
     pub fn journal(&self) -> PathBuf {
         self.root.join("journal")
     }
 
-    /// The certificate for HTTPS that the node has made for itself. Others may see it.
+    /// The node's self-signed HTTPS certificate, which is public.
     pub fn certificate(&self) -> PathBuf {
         self.root.join("https.crt")
     }
 
-    /// Its key.
+    /// The private key of the HTTPS certificate.
     pub fn certificate_key(&self) -> PathBuf {
         self.root.join("https.key")
     }
 
-    /// All log folders, one an instance.
+    /// The logs, one directory per instance.
     pub fn logs(&self) -> PathBuf {
         self.root.join("logs")
     }
@@ -171,7 +172,7 @@ pub fn owner_of(folder: &str) -> Option<(InstanceId, u32)> {
     let (index, origin) = numbers.split_once('.').unwrap_or((numbers, "0"));
     let instance = InstanceId { service: ServiceName::new(service).ok()?, index: index.parse().ok()? };
     let origin = origin.parse().ok()?;
-    // No other spelling of the numbers.
+    // Accept only the canonical spelling of the numbers.
     (folder_of(&instance, origin) == folder).then_some((instance, origin))
 }
 

@@ -1,8 +1,9 @@
-//! Whether a ledger lives: asked before the remains of a stopped node are made one of their own, and again before such a one fires anything. Wiring.
+//! Checks whether the ledger is still alive: before `ledger recover`, and again before the recovered ledger fires.
+//! Wiring.
 //!
-//! Two ledgers fire every slot twice. `narun ledger recover` is for a majority that is lost, and people take one for lost that is not, or that comes
-//! back. So what the node had before is kept aside until it starts with what was recovered: where a member in reach leads a ledger by then, it
-//! is put back.
+//! Two ledgers would fire every slot twice. `narun ledger recover` is for a lost majority, but users may be wrong about
+//! the loss, or the majority may come back. So the node's previous ledger is kept until the node starts with the
+//! recovered one, and is put back if a reachable member leads a ledger by then.
 
 use std::fs;
 use std::io;
@@ -29,22 +30,22 @@ use crate::ledger::raft::status_of;
 use crate::ledger::raft::streams::Streams;
 use crate::platform::Platform;
 
-/// How long a member may take to answer: it may have to be dialled at more than one address.
+/// How long a member may take to respond. It may have to be dialled at several addresses.
 const ANSWER_WITHIN: Duration = Duration::from_secs(4);
 
-/// Pause before a member is asked again that could not be reached.
+/// The pause before retrying an unreachable member.
 const ASK_AGAIN: Duration = Duration::from_millis(100);
 
-/// What other members say of the ledger.
+/// What other members report about the ledger.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Sight {
-    /// Who leads it, if somebody does.
+    /// The leader, if there is one.
     pub(crate) leader: Option<String>,
-    /// Who did not answer.
+    /// The members that did not respond.
     pub(crate) silent: Vec<String>,
 }
 
-/// Asks the members that the stopped node of a data directory knows. What cannot be read is for the node's start to tell.
+/// Queries the members known to the stopped node in `data_dir`. Read errors are left for the node's start to report.
 pub(crate) async fn look(data_dir: &Path) -> Sight {
     let layout = Layout::new(data_dir);
     let Ok(identity) = Identity::load_or_create(&layout.identity()) else { return Sight::default() };
@@ -78,7 +79,7 @@ async fn ask(identity: &Identity, stored: &Stored) -> Sight {
     sight
 }
 
-/// Asks until there is an answer: a connection has to be made first, and fails at once while there is none.
+/// Retries until the member responds, because requests fail immediately until a connection is established.
 async fn patiently(wire: &Streams, member: NodeKey) -> Result<Option<LedgerStatus>, Broken> {
     let deadline = Instant::now() + ANSWER_WITHIN;
     loop {
@@ -91,7 +92,7 @@ async fn patiently(wire: &Streams, member: NodeKey) -> Result<Option<LedgerStatu
     }
 }
 
-/// The other members, and where they are, as the node knew them last.
+/// The other members and their addresses, as the node last knew them.
 fn members(identity: &Identity, stored: &Stored) -> Option<Vec<(NodeName, Peer)>> {
     let (founding, welcome) = EngineConfig::read_cluster(stored).ok()??;
     let config = EngineConfig {
@@ -115,12 +116,12 @@ fn members(identity: &Identity, stored: &Stored) -> Option<Vec<(NodeName, Peer)>
     Some(Engine::restore(stored, config, 0, SystemClock.now()).ok()?.others())
 }
 
-/// Keeps what the node has of the ledger, before it is made one of its own.
+/// Saves a copy of the node's ledger before it is recovered.
 pub(crate) fn keep(data_dir: &Path) -> io::Result<()> {
     let layout = Layout::new(data_dir);
     let folder = layout.before_recovery();
     if folder.exists() || !layout.ledger().exists() {
-        // What was recovered before was never started.
+        // An earlier recovery was never started, so keep its copy.
         return Ok(());
     }
     let unfinished = folder.with_extension("tmp");
@@ -135,7 +136,7 @@ pub(crate) fn keep(data_dir: &Path) -> io::Result<()> {
     fs::File::open(layout.root())?.sync_all()
 }
 
-/// Before the node's ledger is opened: where it was recovered and another one lives, that is undone.
+/// Undoes a recovery if another ledger is alive. Called before the node's ledger is opened.
 pub(super) async fn settle_recovery(layout: &Layout, identity: &Identity, stored: &Stored) -> io::Result<()> {
     let folder = layout.before_recovery();
     if !folder.exists() {
@@ -149,7 +150,7 @@ pub(super) async fn settle_recovery(layout: &Layout, identity: &Identity, stored
             fs::rename(&file, layout.root().join(file.file_name().expect("files in a folder have names")))?;
         }
         fs::File::open(layout.root())?.sync_all()?;
-        tracing::warn!(%leader, "the ledger lives: its recovery on this node was undone, and this node follows it");
+        tracing::warn!(%leader, "the original ledger is still alive: undid the recovery on this node and rejoined that ledger");
     }
     fs::remove_dir_all(folder)
 }

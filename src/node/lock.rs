@@ -1,4 +1,4 @@
-//! One node for each data directory. Shell.
+//! Ensures that only one node uses a data directory. Shell.
 
 use std::fs::{File, OpenOptions};
 use std::io::{ErrorKind, Read, Write};
@@ -12,42 +12,38 @@ use nix::fcntl::{Flock, FlockArg};
 
 use super::layout::Layout;
 
-/// A data directory that is this process's alone while this value lives (flock(2)).
+/// An exclusive lock on a data directory, held until this value is dropped (flock(2)).
 #[derive(Debug)]
 pub struct DataDirLock {
     _file: Flock<File>,
 }
 
-/// A data directory that cannot be used.
+/// Why a data directory cannot be locked.
 #[derive(Debug, thiserror::Error)]
 pub enum LockError {
-    /// A node uses it.
     #[error(
-        "the data directory {dir} is in use by another node{owner}\n`narun stop` ends it; `--data-dir` names another directory"
+        "the data directory {dir} is in use by another node{owner}\nstop it with `narun stop`, or choose another directory with `--data-dir`"
     )]
     InUse {
-        /// The directory.
         dir: PathBuf,
-        /// Its process, if it could be read.
+        /// The owner's process ID as a message suffix, or empty if it could not be read.
         owner: String,
     },
     /// The file system failed.
     #[error("cannot lock the data directory with {path}: {cause}")]
     Io {
-        /// The file.
         path: PathBuf,
-        /// What the system says.
         cause: std::io::Error,
     },
 }
 
-/// How long a node that is ending may take to let go of its directory, and how often to look.
+/// How long a stopping node may take to release its directory, and how often to check.
 const ENDS_WITHIN: Duration = Duration::from_secs(10);
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 
 impl DataDirLock {
-    /// Takes the directory of a node that is ending, as after `narun stop`: nobody answers at its socket any more. A node that answers is
-    /// refused at once.
+    /// Locks the directory, waiting for a node that is stopping, as after `narun stop`. Such a node no longer listens
+    /// on its socket. Fails immediately if a node is listening.
     pub fn take_over(layout: &Layout) -> Result<Self, LockError> {
         let deadline = Instant::now() + ENDS_WITHIN;
         loop {
@@ -60,21 +56,21 @@ impl DataDirLock {
         }
     }
 
-    /// Takes the directory whose lock file is `path`.
+    /// Locks the directory whose lock file is `path`.
     pub fn take(path: &Path) -> Result<Self, LockError> {
         let io = |cause| LockError::Io { path: path.to_owned(), cause };
         let mut options = OpenOptions::new();
         let file = options.read(true).write(true).create(true).truncate(false).mode(0o600).open(path).map_err(io)?;
         match Flock::lock(file, FlockArg::LockExclusiveNonblock) {
             Ok(mut file) => {
-                // For people and scripts; the lock alone counts. Written over the one before, it needs no room on the disk.
+                // The process ID is only informational. Overwriting the old one in place needs no free disk space.
                 let number = format!("{}\n", std::process::id());
                 let _ = file.write_all(number.as_bytes()).and_then(|()| file.set_len(number.len() as u64));
                 Ok(Self { _file: file })
             }
             Err((mut file, nix::errno::Errno::EWOULDBLOCK)) => {
                 let mut text = String::new();
-                // Who it is only helps the reader: the directory is taken in any case.
+                // The owner only improves the message; the directory is in use either way.
                 let _ = file.read_to_string(&mut text);
                 let owner =
                     text.trim().parse::<u32>().map_or_else(|_| String::new(), |pid| format!(" (process {pid})"));
@@ -85,7 +81,7 @@ impl DataDirLock {
     }
 }
 
-/// Whether somebody listens at a socket. What cannot be told counts as an answer.
+/// Whether a process listens on a socket. An unclear result counts as listening.
 fn answers(socket: &Path) -> bool {
     let tried = UnixStream::connect(socket).map_err(|error| error.kind());
     !matches!(tried, Err(ErrorKind::NotFound | ErrorKind::ConnectionRefused))
@@ -111,7 +107,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let layout = Layout::new(dir.path());
         let ending = DataDirLock::take(&layout.lock()).unwrap();
-        // Its socket is still there, and nobody listens.
+        // The socket file still exists, but nothing listens on it.
         drop(std::os::unix::net::UnixListener::bind(layout.api_socket()).unwrap());
         let next = std::thread::spawn({
             let layout = layout.clone();

@@ -1,13 +1,15 @@
 //! One member of the cluster: the pure engine, and the wiring that lets it act.
 //!
-//! `engine` decides, `runtime` carries out, `handle` is the door for requests, `shells` are the traits between. The
-//! shells that belong to the node itself stand here too: `store` (the database), `clock`, `lock`, `identity` (the key),
-//! `own_log` (what the node tells on standard error), `alerts` (what is told there of the cluster), `host` (what this
-//! host offers), `host_watch` (what is wrong with it), `host_files` (its programs, and what instances have left),
-//! `agreement` (the ledger as the engine has it), `logs` (what all nodes have kept of output), `sessions` (people at
-//! programs), `usage` (what instances use on all nodes), `recovery` (a new ledger group out of a stopped node), `living` (whether there is
-//! another one), `place` (whether the directory is a copy), `backup` (copies that know that they are). `config` is what
-//! the user says, `layout` knows where files stand, and `run` puts it all together.
+//! `engine` decides, `runtime` carries out the decisions, `handle` accepts requests, and `shells` holds the traits
+//! between them. `config` holds the user's options, `layout` the paths in the data directory, and `run` assembles
+//! everything. The node's own shells are here too:
+//!
+//! - Storage: `store` (the database), `lock`, `identity` (the key), `backup` and `copy_detection`.
+//! - Host: `clock`, `host` (capacity), `host_watch` (problems) and `host_files` (host programs and leftover data).
+//! - Logging: `own_log` (standard error) and `alerts` (cluster problems in that log).
+//! - Ledger: `ledger_shell`, `recovery` (a new Raft group from a stopped node) and `recovery_guard` (checks that no
+//!   other ledger is alive).
+//! - Requests to any node: `logs`, `sessions` (attach and exec), `usage` and `stores`.
 
 #[cfg_attr(not(test), deny(clippy::disallowed_methods, clippy::disallowed_types))]
 pub mod engine;

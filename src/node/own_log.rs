@@ -1,8 +1,8 @@
-//! What the node tells on standard error. Shell.
+//! The node's own log on standard error. Shell.
 //!
-//! Nothing may depend on it: whoever reads standard error may have gone (a closed terminal, `| head`, a dead log shipper), may have
-//! stopped reading, or may write to a full disk. So a thread of its own writes the lines, out of a queue that takes no more than
-//! it can hold. What cannot be written is dropped and counted. The log says how much is missing as soon as it can be written again.
+//! Nothing may depend on this log: its reader may be gone (a closed terminal, `| head`, a dead log shipper), may have
+//! stopped reading, or may write to a full disk. So a dedicated thread writes the lines from a bounded queue. Lines
+//! that cannot be written are dropped and counted, and the log reports the count as soon as it can be written again.
 
 use std::io::{self, Write};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -17,10 +17,11 @@ use tracing_subscriber::fmt::MakeWriter;
 use crate::exec::cause::why;
 use crate::exec::keeper::lost_lines;
 
-/// How many lines may wait for a slow reader: more than a node tells in its busiest second at `debug`, and about a megabyte.
+/// How many lines may be queued for a slow reader: more than a node logs in its busiest second at `debug`, and about a
+/// megabyte.
 const LINES_MAX: usize = 8_192;
 
-/// How long the last lines may take when the process ends: a reader that lives takes them at once.
+/// How long to wait for the last lines when the process exits. A live reader takes them immediately.
 const FLUSH_MAX: Duration = Duration::from_secs(1);
 
 /// The node's own log. Cheap to clone.
@@ -33,15 +34,15 @@ pub struct OwnLog {
 #[derive(Debug)]
 enum Item {
     Line(Vec<u8>),
-    /// Everything before this was written, or dropped.
+    /// Signals once all earlier lines are written or dropped.
     Flush(SyncSender<()>),
 }
 
 #[derive(Debug, Default)]
 struct Shared {
-    /// How many lines were dropped since the last one that was written.
+    /// How many lines were dropped since the last successful write.
     lost: AtomicU64,
-    /// Why the last line could not be written; none: it was.
+    /// Why the last line could not be written, or `None` if it was.
     trouble: Mutex<Option<String>>,
 }
 
@@ -52,7 +53,7 @@ impl Shared {
 }
 
 impl OwnLog {
-    /// On this process's standard error.
+    /// Creates a log that writes to this process's standard error.
     pub fn on_standard_error() -> Self {
         Self::on(io::stderr())
     }
@@ -74,7 +75,7 @@ impl OwnLog {
         self.shared.trouble().clone()
     }
 
-    /// Waits until what was said is written, if somebody takes it.
+    /// Waits until the queued lines are written, for at most `FLUSH_MAX`.
     pub fn flush(&self) {
         let (done, written) = mpsc::sync_channel(1);
         if self.queue.try_send(Item::Flush(done)).is_ok() {
@@ -91,12 +92,12 @@ impl<'a> MakeWriter<'a> for OwnLog {
     }
 }
 
-/// One call is one line, and always succeeds.
+/// Each call writes one line, and always succeeds.
 impl Write for &OwnLog {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         if self.queue.try_send(Item::Line(line.to_vec())).is_err() {
             self.shared.lost.fetch_add(1, Ordering::Relaxed);
-            self.shared.trouble().get_or_insert_with(|| "nobody reads it".to_owned());
+            self.shared.trouble().get_or_insert_with(|| "nothing is reading it".to_owned());
         }
         Ok(line.len())
     }
@@ -118,7 +119,7 @@ fn serve(lines: &Receiver<Item>, mut sink: impl Write, shared: &Shared) {
                     *shared.trouble() = Some(why(&error));
                 }
             },
-            // Whoever waited may have given up.
+            // The caller may have timed out.
             Item::Flush(done) => drop(done.send(())),
         }
     }
@@ -133,7 +134,7 @@ fn write_after_gap(sink: &mut impl Write, line: &[u8], shared: &Shared) -> io::R
     write_all(sink, line)
 }
 
-/// Waits where the descriptor is one that does not, as a terminal that is shared with such a program.
+/// Writes all bytes, waiting if the file descriptor is non-blocking, as a terminal shared with another program may be.
 fn write_all(sink: &mut impl Write, mut bytes: &[u8]) -> io::Result<()> {
     while !bytes.is_empty() {
         match sink.write(bytes) {
@@ -162,7 +163,7 @@ mod tests {
 
     use super::*;
 
-    /// What stands for standard error.
+    /// A stand-in for standard error.
     #[derive(Clone, Default)]
     struct Sink(Arc<(Mutex<State>, Condvar)>);
 
@@ -228,11 +229,11 @@ mod tests {
         let sink = Sink::default();
         let log = OwnLog::on(sink.clone());
         sink.set(None, true);
-        // One line is with the thread, at most.
+        // The thread holds at most one line.
         for _ in 0..LINES_MAX + 11 {
             say(&log, "x\n");
         }
-        assert_eq!(log.trouble().as_deref(), Some("nobody reads it"));
+        assert_eq!(log.trouble().as_deref(), Some("nothing is reading it"));
         sink.set(None, false);
         while log.trouble().is_some() {
             std::thread::yield_now();

@@ -1,10 +1,11 @@
-//! Whether the files of a data directory are those that its node has written. Shell.
+//! Detects whether a data directory is a copy of the one that its node wrote. Shell.
 //!
-//! A file that is copied becomes another file: it has its own moment of birth, which nobody can set (statx(2)), or at least its own number. So a
-//! directory that was restored from a copy, or moved to another disk, can tell. Files that are looked at are written in place and never replaced.
+//! A copied file has its own birth time, which cannot be set (statx(2)), or at least its own inode number. So a
+//! directory that was restored from a backup or moved to another disk can be detected. The files that are checked are
+//! written in place and never replaced.
 //!
-//! What this cannot see is a disk that goes back as a whole, such as a virtual machine's, where every file stays the same one. The members know more
-//! of that than the directory (`ledger/raft/memory`).
+//! This cannot detect a rollback of the whole disk, such as a virtual machine snapshot, where every file keeps its
+//! identity. Only the other members can detect that.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -16,16 +17,16 @@ use super::engine::Stored;
 use super::engine::effect::{Change, Table};
 use super::layout::Layout;
 
-/// The row that holds them.
+/// The row that holds the files' identities.
 const ROW: &[u8] = b"places";
 
-/// One file, told from its copies.
+/// The identity of a file, which distinguishes it from its copies.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, minicbor::Encode, minicbor::Decode)]
 #[cbor(map)]
 struct Place {
     #[n(0)]
     inode: u64,
-    /// When it was made, in nanoseconds since 1970; none where the file system does not say.
+    /// The birth time in nanoseconds since 1970, or `None` if the file system does not record it.
     #[n(1)]
     born: Option<u64>,
 }
@@ -37,7 +38,7 @@ impl Place {
         Some(Self { inode: found.ino(), born: born.and_then(|born| u64::try_from(born.as_nanos()).ok()) })
     }
 
-    /// Some file systems give a file another number after each mount, and it is the same one: its birth says more.
+    /// Prefers the birth time, because some file systems renumber inodes on every mount.
     fn is_same(&self, other: &Self) -> bool {
         match (self.born, other.born) {
             (Some(one), Some(other)) => one == other,
@@ -46,7 +47,7 @@ impl Place {
     }
 }
 
-/// The files by which a directory knows itself.
+/// The identities of the files that identify a data directory.
 #[derive(Clone, PartialEq, Eq, Debug, Default, minicbor::Encode, minicbor::Decode)]
 #[cbor(map)]
 pub struct Places {
@@ -56,23 +57,24 @@ pub struct Places {
 }
 
 impl Places {
-    /// Those that are there now.
+    /// Reads the identities of the files that exist.
     pub fn of(layout: &Layout) -> Self {
         let files = [layout.identity(), layout.database(), layout.ledger()];
         let place = |file: &std::path::PathBuf| Some((file.file_name()?.to_str()?.to_owned(), Place::of(file)?));
         Self { files: files.iter().filter_map(place).collect() }
     }
 
-    /// The first file that is another one than the database remembers. None also where it remembers none, as before version 0.5.
+    /// The first file whose identity differs from the one in the database. `None` also if the database has no record,
+    /// as in 0.4.0.
     pub fn replaced(&self, stored: &Stored) -> Option<String> {
         let row = stored.get(&(Table::Meta, ROW.to_vec()))?;
-        // A row that cannot be read says as little as none.
+        // An unreadable row counts as missing.
         let before: Self = minicbor::decode(row).ok()?;
         let is_other = |(name, place): &(&String, &Place)| self.files.get(*name).is_some_and(|now| !now.is_same(place));
         before.files.iter().find(is_other).map(|(name, _)| name.clone())
     }
 
-    /// The row that remembers them.
+    /// The row that records these identities.
     pub fn row(&self) -> Change {
         let value = minicbor::to_vec(self).expect("encoding into memory cannot fail");
         Change { table: Table::Meta, key: ROW.to_vec(), value: Some(value) }
@@ -98,7 +100,7 @@ mod tests {
         for file in [own.identity(), own.database(), own.ledger()] {
             fs::write(&file, b"x").unwrap();
         }
-        // Births are told by the kernel's tick: copies of a real directory are made later than that.
+        // Birth times have the resolution of the kernel's tick. A real copy is made at least one tick later.
         let born = |file: &Path| fs::metadata(file).unwrap().created().ok();
         let since = std::time::Instant::now();
         for file in [own.identity(), own.database(), own.ledger()] {
@@ -118,7 +120,7 @@ mod tests {
             "nothing is known of a directory of an earlier version"
         );
 
-        // The whole directory is renamed: the files stay the same ones.
+        // Renaming the whole directory keeps the files' identities.
         let moved = Layout::new(dir.path().join("moved"));
         fs::rename(own.root(), moved.root()).unwrap();
         assert_eq!(Places::of(&moved).replaced(&stored), None);

@@ -1,4 +1,4 @@
-//! Making a new ledger group out of what a stopped node has. Wiring, over `ledger::raft::store::recover`.
+//! Creates a new ledger group from a stopped node's data. Wiring, over `ledger::raft::store::recover`.
 
 use std::path::{Path, PathBuf};
 
@@ -13,16 +13,15 @@ use crate::database::StoreError;
 use crate::ids::NodeKey;
 use crate::ledger::raft::store::recover::{self, Remains};
 
-/// Why a ledger cannot be recovered; nothing was changed.
+/// Why a ledger cannot be recovered. Nothing was changed.
 #[derive(Debug, thiserror::Error)]
 pub enum RecoveryError {
-    /// There is no node in that directory.
-    #[error("no node has lived in {0}")]
+    #[error("no node found in {0}")]
     NoNode(PathBuf),
-    /// The node runs.
+    /// The node is running.
     #[error(transparent)]
     Lock(#[from] LockError),
-    /// Its key cannot be read.
+    /// The node's key cannot be read.
     #[error(transparent)]
     Identity(#[from] IdentityError),
     /// A database cannot be used.
@@ -30,7 +29,7 @@ pub enum RecoveryError {
     Store(#[from] StoreError),
 }
 
-/// A stopped node, held so that nobody starts it meanwhile.
+/// A stopped node, locked so that it cannot be started during the recovery.
 pub struct Recovery {
     layout: Layout,
     own: NodeKey,
@@ -38,7 +37,7 @@ pub struct Recovery {
 }
 
 impl Recovery {
-    /// Takes the node of a data directory.
+    /// Locks the node in a data directory.
     pub fn of(data_dir: &Path) -> Result<Self, RecoveryError> {
         let layout = Layout::new(data_dir);
         if !layout.identity().exists() {
@@ -49,15 +48,15 @@ impl Recovery {
         Ok(Self { layout, own, _lock: lock })
     }
 
-    /// What it has of the ledger; none: it never voted.
+    /// What the node has of the ledger, or `None` if it never voted.
     pub fn remains(&self) -> Result<Option<Remains>, RecoveryError> {
         Ok(recover::remains(&self.layout.ledger())?)
     }
 
-    /// Makes it the only voter of a new group.
+    /// Makes the node the only voter of a new group.
     pub fn carry_out(&self) -> Result<(), RecoveryError> {
         recover::recover(&self.layout.ledger(), self.own, SystemClock.now().wall)?;
-        // Should the directory be a copy, that is settled with this.
+        // If the directory is a copy, accept it as the original from now on.
         Ok(Store::open(&self.layout.database())?.write(&[Places::of(&self.layout).row()])?)
     }
 }

@@ -1,8 +1,9 @@
-//! The loop round one engine. Wiring: it decides nothing.
+//! The loop around one engine. Wiring: it decides nothing.
 //!
-//! One task owns the engine. It gathers inputs into a batch, hands them over with the time, and carries out the turn that comes
-//! back: ungated effects at once, the changes to the disk, gated effects when the disk confirms, in order. It never waits for
-//! a commit. The same loop runs in the binary and in `tests/netsim/`.
+//! One task owns the engine. It collects inputs into a batch, passes them to the engine with the time, and carries out
+//! the resulting turn: it performs ungated effects immediately, sends the changes to the disk, and performs gated
+//! effects in order when the disk confirms. It never blocks on a commit. The same loop runs in the binary and in
+//! `tests/netsim/`.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -18,13 +19,15 @@ use super::engine::view::View;
 use super::handle::Command;
 use super::shells::{Agreement, Blobs, Clock, Disk, DiskError, Files, Network, Processes};
 
-/// Most inputs in one batch, and most requests beside them: large enough that a burst costs one settle, small enough that a turn stays short.
+/// The maximum number of inputs in a batch, and separately of requests: large enough that a burst costs one settle, and
+/// small enough that a turn stays short.
 pub const BATCH_MAX: usize = 256;
 
-/// How many inputs may wait. Shells that fill it wait in turn, and the network drops messages, which gossip repairs.
+/// How many inputs may be queued. When the queue is full, shells wait and the network drops messages, which gossip
+/// repairs.
 pub const INPUTS_MAX: usize = 4096;
 
-/// The world of one node.
+/// The shells of one node.
 pub struct World<N, D, P, B, F, L, C> {
     /// Carries messages.
     pub network: N,
@@ -34,26 +37,25 @@ pub struct World<N, D, P, B, F, L, C> {
     pub processes: P,
     /// Holds blobs.
     pub blobs: B,
-    /// Looks at other files of the host.
+    /// Inspects and removes the host's other files.
     pub files: F,
-    /// Agrees with other nodes.
+    /// Connects to the ledger.
     pub ledger: L,
-    /// Tells the time.
     pub clock: C,
 }
 
-/// What runs into and out of the loop, beside the world.
+/// The loop's channels.
 pub struct Doors {
     /// What the shells report.
     pub inputs: mpsc::Receiver<Input>,
-    /// What people ask for.
+    /// Client requests.
     pub commands: mpsc::Receiver<Command>,
-    /// Where the newest view is shown.
+    /// Publishes the latest view.
     pub view: watch::Sender<Arc<View>>,
 }
 
-/// Runs `engine` until all senders of commands are gone, until the node is no member any more and that is on the disk (then it
-/// says why), or until the disk fails: then nothing that was promised since the last confirmation has left the node.
+/// Runs `engine` until all command senders are dropped, the node's removal is durable (then returns the reason), or the
+/// disk fails. After a disk failure, nothing promised since the last confirmation has left the node.
 pub async fn run<N, D, P, B, F, L, C>(
     engine: Engine,
     world: World<N, D, P, B, F, L, C>,
@@ -76,19 +78,20 @@ where
 struct Runtime<N, D, P, B, F, L, C> {
     engine: Engine,
     world: World<N, D, P, B, F, L, C>,
-    /// Gated effects, oldest first: one entry for each batch of changes that the disk has and has not confirmed.
+    /// Gated effects, oldest first: one entry for each batch of changes that the disk has not confirmed yet.
     waiting: VecDeque<Pending>,
     replies: BTreeMap<u64, oneshot::Sender<Result<Response, Refusal>>>,
     next_request: u64,
-    /// Set once the node is to end.
+    /// Set once the node must exit.
     gone: Option<Gone>,
 }
 
 impl<N: Network, D: Disk, P: Processes, B: Blobs, F: Files, L: Agreement, C: Clock> Runtime<N, D, P, B, F, L, C> {
     async fn run(&mut self, mut doors: Doors) -> Result<Option<Gone>, DiskError> {
         let mut batch = vec![Input::Tick];
-        // Requests, and how many inputs had been reported before they came. They are handed over after those: a deploy is asked for once
-        // the store has said that it holds the binary. Later inputs do not hold them up.
+        // Pending requests, and how many inputs were queued before they arrived. Requests are handled after those
+        // inputs, because a deploy is sent once the store has reported that it holds the binary. Later inputs do not
+        // delay them.
         let mut asked: Option<(Vec<Input>, usize)> = None;
         loop {
             let turn = self.engine.handle(self.world.clock.now(), std::mem::take(&mut batch));
@@ -135,7 +138,7 @@ impl<N: Network, D: Disk, P: Processes, B: Blobs, F: Files, L: Agreement, C: Clo
         }
     }
 
-    /// Gives a request its number, and remembers where its answer goes.
+    /// Assigns a request its ID and stores its reply channel.
     fn number(&mut self, command: Command) -> Input {
         let id = self.next_request;
         self.next_request += 1;
@@ -154,10 +157,10 @@ impl<N: Network, D: Disk, P: Processes, B: Blobs, F: Files, L: Agreement, C: Clo
         }
     }
 
-    /// Tells those who wait for a disk that has no room. What they asked for is done once it has.
+    /// Fails the requests that are waiting for a full disk. Their changes are still applied once there is free space.
     fn refuse_what_waits_for_room(&mut self) {
         let Some(refusal) = self.engine.why_unwritable().filter(|_| !self.replies.is_empty()) else { return };
-        let message = format!("{}; what was asked for is done once it can", refusal.message);
+        let message = format!("{}; the change will be applied once the database is writable", refusal.message);
         for id in self.waiting.iter().flat_map(Pending::asked) {
             if let Some(reply) = self.replies.remove(&id) {
                 let _ = reply.send(Err(Refusal { message: message.clone(), ..refusal.clone() }));
@@ -172,7 +175,7 @@ impl<N: Network, D: Disk, P: Processes, B: Blobs, F: Files, L: Agreement, C: Clo
             Effect::Members(members) => network.members(members),
             Effect::Reply { id, response } => {
                 if let Some(reply) = self.replies.remove(&id) {
-                    // The asker may have gone away; its request was carried out all the same.
+                    // The client may have gone away. Its request was carried out regardless.
                     let _ = reply.send(response);
                 }
             }
@@ -204,7 +207,7 @@ impl<N: Network, D: Disk, P: Processes, B: Blobs, F: Files, L: Agreement, C: Clo
         }
     }
 
-    /// Shows the newest view, if it is another one.
+    /// Publishes the latest view. Returns true if it changed.
     fn show(&mut self, shown: &mut Arc<View>) -> bool {
         let newest = self.engine.view();
         let changed = !Arc::ptr_eq(shown, &newest);

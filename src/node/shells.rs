@@ -1,8 +1,8 @@
-//! The world as the runtime sees it: small traits between the pure engine and everything that is not pure.
+//! The small traits through which the runtime connects the pure engine to the outside world.
 //!
-//! On the real machine they are libp2p, redb, the keeper, the blob store and the system clock; in `tests/netsim/` they are
-//! simulated. None of the calls wait: what comes back comes as an [`Input`](super::engine::input::Input) through the sender
-//! that the shell was made with, or as a confirmation of the disk.
+//! On a real host they are libp2p, redb, the keeper, the blob store and the system clock; in `tests/netsim/` they are
+//! simulated. No call blocks: results arrive as an [`Input`](super::engine::input::Input) through the sender that the
+//! shell was created with, or as a confirmation from the disk.
 
 use std::collections::BTreeSet;
 use std::future::Future;
@@ -24,97 +24,98 @@ use super::engine::input::Data;
 
 /// Carries messages between members.
 pub trait Network {
-    /// Sends one message; it may be lost, and is dropped when the queue to that member is full.
+    /// Sends one message. It may be lost, and is dropped if the queue to that member is full.
     fn send(&mut self, to: NodeKey, bytes: Vec<u8>);
-    /// From now on these are the members: everybody else is refused and cut.
+    /// Sets the members. All other nodes are rejected and disconnected.
     fn members(&mut self, members: Vec<Arc<Peer>>);
-    /// Asks a member, at its door, why it takes this node for a stranger, and shows it these statements; what it answers comes as
-    /// [`NetworkEvent::Standing`](super::engine::input::NetworkEvent::Standing), if anything.
+    /// Asks a member's join server why it treats this node as a non-member, and presents these statements. Any response
+    /// arrives as a `NetworkEvent`.
     fn ask_standing(&mut self, member: NodeKey, shown: Vec<Signed>);
 }
 
 /// Makes changes durable, in the order given.
 pub trait Disk {
-    /// Hands over one batch; it is written whole or not at all.
+    /// Submits one batch, which is written atomically.
     fn commit(&mut self, changes: Vec<Change>);
-    /// Waits for the oldest batch handed over and not yet confirmed to be on the disk; waits for ever when there is none.
-    /// Cancelling the wait loses nothing.
+    /// Waits until the oldest unconfirmed batch is durable, or forever if there is none. Cancel safe.
     fn confirmed(&mut self) -> impl Future<Output = Result<Committed, DiskError>> + Send;
 }
 
-/// A commit failed: the node cannot go on, since it no longer knows what it has promised.
+/// A commit failed. The node cannot continue, because it no longer knows what it has promised.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot write the node's database: {0}")]
 pub struct DiskError(pub String);
 
 /// Owns processes.
 pub trait Processes {
-    /// Starts one.
+    /// Starts a process.
     fn launch(&mut self, plan: LaunchPlan);
-    /// Finds out whether one could be started, and starts none. The answer comes as
+    /// Checks whether a process could be started, without starting it. The result arrives as
     /// [`ProcessEvent::Checked`](crate::exec::plan::ProcessEvent::Checked), unless the keeper is lost first.
     fn check(&mut self, plan: LaunchPlan);
-    /// Asks a running program whether it is well. The answer comes as [`ProcessEvent::Checked`](crate::exec::plan::ProcessEvent::Checked).
+    /// Probes the health of a running program. The result arrives as
+    /// [`ProcessEvent::Checked`](crate::exec::plan::ProcessEvent::Checked).
     fn probe(&mut self, probe: PortProbe);
-    /// Sends a signal to the first process of a run; nothing happens when there is no such run.
-    /// `why` is added to its log.
+    /// Sends a signal to the first process of a run, if the run exists. `why` is added to its log.
     fn signal(&mut self, run: RunId, signal: i32, why: Option<String>);
-    /// Ends every process of a run.
+    /// Kills every process of a run.
     fn kill(&mut self, run: RunId);
-    /// Lets the keeper forget a run that has ended.
+    /// Lets the keeper forget a finished run.
     fn acknowledge(&mut self, run: RunId);
-    /// Closes the listening sockets of all services but these.
+    /// Closes the listening sockets of all services except these.
     fn keep_sockets(&mut self, services: Vec<ServiceName>);
-    /// Puts off the end of a run's lease, by the boot clock: then the keeper kills it, whether or not the node is there.
+    /// Extends a run's lease, on the boot clock. At expiry the keeper kills the run, even if the node is gone.
     fn extend(&mut self, run: RunId, until: Mono);
 }
 
 /// Holds blobs.
 pub trait Blobs {
-    /// Fetches a blob from members; a second call for one under way adds its sources and its urgency.
+    /// Fetches a blob from members. A second call for a fetch in progress adds its sources and urgency.
     fn fetch(&mut self, hash: BlobHash, size: u64, from: Vec<NodeKey>, urgency: Urgency);
-    /// Ends a fetch, which then fails. What it has verified is kept.
+    /// Cancels a fetch, which then fails. Verified pieces are kept.
     fn cancel_fetch(&mut self, hash: BlobHash);
-    /// Makes the verified executable `bin/<hash>`.
+    /// Creates the verified executable `bin/<hash>`.
     fn make_executable(&mut self, hash: BlobHash);
     /// Removes a blob or its executable.
     fn sweep(&mut self, hash: BlobHash, what: Sweep);
-    /// Makes a blob of the archive that an attempt has left in its working directory, where it stays.
+    /// Stores as a blob the archive that an attempt left in its working directory. The file stays in place.
     fn store_archive(&mut self, attempt: RunId, work_dir: PathBuf);
 }
 
-/// Files of this host that are no blobs. What is found comes as a [`FilesEvent`](super::engine::input::FilesEvent).
+/// The host's files other than blobs. Results arrive as a [`FilesEvent`](super::engine::input::FilesEvent).
 pub trait Files {
-    /// Seals a secret anew, with the key that stands in one of them. The answer is a [`SecretEvent`](super::engine::input::SecretEvent).
+    /// Re-encrypts a secret, using the node's key file. The result is a
+    /// [`SecretEvent`](super::engine::input::SecretEvent).
     fn seal(&mut self, sealing: Sealing);
-    /// Finds out which of these programs the host has, by their paths.
+    /// Checks which of these program paths exist on the host.
     fn look_for(&mut self, programs: BTreeSet<String>);
-    /// Finds out for which services there is data.
+    /// Lists the services that have data on this node.
     fn list_data(&mut self);
     /// Removes data of a service.
     fn remove_data(&mut self, service: ServiceName, data: Data);
-    /// Finds out which volumes there are.
+    /// Lists the volumes on this node.
     fn list_volumes(&mut self);
     /// Deletes a volume.
     fn remove_volume(&mut self, id: VolumeId);
 }
 
-/// The ledger: what needs agreement among nodes.
+/// The ledger, for decisions that need consensus.
 pub trait Agreement {
-    /// Asks; the one answer comes as [`LedgerEvent::Answered`](super::engine::input::LedgerEvent::Answered) with the same number.
+    /// Sends a request. Exactly one response arrives, as
+    /// [`LedgerEvent::Answered`](super::engine::input::LedgerEvent::Answered) with the same ID.
     fn ask(&mut self, id: u64, question: Question);
-    /// From now on these nodes are wanted for these leases.
+    /// Sets the preferred holders of each lease.
     fn wants(&mut self, wants: Arc<Wants>);
-    /// From now on these are the members, some of which vote.
+    /// Sets the members from which the voters are chosen.
     fn members(&mut self, members: Arc<[Candidate]>);
-    /// This node's disk was set back to an earlier state.
+    /// Reports that this node's disk was rolled back to an earlier state.
     fn set_back(&mut self);
 }
 
-/// Tells the time.
+/// The source of time.
 pub trait Clock {
-    /// Both clocks.
+    /// Reads both clocks.
     fn now(&self) -> Now;
-    /// Waits until the boot clock shows `deadline`, or the wall clock was stepped.
+    /// Waits until the boot clock reaches `deadline` or the wall clock is stepped.
     fn wait_until(&self, deadline: Mono) -> impl Future<Output = ()> + Send;
 }

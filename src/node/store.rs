@@ -1,7 +1,7 @@
 //! The node's database. Shell: it writes what it is given and decides nothing.
 //!
-//! One redb file, one thread that writes to it. Batches that wait while a commit is under way share the next one (group commit), so
-//! that the cost of a sync is paid once for many writes. A batch is confirmed when redb has synced it to the disk.
+//! One redb file with one writer thread. Batches that arrive during a commit share the next one (group commit), so one
+//! sync covers many writes. A batch is confirmed when redb has synced it to the disk.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -21,14 +21,14 @@ pub use crate::database::StoreError;
 /// The row that holds [`FORMAT`].
 const FORMAT_ROW: &[u8] = b"format";
 
-/// The node's database, open.
+/// The node's open database.
 pub struct Store {
     path: PathBuf,
     database: Arc<Database>,
     room: Room,
 }
 
-/// The database, for copies of it; it is closed when nobody holds one of these either.
+/// A read handle for copying the database. It keeps the database open.
 #[derive(Clone)]
 pub struct StoreReader {
     path: PathBuf,
@@ -36,7 +36,7 @@ pub struct StoreReader {
 }
 
 impl StoreReader {
-    /// Writes all rows as they are at this moment into a new database.
+    /// Writes a snapshot of all rows to a new database.
     pub fn copy_to(&self, path: &Path) -> Result<(), StoreError> {
         let rows = read_rows(&self.database).map_err(|error| failure(&self.path, error))?;
         let rows = rows.into_iter().map(|((table, key), value)| Change { table, key, value: Some(value) });
@@ -45,13 +45,13 @@ impl StoreReader {
 }
 
 impl Store {
-    /// Opens the database at `path`, makes it where there is none, and checks all of it.
+    /// Opens the database at `path`, creating it if needed, and checks its integrity.
     pub fn open(path: &Path) -> Result<Self, StoreError> {
         let (database, room) = database::open_patient(path)?;
         Ok(Self { path: path.to_owned(), database: Arc::new(database), room })
     }
 
-    /// For copies of what it holds, now and while it runs.
+    /// A handle for copying the database, which stays valid while the node runs.
     pub fn reader(&self) -> StoreReader {
         StoreReader { path: self.path.clone(), database: self.database.clone() }
     }
@@ -62,22 +62,24 @@ impl Store {
         match stored.get(&(Table::Meta, FORMAT_ROW.to_vec())).map(Vec::as_slice) {
             None | Some([FORMAT]) => Ok(stored),
             Some([found]) => Err(StoreError::Newer { path: self.path.clone(), found: *found }),
-            Some(_) => Err(self.damaged("the row `format` is damaged")),
+            Some(_) => Err(self.damaged("the row `format` is corrupt")),
         }
     }
 
-    /// This database is damaged, in the words of whoever found out.
+    /// The error for corruption that the caller has found in this database.
     pub fn damaged(&self, cause: impl ToString) -> StoreError {
         StoreError::Damaged { path: self.path.clone(), cause: cause.to_string() }
     }
 
-    /// Writes changes and waits until they are durable. For the start of a node; a running one writes through [`Store::run`].
+    /// Writes changes and waits until they are durable. For use at startup; a running node writes through
+    /// [`Store::run`].
     pub fn write(&self, changes: &[Change]) -> Result<(), StoreError> {
         let format = Change { table: Table::Meta, key: FORMAT_ROW.to_vec(), value: Some(vec![FORMAT]) };
         write(&self.database, changes.iter().chain([&format])).map_err(|error| failure(&self.path, error))
     }
 
-    /// Hands the database to a thread of its own, which ends when the writer is dropped. From now on writes wait for room on the disk.
+    /// Moves the database to its own thread, which exits when the writer is dropped. From then on, writes wait for free
+    /// space if the disk is full.
     pub fn run(self) -> (StoreWriter, JoinHandle<()>) {
         self.room.wait();
         let (confirm, confirmed) = mpsc::unbounded_channel();
@@ -98,7 +100,7 @@ impl Store {
                     Ok(()) => Ok(Committed::after_sync()),
                     Err(error) => Err(DiskError(error.to_string())),
                 };
-                // Nobody listens any more: the node is stopping, and what was promised is on the disk.
+                // The node is stopping, and everything that it promised is on the disk.
                 if confirm.send(result).is_err() {
                     return;
                 }
@@ -107,8 +109,8 @@ impl Store {
     }
 }
 
-/// What waits for the writing thread. Of a row that was changed again only the newest value is kept, so that a disk that is full for
-/// days costs no more memory than the rows take.
+/// The writer thread's queue. Only the newest value of each row is kept, so a disk that is full for days costs no more
+/// memory than the rows themselves.
 #[derive(Default)]
 struct Queue {
     waiting: Mutex<Waiting>,
@@ -118,7 +120,7 @@ struct Queue {
 #[derive(Default)]
 struct Waiting {
     rows: BTreeMap<(Table, Vec<u8>), Option<Vec<u8>>>,
-    /// How many batches these came in: each is confirmed.
+    /// How many batches these rows came from. Each is confirmed separately.
     batches: usize,
     is_closed: bool,
 }
@@ -129,7 +131,7 @@ impl Queue {
         self.changed.notify_one();
     }
 
-    /// All that waits, as soon as there is something; none when nothing will come any more.
+    /// Waits for queued changes and takes them all. Returns `None` once the queue is closed and empty.
     fn take(&self) -> Option<Waiting> {
         let waiting = self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
         let is_idle = |waiting: &mut Waiting| waiting.batches == 0 && !waiting.is_closed;
@@ -140,16 +142,16 @@ impl Queue {
     }
 }
 
-/// The way to the writing thread.
+/// The handle to the writer thread.
 pub struct StoreWriter {
     queue: Arc<Queue>,
-    /// As long as the queue of batches, each of which holds effects of the engine.
+    /// Bounded by the number of pending batches, each of which holds engine effects.
     confirmed: mpsc::UnboundedReceiver<Result<Committed, DiskError>>,
     room: Room,
 }
 
 impl StoreWriter {
-    /// Tells whether the database waits for room on the disk.
+    /// Shows whether the database is waiting for free disk space.
     pub fn room(&self) -> Room {
         self.room.clone()
     }
@@ -171,7 +173,7 @@ impl Disk for StoreWriter {
     }
 
     async fn confirmed(&mut self) -> Result<Committed, DiskError> {
-        self.confirmed.recv().await.unwrap_or_else(|| Err(DiskError("its writing thread has ended".into())))
+        self.confirmed.recv().await.unwrap_or_else(|| Err(DiskError("its writer thread has exited".into())))
     }
 }
 

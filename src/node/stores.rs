@@ -1,4 +1,4 @@
-//! Asks any node what it stores, and has it clean up: one question and one answer on `/narun/stores/1`. Shell.
+//! Queries and cleans up any node's blob store: one request and one response on `/narun/stores/1`. Shell.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,17 +19,17 @@ use crate::blobs::shell::BlobShell;
 use crate::gossip::transport::{OpenError, Protocol, Stream, Transport};
 use crate::ids::{BlobHash, NodeKey};
 
-/// How long a node has to answer. A person waits for it.
+/// How long a node has to respond. A user is waiting.
 const ANSWER_WITHIN: Duration = Duration::from_secs(3);
 
-/// How long an answer waits for files to be removed. Large ones take longer, and go afterwards.
+/// How long a response waits for files to be removed. Large files take longer, and are removed afterwards.
 const REMOVED_WITHIN: Duration = Duration::from_secs(2);
 
-/// A node's answer to a [`Cleanup`].
+/// A node's response to a [`Cleanup`].
 #[derive(Clone, PartialEq, Eq, Debug, Default, minicbor::Encode, minicbor::Decode)]
 #[cbor(map)]
 pub struct StoreReport {
-    /// What is left.
+    /// The remaining blobs.
     #[n(0)]
     pub inventory: Inventory,
     /// Bytes that were removed.
@@ -38,13 +38,13 @@ pub struct StoreReport {
     /// Bytes of unfinished transfers.
     #[n(2)]
     pub partial: u64,
-    /// Those of them whose transfer has broken off.
+    /// The part of `partial` that belongs to interrupted transfers.
     #[n(3)]
     pub abandoned: u64,
-    /// Since the node started.
+    /// Traffic since the node started.
     #[n(4)]
     pub traffic: Traffic,
-    /// The blobs that it fetches, each with the percentage that it has.
+    /// The blobs being fetched, each with its progress in percent.
     #[cbor(n(5), default)]
     pub fetching: BTreeMap<BlobHash, u32>,
 }
@@ -55,12 +55,11 @@ pub struct Stores {
     pub node: NodeHandle,
     /// This node's blobs.
     pub shell: BlobShell,
-    /// The way to the others.
     pub transport: Transport,
 }
 
 impl Stores {
-    /// Asks a member, or this node. The error is for people.
+    /// Sends a cleanup to a member or this node. The error is a message for users.
     pub async fn ask(&self, node: NodeKey, cleanup: Cleanup) -> Result<StoreReport, String> {
         if node == self.node.view().me.key {
             return self.checked(cleanup).await;
@@ -76,7 +75,7 @@ impl Stores {
         timeout(ANSWER_WITHIN, asked).await.map_err(|_| format!("no answer within {} s", ANSWER_WITHIN.as_secs()))?
     }
 
-    /// Asks this node.
+    /// Runs a cleanup on this node.
     pub async fn own(&self, cleanup: Cleanup) -> Result<StoreReport, String> {
         let (exchange, takes_parts) = (self.shell.exchange(), cleanup.all);
         let (inventory, mut freed) = match self.node.request(Request::CleanStore(cleanup)).await {
@@ -93,18 +92,18 @@ impl Stores {
         Ok(StoreReport { inventory, freed, partial, abandoned, traffic, fetching })
     }
 
-    /// The same after a look at the disk: other nodes may give up their copies for those that this one names.
+    /// Like `own`, but checks the disk first, because other nodes may drop their replicas based on this report.
     async fn checked(&self, cleanup: Cleanup) -> Result<StoreReport, String> {
         self.shell.exchange().report_missing().await;
         self.own(cleanup).await
     }
 
-    /// Answers members until the transport stops, which also limits their streams.
+    /// Serves members until the transport stops. The transport also limits their streams.
     pub async fn serve(self: Arc<Self>) {
         let (mut incoming, mut answers) = (self.transport.accept(Protocol::Stores), JoinSet::new());
         while let Some((_, stream)) = incoming.next().await {
             while answers.try_join_next().is_some() {}
-            // The asker notices a failure.
+            // The client notices a failure.
             answers.spawn(timeout(ANSWER_WITHIN, self.clone().answer(stream)));
         }
     }

@@ -1,10 +1,11 @@
-//! Long absences: for whom nobody waits any more, and what one does who comes back. Pure.
+//! Members that were offline for over a week, and how they rejoin. Pure.
 //!
-//! Histories and tombstones end when all members agree. One who is down for over a week would hold that up for ever, and is left out.
-//! So it may come back with documents that all others have deleted and forgotten. What it can still tell apart is decided by what
-//! documents say, whatever the time: one in which nobody has written since then is let go of, and one with a revision that nobody
-//! has seen is a new deploy (`crdt/catalog.rs`). The rest follows from its knowing that it was away: it takes the cluster's state,
-//! and offers nothing that others may only lack because they never had to hear of it, until those have spoken who know.
+//! Histories are compacted and tombstones purged when all members agree. A member that is down for over a week would
+//! block that forever, so it is excluded. It may then return with documents that all other members have deleted and
+//! purged. Where possible, the document's content decides, regardless of time: a document unchanged since the purge is
+//! dropped, and a document with an unseen revision is a new deploy (`crdt/catalog.rs`). For the rest, the returning
+//! node knows that it was absent: it adopts the cluster's state, and offers no document that a peer lacks entirely
+//! until it has synchronised with the members that may know of its deletion.
 
 use std::time::Duration;
 
@@ -14,31 +15,32 @@ use crate::gossip::sync::Offer;
 use crate::ids::NodeKey;
 use crate::time::{Mono, Wall};
 
-/// For how long a member must not have been heard of to count as away: a host that is under repair is back by then, and for that
-/// long everybody keeps what was deleted.
+/// How long a member must be silent to count as absent. A host under repair is back by then, and all members keep
+/// tombstones for that long.
 pub(super) const ABSENCE: Duration = Duration::from_secs(7 * 24 * 3600);
 
-/// How long a node that was away offers nothing that others lack altogether: by then it has begun a round with each of 300 members.
+/// How long a returning node withholds documents that its peers lack entirely. This is enough to start a sync round
+/// with each of 300 members.
 const RETURN: Duration = Duration::from_secs(60);
 
-/// Whether this node was away.
+/// Whether this node is returning from a long absence.
 #[derive(Debug, Default)]
 pub(super) struct Absence {
-    /// It was, and has met nobody since, or not for long.
+    /// The node was absent, and has reconnected only recently or not at all.
     was_away: bool,
-    /// When it has met everybody.
+    /// When the node will have synchronised with every member.
     over: Option<Mono>,
 }
 
 impl Engine {
-    /// Looks, after a start, whether this node was away for long: by its own word in its last life.
+    /// Checks at startup, from this node's last report before the restart, whether it was absent for long.
     pub(super) fn look_back_at_last_life(&mut self) {
         let spoke = self.known.catalog(&self.me).and_then(|report| report.at);
         self.absence.was_away = spoke.is_some_and(|at| self.is_long_ago(at));
     }
 
-    /// A connection is about to stand. Where it is the first one, this node may have been cut off: it was, if it has not heard of
-    /// more than half of the members for long.
+    /// Called before a connection is established. If it is the only connection, this node may have been partitioned: it
+    /// counts as absent if more than half of the members have been silent for long.
     pub(super) fn look_back(&mut self) {
         if !self.cluster.connected().is_empty() {
             return;
@@ -51,7 +53,7 @@ impl Engine {
         }
     }
 
-    /// Which documents this node gives away.
+    /// Which documents this node offers to its peers.
     pub(super) fn offer(&mut self) -> Offer {
         if self.absence.over.is_some_and(|over| over <= self.now.mono) {
             self.absence = Absence::default();
@@ -59,12 +61,12 @@ impl Engine {
         if self.absence.was_away { Offer::WhatBothHold } else { Offer::Everything }
     }
 
-    /// Whether a member has been down for so long that nobody waits for it.
+    /// Whether a member has been down for so long that the cluster has stopped waiting for it.
     pub(super) fn is_away(&self, key: &NodeKey) -> bool {
         self.cluster.status(key).0 == NodeStatus::Down && self.is_unheard(key)
     }
 
-    /// By a member's own word, which says when it was spoken; one that never said a word, since it was admitted.
+    /// Whether a member's last report is long ago. For a member that never reported, uses its admission time.
     fn is_unheard(&self, key: &NodeKey) -> bool {
         let spoke = match self.known.catalog(key) {
             Some(report) => report.at,

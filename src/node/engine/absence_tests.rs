@@ -1,4 +1,4 @@
-//! Two engines, of which one is away for over a week.
+//! Tests with two engines, one of which is absent for over a week.
 
 use std::time::Duration;
 
@@ -31,21 +31,21 @@ fn tags(node: &Node, name: &str) -> Vec<String> {
     service.map_or_else(Vec::new, |service| service.history.iter().map(|rev| rev.spec.tag.clone()).collect())
 }
 
-/// The other node's host goes off: the connection breaks, and nothing is heard of it any more.
+/// Powers off the other node's host: the connection breaks and the node stays silent.
 fn lose(node: &mut Node, other: &Node) {
     node.input(Input::Network(NetworkEvent::Broken(other.engine.me)));
     node.wait(Duration::from_secs(60));
     assert_eq!(node.engine.cluster.status(&other.engine.me).0, NodeStatus::Down);
 }
 
-/// The host comes back: its node is started on what its disk holds, at the time that it is at `there`.
+/// Restarts the absent node from its disk, at the current time of `there`.
 fn come_back(away: Node, there: &mut Node) -> Node {
     let mut back = Node::start(2, away.engine.config.welcome.clone(), away.stored, there.engine.now.mono.0);
     connect(there, &mut back);
     back
 }
 
-/// Two nodes that both hold `old` and `web`, and have reported that they do.
+/// Two nodes that both hold `old` and `web` and have reported it.
 fn two_that_agree() -> (Node, Node) {
     let (mut a, mut b) = two_nodes();
     deploy(&mut a, "web", "v1");
@@ -154,7 +154,7 @@ fn a_node_that_was_cut_off_from_most_for_a_week_was_away_though_it_ran() {
     }
     connect(&mut a, &mut b);
     assert_eq!(b.engine.offer(), Offer::Everything, "of two, each is half: neither can say who was away");
-    // The same with a third member, of which nobody has ever heard a word.
+    // Repeat with a third member that has never reported.
     let (mut a, b) = two_that_agree();
     let secret = [6; 32];
     let ttl = Duration::from_secs(60);

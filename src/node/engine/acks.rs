@@ -1,4 +1,4 @@
-//! Writes whose askers wait until other nodes have them on disk. Pure.
+//! Writes whose clients wait until other nodes have persisted them. Pure.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -10,11 +10,11 @@ use crate::gossip::message::NewsId;
 use crate::ids::NodeKey;
 use crate::time::Mono;
 
-/// After how long who has not answered is asked again: the news or the answer may have been lost with a connection, or the
-/// member may have lacked what the news builds on and have been given it since.
+/// How long to wait before asking a member again. The update or the acknowledgement may have been lost with a
+/// connection, or the member may since have received changes that the update depends on.
 const ASK_AGAIN: Duration = Duration::from_secs(1);
 
-/// One write.
+/// A write that is waiting for acknowledgements.
 #[derive(Debug)]
 struct Waiting {
     request: u64,
@@ -24,18 +24,17 @@ struct Waiting {
     deadline: Mono,
     ask_again: Mono,
     response: Response,
-    /// The document that the news changes, and its epoch when it was told.
+    /// The document that the update changes, and its epoch when the update was sent.
     document: Option<(DocKey, Epoch)>,
 }
 
-/// All of them.
 #[derive(Debug, Default)]
 pub(super) struct Acks {
     waiting: Vec<Waiting>,
 }
 
 impl Acks {
-    /// Waits until `wanted` nodes, this one counted, have the news on disk. They were asked for that just now.
+    /// Waits until `wanted` nodes, including this one, have persisted the update. The caller has just asked them.
     pub(super) fn wait(
         &mut self,
         now: Mono,
@@ -50,21 +49,21 @@ impl Acks {
         self.waiting.push(Waiting { request, news, wanted, have, deadline, ask_again, response, document: None });
     }
 
-    /// The news that a request waits for changes this document, which may get another epoch meanwhile.
+    /// Records the document that a request's update changes, because its epoch may change while the request waits.
     pub(super) fn watch(&mut self, request: u64, key: DocKey, epoch: Epoch) {
         for waiting in self.waiting.iter_mut().filter(|waiting| waiting.request == request) {
             waiting.document = Some((key.clone(), epoch));
         }
     }
 
-    /// Documents that have another epoch than when the news was told, each with its present one.
+    /// Documents whose epoch has changed since the update was sent, with their current epochs.
     pub(super) fn overtaken(&self, epoch: impl Fn(&DocKey) -> Option<Epoch>) -> BTreeMap<DocKey, Epoch> {
         let documents = self.waiting.iter().filter_map(|waiting| waiting.document.as_ref());
         let now = |(key, told): &(DocKey, Epoch)| epoch(key).filter(|now| now != told).map(|now| (key.clone(), now));
         documents.filter_map(now).collect()
     }
 
-    /// The document was told anew, as this news: whoever has that on disk has the change as well.
+    /// Records that the document was sent again as `news`. A node that has persisted that update also has the change.
     pub(super) fn renew(&mut self, key: &DocKey, epoch: Epoch, news: NewsId) {
         for waiting in &mut self.waiting {
             if let Some((_, told)) = waiting.document.as_mut().filter(|(document, _)| document == key) {
@@ -74,12 +73,12 @@ impl Acks {
         }
     }
 
-    /// Whether this request has not been answered yet.
+    /// Whether this request is still waiting.
     pub(super) fn is_waited_for(&self, request: u64) -> bool {
         self.waiting.iter().any(|waiting| waiting.request == request)
     }
 
-    /// Who is to be asked again, and for which news.
+    /// Returns the members to ask again, each with the update to acknowledge.
     pub(super) fn ask_again(&mut self, now: Mono, connected: &BTreeSet<NodeKey>) -> Vec<(NodeKey, NewsId)> {
         let mut asked = Vec::new();
         for waiting in self.waiting.iter_mut().filter(|waiting| waiting.ask_again <= now) {
@@ -89,7 +88,7 @@ impl Acks {
         asked
     }
 
-    /// A node has it. Gives back the answers that are complete with that.
+    /// Records a node's acknowledgement. Returns the responses of the requests that it completes.
     pub(super) fn acknowledge(&mut self, news: NewsId, node: NodeKey) -> Vec<(u64, Response)> {
         for waiting in self.waiting.iter_mut().filter(|waiting| waiting.news == news) {
             waiting.have.insert(node);
@@ -98,25 +97,25 @@ impl Acks {
         self.waiting.extract_if(.., complete).map(|waiting| (waiting.request, waiting.response)).collect()
     }
 
-    /// What a request waits for has happened, as was found out in another way.
+    /// Completes a request whose write was confirmed in another way.
     pub(super) fn confirm(&mut self, request: u64) -> Option<Response> {
         let at = self.waiting.iter().position(|waiting| waiting.request == request)?;
         Some(self.waiting.remove(at).response)
     }
 
-    /// Gives up those whose time is over.
+    /// Fails the requests that have timed out.
     pub(super) fn tick(&mut self, now: Mono) -> Vec<(u64, Refusal)> {
         let late = self.waiting.extract_if(.., |waiting| waiting.deadline <= now);
         late.map(|waiting| {
             let have = waiting.have.len() + 1;
-            let text = format!("stored here, but only {have} of {} nodes have confirmed it in time", waiting.wanted);
-            let hint = "it stays stored and goes on spreading; deploying it again is harmless";
+            let text = format!("stored on this node, but only {have} of {} nodes confirmed it in time", waiting.wanted);
+            let hint = "the change is saved and continues to replicate; it is safe to deploy again";
             (waiting.request, Refusal::new(RefusalCode::TimedOut, text).hint(hint))
         })
         .collect()
     }
 
-    /// When [`Acks::tick`] and [`Acks::ask_again`] want to be called.
+    /// When [`Acks::tick`] and [`Acks::ask_again`] are next due.
     pub(super) fn next_deadline(&self) -> Option<Mono> {
         self.waiting.iter().map(|waiting| waiting.deadline.min(waiting.ask_again)).min()
     }

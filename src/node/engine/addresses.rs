@@ -1,8 +1,9 @@
-//! Where members are: by their own word, by what people say, and by what has worked. Pure.
+//! Member addresses: self-reported, set by users, and last known to work. Pure.
 //!
-//! A member's record holds the addresses that it reports for itself. Nobody else can change that record, so what people set with
-//! `narun node address` stands in the node's settings, and what this node found out by dialling stays on its own disk. The last of
-//! these matters where a member does not know its own address: behind a forwarded port, or as long as its host has no network.
+//! A member's record holds the addresses that it reports. No other node can change that record, so addresses set with
+//! `narun node address` are kept in the node's settings, and addresses that this node dialled successfully are kept on
+//! its own disk. The latter matter when a member does not know its own address: behind a forwarded port, or while its
+//! host has no network.
 
 use std::collections::BTreeMap;
 
@@ -11,14 +12,14 @@ use super::effect::Table;
 use super::out::Out;
 use crate::ids::NodeKey;
 
-/// What the rows begin with that hold the addresses that worked; the member's key follows.
+/// Key prefix of the rows that hold working addresses. The member's key follows.
 const WORKED: &[u8] = b"worked/";
 
-/// The address by which this node last reached each member: as it was given, then as it was looked up where that differs.
+/// The address at which this node last reached each member: as given, then as resolved if that differs.
 #[derive(Debug, Default)]
 pub(super) struct Worked(BTreeMap<NodeKey, Vec<String>>);
 
-/// The key of the row that keeps the address by which a member was reached.
+/// The key of the row that holds a member's working address.
 fn row_key(node: &NodeKey) -> Vec<u8> {
     [WORKED, &node.0].concat()
 }
@@ -32,7 +33,7 @@ impl Worked {
         self.0.get(node).map_or(&[], Vec::as_slice)
     }
 
-    /// Takes over a row of the disk, if it is one of these. One that cannot be read is left out: the next dial writes it anew.
+    /// Loads a stored row if it has this prefix. An unreadable row is skipped; the next dial rewrites it.
     pub(super) fn restore(&mut self, key: &[u8], row: &[u8]) {
         let node = key.strip_prefix(WORKED).and_then(|key| key.try_into().ok());
         if let (Some(node), Ok(addresses)) = (node, minicbor::decode(row)) {
@@ -40,7 +41,7 @@ impl Worked {
         }
     }
 
-    /// Forgets a node that is no member any more.
+    /// Forgets a former member.
     pub(super) fn forget(&mut self, node: &NodeKey, out: &mut Out) {
         if self.0.remove(node).is_some() {
             out.remove(Table::Meta, &row_key(node));
@@ -48,8 +49,8 @@ impl Worked {
     }
 }
 
-/// Where to dial a member, best first: `set` by people, then what `worked` last, then what the member has `reported`. What a name
-/// stood for when it worked comes last, for when it cannot be looked up.
+/// The addresses at which to dial a member, best first: `set` by users, then the one that `worked` last, then those
+/// that the member has `reported`. The last resolved address of a host name comes last, in case name resolution fails.
 pub(super) fn to_dial<'a>(set: &'a [String], worked: &'a [String], reported: &'a [String]) -> Vec<&'a String> {
     let (given, looked_up) = worked.split_at(worked.len().min(1));
     let mut addresses: Vec<&String> = Vec::with_capacity(set.len() + worked.len() + reported.len());
@@ -62,18 +63,18 @@ pub(super) fn to_dial<'a>(set: &'a [String], worked: &'a [String], reported: &'a
 }
 
 impl Engine {
-    /// This node dialled a member with success.
+    /// Records a successful dial.
     pub(super) fn reached_at(&mut self, node: NodeKey, addresses: Vec<String>, out: &mut Out) {
         if !self.cluster.is_member(&node) || addresses.is_empty() || self.worked.of(&node) == addresses {
             return;
         }
         out.put(Table::Meta, &row_key(&node), row(&addresses));
         self.worked.0.insert(node, addresses);
-        // The transport dials it there first the next time. Mostly it does so already.
+        // Make the transport dial this address first next time. Usually it already does.
         self.settle_peers(out);
     }
 
-    /// This host has other addresses than before.
+    /// Records a change of this host's addresses.
     pub(super) fn moved(&mut self, addresses: Vec<String>) {
         if self.config.addresses != addresses {
             self.config.addresses = addresses;

@@ -1,4 +1,4 @@
-//! The members, and what is thought of each. Pure.
+//! The members and their status as seen by this node. Pure.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -9,11 +9,11 @@ use crate::gossip::membership::{Believed, Liveness};
 use crate::ids::{NodeKey, NodeName};
 use crate::time::{Mono, Now, Wall};
 
-/// How long a node must be down before its instances are placed elsewhere: a restart of the host's network or of a slow node
-/// is over by then, and two instances of one index are rarer than a late move is harmful.
+/// How long a node must be down before its instances are placed elsewhere. A network restart or a slow node restart is
+/// over by then, and waiting longer would do more harm than a rare duplicate instance.
 pub const REPLACE_AFTER: Duration = Duration::from_secs(10);
 
-/// How long a node that has just started waits to hear of the others before it takes them for down.
+/// How long a starting node waits to hear from a member before it marks the member down.
 const BOOT_GRACE: Duration = Duration::from_secs(10);
 
 #[derive(Clone, Copy, Debug)]
@@ -21,38 +21,37 @@ struct Seen {
     status: NodeStatus,
     since: Mono,
     since_wall: Wall,
-    /// The latest life of it that SWIM has heard of.
+    /// The highest boot counter that SWIM has seen for the member.
     boot: u64,
 }
 
-/// How far a node counts when instances are placed.
+/// A node's availability for placement.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Standing {
-    /// Its instances are to be moved.
+    /// The node's instances must move.
     Gone,
-    /// It keeps what it has, and gets nothing new.
+    /// The node keeps its instances and gets no new ones.
     Grace,
-    /// This node has just started and not heard of it yet: it keeps what it has, and nothing new is placed anywhere, since this
-    /// node cannot know what others have placed in the meantime.
+    /// This node has just started and has not heard from the member yet. The member keeps its instances, and nothing
+    /// new is placed anywhere, because this node cannot know what others have placed in the meantime.
     Unheard,
-    /// It keeps what it has, and gets new ones.
+    /// The node keeps its instances and can get new ones.
     Good,
 }
 
-/// The members of the cluster as one of them sees it.
+/// The cluster's members as seen by one node.
 pub struct Cluster {
     me: NodeKey,
     started: Mono,
     members: BTreeMap<NodeKey, Admission>,
     connected: BTreeSet<NodeKey>,
-    /// What is thought of each of them.
     seen: BTreeMap<NodeKey, Seen>,
-    /// When somebody's standing changes next for no other reason than time.
+    /// When a member's availability next changes through time alone.
     due: Option<Mono>,
 }
 
 impl Cluster {
-    /// A cluster of which only this node is known.
+    /// Creates a cluster in which only this node is known.
     pub fn new(me: NodeKey, now: Now) -> Self {
         Self {
             me,
@@ -64,9 +63,10 @@ impl Cluster {
         }
     }
 
-    /// Who is admitted. True if that is another set than before.
+    /// Sets the admitted members. Returns true if the set changed.
     pub fn set_members(&mut self, now: Now, members: &BTreeMap<NodeKey, Admission>) -> bool {
-        // Both are in the order of their keys: a wave of joins in a large cluster asks for this often.
+        // Both maps are sorted by key. A linear merge matters because a wave of joins in a large cluster calls this
+        // often.
         let mut new = Vec::new();
         let mut before = self.members.iter().peekable();
         let mut gone = Vec::new();
@@ -96,7 +96,7 @@ impl Cluster {
         true
     }
 
-    /// Takes over what SWIM thinks. True if anybody's status changed.
+    /// Applies SWIM's view of the members. Returns true if any status changed.
     pub fn observe(&mut self, now: Now, believed: &BTreeMap<NodeKey, Believed>) -> bool {
         let mut changed = false;
         let mut believed = believed.iter().peekable();
@@ -121,7 +121,7 @@ impl Cluster {
                 None => seen.status,
             };
             if status != seen.status {
-                // To be suspected and to refute it is not a new beginning of being alive.
+                // A refuted suspicion does not reset the time since which a member is alive.
                 let keeps_since = matches!(
                     (seen.status, status),
                     (NodeStatus::Alive, NodeStatus::Suspect) | (NodeStatus::Suspect, NodeStatus::Alive)
@@ -138,34 +138,34 @@ impl Cluster {
         changed
     }
 
-    /// A connection stands.
+    /// Records an established connection.
     pub fn connect(&mut self, key: NodeKey) {
         if self.members.contains_key(&key) {
             self.connected.insert(key);
         }
     }
 
-    /// The last connection broke.
+    /// Records that the last connection to a member broke.
     pub fn disconnect(&mut self, key: &NodeKey) {
         self.connected.remove(key);
     }
 
-    /// Members that can be sent to.
+    /// The members with an open connection.
     pub fn connected(&self) -> &BTreeSet<NodeKey> {
         &self.connected
     }
 
-    /// Whether there is still a chance to hear of the others soon: this node started a moment ago, and is not alone.
+    /// Whether other members may still report soon: this node has just started and is not the only member.
     pub fn may_hear_more(&self, now: Mono) -> bool {
         self.members.len() > 1 && now.since(self.started) < BOOT_GRACE
     }
 
-    /// Whether another member is in reach, or there is none.
+    /// Whether another member is connected, or this node is the only member.
     pub fn is_heard(&self) -> bool {
         self.members.len() <= 1 || !self.connected.is_empty()
     }
 
-    /// All members, this node among them.
+    /// All members, including this node.
     pub fn members(&self) -> &BTreeMap<NodeKey, Admission> {
         &self.members
     }
@@ -175,27 +175,26 @@ impl Cluster {
         self.members.contains_key(key)
     }
 
-    /// The member of that name.
     pub fn by_name(&self, name: &NodeName) -> Option<&Admission> {
         self.members.values().find(|admission| admission.name == *name)
     }
 
-    /// What is thought of a member, and since when.
+    /// A member's status, and since when it has had that status.
     pub fn status(&self, key: &NodeKey) -> (NodeStatus, Wall) {
         self.seen.get(key).map_or((NodeStatus::Unknown, Wall(0)), |seen| (seen.status, seen.since_wall))
     }
 
-    /// The latest life of a node that was heard of, by its boot counter.
+    /// The highest boot counter seen for a node.
     pub fn boot(&self, key: &NodeKey) -> u64 {
         self.seen.get(key).map_or(0, |seen| seen.boot)
     }
 
-    /// How far a member counts in placement.
+    /// A member's availability for placement.
     pub fn standing(&self, now: Mono, key: &NodeKey) -> Standing {
         self.seen.get(key).map_or(Standing::Gone, |seen| self.standing_of(now, seen))
     }
 
-    /// How far each member counts, and its latest life.
+    /// Each member's availability and highest boot counter.
     pub fn standings(&self, now: Mono) -> Vec<(NodeKey, Standing, u64)> {
         self.seen.iter().map(|(key, seen)| (*key, self.standing_of(now, seen), seen.boot)).collect()
     }
@@ -210,12 +209,12 @@ impl Cluster {
         }
     }
 
-    /// Since when a member is down; none while it is not.
+    /// Since when a member has been down, or `None` if it is not down.
     pub fn down_since(&self, key: &NodeKey) -> Option<Mono> {
         self.seen.get(key).filter(|seen| seen.status == NodeStatus::Down).map(|seen| seen.since)
     }
 
-    /// Whether somebody's standing changed since this was asked last for no other reason than time.
+    /// Whether time alone has changed a member's availability since the last call.
     pub fn take_due(&mut self, now: Mono) -> bool {
         let is_due = self.due.is_some_and(|due| due <= now);
         if is_due {
@@ -224,7 +223,7 @@ impl Cluster {
         is_due
     }
 
-    /// When somebody's standing changes for no other reason than time.
+    /// When a member's availability next changes through time alone.
     pub fn next_deadline(&self) -> Option<Mono> {
         self.due
     }

@@ -1,4 +1,4 @@
-//! The blobs of this node: which are here, which must be fetched, which may go. Pure.
+//! This node's blobs: which are stored, which must be fetched, and which can be removed. Pure.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
@@ -14,28 +14,28 @@ use crate::exec::backoff::Backoff;
 use crate::ids::{BlobHash, NodeKey};
 use crate::time::Mono;
 
-/// How long a blob that nothing refers to stays: an upload comes before the revision that names it, and a service that was
-/// deleted by mistake is soon deployed again.
+/// How long an unreferenced blob is kept. An upload precedes the revision that refers to it, and a service deleted by
+/// mistake is soon deployed again.
 const SWEEP_AFTER: Duration = Duration::from_secs(15 * 60);
 
-/// How long an upload is safe from the size limit and from `narun image gc`, unless its deploy or job comes sooner.
+/// How long an upload is protected from the size limit and `narun image gc`, unless its deploy or job arrives sooner.
 const UPLOAD_SAFE_FOR: Duration = Duration::from_secs(10 * 60);
 
-/// What the rest of the cluster has to do with one blob.
+/// The cluster's demand for one blob.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Need {
-    /// Its size in bytes.
+    /// Size in bytes.
     pub(super) size: u64,
-    /// Whether an instance of this node runs it now or is to.
+    /// Whether an instance on this node runs the blob or is about to.
     pub(super) to_run: bool,
-    /// Members that hold it, or brought it.
+    /// Members that hold the blob or received its upload.
     pub(super) holders: BTreeSet<NodeKey>,
 }
 
 #[derive(Debug)]
 struct Held {
     size: u64,
-    /// [`Copies::uses`] when it was stored, or last needed for a program here.
+    /// The value of [`Copies::uses`] when the blob was stored or last needed by a local program.
     last_use: u64,
     unreferenced_since: Option<Mono>,
     /// Set until the first reference after an upload.
@@ -46,10 +46,10 @@ struct Held {
 struct Fetch {
     urgency: Urgency,
     backoff: Backoff,
-    /// Whom the store was told to ask; empty while no fetch is under way.
+    /// The holders that the store was told to fetch from. Empty while no fetch is in progress.
     asked: BTreeSet<NodeKey>,
     not_before: Mono,
-    /// Who was asked in vain the last time, and has been in reach ever since: for anybody else the pause is not kept.
+    /// Holders that failed in the last attempt and have stayed reachable since. The backoff applies only to them.
     in_vain: BTreeSet<NodeKey>,
     error: Option<String>,
 }
@@ -61,35 +61,35 @@ enum Executable {
     Failed { again_at: Mono, error: String },
 }
 
-/// How long to wait after an executable could not be made: the disk is full or a folder was taken away.
+/// How long to wait before retrying to create an executable, for example after a full disk or a removed directory.
 const EXECUTABLE_AGAIN: Duration = Duration::from_secs(5);
 
 /// This node's blobs.
 #[derive(Debug, Default)]
 pub(super) struct Copies {
-    /// False until the store has said what it holds.
+    /// False until the store has reported its contents.
     known: bool,
-    /// Up to when deadlines were looked at.
+    /// The time up to which deadlines have been handled.
     looked_at: Mono,
     held: BTreeMap<BlobHash, Held>,
     /// Counts uses of blobs, to order them.
     uses: u64,
-    /// The blobs that were referred to at the last look; none until this node has caught up. Any other is a new one, whose
-    /// first copies somebody may wait for.
+    /// The blobs that were referenced at the last settle; `None` until this node has caught up. Any other blob is new,
+    /// and a client may be waiting for its first replicas.
     referred: Option<BTreeSet<BlobHash>>,
     fetches: BTreeMap<BlobHash, Fetch>,
     executables: BTreeMap<BlobHash, Executable>,
 }
 
 impl Copies {
-    /// Takes in what the store reports.
+    /// Applies an event from the blob store.
     pub(super) fn apply(&mut self, now: Mono, event: BlobEvent, rng: &mut ChaCha8Rng) {
         match event {
             BlobEvent::Holding(blobs) => {
                 self.known = true;
                 blobs.into_iter().for_each(|(hash, size)| self.hold(hash, size, None));
             }
-            // A fetch that was given more holders just as it ended is reported twice.
+            // A fetch that was given more holders just as it finished is reported twice.
             BlobEvent::Stored(hash, _) if self.holds(&hash) => {}
             BlobEvent::Stored(hash, size) | BlobEvent::Uploaded(hash, size) => {
                 let is_for_user = self.fetches.remove(&hash).is_none();
@@ -106,7 +106,7 @@ impl Copies {
                     fetch.error = Some(error);
                 }
             }
-            // It was swept while it was made.
+            // The blob was swept while its executable was being created.
             BlobEvent::Executable(hash) if self.known && !self.holds(&hash) => {}
             BlobEvent::Executable(hash) => {
                 self.executables.insert(hash, Executable::Ready);
@@ -123,24 +123,24 @@ impl Copies {
         self.held.insert(hash, Held { size, last_use: self.uses, unreferenced_since: None, uploaded_at });
     }
 
-    /// A program could not be started: its executable is looked at again, and made anew if it is gone.
+    /// Called when a program failed to start. Its executable is checked again, and recreated if it is missing.
     pub(super) fn doubt(&mut self, hash: &BlobHash) {
         if self.executables.get(hash) == Some(&Executable::Ready) {
             self.executables.remove(hash);
         }
     }
 
-    /// Whether a blob is whole here.
+    /// Whether a blob is completely stored on this node.
     pub(super) fn holds(&self, hash: &BlobHash) -> bool {
         self.held.contains_key(hash)
     }
 
-    /// All blobs that are whole here, in order.
+    /// All completely stored blobs, in hash order.
     pub(super) fn held(&self) -> impl Iterator<Item = BlobHash> {
         self.held.keys().copied()
     }
 
-    /// The same with the reason for each, the least recently used first.
+    /// All stored blobs with the reason for keeping each, least recently used first.
     pub(super) fn items(&self, reason: impl Fn(&BlobHash) -> Reason) -> Vec<Item> {
         let item = |(hash, held): (&BlobHash, &Held)| Item {
             hash: *hash,
@@ -153,27 +153,27 @@ impl Copies {
         items
     }
 
-    /// Blobs and executables together, in bytes.
+    /// Total size of blobs and executables, in bytes.
     pub(super) fn size(&self) -> u64 {
         self.held.iter().map(|(hash, held)| held.size * (1 + u64::from(self.is_executable(hash)))).sum()
     }
 
-    /// Whether a deploy or a job for it may still come.
+    /// Whether the blob is a recent upload whose deploy or job may still arrive.
     pub(super) fn is_fresh_upload(&self, now: Mono, hash: &BlobHash) -> bool {
         self.held.get(hash).and_then(|held| held.uploaded_at).is_some_and(|at| now.since(at) < UPLOAD_SAFE_FOR)
     }
 
-    /// Whether the store has said what it holds.
+    /// Whether the store has reported its contents.
     pub(super) fn is_known(&self) -> bool {
         self.known
     }
 
-    /// Whether a verified executable is here.
+    /// Whether a verified executable of the blob exists.
     pub(super) fn is_executable(&self, hash: &BlobHash) -> bool {
         self.executables.get(hash) == Some(&Executable::Ready)
     }
 
-    /// Why it is not. `what` says for people what it is.
+    /// Why the executable is not ready. `what` describes the blob to users.
     pub(super) fn trouble(&self, hash: &BlobHash, what: &dyn Display) -> Option<String> {
         if let Some(Executable::Failed { error, .. }) = self.executables.get(hash) {
             return Some(error.clone());
@@ -186,8 +186,8 @@ impl Copies {
         }
     }
 
-    /// Fetches and makes what is due. `needs` are all blobs that something refers to; `is_keeper` says of which this node
-    /// should hold a copy.
+    /// Starts the fetches and creates the executables that are due. `needs` holds all referenced blobs; `is_keeper`
+    /// selects those of which this node should hold a replica.
     pub(super) fn settle(
         &mut self,
         now: Mono,
@@ -235,21 +235,21 @@ impl Copies {
         })
     }
 
-    /// Lost copies are replaced one after the other, the blob with the fewest copies first.
+    /// Lost replicas are replaced one at a time, starting with the blob that has the fewest.
     fn next_repair(&mut self, now: Mono, needs: &BTreeMap<BlobHash, Need>) -> Option<Effect> {
         if self.fetches.values().any(|fetch| fetch.urgency == Urgency::Repair && fetch.is_under_way()) {
             return None;
         }
         let waiting = self.fetches.iter_mut().filter_map(|(hash, fetch)| Some((hash, fetch, needs.get(hash)?)));
         let due = waiting.filter(|(_, fetch, need)| fetch.is_due(now, need));
-        // One that fails must not keep the others waiting.
+        // A failing repair must not block the others.
         let (hash, fetch, need) = due.min_by_key(|(_, fetch, need)| {
             (fetch.error.as_ref().map(|_| fetch.not_before), need.holders.len(), need.size)
         })?;
         Some(fetch.ask(hash, need))
     }
 
-    /// Removes the blobs that nothing has referred to for [`SWEEP_AFTER`].
+    /// Removes the blobs that have been unreferenced for [`SWEEP_AFTER`].
     pub(super) fn sweep_unused(&mut self, now: Mono) -> Vec<Effect> {
         let is_due = |held: &Held| held.unreferenced_since.is_some_and(|since| now.since(since) >= SWEEP_AFTER);
         let due: Vec<BlobHash> = self.held.iter().filter(|(_, held)| is_due(held)).map(|(hash, _)| *hash).collect();
@@ -265,14 +265,14 @@ impl Copies {
         Effect::Sweep(hash, what)
     }
 
-    /// Whether [`Copies::settle`] has got something to do since this was asked last for no other reason than time.
+    /// Whether time alone has given [`Copies::settle`] work since the last call.
     pub(super) fn take_due(&mut self, now: Mono) -> bool {
         let due = self.next_deadline(self.looked_at).is_some_and(|due| due <= now);
         self.looked_at = now;
         due
     }
 
-    /// When [`Copies::settle`] has something to do without anything happening.
+    /// When [`Copies::settle`] next has work without any input.
     pub(super) fn next_deadline(&self, now: Mono) -> Option<Mono> {
         let fetches = self.fetches.values().filter(|fetch| fetch.asked.is_empty()).map(|fetch| fetch.not_before);
         let executables = self.executables.values().filter_map(|executable| match executable {
@@ -290,10 +290,10 @@ impl Fetch {
         Self { urgency: Urgency::Repair, backoff, asked, not_before: now, in_vain, error: None }
     }
 
-    /// Begins it if something waits for it, or tells the store what has changed.
+    /// Starts the fetch if something is waiting for the blob, or passes changed holders or urgency to the store.
     fn settle(&mut self, now: Mono, hash: &BlobHash, need: &Need, is_awaited: bool) -> Option<Effect> {
         self.in_vain.retain(|node| need.holders.contains(node));
-        // Then it says more that no holder is in reach.
+        // Without holders, "no reachable node" is more informative than the last error.
         self.error.take_if(|_| need.holders.is_empty());
         let is_raised = is_awaited && std::mem::replace(&mut self.urgency, Urgency::Awaited) == Urgency::Repair;
         let asks = match self.is_under_way() {

@@ -1,4 +1,4 @@
-//! Who changed what: each node reports the last changes that were made through it, and every other one keeps them. Pure.
+//! The audit log. Each node reports the latest changes made through it, and all other nodes keep them. Pure.
 
 use super::Engine;
 use super::effect::Response;
@@ -7,11 +7,12 @@ use super::out::Out;
 use super::requests::Answer;
 use crate::crdt::roster::{Deed, Deeds, Subject};
 
-/// How many changes a node reports: the last ones. Whoever was away for longer has a gap there, and is told how many are missing.
+/// How many recent changes a node reports. A node that was offline for longer has a gap, and learns how many entries
+/// are missing.
 const REPORTED_MAX: usize = 32;
 
 impl Engine {
-    /// Somebody has changed something through this node.
+    /// Records a change that a client made through this node.
     pub(super) fn note_deed(&mut self, new: NewDeed, out: &mut Out) -> Answer {
         let NewDeed { who, from, action, subject } = new;
         let mut deeds = self.known.deeds_on(&self.me).to_vec();

@@ -1,23 +1,23 @@
-//! Which blobs services ask for: kept service by service, so that a change of one does not go through ten thousand. Pure.
+//! The blobs that services refer to. Tracked per service, so that one change does not rescan ten thousand services.
+//! Pure.
 
 use std::collections::BTreeMap;
 
 use crate::ids::{BlobHash, NodeKey, ServiceName};
 
-/// What one kept revision of a service asks for.
+/// A reference to a blob from one retained revision of a service.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Use {
-    /// Which blob.
     pub(super) hash: BlobHash,
-    /// Its size in bytes.
+    /// Size in bytes.
     pub(super) size: u64,
-    /// Who brought it.
+    /// The node that received the upload.
     pub(super) author: NodeKey,
-    /// Whether this node runs it now or is to.
+    /// Whether this node runs the blob or is about to.
     pub(super) to_run: bool,
 }
 
-/// What all services ask for of one blob.
+/// All references to one blob.
 #[derive(Debug, Default)]
 pub(super) struct Uses {
     size: u64,
@@ -26,33 +26,33 @@ pub(super) struct Uses {
     authors: BTreeMap<NodeKey, usize>,
 }
 
-/// What all services ask for.
+/// The blob references of all services and jobs.
 #[derive(Debug, Default)]
 pub(super) struct Demand {
-    /// By service; none: what all jobs ask for.
+    /// References by service. The key `None` holds those of all jobs.
     services: BTreeMap<Option<ServiceName>, Vec<Use>>,
     blobs: BTreeMap<BlobHash, Uses>,
     knows_jobs: bool,
 }
 
 impl Demand {
-    /// A service asks for this now, and for nothing else.
+    /// Replaces a service's references.
     pub(super) fn set(&mut self, name: &ServiceName, uses: Vec<Use>) {
         self.replace(Some(name.clone()), uses);
     }
 
-    /// All jobs together ask for this now.
+    /// Replaces the references of all jobs.
     pub(super) fn set_jobs(&mut self, uses: Vec<Use>) {
         self.knows_jobs = true;
         self.replace(None, uses);
     }
 
-    /// Whether the ledger has said what jobs ask for.
+    /// Whether the ledger has reported the blobs that jobs refer to.
     pub(super) fn knows_jobs(&self) -> bool {
         self.knows_jobs
     }
 
-    /// What all jobs together ask for.
+    /// The references of all jobs.
     pub(super) fn of_jobs(&self) -> &[Use] {
         self.services.get(&None).map_or(&[], Vec::as_slice)
     }
@@ -73,7 +73,7 @@ impl Demand {
         }
     }
 
-    /// All blobs that are asked for.
+    /// All referenced blobs.
     pub(super) fn blobs(&self) -> impl Iterator<Item = (&BlobHash, &Uses)> {
         self.blobs.iter()
     }
@@ -100,17 +100,17 @@ impl Uses {
         *self.authors.entry(new.author).or_default() += 1;
     }
 
-    /// Its size in bytes.
+    /// Size in bytes.
     pub(super) fn size(&self) -> u64 {
         self.size
     }
 
-    /// Whether this node runs it now or is to.
+    /// Whether this node runs the blob or is about to.
     pub(super) fn is_to_run(&self) -> bool {
         self.to_run > 0
     }
 
-    /// Who brought it.
+    /// The nodes that received the upload.
     pub(super) fn authors(&self) -> impl Iterator<Item = &NodeKey> {
         self.authors.keys()
     }

@@ -1,7 +1,7 @@
-//! All that a node can do to the world. Pure.
+//! Every effect that a node can have on the world. Pure.
 //!
-//! A closed enum again, and beside it the [`Turn`], which makes *persist, then act* a type: gated effects can only be taken
-//! out of a [`Pending`] by showing the proof, made by the disk alone, that its changes are durable.
+//! A closed enum, plus the [`Turn`], which encodes *persist, then act* in a type: gated effects can be taken out of a
+//! [`Pending`] only with proof that its changes are durable, and only the disk creates that proof.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -25,156 +25,145 @@ use crate::time::{Mono, Wall};
 use super::input::Data;
 use super::view::OwnRun;
 
-/// One thing to do.
+/// An action for the runtime to carry out.
 #[derive(Clone, PartialEq, Debug)]
 pub enum Effect {
-    /// Send a message to a member; it may be lost.
+    /// Send a message to a member. The message may be lost.
     Send {
-        /// Whom to.
         to: NodeKey,
         /// The encoded message.
         bytes: Vec<u8>,
     },
-    /// These are all the members: let their connections in, keep connections to them, refuse and cut everybody else.
+    /// Set the full member list: accept and maintain connections to these nodes, and reject and close all others.
     Members(Vec<Arc<Peer>>),
-    /// Answer the request of this number.
+    /// Respond to a request.
     Reply {
-        /// The request's number.
         id: u64,
-        /// The answer.
         response: Result<Response, Refusal>,
     },
     /// Start a process.
     Launch(Box<LaunchPlan>),
-    /// Find out whether a process could be started; its plan has a [`check`](LaunchPlan::check).
+    /// Check whether a process could be started. The plan has a [`check`](LaunchPlan::check).
     Check(Box<LaunchPlan>),
-    /// Ask a running program whether it is well.
+    /// Probe the health of a running program.
     Probe(PortProbe),
     /// Send a signal to the first process of a run.
     Signal {
-        /// Which run.
         run: RunId,
         /// The signal's number, signal(7).
         signal: i32,
-        /// What its log is to say about that.
+        /// The reason to write to the run's log.
         why: Option<String>,
     },
-    /// End every process of a run at once (SIGKILL to the whole tree).
+    /// Kill every process of a run immediately (SIGKILL to the whole tree).
     Kill {
-        /// Which run.
         run: RunId,
     },
-    /// The exit of this run is durably known: the keeper may forget it.
+    /// Let the keeper forget a run, because its exit is durably recorded.
     Acknowledge {
-        /// Which run.
         run: RunId,
     },
-    /// Close the listening sockets of all services but these.
+    /// Close the listening sockets of all services except these.
     KeepSockets {
-        /// Which services.
         services: Vec<ServiceName>,
     },
-    /// The lease of a run goes on until then.
+    /// Extend the lease of a run.
     Extend {
-        /// Which run.
         run: RunId,
-        /// By the boot clock.
+        /// The new expiry time, on the boot clock.
         until: Mono,
     },
-    /// Fetch a blob from one of these members, or several at once.
+    /// Fetch a blob from one or more of these members.
     Fetch {
-        /// Which blob.
         hash: BlobHash,
-        /// Its size in bytes, as the revision says.
+        /// Size in bytes, according to the revision.
         size: u64,
-        /// Who holds it.
+        /// The members that hold the blob.
         from: Vec<NodeKey>,
-        /// Whether anything waits for it.
+        /// Whether anything is waiting for the blob.
         urgency: Urgency,
     },
-    /// End the fetch of a blob that nothing refers to any more.
+    /// Cancel the fetch of a blob that is no longer referenced.
     CancelFetch(BlobHash),
-    /// Make `bin/<hash>` out of a blob that is whole.
+    /// Create `bin/<hash>` from a complete blob.
     MakeExecutable(BlobHash),
-    /// Remove what this node does not need any more.
+    /// Remove a blob or executable that this node no longer needs.
     Sweep(BlobHash, Sweep),
-    /// Make a blob of the archive that an attempt has left in this working directory.
+    /// Store as a blob the archive that an attempt left in this working directory.
     StoreArchive(RunId, PathBuf),
-    /// Find out which of these programs the host has, by their paths.
+    /// Check which of these program paths exist on the host.
     LookFor(BTreeSet<String>),
-    /// Find out for which services there is data.
+    /// List the services that have data on this node.
     ListData,
-    /// Remove data of a service that was deleted.
+    /// Remove data of a deleted service.
     RemoveData(ServiceName, Data),
-    /// Find out which volumes there are.
+    /// List the volumes on this node.
     ListVolumes,
     /// Delete a volume.
     RemoveVolume(VolumeId),
-    /// Encrypt a secret again, for other nodes.
+    /// Re-encrypt a secret for a different set of nodes.
     Seal(Box<Sealing>),
-    /// Ask the ledger; every question gets one answer, if only that it is not known.
+    /// Send a request to the ledger. Every request gets exactly one response, which may be that the outcome is unknown.
     AskLedger {
-        /// Handed back with the answer.
+        /// Returned with the response.
         id: u64,
-        /// What.
         question: Question,
     },
-    /// Who is wanted for which lease of the ledger, should this node lead it.
+    /// The preferred holders of each lease, used if this node leads the ledger.
     Wants(Arc<Wants>),
-    /// All members and how they fare, for the choice of who votes.
+    /// All members and their health, for choosing the voters.
     Candidates(Arc<[Candidate]>),
-    /// Members know a life of this node that its disk has forgotten: the ledger's memory is that old as well.
+    /// Members know of a boot of this node that its disk has no record of, so the ledger's storage was rolled back too.
     SetBack,
-    /// Ask a member, at its door, why it does not let this node in, and show it what says that this is a member.
+    /// Ask a member's join server why it rejects this node, and present this node's membership proof.
     AskStanding(NodeKey, Vec<Signed>),
-    /// This node is no member any more, and that is written down: end its instances and itself.
+    /// This node's removal is persisted: stop its instances and exit.
     End(Gone),
 }
 
-/// The answer to a request that was carried out.
+/// The response to a successful request.
 #[derive(Clone, PartialEq, Debug)]
 pub enum Response {
     /// What this node stores after a cleanup.
     Inventory {
-        /// What is left.
+        /// The remaining blobs.
         inventory: Inventory,
-        /// Bytes that are removed.
+        /// Bytes removed.
         freed: u64,
     },
     /// All blobs that the cluster keeps.
     References(BTreeMap<BlobHash, Referred>),
     /// Revisions were released, or would be.
     Released {
-        /// Those revisions.
         references: BTreeSet<Reference>,
-        /// The blobs that only they referred to.
+        /// The blobs that only those revisions referred to.
         blobs: BTreeSet<BlobHash>,
     },
-    /// A revision was stored, or nothing had to be changed.
+    /// A revision was stored, or no change was needed.
     Revised {
         /// The number of the current revision.
         revision: u32,
-        /// False where what was asked for was so already.
+        /// False if the service was already as requested.
         changed: bool,
     },
-    /// It would be stored: the answer to a dry run.
+    /// The response to a successful dry run.
     Checked {
-        /// The number that the revision would have, or has.
+        /// The number that the revision would have, or already has.
         revision: u32,
-        /// False where what was asked for is so already.
+        /// False if the service is already as requested.
         changed: bool,
-        /// What nodes that would run it say against that.
+        /// Why the nodes that would run the revision could not start it.
         obstacles: Vec<Obstacle>,
     },
-    /// The job is good: what the ledger is to be given.
+    /// The job is valid. Holds what to submit to the ledger.
     ToSubmit(Box<NewTask>),
-    /// How the command is to be run.
+    /// How to run the command.
     ToRun(Box<LaunchPlan>),
-    /// Why no node can run the job; none: some can.
+    /// Why no node can run the job, or `None` if some node can.
     Waits(Option<String>),
-    /// The content stands under its name.
+    /// The shared file is stored.
     FileStored {
-        /// False where it did before.
+        /// False if it already had this content.
         changed: bool,
     },
     /// The nodes for which a secret must be encrypted.
@@ -183,61 +172,59 @@ pub enum Response {
         version: u32,
         /// The nodes with their public keys.
         readers: Vec<(Reader, String)>,
-        /// The present version and its encrypted value, if this node can decrypt it.
+        /// The current version and its encrypted value, if this node can decrypt it.
         current: Option<(u32, Vec<u8>)>,
     },
     /// The secret is stored.
     SecretStored {
-        /// Its version.
         version: u32,
     },
-    /// The secret will be encrypted again.
+    /// The secret will be re-encrypted.
     SecretRenewed {
-        /// What `sealing` will be in the view when this is done.
+        /// The value of `sealing` in the view once that is done.
         sealing: u32,
     },
-    /// The service, file or secret is gone.
+    /// The service, file or secret is deleted.
     Deleted {
-        /// False where there was none.
+        /// False if it did not exist.
         existed: bool,
     },
-    /// These volumes are given up; their nodes delete them.
+    /// These volumes are marked for deletion; their nodes delete them.
     VolumesDeleted(Vec<(NodeName, VolumeId)>),
-    /// The node's labels are asked for.
+    /// The label change is recorded.
     Labelled {
-        /// All that it has with them.
+        /// All of the node's labels after the change.
         labels: BTreeMap<String, String>,
-        /// False where nothing had to be changed.
+        /// False if no change was needed.
         changed: bool,
     },
-    /// The node is drained, or is not any more.
+    /// The node's settings are updated.
     NodeSet {
-        /// False where it was so already.
+        /// False if no change was needed.
         changed: bool,
     },
-    /// The ticket stands.
+    /// The ticket was created.
     Ticket(crate::crdt::ticket::Ticket),
-    /// The token is good.
+    /// The token was created.
     TokenMade {
-        /// Until when.
         expires: Wall,
     },
-    /// The instance starts anew.
+    /// The instance is restarting.
     Restarting,
-    /// The change will be told to all members.
+    /// The audit entry will be sent to all members.
     Noted,
-    /// The ticket or token is worthless now.
+    /// The ticket or token is revoked.
     Revoked,
-    /// The stranger is a member now: what it needs to know.
+    /// The joining node was admitted. Holds what it needs to start.
     Admitted(Box<crate::crdt::admission::Welcome>),
-    /// The node is no member any more.
+    /// The node was removed from the cluster.
     Removed {
-        /// False where it was none before either.
+        /// False if it was not a member.
         existed: bool,
     },
-    /// This node is no member any more, and another one knows.
+    /// This node has left the cluster, and another member has confirmed it.
     Left,
-    /// The statements that show a node how it stands.
+    /// The signed statements that prove a node's admission or removal.
     Standing(Vec<Signed>),
     /// What this process knows of its own runs.
     OwnRuns(Vec<OwnRun>),
@@ -246,21 +233,21 @@ pub enum Response {
 /// Why a node could not start a specification.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Obstacle {
-    /// Its name.
+    /// The node's name.
     pub node: String,
-    /// For people.
+    /// A human-readable reason.
     pub reason: String,
 }
 
-/// Why a request was not carried out; nothing was changed.
+/// Why a request was rejected. Nothing was changed.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("{message}")]
 pub struct Refusal {
-    /// For programs.
+    /// A machine-readable code.
     pub code: RefusalCode,
-    /// For people: names the thing.
+    /// A human-readable message that names the subject.
     pub message: String,
-    /// What to do about it, where people stumble.
+    /// How to fix the problem, if that is not obvious.
     pub hint: Option<String>,
 }
 
@@ -270,7 +257,7 @@ impl Refusal {
         Self { code, message: message.to_string(), hint: None }
     }
 
-    /// The same with a hint.
+    /// Adds a hint.
     #[must_use]
     pub fn hint(mut self, hint: impl fmt::Display) -> Self {
         self.hint = Some(hint.to_string());
@@ -278,29 +265,29 @@ impl Refusal {
     }
 }
 
-/// The kinds of refusal: stable words of the API.
+/// The kinds of refusal. These are stable error codes of the API.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum RefusalCode {
-    /// There is no such thing.
+    /// The resource does not exist.
     NotFound,
-    /// It clashes with something that is there.
+    /// The request conflicts with the current state.
     Conflict,
-    /// It is not well-formed, or asks for what cannot be.
+    /// The request is malformed or impossible.
     Invalid,
     /// A named limit is reached.
     Limit,
-    /// The asker may not.
+    /// The client lacks permission.
     NotAllowed,
-    /// It is not known who asks.
+    /// The client is not authenticated.
     NoToken,
-    /// It was done here, but not confirmed by as many nodes as asked within the time.
+    /// The change is stored on this node, but too few nodes confirmed it in time.
     TimedOut,
-    /// It cannot be done right now.
+    /// The request cannot be served right now.
     Unavailable,
 }
 
 impl RefusalCode {
-    /// The word in the API's errors.
+    /// The code in the API's error responses.
     pub fn word(self) -> &'static str {
         match self {
             Self::NotFound => "not_found",
@@ -315,18 +302,18 @@ impl RefusalCode {
     }
 }
 
-/// The tables on disk that hold an engine's state. The numbers stand in the disk format.
+/// The tables on disk that hold the engine's state. The numbers are part of the disk format.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Table {
     /// Single values: boot counter, cluster, own name.
     Meta,
     /// Catalog documents by their key.
     Catalog,
-    /// Tombstones that were forgotten, by document key.
+    /// Purged tombstones, by document key.
     Forgotten,
     /// Roster records by (node, subject).
     Roster,
-    /// Tickets that this node made.
+    /// Tickets that this node created.
     Tickets,
 }
 
@@ -334,7 +321,7 @@ impl Table {
     /// Every table.
     pub const ALL: [Table; 5] = [Table::Meta, Table::Catalog, Table::Forgotten, Table::Roster, Table::Tickets];
 
-    /// Its name in the database.
+    /// The table's name in the database.
     pub fn name(self) -> &'static str {
         match self {
             Table::Meta => "meta",
@@ -349,20 +336,18 @@ impl Table {
 /// One write to the disk.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Change {
-    /// Where.
     pub table: Table,
-    /// Which row.
     pub key: Vec<u8>,
-    /// What stands there from now on; none: the row is removed.
+    /// The new value, or `None` to remove the row.
     pub value: Option<Vec<u8>>,
 }
 
-/// What came out of a batch of inputs.
+/// The result of a batch of inputs.
 #[derive(Debug, Default)]
 pub struct Turn {
-    /// To do at once: nothing here says anything that a crash could make untrue.
+    /// Effects to carry out immediately. None of them promises anything that a crash could undo.
     pub now: Vec<Effect>,
-    /// To write, and what may be done only after that.
+    /// The changes to write, and the effects that must wait until they are durable.
     pub pending: Pending,
 }
 
@@ -373,7 +358,7 @@ pub struct Pending {
     effects: Vec<Effect>,
 }
 
-/// Proof that a batch of changes is durable. Only a disk makes one.
+/// Proof that a batch of changes is durable. Only a disk creates one.
 #[derive(Debug)]
 pub struct Committed(());
 
@@ -395,12 +380,12 @@ impl Pending {
         self.changes.is_empty() && self.effects.is_empty()
     }
 
-    /// The changes, to hand to the disk; a second call gives none.
+    /// Takes the changes to write. A second call returns none.
     pub fn take_changes(&mut self) -> Vec<Change> {
         std::mem::take(&mut self.changes)
     }
 
-    /// The requests whose answers wait.
+    /// The IDs of the requests whose responses are pending.
     pub fn asked(&self) -> impl Iterator<Item = u64> {
         self.effects.iter().filter_map(|effect| match effect {
             Effect::Reply { id, .. } => Some(*id),

@@ -1,5 +1,5 @@
-//! Whether a node can run a service: its binaries and its constraints held against what the node reports; and whether it can hold a
-//! lease of one. Pure.
+//! Whether a node can run a service and hold its leases, by comparing the service's binaries and constraints with what
+//! the node reports. Pure.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -19,40 +19,39 @@ use crate::spec::{Constraints, NamedPlace, Place, Placement, ServiceSpec};
 /// Whether a node can run a service.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Fit {
-    /// It can.
     Fits,
-    /// The node has not told enough of itself yet. What it reports to run it keeps: it could not run it otherwise.
+    /// The node has not reported enough yet. It keeps the instances that it reports, since it evidently can run them.
     Unknown,
-    /// It cannot; each reason once, at least one.
+    /// The node cannot run the service. Holds at least one reason, without duplicates.
     Unfit(Vec<Obstacle>),
 }
 
 /// One reason why a node cannot run a service.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Obstacle {
-    /// It is a member to operate the cluster from.
+    /// The node is an operator-only member.
     Role,
-    /// There is no binary for its platform.
+    /// There is no binary for the node's platform.
     NoBinary(Platform),
-    /// It does not have the program that is to be run in place.
+    /// The node lacks the host program that the service runs.
     NoProgram(String),
-    /// It does not have what this constraint asks for: the constraint as it is written.
+    /// The node does not meet this constraint, given as written in the specification.
     Unmet(String),
-    /// This secret is for other nodes.
+    /// This secret is restricted to other nodes.
     Secret(SecretName),
-    /// Its volumes are on this other node.
+    /// The service's volumes are on this other node.
     Volumes(NodeName),
 }
 
 impl fmt::Display for Obstacle {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Role => f.write_str("it runs nothing: it is there to operate the cluster from"),
+            Self::Role => f.write_str("it is an operator-only node and runs no workloads"),
             Self::NoBinary(platform) => write!(f, "there is no binary for {platform}"),
             Self::NoProgram(program) => write!(f, "it does not have `{program}`"),
             Self::Unmet(constraint) => write!(f, "the constraint `{constraint}` is not met"),
             Self::Volumes(node) => write!(f, "its volumes are on `{node}`"),
-            Self::Secret(name) => write!(f, "the secret `{name}` is for other nodes: see `narun secret list -o json`"),
+            Self::Secret(name) => write!(f, "the secret `{name}` is restricted to other nodes: see `narun secret list -o json`"),
         }
     }
 }
@@ -60,44 +59,42 @@ impl fmt::Display for Obstacle {
 /// Why a node cannot hold a lease of a service.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Bar {
-    /// It is a member to operate the cluster from.
+    /// The node is an operator-only member.
     Role,
     /// The specification names other nodes.
     NotNamed,
-    /// It is drained.
     Drained,
-    /// It has not told enough of itself yet.
+    /// The node has not reported enough yet.
     Untold,
-    /// It cannot run the service; at least one reason.
+    /// The node cannot run the service. Holds at least one reason.
     Unfit(Vec<Obstacle>),
 }
 
-/// What is to be run, as far as it matters where.
+/// The parts of a workload that determine where it can run.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Work<'a> {
-    /// What is asked for.
     pub(crate) spec: &'a ServiceSpec,
-    /// Its binaries.
+    /// The binaries.
     pub(crate) images: &'a [Image],
 }
 
-/// A member, as far as it matters what it can run.
+/// The properties of a member that determine what it can run.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Worker<'a> {
     pub(crate) name: &'a NodeName,
     pub(crate) role: Role,
     pub(crate) is_drained: bool,
-    /// None before it has reported.
+    /// `None` until the member has reported.
     pub(crate) told: Option<Told<'a>>,
 }
 
-/// What a node reports of itself.
+/// What a node reports about itself.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Told<'a> {
     pub(crate) platform: &'a Platform,
     pub(crate) labels: &'a BTreeMap<String, String>,
     pub(crate) capacity: Option<&'a Capacity>,
-    /// Of the programs that services run in place, whether it has them.
+    /// For each host program that a service runs, whether the node has it.
     pub(crate) programs: &'a BTreeMap<String, bool>,
 }
 
@@ -120,13 +117,13 @@ impl Engine {
         }
     }
 
-    /// What a member lacks that was given to others: secrets and volumes.
+    /// The obstacles caused by secrets and volumes that belong to other nodes.
     fn closed_to(&self, service: &Service, node: &NodeKey) -> Vec<Obstacle> {
         let closed = self.secrets.closed_to(&service.current.spec, node).into_iter().map(Obstacle::Secret);
         closed.chain(self.lacks_volumes(service, node)).collect()
     }
 
-    /// Why a member cannot hold a lease of a service; none: it can.
+    /// Why a member cannot hold a lease of a service, or `None` if it can.
     pub(super) fn bar(&self, service: &Service, node: &NodeKey, member: &Admission) -> Option<Bar> {
         let told = self.known.facts(node).map(Told::from);
         let is_drained = self.drain_of(node) != Drain::No;
@@ -144,7 +141,8 @@ impl<'a> Work<'a> {
     }
 }
 
-/// Why a node cannot hold a lease of a service; none: it can. The one place that knows it, for the engine and for those who tell of it.
+/// Why a node cannot hold a lease of a service, or `None` if it can. Both the engine and the explanations for users
+/// rely on this one function.
 pub(crate) fn bar(work: Work<'_>, node: Worker<'_>) -> Option<Bar> {
     if !node.role.carries_work() {
         return Some(Bar::Role);
@@ -188,15 +186,15 @@ fn fit(work: Work<'_>, role: Role, told: Option<Told<'_>>) -> Fit {
     }
 }
 
-/// Constraints held against a node.
+/// The result of checking constraints against a node.
 pub(super) struct Held {
-    /// Those that are known not to be met, as they are written.
+    /// The constraints known to be unmet, as written in the specification.
     pub(super) unmet: Vec<String>,
-    /// Whether the node has told all that the constraints ask for.
+    /// Whether the node has reported everything that the constraints refer to.
     pub(super) all_known: bool,
 }
 
-/// Holds constraints against what a node reports.
+/// Checks constraints against what a node reports.
 pub(super) fn held_against(
     constraints: &Constraints,
     labels: &BTreeMap<String, String>,

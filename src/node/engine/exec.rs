@@ -1,4 +1,4 @@
-//! Commands that people run beside an instance, with `narun exec`. Pure: says how, and keeps nothing of them.
+//! Commands that users run alongside an instance with `narun exec`. Pure: builds the launch plan and keeps no state.
 
 use rand::RngExt;
 
@@ -11,12 +11,12 @@ use crate::exec::plan::{LaunchPlan, Probe};
 use crate::ids::{RunId, job_digits};
 
 impl Engine {
-    /// How a command is run beside an instance of this node.
+    /// Builds the launch plan for a command that runs alongside an instance on this node.
     pub(super) fn exec(&mut self, exec: Exec) -> Answer {
         let Exec { instance: id, job, command, env, terminal } = exec;
         let gone = || {
-            Refusal::new(RefusalCode::Conflict, format!("`{id}` does not run on node `{}`", self.config.name))
-                .hint("`narun service info` and `narun job info` show what runs where")
+            Refusal::new(RefusalCode::Conflict, format!("`{id}` is not running on node `{}`", self.config.name))
+                .hint("`narun service info` and `narun job info` show where instances run")
         };
         let task = job.and_then(|body| self.rev_of_task(&body));
         let service = self.services.get(&id.service);
@@ -33,7 +33,7 @@ impl Engine {
         });
         let Some(start) = start else { return Err(gone()) };
         let placed = match job_digits(&id.service) {
-            // Its working directory has the name of the attempt.
+            // A job's working directory is named after its attempt.
             Some(_) => start.task(&self.config),
             None => start.plan(&self.config),
         };

@@ -1,7 +1,8 @@
 //! Shared files: storing them, and which content instances get. Pure.
 //!
-//! A revision keeps the content that it was deployed with. With `onChange`, instances get the newest content instead. With `restart` it is part of the
-//! launch hash, so that new content is rolled out like a new revision; with a signal, see `refreshes`.
+//! A revision keeps the content that it was deployed with. With `onChange`, instances get the newest content instead.
+//! With `restart`, the content is part of the launch hash, so new content is rolled out like a new revision. For
+//! signals, see `refreshes`.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -21,7 +22,7 @@ use crate::crdt::shared_file::{Content, Pinned, SharedFile};
 use crate::ids::{BlobHash, FileName, ServiceName};
 use crate::spec::{Mount, ServiceSpec, Source};
 
-/// Most shared files in one cluster: as many as there may be services.
+/// The maximum number of shared files in a cluster, equal to the limit on services.
 const FILES_MAX: usize = 10_000;
 
 /// First version with shared files. Earlier ones cannot read specifications with `mounts`.
@@ -48,7 +49,7 @@ impl Files {
         self.of.get(name)
     }
 
-    /// All of them, by name.
+    /// All files, by name.
     pub(super) fn iter(&self) -> impl Iterator<Item = (&FileName, &SharedFile)> {
         self.of.iter()
     }
@@ -121,11 +122,12 @@ impl Engine {
     pub(super) fn delete_file(&mut self, name: &FileName, force: bool, out: &mut Out) -> Answer {
         let users: Vec<String> = self.users_of(name).map(|service| format!("`{}`", service.name)).collect();
         if self.files.get(name).is_some() && !users.is_empty() && !force {
-            let text = format!("`{name}` is given to {}", users.join(", "));
-            let hint = "deploy them without it first; with `--force` it is deleted, and they keep its content";
+            let text = format!("`{name}` is mounted by {}", users.join(", "));
+            let hint = "deploy those services without it first, or use `--force` to delete it; they then keep its content";
             return Err(Refusal::new(RefusalCode::Conflict, text).hint(hint));
         }
-        // Pin the newest content for services that follow the file. They would fall back to what they were deployed with.
+        // Pin the newest content for services that follow the file. Otherwise they would revert to the content they
+        // were deployed with.
         let follows = |service: &&Service| service.current.spec.on_change.is_followed();
         let followers: Vec<Service> = self.users_of(name).filter(follows).cloned().collect();
         for service in followers {
@@ -135,7 +137,7 @@ impl Engine {
         Ok(Response::Deleted { existed: self.forget_file(name, out) })
     }
 
-    /// Deletes the document. False if there was none.
+    /// Deletes the file's document. Returns false if it did not exist.
     fn forget_file(&mut self, name: &FileName, out: &mut Out) -> bool {
         let key = DocKey::file(name);
         let Some(delta) = self.catalog.delete(&key, self.actor(), self.now.wall) else { return false };
@@ -144,7 +146,7 @@ impl Engine {
         true
     }
 
-    /// Deletes files of a service that no service mounts any more. Kept revisions still have their content.
+    /// Deletes a service's files that no service mounts. Retained revisions still have their content.
     pub(super) fn forget_unused_files(&mut self, service: &ServiceName, out: &mut Out) {
         let is_unused = |(name, file): &(&FileName, &SharedFile)| {
             file.service.as_ref() == Some(service) && self.users_of(name).next().is_none()
@@ -158,15 +160,15 @@ impl Engine {
     /// Checks whether a file can be stored. A dry run comes before the upload.
     pub(super) fn check_file(&self, new: &NewFile, dry_run: bool) -> Result<(), Refusal> {
         if self.files.get(&new.name).is_none() && self.files.of.len() >= FILES_MAX {
-            return Err(Refusal::new(RefusalCode::Limit, format!("there are {FILES_MAX} shared files already")));
+            return Err(Refusal::new(RefusalCode::Limit, format!("too many shared files: the limit is {FILES_MAX}")));
         }
         if new.services.as_ref().is_some_and(|services| !services.is_empty()) {
-            // Earlier versions would give it to all.
-            self.all_know("shared files for some services only", VOLUMES_SINCE)?;
+            // Earlier versions would let every service mount the file.
+            self.all_know("shared files restricted to some services", VOLUMES_SINCE)?;
         }
         if !dry_run && !self.copies.holds(&new.hash) {
             let text = format!("the content of `{}` is not in this node's store", new.name);
-            return Err(Refusal::new(RefusalCode::NotFound, text).hint("upload it first; `narun files add` does"));
+            return Err(Refusal::new(RefusalCode::NotFound, text).hint("upload it first, for example with `narun files add`"));
         }
         Ok(())
     }
@@ -176,7 +178,7 @@ impl Engine {
         Content { hash, size, is_folder, is_executable, at: self.now.wall }
     }
 
-    /// The mounted files of a specification with their present content, or that of `new` ones.
+    /// The files that a specification mounts, with their content from `new` or else their current content.
     pub(super) fn pinned(&self, spec: &ServiceSpec, new: &[NewFile]) -> Result<Vec<Pinned>, Refusal> {
         if spec.files().next().is_some() || !new.is_empty() {
             self.all_know("shared files", FILES_SINCE)?;
@@ -192,7 +194,7 @@ impl Engine {
                 (None, None) => {
                     let text = format!("there is no shared file `{name}`");
                     return Err(Refusal::new(RefusalCode::Invalid, text)
-                        .hint(format!("`narun files add '{name}' PATH` stores one")));
+                        .hint(format!("add it with `narun files add '{name}' PATH`")));
                 }
             };
             Ok(Pinned { name: name.clone(), content })
@@ -201,9 +203,9 @@ impl Engine {
             let services = self.files.get(name).map(|file| &file.services).filter(|services| !services.is_empty());
             if let Some(services) = services.filter(|services| !services.contains(&spec.name)) {
                 let list: Vec<String> = services.iter().map(|service| format!("`{service}`")).collect();
-                let text = format!("the shared file `{name}` is for {}, and not for `{}`", list.join(", "), spec.name);
+                let text = format!("the shared file `{name}` is restricted to {} and cannot be mounted by `{}`", list.join(", "), spec.name);
                 return Err(Refusal::new(RefusalCode::NotAllowed, text)
-                    .hint("`--for` of `narun files add` says which services may have it"));
+                    .hint("`narun files add --for` sets which services may mount it"));
             }
         }
         let pinned = spec.files().map(pin).collect::<Result<Vec<_>, _>>()?;
@@ -266,7 +268,7 @@ mod tests {
         node.request(Request::PutFile(Box::new(new)))
     }
 
-    /// Stores a file for one service; none: as before.
+    /// Stores a file restricted to one service. `None` keeps the previous restriction.
     fn put(node: &mut Node, service: Option<&str>) -> Answer {
         let hash = BlobHash([1; 32]);
         node.input(Input::Blob(BlobEvent::Stored(hash, 10)));
@@ -289,7 +291,7 @@ mod tests {
         assert_eq!(put(&mut node, Some("api")), Ok(Response::FileStored { changed: true }));
         assert_eq!(put(&mut node, None), Ok(Response::FileStored { changed: false }), "what is not said again stays");
         let refusal = node.deploy(MOUNTED).unwrap_err();
-        assert!(refusal.message.contains("is for `api`, and not for `web`"), "{refusal}");
+        assert!(refusal.message.contains("is restricted to `api` and cannot be mounted by `web`"), "{refusal}");
         put(&mut node, Some("web")).unwrap();
         node.deploy(MOUNTED).unwrap();
     }
@@ -300,7 +302,7 @@ mod tests {
         hear_version(&mut a, &b, "0.6.0");
         put(&mut a, None).unwrap();
         let refusal = put(&mut a, Some("web")).unwrap_err();
-        assert!(refusal.message.contains("`n2` run an earlier version"), "{refusal}");
+        assert!(refusal.message.contains("earlier version of narun runs on `n2`"), "{refusal}");
     }
 
     fn delete(node: &mut Node, file: &str, force: bool) -> Answer {
@@ -427,7 +429,7 @@ mod tests {
         assert_eq!(delete(&mut node, "conf", true), Ok(Response::Deleted { existed: true }));
         assert_eq!(delete(&mut node, "conf", false), Ok(Response::Deleted { existed: false }));
         node.engine.demand.set_jobs(Vec::new());
-        // Its blob stays for as long as a kept revision needs it.
+        // The blob stays as long as a retained revision needs it.
         node.wait(std::time::Duration::from_secs(3600));
         assert!(node.take(|effect| matches!(effect, Effect::Sweep(..)).then_some(())).is_empty());
         node.request(Request::Restart { service: ServiceName::new("web").unwrap() }).unwrap();

@@ -1,9 +1,10 @@
-//! Removals that wait for the ledger: a voter hands its vote on before it is taken out of the cluster. Pure.
+//! Removals that wait for the ledger: a voter hands over its vote before it is removed from the cluster. Pure.
 //!
-//! A majority that counts a removed node may be lost for good: of three voters two that leave one after the other would take the ledger with
-//! them. So whoever is asked to remove a node first asks who votes. If that node does, its departure is announced ([`Facts::departing`]), the
-//! ledger's leader replaces it or lets fewer vote (`ledger::voters`), and the removal is written down afterwards. Where the vote cannot be
-//! handed on, the request is refused, and says what it would cost.
+//! A majority that includes a removed node may be lost permanently: if two of three voters left in turn, the ledger
+//! would be lost. So a node that is asked to remove a member first queries the voters. If the member is a voter, its
+//! departure is announced ([`Facts::departing`]), the ledger's leader replaces it or shrinks the voter set
+//! (`ledger::voters`), and only then is the removal recorded. If the vote cannot be handed over, the request is
+//! rejected with an explanation of the risk.
 //!
 //! [`Facts::departing`]: crate::crdt::roster::Facts::departing
 
@@ -21,34 +22,37 @@ use crate::ids::{NodeKey, NodeName};
 use crate::ledger::question::{Answer as Answered, LedgerStatus, Question};
 use crate::time::Mono;
 
-/// The first version whose leaders let nodes hand their vote on that are about to be removed.
+/// The first version whose leaders hand over the vote of a node that is about to be removed.
 const FIRST_VERSION: (u64, u64) = (0, 5);
 
-/// How long the next voter has to catch up and to vote: it takes a second or two, and longer over a slow link.
+/// How long the replacement voter has to catch up and start voting. That takes a second or two, and longer over a slow
+/// link.
 const WITHIN: Duration = Duration::from_secs(30);
 
-/// How long to wait for a leader, or for somebody who could vote: an election takes a second or two, and so does the first word of a new member.
+/// How long to wait for a leader or a possible replacement voter. An election and a new member's first report each take
+/// a second or two.
 const PATIENCE: Duration = Duration::from_secs(5);
 
-/// How often to ask who votes: a change of the voters takes a few hundred milliseconds.
+/// How often to query the voters. A change of voters takes a few hundred milliseconds.
 const ASK_EVERY: Duration = Duration::from_millis(250);
 
-/// How long a departure is announced after its removal was written down: by then every member in reach has heard of the removal.
+/// How long a departure stays announced after the removal is recorded. By then every reachable member has learned of
+/// the removal.
 const ANNOUNCED_FOR: Duration = Duration::from_secs(60);
 
-/// The number under which the ledger is asked who votes. Those of [`JobRunner`](crate::ledger::runner::JobRunner) count up from 0.
+/// The request ID for querying the voters. The runner's IDs count up from 0.
 const QUESTION: u64 = u64::MAX;
 
-/// Removals that wait, and what is known of the voters.
+/// Pending removals, and what is known about the voters.
 #[derive(Debug, Default)]
 pub(super) struct Handover {
     waiting: BTreeMap<NodeKey, Departure>,
-    /// Whose departure this node announces, and until when.
+    /// The members whose departure this node announces, and until when.
     announced: BTreeMap<NodeKey, Mono>,
     asked: Option<Mono>,
-    /// When the last question was asked that was answered, and who votes; none: nobody could say.
+    /// When the last answered query was sent, and the status it returned (`None` if no voter responded).
     heard: Option<(Mono, Option<LedgerStatus>)>,
-    /// When the next question is due.
+    /// When the next query is due.
     due: Mono,
 }
 
@@ -59,12 +63,12 @@ struct Departure {
     since: Mono,
 }
 
-/// What is to be done about a departure now.
+/// The next step for a departure.
 enum Verdict {
     /// The ledger can do without the node.
     Go,
     Wait,
-    /// It is to be announced, so that the leader hands its vote on.
+    /// Announce the departure, so that the leader hands over the vote.
     Announce,
     Refuse(Refusal),
 }
@@ -80,7 +84,7 @@ impl Handover {
         asks.into_iter().chain(self.announced.values().copied()).min()
     }
 
-    /// Takes the answer to a question of its own. False: it is none.
+    /// Handles the response to this module's query. Returns false if the response is for another request.
     pub(super) fn answered(&mut self, now: Mono, id: u64, answer: &Answered) -> bool {
         if id != QUESTION {
             return false;
@@ -96,7 +100,7 @@ impl Handover {
 }
 
 impl Engine {
-    /// Removes a member once the ledger can do without its vote. None: the answer comes later.
+    /// Removes a member once the ledger can do without its vote. Returns `None` if the response is deferred.
     pub(super) fn remove_in_order(&mut self, id: u64, name: &NodeName, force: bool, out: &mut Out) -> Option<Answer> {
         match self.cluster.by_name(name).map(|member| member.key) {
             Some(key) if key != self.me && !force => match self.keeps_secrets(&key) {
@@ -107,7 +111,7 @@ impl Engine {
         }
     }
 
-    /// Leaves once the ledger can do without this node's vote. None: the answer comes later.
+    /// Leaves once the ledger can do without this node's vote. Returns `None` if the response is deferred.
     pub(super) fn leave_in_order(&mut self, id: u64, force: bool, out: &mut Out) -> Option<Answer> {
         if force || self.cluster.connected().is_empty() {
             return self.leave(id, out);
@@ -127,23 +131,23 @@ impl Engine {
         let text =
             format!("only `{}` can decrypt these secrets, which would be lost: {}", self.shown(node), lost.join(", "));
         Err(Refusal::new(RefusalCode::Conflict, text)
-            .hint("add other nodes with `narun secret set NAME --nodes`, or lose them with `--force`"))
+            .hint("add other nodes with `narun secret set NAME --nodes`, or use `--force` to discard the secrets"))
     }
 
     fn begin_departure(&mut self, request: u64, node: NodeKey) -> Option<Answer> {
         if self.handover.waiting.contains_key(&node) {
             let name = self.shown(&node);
-            return Some(Err(Refusal::new(RefusalCode::Conflict, format!("`{name}` is about to be removed already"))));
+            return Some(Err(Refusal::new(RefusalCode::Conflict, format!("`{name}` is already being removed"))));
         }
         self.handover.waiting.insert(node, Departure { request, since: self.now.mono });
         self.handover.due = self.now.mono;
         None
     }
 
-    /// Members that are about to be removed, as those say who do it.
+    /// Members that are about to be removed, as announced by the nodes removing them.
     pub(super) fn departing(&self) -> BTreeSet<NodeKey> {
         let others = self.cluster.members().keys().filter(|node| {
-            // One that is down does not remove anybody any more.
+            // A node that is down will not complete a removal.
             **node != self.me && self.cluster.status(node).0 != NodeStatus::Down
         });
         let others = others.filter_map(|node| self.known.facts(node)).flat_map(|facts| &facts.departing);
@@ -166,7 +170,7 @@ impl Engine {
                     let answer = match self.name_of(&node).cloned() {
                         Some(_) if node == self.me => self.leave(departure.request, out),
                         Some(name) => Some(self.remove(&name, out)),
-                        // Somebody else has removed it meanwhile.
+                        // Another node has removed it in the meantime.
                         None => Some(Ok(super::effect::Response::Removed { existed: false })),
                     };
                     if let Some(answer) = answer {
@@ -201,15 +205,15 @@ impl Engine {
         };
         let name = self.shown(node);
         let refuse = |text: String, hint: &str| {
-            let hint = format!("{hint}; `--force` removes it all the same");
+            let hint = format!("{hint}; `--force` removes it anyway");
             Verdict::Refuse(Refusal::new(RefusalCode::Unavailable, text).hint(hint))
         };
         let Some(standing) = standing else {
             let text = format!(
-                "`{name}` stays a member: no voter of the ledger answers, and `{name}` may be one. Without its vote the ledger may be lost for \
-                 good, and no cron slot is fired any more"
+                "cannot remove `{name}`: no ledger voter responds, and `{name}` may be a voter; without its vote the ledger may be lost \
+                 permanently, and cron schedules would stop firing"
             );
-            return refuse(text, "bring the voters back first: `narun status` names them where they are known");
+            return refuse(text, "bring the voters back first: `narun status` lists them if they are known");
         };
         let voters = &standing.voters;
         if !voters.contains(node) && (!standing.learners.contains(node) || waited >= PATIENCE) {
@@ -223,15 +227,15 @@ impl Engine {
                 return Verdict::Wait;
             }
             let text = format!(
-                "`{name}` stays a member: it is one of {total} voters of the ledger, of which {up} are in reach, and {} are needed to hand its \
-                 vote on. Without it the ledger may be lost for good, and no cron slot is fired any more",
+                "cannot remove `{name}`: it is one of {total} ledger voters, of which {up} are reachable, and {} are needed to hand over its \
+                 vote; without it the ledger may be lost permanently, and cron schedules would stop firing",
                 total / 2 + 1
             );
             return refuse(text, "bring the other voters back first, or see `narun ledger recover --help`");
         };
         let heeds =
             |node: &NodeKey| self.known.facts(node).is_some_and(|facts| version_of(&facts.version) >= FIRST_VERSION);
-        // A leader of an earlier version takes voters out only after their removal.
+        // A leader of an earlier version drops a voter only after its removal from the cluster.
         if !heeds(&leader) && rest > total / 2 {
             return Verdict::Go;
         }
@@ -245,11 +249,11 @@ impl Engine {
         }
         if waited >= WITHIN || (waited >= PATIENCE && !has_heir) {
             let text = format!(
-                "`{name}` stays a member: the ledger needs its vote, and no other member could take it over within {} s. Without it the ledger \
-                 is lost for good, and no cron slot is fired any more",
+                "cannot remove `{name}`: the ledger needs its vote, and no other member could take it over within {} s; without it the ledger \
+                 would be lost permanently, and cron schedules would stop firing",
                 waited.as_secs()
             );
-            let hint = "see `narun node list`: a member that runs services has to be up, in reach, and of this version";
+            let hint = "see `narun node list`: a member that runs services must be up, reachable and on this version";
             return refuse(text, hint);
         }
         Verdict::Announce

@@ -1,4 +1,4 @@
-//! What an engine does about documents that would grow too long.
+//! Tests for documents that would grow too large.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use crate::crdt::catalog::DocKey;
 use crate::crdt::revision::WISH_LEN_MAX;
 use crate::spec::{EnvVar, ServiceSpec};
 
-/// A deploy with so many bytes of environment that cannot be compressed.
+/// A deploy with `len` bytes of incompressible environment.
 fn deploy(len: usize, acks: u32) -> Request {
     let mut bytes = vec![0; len];
     blake3::Hasher::new().finalize_xof().fill(&mut bytes);
@@ -40,7 +40,7 @@ fn a_specification_that_no_document_can_hold_is_refused_before_anything_changes(
     node.input(Input::Blob(BlobEvent::Stored(BINARY, 100)));
     let refusal = node.request(deploy(2 * WISH_LEN_MAX, 1)).unwrap_err();
     assert_eq!(refusal.code, RefusalCode::Limit);
-    assert!(refusal.to_string().contains(&format!("at most {WISH_LEN_MAX}")), "{refusal}");
+    assert!(refusal.to_string().contains(&format!("the limit is {WISH_LEN_MAX}")), "{refusal}");
     assert!(node.engine.view().services.is_empty());
 }
 
@@ -50,7 +50,7 @@ fn a_deploy_is_acknowledged_though_its_history_was_ended_meanwhile() {
     let (name, asked) = (ServiceName::new("web").unwrap(), 900);
     a.input(Input::Blob(BlobEvent::Stored(BINARY, 100)));
     a.input(Input::Request { id: asked, request: deploy(100_000, 2) });
-    // The news is lost on its way.
+    // The update is lost in transit.
     a.take(|effect| matches!(effect, Effect::Send { .. }).then_some(()));
     let epoch = |node: &Node| node.engine.catalog.get(&DocKey::service(&name)).map(|entry| entry.epoch().number);
     for change in 0_u32.. {

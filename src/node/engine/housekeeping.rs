@@ -1,8 +1,9 @@
-//! Ending histories that nobody needs any more. Pure.
+//! Compacts histories and purges tombstones that are no longer needed. Pure.
 //!
-//! Automerge keeps every change, and a tombstone must outlive everybody who has not seen the deletion. Both may go once every
-//! member that was not removed has reported the same catalog, for an hour, in which nobody was out of reach: what one said who is
-//! cut off tells nothing of what is written on its side. Who is away for a week is not waited for (`absence`).
+//! Automerge keeps every change, and a tombstone must be kept until every member has seen the deletion. Both can go
+//! once every member has reported the same catalog for an hour in which all were reachable: the last report of a
+//! partitioned member says nothing about later writes on its side. Members that are absent for a week are not waited
+//! for (`absence`).
 
 use std::time::Duration;
 
@@ -16,32 +17,32 @@ use crate::crdt::tree::Version;
 use crate::ids::NodeKey;
 use crate::time::Mono;
 
-/// How often a node looks, and how often it reports what it holds at most: one record a minute is nothing, one for each change
-/// would be a storm.
+/// How often housekeeping runs, which also limits how often a node reports its catalog. One record a minute is cheap;
+/// one per change would flood the cluster.
 const EVERY: Duration = Duration::from_secs(60);
 
-/// For so many services each minute all that is known is settled again; with more it is not done each minute, for it takes some ten
-/// milliseconds for a thousand.
+/// A full settle runs every minute for up to this many services, and proportionally less often for more, because it
+/// takes about ten milliseconds per thousand.
 const SETTLED_A_MINUTE: usize = 1_000;
 
-/// For how long all must have reported the same.
+/// How long all members must have reported the same catalog.
 const AGREED_FOR: Duration = Duration::from_secs(3600);
 
-/// How often a node says what it holds where that has not changed: a sign that it was there, of 200 bytes, and a day is little
-/// beside the week after which it counts as away.
+/// How often a node reports an unchanged catalog. The report is a 200-byte sign of life, and a day is short compared
+/// with the week after which a node counts as absent.
 const REPORT_AGAIN: Duration = Duration::from_secs(24 * 3600);
 
-/// How many changes a document's history may hold: above that, it is compacted. 20 revisions are kept anyway.
+/// A document's history is compacted when it exceeds this many changes. The last 20 revisions are always kept.
 const HISTORY_MAX: usize = 100;
 
-/// How old a tombstone must be.
+/// The minimum age of a tombstone before it is purged.
 const TOMBSTONE_KEPT: Duration = Duration::from_secs(24 * 3600);
 
-/// When to look, and since when all agree.
+/// When housekeeping is due, and since when all members agree.
 #[derive(Debug)]
 pub(super) struct Housekeeping {
     next: Mono,
-    /// In how many minutes all is settled again.
+    /// Minutes until the next full settle.
     settles_in: usize,
     agreed: Option<(Version, Mono)>,
 }
@@ -68,7 +69,7 @@ impl Engine {
         }
         self.housekeeping.next = now + EVERY;
         self.volumes.look();
-        // Time alone makes a ticket worthless; nothing else here needs a minute's notice.
+        // Tickets expire through time alone; nothing else here needs a check every minute.
         self.dirty.tickets = true;
         self.show();
         self.housekeeping.settles_in -= 1;
@@ -94,7 +95,7 @@ impl Engine {
     fn report_catalog(&mut self, root: Version, out: &mut Out) {
         let now = self.now.wall;
         let said = self.known.catalog(&self.me).and_then(|report| report.at.filter(|_| report.root == root));
-        // A clock that was put back does not keep a node from speaking.
+        // A clock that was set back must not stop the node from reporting.
         let recent = said.filter(|at| *at <= now && now.since(*at) < REPORT_AGAIN);
         self.say(Subject::catalog(), Some(&CatalogReport { root, at: Some(recent.unwrap_or(now)) }), out);
     }

@@ -1,6 +1,6 @@
-//! All that can happen to a node. Pure.
+//! Everything that can happen to a node. Pure.
 //!
-//! A closed enum: something new that can happen is a new variant, and every match sees it.
+//! A closed enum: a new kind of event is a new variant, which every match must handle.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -21,10 +21,10 @@ use crate::ledger::question::{Answer, LedgerStatus};
 use crate::ledger::task::TaskBody;
 use crate::spec::ServiceSpec;
 
-/// One thing that happened.
+/// An event for the engine.
 #[derive(Clone, Debug)]
 pub enum Input {
-    /// The deadline that the engine asked for has come, or the wall clock was stepped.
+    /// The engine's deadline has arrived, or the wall clock was stepped.
     Tick,
     /// From the network.
     Network(NetworkEvent),
@@ -32,48 +32,46 @@ pub enum Input {
     Process(ProcessEvent),
     /// From the blob store.
     Blob(BlobEvent),
-    /// From other files of this host.
+    /// From the host's file system.
     Files(FilesEvent),
     /// From the encryption of secrets.
     Secret(SecretEvent),
     /// From the ledger.
     Ledger(LedgerEvent),
-    /// How this node's host is, whenever that changes.
+    /// The state of this node's host, whenever it changes.
     Host(HostState),
-    /// A request that changes something; its answer is an [`Effect::Reply`](super::effect::Effect::Reply) with the same number.
+    /// A client request. The response is an [`Effect::Reply`](super::effect::Effect::Reply) with the same ID.
     Request {
         /// Chosen by the runtime, unique while the node runs.
         id: u64,
-        /// What is asked for.
         request: Request,
     },
 }
 
-/// What the transport reports. Only members' messages come this way.
+/// What the transport reports. Only messages from members arrive this way.
 #[derive(Clone, Debug)]
 pub enum NetworkEvent {
-    /// A connection to this member stands and can carry messages.
+    /// A connection to this member is established.
     Connected(NodeKey),
-    /// The last connection to this member broke. Evidence, not proof, that it is gone.
+    /// The last connection to this member broke. This is evidence, not proof, that the member is down.
     Broken(NodeKey),
-    /// This node dialled a member with success.
+    /// This node dialled a member successfully.
     Reached {
-        /// Which one.
         node: NodeKey,
-        /// The address, `HOST:PORT`: as it was given, then as it was looked up where that differs.
+        /// The address as `HOST:PORT`: as given, then as resolved if that differs.
         addresses: Vec<String>,
     },
-    /// This host can be reached at these addresses now, best first.
+    /// This host's addresses have changed to these, best first.
     Moved(Vec<String>),
-    /// This member's node answered, and treats this one as a stranger.
+    /// This member responded, but treats this node as a non-member.
     ShutOut(NodeKey),
-    /// What a member said at its door on how this node stands: statements, not yet checked.
+    /// Unverified statements about this node's membership, returned by a member's join server.
     Standing(Vec<Signed>),
-    /// A message of a member, as it came off the wire.
+    /// A raw message from a member.
     Message {
-        /// Proven by the connection.
+        /// Authenticated by the connection.
         from: NodeKey,
-        /// Not yet decoded: it may be anything.
+        /// Not yet decoded or validated.
         bytes: Vec<u8>,
     },
 }
@@ -81,34 +79,34 @@ pub enum NetworkEvent {
 /// What the blob store reports.
 #[derive(Clone, Debug)]
 pub enum BlobEvent {
-    /// All blobs that are whole on this node's disk, at start; the oldest first.
+    /// All complete blobs on this node's disk at startup, oldest first.
     Holding(Vec<(BlobHash, u64)>),
-    /// This blob is whole, verified and durable here. Size in bytes.
+    /// This blob is complete, verified and durable on this node. The size is in bytes.
     Stored(BlobHash, u64),
-    /// The same for one that a user has brought, or would have if it had not been here.
+    /// Like `Stored`, for a blob that a user uploaded, or would have uploaded had it not been present.
     Uploaded(BlobHash, u64),
-    /// This blob is not on the disk any more: its bytes were damaged, or somebody removed them.
+    /// This blob is no longer on the disk: it was corrupt or removed externally.
     Lost(BlobHash),
-    /// A fetch gave up, with the reason; what was verified is kept for the next try.
+    /// A fetch failed for the given reason. Verified pieces are kept for the next attempt.
     FetchFailed(BlobHash, String),
     /// The blob's executable is ready to run at `bin/<hash>`.
     Executable(BlobHash),
-    /// The executable could not be made, with the reason.
+    /// The executable could not be created, for the given reason.
     ExecutableFailed(BlobHash, String),
-    /// An archive is a blob now, with its size in bytes; or cannot be, with the reason.
+    /// The result of storing an archive as a blob: its hash and size in bytes, or the error.
     ArchiveStored(RunId, Result<(BlobHash, u64), String>),
 }
 
-/// What was found out about files of this host.
+/// The results of file system operations on this host.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum FilesEvent {
-    /// These programs were looked for, by their paths: whether each can be run.
+    /// Whether each of the requested program paths can be run.
     Programs(BTreeMap<String, bool>),
-    /// There is this data of these services.
+    /// The service data that exists on this node.
     Data(BTreeSet<(ServiceName, Data)>),
-    /// It was removed, as far as that can be done.
+    /// The data was removed, as far as possible.
     Removed(ServiceName, Data),
-    /// There are these volumes.
+    /// The volumes that exist on this node.
     Volumes(BTreeSet<VolumeId>),
     /// This volume was deleted.
     VolumeRemoved(VolumeId),
@@ -119,7 +117,8 @@ pub enum FilesEvent {
 pub enum Data {
     /// The logs of all services that ever had the name.
     Logs,
-    /// Working directories and volumes, with the origin of their service (see [`Revision`](crate::crdt::revision::Revision)).
+    /// Working directories and volumes, with their service's origin (see
+    /// [`Revision`](crate::crdt::revision::Revision)).
     Files(u32),
 }
 
@@ -128,66 +127,61 @@ pub enum Data {
 pub enum SecretEvent {
     /// The secret is encrypted.
     Sealed {
-        /// Which secret.
         name: SecretName,
         /// Version of the value.
         version: u32,
-        /// Who can decrypt it.
+        /// The nodes that can decrypt it.
         readers: Vec<Reader>,
         /// The encrypted value.
         sealed: Vec<u8>,
     },
-    /// This node could not decrypt it.
+    /// This node could not decrypt the secret.
     Failed {
-        /// Which secret.
         name: SecretName,
     },
 }
 
-/// How a host is.
+/// The health of a host.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct HostState {
-    /// All that is wrong with it.
     pub troubles: Vec<Trouble>,
-    /// Why the node's database cannot be written at the moment, if it cannot: changes wait, and no others are taken.
+    /// Why the node's database is currently unwritable, if it is. Pending changes wait, and new ones are rejected.
     pub unwritable: Option<String>,
 }
 
 /// What the ledger reports.
 #[derive(Clone, Debug)]
 pub enum LedgerEvent {
-    /// The answer to the question of this number.
+    /// The response to the request with this ID.
     Answered {
-        /// The question's number.
         id: u64,
-        /// What was said.
         answer: Answer,
     },
-    /// Something has changed for this node: it need not wait for its next renewal.
+    /// Something has changed for this node, so it should not wait for its next renewal.
     News,
-    /// Who votes and who leads, as a node in the group sees it: this one, or the one that was asked.
+    /// The voters and the leader, as seen by a member of the Raft group: this node, or the node that it asked.
     Standing(LedgerStatus),
-    /// Whether this node's disk was set back, and the others have not let it vote anew yet.
+    /// Whether this node's disk was rolled back and the other voters have not yet readmitted it.
     SetBack(bool),
 }
 
-/// A request that changes something. Reading goes to the [`View`](super::view::View) instead, but for what is read too seldom to be shown.
+/// A request to the engine, usually for a change. Reads use the [`View`](super::view::View) instead, except for data
+/// that is read too rarely to be included there.
 #[derive(Clone, Debug)]
 pub enum Request {
-    /// Check a job, and say what the ledger needs to know of it.
+    /// Validate a job and return what the ledger needs to know about it.
     Submit(Box<Submission>),
-    /// Say how a command is run beside an instance of this node.
+    /// Return the launch plan for a command that runs alongside an instance on this node.
     Exec(Box<Exec>),
-    /// Say what refers to blobs.
+    /// List the references to blobs.
     References,
-    /// Give up the blobs of revisions.
+    /// Release the blobs of revisions.
     Release {
-        /// The revisions.
         which: Release,
-        /// Only say what would happen.
+        /// Only report what would happen.
         dry_run: bool,
     },
-    /// Remove blobs from this node, and say which are left.
+    /// Remove blobs from this node, and list the remaining ones.
     CleanStore(Cleanup),
     /// Store a new revision of a service.
     Deploy(Box<Deploy>),
@@ -195,201 +189,178 @@ pub enum Request {
     PutFile(Box<NewFile>),
     /// Delete a shared file.
     DeleteFile {
-        /// Which one.
         name: FileName,
-        /// Even where a service is given it.
+        /// Delete the file even if a service mounts it.
         force: bool,
     },
-    /// Ask for which nodes a new value of a secret must be encrypted.
+    /// Return the nodes for which a new value of a secret must be encrypted.
     SealFor(Box<NewSecret>),
     /// Store an encrypted value.
     PutSecret(Box<SealedSecret>),
     /// Change the settings of a secret, but not its value.
     ChangeSecret(Box<NewSecret>),
-    /// Encrypt a secret again, for the nodes that need it now.
+    /// Re-encrypt a secret for the nodes that currently need it.
     RenewSecret {
-        /// Which one.
         name: SecretName,
     },
-    /// Have this node given a secret that it cannot decrypt, if it may.
+    /// Request a secret that this node cannot decrypt, if the node is allowed to have it.
     AskForSecret {
-        /// Which one.
         name: SecretName,
     },
     /// Delete a secret.
     DeleteSecret {
-        /// Which one.
         name: SecretName,
-        /// Even where a service is given it.
+        /// Delete the secret even if a service uses it.
         force: bool,
     },
-    /// Forget a service, and stop its instances.
+    /// Delete a service and stop its instances.
     Delete {
-        /// Which one.
         service: ServiceName,
-        /// Whether its working directories and logs stay for good.
+        /// Whether to keep its working directories and logs permanently.
         keep_data: bool,
     },
-    /// Bring back a service that was deleted.
+    /// Restore a deleted service.
     Restore {
-        /// Which one.
         service: ServiceName,
-        /// The number of the revision to take; none: the last one.
+        /// The revision to restore. Defaults to the last one.
         revision: Option<u32>,
     },
-    /// Go back to an earlier revision of a service.
+    /// Roll a service back to an earlier revision.
     RollBack {
-        /// Which service.
         service: ServiceName,
-        /// The number of the revision; none: the newest that ran something else.
+        /// The revision to roll back to. Defaults to the newest one that ran something different.
         revision: Option<u32>,
     },
-    /// Delete volumes, with what is in them.
+    /// Delete volumes and their contents.
     DeleteVolumes(WhichVolumes),
-    /// Store a revision with other numbers of instances.
+    /// Store a revision with a different number of instances.
     Scale {
-        /// Which one.
         service: ServiceName,
-        /// On which node; needed where the specification names several.
+        /// The node to scale. Required if the specification names several.
         node: Option<NodeName>,
-        /// How many.
         replicas: u32,
     },
     /// Stop all instances and keep the specification.
     Stop {
-        /// Which one.
         service: ServiceName,
     },
-    /// Undo a stop; also tries at once what waits after failures.
+    /// Undo a stop. Also retries instances in backoff immediately.
     Start {
-        /// Which one.
         service: ServiceName,
     },
     /// Replace every instance, one index at a time.
     Restart {
-        /// Which one.
         service: ServiceName,
     },
-    /// Have one instance of this node start anew, now.
+    /// Restart one instance on this node immediately.
     RestartInstance(InstanceId),
-    /// Tell every instance by the signal of `onChange` to read its files again, one index at a time.
+    /// Send every instance the `onChange` signal to reload its files, one index at a time.
     Reload {
-        /// Which one.
         service: ServiceName,
     },
-    /// Fire no slot of a cron spec for now, or fire them again; that also undoes a stop.
+    /// Suspend or resume a cron spec. Resuming also undoes a stop.
     Suspend {
-        /// Which one.
         service: ServiceName,
-        /// Whether from now on no slot is fired.
         suspended: bool,
     },
     /// Set and remove labels of a node, which may be down.
     LabelNode {
-        /// Which one.
         node: NodeName,
-        /// Values by key.
         set: BTreeMap<String, String>,
-        /// Keys.
+        /// The keys to remove.
         remove: BTreeSet<String>,
     },
-    /// Say where a node can be reached, beside what it reports itself.
+    /// Set addresses for a node, in addition to those that it reports.
     AddressNode {
-        /// Which one.
         node: NodeName,
-        /// `HOST:PORT`, best first; none: only where it says itself.
+        /// `HOST:PORT`, best first. If empty, only the node's reported addresses are used.
         addresses: Vec<String>,
     },
-    /// This node is about to end: have others take over what they can. Answered once they have.
+    /// Start the shutdown drain: other nodes take over what they can. The response is sent once they have.
     StepAside,
-    /// This node ends, and with it all that it runs: nothing is started any more.
+    /// This node is shutting down with all its instances. Nothing more is started.
     End,
-    /// Give a node nothing new, and move away what it runs.
+    /// Place nothing new on a node, and move its instances elsewhere.
     DrainNode {
-        /// Which one.
         node: NodeName,
     },
-    /// Undo that.
+    /// Undo a drain.
     UncordonNode {
-        /// Which one.
         node: NodeName,
     },
-    /// Make a ticket that admits new members.
+    /// Create a ticket that admits new members.
     CreateTicket {
-        /// How long it is good for.
+        /// How long the ticket is valid.
         ttl: Duration,
         /// How many members it admits.
         uses: u32,
-        /// What they are there for.
+        /// The role of those members.
         role: Role,
-        /// The secret, drawn by the runtime from the system's source: the engine's own randomness can be foretold.
+        /// The secret, drawn by the runtime from the system's random source because the engine's generator is
+        /// predictable.
         secret: [u8; 32],
     },
-    /// Make a ticket of this node worthless.
+    /// Revoke a ticket that this node created.
     RevokeTicket {
         /// The identifier that `ticket list` shows.
         ticket: String,
     },
-    /// Make a token for the API.
+    /// Create an API token.
     CreateToken(Box<NewToken>),
-    /// Make a token worthless, on all nodes.
+    /// Revoke a token on all nodes.
     RevokeToken {
         /// The identifier that `token list` shows.
         id: String,
     },
-    /// Store the file of a workflow, which was checked.
+    /// Store a validated workflow file.
     PutWorkflow {
-        /// Its name.
         name: ServiceName,
-        /// The file.
+        /// The file's content.
         text: String,
-        /// Who does so.
+        /// The user who stores it.
         by: String,
-        /// Whether nothing but people begins its runs; none: as it is.
+        /// Whether the workflow's triggers are disabled. `None` keeps the current setting.
         is_paused: Option<bool>,
     },
-    /// Delete a workflow. Its runs go on.
+    /// Delete a workflow. Its runs continue.
     DeleteWorkflow {
-        /// Its name.
         name: ServiceName,
     },
-    /// Write down that somebody has changed something.
+    /// Record an audit entry.
     NoteDeed(Box<NewDeed>),
-    /// A stranger at the door asks to become a member, with a ticket's secret.
+    /// A join request from a non-member, with a ticket's secret.
     Admit(Admit),
-    /// A stranger at the door asks why it is one.
+    /// A node that is treated as a non-member asks for its membership proof.
     Standing {
-        /// Proven by the connection.
+        /// Authenticated by the connection.
         key: NodeKey,
-        /// What it says shows that it is none; not checked yet.
+        /// The statements that the node presents as proof of membership, not yet verified.
         shown: Vec<Signed>,
     },
-    /// Show from what this node's own membership follows.
+    /// Return this node's own membership proof.
     Prove,
-    /// Take a member's membership away, for good.
+    /// Remove a member permanently.
     RemoveNode {
-        /// Which one.
         node: NodeName,
-        /// Even where the ledger may be lost with its vote.
+        /// Proceed even if losing its vote may lose the ledger.
         force: bool,
     },
-    /// Take this node out of the cluster, for good.
+    /// Remove this node from the cluster permanently.
     Leave {
-        /// Even where the ledger may be lost with its vote.
+        /// Proceed even if losing its vote may lose the ledger.
         force: bool,
     },
-    /// Tell what this process knows of its own runs of a cron spec. It changes with every run, and is wanted only while no voter of the
-    /// ledger can be reached.
+    /// Return what this process knows of its own runs of a cron spec. Not part of the view, because it changes with
+    /// every run and is needed only while no ledger voter is reachable.
     OwnRuns {
-        /// Which one.
         cron: ServiceName,
     },
-    /// Say why no node runs a job yet, as far as the nodes themselves are the reason.
+    /// Explain why no node runs a job yet, as far as the nodes are the cause.
     WhyWaits(TaskBody),
 }
 
 impl Request {
-    /// Whether it changes nothing on the disk.
+    /// Whether the request leaves the database unchanged.
     pub fn is_reading(&self) -> bool {
         match self {
             Self::OwnRuns { .. }
@@ -409,99 +380,94 @@ impl Request {
     }
 }
 
-/// A command that somebody runs beside an instance.
+/// A command to run alongside an instance.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Exec {
-    /// Which instance.
     pub instance: InstanceId,
-    /// What the ledger has of the job, if it is one.
+    /// The ledger's record of the job, if the instance is a job.
     pub job: Option<TaskBody>,
     /// The program and its arguments.
     pub command: Vec<String>,
-    /// Variables beside those of the instance.
+    /// Environment variables in addition to the instance's.
     pub env: Vec<(String, String)>,
-    /// The size of its terminal, if it gets one.
+    /// The terminal size, if the command gets a terminal.
     pub terminal: Option<Size>,
 }
 
 /// A new revision.
 #[derive(Clone, Debug)]
 pub struct Deploy {
-    /// Checked; `local` not yet resolved.
+    /// Validated, but `local` is not yet resolved.
     pub spec: ServiceSpec,
-    /// The binaries; every one is already whole and durable in this node's store.
+    /// The binaries. Each is already complete and durable in this node's store.
     pub images: Vec<Image>,
-    /// On how many nodes' disks the revision must be before the reply, this one counted; 1 or more.
+    /// How many nodes, including this one, must persist the revision before the reply. At least 1.
     pub acks: u32,
-    /// How long to wait for those.
+    /// How long to wait for the acknowledgements.
     pub acks_timeout: Duration,
     /// Check everything and store nothing.
     pub dry_run: bool,
-    /// For a dry run, the first lines of those binaries that are scripts: they need not be here yet.
+    /// For a dry run, the first line of each binary that is a script, since the blob may not be uploaded yet.
     pub first_lines: BTreeMap<BlobHash, String>,
-    /// Shared files that are stored with it.
+    /// Shared files to store with the revision.
     pub files: Vec<NewFile>,
     /// Start nothing.
     pub stopped: bool,
 }
 
-/// Volumes of a service: all, or those that are meant.
+/// Selects all or some of a service's volumes.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct WhichVolumes {
-    /// Which service.
     pub service: ServiceName,
-    /// Of the instance with this index.
+    /// Only those of the instance with this index.
     pub index: Option<u32>,
-    /// With this name.
+    /// Only those with this name.
     pub name: Option<VolumeName>,
-    /// On this node.
+    /// Only those on this node.
     pub node: Option<NodeName>,
-    /// Only those that their service does not want.
+    /// Only those that the service does not use.
     pub unused: bool,
 }
 
-/// Content for a shared file; its blob is whole and durable in this node's store already.
+/// Content for a shared file. Its blob is already complete and durable in this node's store.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct NewFile {
-    /// What it is to be called.
     pub name: FileName,
-    /// Its blob.
     pub hash: BlobHash,
-    /// The size of that, in bytes.
+    /// The blob's size in bytes.
     pub size: u64,
-    /// Whether it is a folder, and the blob its archive.
+    /// Whether this is a folder, in which case the blob is its archive.
     pub is_folder: bool,
-    /// Whether the file can be executed where it comes from.
+    /// Whether the source file is executable.
     pub is_executable: bool,
-    /// What it is called there.
+    /// The source file's name.
     pub original: String,
-    /// The service that it is deployed with, and for.
+    /// The service that the file is deployed with and belongs to.
     pub service: Option<ServiceName>,
-    /// The services that may mount it, empty: all; none: as before.
+    /// The services that may mount the file; empty means all. `None` keeps the current setting.
     pub services: Option<BTreeSet<ServiceName>>,
 }
 
-/// Settings of a secret. Those that are none keep their values.
+/// Settings of a secret. Fields that are `None` keep their values.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct NewSecret {
-    /// Its name.
     pub name: SecretName,
     /// Free text.
     pub description: Option<String>,
-    /// Services that may use it; empty: all.
+    /// The services that may use the secret; empty means all.
     pub services: Option<BTreeSet<ServiceName>>,
-    /// Nodes that may decrypt it; empty: those that need it.
+    /// The nodes that may decrypt the secret; empty means those that need it.
     pub nodes: Option<BTreeSet<NodeName>>,
 }
 
 /// A secret with a new value.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct SealedSecret {
-    /// Its name and settings.
+    /// The name and settings.
     pub new: NewSecret,
-    /// The version in the plain text.
+    /// The version embedded in the plaintext.
     pub version: u32,
-    /// Who can decrypt it.
+    /// The nodes that can decrypt it.
     pub readers: Vec<Reader>,
     /// The encrypted value.
     pub sealed: Vec<u8>,
@@ -510,50 +476,45 @@ pub struct SealedSecret {
 /// A token for the API.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct NewToken {
-    /// Whom it is for, in words.
+    /// A free-text description of the holder.
     pub holder: String,
-    /// What its holder may do.
+    /// What the holder may do.
     pub right: Right,
-    /// As which users its holder may run programs.
+    /// The users as which the holder may run programs.
     pub run_as: BTreeSet<String>,
-    /// How long it is good for.
+    /// How long the token is valid.
     pub ttl: Duration,
-    /// Drawn by the runtime from the system's source.
+    /// Drawn by the runtime from the system's random source.
     pub secret: [u8; 32],
 }
 
-/// A change that somebody has made through this node.
+/// An audit entry for a change made through this node.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct NewDeed {
-    /// Who.
     pub who: String,
-    /// From where; nothing: this host.
+    /// The client's address, or empty for this host.
     pub from: String,
-    /// What was done.
     pub action: String,
-    /// To what.
     pub subject: String,
 }
 
-/// Who asks to become a member.
+/// A request to become a member.
 #[derive(Clone, Debug)]
 pub struct Admit {
-    /// Proven by the connection.
+    /// Authenticated by the connection.
     pub key: NodeKey,
-    /// The name that it wants.
+    /// The requested name.
     pub name: NodeName,
-    /// Where it can be reached.
     pub addresses: Vec<String>,
-    /// What stood in its ticket.
+    /// The secret from the node's ticket.
     pub secret: [u8; 32],
 }
 
 /// A job that is to be submitted.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Submission {
-    /// What it runs.
     pub spec: ServiceSpec,
-    /// Its programs; their blobs are on this node.
+    /// The job's programs. Their blobs are on this node.
     pub images: Vec<Image>,
     /// Files that only this job mounts.
     pub files: Vec<NewFile>,

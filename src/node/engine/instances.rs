@@ -1,4 +1,4 @@
-//! The instances on this node: what is wanted here against what is here. Pure.
+//! Reconciles the instances on this node with the desired state. Pure.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -28,59 +28,60 @@ use crate::time::{Mono, Now};
 #[derive(Clone, Copy, Debug)]
 struct Leaving {
     until: Mono,
-    /// Its successor is ready, and it is not to be told to clients any more.
+    /// The successor is ready, so this instance is no longer advertised to clients.
     is_told_no_more: bool,
 }
 
-/// How long an instance with ports goes on after its successor is ready: as long as an answer of DNS holds, and news takes.
+/// How long an instance with ports keeps running after its successor is ready: the DNS TTL plus the time for an update
+/// to spread.
 const KNOWN_FOR: Duration = Duration::from_secs(2);
 
-/// How long the command of `reload` may take.
+/// How long the `reload` command may take.
 const RELOADS_WITHIN: Duration = Duration::from_secs(60);
 
 /// This node's instances.
 #[derive(Debug, Default)]
 pub(super) struct Instances {
     here: BTreeMap<ServiceName, BTreeMap<u32, Supervisor>>,
-    /// With `order: start-first`, instances that go on until those that replace them are ready.
+    /// With `order: start-first`, instances that keep running until their replacements are ready.
     outgoing: BTreeMap<ServiceName, BTreeMap<u32, Supervisor>>,
-    /// Instances with ports that others have taken over from, and until when they go on: clients may still know them.
+    /// Replaced instances with ports, and until when they keep running. Clients may still have their addresses.
     leaving: BTreeMap<InstanceId, Leaving>,
-    /// Whose start each run is.
+    /// The instance that each run belongs to.
     runs: BTreeMap<RunId, InstanceId>,
     successors: Successors,
     refreshes: Refreshes,
-    /// The probes that are under way, by their own names.
+    /// The probes in progress, by probe ID.
     probes: BTreeMap<RunId, InstanceId>,
-    /// The services whose listening sockets are to stay open.
+    /// The services whose listening sockets must stay open.
     listening: BTreeSet<ServiceName>,
-    /// What the keeper was told of them.
+    /// The value of `listening` that was last sent to the keeper.
     told: Option<BTreeSet<ServiceName>>,
-    /// False until the keeper has said what it holds: nothing is started before that, or it might run twice.
+    /// False until the keeper has reported its instances. Nothing is started before then, because it might run twice.
     known: bool,
 }
 
-/// What the engine knows when one service is settled.
+/// The context for settling one service.
 pub(super) struct Surroundings<'a> {
     pub(super) now: Now,
     pub(super) me: NodeKey,
     pub(super) config: &'a EngineConfig,
     pub(super) known: &'a Known,
-    /// All seats of the service in the cluster, in order.
+    /// All of the service's assignments in the cluster, in order.
     pub(super) seats: &'a [Seat],
-    /// The indices that this node keeps although they belong on other nodes, until they are ready there.
+    /// Indices that belong on other nodes, but that this node keeps running until they are ready there.
     pub(super) lingering: &'a BTreeSet<u32>,
-    /// For a singleton whose lease this node holds, until when, and its fence.
+    /// The lease's expiry time and fence, for a singleton whose lease this node holds.
     pub(super) lease: Option<(Mono, Fence)>,
-    /// Whether a node is not to be waited for in a rollout.
+    /// Whether a rollout should skip waiting for a node.
     pub(super) is_gone: &'a dyn Fn(&NodeKey) -> bool,
-    /// Whether a program is here and can be run.
+    /// Whether a program is present and can be run.
     pub(super) is_executable: &'a dyn Fn(&Rev, &Program<'_>) -> bool,
-    /// Why it is not.
+    /// Why a program cannot be run yet.
     pub(super) trouble: &'a dyn Fn(&Rev, &Program<'_>) -> Option<String>,
-    /// Whether the command has failed that is to run before the current revision.
+    /// Whether the current revision's `preDeploy` command has failed.
     pub(super) has_failed: bool,
-    /// The secrets that it is given.
+    /// The secrets that a revision is given.
     pub(super) secrets: &'a dyn Fn(&Rev) -> Vec<GivenSecret>,
 }
 
@@ -88,7 +89,7 @@ pub(super) struct Surroundings<'a> {
 #[derive(Clone, Debug)]
 struct Version<'a> {
     rev: &'a Rev,
-    /// What it runs on this node; none: it has no binary for it.
+    /// The program to run on this node, or `None` if there is no binary for it.
     program: Option<Program<'a>>,
     executable: bool,
     /// Why there is nothing to execute.
@@ -142,41 +143,41 @@ impl<'a> Version<'a> {
     }
 }
 
-/// What is the same for all instances of a service on this node.
+/// State shared by all instances of a service on this node.
 struct Asked<'a> {
     service: &'a Service,
     current: Version<'a>,
-    /// The instances of the seats up to this one may be replaced.
+    /// The instances of the assignments up to this position may be replaced.
     replaceable: usize,
 }
 
 impl<'a> Asked<'a> {
-    /// For those that are here.
+    /// Computes the state for the instances in `here`.
     fn of(service: &'a Service, here: &BTreeMap<u32, Supervisor>, around: &Surroundings<'_>) -> Self {
         let current = Version::of(&service.current, &service.name, around);
         let some_outdated = here.values().any(|one| one.target().launch_hash != service.current.launch_hash);
         Self {
             service,
             current,
-            // Whom to wait for is asked only where there is something to replace: it takes a look at every seat.
+            // Computed only if there is something to replace, because it scans every assignment.
             replaceable: if some_outdated { replaceable(service, around) } else { 0 },
         }
     }
 
-    /// The newest revision that a start with this hash satisfies.
+    /// The newest revision with this launch hash.
     fn satisfied_by(&self, launch_hash: BlobHash) -> Option<&'a Rev> {
         satisfied_by(self.service, launch_hash)
     }
 }
 
-/// What is wished for an instance, and the revision to start it by.
+/// The desired state of an instance, and the revision to start it from.
 struct Choice<'a> {
     version: Version<'a>,
     wish: Wish,
 }
 
 impl Instances {
-    /// Takes in what the keeper reports. Gives back the service that it concerns (none: all of them), and what to do at once.
+    /// Applies an event from the keeper. Returns the services that it affects.
     pub(super) fn apply(
         &mut self,
         now: Now,
@@ -252,7 +253,7 @@ impl Instances {
         }
     }
 
-    /// Has an instance start anew. False: there is none.
+    /// Restarts an instance. Returns false if it does not exist.
     pub(super) fn restart(&mut self, id: &InstanceId, now: Mono, out: &mut Out) -> bool {
         let Some(one) = self.here.get_mut(&id.service).and_then(|here| here.get_mut(&id.index)) else { return false };
         match one.start_anew(now) {
@@ -263,13 +264,13 @@ impl Instances {
         true
     }
 
-    /// The node ends with all that it runs.
+    /// Notifies all instances that the node is shutting down with them.
     pub(super) fn end(&mut self, now: Now) {
         let all = self.here.values_mut().chain(self.outgoing.values_mut()).flat_map(BTreeMap::values_mut);
         all.for_each(|one| one.node_ends(now.mono));
     }
 
-    /// Makes this table agree with all that the keeper holds.
+    /// Reconciles this table with the instances that the keeper holds.
     fn take_over(
         &mut self,
         now: Now,
@@ -285,7 +286,7 @@ impl Instances {
             }
         }
         let mut reported: BTreeMap<ServiceName, BTreeMap<u32, InstanceReport>> = BTreeMap::new();
-        // The latest start of an instance is the one that counts; an earlier one that still runs is in its way.
+        // Only the latest start of an instance counts; an earlier one that is still running is in its way.
         kept.sort_by_key(|kept| std::cmp::Reverse((kept.ended.is_none(), kept.started_at)));
         for kept in kept {
             if kept.ended.is_none() {
@@ -300,7 +301,7 @@ impl Instances {
             let reported = reported.get(&index);
             let here = self.here.entry(service).or_default();
             let known = here.get(&index);
-            // It was told in the life before, and only the keeper has not heard that it was.
+            // The exit was reported before the node restarted; only the acknowledgement to the keeper is missing.
             let is_told = reported.is_some_and(|one| one.run == Some(run) && one.exit == kept.ended);
             if known.is_none() && kept.ended.is_some() && is_told {
                 out.act_when_durable(Effect::Acknowledge { run });
@@ -312,14 +313,14 @@ impl Instances {
             let one = here.get_mut(&index).expect("it is there now");
             if one.run() != Some(run) {
                 match kept.ended {
-                    // It went on until the next one is ready.
+                    // An outgoing instance that keeps running until its successor is ready.
                     None if reported.is_some_and(|one| one.run == Some(run) && one.ready) => {
                         let mut outgoing = Supervisor::adopt(&kept, now.mono, reported);
                         outgoing.has_ports(kept.plan.ports);
                         self.outgoing.entry(kept.plan.instance.service).or_default().insert(index, outgoing);
                     }
                     None => out.act(Effect::Kill { run }),
-                    // The life before was cut off between the next start and telling of this end.
+                    // The node stopped after the next start but before it reported this exit.
                     Some(ended) if reported.is_some_and(|one| one.run == Some(run) && one.exit != kept.ended) => {
                         one.missed(ended, kept.plan.launch_hash);
                     }
@@ -352,12 +353,12 @@ impl Instances {
         Some((service.clone(), one))
     }
 
-    /// Whether the keeper has said what it holds.
+    /// Whether the keeper has reported its instances.
     pub(super) fn is_known(&self) -> bool {
         self.known
     }
 
-    /// Whether a service has anything here.
+    /// Whether a service has any instance on this node.
     pub(super) fn has(&self, name: &ServiceName) -> bool {
         self.here.contains_key(name) || self.outgoing.contains_key(name)
     }
@@ -366,28 +367,28 @@ impl Instances {
         [&self.here, &self.outgoing].into_iter().filter_map(|table| table.get(name)).flatten()
     }
 
-    /// Whether something of an instance may run here.
+    /// Whether an instance may have a process on this node.
     pub(super) fn is_active(&self, name: &ServiceName, index: u32) -> bool {
         self.all_of(name).any(|(at, one)| *at == index && !one.is_idle())
     }
 
-    /// The run of an instance that runs here, the revision that it was started by, and its ports.
+    /// The run ID, revision and ports of an instance that is running on this node.
     pub(super) fn running<'a>(&self, service: &'a Service, index: u32) -> Option<(RunId, &'a Rev, Vec<GivenPort>)> {
         let (_, one) = self.all_of(&service.name).find(|(at, one)| **at == index && one.is_running())?;
         Some((one.run()?, satisfied_by(service, one.target().launch_hash)?, one.ports().to_vec()))
     }
 
-    /// The runs of a service here.
+    /// A service's runs on this node.
     pub(super) fn runs_of(&self, name: &ServiceName) -> impl Iterator<Item = RunId> {
         self.all_of(name).filter_map(|(_, one)| one.run())
     }
 
-    /// The services that have anything here.
+    /// The services that have any instance on this node.
     pub(super) fn services(&self) -> impl Iterator<Item = &ServiceName> {
         self.here.keys().chain(self.outgoing.keys())
     }
 
-    /// Brings this node's instances of one service nearer to what is wanted. `service` is none when it is not there any more.
+    /// Moves this node's instances of one service towards the desired state. `service` is `None` if it was deleted.
     pub(super) fn settle(
         &mut self,
         name: &ServiceName,
@@ -410,7 +411,7 @@ impl Instances {
         }
         self.successors.retain(name, |index| asked.is_some() && seats.contains_key(index));
         let (seated, surplus): (Vec<u32>, Vec<u32>) = here.keys().partition(|index| seats.contains_key(index));
-        // What is too much goes from the highest index down, what is wanted comes from the lowest up.
+        // Surplus instances stop from the highest index down; desired instances start from the lowest up.
         for index in surplus.into_iter().rev().chain(seated) {
             let one = here.get_mut(&index).expect("settled instances are in the table");
             if let Some(asked) = &asked {
@@ -486,7 +487,8 @@ impl Instances {
         }
     }
 
-    /// Whether an instance goes on that another one takes over from: as long as it is needed, and a moment longer if clients know its ports.
+    /// Whether an instance that is being replaced keeps running: while it is needed, and briefly longer if clients know
+    /// its ports.
     fn goes_on(&mut self, id: &InstanceId, one: &Supervisor, is_needed: bool, now: Mono) -> bool {
         if is_needed && !one.ports().is_empty() {
             let leaving = Leaving { until: now + KNOWN_FOR, is_told_no_more: false };
@@ -495,7 +497,7 @@ impl Instances {
         let leaving = self.leaving.get_mut(id).filter(|leaving| leaving.until > now);
         is_needed
             || leaving.is_some_and(|leaving| {
-                // From the moment on at which it is not needed any more.
+                // The grace period starts when the instance is no longer needed.
                 if !std::mem::replace(&mut leaving.is_told_no_more, true) {
                     leaving.until = now + KNOWN_FOR;
                 }
@@ -503,12 +505,12 @@ impl Instances {
             })
     }
 
-    /// Whether an instance of a service goes on only for clients that still know it.
+    /// Whether an instance of a service is running only for clients that still have its address.
     pub(super) fn is_leaving(&self, name: &ServiceName) -> bool {
         self.leaving.keys().any(|id| id.service == *name)
     }
 
-    /// Stops instances whose successors are ready, or are not wanted any more.
+    /// Stops outgoing instances whose successors are ready or no longer desired.
     fn settle_outgoing(
         &mut self,
         name: &ServiceName,
@@ -536,8 +538,8 @@ impl Instances {
         });
     }
 
-    /// Gives a running instance what its files and secrets are now, if it is to be told of changes. Where the current revision cannot start,
-    /// that is one of an earlier revision.
+    /// Delivers changed files and secrets to a running instance, if its `onChange` asks for that. If the current
+    /// revision cannot start, the instance may be of an earlier revision.
     #[expect(clippy::too_many_arguments, reason = "all that is known, to one decision")]
     fn refresh(
         &mut self,
@@ -552,12 +554,12 @@ impl Instances {
     ) {
         let signal = match version.rev.spec.on_change {
             OnChange::Signal(signal) => signal,
-            // The command follows.
+            // No signal: the `reload` command runs instead.
             OnChange::Reload => 0,
             OnChange::Ignore | OnChange::Restart => return,
         };
         let Some(run) = one.run() else { return };
-        // One that is still starting may not expect the signal yet.
+        // An instance that is still starting may not handle the signal yet.
         let is_of_it = one.target().launch_hash == version.rev.launch_hash && one.is_ready();
         let Some(program) = version.program.filter(|_| is_of_it && version.executable) else { return };
         let name = RunId(rng.random());
@@ -593,8 +595,9 @@ impl Instances {
         out.act(Effect::Check(Box::new(plan)));
     }
 
-    /// Which revision an instance is to run now. That is the current one, unless it would cost an instance that runs, or has run well, for
-    /// one that cannot start: then that goes on, or is started again, until the current one is here and was checked.
+    /// Chooses the revision that an instance should run. That is the current revision, unless it would replace a
+    /// running or previously healthy instance with one that cannot start. In that case the old revision keeps running,
+    /// or is restarted, until the current one is available and has passed its check.
     #[expect(clippy::too_many_arguments, reason = "all that is known, to one decision")]
     fn choose<'a>(
         &mut self,
@@ -654,21 +657,21 @@ impl Instances {
             Verdict::Unknown => {
                 self.successors.hold(service, index, hash, None);
                 let kept = keep();
-                // What does not run waits for the answer, which takes milliseconds.
+                // A stopped instance waits for the check, which takes milliseconds.
                 let wish = Wish { executable: runs && kept.wish.executable, ..kept.wish };
                 Choice { wish, ..kept }
             }
         }
     }
 
-    /// The first instance here that was not ready in time at the current revision of its service.
+    /// The first local instance of the service's current revision that did not become ready in time.
     pub(super) fn late(&self, service: &Service) -> Option<Late> {
         let here = self.here.get(&service.name)?.iter();
         let mut here = here.filter(|(_, one)| one.target().launch_hash == service.current.launch_hash);
         here.find_map(|(index, one)| one.is_late().map(|(why, ran_before)| Late { index: *index, why, ran_before }))
     }
 
-    /// Whether a service is to have its listening sockets here, though none of its instances may run at the moment.
+    /// Sets whether a service keeps its listening sockets on this node, even while none of its instances is running.
     pub(super) fn listens(&mut self, service: &ServiceName, listens: bool) {
         match listens {
             true if !self.listening.contains(service) => drop(self.listening.insert(service.clone())),
@@ -685,7 +688,8 @@ impl Instances {
         }
     }
 
-    /// What this node says of its instances of a service; none when it has none. Of two in one place, that is the one that does the work.
+    /// This node's report on its instances of a service, or `None` if it has none. If two instances share an index,
+    /// reports the one that is serving.
     pub(super) fn report(&self, name: &ServiceName) -> Option<Report> {
         let here = self.here.get(name)?;
         let outgoing = |index: &u32| self.outgoing.get(name)?.get(index).filter(|one| one.is_ready());
@@ -713,7 +717,7 @@ impl Instances {
         Some(Report { instances: here.iter().map(report).collect() })
     }
 
-    /// When a service's instances have something to do without anything happening.
+    /// When a service's instances next need attention without any input.
     pub(super) fn next_deadline(&self, name: &ServiceName) -> Option<Mono> {
         let here = || self.all_of(name).map(|(_, one)| one);
         let leaving = self.leaving.iter().filter(|(id, leaving)| id.service == *name && leaving.is_told_no_more);
@@ -728,7 +732,7 @@ impl Instances {
     }
 }
 
-/// The question whether an instance is well.
+/// Builds an instance's health probe.
 fn probe(
     version: &Version<'_>,
     id: &InstanceId,
@@ -777,13 +781,14 @@ fn probe(
     }
 }
 
-/// Whether an instance is to go on until the one that replaces it is ready.
+/// Whether an instance should keep running until its replacement is ready.
 fn goes_on(asked: &Asked<'_>, one: &Supervisor, wish: &Wish) -> bool {
     let is_replaced = wish.may_replace && wish.target.launch_hash != one.target().launch_hash;
     asked.current.rev.spec.updates.start_first && is_replaced && one.is_ready()
 }
 
-/// After a rollback, what is wanted may still run: then it stays, and what was to replace it goes.
+/// After a rollback, the desired revision may still be running as the outgoing instance. If so, keeps it and retires
+/// its replacement.
 fn take_back(asked: &Asked<'_>, one: &mut Supervisor, outgoing: Option<&mut Supervisor>) {
     let wanted = asked.current.rev.launch_hash;
     if let Some(outgoing) = outgoing.filter(|outgoing| outgoing.is_ready() && outgoing.target().launch_hash == wanted)
@@ -793,7 +798,7 @@ fn take_back(asked: &Asked<'_>, one: &mut Supervisor, outgoing: Option<&mut Supe
     }
 }
 
-/// An instance goes on if it runs, and is not started again.
+/// The desired state that leaves a running instance alone and never restarts it.
 fn as_it_is(one: &Supervisor) -> Wish {
     Wish {
         target: one.target(),
@@ -808,13 +813,14 @@ fn as_it_is(one: &Supervisor) -> Wish {
     }
 }
 
-/// The newest revision of a service that a start with this hash satisfies.
+/// The newest revision of a service with this launch hash.
 fn satisfied_by(service: &Service, launch_hash: BlobHash) -> Option<&Rev> {
     let all = std::iter::once(&service.current).chain(&service.history);
     all.into_iter().find(|rev| rev.launch_hash == launch_hash)
 }
 
-/// Instances that are not here yet. What ended while this node was starting anew is remembered, though nothing of it runs any more.
+/// Creates supervisors for instances that this node does not track yet. Exits from before a node restart are
+/// remembered, although nothing is running.
 fn begin(indices: &[u32], asked: &Asked<'_>, name: &ServiceName, around: &Surroundings<'_>) -> Vec<(u32, Supervisor)> {
     if indices.is_empty() {
         return Vec::new();
@@ -823,7 +829,7 @@ fn begin(indices: &[u32], asked: &Asked<'_>, name: &ServiceName, around: &Surrou
     let lost = lost(asked.service, around);
     let new = |index: &u32| {
         let before = reported.get(index).copied();
-        // What ran well under an earlier revision can be started again, should the current one be unable to.
+        // An earlier revision that ran well can be started again if the current one cannot start.
         let ran_well = |one: &&InstanceReport| one.has_worked() && asked.satisfied_by(one.launch_hash).is_some();
         let target = |one: &InstanceReport| Target { launch_hash: one.launch_hash, revision: one.revision };
         if let Some(before) = before.filter(ran_well) {
@@ -837,7 +843,7 @@ fn begin(indices: &[u32], asked: &Asked<'_>, name: &ServiceName, around: &Surrou
     indices.iter().map(|index| (*index, new(index))).collect()
 }
 
-/// What nodes that are gone had reported running of a service whose instances other nodes take over.
+/// The instances that lost nodes last reported as running, for a service whose instances fail over.
 fn lost<'a>(service: &Service, around: &Surroundings<'a>) -> BTreeMap<u32, &'a InstanceReport> {
     let is_taken_over = matches!(service.current.spec.placement, Placement::Cluster { .. });
     let reports = around.known.reports(&service.name).filter(|(node, _)| is_taken_over && (around.is_gone)(node));
@@ -849,25 +855,26 @@ fn by_index(report: Option<&Report>) -> BTreeMap<u32, &InstanceReport> {
     report.into_iter().flat_map(|report| &report.instances).map(|one| (one.index, one)).collect()
 }
 
-/// An instance that was not ready in time.
+/// An instance that did not become ready in time.
 pub(super) struct Late {
     pub(super) index: u32,
     pub(super) why: String,
-    /// What had run in its place.
+    /// The launch hash of the instance that it replaced.
     pub(super) ran_before: Option<BlobHash>,
 }
 
-/// Whom an event concerns.
+/// The services that an event affects.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Concerns {
     All,
     One(ServiceName),
-    /// Only from then on.
+    /// The service needs settling only at the given time.
     Later(ServiceName, Mono),
     Nobody,
 }
 
-/// One at a time: an instance is given new files once all before it have them that run the same. Who is gone is not waited for.
+/// Instances get new files one at a time, each after all earlier instances with the same launch hash. Lost nodes are
+/// not waited for.
 fn has_turn(service: &Service, seat: usize, wanted: (BlobHash, Given), around: &Surroundings<'_>) -> bool {
     let (launch_hash, given) = wanted;
     let has_it = |seat: &Seat| {
@@ -881,8 +888,9 @@ fn has_turn(service: &Service, seat: usize, wanted: (BlobHash, Given), around: &
     around.seats.iter().take(seat).all(has_it)
 }
 
-/// An outdated instance is replaced once all before it are ready at the new revision, but for as many as may be missing at once. Who is gone
-/// is not waited for. Gives the last seat whose instance may be replaced now.
+/// Returns the position of the last assignment whose instance may be replaced. An outdated instance is replaced once
+/// all earlier ones are ready at the new revision, except for up to `max_unavailable` of them. Lost nodes are not
+/// waited for.
 fn replaceable(service: &Service, around: &Surroundings<'_>) -> usize {
     let mut reports: BTreeMap<NodeKey, BTreeMap<u32, &InstanceReport>> = BTreeMap::new();
     let is_settled = |seat: &Seat| {

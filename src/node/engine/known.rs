@@ -1,4 +1,4 @@
-//! What members report, decoded. Pure: a cache over the roster, kept up to date record by record.
+//! Members' reports, decoded. Pure: a cache over the roster, updated record by record.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,14 +9,14 @@ use crate::crdt::roster::{
 };
 use crate::ids::{BlobHash, NodeKey, ServiceName};
 
-/// Reports by what they are about.
+/// Reports by subject.
 #[derive(Debug, Default)]
 pub(super) struct Known {
     facts: BTreeMap<NodeKey, Facts>,
-    /// Those that say that they are about to stop.
+    /// The nodes that report that they are about to stop.
     stopping: BTreeSet<NodeKey>,
     holdings: BTreeMap<NodeKey, BTreeSet<BlobHash>>,
-    /// The same the other way round.
+    /// The inverse of `holdings`.
     holders: BTreeMap<BlobHash, BTreeSet<NodeKey>>,
     catalogs: BTreeMap<NodeKey, CatalogReport>,
     links: BTreeMap<NodeKey, Links>,
@@ -24,15 +24,15 @@ pub(super) struct Known {
     deeds: BTreeMap<NodeKey, Vec<Deed>>,
     /// The nodes with volumes of each service.
     volume_nodes: BTreeMap<ServiceName, BTreeSet<NodeKey>>,
-    /// With the life in which each was said.
+    /// Each report with the boot counter under which it was written.
     reports: BTreeMap<ServiceName, BTreeMap<NodeKey, (u64, Report)>>,
     /// The services that each node reports instances of.
     services_of: BTreeMap<NodeKey, BTreeSet<ServiceName>>,
-    /// The latest life in which each node has spoken.
+    /// The highest boot counter in each node's records.
     boots: BTreeMap<NodeKey, u64>,
 }
 
-/// What a record was about.
+/// The subject of a record.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum About {
     Facts,
@@ -48,7 +48,7 @@ pub(super) enum About {
 }
 
 impl Known {
-    /// Takes over a record. What cannot be read is taken for nothing said.
+    /// Applies a record. An unreadable record counts as empty.
     pub(super) fn take(&mut self, record: &Record) -> About {
         let node = record.node;
         let boot = self.boots.entry(node).or_default();
@@ -96,7 +96,7 @@ impl Known {
         }
     }
 
-    /// Forgets all that a node reported.
+    /// Forgets everything that a node reported.
     pub(super) fn forget(&mut self, node: &NodeKey) {
         self.facts.remove(node);
         self.stopping.remove(node);
@@ -136,27 +136,27 @@ impl Known {
         self.facts.get(node)
     }
 
-    /// The nodes that say that they are about to stop.
+    /// The nodes that report that they are about to stop.
     pub(super) fn stopping(&self) -> &BTreeSet<NodeKey> {
         &self.stopping
     }
 
-    /// Which nodes hold a blob whole.
+    /// The nodes that hold a complete copy of a blob.
     pub(super) fn holders(&self, hash: &BlobHash) -> impl Iterator<Item = &NodeKey> {
         self.holders.get(hash).into_iter().flatten()
     }
 
-    /// All blobs that some node holds whole, and which nodes do.
+    /// All blobs of which some node holds a complete copy, with their holders.
     pub(super) fn all_holders(&self) -> impl Iterator<Item = (&BlobHash, &BTreeSet<NodeKey>)> {
         self.holders.iter()
     }
 
-    /// What a node reports of the catalog.
+    /// A node's catalog report.
     pub(super) fn catalog(&self, node: &NodeKey) -> Option<&CatalogReport> {
         self.catalogs.get(node)
     }
 
-    /// What nodes report of their connections.
+    /// The nodes' reports on their connections.
     pub(super) fn links(&self) -> &BTreeMap<NodeKey, Links> {
         &self.links
     }
@@ -166,12 +166,12 @@ impl Known {
         self.volumes.get(node).map_or(&[], Vec::as_slice)
     }
 
-    /// The last changes that people made through a node.
+    /// The latest audit entries of a node.
     pub(super) fn deeds_on(&self, node: &NodeKey) -> &[Deed] {
         self.deeds.get(node).map_or(&[], Vec::as_slice)
     }
 
-    /// The same for all nodes.
+    /// The latest audit entries of all nodes.
     pub(super) fn deeds(&self) -> &BTreeMap<NodeKey, Vec<Deed>> {
         &self.deeds
     }
@@ -188,7 +188,7 @@ impl Known {
         all.filter(move |(_, held)| held.id.instance.service == *service)
     }
 
-    /// Gives the services whose volumes were there or are.
+    /// Replaces a node's volumes. Returns the services that had or have volumes there.
     fn take_volumes(&mut self, node: NodeKey, volumes: Vec<HeldVolume>) -> BTreeSet<ServiceName> {
         let services = |volumes: &[HeldVolume]| -> BTreeSet<ServiceName> {
             volumes.iter().map(|held| held.id.instance.service.clone()).collect()
@@ -228,12 +228,13 @@ impl Known {
         self.services_of.get(node).into_iter().flatten()
     }
 
-    /// The services that anybody reports instances of.
+    /// The services that any node reports instances of.
     pub(super) fn reported_services(&self) -> impl Iterator<Item = &ServiceName> {
         self.reports.keys()
     }
 
-    /// Whether a node says, in its present life, that an instance started under this hash is ready. `boot_of` as below.
+    /// Whether a node reports, in its current boot, that an instance with this launch hash is ready. See `incumbents`
+    /// for `boot_of`.
     pub(super) fn is_ready(
         &self,
         service: &ServiceName,
@@ -251,8 +252,9 @@ impl Known {
         is_of_this_life && report.instances.iter().any(|one| one.index == index && is_up(one))
     }
 
-    /// Who has which index of a service that is to run under a launch hash. `boot_of` is the latest life of a node that was heard of otherwise: what a node said in an
-    /// earlier one is a claim to get its instances back, weaker than that of a node that runs them.
+    /// The nodes that report each index of a service whose desired launch hash is `launch_hash`. `boot_of` gives a
+    /// node's highest boot counter known from other sources. A report from an earlier boot is a claim to get the
+    /// instances back, weaker than the claim of a node that runs them.
     pub(super) fn incumbents(
         &self,
         service: &ServiceName,
@@ -263,7 +265,7 @@ impl Known {
         for (node, (boot, report)) in self.reports.get(service).into_iter().flatten() {
             let spoken = self.boots.get(node).copied().unwrap_or(0);
             let is_of_this_life = *boot >= spoken.max(boot_of(node));
-            // One that stops is replaced there, unless it runs elsewhere by now.
+            // A stopping instance is replaced on the same node, unless it already runs elsewhere.
             for instance in &report.instances {
                 let running = instance.state() == State::Running && is_of_this_life;
                 let finished = instance.state() == State::Finished && instance.launch_hash == launch_hash;

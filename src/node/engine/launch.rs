@@ -1,4 +1,4 @@
-//! The plan of one start, out of a revision and what is known of this host. Pure.
+//! Builds a launch plan from a revision and what is known about this host. Pure.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -24,10 +24,10 @@ use crate::spec::workflow::recipe::{Recipe, places};
 use crate::spec::{self, Health, ListenSocket, Mount, Placement, Port, RunMode, Source, Volume};
 use crate::time::{Mono, Wall};
 
-/// Where programs are looked for when nothing else is said.
+/// The default `PATH` of programs.
 const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
-/// What this node has of what programs need.
+/// The local resources that programs depend on.
 #[derive(Clone, Copy)]
 pub(super) struct Stock<'a> {
     pub(super) copies: &'a Copies,
@@ -40,12 +40,12 @@ pub(super) struct Stock<'a> {
 pub(super) enum Program<'a> {
     /// The binary that was deployed for this platform.
     Image(&'a Image),
-    /// What the host has at this path.
+    /// The host program at this path.
     Host(&'a str),
 }
 
 impl Program<'_> {
-    /// Whether it is here by itself.
+    /// Whether the program itself is available.
     pub(super) fn is_found(&self, stock: Stock<'_>) -> bool {
         match self {
             Self::Image(image) => stock.copies.is_executable(&image.hash),
@@ -53,14 +53,14 @@ impl Program<'_> {
         }
     }
 
-    /// Whether it can be started now, with the files and secrets that its revision gives it.
+    /// Whether the program can be started now, with the files and secrets of its revision.
     pub(super) fn is_here(&self, rev: &Rev, stock: Stock<'_>) -> bool {
         self.is_found(stock)
             && rev.files.iter().all(|file| stock.copies.is_executable(&file.content.hash))
             && stock.secrets.trouble(&rev.spec).is_none()
     }
 
-    /// Why it cannot, as far as that is known.
+    /// Why the program cannot be started, if known.
     pub(super) fn trouble(&self, rev: &Rev, stock: Stock<'_>) -> Option<String> {
         let Stock { copies, programs, secrets } = stock;
         let trouble = match self {
@@ -75,21 +75,17 @@ impl Program<'_> {
     }
 }
 
-/// What is to be started.
+/// The inputs of a launch plan.
 pub(super) struct Start<'a> {
-    /// By which revision.
     pub(super) rev: &'a Rev,
-    /// What it runs on this node.
     pub(super) program: Program<'a>,
-    /// As what.
     pub(super) id: &'a InstanceId,
-    /// What the keeper is to call it.
+    /// The keeper's run ID.
     pub(super) name: RunId,
-    /// The run of a cron spec that this is an attempt of.
+    /// The cron run that this is an attempt of.
     pub(super) run: Option<&'a Run>,
-    /// For a singleton, until when it may run, and its fence.
+    /// For a singleton, the lease's expiry time and fence.
     pub(super) lease: Option<(Mono, Fence)>,
-    /// The secrets that it is given.
     pub(super) secrets: Vec<GivenSecret>,
 }
 
@@ -105,7 +101,7 @@ impl Start<'_> {
         }
         let (binary, interpreter, called) = match self.program {
             Program::Image(image) => {
-                // A path would name a program of the host.
+                // A name with a slash would refer to a host program.
                 let called = Some(image.file_name.clone()).filter(|name| !name.is_empty() && !name.contains('/'));
                 (layout.executable(&image.hash), spec.command.clone(), called)
             }
@@ -121,7 +117,7 @@ impl Start<'_> {
             env: self.environment(config, &work_dir.to_string_lossy()),
             log_dir: layout.log_dir(self.id),
             work_dir,
-            // A run that was started is not undone when its node is lost: it holds a fence.
+            // A started run is not undone when its node is lost, because it holds a fence.
             replaceable: self.run.is_none()
                 && matches!(spec.placement, Placement::Cluster { .. })
                 && !spec.has_volumes(),
@@ -155,7 +151,7 @@ impl Start<'_> {
             let recipe = recipe.unwrap_or_default();
             plan.starts = recipe.programs();
             if let Some(landlock) = plan.confinement.landlock.as_mut().filter(|_| recipe.checkout.is_some()) {
-                // What git reads to fetch anything.
+                // The files that git needs in order to fetch.
                 landlock.groups.extend([Group::Stdio, Group::Dns, Group::Certs]);
             }
             plan.files.iter_mut().for_each(|file| file.path = places::placed(&file.path));
@@ -163,14 +159,14 @@ impl Start<'_> {
                 give_stored_program(&mut plan);
             }
         }
-        // Ports are known later.
+        // If there are ports, they are assigned later.
         if plan.ports.is_empty() {
             plan.tell_ports();
         }
         plan
     }
 
-    /// The same for the command that runs before a service is updated, in a folder of its own.
+    /// The plan for the `preDeploy` command, which runs in its own directory.
     pub(super) fn pre_deploy(&self, config: &EngineConfig) -> LaunchPlan {
         let plan = self.plan(config);
         let work_dir = Layout::new(&config.data_dir).instances().join(format!("{CHECK_PREFIX}{}", self.name));
@@ -188,7 +184,7 @@ impl Start<'_> {
         }
     }
 
-    /// The same for a task. Its working directory is removed when it has ended.
+    /// The plan for a job. Its working directory is removed when it finishes.
     pub(super) fn task(&self, config: &EngineConfig) -> LaunchPlan {
         let plan = self.plan(config);
         let work_dir = Layout::new(&config.data_dir).instances().join(format!("{JOB_PREFIX}{}", self.name));
@@ -196,8 +192,8 @@ impl Start<'_> {
         LaunchPlan { env: self.environment(config, &root), work_dir, ..plan }
     }
 
-    /// The same to find out whether it could be started. Folders of its own are used, since an instance may be using the real ones.
-    /// `stand_in` is what there is of a binary that has not been uploaded yet.
+    /// The plan for checking whether the program could be started. It uses separate directories, because an instance
+    /// may be using the real ones. `stand_in` substitutes for a binary that has not been uploaded yet.
     pub(super) fn check(&self, config: &EngineConfig, stand_in: Option<String>) -> LaunchPlan {
         let plan = self.plan(config);
         let layout = Layout::new(&config.data_dir);
@@ -212,11 +208,11 @@ impl Start<'_> {
         }
     }
 
-    /// The same to give an instance that runs what it should have now.
+    /// The plan for delivering current files and secrets to a running instance.
     pub(super) fn refresh(&self, config: &EngineConfig, refresh: Refresh) -> LaunchPlan {
         let plan = self.plan(config);
         LaunchPlan {
-            // It only writes files.
+            // A refresh only writes files.
             confinement: Confinement { user: plan.confinement.user, ..Confinement::default() },
             volumes: Vec::new(),
             lease_until: None,
@@ -229,12 +225,13 @@ impl Start<'_> {
         }
     }
 
-    /// The same to run a command beside an instance, in its namespaces.
+    /// The plan for running a command alongside an instance, in its namespaces.
     pub(super) fn probe(&self, config: &EngineConfig, probe: Probe, ports: Vec<GivenPort>) -> LaunchPlan {
         beside(self.plan(config), config, probe, ports)
     }
 
-    /// A small base, the specification's own, then the documented variables; nothing of the node's.
+    /// A small base environment, then the specification's variables, then the documented ones. Nothing is inherited
+    /// from the node.
     fn environment(&self, config: &EngineConfig, root: &str) -> Vec<(String, String)> {
         let spec = &self.rev.spec;
         let base = [
@@ -276,7 +273,7 @@ impl Start<'_> {
     }
 }
 
-/// Has a step be run by narun, which starts the stored program itself.
+/// Changes a step's plan so that narun runs the step and starts the stored program itself.
 fn give_stored_program(plan: &mut LaunchPlan) {
     let step_program = PathBuf::from(STEP_PROGRAM);
     let name = plan.called.replace(STEP_PROGRAM.to_owned()).unwrap_or_else(|| "program".to_owned());
@@ -296,7 +293,7 @@ fn give_stored_program(plan: &mut LaunchPlan) {
     plan.interpreter = None;
 }
 
-/// Out of the plan of an instance, that of a command beside it, in its namespaces.
+/// Derives from an instance's plan the plan of a command that runs alongside it, in its namespaces.
 pub(super) fn beside(plan: LaunchPlan, config: &EngineConfig, probe: Probe, ports: Vec<GivenPort>) -> LaunchPlan {
     let (namespaces, network) = (Namespaces::default(), Network::Host);
     let log_dir = match probe.is_logged {
@@ -342,7 +339,7 @@ fn given(rev: &Rev, layout: &Layout) -> Vec<GivenFile> {
         match &mount.source {
             Source::Secret(name) => Some(GivenFile { secret: Some(name.clone()), ..given }),
             Source::File(_) => files.next().map(|file| GivenFile {
-                // Made of its blob like a program, and checked like one.
+                // Created from its blob and verified like an executable.
                 content: layout.executable(&file.content.hash),
                 is_folder: file.content.is_folder,
                 is_executable: file.content.is_executable,
@@ -392,8 +389,7 @@ pub(super) fn stop_of(rev: &Rev) -> Stop {
     Stop { signal: supervision.stop_signal, grace_ms: supervision.stop_grace_seconds.saturating_mul(1_000) }
 }
 
-/// What a revision runs on this node: a binary that was made for its platform before one that runs anywhere. None where
-/// it has none.
+/// What a revision runs on this node, if anything. Prefers a binary built for this platform to one that runs anywhere.
 pub(super) fn program_for<'a>(rev: &'a Rev, config: &EngineConfig) -> Option<Program<'a>> {
     let images = &rev.revision.images;
     let exact = images.iter().find(|image| image.platform == config.platform);

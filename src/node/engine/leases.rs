@@ -1,8 +1,9 @@
-//! Who is wanted for each lease of the ledger, and who can vote in it. Pure: every node works it out, and the leader's word counts.
+//! The preferred holders of each ledger lease, and the members that can vote. Pure: every node computes them, and only
+//! the leader's result counts.
 //!
-//! The eligible nodes of a lease come in an order of their own for each, by rendezvous hashing (Thaler and Ravishankar, 1998): ten thousand
-//! leases spread evenly, and a node that comes or goes moves only its share. Who has no session gets none, which the leader knows
-//! better than gossip does; here those who are down are only put last.
+//! Each lease has its own order of eligible nodes, by rendezvous hashing (Thaler and Ravishankar, 1998): ten thousand
+//! leases spread evenly, and a node that joins or leaves moves only its share. A node without a session gets no lease,
+//! and the leader knows that better than gossip does, so nodes that are down are only sorted last here.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,35 +23,37 @@ use crate::ledger::voters::{Candidate, DEAD_FOR};
 use crate::spec::{CronScope, RunMode};
 use crate::time::Mono;
 
-/// How many nodes are named for one lease at most: the first with a session gets it, and when one dies the order is made anew.
+/// The maximum number of candidates per lease. The first with a session gets the lease, and the order is recomputed
+/// when one dies.
 const NODES_MAX: usize = 8;
 
-/// How many of them keep the binary ready to be run: one more than can be lost before it has been fetched anew.
+/// How many candidates keep the binary ready to run: one more than can be lost before it is fetched again.
 const READY_MAX: usize = 2;
 
-/// How often the ledger is told at most: ten thousand deploys one after the other are not ten thousand lists of ten thousand.
+/// The minimum interval between updates to the ledger, so that ten thousand consecutive deploys do not send ten
+/// thousand full lists.
 const TELL_EVERY: Duration = Duration::from_millis(100);
 
-/// The first version that has a ledger: earlier ones cannot vote.
+/// The first version with a ledger. Earlier versions cannot vote.
 const FIRST_VERSION: (u64, u64) = (0, 4);
 
-/// What was worked out, and what the ledger was told of it.
+/// The computed preferences, and what was sent to the ledger.
 #[derive(Debug)]
 pub(super) struct Leases {
     wanted: BTreeMap<LeaseKey, Wanted>,
-    /// Of what was told last; 0: nothing was.
+    /// The version of the last update sent, or 0 if none was.
     version: u64,
     is_changed: bool,
-    /// Not again before then.
+    /// The earliest time for the next update.
     pause: Mono,
     candidates: Vec<Known>,
-    /// Members are other than before, or fare otherwise.
+    /// The members or their health have changed.
     pub(super) members_changed: bool,
-    /// When somebody has been down for [`DEAD_FOR`].
+    /// When the next member will have been down for [`DEAD_FOR`].
     candidates_due: Option<Mono>,
 }
 
-/// A member, as the ledger was told of it.
+/// A member's state as last sent to the ledger.
 #[derive(Clone, PartialEq, Eq, Debug)]
 struct Known {
     node: NodeKey,
@@ -61,7 +64,7 @@ struct Known {
 }
 
 impl Default for Leases {
-    /// Nothing is known, and nothing was told.
+    /// Nothing is known or sent yet.
     fn default() -> Self {
         Self {
             wanted: BTreeMap::new(),
@@ -81,7 +84,7 @@ impl Leases {
         [told, self.candidates_due].into_iter().flatten().min()
     }
 
-    /// All leases of a service and its jobs.
+    /// All leases of a service and its cron jobs.
     fn of<'a>(&'a self, name: &'a ServiceName) -> impl Iterator<Item = (&'a LeaseKey, &'a Wanted)> {
         let first = LeaseKey::Cron(JobKey { name: name.clone(), node: None });
         let jobs = self.wanted.range(first..).take_while(move |(key, _)| match key {
@@ -103,23 +106,23 @@ impl Leases {
         self.is_changed = true;
     }
 
-    /// Whether a node is among those that may have a lease.
+    /// Whether a node is a candidate for a lease.
     pub(super) fn is_wanted(&self, lease: &LeaseKey, node: &NodeKey) -> bool {
         self.wanted.get(lease).is_some_and(|wanted| wanted.nodes.contains(node))
     }
 
-    /// Whether a node may have to run a job of this name at any moment.
+    /// Whether a node may have to run a cron job of this name at any moment.
     pub(super) fn is_ready(&self, name: &ServiceName, node: &NodeKey) -> bool {
         self.of(name).any(|(_, wanted)| wanted.nodes.iter().take(READY_MAX).any(|ready| ready == node))
     }
 }
 
 impl Engine {
-    /// Works out the leases of one service anew.
+    /// Recomputes the leases of one service.
     pub(super) fn settle_leases(&mut self, name: &ServiceName) {
         let wanted = match self.services.get(name) {
             Some(service) => self.leases_of(service),
-            // What it is cannot be read here; that it is there is known, and nothing of it is to be forgotten.
+            // This version cannot read the service, but it exists, so the ledger must keep its state.
             None if self.services.unreadable().contains(name) => {
                 let job = JobKey { name: name.clone(), node: None };
                 [(LeaseKey::Cron(job), Wanted::default())].into()
@@ -127,7 +130,7 @@ impl Engine {
             None => BTreeMap::new(),
         };
         self.leases.replace(name, wanted);
-        // The holder of a lease keeps it while nobody else can have it, and must not fire while it is drained.
+        // A lease stays with its holder while no other node is eligible, but a drained holder must not fire.
         let is_suspended = self.services.get(name).is_some_and(|service| service.current.is_suspended());
         let is_withheld =
             self.drain_of(&self.me) != Drain::No && self.leases.of(name).all(|(_, wanted)| wanted.nodes.is_empty());
@@ -162,7 +165,7 @@ impl Engine {
         }
     }
 
-    /// The members that can run a service and may be given something to run, the one that should have its lease first.
+    /// The members that can run a service and accept work, the preferred lease holder first.
     pub(super) fn eligible(&self, service: &Service) -> Vec<NodeKey> {
         let seed = first_eight(blake3::hash(service.name.as_str().as_bytes()).as_bytes());
         let members = self.cluster.members().iter();
@@ -175,11 +178,11 @@ impl Engine {
         ranked.into_iter().map(|(.., key)| key).collect()
     }
 
-    /// Tells the ledger what is other than it was told last.
+    /// Sends the ledger what has changed since the last update.
     pub(super) fn tell_ledger(&mut self, out: &mut Out) {
         self.tell_candidates(out);
         let now = self.now.mono;
-        // Before this node knows what happened while it was away, it would take what it has not heard of for deleted.
+        // Until this node has caught up, it would mistake services that it has not heard of for deleted ones.
         let is_news = self.leases.is_changed || self.leases.version == 0;
         if !self.caught_up || !is_news || self.leases.pause > now {
             return;
@@ -219,7 +222,7 @@ impl Engine {
         self.leases.candidates = candidates;
     }
 
-    /// Whether a member can vote: it carries work, so that it is meant to be up, and its version has a ledger.
+    /// Whether a member can vote: it runs workloads, so it is expected to stay up, and its version has a ledger.
     pub(super) fn can_vote(&self, node: &NodeKey) -> bool {
         let has_ledger = self.known.facts(node).is_some_and(|facts| version_of(&facts.version) >= FIRST_VERSION);
         let carries_work = self.cluster.members().get(node).is_some_and(|member| member.role.carries_work());
@@ -227,7 +230,7 @@ impl Engine {
     }
 }
 
-/// Major and minor number; what is none comes before all.
+/// Parses the major and minor version. Unparsable text sorts before all versions.
 pub(crate) fn version_of(text: &str) -> (u64, u64) {
     let mut numbers = text.split('.').map_while(|part| part.parse().ok());
     (numbers.next().unwrap_or(0), numbers.next().unwrap_or(0))
@@ -237,8 +240,8 @@ fn first_eight(bytes: &[u8; 32]) -> u64 {
     u64::from_le_bytes(*bytes.first_chunk().expect("eight of thirty-two"))
 }
 
-/// The node with the least score comes first. Keys and hashes are even as they are; the last step of SplitMix64 (Steele, Lea and Flood,
-/// 2014) makes every bit of the one matter to every bit of the other.
+/// The node with the lowest score comes first. Keys and hashes are already uniform; the SplitMix64 finaliser (Steele,
+/// Lea and Flood, 2014) makes every input bit affect every output bit.
 fn score(seed: u64, node: &NodeKey) -> u64 {
     let mut mixed = seed ^ first_eight(&node.0);
     mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -270,7 +273,7 @@ mod tests {
             moved += u32::from(after != before);
             assert!(after == before || before == node(9), "only what the lost node had is moved");
         }
-        // A thousand each, and one in thirty more or less is what chance gives.
+        // Expect a thousand each, with a standard deviation of about 3%.
         assert!(counts.len() == 10 && counts.values().all(|count| (880..1_120).contains(count)), "{counts:?}");
         assert_eq!(moved, counts[&node(9)]);
     }

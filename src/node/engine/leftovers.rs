@@ -1,12 +1,13 @@
-//! Working directories, volumes and logs of services that were deleted, and logs of jobs that the ledger has forgotten. Pure.
+//! Removes working directories, volumes and logs of deleted services, and logs of jobs that the ledger has forgotten.
+//! Pure.
 //!
-//! They are removed a day after this node has heard of the deletion. The day is counted in time that this node has run, and kept on disk: a
-//! calendar that jumps costs nobody their data, and a node that was off when the service was deleted begins to count when it is back. What
-//! earlier versions have left goes the same way.
+//! The data is removed a day after this node learns of the deletion. The day is counted in node uptime and stored on
+//! disk, so a wall clock jump cannot destroy data, and a node that was off during the deletion starts counting when it
+//! returns. Data left by earlier versions is treated the same way.
 //!
-//! A new service of the same name has files of its own. Logs are shared by all services of a name.
+//! A new service of the same name gets its own files. Logs are shared by all services of a name.
 //!
-//! `service delete --keep-data` writes a last revision that says so, which every node finds behind the deletion.
+//! `service delete --keep-data` writes a final revision with that flag, which every node finds behind the deletion.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -21,53 +22,54 @@ use crate::ids::{RunId, ServiceName, attempt_digits, flow_digits, flow_service, 
 use crate::ledger::question::{Answer, Question};
 use crate::time::Mono;
 
-/// How long data outlives its service: long enough to notice a deletion by mistake and to restore the service.
+/// How long data outlives its service: long enough to notice an accidental deletion and restore the service.
 pub(super) const KEPT_FOR: Duration = Duration::from_secs(24 * 3600);
 
-/// Of how many deleted services of one name the files are kept: scripts may deploy and delete all day.
+/// How many deleted services of one name keep their files. Scripts may deploy and delete all day.
 const KEPT_MAX: usize = 3;
 
-/// How often a node looks for such data. It lists some directories and writes a row for each service whose data waits; a
-/// restart loses as much of the day as has passed since.
+/// How often a node scans for leftover data. A scan lists some directories and writes a row for each service with
+/// leftovers. A restart loses the time counted since the last scan.
 const LOOK_EVERY: Duration = Duration::from_secs(10 * 60);
 
-/// The same while there are workspaces, which may be large.
+/// The scan interval while there are workspaces, which may be large.
 const LOOK_FOR_WORKSPACES_EVERY: Duration = Duration::from_secs(60);
 
-/// The number of the question which jobs the ledger has forgotten. The job runner counts its own from 0.
+/// The request ID for asking which jobs the ledger has forgotten. The runner's IDs count up from 0.
 pub(super) const JOBS_QUESTION: u64 = (1 << 63) - 1;
 
-/// About how many jobs it asks. The others have their turn when these are gone.
+/// The maximum number of jobs per request. The rest follow once these are gone.
 const JOBS_ASKED_MAX: usize = 20_000;
 
-/// Key prefix of the rows that say how long data has not been needed. The service's name follows, and for files their origin.
+/// Key prefix of the rows that record how long data has been unused. The service name follows, and for files also their
+/// origin.
 const LEFT: &[u8] = b"left/";
 
-/// Data without a service.
+/// The state of orphaned data.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, minicbor::Encode, minicbor::Decode)]
 #[cbor(map)]
 struct Left {
-    /// For how long, in milliseconds that the node has run.
+    /// How long the data has been orphaned, in milliseconds of node uptime.
     #[n(0)]
     for_ms: u64,
-    /// It stays for good.
+    /// The data is kept permanently.
     #[n(1)]
     is_kept: bool,
 }
 
-/// Data without a service on this node.
+/// Orphaned data on this node.
 #[derive(Debug, Default)]
 pub(super) struct Leftovers {
     left: BTreeMap<(ServiceName, Data), Left>,
-    /// Data that is being removed: nothing of that name is started meanwhile.
+    /// Data that is being removed. Nothing of that name is started in the meantime.
     removing: BTreeSet<(ServiceName, Data)>,
-    /// The host was asked what there is.
+    /// A scan is in progress.
     is_asked: bool,
-    /// When that was answered last.
+    /// When the last scan finished.
     looked_at: Option<Mono>,
-    /// The runs of workflows that have workspaces here, by the first half of their identifiers.
+    /// The workflow runs that have workspaces on this node, by the first half of their IDs.
     workspaces: BTreeSet<u64>,
-    /// A step has worked in one since that was found out.
+    /// A step has used a workspace since the last scan.
     has_workspace: bool,
 }
 
@@ -88,7 +90,7 @@ fn parse_row_key(key: &[u8]) -> Option<(ServiceName, Data)> {
 }
 
 impl Leftovers {
-    /// Takes over a row of the disk, if it is one of these.
+    /// Loads a stored row if it has this prefix.
     pub(super) fn restore(&mut self, key: &[u8], row: &[u8]) {
         if let (Some(data), Ok(left)) = (parse_row_key(key), minicbor::decode(row)) {
             self.left.insert(data, left);
@@ -109,7 +111,7 @@ impl Leftovers {
         if has_workspaces { LOOK_FOR_WORKSPACES_EVERY } else { LOOK_EVERY }
     }
 
-    /// A step has worked in a workspace.
+    /// Records that a step has used a workspace.
     pub(super) fn worked_in_workspace(&mut self) {
         self.has_workspace = true;
     }
@@ -118,14 +120,14 @@ impl Leftovers {
 impl Engine {
     pub(super) fn settle_leftovers(&mut self, out: &mut Out) {
         let is_due = self.leftovers.looked_at.is_none_or(|at| at + self.leftovers.look_every() <= self.now.mono);
-        // Before that it is not known what runs.
+        // Until the keeper has reported, it is unknown what is running.
         if is_due && !self.leftovers.is_asked && self.instances.is_known() {
             self.leftovers.is_asked = true;
             out.act(Effect::ListData);
         }
     }
 
-    /// There is this data of these services.
+    /// Handles the result of a scan.
     pub(super) fn found_data(&mut self, mut found: BTreeSet<(ServiceName, Data)>, out: &mut Out) {
         self.found_attempts(found.extract_if(.., |(name, _)| attempt_digits(name).is_some()), out);
         let is_asked_for = |name: &ServiceName| job_digits(name).or_else(|| flow_digits(name)).is_some();
@@ -153,7 +155,7 @@ impl Engine {
             let (name, data) = key;
             let of_name = orphaned.range((name.clone(), Data::Files(0))..).take_while(|(other, _)| other == name);
             let is_over = match data {
-                // By their logs it is known that files are narun's.
+                // The logs mark the files as narun's, so they go last.
                 Data::Logs if of_name.clone().next().is_some() => false,
                 Data::Files(origin)
                     if of_name.filter(|(_, other)| *other > Data::Files(*origin)).count() >= KEPT_MAX =>
@@ -168,7 +170,7 @@ impl Engine {
         }
     }
 
-    /// There are working directories of these attempts: those that have ended and were reported left theirs only if the node was lost.
+    /// Removes the working directories of finished attempts. Such a directory remains only if the node crashed.
     fn found_attempts(&self, found: impl Iterator<Item = (ServiceName, Data)>, out: &mut Out) {
         for (name, data) in found.filter(|(_, data)| *data != Data::Logs) {
             if !self.jobs.works_in(&name) {
@@ -177,7 +179,7 @@ impl Engine {
         }
     }
 
-    /// There is output of these jobs, and workspaces of these runs of workflows: the ledger knows which of them are still kept.
+    /// Asks the ledger which of these jobs with logs, and workflow runs with workspaces, it has forgotten.
     fn found_jobs(&mut self, found: impl Iterator<Item = (ServiceName, Data)>, out: &mut Out) {
         self.leftovers.workspaces.clear();
         self.leftovers.has_workspace = false;
@@ -214,7 +216,7 @@ impl Engine {
         }
     }
 
-    /// Whether data belongs to no service, and nothing runs with it.
+    /// Whether data belongs to no service and is not in use.
     fn is_orphaned(&self, name: &ServiceName, data: Data) -> bool {
         if self.services.unreadable().contains(name) {
             return false;
@@ -225,7 +227,7 @@ impl Engine {
         }
     }
 
-    /// Whether a service was deleted without its data.
+    /// Whether a service was deleted with `--keep-data`.
     fn keeps_data(&self, (name, data): &(ServiceName, Data)) -> bool {
         let content = self.catalog.get(&DocKey::service(name)).map(|entry| entry.content());
         let last = content.and_then(|content| content.revisions.get(&content.current?));
@@ -239,7 +241,7 @@ impl Engine {
         if self.leftovers.left.remove(&key).is_some() {
             out.remove(Table::Meta, &row_key(&key));
         }
-        // It may have been deployed anew meanwhile.
+        // The service may have been deployed again in the meantime.
         self.dirty.services.insert(service.clone());
         self.volumes.look();
     }
@@ -256,7 +258,7 @@ mod tests {
         ServiceName::new("web").unwrap()
     }
 
-    /// Answers what is asked of a host that has data of `web`.
+    /// Responds to scans as a host that has data of `web`.
     fn answer(node: &mut Node) {
         let asked = node.take(|effect| matches!(effect, Effect::ListData).then_some(()));
         asked.iter().for_each(|()| {
@@ -264,18 +266,18 @@ mod tests {
         });
     }
 
-    /// Lets everything come about that is asked for; gives how many programs are started.
+    /// Carries out all pending effects. Returns how many programs were started.
     fn settle(node: &mut Node) -> usize {
         answer(node);
         node.obey().len()
     }
 
-    /// Lets time pass; gives what is to be removed.
+    /// Advances time. Returns the data that the engine asked to remove.
     fn wait(node: &mut Node, span: Duration) -> Vec<Data> {
         let until = node.now.mono + span;
         while node.now.mono < until {
             answer(node);
-            // As on a host that sleeps: each second of a day is too many.
+            // Jump like a suspended host, because stepping through each second of a day is too slow.
             node.jump(LOOK_EVERY.min(until.since(node.now.mono)));
         }
         node.take(|effect| match effect {
@@ -299,7 +301,7 @@ mod tests {
         let mut node = deployed_and_deleted(false);
         assert!(wait(&mut node, KEPT_FOR - LOOK_EVERY).is_empty());
         assert_eq!(wait(&mut node, 3 * LOOK_EVERY), [Data::Files(0)]);
-        // Nothing of that name is started before it has gone.
+        // Nothing of that name is started until the data is removed.
         node.deploy("{name: web, tag: v2}").unwrap();
         assert_eq!(settle(&mut node), 0);
         let files = (web(), Data::Files(0));
@@ -312,7 +314,7 @@ mod tests {
     #[test]
     fn the_day_is_that_of_a_node_that_runs() {
         let mut node = deployed_and_deleted(false);
-        // Its calendar is a year ahead for a while.
+        // The wall clock jumps a year ahead.
         node.now.wall = node.now.wall.plus(365 * KEPT_FOR);
         assert!(wait(&mut node, KEPT_FOR / 2).is_empty());
         let mut node = Node::start(1, None, node.stored, node.now.mono.0);

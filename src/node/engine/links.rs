@@ -1,7 +1,7 @@
-//! Connections that are missing, or break again and again, between members that are up. Pure.
+//! Detects missing or flapping connections between members that are up. Pure.
 //!
-//! Gossip goes round a missing connection, so that nothing seems wrong until somebody reads a log or a node restarts. Each node
-//! reports what it lacks ([`Links`]), and every node shows what any of them reports.
+//! Gossip routes around a missing connection, so nothing seems wrong until a user reads a log or a node restarts. Each
+//! node reports its bad connections ([`Links`]), and every node shows all reports.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -14,55 +14,57 @@ use crate::crdt::roster::{Links, Subject};
 use crate::ids::{NodeKey, NodeName};
 use crate::time::Mono;
 
-/// How long a member may be up without a connection before that is reported. It is dialled again every six seconds at the latest.
+/// How long a member may be up without a connection before that is reported. It is redialled at least every six
+/// seconds.
 const MISSING_AFTER: Duration = Duration::from_secs(7);
 
-/// A connection that breaks sooner was of no use. One that lets only small packets pass breaks ten to fifteen seconds after the first
-/// large one.
+/// A connection that breaks within this time was useless. A connection that passes only small packets breaks ten to
+/// fifteen seconds after the first large one.
 const SHORT_LIVED: Duration = Duration::from_secs(20);
 
-/// One that breaks at once says nothing of the line: both sides had dialled, or one of them ended.
+/// A connection that closes this quickly says nothing about the link: both sides had dialled, or one node exited.
 const CLOSED_AT_ONCE: Duration = Duration::from_secs(5);
 
-/// How many of them in a row are reported: one may break for any reason.
+/// How many consecutive short-lived connections are reported. A single one may break for any reason.
 const FAILING_FROM: u32 = 2;
 
-/// For how long after the last break that is reported: a member that is up is connected again much sooner.
+/// How long after the last break the problem is reported. A member that is up reconnects much sooner.
 const FAILED_LATELY: Duration = Duration::from_secs(30);
 
-/// How many members a report names: enough to see the pattern, where half of a large cluster cannot reach the other half.
+/// How many members a report names: enough to show the pattern when half of a large cluster cannot reach the other
+/// half.
 const NAMED_MAX: usize = 16;
 
-/// How a member's connections fared.
+/// The connection history of a member.
 #[derive(Debug, Default)]
 struct Record {
     connected_at: Option<Mono>,
     broken_at: Mono,
-    /// How many broke soon, one after the other, while the member stayed in one life.
+    /// The number of consecutive short-lived connections within one boot of the member.
     short_lived: u32,
-    /// Its life when the last one broke.
+    /// The member's boot counter when the last connection broke.
     boot: u64,
 }
 
-/// The connections of this node, as far as they are worth watching.
+/// Watches this node's connections.
 #[derive(Debug, Default)]
 pub(super) struct LinkWatch {
     records: BTreeMap<NodeKey, Record>,
-    /// Since when each member is up and without a connection.
+    /// Since when each member has been up without a connection.
     missing: BTreeMap<NodeKey, Mono>,
-    /// Whether something changed since the last look.
+    /// Whether something changed since the last check.
     changed: bool,
     due: Option<Mono>,
 }
 
 impl LinkWatch {
-    /// A connection stands.
+    /// Records an established connection.
     pub(super) fn connected(&mut self, now: Mono, key: NodeKey) {
         self.records.entry(key).or_default().connected_at = Some(now);
         self.changed = true;
     }
 
-    /// The last connection broke. `boot` is the member's latest life.
+    /// Records that the last connection broke. `boot` is the member's highest boot counter.
     pub(super) fn broken(&mut self, now: Mono, key: &NodeKey, boot: u64) {
         self.changed = true;
         let Some(record) = self.records.get_mut(key) else { return };
@@ -79,17 +81,17 @@ impl LinkWatch {
         };
     }
 
-    /// Somebody's status may have changed.
+    /// Schedules a check, because a member's status may have changed.
     pub(super) fn look(&mut self) {
         self.changed = true;
     }
 
-    /// When there is something to report for no other reason than time.
+    /// When the report can next change through time alone.
     pub(super) fn next_deadline(&self) -> Option<Mono> {
         self.due
     }
 
-    /// What is wrong now; none where nothing can have changed.
+    /// The current connection problems, or `None` if nothing can have changed.
     fn find(&mut self, now: Mono, me: &NodeKey, cluster: &Cluster) -> Option<Links> {
         if !std::mem::take(&mut self.changed) && self.due.is_none_or(|due| due > now) {
             return None;
@@ -106,7 +108,7 @@ impl LinkWatch {
                 if reported_at <= now { links.missing.push(*key) } else { due.push(reported_at) }
             }
             let Some(record) = self.records.get_mut(key).filter(|record| record.short_lived > 0) else { continue };
-            // It stands for long enough, or the member is gone, which shows otherwise.
+            // The problem ends once a connection lasts, or once the member is gone, which is reported separately.
             let over_at = record.connected_at.map_or(record.broken_at + FAILED_LATELY, |at| at + SHORT_LIVED);
             if over_at <= now {
                 record.short_lived = 0;
@@ -117,7 +119,7 @@ impl LinkWatch {
                 links.failing.push(*key);
             }
         }
-        // Where connections fail, one is missing now and then.
+        // A flapping connection is also missing at times; report it only once.
         links.missing.retain(|key| !links.failing.contains(key));
         links.missing.truncate(NAMED_MAX);
         links.failing.truncate(NAMED_MAX);
@@ -131,7 +133,7 @@ fn is_up(cluster: &Cluster, key: &NodeKey) -> bool {
 }
 
 impl Engine {
-    /// Reports what is wrong with this node's connections, when that is other than it was.
+    /// Reports this node's connection problems when they change.
     pub(super) fn settle_links(&mut self, out: &mut Out) {
         if !self.cluster.is_member(&self.me) {
             return;
@@ -144,10 +146,10 @@ impl Engine {
         }
     }
 
-    /// What is wrong with connections between members that are up: the member, what, and a hint. Each is named at both ends.
+    /// Connection problems between members that are up: member, code, message and hint. Each is listed for both ends.
     pub(super) fn link_problems(&self) -> Vec<(NodeName, ProblemCode, String, &'static str)> {
         let (mut missing, mut failing) = (BTreeMap::new(), BTreeMap::new());
-        // What one said last who is down is not what is so.
+        // The last report of a node that is down is stale.
         let reports = self.known.links().iter().filter(|(key, _)| is_up(&self.cluster, key));
         for (reporter, links) in reports {
             let up: Vec<NodeKey> = links.missing.iter().filter(|peer| is_up(&self.cluster, peer)).copied().collect();
@@ -161,13 +163,13 @@ impl Engine {
         }
         let missing = missing.into_iter().map(|(name, others)| {
             let text = format!("no connection to {}, though both are up", list(&others));
-            let hint = "see whether a firewall or a missing route keeps the hosts apart; until then their news go through other \
+            let hint = "check for a firewall or a missing route between the hosts; until it is fixed, their updates go through other \
                         nodes, and neither can show the other's logs";
             (name.clone(), ProblemCode::NotConnected, text, hint)
         });
         let failing = failing.into_iter().map(|(name, others)| {
-            let text = format!("the connection to {} breaks again and again", list(&others));
-            let hint = "small packets pass and large ones may not: see whether the MTU of both hosts fits the VPN or line \
+            let text = format!("the connection to {} keeps breaking", list(&others));
+            let hint = "large packets may be getting dropped: check that the MTU of both hosts fits the VPN or link \
                         between them (`ping -M do -s 1200 HOST`)";
             (name.clone(), ProblemCode::UnstableConnection, text, hint)
         });
@@ -248,7 +250,7 @@ mod tests {
 
     #[test]
     fn a_member_that_restarts_again_and_again_has_no_bad_connection() {
-        // It is not known at once that it lives anew.
+        // A restart may not be known immediately.
         for (lived, lives) in [(10, [1, 2, 3, 4]), (2, [1, 1, 1, 1])] {
             let (mut cluster, mut watch) = (cluster(), LinkWatch::default());
             cluster.connect(OTHER);

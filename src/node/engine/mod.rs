@@ -1,18 +1,23 @@
-//! The pure node: all that narun decides is decided here.
+//! The engine, which makes all of a node's decisions. Pure.
 //!
-//! [`Engine::handle`] applies a batch of inputs, then settles: from everything that is known it derives what should be,
-//! and asks for what brings the world nearer to that. Nothing here reads a clock, opens a socket, takes a lock or draws
-//! randomness that was not seeded; all maps are ordered. So a seed replays to the byte in `tests/netsim/`.
+//! [`Engine::handle`] applies a batch of inputs, then settles: it derives the desired state from everything that is
+//! known, and emits effects that move the world towards that state. Nothing here reads a clock, opens a socket, takes a
+//! lock or draws unseeded randomness, and all maps are ordered. A seed therefore replays byte for byte in
+//! `tests/netsim/`.
 //!
-//! The parts, in the order in which a turn goes through them: `network` and `requests` apply inputs to the catalog, the
-//! roster and the parts below; `trust` says who is a member, `addresses` where, `cluster` how each fares, `links` which
-//! connections are missing; `node_settings` is what users ask of nodes, `files` what they share, `secrets` who can read what they keep secret, `services` what the catalog asks for;
-//! `eligibility` says who can run it, `placement` who does; `demand` says which blobs that takes, `copies` looks after
-//! them (`references` says why they are kept, `retention` which may go);
-//! `instances` after processes (`successors` after what is to replace them, `refreshes` after files that change meanwhile), `leases` says who is wanted for each
-//! lease of the ledger, `jobs` fires cron slots, `singletons` runs what there may be one of; `programs` says what the
-//! host has itself, `volumes` where data is that stays, `leftovers` what is left of services that were deleted, and `undelete` brings them back; `housekeeping` ends histories, `absence`
-//! says for whom that does not wait; `tokens` says who may use the API from elsewhere, `deeds` who changed what, `workflows` what they do; `readmodel` builds the view.
+//! The parts, in the order in which a turn visits them:
+//!
+//! - Inputs: `network` and `requests` apply them to the catalog, the roster and the parts below.
+//! - Members: `trust` (who is a member), `addresses`, `cluster` (health) and `links` (missing connections).
+//! - Desired state: `node_settings`, `files`, `secrets` (who can decrypt them) and `services`.
+//! - Scheduling: `eligibility` (which nodes can run a service) and `placement` (which nodes do).
+//! - Blobs: `demand` (which are needed), `copies` (fetching them), `references` (why they are kept) and `retention`
+//!   (which can be removed).
+//! - Processes: `instances`, `successors` (their replacements) and `refreshes` (files that change while they run).
+//! - Ledger: `leases` (preferred holders), `runs` (cron slots and jobs) and `singletons`.
+//! - Host: `programs` (host programs), `volumes`, `leftovers` (data of deleted services) and `undelete`.
+//! - History: `housekeeping` (compaction) and `absence` (the members that it does not wait for).
+//! - API: `tokens`, `audit`, `workflows` and `readmodel` (the view).
 
 pub mod cluster;
 pub mod effect;
@@ -136,86 +141,86 @@ use workflows::Workflows;
 pub(crate) use leases::version_of;
 pub use restore::{RestoreError, Stored, first_rows, next_boot};
 
-/// What an engine is told about its host and its place when it is made.
+/// The engine's configuration: facts about its host and its cluster.
 pub struct EngineConfig {
-    /// Signs what this node says and checks what others say.
+    /// Signs this node's statements and verifies those of others.
     pub signatures: Arc<dyn Signatures>,
     /// The cluster's founding record.
     pub founding: Founding,
-    /// What the door said when this node joined; none on the founder.
+    /// The join server's response when this node joined. `None` on the founder.
     pub welcome: Option<Welcome>,
     /// This node's name, as it was admitted.
     pub name: NodeName,
-    /// Where it can be reached, `HOST:PORT`, best first.
+    /// Where the node can be reached, as `HOST:PORT`, best first.
     pub addresses: Vec<String>,
-    /// What its programs must be made for.
+    /// The platform that programs must be built for.
     pub platform: Platform,
-    /// Labels by key, as the node was started with them.
+    /// The labels that the node was started with.
     pub labels: BTreeMap<String, String>,
-    /// What its host offers.
+    /// The host's capacity.
     pub capacity: Capacity,
-    /// The release of the host's own time zone data, where it has some.
+    /// The release of the host's time zone data, if it has any.
     pub host_zones: Option<String>,
     /// Absolute path of the data directory, for the paths in launch plans.
     pub data_dir: PathBuf,
-    /// The key to which secrets are sealed for it.
+    /// The public key to which secrets are encrypted for this node.
     pub recipient: String,
-    /// The name of the user whom the node runs as.
+    /// The name of the user that the node runs as.
     pub user: String,
-    /// How many jobs it runs at the same time.
+    /// How many jobs the node runs concurrently.
     pub slots: u32,
-    /// The size that its blobs and executables should stay below, in bytes.
+    /// The soft limit on the total size of blobs and executables, in bytes.
     pub store_max: Option<u64>,
-    /// The port where it answers the API by HTTPS for other hosts, if it does.
+    /// The port on which the API is served to other hosts over HTTPS, if it is.
     pub http: Option<u16>,
-    /// Most members that this node admits to: [`MEMBERS_MAX`], but for trials of larger clusters.
+    /// The cluster size up to which this node admits members: [`MEMBERS_MAX`], except in tests of larger clusters.
     pub members_max: usize,
 }
 
-/// Most members of one cluster: the full mesh of connections and the tables of every node are made for this many.
+/// The maximum number of members in a cluster. The full mesh and each node's tables are sized for it.
 pub const MEMBERS_MAX: usize = 300;
 
 /// What changed since the last settle.
 #[derive(Debug, Default)]
 struct Dirty {
-    /// These services, or what anybody reports on them.
+    /// These services, or any node's reports on them.
     services: BTreeSet<ServiceName>,
-    /// What shows of these services.
+    /// The view's rows for these services.
     rows: BTreeSet<ServiceName>,
-    /// The members, or what they are.
+    /// The members or their facts.
     cluster: bool,
-    /// Which blobs are named, or who holds them.
+    /// Which blobs are referenced, or which nodes hold them.
     copies: bool,
-    /// What shows of the members.
+    /// The view of the members.
     nodes: bool,
-    /// What shows of instances.
+    /// The view of the instances.
     instances: bool,
-    /// Who holds which blob.
+    /// Which node holds which blob.
     holders: bool,
-    /// What shows of shared files and secrets.
+    /// The view of shared files and secrets.
     files: bool,
-    /// Who is to be able to read which secret.
+    /// Which nodes must be able to decrypt which secret.
     secrets: bool,
-    /// What shows of tickets and tokens.
+    /// The view of tickets and tokens.
     tickets: bool,
-    /// Who changed what.
+    /// The audit log.
     deeds: bool,
-    /// Only what is wrong.
+    /// Only the problem list.
     problems: bool,
-    /// Anything that shows.
+    /// The whole view.
     view: bool,
 }
 
-/// When a node that is no member any more is woken, should its disk never confirm that: any time will do.
+/// The wake-up interval of a removed node whose disk never confirms the removal. The value is arbitrary.
 const OVER_REST: Duration = Duration::from_secs(60);
 
-/// One node's mind.
+/// The state and decision logic of one node.
 pub struct Engine {
     config: EngineConfig,
     me: NodeKey,
-    /// The number of this life.
+    /// The boot counter of this process.
     boot: u64,
-    /// The number of the last life that the disk knows of.
+    /// The last boot counter that the disk knows of.
     boot_before: u64,
     rng: ChaCha8Rng,
     now: Now,
@@ -228,33 +233,34 @@ pub struct Engine {
     membership: Membership,
     dissemination: Dissemination,
     rounds: Rounds,
-    /// False until this node, which has just started, knows what happened while it was away: until then it starts nothing that
+    /// False until a starting node has learned what happened while it was down. Until then it starts nothing that
     /// another node may have taken over.
     caught_up: bool,
-    /// This node ends with all that it runs.
+    /// This node is shutting down with all its instances.
     is_ending: bool,
-    /// Until when nothing is started before a member was reached; none once one was, or that time is over.
+    /// Until this time, nothing is started unless a member has been reached. `None` once one has, or the time has
+    /// passed.
     hears_first: Option<Mono>,
 
-    /// How this node's host is.
+    /// The health of this node's host.
     host: HostState,
 
     cluster: Cluster,
     links: LinkWatch,
     belonging: Belonging,
-    /// How far each member counted, and in which life, when services were settled last for all members.
+    /// Each member's availability and boot counter when services were last settled for all members.
     standings: Vec<(NodeKey, Standing, u64)>,
     peers: Vec<Arc<Peer>>,
-    /// Where members were when this node joined.
+    /// The members' addresses when this node joined.
     welcomed: BTreeMap<NodeKey, Vec<String>>,
-    /// Where this node has reached them.
+    /// The addresses at which this node has reached members.
     worked: Worked,
     known: Known,
     services: Services,
     files: Files,
     secrets: Secrets,
     settings: Settings,
-    /// How far each drained member is.
+    /// The drain progress of each drained member.
     drains: BTreeMap<NodeKey, Drain>,
     seats: BTreeMap<ServiceName, Vec<Seat>>,
     demand: Demand,
@@ -272,7 +278,7 @@ pub struct Engine {
     handover: Handover,
     stepping_aside: SteppingAside,
     trials: Trials,
-    /// When each service's instances have something to do.
+    /// When each service's instances next need attention.
     deadlines: BTreeMap<ServiceName, Mono>,
     tickets: Tickets,
     tokens: Tokens,
@@ -280,11 +286,11 @@ pub struct Engine {
     acks: Acks,
     housekeeping: Housekeeping,
     absence: Absence,
-    /// What members sent that was refused, by kind.
+    /// Counts of rejected messages, by member and kind.
     refused: BTreeMap<(NodeKey, network::Refused), u64>,
 
     dirty: Dirty,
-    /// How often settling over everything found something to do.
+    /// How often a full settle found work that the dirty flags had missed.
     overlooked: u64,
     read_model: ReadModel,
 }
@@ -298,7 +304,7 @@ impl Engine {
         for input in inputs {
             self.apply(input, &mut out);
         }
-        // One who is no member any more has nothing to say, and starts nothing.
+        // A removed node reports nothing and starts nothing.
         if !self.is_over() {
             self.settle(&mut out);
         }
@@ -321,18 +327,18 @@ impl Engine {
             Input::Ledger(event) => self.apply_ledger(event, out),
             Input::Host(state) => {
                 self.host = state;
-                // This node's facts are said anew.
+                // Republish this node's facts.
                 self.dirty.cluster = true;
             }
             Input::Request { id, request } => self.apply_request(id, request, out),
         }
     }
 
-    /// When it wants to be called with [`Input::Tick`] at the latest.
+    /// The latest time at which the engine must be called with [`Input::Tick`].
     pub fn next_deadline(&self) -> Mono {
         let now = self.now.mono;
         if self.is_over() {
-            // It waits for the disk alone, and that is no deadline.
+            // The node is only waiting for the disk, which has no deadline.
             return now + OVER_REST;
         }
         let deadlines = [
@@ -368,12 +374,12 @@ impl Engine {
         Actor { key: self.me, boot: self.boot }
     }
 
-    /// Whether its cluster has no other member.
+    /// Whether the cluster has no other member.
     pub fn is_alone(&self) -> bool {
         self.cluster.members().len() <= 1
     }
 
-    /// Bytes that two engines with the same knowledge have in common: the roots of the catalog and the roster.
+    /// The root hashes of the catalog and the roster. Two engines with the same knowledge have the same roots.
     pub fn roots(&self) -> ([u8; 32], [u8; 32]) {
         (self.catalog.tree().root(), self.roster.tree().root())
     }

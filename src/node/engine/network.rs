@@ -1,4 +1,4 @@
-//! What comes from other members. Pure.
+//! Handles messages from other members. Pure.
 
 use std::fmt;
 use std::sync::Arc;
@@ -19,10 +19,10 @@ use crate::gossip::message::{Message, News, Stretch, Tombstone, is_of_later_vers
 use crate::gossip::sync::{self, Offer, Roots};
 use crate::ids::{NodeKey, NodeName, ServiceName};
 
-/// The first version that ends a history which is too long by itself. Earlier ones end themselves above 6 MiB.
+/// The first version that compacts an oversized history by itself. Earlier versions exit when a history exceeds 6 MiB.
 const FIRST_BOUNDED: (u64, u64) = (0, 5);
 
-/// The kinds of what is refused of members, each counted under its own name.
+/// The kinds of rejected messages, which are counted separately.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) enum Refused {
     NotAMember,
@@ -37,13 +37,13 @@ pub(super) enum Refused {
 impl fmt::Display for Refused {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Self::NotAMember => "messages of one who is no member",
-            Self::Message => "messages that make no sense",
-            Self::SwimMessage => "membership messages that make no sense",
-            Self::News => "news that make no sense",
-            Self::Document => "damaged documents",
-            Self::ForgedRecord => "records that were altered",
-            Self::ForgedStatement => "admissions or removals that nobody signed",
+            Self::NotAMember => "messages from a non-member",
+            Self::Message => "malformed messages",
+            Self::SwimMessage => "malformed membership messages",
+            Self::News => "malformed updates",
+            Self::Document => "corrupt documents",
+            Self::ForgedRecord => "tampered records",
+            Self::ForgedStatement => "admissions or removals without a valid signature",
         })
     }
 }
@@ -54,12 +54,12 @@ impl Engine {
             NetworkEvent::Connected(key) => {
                 self.look_back();
                 self.cluster.connect(key);
-                // Binaries that nobody in reach held may be had now.
+                // Binaries without a reachable holder may have become available.
                 self.dirty.copies = true;
                 if self.cluster.connected().contains(&key) {
                     self.links.connected(self.now.mono, key);
                     self.membership.connect(self.now.mono, key);
-                    // A round that it has begun already is answered now; otherwise this node begins one.
+                    // Answer a sync round that the peer has already started; otherwise this node starts one.
                     if let Some(Roots { catalog, roster }) = self.rounds.connected(self.now.mono, key) {
                         answer(key, sync::compare_roots(&self.catalog, &self.roster, (&catalog, &roster)), out);
                     }
@@ -76,7 +76,7 @@ impl Engine {
             NetworkEvent::Standing(statements) => self.hear_standing(&statements, out),
             NetworkEvent::Message { from, bytes } => {
                 if !self.cluster.is_member(&from) {
-                    // What one says who was cut off a moment ago may still be on its way.
+                    // Messages from a member that was just removed may still be in flight.
                     if !self.is_gone(&from) {
                         self.refuse(from, Refused::NotAMember);
                     }
@@ -127,7 +127,7 @@ impl Engine {
                     self.catch_up();
                 }
                 if !self.cluster.connected().contains(&from) {
-                    // Its link stands, and this node's own not yet: an answer would be lost.
+                    // The peer's link is up but this node's is not yet, so a response would be lost.
                     self.rounds.answer_later(from, Roots { catalog, roster });
                 } else if self.rounds.goes_on(self.now.mono, self.me, from) {
                     answer(from, sync::compare_roots(&self.catalog, &self.roster, (&catalog, &roster)), out);
@@ -165,7 +165,7 @@ impl Engine {
         if self.dissemination.is_new(bytes) {
             let news = match minicbor::decode::<News>(bytes) {
                 Ok(news) => news,
-                // Not relayed: anti-entropy carries it on between those who know what it is.
+                // Not relayed: anti-entropy spreads it between the nodes that understand it.
                 Err(_) if is_of_later_version::<News>(bytes) => return,
                 Err(_) => return self.refuse(from, Refused::News),
             };
@@ -174,7 +174,7 @@ impl Engine {
                 News::Record(signed) => self.take_record(from, &signed, out),
             };
             if !good {
-                // Whoever passed it on would be taken for its author.
+                // Do not relay it: the relaying node would be blamed for it.
                 return self.dissemination.refuse(bytes);
             }
             self.dissemination.receive(self.now.mono, bytes);
@@ -184,7 +184,7 @@ impl Engine {
         }
     }
 
-    /// Takes in news, and passes them on; before they are on the disk, since what they say was said by others.
+    /// Applies an update and relays it without waiting for the disk, since another node vouches for its content.
     fn relay_news(&mut self, from: NodeKey, bytes: &[u8], stretch: &Stretch, out: &mut Out) {
         self.receive_news(from, bytes, false, out);
         let connected = self.cluster.connected();
@@ -193,8 +193,8 @@ impl Engine {
         }
     }
 
-    /// Says that news is on this node's disk, if it is: news that builds on what this node lacks is not kept, and comes again once
-    /// it has been given that.
+    /// Acknowledges an update once it is on this node's disk. An update with missing dependencies is dropped, and is
+    /// sent again after this node has received them.
     fn acknowledge_news(&self, from: NodeKey, bytes: &[u8], out: &mut Out) {
         match minicbor::decode::<News>(bytes) {
             Ok(News::Document(delta)) if !self.catalog.contains(&delta) => {
@@ -209,7 +209,7 @@ impl Engine {
     }
 
     fn receive_repair(&mut self, from: NodeKey, documents: &[DocDelta], records: &[Signed], more: bool, out: &mut Out) {
-        // Admissions first: records of members that they admit may stand beside them.
+        // Documents first: they may admit members whose records are in the same message.
         for delta in documents {
             self.take_document(from, delta, out);
         }
@@ -223,7 +223,7 @@ impl Engine {
         }
     }
 
-    /// This node knows what the others reported while it was away.
+    /// Marks this node as having caught up with what the others reported while it was down.
     pub(super) fn catch_up(&mut self) {
         if !std::mem::replace(&mut self.caught_up, true) {
             self.dirty.copies = true;
@@ -232,7 +232,7 @@ impl Engine {
         }
     }
 
-    /// Takes in changes to a document. False when they are refused.
+    /// Merges changes into a document. Returns false if they are rejected.
     fn take_document(&mut self, from: NodeKey, delta: &DocDelta, out: &mut Out) -> bool {
         if DocKey::from_bytes(delta.key.as_bytes()).is_none() {
             self.refuse(from, Refused::Document);
@@ -262,7 +262,8 @@ impl Engine {
                 }
             }
             Ok(Merged::Outdated) => {
-                // The news may have been overtaken on its way. Only who still lacks the newer document asks for it.
+                // The update may have been overtaken in transit. The sender requests the newer document only if it
+                // still lacks it.
                 let states = vec![self.catalog.state(&delta.key)];
                 out.send(from, &Message::Documents { buckets: Vec::new(), states });
             }
@@ -274,7 +275,7 @@ impl Engine {
         true
     }
 
-    /// Takes in a record. False when it was altered on the way.
+    /// Applies a record. Returns false if it was tampered with.
     pub(super) fn take_record(&mut self, from: NodeKey, signed: &Signed, out: &mut Out) -> bool {
         match self.roster.take(&*self.config.signatures, signed) {
             Taken::Stale => {}
@@ -283,12 +284,12 @@ impl Engine {
                 return false;
             }
             Taken::New(record) if !self.cluster.is_member(&record.node) => {
-                // Its admission may be on the way; or its removal, to the one who sent this.
+                // The node's admission may be on its way here, or its removal on its way to the sender.
                 self.roster.remove_node(&record.node);
                 self.keep_early(&record.node, &record.subject, signed);
             }
             Taken::New(record) if record.node == self.me => {
-                // An earlier life wrote this and lost it. Looking at it again makes this life say what is true now.
+                // An earlier boot wrote this record and lost it. Applying it makes this boot publish the current state.
                 self.hear_own_life(record.stamp.boot, true, out);
                 self.record_known(&record);
             }
@@ -301,8 +302,9 @@ impl Engine {
         true
     }
 
-    /// Members know a life of this node. One that the disk does not know of was forgotten: the disk was set back. `is_news`: what they know of it
-    /// is new to this node, so that it is another life even where it has this one's number.
+    /// Handles a boot counter of this node that members know of. If the disk does not know it, the disk was rolled
+    /// back. `is_news` means that their record is new to this node, so it comes from another boot even if the counter
+    /// equals the current one.
     fn hear_own_life(&mut self, boot: u64, is_news: bool, out: &mut Out) {
         let is_later = boot > self.boot || (is_news && boot == self.boot);
         if !is_later && !(self.boot_before + 1..self.boot).contains(&boot) {
@@ -315,14 +317,14 @@ impl Engine {
         }
     }
 
-    /// Members know a life of this node with this number or a greater one: its clock was set back with its disk, or a copy of it has run. What this one says
-    /// from now on has to be newer than that.
+    /// Raises this node's boot counter above `boot`, so that its new records win. Members know a counter at least as
+    /// high as the current one if the clock was rolled back with the disk, or if a copy of this node has run.
     fn live_on_above(&mut self, boot: u64, out: &mut Out) {
         self.boot = boot + 1;
         self.stamped = 0;
         out.put(Table::Meta, BOOT, self.boot.to_be_bytes().to_vec());
         self.membership.live_on(self.now.mono, self.boot);
-        // All that it has said is to be said again.
+        // Republish all records.
         self.dirty.cluster = true;
         self.dirty.copies = true;
         self.dirty.services.extend(self.services.iter().map(|service| service.name.clone()));
@@ -368,11 +370,11 @@ impl Engine {
                 newer.push(DocState::nothing(key));
             }
         }
-        // Whatever this node offers otherwise: of these it is known that they are news.
+        // These documents are known to be newer, so send them regardless of this node's offer.
         answer(from, sync::supply(&self.catalog, &self.roster, &newer, &[], Offer::Everything), out);
     }
 
-    /// Writes a record of this node, and tells it. True if it is news.
+    /// Writes and gossips a record of this node. Returns true if the record changed.
     pub(super) fn say<T: minicbor::Encode<()>>(
         &mut self,
         subject: Subject,
@@ -397,12 +399,13 @@ impl Engine {
         true
     }
 
-    /// Tells a change of a document that this node made, once it is durable. Gives back the name of the news.
+    /// Gossips a local change to a document once it is durable. Returns the update's ID.
     pub(super) fn spread_document(&mut self, delta: DocDelta, out: &mut Out) -> crate::gossip::message::NewsId {
         self.spread_document_and(delta, false, out)
     }
 
-    /// The same with what all who have merged the same say: whoever has heard it need not say it as well.
+    /// Gossips a delta unless an identical one was already received. Every node that merges the same changes produces
+    /// the same delta.
     fn spread_once(&mut self, delta: DocDelta, out: &mut Out) {
         if self.dissemination.is_new(&News::Document(delta.clone()).encode()) {
             self.spread_document(delta, out);
@@ -429,8 +432,8 @@ impl Engine {
         id
     }
 
-    /// Tells documents anew whose history was ended while somebody waits until others have a change to them: that change alone says
-    /// nothing any more.
+    /// Resends whole documents that were compacted while a client waits for acknowledgements of a change to them. The
+    /// change alone cannot be merged after compaction.
     pub(super) fn tell_overtaken(&mut self, out: &mut Out) {
         let epoch = |key: &DocKey| self.catalog.get(key).map(Entry::epoch);
         for (key, epoch) in self.acks.overtaken(epoch) {
@@ -441,7 +444,7 @@ impl Engine {
         }
     }
 
-    /// A document is another one now: stores it and looks at what it says.
+    /// Stores a changed document and applies its content.
     pub(super) fn document_changed(&mut self, key: &DocKey, out: &mut Out) {
         self.store_document(key, out);
         if key.as_admission().is_some() || key.as_removal().is_some() {
@@ -451,14 +454,14 @@ impl Engine {
         }
     }
 
-    /// A document was forgotten: stores what is remembered of it.
+    /// Replaces a purged document with its purge record.
     pub(super) fn document_forgotten(&mut self, key: &DocKey, row: Vec<u8>, out: &mut Out) {
         out.remove(Table::Catalog, key.as_bytes());
         out.put(Table::Forgotten, key.as_bytes(), row);
         self.wish_changed(key);
     }
 
-    /// What users ask for in a document is other than before.
+    /// Applies a change of the desired state in a document.
     fn wish_changed(&mut self, key: &DocKey) {
         if let Some(name) = key.as_service() {
             self.service_changed(&name);
@@ -491,9 +494,10 @@ impl Engine {
         self.dirty.rows.insert(name.clone());
     }
 
-    /// Tells the transport who the members are and where, when that is other than it was told last.
+    /// Sends the members and their addresses to the transport if they have changed.
     pub(super) fn settle_peers(&mut self, out: &mut Out) {
-        // Both are in the order of their keys. What is as it was is handed on, not copied: in a wave of joins that is nearly all.
+        // Both lists are sorted by key. Unchanged entries are shared, not copied; in a wave of joins that is nearly all
+        // of them.
         let mut before = self.peers.iter().peekable();
         let mut peers = Vec::with_capacity(self.peers.len() + 1);
         for (key, addresses) in self.peers_now().filter(|(key, _)| *key != self.me) {
@@ -506,7 +510,7 @@ impl Engine {
         let is_same = |(a, b): (&Arc<Peer>, &Arc<Peer>)| Arc::ptr_eq(a, b);
         if self.peers.len() != peers.len() || !self.peers.iter().zip(&peers).all(is_same) {
             self.peers.clone_from(&peers);
-            // Not before the news of a removal has left this node: it is sent when it is durable.
+            // Wait until a removal has been sent, which happens once it is durable.
             out.act_when_durable(Effect::Members(peers));
         }
     }
@@ -520,8 +524,8 @@ impl Engine {
         named.collect()
     }
 
-    /// All members, and where to dial them. What they report counts; of those that have reported nothing yet, what was said when they
-    /// were admitted.
+    /// All members and where to dial them. Uses their reported addresses, or those from their admission if they have
+    /// not reported yet.
     pub(super) fn peers_now(&self) -> impl Iterator<Item = (NodeKey, Vec<&String>)> {
         self.cluster.members().iter().map(|(key, member)| {
             let welcomed = || self.welcomed.get(key).filter(|known| !known.is_empty());

@@ -1,7 +1,8 @@
-//! What users ask of nodes: labels, other addresses, and to be drained. Pure.
+//! User settings of nodes: labels, additional addresses and drains. Pure.
 //!
-//! The requests, and what follows from the documents `node/<key>`: the labels that this node reports, and how far each drained node
-//! is. Placement reads labels in what a node reports of itself, and drains here, so that a drain holds for a node that is down.
+//! Handles the requests and applies the `node/<key>` documents, which determine the labels that this node reports and
+//! the progress of each drain. Placement reads labels from a node's own report, but drains from here, so that a drain
+//! also applies to a node that is down.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,10 +18,10 @@ use crate::crdt::roster::{HeldVolume, InstanceReport, State};
 use crate::ids::{NodeKey, NodeName, ServiceName};
 use crate::spec::{Placement, check_label};
 
-/// Most labels of one node: they stand in its facts, which every node holds of every other.
+/// The maximum number of labels per node. They are part of its facts, which every node stores.
 pub(super) const LABELS_MAX: usize = 64;
 
-/// Most addresses that people may set for one node: one for each network that others come from.
+/// The maximum number of addresses that users may set for a node: one for each network that other nodes connect from.
 const ADDRESSES_SET_MAX: usize = 4;
 
 type Answer = Result<Response, Refusal>;
@@ -32,7 +33,7 @@ pub(super) struct Settings {
 }
 
 impl Settings {
-    /// Takes over what a node's document says now. What a later version wrote and this one cannot read counts as nothing.
+    /// Applies a node's current document. Settings from a later version that this one cannot read count as absent.
     fn update(&mut self, node: NodeKey, content: Option<&Content>) {
         let body = content.filter(|content| content.deleted_at.is_none());
         let body = body.and_then(|content| content.revisions.get(&content.current?));
@@ -47,17 +48,17 @@ impl Settings {
         self.of.get(node)?.drained.as_ref()
     }
 
-    /// Where people say that a node can be reached.
+    /// The addresses that users have set for a node.
     pub(super) fn addresses(&self, node: &NodeKey) -> &[String] {
         self.of.get(node).map_or(&[], |settings| &settings.addresses)
     }
 
-    /// The volumes that a node is to delete.
+    /// The volumes that a node must delete.
     pub(super) fn discarded(&self, node: &NodeKey) -> &[HeldVolume] {
         self.of.get(node).map_or(&[], |settings| &settings.discarded)
     }
 
-    /// `labels` with what users set and removed.
+    /// `labels` with the users' additions and removals applied.
     pub(super) fn over(&self, node: &NodeKey, labels: &BTreeMap<String, String>) -> BTreeMap<String, String> {
         self.of.get(node).map_or_else(|| labels.clone(), |settings| settings.over(labels))
     }
@@ -76,7 +77,7 @@ impl Engine {
             check_label(key, value).map_err(invalid)?;
         }
         if let Some(both) = remove.iter().find(|key| set.contains_key(*key)) {
-            return Err(invalid(format!("the label `{both}` cannot be set and removed at once")));
+            return Err(invalid(format!("the label `{both}` cannot be both set and removed at once")));
         }
         let node = self.member(name)?.key;
         let reported = match node == self.me {
@@ -86,7 +87,7 @@ impl Engine {
         let mut after = self.settings_of(&node);
         let before = after.labels.clone();
         for key in remove {
-            // What is not there need not be remembered as removed, where that can be known.
+            // No removal needs to be recorded for a label that the node is known not to have.
             match reported {
                 Some(reported) if !reported.contains_key(key) => drop(after.labels.remove(key)),
                 _ => drop(after.labels.insert(key.clone(), None)),
@@ -95,7 +96,7 @@ impl Engine {
         after.labels.extend(set.into_iter().map(|(key, value)| (key, Some(value))));
         let labels = after.over(reported.unwrap_or(&BTreeMap::new()));
         if labels.len().max(after.labels.len()) > LABELS_MAX {
-            return Err(Refusal::new(RefusalCode::Limit, format!("a node has at most {LABELS_MAX} labels")));
+            return Err(Refusal::new(RefusalCode::Limit, format!("a node can have at most {LABELS_MAX} labels")));
         }
         let changed = after.labels != before;
         if changed {
@@ -110,7 +111,7 @@ impl Engine {
             return Err(Refusal::new(RefusalCode::Invalid, text));
         }
         if addresses.len() > ADDRESSES_SET_MAX {
-            let text = format!("{} addresses are too many: at most {ADDRESSES_SET_MAX} can be set", addresses.len());
+            let text = format!("too many addresses ({}): the limit is {ADDRESSES_SET_MAX}", addresses.len());
             return Err(Refusal::new(RefusalCode::Limit, text));
         }
         let node = self.member(name)?.key;
@@ -144,7 +145,7 @@ impl Engine {
         Ok(Response::NodeSet { changed })
     }
 
-    /// The member of that name; refused with the names that there are.
+    /// Looks up a member by name. The refusal lists the existing names.
     pub(super) fn member(&self, name: &NodeName) -> Result<&Admission, Refusal> {
         self.cluster.by_name(name).ok_or_else(|| {
             let names: Vec<&str> = self.cluster.members().values().map(|member| member.name.as_str()).collect();
@@ -165,7 +166,7 @@ impl Engine {
         })
     }
 
-    /// Has a node delete some of its volumes.
+    /// Asks a node to delete some of its volumes.
     pub(super) fn discard(
         &mut self,
         node: &NodeKey,
@@ -174,12 +175,12 @@ impl Engine {
         out: &mut Out,
     ) -> Result<(), Refusal> {
         let mut settings = self.settings_of(node);
-        // Those that it does not report any more are deleted.
+        // Volumes that the node no longer reports have been deleted.
         settings.discarded.retain(|held| self.known.volumes_on(node).contains(held));
         settings.discarded.extend(volumes);
         if settings.discarded.len() > most {
             let name = self.name_of(node).map(ToString::to_string).unwrap_or_default();
-            let text = format!("`{name}` has {most} volumes to delete already");
+            let text = format!("`{name}` already has {most} volumes pending deletion");
             return Err(Refusal::new(RefusalCode::Limit, text));
         }
         self.write_settings(node, settings, out);
@@ -195,16 +196,17 @@ impl Engine {
         self.spread_document(delta, out);
     }
 
-    /// A node's document is other than before.
+    /// Applies a change of a node's document.
     pub(super) fn node_settings_changed(&mut self, node: NodeKey) {
         let entry = self.catalog.get(&DocKey::node(&node));
         self.settings.update(node, entry.map(|entry| entry.content()));
         self.dirty.cluster = true;
     }
 
-    /// Works out anew how far the drained nodes are. Where that changed, what is bound to nodes is to be looked at.
+    /// Recomputes the progress of each drain. If any changed, marks all services dirty, since node-bound instances are
+    /// affected.
     pub(super) fn settle_drains(&mut self) {
-        // Each turn comes here, so it must not look at every member.
+        // This runs every turn, so it must not scan all members.
         let drained = self.settings.of.iter().filter(|(_, settings)| settings.drained.is_some()).map(|(node, _)| node);
         let stopping = self.known.stopping().iter().chain([&self.me]).filter(|node| self.is_stopping(node));
         let members = drained.chain(stopping).filter(|node| self.cluster.is_member(node));
@@ -217,7 +219,7 @@ impl Engine {
         }
     }
 
-    /// How far a node is drained.
+    /// A node's drain progress.
     pub(super) fn drain_of(&self, node: &NodeKey) -> Drain {
         self.drains.get(node).copied().unwrap_or(Drain::No)
     }
@@ -226,7 +228,7 @@ impl Engine {
     fn has_movable(&self, node: &NodeKey) -> bool {
         let goes = |name: &ServiceName| {
             let Some(service) = self.services.get(name).filter(|service| service.is_movable()) else { return false };
-            // What has finished stays where it was, and is no reason to wait.
+            // A finished instance stays where it is and does not hold up the drain.
             let is_over =
                 |one: &InstanceReport| one.state() == State::Finished && one.launch_hash == service.current.launch_hash;
             self.known.report(name, node).is_some_and(|report| !report.instances.iter().all(is_over))
@@ -236,7 +238,7 @@ impl Engine {
 }
 
 impl super::services::Service {
-    /// Whether narun chooses the nodes of its instances, and may choose others.
+    /// Whether narun chooses the nodes of the service's instances and may move them.
     pub(super) fn is_movable(&self) -> bool {
         matches!(self.current.spec.placement, Placement::Cluster { .. }) && !self.current.spec.has_volumes()
     }

@@ -1,4 +1,4 @@
-//! Labels, constraints and drains, with engines called by hand.
+//! Tests of labels, constraints and drains, with manually driven engines.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -44,7 +44,7 @@ fn problems(at: &Node) -> String {
     at.engine.view().problems.iter().map(|problem| format!("{}: {}\n", problem.subject, problem.message)).collect()
 }
 
-/// Ends the node and starts it on what its disk holds; the keeper holds nothing.
+/// Restarts the node from its disk, with an empty keeper.
 fn restarted(node: &Node) -> Node {
     Node::start(1, None, node.stored.clone(), 100_000)
 }
@@ -100,7 +100,7 @@ fn a_deploy_that_names_a_node_without_what_is_asked_is_refused() {
     node.deploy(&format!("{{{web}, constraints: {{labels: {{zone: a}}, coresMin: 4}}}}")).unwrap();
     assert_eq!(node.obey().len(), 1);
 
-    // A label that goes takes the instance with it, and brings it back.
+    // Removing the label stops the instance, and restoring it starts the instance again.
     node.request(label("n1", &[], &["zone"])).unwrap();
     node.obey();
     assert_eq!(node.states(), [("web-0".to_owned(), InstanceState::Stopped)]);
@@ -138,11 +138,11 @@ fn the_last_node_keeps_what_could_go_elsewhere() {
     node.obey();
     let left = drain_of(&node, "n1").left;
     let told: Vec<_> = left.iter().map(|left| (left.service.as_str(), left.why.as_str())).collect();
-    let bound = "it is bound to this node, and stopped once those have gone that can";
+    let bound = "it is bound to this node and stops once all movable instances have moved";
     assert_eq!(told, [("db", bound), ("web", "no other node can take it: there is no other node")]);
     assert_eq!(drain_of(&node, "n1").word(), "draining");
 
-    // Nothing new comes, not even by name.
+    // Nothing new is placed on the node, even by name.
     node.deploy("{name: more, tag: v1, replicas: 1}").unwrap();
     node.deploy("{name: here, tag: v1, nodes: [{name: n1}]}").unwrap();
     node.deploy("{name: each, tag: v1, nodes: [{name: all}]}").unwrap();
@@ -154,7 +154,7 @@ fn the_last_node_keeps_what_could_go_elsewhere() {
     );
     assert!(problems(&node).contains("here-0 on n1: stopped: the node is drained"));
 
-    // Once that is gone which could go elsewhere, the rest stops.
+    // Once the movable instances are gone, the rest stop.
     let web = crate::ids::ServiceName::new("web").unwrap();
     node.request(Request::Delete { service: web, keep_data: false }).unwrap();
     assert!(node.obey().is_empty());
@@ -197,7 +197,7 @@ fn a_drained_node_stops_an_instance_when_the_other_has_it_ready() {
     let running = |node: &Node| node.states().iter().filter(|(_, state)| *state == InstanceState::Running).count();
     assert_eq!(running(&a), 2, "both run until the new one is ready");
     let why = drain_of(&a, "n1").left[0].why.clone();
-    assert_eq!(why, "its replacement on `n2` is running, but not yet for long enough");
+    assert_eq!(why, "its replacement on `n2` is running, but not ready yet");
     b.wait(Duration::from_secs(1));
     exchange(&mut a, &mut b);
     a.obey();

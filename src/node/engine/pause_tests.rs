@@ -1,4 +1,4 @@
-//! Pause and resume of cron specs, with an engine called by hand.
+//! Tests of pausing and resuming cron specs, with a manually driven engine.
 
 use super::effect::{RefusalCode, Response};
 use super::input::Request;

@@ -1,9 +1,10 @@
-//! Which node runs which instance of a service. Pure: every node computes the same from the same knowledge.
+//! Which node runs which instance of a service. Pure: every node computes the same result from the same knowledge.
 //!
-//! Named places are as named. Instances that narun places go by rendezvous hashing (Thaler and Ravishankar, 1998) over the
-//! eligible nodes, the least loaded first, so that replicas spread; whoever reports an index keeps it while it stands, so that a
-//! node that comes back takes nothing away. An instance with volumes stays with them. A drained node gets nothing, and keeps an index only while no other node can take it. What
-//! has run to its end where it was, and is not to run again, stays there whatever becomes of the node: elsewhere it would run anew.
+//! Named nodes are used as given. Other instances are placed by rendezvous hashing (Thaler and Ravishankar, 1998) over
+//! the eligible nodes, least loaded first, so that replicas spread. A node that reports an index keeps it while the
+//! node is available, so a returning node takes nothing away. An instance with volumes stays with them. A drained node
+//! gets nothing, and keeps an index only while no other node can take it. An instance that has finished and must not
+//! run again stays assigned to its node whatever happens to that node, because elsewhere it would run again.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -16,48 +17,43 @@ use crate::spec::{Place, Placement};
 /// A member as placement sees it.
 #[derive(Clone, Debug)]
 pub struct Candidate {
-    /// Its key.
     pub key: NodeKey,
-    /// Its name.
     pub name: NodeName,
-    /// Whether it keeps and gets instances.
+    /// Whether the node keeps its instances and gets new ones.
     pub standing: Standing,
-    /// Whether it can run the service.
+    /// Whether the node can run the service.
     pub fit: Fit,
-    /// Whether its user wants it empty.
     pub drain: Drain,
 }
 
-/// How far a node is drained.
+/// A node's drain progress.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Drain {
-    /// Nothing that other nodes could run is left: what is bound to it is stopped.
+    /// No movable instance is left, so instances bound to the node are stopped.
     Empty,
-    /// Its instances are to go to other nodes; those that cannot wait until the others have gone.
+    /// Instances are moving to other nodes. Those that cannot move keep running until the others are gone.
     Moving,
-    /// It is not drained.
+    /// The node is not drained.
     No,
 }
 
-/// Who reports an index.
+/// A node that reports an index.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Incumbent {
-    /// The node.
     pub node: NodeKey,
-    /// Whether the process is up there.
+    /// Whether the process is running on that node.
     pub running: bool,
-    /// Whether it has run there to its end, and is not to run again.
+    /// Whether the instance has finished on that node and must not run again.
     pub finished: bool,
 }
 
-/// A wanted instance.
+/// The assignment of a desired instance.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Seat {
-    /// Its index.
     pub index: u32,
-    /// The node's name; none when no node can take it.
+    /// The node's name, or `None` if no node can take the instance.
     pub name: Option<NodeName>,
-    /// The node; none when no member has that name.
+    /// The node's key, or `None` if no member has that name.
     pub node: Option<NodeKey>,
     /// Why the node must not run it for now, although it is named.
     pub withheld: Option<Withheld>,
@@ -66,9 +62,9 @@ pub struct Seat {
 /// Why a named node must not run an instance for now.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Withheld {
-    /// It is drained.
+    /// The node is drained.
     Drained,
-    /// It does not meet these constraints any more.
+    /// The node no longer meets these constraints.
     Unmet(Vec<Obstacle>),
 }
 
@@ -85,14 +81,14 @@ impl fmt::Display for Withheld {
 }
 
 impl Seat {
-    /// Whether this node is to run it now.
+    /// Whether `node` should be running this instance.
     pub fn is_of(&self, node: &NodeKey) -> bool {
         self.node == Some(*node) && self.withheld.is_none()
     }
 }
 
-/// All wanted instances of a service, by index and node name. `homes` are the nodes that have an instance's data: it goes nowhere else, also while
-/// its node is down.
+/// The assignments of all desired instances of a service, sorted by index and node name. `homes` gives the node that
+/// has an instance's data; the instance goes nowhere else, even while that node is down.
 pub fn seats(
     service: &ServiceName,
     placement: &Placement,
@@ -136,7 +132,7 @@ pub fn seats(
 
 fn withheld(node: &Candidate, index: u32, incumbents: &BTreeMap<u32, Vec<Incumbent>>) -> Option<Withheld> {
     if let Fit::Unfit(obstacles) = &node.fit {
-        // That a binary is missing is said by the node itself, which waits for one.
+        // A missing binary is reported by the node itself, which waits for one.
         let unmet: Vec<_> = obstacles.iter().filter(|it| matches!(it, Obstacle::Unmet(_))).cloned().collect();
         if !unmet.is_empty() {
             return Some(Withheld::Unmet(unmet));
@@ -145,12 +141,13 @@ fn withheld(node: &Candidate, index: u32, incumbents: &BTreeMap<u32, Vec<Incumbe
     is_drained_of(node, index, incumbents).then_some(Withheld::Drained)
 }
 
-/// Whether an index has run to its end on a node.
+/// Whether an index has finished on a node.
 fn is_finished_at(node: &NodeKey, index: u32, incumbents: &BTreeMap<u32, Vec<Incumbent>>) -> bool {
     incumbents.get(&index).is_some_and(|claims| claims.iter().any(|claim| claim.finished && claim.node == *node))
 }
 
-/// Whether a drain keeps a node from running an index that cannot go elsewhere: it starts nothing new, and stops what it has last.
+/// Whether a drain prevents a node from running an index that cannot move. A draining node starts nothing new, and
+/// stops such instances last.
 fn is_drained_of(node: &Candidate, index: u32, incumbents: &BTreeMap<u32, Vec<Incumbent>>) -> bool {
     if is_finished_at(&node.key, index, incumbents) {
         return false;
@@ -196,8 +193,8 @@ fn spread(
             let suited = !matches!(candidate.fit, Fit::Unfit(_));
             (suited && candidate.standing > Standing::Gone).then_some((claim, candidate))
         });
-        // Where two nodes run one index after a partition, both see the same one stay. Who takes over from a drained node has
-        // the index from its first word on, though the other still runs it.
+        // If two nodes run one index after a partition, both pick the same winner. A node that takes over from a
+        // drained node owns the index from its first report, although the drained node still runs it.
         let best = standing.max_by_key(|(claim, candidate)| {
             (candidate.drain == Drain::No, claim.running, candidate.standing, score(service, index, &candidate.key))
         });
@@ -227,7 +224,7 @@ fn spread(
     seats
 }
 
-/// How much a node is the one for an index: the same everywhere, and independent of the other nodes.
+/// A node's rendezvous score for an index. It is the same on every node and independent of the other nodes.
 fn score(service: &ServiceName, index: u32, node: &NodeKey) -> [u8; 32] {
     let mut hasher = blake3::Hasher::new();
     hasher.update(service.as_str().as_bytes());

@@ -1,10 +1,11 @@
-//! `preDeploy`: a command that runs once in the cluster before any instance is started with new content. Pure.
+//! `preDeploy`: a command that runs once per cluster before any instance starts with new content. Pure.
 //!
-//! It is a run of the ledger, in a job that has the service's name and no slots: the holder of its lease runs it. A node that is to start an
-//! instance looks into the job's history. If the run is not there, it asks for it; the ledger takes a request once, whoever makes it.
+//! The command is a ledger run of a cron job that has the service's name and no slots; the lease holder runs it. A node
+//! that is about to start an instance reads the cron job's history, and requests the run if it is missing. The ledger
+//! accepts each request ID once, from whichever node.
 //!
-//! The number of a request is made of a hash of the content and of how often the service was restarted. A restart needs no second run, but a
-//! deploy of what has failed gets one.
+//! The request ID combines a hash of the content with the service's restart count. A restart needs no second run, but
+//! redeploying after a failure gets one.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -20,24 +21,24 @@ use crate::ledger::question::{Account, Answer, Question};
 use crate::ledger::run::{Run, RunStatus, Trigger};
 use crate::time::Mono;
 
-/// How soon to look again while the command runs: an update waits for it.
+/// The polling interval while the command runs. An update is waiting for it.
 const LOOK_EVERY: Duration = Duration::from_millis(300);
 
-/// How soon to look again after it has failed.
+/// The polling interval after the command has failed.
 const FAILED_EVERY: Duration = Duration::from_secs(5);
 
-/// How long a question may take until it is asked again.
+/// How long to wait for a response before repeating a request.
 const ANSWERED_WITHIN: Duration = Duration::from_secs(10);
 
-/// The numbers of questions begin there. Those of the job runner count up from 0.
+/// The first request ID of this module. The runner's IDs count up from 0.
 const QUESTIONS: u64 = 1 << 63;
 
 type Request = [u8; 16];
 
-/// How many bytes of a request tell the content.
+/// How many bytes of a request ID identify the content.
 const CONTENT_LEN: usize = 12;
 
-/// What this node knows of the commands of services whose current revision has one.
+/// The state of `preDeploy` for each service whose current revision has one.
 #[derive(Debug, Default)]
 pub(super) struct PreDeploys {
     known: BTreeMap<ServiceName, Known>,
@@ -48,11 +49,11 @@ pub(super) struct PreDeploys {
 struct Known {
     request: Request,
     state: State,
-    /// The ledger knows of no such run.
+    /// The ledger has no such run.
     is_missing: bool,
-    /// The question that is under way.
+    /// The ID of the request in flight.
     question: Option<u64>,
-    /// When to look again; none: another node has to.
+    /// When to poll again, or `None` if that is up to another node.
     due: Option<Mono>,
 }
 
@@ -65,7 +66,7 @@ enum State {
 }
 
 impl PreDeploys {
-    /// Why no instance of a revision can be started yet; none if it can.
+    /// Why no instance of a revision can be started yet, or `None` if one can.
     pub(super) fn trouble(&self, rev: &Rev) -> Option<&str> {
         let known = self.known.get(&rev.spec.name).filter(|known| known.request == request(rev))?;
         match &known.state {
@@ -74,7 +75,7 @@ impl PreDeploys {
         }
     }
 
-    /// Whether it has failed for the current revision of a service.
+    /// Whether `preDeploy` has failed for the current revision of a service.
     pub(super) fn has_failed(&self, name: &ServiceName) -> bool {
         self.known.get(name).is_some_and(|known| matches!(known.state, State::Failed(_)))
     }
@@ -83,30 +84,30 @@ impl PreDeploys {
         self.known.values().filter_map(|known| known.due).min()
     }
 
-    /// The services at which to look now.
+    /// The services that are due for polling.
     pub(super) fn due(&self, now: Mono) -> impl Iterator<Item = &ServiceName> {
         self.known.iter().filter(move |(_, known)| known.due.is_some_and(|due| due <= now)).map(|(name, _)| name)
     }
 
-    /// Whether a question of this number is its own.
+    /// Whether a request ID belongs to this module.
     pub(super) fn asks(id: u64) -> bool {
         (QUESTIONS..u64::MAX).contains(&id)
     }
 
-    /// Takes the answer to a question of its own. Gives the service that it concerns.
+    /// Handles the response to one of this module's requests. Returns the affected service.
     pub(super) fn answered(&mut self, now: Mono, id: u64, answer: &Answer) -> Option<ServiceName> {
         let (name, known) = self.known.iter_mut().find(|(_, known)| known.question == Some(id))?;
         known.question = None;
         match answer {
             Answer::History(account) => {
                 let state = found(account.as_ref(), &known.request);
-                // A new job is there as soon as somebody holds its lease.
+                // A new cron job exists as soon as a node holds its lease.
                 known.is_missing = state.is_none() && account.is_some();
                 known.state = state.unwrap_or_else(|| State::Waits("waits for `preDeploy`".to_owned()));
             }
-            // It was asked for.
+            // The run was requested.
             Answer::Applied { .. } => {}
-            _ => known.state = State::Waits("`preDeploy` waits for the ledger, which does not answer".to_owned()),
+            _ => known.state = State::Waits("`preDeploy` is waiting for the ledger, which does not respond".to_owned()),
         }
         known.due = match &known.state {
             State::Done => None,
@@ -118,7 +119,7 @@ impl PreDeploys {
     }
 }
 
-/// What has become of the command; none: nobody has run it.
+/// The state of the command, or `None` if no node has run it.
 fn found(account: Option<&Account>, request: &Request) -> Option<State> {
     let runs = || account.into_iter().flat_map(|account| &account.runs);
     let is_same =
@@ -136,7 +137,7 @@ fn found(account: Option<&Account>, request: &Request) -> Option<State> {
         (_, _, Some(signal), _) => format!("ended by signal {signal}"),
         _ => "it was stopped".to_owned(),
     };
-    Some(State::Failed(format!("`preDeploy` has failed: {how}; a deploy runs it again")))
+    Some(State::Failed(format!("`preDeploy` failed: {how}; deploy again to retry it")))
 }
 
 fn request(rev: &Rev) -> Request {
@@ -149,7 +150,7 @@ fn request(rev: &Rev) -> Request {
 }
 
 impl Engine {
-    /// Looks whether the current revision of a service may be started.
+    /// Checks whether the current revision of a service may start.
     pub(super) fn settle_pre_deploy(&mut self, name: &ServiceName, out: &mut Out) {
         let has_command = |service: &&Service| service.wants_instances() && !service.current.spec.pre_deploy.is_empty();
         let Some(service) = self.services.get(name).filter(has_command) else {
@@ -173,7 +174,7 @@ impl Engine {
         if known.state == State::Done {
             return;
         }
-        // What was started somewhere may be started here, whether or not the ledger can be reached.
+        // A revision that has started on any node may start here, even if the ledger is unreachable.
         let reported = self.known.reports(name).flat_map(|(_, report)| &report.instances);
         if reported.into_iter().any(|one| one.launch_hash == rev.launch_hash && one.run.is_some()) {
             (known.state, known.due) = (State::Done, None);
@@ -206,7 +207,7 @@ mod tests {
 
     const WEB: &str = "{name: web, tag: v1, args: [a], preDeploy: [./app, migrate]}";
 
-    /// The commands that were started since, and the programs.
+    /// The commands and programs started since the last call.
     fn started(cluster: &mut SoloCluster) -> Vec<(Vec<String>, crate::ids::RunId)> {
         cluster.launched.drain(..).map(|plan| (plan.instead, plan.run)).collect()
     }
@@ -223,13 +224,13 @@ mod tests {
         let next = started(&mut cluster);
         assert!(matches!(&next[..], [(instead, _)] if instead.is_empty()), "{next:?}");
 
-        // A restart replaces the instance, and runs no command.
+        // A restart replaces the instance and runs no command.
         let service = ServiceName::new("web").unwrap();
         cluster.node.request(crate::node::engine::input::Request::Restart { service }).unwrap();
         cluster.wait(Duration::from_secs(3));
         assert!(started(&mut cluster).iter().all(|(instead, _)| instead.is_empty()));
 
-        // What fails is told, replaces nothing, and runs again with the next deploy.
+        // A failed command is reported, replaces nothing, and runs again with the next deploy.
         let second = WEB.replace("[a]", "[b]");
         for _ in 0..2 {
             cluster.node.deploy(&second).unwrap();

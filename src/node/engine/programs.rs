@@ -1,8 +1,7 @@
-//! Programs that hosts have, and that services run in place: a specification whose `command` is an absolute path,
-//! without a binary. Pure.
+//! Host programs that services run in place: specifications with an absolute `command` and no binary. Pure.
 //!
-//! Each node looks for those that services name, again and again since people install and remove them, and tells in its
-//! facts which it has. So every node knows who can run such a service.
+//! Each node checks periodically for the programs that services name, since users install and remove them, and reports
+//! the result in its facts. Every node therefore knows which nodes can run such a service.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -15,34 +14,35 @@ use crate::ids::ServiceName;
 use crate::spec::ServiceSpec;
 use crate::time::Mono;
 
-/// How often a node looks: somebody who has installed a program waits for it, and a look is a system call for each.
+/// How often a node checks. A user who has installed a program is waiting, and a check costs one system call per
+/// program.
 const LOOK_EVERY: Duration = Duration::from_secs(10);
 
-/// Most programs that a cluster's services name: each node tells of all of them in one record.
+/// The maximum number of host programs in a cluster. Each node reports all of them in one record.
 pub(super) const PROGRAMS_MAX: usize = 256;
 
-/// Longest path of one, in bytes: so many of them fit a record.
+/// The maximum length of a program's path in bytes, so that all of them fit in a record.
 pub(super) const PATH_LEN_MAX: usize = 1024;
 
-/// The path of the program that a specification runs in place, where it does.
+/// The path of the host program that a specification runs, if any.
 pub(crate) fn of_host<'a>(spec: &'a ServiceSpec, images: &[Image]) -> Option<&'a str> {
     spec.command.as_deref().filter(|command| images.is_empty() && command.starts_with('/'))
 }
 
-/// The programs that services name, and what this host has of them.
+/// The programs that services name, and which of them this host has.
 #[derive(Debug, Default)]
 pub(super) struct Programs {
     named: BTreeMap<ServiceName, String>,
-    /// Whether each is there.
+    /// Whether each program exists.
     here: BTreeMap<String, bool>,
-    /// A look is under way.
+    /// A check is in progress.
     is_asked: bool,
-    /// When to look again; none: at once.
+    /// When to check again. `None` means immediately.
     next: Option<Mono>,
 }
 
 impl Programs {
-    /// A service names this program now, or none.
+    /// Sets the host program of a service.
     pub(super) fn set(&mut self, service: &ServiceName, program: Option<&str>) {
         match program {
             Some(program) if self.named.get(service).is_some_and(|named| named == program) => {}
@@ -54,23 +54,23 @@ impl Programs {
         }
     }
 
-    /// The services that name one, with it.
+    /// The host program of each service that has one.
     pub(super) fn named(&self) -> &BTreeMap<ServiceName, String> {
         &self.named
     }
 
-    /// Whether this host has one, as far as that is known.
+    /// Whether this host has a program, if known.
     pub(super) fn has(&self, program: &str) -> Option<bool> {
         self.here.get(program).copied()
     }
 
-    /// What is told of this host.
+    /// The results to report for this host.
     pub(super) fn told(&self) -> &BTreeMap<String, bool> {
         &self.here
     }
 
-    /// Takes in what was found. What runs counts as there: an upgrade may be replacing it, which is no reason to stop
-    /// it. True if there is news.
+    /// Applies the result of a check, and returns true if it changed. A running program counts as present: an upgrade
+    /// may be replacing its file, which is no reason to stop it.
     fn apply(&mut self, now: Mono, mut found: BTreeMap<String, bool>, runs: impl Fn(&ServiceName) -> bool) -> bool {
         self.is_asked = false;
         self.next = self.next.map(|_| now + LOOK_EVERY);
@@ -84,15 +84,14 @@ impl Programs {
         is_news
     }
 
-    /// What to look for, if it is time to.
+    /// The programs to check for, if a check is due.
     fn look(&mut self, now: Mono) -> Option<BTreeSet<String>> {
         let is_due = self.next.is_none_or(|next| next <= now);
         if self.is_asked || !is_due || self.is_idle() {
             return None;
         }
         self.is_asked = true;
-        // Should more be named after all, since some were named on two sides of a partition, those are looked for that
-        // come first.
+        // Deploys on both sides of a partition can exceed the limit; then only the first programs are checked.
         self.next = Some(now + LOOK_EVERY);
         let distinct: BTreeSet<&String> = self.named.values().collect();
         Some(distinct.into_iter().take(PROGRAMS_MAX).cloned().collect())
@@ -102,14 +101,14 @@ impl Programs {
         self.next.filter(|_| !self.is_asked && !self.is_idle())
     }
 
-    /// Whether nothing is to be looked for, and nothing told.
+    /// Whether there is nothing to check and nothing to report.
     fn is_idle(&self) -> bool {
         self.named.is_empty() && self.here.is_empty()
     }
 }
 
 impl Engine {
-    /// Has this host looked at for programs that services name.
+    /// Checks this host for the programs that services name, when due.
     pub(super) fn settle_programs(&mut self, out: &mut Out) {
         if let Some(programs) = self.programs.look(self.now.mono) {
             out.act(Effect::LookFor(programs));
@@ -121,7 +120,7 @@ impl Engine {
             let report = self.known.report(service, &self.me);
             report.is_some_and(|report| report.instances.iter().any(|one| one.pid.is_some()))
         };
-        // This node's facts are said anew, and who can run what with them.
+        // Republish this node's facts, which determine what it can run.
         self.dirty.cluster |= self.programs.apply(self.now.mono, found, runs);
     }
 }
@@ -152,7 +151,7 @@ mod tests {
         })))
     }
 
-    /// Answers what a node asks of its host, if it does; gives what it starts.
+    /// Responds to the node's pending program checks. Returns the plans that it launches.
     fn answer(node: &mut Node, has: bool) -> Vec<LaunchPlan> {
         let asked = node.take(|effect| match effect {
             Effect::LookFor(programs) => Some(programs.clone()),
@@ -173,13 +172,13 @@ mod tests {
         let view = node.engine.view();
         let problem = view.problems.iter().find(|problem| problem.subject == "db").unwrap();
         assert!(problem.message.contains(&format!("1 does not have `{POSTGRES}`")), "{problem:?}");
-        // It is installed.
+        // The program is installed.
         node.wait(LOOK_EVERY);
         let [plan] = &answer(&mut node, true)[..] else { panic!("not started") };
         assert_eq!((plan.binary.to_str(), plan.called.as_deref()), (Some(POSTGRES), Some(POSTGRES)));
         assert!(plan.is_of_host() && plan.interpreter.is_none());
         assert_eq!(plan.args, ["-D", "data"]);
-        // An upgrade takes it away for a while.
+        // An upgrade removes the program for a while.
         for has in [false, false, true] {
             node.wait(LOOK_EVERY);
             answer(&mut node, has);

@@ -1,4 +1,4 @@
-//! From what the engine knows to what people see. Pure.
+//! Builds the view that users see from the engine's state. Pure.
 
 mod moves;
 
@@ -20,10 +20,10 @@ use crate::crdt::roster::{Facts, InstanceReport, PendingRevision, State};
 use crate::exec::supervisor::ENDED_WELL;
 use crate::ids::{BlobHash, NodeKey, NodeName, ServiceName};
 
-/// For how long a deletion that did not count, or an update that was undone, is told: until somebody has looked at `narun status`, but not for ever.
+/// How long an overridden deletion or a rolled-back update is reported: long enough for a user to run `narun status`.
 const OUTLIVED_SHOWN: Duration = Duration::from_secs(24 * 3600);
 
-/// The newest view. Sections that did not change stay the same allocation.
+/// The latest view. Unchanged sections keep their allocation.
 #[derive(Debug)]
 pub(super) struct ReadModel {
     view: Arc<View>,
@@ -38,7 +38,7 @@ impl ReadModel {
         self.view.clone()
     }
 
-    /// Shows this from now on. True if it is something else than before.
+    /// Replaces the view. Returns true if it changed.
     fn update(&mut self, new: View) -> bool {
         let old = &*self.view;
         let view = View {
@@ -77,7 +77,7 @@ impl ReadModel {
     }
 }
 
-/// Whether a row shows what a member said of itself.
+/// Whether a row matches a member's facts.
 fn shows(row: &NodeView, member: &Admission, facts: Option<&Facts>) -> bool {
     let Some(facts) = facts else {
         return row.started_at.is_none() && row.role == member.role && row.addresses == member.addresses;
@@ -95,7 +95,7 @@ fn shows(row: &NodeView, member: &Admission, facts: Option<&Facts>) -> bool {
         && row.programs == facts.programs
 }
 
-/// Where a node answers by HTTPS: on the same host as other nodes reach it.
+/// A node's HTTPS address: the host at which other nodes reach it, with its HTTPS port.
 fn http_of(facts: &Facts, set: &[String]) -> Option<String> {
     let (host, _) = set.first().or(facts.addresses.first())?.rsplit_once(':')?;
     Some(format!("{host}:{}", facts.http?))
@@ -106,7 +106,7 @@ fn keep<T: PartialEq>(old: &Arc<T>, new: Arc<T>) -> Arc<T> {
 }
 
 impl Engine {
-    /// Builds anew those sections of the view that may have changed. True if one of them did.
+    /// Rebuilds the sections of the view that may have changed. Returns true if any did.
     pub(super) fn show(&mut self) -> bool {
         let dirty = &mut self.dirty;
         let all = std::mem::take(&mut dirty.view);
@@ -161,8 +161,8 @@ impl Engine {
         self.cluster.members().get(key).map(|member| &member.name)
     }
 
-    /// All members by name. Rows that are as they were stay the same allocation, and so does the whole: in a large cluster there is
-    /// much to look at, and little that is new.
+    /// All members by name. Unchanged rows keep their allocation, and so does an unchanged list, because a large
+    /// cluster has many rows and few changes.
     fn node_views(&self, before: &Arc<Vec<Arc<NodeView>>>, instances: &[InstanceView]) -> Arc<Vec<Arc<NodeView>>> {
         let mut running: BTreeMap<NodeKey, u32> = BTreeMap::new();
         for instance in instances.iter().filter(|instance| instance.state == InstanceState::Running) {
@@ -215,7 +215,7 @@ impl Engine {
         if is_same { before.clone() } else { Arc::new(rows) }
     }
 
-    /// All services by name. Rows that are as they were stay the same allocation, and so does the whole.
+    /// All services by name. Unchanged rows keep their allocation, and so does an unchanged list.
     fn service_rows(&self, before: &Arc<Vec<Arc<ServiceView>>>) -> Arc<Vec<Arc<ServiceView>>> {
         let mut known = before.iter().peekable();
         let row = |service: &Service| {
@@ -228,7 +228,7 @@ impl Engine {
         if is_same { before.clone() } else { Arc::new(rows) }
     }
 
-    /// Some of them anew: of ten thousand, one is what a deploy changes.
+    /// Rebuilds only the named rows. A deploy changes one of up to ten thousand.
     fn renew_rows(&self, rows: &mut Arc<Vec<Arc<ServiceView>>>, names: &BTreeSet<ServiceName>) {
         for name in names {
             let new = self.services.get(name).map(|service| self.service_view(service));
@@ -329,7 +329,7 @@ impl Engine {
     }
 
     fn copies_view(&self) -> CopiesView {
-        // A node that is down can hold nothing now: waiting for it would be waiting for its repair.
+        // A node that is down cannot take a replica, and a client should not wait for its repair.
         let counts = |key: &NodeKey, member: &Admission| {
             member.role.carries_work() && self.cluster.status(key).0 != NodeStatus::Down
         };
@@ -357,7 +357,7 @@ impl Engine {
         };
         for node in nodes.iter().filter(|node| node.status == NodeStatus::Down) {
             let text = format!("out of reach since {}", node.since);
-            let hint = "see whether the host is up and can be reached; `narun start` there resumes it";
+            let hint = "check that the host is up and reachable; run `narun start` there to resume the node";
             tell(&node.name, ProblemCode::OutOfReach, text, hint);
         }
         for (name, code, text, hint) in self.link_problems() {
@@ -365,13 +365,13 @@ impl Engine {
         }
         for node in nodes.iter().filter(|node| node.status != NodeStatus::Down) {
             if let Some(ahead) = node.clock_ahead_ms {
-                let text = format!("{}: it fires no cron slot", clock_off(ahead));
-                let hint = "set it right; `timedatectl` shows whether the time service runs";
+                let text = format!("{}: it does not fire cron slots", clock_off(ahead));
+                let hint = "correct the clock; `timedatectl` shows whether time synchronisation is active";
                 tell(&node.name, ProblemCode::WrongClock, text, hint);
             }
         }
         for (name, text) in zones_told(nodes, self.config.host_zones.as_deref()) {
-            let hint = "upgrade narun there: where a law has changed, cron slots are an hour off, or differ";
+            let hint = "upgrade narun on that node: in zones whose rules changed, cron slots may be an hour off or differ between nodes";
             tell(&name, ProblemCode::OldTimeZones, text, hint);
         }
         if let Some((name, text, hint)) = self.what_waits_for_the_clock() {
@@ -394,9 +394,9 @@ impl Engine {
                 let by = by.map_or_else(String::new, |node| format!(" on `{node}`"));
                 let (at, kept, elsewhere) = (deletion.at, deletion.kept.number, &service.current.revision.author_name);
                 let text = format!(
-                    "was deleted{by} at {at}, and is kept: revision {kept} was made on `{elsewhere}` while the two could not reach each other"
+                    "was deleted{by} at {at} but still exists: revision {kept} was created on `{elsewhere}` while the two nodes could not reach each other"
                 );
-                let hint = format!("`narun service delete {}` deletes it for good", service.name);
+                let hint = format!("`narun service delete {}` deletes it permanently", service.name);
                 tell(&service.name, ProblemCode::DeletionOutlived, text, &hint);
             }
         }
@@ -405,8 +405,8 @@ impl Engine {
             let (Some(reason), Some(like)) = (&revision.reason, revision.like) else { continue };
             if self.now.wall.since(revision.at) < OUTLIVED_SHOWN {
                 let undone = revision.parent.map_or(0, |parent| parent.number);
-                let text = format!("the update to revision {undone} has failed, and revision {like} is back: {reason}");
-                let hint = "mend that and deploy it again; `narun service history` shows both";
+                let text = format!("the update to revision {undone} failed and was rolled back to revision {like}: {reason}");
+                let hint = "fix the error and deploy again; `narun service history` shows both revisions";
                 tell(&service.name, ProblemCode::UndoneUpdate, text, hint);
             }
         }
@@ -428,7 +428,7 @@ impl Engine {
                     &service.name,
                     ProblemCode::MissingProgram,
                     text,
-                    "install it there; each node looks again by itself",
+                    "install it on those nodes; they detect it automatically",
                 );
             }
             for wanted in &service.wanted {
@@ -437,8 +437,8 @@ impl Engine {
                     tell(
                         &service.name,
                         ProblemCode::UnknownNode,
-                        format!("names the node `{node}`, which is no member"),
-                        "join it, or deploy without it",
+                        format!("names the node `{node}`, which is not a member"),
+                        "join that node to the cluster, or deploy without it",
                     );
                 }
             }
@@ -448,30 +448,30 @@ impl Engine {
         }
         for one in instances.iter().filter(|one| one.wanted) {
             let id = format!("{}-{} on {}", one.service, one.index, one.node);
-            // A command that runs before an update is as it should be.
+            // Waiting for `preDeploy` is not a problem.
             if let Some(PendingRevision { revision, reason: Some(reason), cannot_start }) = &one.pending
                 && (*cannot_start || !reason.contains("`preDeploy` is running") && !reason.starts_with("waits for"))
             {
-                let text = format!("revision {revision} cannot take the place of revision {}: {reason}", one.revision);
-                let hint = "it does as soon as it can; until then the instance is kept as it was";
+                let text = format!("revision {revision} cannot replace revision {}: {reason}", one.revision);
+                let hint = "narun keeps the instance at its old revision and retries";
                 tell(&id, ProblemCode::Retried, text, hint);
             }
-            // A program that has done its work and is started again after a second is as it should be.
+            // A program that exited successfully and is restarted after a second is not a problem.
             let is_well = one.state == InstanceState::Backoff && one.error.as_deref() == Some(ENDED_WELL);
-            // What keeps both revisions from starting is said once.
+            // An error that blocks both revisions is reported once.
             let is_said = one.pending.as_ref().is_some_and(|pending| pending.reason == one.error);
             let Some(error) = one.error.as_ref().filter(|_| !is_well && !is_said) else { continue };
             let hint = match one.state {
-                InstanceState::Stopped => "`narun node info` shows the node's labels, and whether it is drained",
+                InstanceState::Stopped => "`narun node info` shows the node's labels and whether it is drained",
                 InstanceState::Finished => {
-                    "it is not tried again before `service start`, `service restart` or a new deploy"
+                    "it is not retried until `service start`, `service restart` or a new deploy"
                 }
-                _ => "it is tried again by itself; `narun logs` may tell more",
+                _ => "narun retries automatically; see `narun logs` for details",
             };
             let text = match one.state {
                 InstanceState::Stopped => format!("stopped: {error}"),
                 InstanceState::CrashLoop => {
-                    let next = one.retry_at.map(|at| format!(", next try at {at}")).unwrap_or_default();
+                    let next = one.retry_at.map(|at| format!(", next attempt at {at}")).unwrap_or_default();
                     format!("crash-loop, {} restarts{next}: {error}", one.restarts)
                 }
                 state => format!("{}, {} restarts: {error}", state.word(), one.restarts),
@@ -491,17 +491,17 @@ impl Engine {
             tell(&self.config.name, ProblemCode::NoSlotFires, text, hint);
         }
         if self.overlooked > 0 {
-            let text = format!("found by looking at everything what it had overlooked, {} times", self.overlooked);
+            let text = format!("a full reconciliation found missed changes {} times", self.overlooked);
             tell(
                 &self.config.name,
                 ProblemCode::Overlooked,
                 text,
-                "this is a mistake in narun: report it with the version and what was asked for",
+                "this is a bug in narun: report it with the version and the commands that you ran",
             );
         }
         for ((key, kind), count) in &self.refused {
             if let Some(name) = self.name_of(key) {
-                let hint = "look at that host: its narun is damaged, or is not narun";
+                let hint = "check that host: its narun is faulty, or another program is impersonating it";
                 tell(name, ProblemCode::BadMessages(kind.to_string()), format!("sent {count} {kind}"), hint);
             }
         }
@@ -509,24 +509,24 @@ impl Engine {
     }
 }
 
-/// The release of the time zone data in version 0.4, which does not tell it.
+/// The release of the time zone data in 0.4.0, which does not report it.
 const ZONES_UNTOLD: &str = "2025b";
 
-/// The release of a member's time zone data, once it has said something of itself.
+/// The release of a member's time zone data, once the member has reported its facts.
 fn zones_of(node: &NodeView) -> Option<&str> {
     node.zones.as_deref().or_else(|| node.version.as_ref().map(|_| ZONES_UNTOLD))
 }
 
-/// Members whose time zone data are older than others', or than those of this node's own host.
+/// Members whose time zone data is older than that of other members or, for this node, of its host.
 fn zones_told(nodes: &[Arc<NodeView>], host: Option<&str>) -> Vec<(NodeName, String)> {
     let newest = nodes.iter().filter_map(|node| zones_of(node)).max();
     let told = nodes.iter().filter_map(|node| {
         let own = zones_of(node)?;
         let host = host.filter(|host| node.is_me && *host > own);
         let text = match (newest.filter(|newest| *newest > own), host) {
-            (Some(newest), _) => format!("computes slots with the time zone data of {own}, and others with {newest}"),
+            (Some(newest), _) => format!("computes slots with time zone data {own}, but other nodes use {newest}"),
             (None, Some(host)) => {
-                format!("computes slots with the time zone data of {own}, and its host has those of {host}")
+                format!("computes slots with time zone data {own}, but its host has {host}")
             }
             (None, None) => return None,
         };
@@ -578,7 +578,7 @@ fn fill(view: &mut InstanceView, report: &InstanceReport) {
     view.unhealthy.clone_from(&report.unwell);
     view.replaced = report.ran_before.is_some() && !report.has_worked();
     if view.node_status == NodeStatus::Down && view.state != InstanceState::Finished {
-        // What a node said last is not what is so: nobody can be told of an instance there that it runs.
+        // A down node's report is stale, so its instances show as unreachable.
         view.state = InstanceState::Unreachable;
         view.ready = false;
     }

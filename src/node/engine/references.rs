@@ -1,6 +1,6 @@
-//! What refers to blobs in the whole cluster, and how users give up the blobs of old revisions. Pure.
+//! Cluster-wide references to blobs, and how users release the blobs of old revisions. Pure.
 //!
-//! A *released* revision stays in the history of its service, but keeps no blobs, and nothing can go back to it.
+//! A *released* revision stays in its service's history, but retains no blobs and cannot be rolled back to.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -14,26 +14,26 @@ use crate::crdt::catalog::DocKey;
 use crate::crdt::document::RevisionId;
 use crate::ids::{BlobHash, FileName, ServiceName};
 
-/// The version that knows released revisions. Earlier ones would go back to them.
+/// The first version with released revisions. Earlier versions would roll back to them.
 const RELEASES_SINCE: (u32, u32) = (0, 12);
 
 /// One reason why the cluster keeps a blob.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Reference {
-    /// A revision runs or mounts it.
+    /// A revision runs or mounts the blob.
     Revision(ServiceName, RevisionId, Role),
-    /// It is the content of a shared file.
+    /// The blob is the content of a shared file.
     File(FileName),
-    /// The ledger keeps a job or a run of a workflow that has it.
+    /// The ledger retains a job or a workflow run that uses the blob.
     Job,
 }
 
-/// What a revision is kept for.
+/// Why a revision is retained.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Role {
-    /// It is the one that counts.
+    /// The current revision.
     Current,
-    /// Instances still run by it, or go back to it if their update fails.
+    /// Instances still run this revision, or roll back to it if their update fails.
     Running,
     /// For `narun service rollback`.
     Past,
@@ -50,21 +50,21 @@ pub struct Referred {
     pub images: BTreeSet<String>,
     /// Its names as a shared file.
     pub files: BTreeSet<String>,
-    /// Why it is kept.
     pub references: BTreeSet<Reference>,
 }
 
-/// Which revisions a user gives up.
+/// Which revisions to release.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Release {
-    /// All that refer to these blobs. Refused if anything else does.
+    /// All revisions that refer to these blobs. Rejected if anything else refers to them.
     Of(BTreeSet<BlobHash>),
-    /// Of each service, all but the current version and this many before it. Revisions with the same blobs are one version.
+    /// For each service, all but the current version and this many before it. Revisions with the same blobs count as
+    /// one version.
     AllBut(u32),
 }
 
 impl Reference {
-    /// The kind of reference, as programs read it.
+    /// The machine-readable kind of the reference.
     pub fn word(&self) -> &'static str {
         match self {
             Self::Revision(.., Role::Current) => "current",
@@ -76,7 +76,7 @@ impl Reference {
         }
     }
 
-    /// What a user has to do first. None if the reference can be released.
+    /// What a user must do first, or `None` if the reference can be released.
     fn remedy(&self) -> Option<String> {
         match self {
             Self::Revision(.., Role::Past | Role::Deleted) => None,
@@ -85,7 +85,7 @@ impl Reference {
             )),
             Self::Revision(name, _, Role::Running) => Some(format!("wait for the update: `narun why {name}`")),
             Self::File(name) => Some(format!("`narun files delete {name}` deletes the file")),
-            Self::Job => Some("it is kept as long as they are; `narun job delete` deletes a job".to_owned()),
+            Self::Job => Some("it is kept as long as the job or run is; `narun job delete` deletes a job".to_owned()),
         }
     }
 }
@@ -137,7 +137,7 @@ impl Engine {
         all
     }
 
-    /// Releases revisions, and says which blobs nothing refers to afterwards.
+    /// Releases revisions, and returns the blobs that become unreferenced.
     pub(super) fn release_revisions(&mut self, which: &Release, dry_run: bool, out: &mut Out) -> Answer {
         let references = self.references();
         let released = match which {
@@ -145,7 +145,7 @@ impl Engine {
             Release::AllBut(keep) => self.services.iter().flat_map(|service| self.older(service, *keep)).collect(),
         };
         if !released.is_empty() {
-            let known = self.all_know("how to give up revisions", RELEASES_SINCE);
+            let known = self.all_know("releasing revisions", RELEASES_SINCE);
             known.map_err(|refusal| refusal.hint("upgrade them first"))?;
         }
         let mut by_service: BTreeMap<DocKey, Vec<RevisionId>> = BTreeMap::new();
@@ -210,8 +210,8 @@ fn releasable(all: &BTreeMap<BlobHash, Referred>, blobs: &BTreeSet<BlobHash>) ->
     checked.collect()
 }
 
-/// Refuses to go back to a released revision.
+/// The refusal for rolling back to a released revision.
 pub(super) fn released(name: &ServiceName, number: u32) -> Refusal {
-    let text = format!("revision {number} of `{name}` was given up by `narun image delete` or `narun image gc`");
+    let text = format!("revision {number} of `{name}` was released by `narun image delete` or `narun image gc`");
     Refusal::new(RefusalCode::NotFound, text).hint("deploy that version again")
 }

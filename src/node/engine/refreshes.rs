@@ -1,7 +1,9 @@
-//! `onChange: signal:…` and `reload`: running instances are given new files and secrets, and told by a signal or a command. Pure.
+//! `onChange: signal:…` and `reload`: delivers new files and secrets to running instances, and notifies them by a
+//! signal or a command. Pure.
 //!
-//! What an instance was given follows from its launch plan. If a start would give it something else now, the keeper places that anew, and sends the
-//! signal; or it is asked once more, to run the command. `service reload` does the same though nothing has changed. Instances are refreshed one after the other, like in an update.
+//! An instance's launch plan records what it was given. If a new start would give it something different, the keeper
+//! places the new files and sends the signal, or runs the command in a second step. `service reload` does the same even
+//! if nothing has changed. Instances are refreshed one at a time, as in an update.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -10,20 +12,20 @@ use crate::exec::plan::{GivenFile, LaunchPlan};
 use crate::ids::{RunId, ServiceName};
 use crate::time::Mono;
 
-/// How soon a refresh is tried again that failed.
+/// How long to wait before retrying a failed refresh.
 const AGAIN_AFTER: Duration = Duration::from_secs(10);
 
-/// What an instance was given: a hash of the contents of its files, the versions of its secrets, and the number of reloads.
+/// What an instance was given: a hash of its files' contents, its secrets' versions and the number of reloads.
 pub(super) type Given = u64;
 
-/// What a plan gives; none if that is nothing.
+/// The hash of what a plan gives its instance, or `None` if it gives nothing.
 pub(super) fn given(plan: &LaunchPlan) -> Option<Given> {
     if plan.files.is_empty() && plan.secrets.is_empty() && plan.reloads == 0 {
         return None;
     }
     let mut hasher = blake3::Hasher::new();
     for GivenFile { path, content, .. } in &plan.files {
-        // Its hash; the data directory may be another one on each node.
+        // The file name is the content hash. The full path may differ between nodes.
         let content = content.file_name().unwrap_or_default();
         hasher.update(path.as_bytes()).update(&[0]).update(content.as_encoded_bytes()).update(&[0]);
     }
@@ -36,13 +38,13 @@ pub(super) fn given(plan: &LaunchPlan) -> Option<Given> {
     hasher.finalize().as_bytes().first_chunk().map(|first| Given::from_be_bytes(*first))
 }
 
-/// What running instances were given, and what is under way.
+/// What running instances were given, and the refreshes in progress.
 #[derive(Debug, Default)]
 pub(super) struct Refreshes {
     given: BTreeMap<RunId, Given>,
-    /// What was placed for runs that were not told so yet.
+    /// What was placed for runs that have not been notified yet.
     placed: BTreeMap<RunId, Given>,
-    /// By the name that the keeper knows the refresh by.
+    /// By the keeper's ID of the refresh.
     open: BTreeMap<RunId, Open>,
     failed: BTreeMap<RunId, Failed>,
 }
@@ -52,7 +54,7 @@ struct Open {
     service: ServiceName,
     run: RunId,
     given: Given,
-    /// Whether the run knows then.
+    /// Whether this step notifies the run.
     is_last: bool,
 }
 
@@ -63,12 +65,12 @@ struct Failed {
 }
 
 impl Refreshes {
-    /// An instance was started by this plan, or found running with it.
+    /// Records an instance that was started or adopted with this plan.
     pub(super) fn started(&mut self, plan: &LaunchPlan) {
         self.given.extend(given(plan).map(|given| (plan.run, given)));
     }
 
-    /// A run is over. The answer to a refresh that is under way says nothing any more.
+    /// Forgets a finished run, including any refresh in progress.
     pub(super) fn ended(&mut self, run: &RunId) {
         self.given.remove(run);
         self.placed.remove(run);
@@ -76,7 +78,7 @@ impl Refreshes {
         self.open.retain(|_, open| open.run != *run);
     }
 
-    /// The keeper is lost, and all that it held.
+    /// Forgets all runs, after the keeper was lost.
     pub(super) fn forget_all(&mut self) {
         *self = Self::default();
     }
@@ -86,29 +88,30 @@ impl Refreshes {
         self.given.get(run).copied()
     }
 
-    /// Why a run does not have what it should.
+    /// The error of a run's last refresh.
     pub(super) fn error(&self, run: &RunId) -> Option<&str> {
         self.failed.get(run).map(|failed| failed.error.as_str())
     }
 
-    /// Whether a run is to be given something else now.
+    /// Whether a run is due for a refresh.
     pub(super) fn is_due(&self, now: Mono, run: &RunId, wanted: Given) -> bool {
         let is_open = self.open.values().any(|open| open.run == *run);
         let waits = self.failed.get(run).is_some_and(|failed| failed.again_at > now);
         self.of(run) != Some(wanted) && !is_open && !waits
     }
 
-    /// Whether a run has this in its place already, and only has to be told.
+    /// Whether the files are already in place and the run only needs to be notified.
     pub(super) fn is_placed(&self, run: &RunId, wanted: Given) -> bool {
         self.placed.get(run) == Some(&wanted)
     }
 
-    /// The keeper was asked to refresh a run; it answers under `name`. `is_last`: the run knows then, and a command need not tell it.
+    /// Records a refresh that the keeper will answer under `name`. `is_last` means that it notifies the run, so no
+    /// command follows.
     pub(super) fn begin(&mut self, name: RunId, service: ServiceName, run: RunId, given: Given, is_last: bool) {
         self.open.insert(name, Open { service, run, given, is_last });
     }
 
-    /// A refresh has come to its end. Gives the service that it concerns.
+    /// Handles the result of a refresh. Returns the affected service.
     pub(super) fn done(&mut self, now: Mono, name: &RunId, error: Option<String>) -> Option<ServiceName> {
         let Open { service, run, given, is_last } = self.open.remove(name)?;
         match error {
@@ -123,7 +126,7 @@ impl Refreshes {
         Some(service)
     }
 
-    /// When a run is to be refreshed again.
+    /// When a run's failed refresh is retried.
     pub(super) fn next_deadline(&self, run: &RunId) -> Option<Mono> {
         self.failed.get(run).map(|failed| failed.again_at)
     }
@@ -143,7 +146,7 @@ mod tests {
         Request::Reload { service: ServiceName::new("web").unwrap() }
     }
 
-    /// The refreshes that the keeper is asked for. All succeed.
+    /// The refreshes that the engine requests. All succeed.
     fn refreshed(node: &mut Node) -> Vec<(RunId, u32)> {
         let mut all = Vec::new();
         loop {
@@ -178,7 +181,7 @@ mod tests {
         node.wait(Duration::from_secs(2));
         assert_eq!(refreshed(&mut node), []);
 
-        // After a restart of the node, those are told that had not been.
+        // After a node restart, the instances that missed the reload are notified.
         let kept = plans.into_iter().zip([1, 2]).map(|(plan, reloads)| Kept {
             plan: LaunchPlan { reloads, ..plan },
             pid: 100 + reloads,
@@ -211,7 +214,7 @@ mod tests {
         node.deploy("{name: web, tag: v1}").unwrap();
         let refusal = node.request(reload()).unwrap_err();
         assert_eq!(refusal.code, RefusalCode::Invalid);
-        assert!(refusal.to_string().contains("no signal is known"), "{refusal}");
+        assert!(refusal.to_string().contains("has no reload signal"), "{refusal}");
         node.deploy("{name: web, tag: v1, onChange: 'signal:HUP'}").unwrap();
         node.request(Request::Stop { service: ServiceName::new("web").unwrap() }).unwrap();
         assert_eq!(node.request(reload()).unwrap_err().code, RefusalCode::Conflict, "it is stopped");

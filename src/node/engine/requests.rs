@@ -1,4 +1,4 @@
-//! What users ask for. Pure: everything is checked before anything is changed.
+//! Handles client requests. Pure: everything is validated before anything is changed.
 
 use std::collections::BTreeSet;
 
@@ -25,15 +25,15 @@ use crate::ids::{InstanceId, NodeKey, NodeName, ServiceName};
 use crate::spec::{NamedPlace, Place, Placement, REPLICAS_MAX, RunMode, ServiceSpec};
 use crate::time::Mono;
 
-/// Most services in one cluster.
+/// The maximum number of services in a cluster.
 pub(super) const SERVICES_MAX: usize = 10_000;
 
 pub(super) type Answer = Result<Response, Refusal>;
 
-/// The version that has the field `reach`.
+/// The first version with the field `reach`.
 const REACH_SINCE: (u32, u32) = (0, 5);
 
-/// Fields that came with 0.7, beside volumes.
+/// Fields that are gated together with volumes.
 const FIELDS_OF_0_7: [&str; 13] = [
     "diskMB",
     "health",
@@ -50,10 +50,10 @@ const FIELDS_OF_0_7: [&str; 13] = [
     "workingDirectory",
 ];
 
-/// The version that runs programs of the host in place: earlier ones take such a service for one without a binary.
+/// The first version that runs host programs in place. Earlier versions see such a service as lacking a binary.
 const IN_PLACE_SINCE: (u32, u32) = (0, 5);
 
-/// Whether an instance waits to be tried again, or has failed where its policy allows no other try.
+/// Whether an instance is in a crash loop, or has failed and its policy allows no retry.
 fn is_given_up(one: &InstanceReport) -> bool {
     match one.state() {
         State::CrashLoop => true,
@@ -62,7 +62,7 @@ fn is_given_up(one: &InstanceReport) -> bool {
     }
 }
 
-/// The first two numbers of a version.
+/// The major and minor version.
 fn number_of(version: &str) -> Option<(u32, u32)> {
     let mut numbers = version.split('.').map(str::parse);
     Some((numbers.next()?.ok()?, numbers.next()?.ok()?))
@@ -145,20 +145,20 @@ impl Engine {
         if is_reading { out.answer(id, response) } else { out.reply(id, response) }
     }
 
-    /// Why nothing can be changed through this node, if that is so.
+    /// The refusal for all changes while this node cannot write its database.
     pub fn why_unwritable(&self) -> Option<Refusal> {
         let why = self.host.unwritable.as_ref()?;
         let text = format!("this node cannot write its database: {why}");
-        Some(Refusal::new(RefusalCode::Unavailable, text).hint("make room on its disk, or ask another node"))
+        Some(Refusal::new(RefusalCode::Unavailable, text).hint("free up space on its disk, or use another node"))
     }
 
-    /// None: the answer comes once enough nodes have it.
+    /// Returns `None` if the response is deferred until enough nodes have the revision.
     fn deploy(&mut self, id: u64, deploy: Deploy, out: &mut Out) -> Option<Answer> {
         let Deploy { mut spec, images, acks, acks_timeout, dry_run, first_lines, files: new, stopped } = deploy;
         if matches!(spec.mode, RunMode::Job(_)) {
-            let text = format!("`{}` is a job: it is not deployed, but submitted", spec.name);
+            let text = format!("`{}` is a job: jobs are submitted, not deployed", spec.name);
             return Some(Err(
-                Refusal::new(RefusalCode::Invalid, text).hint("`narun job submit --config FILE` does that")
+                Refusal::new(RefusalCode::Invalid, text).hint("use `narun job submit --config FILE`")
             ));
         }
         let files = match self.check_deploy(&mut spec, &images, &new, acks, dry_run) {
@@ -193,7 +193,7 @@ impl Engine {
             self.try_out(id, revision, changed, first_lines, out);
             return None;
         }
-        // People deploy it again once they have mended what it failed for.
+        // Users redeploy an unchanged service after fixing the cause of its failure.
         let is_stuck = same.is_some_and(|same| self.is_stuck(same));
         let same = same.filter(|_| !is_stuck).map(|same| same.current.revision.number);
         let draft = Draft { generation: draft.generation + u32::from(is_stuck), ..draft };
@@ -219,7 +219,7 @@ impl Engine {
         Some(Ok(response))
     }
 
-    /// Checks all of a deploy. Gives the files that it mounts.
+    /// Validates a deploy. Returns the files that it mounts.
     pub(super) fn check_deploy(
         &self,
         spec: &mut ServiceSpec,
@@ -233,7 +233,7 @@ impl Engine {
             Some(program) => self.check_program(program)?,
             None if images.is_empty() => {
                 return Err(invalid(format!("`{}` has no binary", spec.name)).hint(
-                    "deploy one; or name a program that the hosts have, by its whole path: `command: /usr/bin/...`",
+                    "deploy a binary, or name a host program by its absolute path: `command: /usr/bin/...`",
                 ));
             }
             None => {}
@@ -244,18 +244,18 @@ impl Engine {
                 return Err(invalid(format!("`{one}` and `{two}` are both for {}", image.platform))
                     .hint("deploy one binary for each platform"));
             }
-            // A dry run comes before the upload, so that nothing is carried over for a deploy that is refused.
+            // A dry run precedes the upload, so that nothing is transferred for a rejected deploy.
             if !dry_run && !self.copies.holds(&image.hash) {
                 let text = format!("the binary `{}` is not in this node's store", image.file_name);
-                return Err(Refusal::new(RefusalCode::NotFound, text).hint("upload it first; `narun deploy` does"));
+                return Err(Refusal::new(RefusalCode::NotFound, text).hint("upload it first, for example with `narun deploy`"));
             }
         }
         if self.services.get(&spec.name).is_none() && self.services.iter().count() >= SERVICES_MAX {
-            return Err(Refusal::new(RefusalCode::Limit, format!("there are {SERVICES_MAX} services already")));
+            return Err(Refusal::new(RefusalCode::Limit, format!("too many services: the limit is {SERVICES_MAX}")));
         }
         if acks == 0 || acks as usize > self.cluster.members().len() {
             let members = self.cluster.members().len();
-            return Err(invalid(format!("{acks} nodes cannot acknowledge this: the cluster has {members}")));
+            return Err(invalid(format!("cannot wait for {acks} nodes to acknowledge: the cluster has {members}")));
         }
         if spec.confinement.reach.is_some() {
             self.all_know("`reach`", REACH_SINCE)?;
@@ -273,12 +273,12 @@ impl Engine {
         }
         let len = Revision::wish_len(spec, images, &files);
         if len > WISH_LEN_MAX {
-            let text = format!("`{}` takes {len} bytes in the catalog, at most {WISH_LEN_MAX} are taken", spec.name);
+            let text = format!("`{}` takes {len} bytes in the catalog; the limit is {WISH_LEN_MAX}", spec.name);
             return Err(
-                Refusal::new(RefusalCode::Limit, text).hint("put long texts into a file that the program reads")
+                Refusal::new(RefusalCode::Limit, text).hint("put long text in a file that the program reads")
             );
         }
-        // Each node finds out for itself whether it has a program of the host.
+        // Each node checks for a host program itself.
         if programs::of_host(spec, images).is_some() && !matches!(spec.placement, Placement::Named(_)) {
             return Ok(files);
         }
@@ -286,22 +286,23 @@ impl Engine {
         Ok(files)
     }
 
-    /// Refuses a program of the host that not every member could run or tell of.
+    /// Rejects a host program that some member could not run or report.
     fn check_program(&self, program: &str) -> Result<(), Refusal> {
         self.all_know("a `command` without a binary", IN_PLACE_SINCE)?;
         let limit = |text: String| Err(Refusal::new(RefusalCode::Limit, text));
         let len = program.len();
         if len > PATH_LEN_MAX {
-            return limit(format!("the path of `command` is {len} bytes long, at most {PATH_LEN_MAX} are taken"));
+            return limit(format!("the path of `command` is {len} bytes long; the limit is {PATH_LEN_MAX}"));
         }
         let named: BTreeSet<&String> = self.programs.named().values().collect();
         if named.len() >= PROGRAMS_MAX && !named.iter().any(|named| *named == program) {
-            return limit(format!("services run {PROGRAMS_MAX} programs of their hosts already"));
+            return limit(format!("services use too many different host programs: the limit is {PROGRAMS_MAX}"));
         }
         Ok(())
     }
 
-    /// Refuses what a member could not read: it would take the whole specification for unreadable.
+    /// Rejects a feature that some member does not support. That member would treat the whole specification as
+    /// unreadable.
     pub(super) fn all_know(&self, what: &str, since: (u32, u32)) -> Result<(), Refusal> {
         let is_older = |key: &NodeKey| {
             let version = self.known.facts(key).and_then(|facts| number_of(&facts.version));
@@ -312,11 +313,11 @@ impl Engine {
         if older.is_empty() {
             return Ok(());
         }
-        let text = format!("not every node knows {what}: {} run an earlier version of narun", older.join(", "));
-        Err(Refusal::new(RefusalCode::Unavailable, text).hint("upgrade them first, or leave it out"))
+        let text = format!("not every node supports {what}: an earlier version of narun runs on {}", older.join(", "));
+        Err(Refusal::new(RefusalCode::Unavailable, text).hint("upgrade them first, or do not use this feature"))
     }
 
-    /// Every named node is a member, has a binary, and is not known to lack what the constraints ask for.
+    /// Checks that every named node is a member, has a binary, and is not known to violate the constraints.
     fn check_places(&self, spec: &ServiceSpec, images: &[Image]) -> Result<(), Refusal> {
         let needs_binary = programs::of_host(spec, images).is_none();
         let Placement::Named(places) = &spec.placement else {
@@ -324,23 +325,23 @@ impl Engine {
         };
         for place in places {
             let Place::Node(name) = &place.node else { continue };
-            // What is wrong is the specification, not a path of the API.
+            // The specification is invalid; this is not a missing API resource.
             let member = self.member(name).map_err(|refusal| Refusal { code: RefusalCode::Invalid, ..refusal })?;
             if !member.role.carries_work() {
-                let text = format!("node `{name}` is a member to operate the cluster from, and runs nothing");
-                return Err(Refusal::new(RefusalCode::Invalid, text).hint("leave it out"));
+                let text = format!("node `{name}` is an operator-only member and runs no workloads");
+                return Err(Refusal::new(RefusalCode::Invalid, text).hint("remove it from `nodes`"));
             }
             if let Some(secret) = self.secrets.closed_to(spec, &member.key).first() {
                 let text = format!("node `{name}` may not read the secret `{secret}`");
                 return Err(Refusal::new(RefusalCode::Invalid, text)
-                    .hint(format!("`narun secret set '{secret}' --nodes` says which nodes may")));
+                    .hint(format!("`narun secret set '{secret}' --nodes` sets which nodes may read it")));
             }
             let Some(facts) = self.known.facts(&member.key) else { continue };
             let held = held_against(&spec.constraints, &facts.labels, &facts.platform, facts.capacity.as_ref());
             if !held.unmet.is_empty() {
                 let text = format!("node `{name}` does not meet the constraint `{}`", held.unmet.join("`, `"));
                 return Err(Refusal::new(RefusalCode::Invalid, text).hint(format!(
-                    "`narun node info {name}` shows what it has; leave the node out, or the constraint"
+                    "`narun node info {name}` shows its properties; remove the node or the constraint"
                 )));
             }
             if needs_binary && !images.iter().any(|image| image.platform.runs_on(&facts.platform)) {
@@ -355,7 +356,7 @@ impl Engine {
         Ok(())
     }
 
-    /// Refuses binaries that no member can run, once all of them have told what they are.
+    /// Rejects binaries that no member can run, once all members have reported their platforms.
     fn check_platforms(&self, images: &[Image]) -> Result<(), Refusal> {
         let members = self.cluster.members().values().filter(|member| member.role.carries_work());
         let told: Option<BTreeSet<_>> = members.map(|member| Some(&self.known.facts(&member.key)?.platform)).collect();
@@ -366,7 +367,7 @@ impl Engine {
         let list = |platforms: Vec<String>| platforms.join(", ");
         let ours = list(images.iter().map(|image| image.platform.to_string()).collect());
         let theirs = list(told.iter().map(ToString::to_string).collect());
-        let text = format!("no node runs a binary for {ours}: the nodes are {theirs}");
+        let text = format!("no node can run a binary for {ours}: the nodes are {theirs}");
         Err(Refusal::new(RefusalCode::Invalid, text).hint("add a binary for that platform"))
     }
 
@@ -407,7 +408,7 @@ impl Engine {
                 .hint(format!("`narun service stop {name}` stops it and keeps its specification")));
         }
         if u64::from(replicas) > REPLICAS_MAX {
-            let text = format!("`{name}` cannot be scaled to {replicas}: at most {REPLICAS_MAX} is allowed");
+            let text = format!("`{name}` cannot be scaled to {replicas}: the limit is {REPLICAS_MAX}");
             return Err(Refusal::new(RefusalCode::Invalid, text));
         }
         let mut spec = (*service.current.spec).clone();
@@ -441,7 +442,7 @@ impl Engine {
         Ok(self.revise(&spec, Draft { stopped: false, ..draft }, false, out).0)
     }
 
-    /// Whether all its instances have failed and wait to be tried again.
+    /// Whether the service's `preDeploy` or all its instances have failed.
     fn is_stuck(&self, service: &Service) -> bool {
         if self.pre_deploys.has_failed(&service.name) {
             return true;
@@ -450,11 +451,11 @@ impl Engine {
         service.current.spec.mode == RunMode::Service && instances.peek().is_some() && instances.all(is_given_up)
     }
 
-    /// A service that is to run.
+    /// Looks up a service, and rejects cron specs and stopped services.
     fn running(&self, name: &ServiceName) -> Result<&Service, Refusal> {
         let service = self.existing(name)?;
         if service.current.spec.mode != RunMode::Service {
-            let text = format!("`{name}` is a cron spec: each of its runs is a start of its own");
+            let text = format!("`{name}` is a cron spec: each run starts a new process");
             return Err(Refusal::new(RefusalCode::Invalid, text).hint(format!("`narun cron run {name}` runs it now")));
         }
         if service.current.revision.stopped {
@@ -467,9 +468,9 @@ impl Engine {
     fn reload(&mut self, name: &ServiceName, out: &mut Out) -> Answer {
         let service = self.running(name)?;
         if !service.current.spec.on_change.is_live() {
-            let text = format!("no signal is known that makes `{name}` read its files again");
+            let text = format!("`{name}` has no reload signal or command");
             return Err(Refusal::new(RefusalCode::Invalid, text).hint(format!(
-                "`onChange: signal:HUP` in its specification names one; `narun service restart {name}` restarts it"
+                "set `onChange: signal:HUP` in its specification, or use `narun service restart {name}`"
             )));
         }
         self.all_know("`service reload`", VOLUMES_SINCE)?;
@@ -498,11 +499,11 @@ impl Engine {
         let service = self.existing(name)?;
         let mut spec = (*service.current.spec).clone();
         let RunMode::Cron(cron) = &mut spec.mode else {
-            let text = format!("`{name}` is a service: it has no slots to be fired");
+            let text = format!("`{name}` is a service: it has no schedule");
             let verb = if suspended { "stop" } else { "start" };
             return Err(Refusal::new(RefusalCode::Invalid, text).hint(format!("use `narun service {verb} {name}`")));
         };
-        // A pause leaves a stop as it is: whoever undoes one of them does not undo the other by accident.
+        // A pause leaves a stop in place, so that undoing one does not accidentally undo the other.
         let stopped = suspended && service.current.revision.stopped;
         if cron.policy.suspend == suspended && service.current.revision.stopped == stopped {
             return Ok(unchanged(service));
@@ -521,7 +522,7 @@ impl Engine {
         out: &mut Out,
     ) -> (Response, crate::gossip::message::NewsId) {
         let key = DocKey::service(&spec.name);
-        // What was deleted and is there again has no past: its slots count from now on.
+        // A service that is recreated after a deletion has no parent revision, so its slots count from now.
         let alive = self.catalog.get(&key).filter(|entry| entry.content().deleted_at.is_none());
         let revision = self.revision(spec, draft, alive.and_then(|entry| entry.content().current));
         let (id, delta) =
@@ -531,7 +532,7 @@ impl Engine {
         (Response::Revised { revision: id.number, changed: true }, news)
     }
 
-    /// A revision that has no number yet.
+    /// Builds a revision that has no number yet.
     pub(super) fn revision(&self, spec: &ServiceSpec, draft: Draft, parent: Option<RevisionId>) -> Revision {
         Revision {
             number: 0,
@@ -568,7 +569,7 @@ impl Engine {
     }
 }
 
-/// What a new revision has beside its specification.
+/// The parts of a new revision other than its specification.
 pub(super) struct Draft {
     pub(super) images: Vec<Image>,
     pub(super) stopped: bool,
@@ -577,16 +578,16 @@ pub(super) struct Draft {
     pub(super) cause: &'static str,
     pub(super) keep_data: bool,
     pub(super) files: Vec<Pinned>,
-    /// None: that of the service, or a new one if there is none.
+    /// `None` keeps the service's origin, or starts a new one if the service does not exist.
     pub(super) origin: Option<u32>,
-    /// Why narun made it, where no user did.
+    /// Why narun created the revision, if no user did.
     pub(super) reason: Option<String>,
-    /// The number of the revision that it goes back to.
+    /// The number of the revision that this one rolls back to.
     pub(super) like: Option<u32>,
 }
 
 impl Draft {
-    /// That of a job, which has no past.
+    /// The draft of a job, which has no history.
     pub(super) fn of_job(images: Vec<Image>, files: Vec<Pinned>) -> Self {
         Self {
             images,
@@ -662,7 +663,7 @@ fn rescale(placement: &mut Placement, name: &ServiceName, node: Option<&NodeName
             [place] => place.replicas = wanted,
             _ => {
                 let text = format!("`{name}` names several nodes");
-                return Err(Refusal::new(RefusalCode::Invalid, text).hint("say which one with `--node`"));
+                return Err(Refusal::new(RefusalCode::Invalid, text).hint("choose one with `--node`"));
             }
         },
     }

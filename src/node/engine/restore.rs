@@ -1,4 +1,4 @@
-//! An engine out of what the disk held. Pure.
+//! Restores an engine from the disk. Pure.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -51,40 +51,41 @@ use crate::gossip::sync::Rounds;
 use crate::ids::NodeKey;
 use crate::time::{Now, Wall};
 
-/// All rows of all tables, as the disk held them.
+/// All rows of all tables, as read from the disk.
 pub type Stored = BTreeMap<(Table, Vec<u8>), Vec<u8>>;
 
-/// The row that numbers the node's lives.
+/// The row that holds the node's boot counter.
 pub(super) const BOOT: &[u8] = b"boot";
 
-/// The row that holds the number of the life before this one.
+/// The row that holds the previous boot counter.
 const BOOT_BEFORE: &[u8] = b"boot_before";
 
-/// The row that counts the node's starts, for people.
+/// The row that counts the node's starts, for display.
 const STARTS: &[u8] = b"starts";
 
 /// The row that holds the founding record.
 const FOUNDING: &[u8] = b"founding";
 
-/// The row that holds what the door said.
+/// The row that holds the join server's response.
 const WELCOME: &[u8] = b"welcome";
 
-/// The database does not hold what it must.
+/// The database is corrupt or incomplete.
 #[derive(Debug, thiserror::Error)]
 pub enum RestoreError {
     /// A row cannot be read.
-    #[error("the row `{0}` is damaged")]
+    #[error("the row `{0}` is corrupt")]
     Damaged(&'static str),
     /// A document cannot be read.
     #[error(transparent)]
     Document(#[from] RowError),
 }
 
-/// Numbers a new life of the node. The changes must be durable before the engine says its first word, since stamps, sessions and the
-/// actors of changes carry the number.
+/// Advances the node's boot counter. The changes must be durable before the engine sends anything, because stamps,
+/// sessions and Automerge actors contain the counter.
 ///
-/// It is the time in seconds, and greater than the one before: a disk that was set back has forgotten some lives, and their numbers must
-/// not be used again. Where the clock was set back as well, what members know of this node settles it (`Engine::live_on_above`).
+/// The counter is the time in seconds, and greater than the previous one: a rolled-back disk has forgotten some boots,
+/// whose counters must not be reused. If the clock was set back as well, what members know about this node corrects the
+/// counter (`Engine::live_on_above`).
 pub fn next_boot(stored: &mut Stored, now: Wall) -> Result<Vec<Change>, RestoreError> {
     let before = number(stored, BOOT, "boot")?.unwrap_or(0);
     let starts = number(stored, STARTS, "starts")?.unwrap_or(before) + 1;
@@ -104,7 +105,7 @@ fn number(stored: &Stored, key: &[u8], name: &'static str) -> Result<Option<u64>
     row.map(number).transpose().map_err(|_| RestoreError::Damaged(name))
 }
 
-/// The first rows of a new node's database: of the founder without, of a joiner with a welcome.
+/// The first rows of a new node's database. `welcome` is `None` for the founder.
 pub fn first_rows(founding: &Founding, welcome: Option<&Welcome>) -> Vec<Change> {
     let row = |key: &[u8], value| Change { table: Table::Meta, key: key.to_vec(), value: Some(value) };
     let mut rows = vec![row(FOUNDING, minicbor::to_vec(founding).expect("encoding into memory cannot fail"))];
@@ -115,13 +116,13 @@ pub fn first_rows(founding: &Founding, welcome: Option<&Welcome>) -> Vec<Change>
 }
 
 impl EngineConfig {
-    /// Why the node of this database is no member of its cluster any more, if so: it must not be started.
+    /// Why the node of this database is no longer a member, if so. Such a node must not be started.
     pub fn read_gone(stored: &Stored) -> Result<Option<Gone>, RestoreError> {
         let row = stored.get(&(Table::Meta, GONE.to_vec()));
         row.map(|row| gone_row(row).ok_or(RestoreError::Damaged("gone"))).transpose()
     }
 
-    /// The cluster that a database belongs to; none when it belongs to none yet.
+    /// The cluster that a database belongs to, or `None` if it has none yet.
     pub fn read_cluster(stored: &Stored) -> Result<Option<(Founding, Option<Welcome>)>, RestoreError> {
         let Some(row) = stored.get(&(Table::Meta, FOUNDING.to_vec())) else { return Ok(None) };
         let founding = minicbor::decode(row).map_err(|_| RestoreError::Damaged("founding"))?;
@@ -132,7 +133,7 @@ impl EngineConfig {
         Ok(Some((founding, welcome)))
     }
 
-    /// The addresses that the node `me` last reported for itself; none where it never did.
+    /// The addresses that the node `me` last reported, or none if it never did.
     pub fn read_addresses(stored: &Stored, me: &NodeKey) -> Vec<String> {
         let row = stored.get(&(Table::Roster, record_key(me, &Subject::facts())));
         let signed = row.and_then(|row| minicbor::decode::<Signed>(row).ok());
@@ -143,7 +144,8 @@ impl EngineConfig {
 }
 
 impl Engine {
-    /// An engine out of what the disk held, in the life that [`next_boot`] counted. `seed` feeds all its randomness.
+    /// Restores an engine from the stored rows, with the boot counter from [`next_boot`]. `seed` is the source of all
+    /// its randomness.
     pub fn restore(stored: &Stored, config: EngineConfig, seed: u64, now: Now) -> Result<Engine, RestoreError> {
         let boot = number(stored, BOOT, "boot")?.ok_or(RestoreError::Damaged("boot"))?;
         let boot_before = number(stored, BOOT_BEFORE, "boot_before")?.unwrap_or(0);
@@ -230,7 +232,7 @@ impl Engine {
                 Table::Tickets => self.tickets.restore(key, row),
             }
         }
-        // Services are read with what they are given.
+        // Files and secrets first, because reading a service needs them.
         let files: Vec<_> = self.catalog.iter().filter_map(|(key, _)| key.as_file()).collect();
         for file in files {
             self.file_changed(&file);
@@ -256,7 +258,7 @@ impl Engine {
         for workflow in workflows {
             self.workflow_changed(&workflow);
         }
-        // What this node said in its last life and has not said again is to be looked at: it may not be true any more.
+        // Recheck the reports from this node's previous boot, which may be stale.
         let mine = self.roster.subjects().filter(|(node, _)| **node == self.me);
         self.dirty.services.extend(mine.filter_map(|(_, subject)| Subject::as_service(subject)).collect::<Vec<_>>());
         self.read_welcome();
@@ -270,7 +272,7 @@ impl Engine {
         Ok(())
     }
 
-    /// A record of the roster that cannot be read is left out: its author will say it again.
+    /// An unreadable roster record is skipped; anti-entropy brings it back.
     fn restore_record(&mut self, key: &[u8], row: &[u8]) {
         let Some((node, _)) = parse_record_key(key) else { return };
         let Ok(signed) = minicbor::decode::<Signed>(row) else { return };

@@ -1,4 +1,4 @@
-//! Why this node keeps each of its blobs, and what it removes for its size limit or for `narun image gc`. Pure.
+//! Why this node keeps each blob, and which blobs it removes for its size limit or for `narun image gc`. Pure.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -12,10 +12,10 @@ use crate::crdt::roster::Trouble;
 use crate::ids::{BlobHash, NodeKey};
 use crate::time::Mono;
 
-/// How often a store over its limit is looked at. Almost anything can make a blob dispensable.
+/// How often a store over its limit is rechecked. Almost any event can make a blob dispensable.
 const LOOK_EVERY: Duration = Duration::from_secs(2);
 
-/// How long it is over its limit before people are told. During an update, both binaries are in use for a moment.
+/// How long a store must exceed its limit before that is reported. During an update, both binaries are briefly in use.
 const TELL_AFTER: Duration = Duration::from_secs(6);
 
 /// A store that is over its limit.
@@ -26,9 +26,9 @@ pub(super) struct Overfull {
 }
 
 impl Engine {
-    /// Removes what a user has asked for, and says what is left.
+    /// Removes the blobs that a user asked to remove, and returns the remaining ones.
     pub(super) fn clean_store(&mut self, cleanup: &Cleanup, out: &mut Out) -> Response {
-        // The same batch may have brought news.
+        // Earlier inputs of the same batch may have changed the references.
         self.settle_services(out);
         let before = self.inventory();
         for (hash, what) in before.to_clean(cleanup) {
@@ -51,22 +51,22 @@ impl Engine {
         self.overfull.take_if(|_| self.copies.size() <= limit);
     }
 
-    /// Has this node's facts said anew if its store has become a problem, or is none any more.
+    /// Republishes this node's facts when its store starts or stops being a problem.
     pub(super) fn look_at_store(&mut self) {
         let lasts = self.overfull.is_some_and(|overfull| self.now.mono.since(overfull.since) >= TELL_AFTER);
         self.dirty.cluster |= std::mem::replace(&mut self.reports_overfull, lasts) != lasts;
         self.dirty.copies |= self.overfull.is_some_and(|overfull| overfull.look_at <= self.now.mono);
     }
 
-    /// What this node reports while it needs more than its limit.
+    /// The problem that this node reports while its store exceeds the limit.
     pub(super) fn store_trouble(&self) -> Option<Trouble> {
         self.reports_overfull.then(|| Trouble {
-            message: "its store is over `--store-limit`: all that is left is in use or referred to".to_owned(),
-            hint: "`narun image list --all` shows why; `narun image gc --keep N` gives up older revisions".to_owned(),
+            message: "its store is over `--store-limit`: all remaining blobs are in use or referenced".to_owned(),
+            hint: "`narun image list --all` shows why; `narun image gc --keep N` releases older revisions".to_owned(),
         })
     }
 
-    /// Whether this node has heard of all that refers to blobs. It removes none before.
+    /// Whether this node knows all references to blobs. Until then it removes none.
     pub(super) fn knows_references(&self) -> bool {
         self.caught_up && self.demand.knows_jobs() && self.services.unreadable().is_empty()
     }
@@ -78,7 +78,7 @@ impl Engine {
             let holds = |node: &NodeKey| {
                 self.cluster.connected().contains(node) && self.known.holders(hash).any(|holder| holder == node)
             };
-            // Nodes rank keepers alike, so two never rely on each other.
+            // All nodes rank the replica nodes the same way, so two nodes never rely on each other.
             let keepers = keepers(hash, &nodes);
             !keepers.is_empty() && keepers.iter().all(holds)
         };
@@ -93,7 +93,7 @@ impl Engine {
         Inventory { items: self.copies.items(reason), limit: self.config.store_max }
     }
 
-    /// The blobs of this node's instances and attempts, also of those that are on their way out.
+    /// The blobs of this node's instances and attempts, including those that are stopping.
     fn blobs_running_here(&self) -> BTreeSet<BlobHash> {
         let services = self.known.services_of(&self.me).filter_map(|name| self.services.get(name));
         let of_instances = services.flat_map(|service| {

@@ -1,7 +1,8 @@
-//! Going back to an earlier revision: because a user asks for it, or because an update has failed. Pure.
+//! Rolls a service back to an earlier revision, on request or after a failed update. Pure.
 //!
-//! An update has failed when an instance is not ready in time at the new revision. The node that runs it then writes a revision that is like the
-//! newest one that worked. Several nodes may do so at once: they write the same, and one of these revisions counts.
+//! An update has failed when an instance does not become ready in time at the new revision. The node that runs the
+//! instance then writes a copy of the newest revision that worked. Several nodes may do so at once; they write the same
+//! content, and one of their revisions wins.
 
 use std::collections::BTreeSet;
 
@@ -14,14 +15,14 @@ use super::services::{Rev, Service};
 use super::view::RevisionStatus;
 use crate::ids::{BlobHash, ServiceName};
 
-/// What the revision of a rollback says that made it.
+/// The cause recorded in the revision of a rollback.
 pub const ROLLBACK: &str = "rollback";
 
-/// Longest reason that is kept, in bytes: errors of programs may be long.
+/// The maximum length of a stored reason, in bytes. Program errors can be long.
 const REASON_LEN_MAX: usize = 512;
 
 impl Engine {
-    /// Brings back what a service was at an earlier revision; by default at the newest one that ran something else.
+    /// Rolls a service back to an earlier revision, by default the newest one that ran something different.
     pub(super) fn roll_back(&mut self, name: &ServiceName, number: Option<u32>, out: &mut Out) -> Answer {
         let service = self.existing(name)?;
         let current = &service.current;
@@ -29,18 +30,18 @@ impl Engine {
             Err(Refusal::new(RefusalCode::NotFound, text).hint(format!("see `narun service history {name}`")))
         };
         let earlier = match number {
-            // Two sides of a partition may have given the same number.
+            // Both sides of a partition may have used the same number.
             Some(number) => {
                 let mut same = service.history.iter().filter(|rev| rev.revision.number == number);
                 match same.clone().find(|rev| rev.status != RevisionStatus::Superseded).or(same.next()) {
                     Some(earlier) => earlier,
-                    None => return refuse(format!("revision {number} of `{name}` is not kept")),
+                    None => return refuse(format!("revision {number} of `{name}` is not in its history")),
                 }
             }
             None => match self.last_that_worked(service) {
                 Some(earlier) => earlier,
                 None => {
-                    return refuse(format!("`{name}` has no earlier revision that is kept and runs something else"));
+                    return refuse(format!("`{name}` has no earlier retained revision that runs something different"));
                 }
             },
         };
@@ -55,7 +56,8 @@ impl Engine {
         Ok(self.revise_like(&earlier, None, out))
     }
 
-    /// The newest earlier revision that ran something else: one that ran here before, rather than one that never could. What was undone is none.
+    /// The newest earlier revision that ran something different, preferring one that is known to have run. Revisions
+    /// that were rolled back automatically are excluded.
     fn last_that_worked<'a>(&self, service: &'a Service) -> Option<&'a Rev> {
         let was_undone = |rev: &&Rev| {
             let mut all = service.history.iter();
@@ -69,10 +71,10 @@ impl Engine {
         others().find(|rev| worked.contains(&rev.launch_hash)).or_else(|| others().next())
     }
 
-    /// Undoes the current revision if an instance of it on this node was not ready in time.
+    /// Rolls back the current revision if one of its instances on this node did not become ready in time.
     pub(super) fn undo_failed_update(&mut self, name: &ServiceName, out: &mut Out) {
         let service = self.services.get(name).filter(|service| service.wants_instances());
-        // What was rolled back to and fails as well is not the revision's fault.
+        // If the target of a rollback fails too, the revision is not at fault.
         let service = service.filter(|one| one.current.spec.rolls_back() && one.current.revision.cause != ROLLBACK);
         let Some(service) = service else { return };
         let Some(late) = self.instances.late(service) else { return };
@@ -90,7 +92,7 @@ impl Engine {
     fn revise_like(&mut self, earlier: &Rev, reason: Option<String>, out: &mut Out) -> super::effect::Response {
         let mut spec = (*earlier.spec).clone();
         if let Some(service) = self.services.get(&spec.name) {
-            // What people have set by hand since stays.
+            // Keep any manual scaling done since that revision.
             let since = before(service).chain([&service.current]);
             let mut since = since.filter(|rev| rev.revision.number > earlier.revision.number);
             if since.any(|rev| rev.revision.cause == "scale") {
@@ -106,7 +108,7 @@ impl Engine {
         let draft = Draft {
             images: revision.images.clone(),
             stopped,
-            // With the same start, what still runs by that revision goes on.
+            // The same generation lets instances of that revision keep running.
             generation: revision.generation,
             reloads: there.map_or(0, reloads),
             cause: ROLLBACK,
@@ -121,8 +123,8 @@ impl Engine {
         response
     }
 
-    /// What a rollback may go back to: what had run in the place of the instance, and what runs elsewhere, where its update has not come yet. Where
-    /// the update is over, one instance that fails is not the revision's fault.
+    /// The launch hashes that a rollback may return to: the one that the instance replaced, and those running where the
+    /// update has not arrived yet. Once an update is complete, a single failing instance is not blamed on the revision.
     fn worked(&self, service: &Service, ran_before: Option<BlobHash>) -> BTreeSet<BlobHash> {
         let reported = self.known.reports(&service.name).flat_map(|(_, report)| &report.instances);
         let ready = reported.filter(|one| one.ready).map(|one| one.launch_hash);
@@ -142,7 +144,7 @@ fn before(service: &Service) -> impl Iterator<Item = &Rev> {
     })
 }
 
-/// Whether instances of both revisions would run the same, but for their having been restarted.
+/// Whether two revisions run the same thing, ignoring restarts.
 fn runs_the_same(one: &Rev, other: &Rev) -> bool {
     let runs = |rev: &Rev| {
         let revision = crate::crdt::revision::Revision { generation: 0, ..rev.revision.clone() };
@@ -173,7 +175,7 @@ mod tests {
         node.obey().into_iter().map(|plan| plan.args).collect()
     }
 
-    /// Answers all probes that are due until `until` is over.
+    /// Responds to all probes for the duration `until`.
     fn probed(node: &mut Node, wrong: Option<&str>, until: Duration) {
         let step = Duration::from_millis(500);
         for _ in 0..until.as_millis() / step.as_millis() {
@@ -230,7 +232,7 @@ mod tests {
         let reason = current.reason.unwrap();
         assert!(reason.contains("not healthy within 10 s: port 80: connection refused"), "{reason}");
         assert_eq!(args(&mut node), [["a"]]);
-        // The old one is not well either by now: there is nothing to go back to.
+        // The old revision is unhealthy too, and there is nothing to roll back to.
         probed(&mut node, Some("port 80: connection refused"), Duration::from_secs(60));
         assert_eq!(node.engine.view().services[0].current.number, 3);
     }

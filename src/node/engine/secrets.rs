@@ -1,8 +1,8 @@
 //! Secrets: which nodes can decrypt them, and which services get them. Pure: shells encrypt and decrypt.
 //!
-//! The node that takes a secret and two others keep it, so that it is not lost before a service uses it. The nodes that run such a service can
-//! read it too. Every node computes this set of readers. If one of them cannot decrypt the secret yet, the first node that can
-//! encrypts it again for all of them.
+//! The node that receives a secret and two others store it, so that it is not lost before a service uses it. The nodes
+//! that run such a service can read it too. Every node computes this set of readers. If a reader cannot decrypt the
+//! secret yet, the first node that can re-encrypts it for all of them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,10 +22,10 @@ use crate::exec::plan::GivenSecret;
 use crate::ids::{NodeKey, SecretName, ServiceName};
 use crate::spec::{OnChange, ServiceSpec};
 
-/// Most secrets in one cluster: as many as there may be services.
+/// The maximum number of secrets in a cluster, equal to the limit on services.
 const SECRETS_MAX: usize = 10_000;
 
-/// Number of nodes that keep a secret which no service uses: two of them may fail at once.
+/// How many nodes store a secret that no service uses. Two of them may fail at once.
 const KEEPERS: usize = 3;
 
 /// First version with secrets.
@@ -45,7 +45,7 @@ pub(super) struct Secrets {
 struct Audience {
     /// Members that run services and have a known key.
     able: BTreeMap<NodeKey, (Reader, String)>,
-    /// Those that run services with a secret, or are about to.
+    /// For each secret, the nodes that run or are about to run a service that uses it.
     users: BTreeMap<SecretName, BTreeSet<NodeKey>>,
 }
 
@@ -67,10 +67,10 @@ impl Secrets {
         spec.secrets().into_iter().find_map(|name| match self.of.get(name) {
             None => Some(format!("there is no secret `{name}`")),
             Some(secret) if !secret.is_for(&spec.name) => {
-                Some(format!("the secret `{name}` is for other services (see `narun secret set --for`)"))
+                Some(format!("the secret `{name}` is restricted to other services (see `narun secret set --for`)"))
             }
             Some(secret) if !secret.readers.contains(&self.me) => {
-                Some(format!("this node cannot decrypt the secret `{name}` yet; it waits for one that can"))
+                Some(format!("this node cannot decrypt the secret `{name}` yet; another node must re-encrypt it first"))
             }
             Some(_) => None,
         })
@@ -83,7 +83,7 @@ impl Secrets {
         spec.secrets().into_iter().filter(is_unreadable)
     }
 
-    /// Secrets of a specification that this node is not allowed to read.
+    /// Secrets of a specification that `node` is not allowed to read.
     pub(super) fn closed_to(&self, spec: &ServiceSpec, node: &NodeKey) -> Vec<SecretName> {
         let is_closed = |name: &&SecretName| {
             self.of.get(*name).is_some_and(|secret| !secret.nodes.is_empty() && !secret.nodes.contains(node))
@@ -116,11 +116,11 @@ impl Secrets {
 }
 
 impl Engine {
-    /// Answers for which nodes a new value must be encrypted, and with which version.
+    /// Returns the nodes for which a new value must be encrypted, and its version.
     pub(super) fn seal_for(&self, new: &NewSecret) -> Answer {
         self.all_know("secrets", SECRETS_SINCE)?;
         if !self.secrets.of.contains_key(&new.name) && self.secrets.of.len() >= SECRETS_MAX {
-            return Err(Refusal::new(RefusalCode::Limit, format!("there are {SECRETS_MAX} secrets already")));
+            return Err(Refusal::new(RefusalCode::Limit, format!("too many secrets: the limit is {SECRETS_MAX}")));
         }
         let nodes = self.nodes_of(new)?;
         self.check_users(new)?;
@@ -154,7 +154,7 @@ impl Engine {
         if users.is_empty() {
             return Ok(());
         }
-        let text = format!("`{}` is used by {} too, which could not start any more", new.name, users.join(", "));
+        let text = format!("`{}` is also used by {}, which could then no longer start", new.name, users.join(", "));
         Err(Refusal::new(RefusalCode::Conflict, text)
             .hint("add them to `--for`, or deploy them without the secret first"))
     }
@@ -195,7 +195,7 @@ impl Engine {
         let nodes = self.nodes_of(&new)?;
         self.check_users(&new)?;
         if version != self.next_version(&new.name) {
-            let text = format!("`{}` was changed at the same time by somebody else", new.name);
+            let text = format!("`{}` was changed concurrently by another client", new.name);
             return Err(Refusal::new(RefusalCode::Conflict, text).hint("try again"));
         }
         let before = self.secrets.of.get(&new.name).cloned();
@@ -233,7 +233,7 @@ impl Engine {
         Ok(Response::SecretRenewed { sealing: asked })
     }
 
-    /// Has this node become a reader of a secret.
+    /// Asks for this node to be made a reader of a secret.
     pub(super) fn ask_for_secret(&mut self, name: &SecretName, out: &mut Out) -> Answer {
         let Some(mut secret) = self.secrets.of.get(name).cloned() else {
             return Err(Refusal::new(RefusalCode::NotFound, format!("no secret `{name}`")));
@@ -247,7 +247,7 @@ impl Engine {
             let nodes: Vec<String> = nodes.map(|node| format!("`{node}`")).collect();
             let text = format!("this node may not read the secret `{name}`");
             return Err(Refusal::new(RefusalCode::NotAllowed, text).hint(format!(
-                "{} may; an export from here can do without it: `narun export --without-secret '{name}'`",
+                "only {} may read it; to export from this node, omit it: `narun export --without-secret '{name}'`",
                 nodes.join(" and ")
             )));
         }
@@ -262,7 +262,7 @@ impl Engine {
         let users: Vec<String> = self.users_of_secret(name).map(|service| format!("`{}`", service.name)).collect();
         if self.secrets.of.contains_key(name) && !users.is_empty() && !force {
             let text = format!("`{name}` is used by {}", users.join(", "));
-            let hint = "deploy them without it first; with `--force` it is deleted, and they cannot start any more";
+            let hint = "deploy those services without it first, or use `--force` to delete it; they then cannot start";
             return Err(Refusal::new(RefusalCode::Conflict, text).hint(hint));
         }
         let key = DocKey::secret(name);
@@ -309,14 +309,14 @@ impl Engine {
         }
         for name in names {
             let Some(secret) = self.secrets.of.get(name) else {
-                let hint = format!("`narun secret set '{name}'` stores one");
+                let hint = format!("create it with `narun secret set '{name}'`");
                 return Err(Refusal::new(RefusalCode::Invalid, format!("there is no secret `{name}`")).hint(hint));
             };
             if !secret.is_for(&spec.name) {
                 let list = secret.services.iter().map(|service| format!("`{service}`")).collect::<Vec<_>>().join(", ");
-                let text = format!("the secret `{name}` is for {list}, and not for `{}`", spec.name);
+                let text = format!("the secret `{name}` is restricted to {list} and cannot be used by `{}`", spec.name);
                 return Err(Refusal::new(RefusalCode::NotAllowed, text)
-                    .hint("`--for` of `narun secret set` says which services may have it"));
+                    .hint("`narun secret set --for` sets which services may use it"));
             }
         }
         Ok(())
@@ -331,7 +331,7 @@ impl Engine {
     pub(super) fn secret_changed(&mut self, name: &SecretName) {
         let entry = self.catalog.get(&DocKey::secret(name));
         self.secrets.update(name, entry.map(|entry| entry.content()));
-        // They may be waiting for it, or restart with it.
+        // These services may be waiting for the secret, or restart when it changes.
         let users: Vec<ServiceName> = self.users_of_secret(name).map(|service| service.name.clone()).collect();
         for user in users {
             self.service_changed(&user);
@@ -381,7 +381,7 @@ impl Engine {
             return chosen(&|node| nodes.contains(node));
         }
         let now = self.now.mono;
-        // The author first, then present readers: a node that joins does not replace one of them.
+        // The author first, then current readers, so that a joining node does not displace one.
         let keeper = |(node, (reader, _)): (&NodeKey, &(Reader, String))| {
             let is_gone = self.cluster.standing(now, node) == Standing::Gone;
             (node != author, is_gone, !before.contains(reader), score(name, node), *node)
@@ -410,7 +410,7 @@ impl Engine {
                 continue;
             }
             if !is_old && secret.nodes.is_empty() {
-                // Keep the present readers: nodes may disagree for a moment about who needs it.
+                // Keep the current readers: nodes may briefly disagree about which nodes need the secret.
                 let others = secret.readers.iter().filter(|reader| !wanted.iter().any(|(one, _)| one == *reader));
                 let still = others.filter_map(|reader| {
                     let recipient = self.known.facts(&reader.node)?.recipient.clone()?;
@@ -435,7 +435,7 @@ impl Engine {
         }
     }
 
-    /// The node that encrypts a secret again: the first live one that can decrypt it.
+    /// The node that re-encrypts a secret: the first live node that can decrypt it.
     fn sealer_of(&self, name: &SecretName, secret: &Secret) -> Option<NodeKey> {
         let now = self.now.mono;
         let has_key = |reader: &&Reader| match reader.node == self.me {
@@ -580,7 +580,7 @@ mod tests {
     #[test]
     fn who_is_to_run_it_is_given_it_by_who_can_read_it() {
         let (mut a, mut b) = two_nodes();
-        // As if the other had not told its key yet.
+        // As if the other node had not reported its key yet.
         store(&mut a, new("db"), 1).unwrap();
         exchange(&mut a, &mut b);
         assert!(seal(&mut b).is_empty(), "it cannot read it");
@@ -611,7 +611,7 @@ mod tests {
         fetched.into_iter().for_each(|(hash, size)| b.input(Input::Blob(BlobEvent::Stored(hash, size))));
         b.wait(Duration::from_secs(3));
         assert_eq!((versions(&a.obey()), versions(&b.obey())), (vec![], vec![1, 1]));
-        // Without a new value.
+        // Lift the restriction without setting a new value.
         let refusal = a.request(Request::RemoveNode { node: NodeName::new("n2").unwrap(), force: false }).unwrap_err();
         assert!(refusal.message.contains("only `n2` can decrypt these secrets"), "{refusal}");
         a.request(Request::ChangeSecret(Box::new(NewSecret { nodes: Some([].into()), ..new("db") }))).unwrap();
@@ -626,9 +626,9 @@ mod tests {
         store(&mut node, for_api, 9).unwrap();
         let refusal = node.deploy(WEB).unwrap_err();
         assert_eq!(refusal.code, RefusalCode::NotAllowed);
-        assert!(refusal.message.contains("is for `api`"), "{refusal}");
+        assert!(refusal.message.contains("is restricted to `api`"), "{refusal}");
         node.deploy(&WEB.replace("name: web", "name: api")).unwrap();
-        // What is not said again stays.
+        // Omitted settings keep their values.
         store(&mut node, new("db"), 9).unwrap();
         assert!(node.deploy(WEB).is_err());
         store(&mut node, NewSecret { services: Some([].into()), ..new("db") }, 9).unwrap();

@@ -1,4 +1,4 @@
-//! What the catalog's documents say about services, in checked words. Pure.
+//! Services, parsed and validated from the catalog's documents. Pure.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -13,31 +13,29 @@ use crate::ids::{BlobHash, ServiceName};
 use crate::spec::{RunMode, ServiceSpec};
 use crate::time::Wall;
 
-/// A revision with its specification read.
+/// A revision with its parsed specification.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Rev {
-    /// Its name in the document.
+    /// The revision's ID in the document.
     pub id: RevisionId,
-    /// What was written.
+    /// The stored revision.
     pub revision: Revision,
-    /// What it asks for.
     pub spec: Arc<ServiceSpec>,
     /// The shared files that its instances are given, in the order of its mounts.
     pub files: Vec<Pinned>,
-    /// What a running instance must have been started under to satisfy it.
+    /// The hash under which an instance must have been started to satisfy this revision.
     pub launch_hash: BlobHash,
-    /// What became of it.
     pub status: RevisionStatus,
-    /// Whether a user has given up its blobs.
+    /// Whether a user has released the revision's blobs.
     pub is_released: bool,
 }
 
 impl Rev {
-    /// Reads the specification of a revision. None if this version cannot.
+    /// Parses a revision's specification. Returns `None` if this version cannot.
     pub(super) fn read(id: RevisionId, revision: Revision, files: &Files, secrets: &Secrets) -> Option<Self> {
         let spec = ServiceSpec::from_stored(&revision.spec).ok()?;
         let files = files.given(&revision, &spec);
-        // Running instances are given new files, and need not be replaced.
+        // With a live `onChange`, running instances get new files and need not be replaced.
         let hashed = if spec.on_change.is_live() { &[][..] } else { &files };
         let launch_hash = revision.launch_hash(&spec, hashed, &secrets.followed(&spec));
         Some(Self {
@@ -51,12 +49,12 @@ impl Rev {
         })
     }
 
-    /// Its binaries and files.
+    /// The revision's binaries and files.
     pub(super) fn blobs(&self) -> impl Iterator<Item = BlobHash> {
         self.revision.images.iter().map(|image| image.hash).chain(self.files.iter().map(|file| file.content.hash))
     }
 
-    /// Whether it is a cron spec that is not to run: suspended by its field, or stopped.
+    /// Whether this is a cron spec that is suspended or stopped.
     pub fn is_suspended(&self) -> bool {
         match &self.spec.mode {
             RunMode::Cron(cron) => cron.policy.suspend || self.revision.stopped,
@@ -68,18 +66,16 @@ impl Rev {
 /// A service that is not deleted.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Service {
-    /// Its name.
     pub name: ServiceName,
-    /// The revision that is carried out.
     pub current: Rev,
-    /// All kept revisions that could be read, newest first.
+    /// All retained revisions that could be read, newest first.
     pub history: Vec<Rev>,
-    /// A deletion that did not count, because its author had not heard of the current revision.
+    /// A deletion that was overridden because its author had not seen the current revision.
     pub outlived: Option<Outlived>,
 }
 
 impl Service {
-    /// Whether its instances are to be up at all.
+    /// Whether the service should have running instances.
     pub fn wants_instances(&self) -> bool {
         self.current.spec.mode == RunMode::Service && !self.current.revision.stopped
     }
@@ -89,7 +85,7 @@ impl Service {
         self.history.iter().filter(|rev| !rev.is_released)
     }
 
-    /// The current revision and those that it came from, newest first, as far as they are kept.
+    /// The current revision and its retained ancestors, newest first.
     fn line(&self) -> impl Iterator<Item = &Rev> {
         let parent = |rev: &&Rev| {
             let parent = rev.revision.parent.filter(|parent| parent.number < rev.id.number)?;
@@ -98,12 +94,13 @@ impl Service {
         std::iter::successors(Some(&self.current), parent)
     }
 
-    /// When it was deployed first, after its last deletion if there was one; as far as its revisions are kept.
+    /// When the service was first deployed since its last deletion, as far as the retained revisions show.
     pub fn deployed_first(&self) -> Wall {
         self.line().last().map_or(self.current.revision.at, |rev| rev.revision.at)
     }
 
-    /// When it was resumed, if it was suspended, deleted or a service before: slots until then fell into that.
+    /// When the schedule was last resumed after being suspended, deleted or a plain service. Earlier slots count as
+    /// suspended.
     pub fn resumed_at(&self) -> Option<Wall> {
         let line: Vec<&Rev> = self.line().collect();
         let fires = |rev: &Rev| rev.spec.mode != RunMode::Service && !rev.is_suspended();
@@ -122,7 +119,7 @@ pub struct Services {
 }
 
 impl Services {
-    /// Takes over what a document says now; nothing when there is no document.
+    /// Applies a service's current document. `content` is `None` if there is no document.
     pub(super) fn update(&mut self, name: &ServiceName, content: Option<&Content>, files: &Files, secrets: &Secrets) {
         self.readable.remove(name);
         self.unreadable.remove(name);
@@ -137,7 +134,6 @@ impl Services {
         }
     }
 
-    /// A service.
     pub fn get(&self, name: &ServiceName) -> Option<&Service> {
         self.readable.get(name)
     }
@@ -147,7 +143,7 @@ impl Services {
         self.readable.values()
     }
 
-    /// Services whose current revision was written by a later version: their instances are left as they are.
+    /// Services whose current revision was written by a later version. Their instances are left alone.
     pub fn unreadable(&self) -> &BTreeSet<ServiceName> {
         &self.unreadable
     }
@@ -171,7 +167,7 @@ fn read(name: &ServiceName, content: &Content, files: &Files, secrets: &Secrets)
     Some(Service { name: name.clone(), current, history, outlived: content.outlived })
 }
 
-/// The revisions that led to the current one. Where the chain is broken because old revisions were dropped, all older ones
+/// The revisions that led to the current one. If the chain is broken because old revisions were dropped, all older ones
 /// count as past.
 fn ancestors(content: &Content) -> BTreeSet<RevisionId> {
     let mut past = BTreeSet::new();
@@ -183,10 +179,10 @@ fn ancestors(content: &Content) -> BTreeSet<RevisionId> {
         };
         past.insert(id);
         let parent = minicbor::decode::<Revision>(body).ok().and_then(|revision| revision.parent);
-        // A parent is older than its child; anything else was made up and must not send us in a circle.
+        // A parent is older than its child. Anything else is forged and must not cause a loop.
         next = parent.filter(|parent| parent.number < id.number);
         if next.is_none() {
-            // What was deleted in between, and what nobody knows the way to.
+            // Revisions from before a deletion, and those not reachable through parents.
             past.extend(content.revisions.keys().filter(|older| older.number < id.number));
         }
     }

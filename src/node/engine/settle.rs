@@ -1,4 +1,4 @@
-//! From all that is known to what should be. Pure, level-triggered: settling twice does nothing the second time.
+//! Derives the desired state from everything that is known. Pure and level-triggered: a second settle does nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -25,12 +25,12 @@ use crate::ids::{BlobHash, NodeKey, ServiceName};
 use crate::spec::Placement;
 use crate::spec::schedule::Zone;
 
-/// How often one service may be settled in one turn. Each time but the first follows from this node's own report having
-/// changed; a handful is enough for everything, more is a rule that contradicts itself.
+/// How many times one service may be settled in one turn. Every round after the first is caused by a change of this
+/// node's own report. A handful suffices; more means that the rules contradict each other.
 const ROUNDS_MAX: usize = 16;
 
-/// How long a node that was started waits to reach a member before it starts any program: one that was removed meanwhile, or is a copy, is told so then.
-/// Members in reach answer within milliseconds.
+/// How long a starting node waits to reach a member before it starts any program. A node that was removed in the
+/// meantime, or is a copy, learns that from the member. Reachable members respond within milliseconds.
 pub(super) const HEARS_FIRST: Duration = Duration::from_secs(2);
 
 impl Engine {
@@ -67,8 +67,8 @@ impl Engine {
         self.show();
     }
 
-    /// Settles over everything that is known, whatever was marked as changed, right after a settle over what was: it finds nothing to
-    /// do. If it does, a mark is missing somewhere; that is counted, shown, and what was overlooked is made good.
+    /// Settles everything, regardless of the dirty flags, right after a normal settle. It should find nothing to do. If
+    /// it does, a dirty flag is missing somewhere: the miss is counted, reported and corrected.
     pub(super) fn settle_everything(&mut self, out: &mut Out) {
         let mut found = Out::default();
         let names = self.services.iter().map(|service| &service.name);
@@ -107,7 +107,7 @@ impl Engine {
             self.take_record(self.me, &signed, out);
         }
         let due = self.cluster.take_due(self.now.mono);
-        // SWIM does not speak of every suspicion: once a minute they are looked at anyway.
+        // SWIM does not signal every suspicion, so check once a minute anyway.
         let looks = due || self.dirty.cluster || self.housekeeping.is_due(self.now.mono);
         let changed =
             (self.membership.take_changed() || looks) && self.cluster.observe(self.now, self.membership.believed());
@@ -118,7 +118,7 @@ impl Engine {
             let standings = self.cluster.standings(self.now.mono);
             self.dirty.cluster |= standings != self.standings;
             self.standings = standings;
-            // A suspicion shows, and changes nothing about who runs what.
+            // A suspicion is visible in the view but does not affect placement.
             self.dirty.nodes = true;
             self.dirty.instances = true;
             self.dirty.holders = true;
@@ -135,7 +135,7 @@ impl Engine {
         }
     }
 
-    /// What this node says of itself: it changes with its settings.
+    /// The facts that this node reports about itself.
     pub(super) fn facts(&self) -> Facts {
         Facts {
             addresses: self.config.addresses.clone(),
@@ -155,7 +155,7 @@ impl Engine {
         }
     }
 
-    /// Services whose time has come.
+    /// Marks the services whose deadline has passed.
     fn settle_time(&mut self) {
         let now = self.now.mono;
         if !self.caught_up && !self.cluster.may_hear_more(now) {
@@ -165,7 +165,7 @@ impl Engine {
             self.hears_first = None;
             self.dirty.services.extend(self.services.iter().map(|service| service.name.clone()));
         }
-        // Taken out whether or not they can be settled now: a time that is over must not be waited for again.
+        // Remove them even if they cannot be settled now, so that a past deadline is not waited for again.
         let due = self.deadlines.extract_if(.., |_, due| *due <= now).map(|(name, _)| name);
         self.dirty.services.extend(due);
         self.dirty.services.extend(self.pre_deploys.due(now).cloned());
@@ -184,7 +184,7 @@ impl Engine {
                 self.settle_leases(name);
                 self.settle_seats(name);
                 self.settle_demand(name);
-                // Other nodes may be to run it, and to read what it is given.
+                // Other nodes may now have to run the service and read its secrets.
                 self.dirty.secrets |= self.services.get(name).is_some_and(|service| service.current.spec.has_secrets());
             }
             if std::mem::take(&mut self.dirty.copies) {
@@ -232,19 +232,19 @@ impl Engine {
         seats(&service.name, &service.current.spec.placement, &candidates, &incumbents, &homes)
     }
 
-    /// Other binaries may be needed here, and other numbers are shown.
+    /// New assignments may change the binaries needed here and the counts in the view.
     fn seats_changed(&mut self, name: &ServiceName) {
         self.dirty.copies = true;
         self.dirty.rows.insert(name.clone());
     }
 
-    /// Which blobs the kept revisions of a service name, and which of them are run here.
+    /// Updates which blobs a service's retained revisions refer to, and which of them run on this node.
     fn settle_demand(&mut self, name: &ServiceName) {
         let is_mine = |service: &Service| {
             let seats = self.seats.get(&service.name).into_iter().flatten();
             seats.into_iter().any(|seat| seat.is_of(&self.me)) || self.leases.is_ready(&service.name, &self.me)
         };
-        // What runs here is started again by the revision that it runs by, until the current one can take its place.
+        // A local instance is restarted from its own revision until the current one can replace it.
         let here = self.known.report(name, &self.me).map_or(&[][..], |report| &report.instances);
         let is_kept = |rev: &Rev| here.iter().any(|one| one.launch_hash == rev.launch_hash);
         let uses = |service: &Service| -> Vec<Use> {
@@ -268,7 +268,7 @@ impl Engine {
         self.demand.set(name, uses);
     }
 
-    /// The members that can hold copies.
+    /// The members that can hold replicas.
     pub(super) fn blob_holders(&self) -> Holders {
         let standing = |key: &NodeKey| self.cluster.standing(self.now.mono, key) > Standing::Gone;
         let members = self.cluster.members().iter().filter(|(_, member)| member.role.carries_work());
@@ -287,13 +287,13 @@ impl Engine {
         self.settle_store_limit(out);
         if self.copies.is_known() && self.cluster.is_member(&self.me) {
             let holdings = Holdings { blobs: self.copies.held().collect() };
-            // What this node says that it holds changes who is to be asked, here as elsewhere: no other round is needed for it.
+            // Publishing the holdings marks the blobs dirty, but needs no further round on this node.
             self.say(Subject::holdings(), Some(&holdings), out);
             self.dirty.copies = false;
         }
     }
 
-    /// All blobs that kept revisions name.
+    /// All blobs that retained revisions, waiting attempts and shared files refer to.
     pub(super) fn needs(&self) -> BTreeMap<BlobHash, Need> {
         let mut needs: BTreeMap<BlobHash, Need> = BTreeMap::new();
         for (hash, uses) in self.demand.blobs() {
@@ -307,7 +307,7 @@ impl Engine {
             }
             for file in &rev.files {
                 let need = needs.entry(file.content.hash).or_default();
-                // An archive of a step may not have been heard of otherwise.
+                // A step's archive may not be known from any other source.
                 (need.size, need.to_run) = (file.content.size, true);
             }
         }
@@ -343,14 +343,14 @@ impl Engine {
         self.instances.listens(name, listens);
         let report: Option<Report> = self.instances.report(name);
         if report.is_none() && waits {
-            // What this node said in its last life stays said: it is its claim to get these instances back.
+            // Keep the report from the previous boot: it is this node's claim to get these instances back.
             return;
         }
         self.say(Subject::service(name), report.as_ref(), out);
     }
 
-    /// Whether the instances of a service may have been taken over by other nodes while this one was away. What was stopped or deleted is
-    /// to run nowhere.
+    /// Whether other nodes may have taken over a service's instances while this node was down. A stopped or deleted
+    /// service runs nowhere.
     fn may_be_elsewhere(&self, name: &ServiceName) -> bool {
         if let Some(service) = self.services.get(name) {
             return service.wants_instances() && matches!(service.current.spec.placement, Placement::Cluster { .. });
@@ -389,12 +389,12 @@ impl Engine {
         }
     }
 
-    /// The indices that belong on other nodes, and go on here, if they run, until they are ready there. So it is where this node is
-    /// drained, or is not eligible any more: nothing is wrong with the instances, and their service is not to miss them.
+    /// The indices that belong on other nodes but keep running here until they are ready there. This applies when this
+    /// node is drained or no longer eligible: the instances are healthy, and the service should not lose them.
     pub(super) fn lingering(&self, name: &ServiceName) -> BTreeSet<u32> {
         let leaves = |service: &&Service| {
             let is_drained = self.drain_of(&self.me) != Drain::No;
-            // Of a singleton there are never two.
+            // A singleton must never run twice.
             let is_movable = service.is_movable() && !service.current.spec.singleton;
             is_movable && (is_drained || matches!(self.fit(service, &self.me), Fit::Unfit(_)))
         };
@@ -449,7 +449,7 @@ impl Engine {
                 BlobEvent::Uploaded(hash, size)
             }
             BlobEvent::FetchFailed(hash, error) => {
-                // The store knows nodes by their keys alone.
+                // The store knows nodes only by their keys.
                 let named = |text: String, (key, member): (&NodeKey, &crate::crdt::admission::Admission)| {
                     text.replace(&format!("node {}", key.short()), &format!("node `{}`", member.name))
                 };

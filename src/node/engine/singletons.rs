@@ -1,8 +1,9 @@
-//! Services with `singleton: true`: one instance at most, under a lease of the ledger. Pure.
+//! Services with `singleton: true`: at most one instance, under a ledger lease. Pure.
 //!
-//! Who holds the lease for sure runs the instance, nobody else does. The keeper kills it when the lease is over, unless this node has put
-//! that off after a renewal: so it ends in time even where the node hangs, is dead, or is cut off. The next holder gets the lease
-//! when the session of the last one is over, half a second after that at least, or when it was let go of, after the instance has gone.
+//! Only a node that is certain to hold the lease runs the instance. The keeper kills the instance when the lease
+//! expires, unless this node has extended it after a renewal, so the instance stops in time even if the node hangs,
+//! dies or is partitioned. The next holder gets the lease when the previous holder's session expires, which is at least
+//! half a second later, or when that holder releases the lease after the instance has exited.
 
 #[cfg(test)]
 mod tests;
@@ -20,41 +21,42 @@ use crate::ledger::command::LeaseKey;
 use crate::ledger::run::Fence;
 use crate::time::Mono;
 
-/// What was done about singletons last.
+/// The state of singletons at the last settle.
 #[derive(Debug, Default)]
 pub(super) struct Singletons {
-    /// Those that were held for sure.
+    /// The singletons whose leases were certainly held.
     held: BTreeSet<ServiceName>,
-    /// Until when the keeper was told that leases go on.
+    /// The lease expiry last sent to the keeper.
     told: Option<Mono>,
-    /// Runs of an earlier life of this process, which are to end before this one has a session: with it, their lease goes to anybody.
+    /// Runs from an earlier boot. They must exit before this boot opens a session, because that frees their leases for
+    /// any node.
     former: BTreeSet<RunId>,
 }
 
 impl Singletons {
-    /// The keeper holds a run that was started under a lease of an earlier life.
+    /// Records a run that the keeper holds under a lease of an earlier boot.
     pub(super) fn found(&mut self, run: RunId) {
         self.former.insert(run);
     }
 
-    /// A run is over.
+    /// Forgets a finished run.
     pub(super) fn ended(&mut self, run: &RunId) {
         self.former.remove(run);
     }
 
-    /// The keeper is lost, and all that it held.
+    /// Forgets all runs, after the keeper was lost.
     pub(super) fn lost(&mut self) {
         self.former.clear();
     }
 
-    /// Whether something of an earlier life is still to end.
+    /// Whether a run from an earlier boot has yet to exit.
     pub(super) fn waits(&self) -> bool {
         !self.former.is_empty()
     }
 }
 
 impl Engine {
-    /// Until when this node may run a singleton, and with which fence; none where it may not.
+    /// Until when this node may run a singleton, and with which fence. `None` if it may not.
     pub(super) fn lease_of(&self, name: &ServiceName) -> Option<(Mono, Fence)> {
         let lease = LeaseKey::Singleton(name.clone());
         let fence = *self.jobs.runner().singletons().get(&lease)?;
@@ -62,7 +64,7 @@ impl Engine {
         self.leases.is_wanted(&lease, &self.me).then_some((until, fence))
     }
 
-    /// The one seat of a singleton: here, if this node holds the lease, else where it is said to run.
+    /// A singleton's only assignment: this node if it holds the lease, otherwise the node that reports running it.
     pub(super) fn singleton_seats(&self, service: &Service) -> Vec<Seat> {
         let node = match self.lease_of(&service.name) {
             Some(_) => Some(self.me),
@@ -72,7 +74,7 @@ impl Engine {
         vec![Seat { index: 0, name, node, withheld: None }]
     }
 
-    /// Looks again at services whose lease has come or gone.
+    /// Marks the services whose lease was gained or lost.
     pub(super) fn look_at_singletons(&mut self) {
         let held: BTreeSet<ServiceName> = {
             let names = self.jobs.runner().singletons().keys().filter_map(|lease| match lease {
@@ -87,7 +89,7 @@ impl Engine {
         }
     }
 
-    /// Tells the keeper how long leases go on, and lets go of those that are to be another node's.
+    /// Sends lease extensions to the keeper, and releases leases that should move to another node.
     pub(super) fn settle_singletons(&mut self, out: &mut Out) {
         let sure = self.jobs.runner().sure_until();
         if self.singletons.told != sure {
@@ -106,7 +108,7 @@ impl Engine {
         }
     }
 
-    /// When a lease is not sure any more.
+    /// When the held leases stop being certain.
     pub(super) fn singletons_deadline(&self) -> Option<Mono> {
         self.jobs.runner().sure_until().filter(|until| !self.singletons.held.is_empty() && *until > self.now.mono)
     }

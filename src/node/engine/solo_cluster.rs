@@ -1,4 +1,4 @@
-//! A node and a ledger of its own, for tests: the real machine and leader, without Raft.
+//! A node with its own ledger, for tests: the real state machine and leader, without Raft.
 
 use std::time::Duration;
 
@@ -14,10 +14,10 @@ use crate::ledger::question::{Account, Answer, LedgerStatus, NodeUpdate, Questio
 use crate::ledger::voters::Candidate;
 use crate::time::Mono;
 
-/// How far the time goes in one step.
+/// The length of one time step.
 pub(super) const STEP: Duration = Duration::from_millis(50);
 
-/// A node, and the ledger that it asks.
+/// A node and its ledger.
 pub(super) struct SoloCluster {
     pub(super) node: Node,
     pub(super) machine: Machine,
@@ -25,11 +25,11 @@ pub(super) struct SoloCluster {
     index: u64,
     pub(super) wants: Wants,
     pub(super) members: Vec<Candidate>,
-    /// Who votes, as the ledger says.
+    /// The status that the ledger reports.
     pub(super) standing: LedgerStatus,
-    /// Whether nobody answers.
+    /// Whether the ledger is unreachable.
     pub(super) is_dark: bool,
-    /// Whether executables can be made.
+    /// Whether executables can be created.
     pub(super) has_binary: bool,
     pub(super) launched: Vec<LaunchPlan>,
     pub(super) signals: Vec<(RunId, i32)>,
@@ -65,7 +65,7 @@ impl SoloCluster {
         }
     }
 
-    /// One node that has a binary, and this spec.
+    /// A single node with a binary and this spec deployed.
     pub(super) fn with(yaml: &str) -> Self {
         let mut solo = Self::new(Node::founder());
         solo.node.deploy(yaml).unwrap();
@@ -80,7 +80,7 @@ impl SoloCluster {
         }
     }
 
-    /// Answers all that is asked, and notes all that is done.
+    /// Responds to all ledger requests and records all effects.
     pub(super) fn settle(&mut self) {
         let now = self.node.now;
         if self.is_dark {
@@ -187,7 +187,7 @@ impl SoloCluster {
         self.machine.apply(self.index, &Stamped { at, command, wall: now.wall })
     }
 
-    /// A program ends.
+    /// Makes a program exit.
     pub(super) fn end(&mut self, run: RunId, code: i32) {
         let ended = Ended { code: Some(code), signal: None, at: self.node.now.wall, ..Ended::default() };
         self.node.input(Input::Process(ProcessEvent::Exited { run, ended }));

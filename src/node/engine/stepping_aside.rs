@@ -1,7 +1,7 @@
-//! A node that is about to stop: other nodes take over its instances first. Pure.
+//! The shutdown drain: other nodes take over a node's instances before it stops. Pure.
 //!
-//! The node says so in its facts ([`Facts::stopping`]), and every member takes it for drained. That is no setting: once the node has started
-//! again, it is over.
+//! The node announces this in its facts ([`Facts::stopping`]), and every member treats it as drained. It is not a
+//! stored setting, so it ends when the node restarts.
 //!
 //! [`Facts::stopping`]: crate::crdt::roster::Facts::stopping
 
@@ -16,14 +16,14 @@ use crate::ids::{NodeKey, ServiceName};
 pub(super) enum SteppingAside {
     #[default]
     No,
-    /// Others are taking over; this request is answered once they have.
+    /// Other nodes are taking over. This request is answered once they have.
     Until(u64),
-    /// They have, as far as they can.
+    /// Other nodes have taken over what they can.
     Done,
 }
 
 impl Engine {
-    /// Has others take over. The answer comes when they have.
+    /// Starts the shutdown drain. The response is sent when it completes.
     pub(super) fn step_aside(&mut self, request: u64) {
         self.stepping_aside = SteppingAside::Until(request);
         self.dirty.cluster = true;
@@ -37,7 +37,7 @@ impl Engine {
         self.known.stopping().contains(node) && self.cluster.status(node).0 != NodeStatus::Down
     }
 
-    /// Answers once nothing here waits for its successor on another node.
+    /// Responds once no local instance is waiting for its successor on another node.
     pub(super) fn settle_stepping_aside(&mut self, out: &mut Out) {
         let SteppingAside::Until(request) = self.stepping_aside else { return };
         let here: Vec<&ServiceName> = self.instances.services().collect();

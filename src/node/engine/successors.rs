@@ -1,4 +1,5 @@
-//! What is to take the place of instances that run: it is fetched and checked first, and until it can start they run on. Pure.
+//! Replacements for running instances. A successor is fetched and checked first, and the old instance keeps running
+//! until the successor can start. Pure.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -7,8 +8,8 @@ use crate::crdt::roster::PendingRevision;
 use crate::ids::{BlobHash, RunId, ServiceName};
 use crate::time::Mono;
 
-/// How soon it is checked again whether a successor can start that could not. Somebody may be waiting for it, having made the user or the
-/// path that was missing; a check takes milliseconds.
+/// How long to wait before rechecking a successor that could not start. A user may be waiting after creating the
+/// missing account or path, and a check takes milliseconds.
 const CHECK_AGAIN: Duration = Duration::from_secs(5);
 
 /// The successors of this node's instances, by service and index.
@@ -17,15 +18,15 @@ pub(super) struct Successors {
     all: BTreeMap<ServiceName, BTreeMap<u32, Successor>>,
 }
 
-/// What is to take the place of one instance.
+/// The replacement for one instance.
 #[derive(Debug)]
 struct Successor {
     launch_hash: BlobHash,
-    /// The check that is under way.
+    /// The check in progress.
     asked: Option<RunId>,
-    /// What the last one has found.
+    /// The result of the last check.
     found: Option<Found>,
-    /// What is said of it.
+    /// What to report about the successor.
     pending: Option<PendingRevision>,
 }
 
@@ -38,16 +39,15 @@ enum Found {
 /// Whether a successor can start.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum Verdict {
-    /// It can.
     CanStart,
-    /// It could not when it was checked last.
+    /// The last check failed.
     Cannot(String),
-    /// It is being checked for the first time.
+    /// The first check is in progress.
     Unknown,
 }
 
 impl Successors {
-    /// Whether the successor with this launch hash can start. `ask` begins a check, where one is due.
+    /// Whether the successor with this launch hash can start. Calls `ask` to start a check if one is due.
     pub(super) fn verdict(
         &mut self,
         now: Mono,
@@ -80,7 +80,7 @@ impl Successors {
         successor
     }
 
-    /// Says why a successor does not take its place yet.
+    /// Records why a successor cannot replace its instance yet.
     pub(super) fn hold(
         &mut self,
         service: &ServiceName,
@@ -91,7 +91,7 @@ impl Successors {
         self.of(service, index, launch_hash).pending = pending;
     }
 
-    /// An instance has no successor, or its turn has not come.
+    /// Forgets the successor of an instance that has none, or whose turn has not come.
     pub(super) fn forget(&mut self, service: &ServiceName, index: u32) {
         if let Some(of_service) = self.all.get_mut(service) {
             of_service.remove(&index);
@@ -101,7 +101,7 @@ impl Successors {
         }
     }
 
-    /// The instances of a service that are to go on are these.
+    /// Keeps only the successors of the indices that `goes_on` accepts.
     pub(super) fn retain(&mut self, service: &ServiceName, goes_on: impl Fn(&u32) -> bool) {
         if let Some(of_service) = self.all.get_mut(service) {
             of_service.retain(|index, _| goes_on(index));
@@ -111,12 +111,12 @@ impl Successors {
         }
     }
 
-    /// The keeper is lost, and with it what it was asked.
+    /// Forgets all checks, after the keeper was lost.
     pub(super) fn forget_all(&mut self) {
         self.all.clear();
     }
 
-    /// A check has come to its end. Gives the service that it concerns.
+    /// Handles the result of a check. Returns the affected service.
     pub(super) fn checked(&mut self, now: Mono, run: RunId, error: Option<String>) -> Option<ServiceName> {
         let all = self.all.iter_mut().flat_map(|(service, all)| all.values_mut().map(move |one| (service, one)));
         let (service, successor) = all.into_iter().find(|(_, one)| one.asked == Some(run))?;
@@ -128,12 +128,12 @@ impl Successors {
         Some(service.clone())
     }
 
-    /// Why the successor of an instance does not take its place.
+    /// Why an instance's successor has not replaced it.
     pub(super) fn pending(&self, service: &ServiceName, index: u32) -> Option<PendingRevision> {
         self.all.get(service)?.get(&index)?.pending.clone()
     }
 
-    /// When a service's successors are to be checked again.
+    /// When a service's successors are next due for a check.
     pub(super) fn next_deadline(&self, service: &ServiceName) -> Option<Mono> {
         let due = |one: &Successor| match &one.found {
             Some(Found::Cannot { again_at, .. }) if one.asked.is_none() => Some(*again_at),

@@ -1,4 +1,4 @@
-//! What follows an exit, with engines called by hand.
+//! Tests of what follows an exit, with manually driven engines.
 
 use std::time::Duration;
 
@@ -30,7 +30,7 @@ fn kept(plan: &LaunchPlan, pid: u32, ended: Option<Ended>) -> Kept {
     }
 }
 
-/// Ends the node and starts it on what its disk holds, with a keeper that holds this.
+/// Restarts the node from its disk, with a keeper that holds `kept`.
 fn restarted(node: &Node, kept: Vec<Kept>) -> Node {
     let mut node = Node::start_with(1, None, node.stored.clone(), 100_000, kept);
     node.input(Input::Blob(BlobEvent::Holding(vec![(BINARY, 100)])));
@@ -89,7 +89,7 @@ fn what_has_finished_is_started_by_its_user_alone() {
     assert!(node.obey().is_empty(), "a restart of the node starts none of them");
     assert_eq!(seen(&node), expected);
 
-    // A scale starts what is new; a start what has failed counts all anew; and so does a restart.
+    // A scale starts only new instances. A start after a failure reruns all of them, and so does a restart.
     let scale = Request::Scale { service: service("job"), node: None, replicas: 3 };
     node.request(scale).unwrap();
     let third = node.obey();
@@ -166,9 +166,9 @@ fn an_exit_between_two_lives_is_counted_once() {
     assert_eq!(seen(&node), (Some(second.run), 1, Some(7)));
     let runs = vec![kept(&first, 5, Some(ended(7))), kept(&second, 6, None)];
 
-    // Told before the end of that life, and the keeper had not heard so.
+    // The exit was reported before the restart, but not yet acknowledged to the keeper.
     assert_eq!(seen(&restarted(&node, runs.clone())), (Some(second.run), 1, Some(7)));
-    // Not told any more: the next start came first.
+    // The exit was never reported, because the next start came first.
     node.stored = before;
     let again = restarted(&node, runs);
     assert_eq!(seen(&again), (Some(second.run), 1, Some(7)));

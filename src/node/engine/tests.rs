@@ -1,4 +1,5 @@
-//! Engines, called by hand: one node alone, and two that exchange messages. Whole clusters are tested in `tests/netsim/`.
+//! Tests with manually driven engines: a single node, and two nodes that exchange messages. Whole clusters are tested
+//! in `tests/netsim/`.
 
 use crate::crdt::admission::Role;
 use std::collections::{BTreeMap, VecDeque};
@@ -21,7 +22,7 @@ use crate::spec::ServiceSpec;
 
 pub(super) const BINARY: BlobHash = BlobHash([7; 32]);
 
-/// An engine with a disk that confirms at once, and what it asked for.
+/// An engine with a disk that commits immediately, and the effects that it has emitted.
 pub(super) struct Node {
     pub(super) engine: Engine,
     pub(super) stored: Stored,
@@ -60,7 +61,7 @@ impl Node {
         Self::start_with(node, welcome, stored, mono, vec![])
     }
 
-    /// With a keeper that holds this.
+    /// Starts a node whose keeper holds `kept`.
     pub(super) fn start_with(
         node: u8,
         welcome: Option<Welcome>,
@@ -77,7 +78,7 @@ impl Node {
         one
     }
 
-    /// Takes out of what it asked for whatever `wanted` makes something of.
+    /// Removes and returns the effects for which `wanted` returns a value.
     pub(super) fn take<T>(&mut self, wanted: impl Fn(&Effect) -> Option<T>) -> Vec<T> {
         let mut taken = Vec::new();
         self.effects.retain(|effect| match wanted(effect) {
@@ -120,7 +121,7 @@ impl Node {
         }
     }
 
-    /// Lets time pass at one stroke, as on a host that was suspended.
+    /// Advances time in one jump, as on a host that was suspended.
     pub(super) fn jump(&mut self, span: Duration) {
         self.now = Now { mono: self.now.mono + span, wall: self.now.wall.plus(span) };
         self.input(Input::Tick);
@@ -154,13 +155,13 @@ impl Node {
         })))
     }
 
-    /// Answers what the engine asks of the store and of the keeper, until it asks for nothing more; gives back the launches.
-    /// Messages stay where they are.
+    /// Carries out the engine's requests to the store and the keeper until there are none. Returns the launches.
+    /// Messages stay queued.
     pub(super) fn obey(&mut self) -> Vec<LaunchPlan> {
         self.obey_keeping(|_| false)
     }
 
-    /// The same, but leaves some of what it asked for.
+    /// Like `obey`, but leaves the effects selected by `is_kept` queued.
     pub(super) fn obey_keeping(&mut self, is_kept: impl Fn(&Effect) -> bool) -> Vec<LaunchPlan> {
         let (mut launched, mut to_send) = (Vec::new(), Vec::new());
         while let Some(effect) = self.effects.pop_front() {
@@ -301,7 +302,7 @@ fn bad_deploys_change_nothing() {
         (vec![], 1, "no binary"),
         (vec![image("linux", BINARY), image("linux", BINARY)], 1, "both for linux/amd64"),
         (vec![image("linux", BlobHash([9; 32]))], 1, "not in this node's store"),
-        (vec![image("linux", BINARY)], 2, "2 nodes cannot acknowledge"),
+        (vec![image("linux", BINARY)], 2, "cannot wait for 2 nodes to acknowledge"),
     ] {
         let refusal = node.request(deploy(&spec, images, acks)).unwrap_err();
         assert!(refusal.message.contains(word), "{refusal:?}");
@@ -312,7 +313,7 @@ fn bad_deploys_change_nothing() {
     for placement in ["replicas: 1", "nodes: [{name: any}]", "nodes: [{name: all}]"] {
         let spec = ServiceSpec::parse(&format!("{{name: web, tag: v1, {placement}}}")).unwrap();
         let refusal = node.request(deploy(&spec, vec![image("windows", BINARY)], 1)).unwrap_err();
-        let told = "no node runs a binary for windows/amd64: the nodes are linux/amd64";
+        let told = "no node can run a binary for windows/amd64: the nodes are linux/amd64";
         assert_eq!(refusal.message, told, "{placement}");
     }
     assert!(node.engine.view().services.is_empty());
@@ -357,7 +358,7 @@ fn a_restarted_node_finds_its_instances_again() {
     assert_eq!(node.obey().len(), 1, "and the instance is started again");
 }
 
-/// Carries messages between two nodes until there are none.
+/// Delivers messages between two nodes until there are none.
 pub(super) fn exchange(a: &mut Node, b: &mut Node) {
     let mut quiet = 0;
     while quiet < 2 {
@@ -367,7 +368,7 @@ pub(super) fn exchange(a: &mut Node, b: &mut Node) {
         from_a.into_iter().for_each(|bytes| b.input(Input::Network(NetworkEvent::Message { from, bytes })));
         std::mem::swap(&mut *a, &mut *b);
     }
-    // Swapped an even number of times or not, both hold what they hold; put them back by name.
+    // The number of swaps may be odd, so restore the order by key.
     if a.engine.me > b.engine.me {
         std::mem::swap(a, b);
     }
@@ -408,7 +409,7 @@ pub(super) fn two_nodes() -> (Node, Node) {
     (a, b)
 }
 
-/// A connection comes about between two nodes, and they say what they have to say.
+/// Connects two nodes and delivers their messages.
 pub(super) fn connect(a: &mut Node, b: &mut Node) {
     let (one, two) = (a.engine.me, b.engine.me);
     a.input(Input::Network(NetworkEvent::Connected(two)));
@@ -433,7 +434,7 @@ fn a_joined_node_learns_all_and_takes_deploys() {
     assert!(!b.stored.keys().any(|(table, _)| *table == Table::Tickets), "tickets stay with their maker");
 }
 
-/// The members that have heard of it cut it off, which can overtake their acknowledgement.
+/// Members disconnect the node as soon as they learn that it leaves, which can overtake their acknowledgement.
 #[test]
 fn a_node_that_is_cut_off_while_it_leaves_has_left() {
     let (a, mut b) = two_nodes();
@@ -500,7 +501,7 @@ fn a_forged_record_is_counted_against_its_sender() {
     let bytes = crate::gossip::message::Message::News { news, acknowledge: false }.encode();
     a.input(Input::Network(NetworkEvent::Message { from: NodeKey([2; 32]), bytes }));
     let view = a.engine.view();
-    assert!(view.problems.iter().any(|problem| problem.subject == "n2" && problem.message.contains("altered")));
+    assert!(view.problems.iter().any(|problem| problem.subject == "n2" && problem.message.contains("tampered")));
 }
 
 #[test]
@@ -520,7 +521,7 @@ fn what_an_earlier_life_said_of_its_connections_is_taken_back() {
     assert!(said.content.is_empty() && said.stamp.boot == a.engine.boot, "{said:?}");
 }
 
-/// Has `a` hear that `b` runs this version.
+/// Makes `a` learn that `b` runs this version.
 pub(super) fn hear_version(a: &mut Node, b: &Node, version: &str) {
     use crate::crdt::roster::{Facts, Roster, Stamp, Subject};
 
@@ -619,7 +620,7 @@ fn a_round_that_one_side_begins_before_the_other_is_connected_is_not_lost() {
     for bytes in take_messages(&mut a, two) {
         b.input(Input::Network(NetworkEvent::Message { from: one, bytes }));
     }
-    // Its own link does not stand yet: what it sends is lost.
+    // The second node's link is not up yet, so what it sends is lost.
     take_messages(&mut b, one);
     b.input(Input::Network(NetworkEvent::Connected(one)));
     exchange(&mut a, &mut b);
@@ -658,7 +659,7 @@ fn a_member_is_dialled_where_it_was_reached_and_where_people_say() {
     assert_eq!(dialled(&a), known);
 }
 
-/// Its clock went back with its disk, so that the numbers of its lives come again.
+/// The node's clock was rolled back with its disk, so its boot counters repeat.
 #[test]
 fn a_node_that_was_set_back_speaks_on_above_what_members_know() {
     let (mut a, mut b) = two_nodes();

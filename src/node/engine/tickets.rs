@@ -1,6 +1,6 @@
-//! The tickets that this node made. Pure.
+//! The tickets that this node created. Pure.
 //!
-//! Each use is burnt on this node's disk before the door answers; nobody else redeems them.
+//! Each use is recorded on this node's disk before the join server responds. No other node redeems these tickets.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -12,26 +12,25 @@ use crate::crdt::admission::Role;
 use crate::crdt::ticket::ticket_id;
 use crate::time::Wall;
 
-/// Longest validity of a ticket: one that is still good after this is more likely lost than needed.
+/// The maximum validity of a ticket. A ticket that is still valid after this is more likely lost than needed.
 pub(super) const TTL_MAX: Duration = Duration::from_secs(30 * 24 * 3600);
 
-/// Most members that one ticket admits.
+/// The maximum number of members that one ticket admits.
 pub(super) const USES_MAX: u32 = 1_000;
 
-/// Most tickets that are good at once: nobody keeps more of them in sight.
+/// The maximum number of tickets. No operator can keep track of more.
 const TICKETS_MAX: usize = 1_000;
 
-/// How long an expired or used-up ticket is remembered, so that its bearer is told what is the matter.
+/// How long an expired or used-up ticket is remembered, so that its bearer gets a specific error.
 const REMEMBER: Duration = Duration::from_secs(7 * 24 * 3600);
 
-/// What a ticket is to be good for.
+/// What a ticket grants.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Grant {
-    /// How long.
     pub(super) ttl: Duration,
-    /// For how many members.
+    /// How many members the ticket admits.
     pub(super) uses: u32,
-    /// For members of which kind.
+    /// The role of those members.
     pub(super) role: Role,
 }
 
@@ -47,21 +46,21 @@ struct Held {
     role: Role,
 }
 
-/// Tickets by the identifier that people see. Secrets are not kept: the identifier is made of a secret's hash.
+/// Tickets by their public ID. Secrets are not stored; the ID is derived from the secret's hash.
 #[derive(Debug, Default)]
 pub(super) struct Tickets {
     held: BTreeMap<String, Held>,
 }
 
 impl Tickets {
-    /// Takes in a row of the table.
+    /// Loads a stored row.
     pub(super) fn restore(&mut self, key: &[u8], row: &[u8]) {
         if let (Ok(id), Ok(held)) = (std::str::from_utf8(key), minicbor::decode(row)) {
             self.held.insert(id.to_owned(), held);
         }
     }
 
-    /// Writes down a new ticket.
+    /// Stores a new ticket.
     pub(super) fn create(
         &mut self,
         now: Wall,
@@ -73,7 +72,7 @@ impl Tickets {
         if ttl.is_zero() || ttl > TTL_MAX {
             return Err(Refusal::new(
                 RefusalCode::Invalid,
-                "a ticket is good for at least a second and at most 30 days",
+                "a ticket must be valid for at least one second and at most 30 days",
             ));
         }
         if uses == 0 || uses > USES_MAX {
@@ -84,22 +83,22 @@ impl Tickets {
         }
         self.drop_old(now, out);
         if self.held.len() >= TICKETS_MAX {
-            return Err(Refusal::new(RefusalCode::Limit, format!("there are {TICKETS_MAX} tickets already"))
-                .hint("see `narun ticket list`, and revoke those that nobody needs"));
+            return Err(Refusal::new(RefusalCode::Limit, format!("too many tickets: the limit is {TICKETS_MAX}"))
+                .hint("see `narun ticket list` and revoke unused tickets"));
         }
         let held = Held { expires: now.plus(ttl), uses_left: uses, role };
         self.put(ticket_id(secret), held, out);
         Ok(held.expires)
     }
 
-    /// Checks a ticket's secret and burns one use. Gives back its identifier, and what it makes of its bearer.
+    /// Checks a ticket's secret and consumes one use. Returns the ticket's ID and the role that it grants.
     pub(super) fn redeem(&mut self, now: Wall, secret: &[u8; 32], out: &mut Out) -> Result<(String, Role), Refusal> {
         let id = ticket_id(secret);
         let refuse = |what: &str| {
             Err(Refusal::new(RefusalCode::NotAllowed, format!("this ticket {what}"))
-                .hint("make another one with `narun ticket create` on a member"))
+                .hint("create a new ticket with `narun ticket create` on a member"))
         };
-        let Some(held) = self.held.get(&id).copied() else { return refuse("was revoked or is not one of this node's") };
+        let Some(held) = self.held.get(&id).copied() else { return refuse("was revoked or was not issued by this node") };
         if held.expires <= now {
             return refuse(&format!("expired at {}", held.expires));
         }
@@ -108,17 +107,16 @@ impl Tickets {
         Ok((id, held.role))
     }
 
-    /// Makes a ticket worthless.
     pub(super) fn revoke(&mut self, id: &str, out: &mut Out) -> Result<(), Refusal> {
         if self.held.remove(id).is_none() {
-            return Err(Refusal::new(RefusalCode::NotFound, format!("this node has made no ticket `{id}`"))
-                .hint("a ticket is listed and revoked on the node that made it"));
+            return Err(Refusal::new(RefusalCode::NotFound, format!("this node has not issued a ticket `{id}`"))
+                .hint("list and revoke a ticket on the node that issued it"));
         }
         out.remove(Table::Tickets, id.as_bytes());
         Ok(())
     }
 
-    /// Those that are still good.
+    /// The tickets that are still valid.
     pub(super) fn view(&self, now: Wall) -> Vec<TicketView> {
         let good = self.held.iter().filter(|(_, held)| held.expires > now && held.uses_left > 0);
         let view = |(id, held): (&String, &Held)| TicketView {

@@ -1,4 +1,4 @@
-//! Tokens for the API, which any node makes, checks and revokes. Pure: the API checks them by the view.
+//! API tokens, which any node can create, check and revoke. Pure: the API checks tokens against the view.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -13,22 +13,22 @@ use crate::crdt::access::{Right, Token};
 use crate::crdt::catalog::DocKey;
 use crate::crdt::ticket::ticket_id;
 
-/// Most tokens in one cluster: one for each person and program that uses it from elsewhere.
+/// The maximum number of tokens in a cluster: one for each remote user and program.
 const TOKENS_MAX: usize = 1_000;
 
-/// Longest validity of a token: about ten years.
+/// The maximum validity of a token: about ten years.
 const TTL_MAX: Duration = Duration::from_secs(3_653 * 24 * 3600);
 
-/// How long an expired token is remembered, so that its holder is told what is the matter.
+/// How long an expired token is remembered, so that its holder gets a specific error.
 const REMEMBER: Duration = Duration::from_secs(7 * 24 * 3600);
 
-/// Longest name of a holder and of a user, in bytes.
+/// The maximum length of a holder or user name, in bytes.
 const NAME_LEN_MAX: usize = 128;
 
-/// Most users whose programs the holder of one token may run.
+/// The maximum number of users as which one token may run programs.
 const USERS_MAX: usize = 32;
 
-/// All tokens, by their identifiers.
+/// All tokens, by ID.
 pub(super) type Tokens = BTreeMap<String, Token>;
 
 impl Engine {
@@ -36,17 +36,17 @@ impl Engine {
         let NewToken { holder, right, run_as, ttl, secret } = new;
         let invalid = |text: String| Err(Refusal::new(RefusalCode::Invalid, text));
         if ttl.is_zero() || ttl > TTL_MAX {
-            return invalid("a token is good for at least a second and at most ten years".to_owned());
+            return invalid("a token must be valid for at least one second and at most ten years".to_owned());
         }
         if holder.trim().is_empty() || holder.len() > NAME_LEN_MAX || holder.contains(char::is_control) {
-            let text = format!("a token is for somebody: a name of up to {NAME_LEN_MAX} bytes in one line");
+            let text = format!("the token's holder must be one non-empty line of at most {NAME_LEN_MAX} bytes");
             return invalid(text);
         }
         self.check_run_as(right, &run_as)?;
         self.forget_old_tokens(out);
         if self.tokens.len() >= TOKENS_MAX {
-            return Err(Refusal::new(RefusalCode::Limit, format!("there are {TOKENS_MAX} tokens already"))
-                .hint("see `narun token list`, and revoke those that nobody needs"));
+            return Err(Refusal::new(RefusalCode::Limit, format!("too many tokens: the limit is {TOKENS_MAX}"))
+                .hint("see `narun token list` and revoke unused tokens"));
         }
         let now = self.now.wall;
         let hash = *blake3::hash(&secret).as_bytes();
@@ -62,20 +62,20 @@ impl Engine {
     fn check_run_as(&self, right: Right, run_as: &BTreeSet<String>) -> Result<(), Refusal> {
         let invalid = |text: String| Refusal::new(RefusalCode::Invalid, text);
         if right != Right::Operate && !run_as.is_empty() {
-            return Err(invalid(format!("users are named for the right `operate`, and not for `{}`", right.word())));
+            return Err(invalid(format!("users can be listed only for the right `operate`, not for `{}`", right.word())));
         }
         if run_as.len() > USERS_MAX {
-            return Err(invalid(format!("{} users are too many: at most {USERS_MAX} can be named", run_as.len())));
+            return Err(invalid(format!("too many users ({}): the limit is {USERS_MAX}", run_as.len())));
         }
         let is_name =
             |user: &&String| !user.is_empty() && user.len() <= NAME_LEN_MAX && !user.contains(char::is_control);
         if let Some(wrong) = run_as.iter().find(|user| !is_name(user)) {
-            return Err(invalid(format!("`{}` names no user", wrong.escape_debug())));
+            return Err(invalid(format!("invalid user name `{}`", wrong.escape_debug())));
         }
         let is_own = |user: &&String| ["root", "0", &self.config.user].contains(&user.as_str());
         if let Some(own) = run_as.iter().find(is_own) {
             let text =
-                format!("`{own}` can do all that narun can, and nobody may run programs as that user from elsewhere");
+                format!("`{own}` has all of narun's privileges, so an `operate` token cannot run programs as that user");
             return Err(invalid(text).hint("a token with the right `admin` can do everything"));
         }
         Ok(())
@@ -84,13 +84,13 @@ impl Engine {
     pub(super) fn revoke_token(&mut self, id: &str, out: &mut Out) -> Answer {
         if !self.tokens.contains_key(id) || !self.forget_token(id, out) {
             return Err(Refusal::new(RefusalCode::NotFound, format!("there is no token `{id}`"))
-                .hint("`narun token list` shows those that are there"));
+                .hint("`narun token list` shows all tokens"));
         }
         Ok(Response::Revoked)
     }
 
     fn forget_old_tokens(&mut self, out: &mut Out) {
-        // Pages get a token for each session: where there is no room, those that are good for nothing go at once.
+        // Every web UI session gets a token, so at the limit, drop expired tokens immediately.
         let remember = if self.tokens.len() >= TOKENS_MAX { Duration::ZERO } else { REMEMBER };
         let is_old = |token: &Token| token.expires.plus(remember) <= self.now.wall;
         let old: Vec<String> = self.tokens.iter().filter(|(_, one)| is_old(one)).map(|(id, _)| id.clone()).collect();
@@ -162,6 +162,6 @@ mod tests {
         };
         assert!(refused(Right::Operate, &["root"]).contains("`root`"));
         assert!(refused(Right::Read, &["app"]).contains("`operate`"));
-        assert!(refused(Right::Operate, &["a\nb"]).contains("names no user"));
+        assert!(refused(Right::Operate, &["a\nb"]).contains("invalid user name"));
     }
 }

@@ -1,8 +1,8 @@
-//! Dry runs: the nodes that would run a specification say whether it could start there. Pure.
+//! Dry runs: the nodes that would run a specification report whether it could start there. Pure.
 //!
-//! The node that was asked works out who they are, and sends each a [`Message::Try`]. They check a start as they do before they replace an
-//! instance, though of a binary that was not uploaded yet they have a script's first line at most. Who does not answer in time, or is
-//! too old to, has nothing to say against it.
+//! The node that receives the request determines those nodes and sends each a [`Message::Try`]. They run the same check
+//! as before replacing an instance, although for a binary that is not uploaded yet they have at most a script's first
+//! line. A node that does not respond in time, or is too old to respond, raises no obstacle.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -27,44 +27,43 @@ use crate::ids::{BlobHash, InstanceId, NodeKey, RunId};
 use crate::spec::{CronScope, Placement, RunMode, ServiceSpec};
 use crate::time::Mono;
 
-/// How long nodes are waited for. A check takes milliseconds; a user who has to be looked up in a directory service takes longer.
+/// How long to wait for the nodes. A check takes milliseconds, or longer if it looks up a user in a directory service.
 const ANSWER_WITHIN: Duration = Duration::from_secs(3);
 
-/// How many checks are made at once for other members: each is a process of its own for a moment.
+/// The maximum number of concurrent checks for other members. Each briefly uses a process.
 const FOR_MEMBERS_MAX: usize = 32;
 
-/// Longest first line of a script that is looked at: what the kernel reads (execve(2)).
+/// The maximum length of a script's first line: as much as the kernel reads (execve(2)).
 const FIRST_LINE_MAX: usize = 256;
 
-/// The first version that checks starts for others.
+/// The first version that runs checks for other members.
 const FIRST_VERSION: (u64, u64) = (0, 5);
 
-/// The dry runs that wait for an answer, and the checks that are made here.
+/// The dry runs that are waiting for responses, and the checks running on this node.
 #[derive(Debug, Default)]
 pub(super) struct Trials {
     dry_runs: BTreeMap<u64, DryRun>,
     here: BTreeMap<RunId, Asker>,
 }
 
-/// A dry run.
 #[derive(Debug)]
 struct DryRun {
     revision: u32,
     changed: bool,
     waits_for: BTreeSet<NodeKey>,
     obstacles: Vec<Obstacle>,
-    /// Where any of several nodes may run it, how many those are: only when all of them have something against it, that
-    /// is told.
+    /// If any one of several nodes may run the service, their number. Obstacles are reported only if all of them have
+    /// one.
     any_of: Option<usize>,
     deadline: Mono,
 }
 
-/// For whom a check is made.
+/// The requester of a check.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Asker {
-    /// For a request to this node.
+    /// A request to this node.
     Request(u64),
-    /// For another member's request of that number.
+    /// Another member's request with this ID.
     Member(NodeKey, u64),
 }
 
@@ -73,7 +72,7 @@ impl Trials {
         self.dry_runs.values().map(|asked| asked.deadline).min()
     }
 
-    /// A node has answered.
+    /// Records a node's response.
     fn answered(&mut self, request: u64, node: &NodeKey, obstacle: Option<Obstacle>) {
         if let Some(asked) = self.dry_runs.get_mut(&request)
             && asked.waits_for.remove(node)
@@ -84,8 +83,8 @@ impl Trials {
 }
 
 impl Engine {
-    /// Has the nodes that would run a revision say whether it could start. The answer to the request comes when they have, with what is
-    /// to be said of the revision: whether it would change anything.
+    /// Asks the nodes that would run a revision whether it could start. The response is sent once they have answered,
+    /// and includes `changed`.
     pub(super) fn try_out(
         &mut self,
         request: u64,
@@ -125,8 +124,8 @@ impl Engine {
         is_new && self.cluster.connected().contains(node)
     }
 
-    /// The nodes that would run a service, were this its current revision; or, where that depends on what they find,
-    /// those that may, and true.
+    /// The nodes that would run a service if this were its current revision. If that depends on which host programs
+    /// they find, returns the possible nodes and true.
     fn would_run(&self, service: &Service) -> (BTreeSet<NodeKey>, bool) {
         let Rev { spec, revision, .. } = &service.current;
         let is_named = matches!(spec.placement, Placement::Named(_));
@@ -146,7 +145,7 @@ impl Engine {
         (nodes, false)
     }
 
-    /// Begins a check; none where there is nothing to check with.
+    /// Starts a check. Returns `None` if there is no program to check or the keeper has not reported yet.
     fn check_here(&mut self, rev: &Rev, first_lines: &BTreeMap<BlobHash, String>, out: &mut Out) -> Option<RunId> {
         let program = program_for(rev, &self.config).filter(|_| self.instances.is_known())?;
         let is_line = |line: &&String| line.starts_with("#!") && line.len() <= FIRST_LINE_MAX && !line.contains('\n');
@@ -154,7 +153,7 @@ impl Engine {
             Program::Image(image) if !self.copies.is_executable(&image.hash) => {
                 Some(first_lines.get(&image.hash).filter(is_line).cloned().unwrap_or_default())
             }
-            // Nothing is ever put in the place of a host's program.
+            // A host program never gets a stand-in.
             Program::Image(_) | Program::Host(_) => None,
         };
         let id = InstanceId { service: rev.spec.name.clone(), index: 0 };
@@ -164,7 +163,7 @@ impl Engine {
         Some(name)
     }
 
-    /// A member asks whether something could start here.
+    /// Handles a member's request to check a revision on this node.
     pub(super) fn receive_try(
         &mut self,
         from: NodeKey,
@@ -179,7 +178,7 @@ impl Engine {
         self.trials.here.extend(run.map(|run| (run, Asker::Member(from, id))));
     }
 
-    /// A member has an answer to that.
+    /// Handles a member's response to a check.
     pub(super) fn receive_tried(&mut self, from: NodeKey, id: u64, error: Option<String>) {
         let obstacle = error.map(|reason| self.obstacle(&from, reason));
         self.trials.answered(id, &from, obstacle);
@@ -189,7 +188,7 @@ impl Engine {
         Obstacle { node: self.name_of(node).map(ToString::to_string).unwrap_or_default(), reason }
     }
 
-    /// Takes in what the keeper says of checks for dry runs. What it says of anything else is handed back.
+    /// Applies keeper events that concern dry runs, and returns any other event.
     pub(super) fn apply_trial(&mut self, event: ProcessEvent, out: &mut Out) -> Option<ProcessEvent> {
         match event {
             ProcessEvent::Checked { run, error } => match self.trials.here.remove(&run) {
@@ -206,7 +205,7 @@ impl Engine {
                 None => Some(ProcessEvent::Checked { run, error }),
             },
             ProcessEvent::KeeperLost => {
-                // Whoever asked goes on without an answer when its time is over.
+                // The requesters continue without a response after their timeout.
                 self.trials.here.clear();
                 Some(ProcessEvent::KeeperLost)
             }
@@ -214,7 +213,7 @@ impl Engine {
         }
     }
 
-    /// Answers the dry runs that have heard all, or have waited for long enough.
+    /// Responds to the dry runs that have all responses or have timed out.
     pub(super) fn settle_trials(&mut self, out: &mut Out) {
         let now = self.now.mono;
         let is_over = |_: &u64, asked: &mut DryRun| asked.waits_for.is_empty() || asked.deadline <= now;
@@ -229,7 +228,7 @@ impl Engine {
     }
 }
 
-/// A service that has this revision alone; none where its specification cannot be read.
+/// A service with only this revision, or `None` if its specification cannot be read.
 fn service_of(revision: &Revision) -> Option<Service> {
     let spec = ServiceSpec::from_stored(&revision.spec).ok()?;
     let current = Rev {

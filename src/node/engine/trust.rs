@@ -1,7 +1,7 @@
-//! Who is a member, as this node has heard: admissions, removals, leaving, and being gone oneself. Pure.
+//! Cluster membership as known to this node: admissions, removals, leaving, and this node's own removal. Pure.
 //!
-//! Admissions and removals are documents of the catalog, so that all nodes come to hold the same ones. Whatever changes, the
-//! verdict is made anew from all of them. A node that finds itself removed says so durably, ends its instances and itself.
+//! Admissions and removals are catalog documents, so all nodes converge on the same set. After any change, the verdict
+//! is recomputed from all of them. A node that finds itself removed persists that, stops its instances and exits.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -20,37 +20,36 @@ use crate::gossip::message::{Message, News, NewsId};
 use crate::ids::{NodeKey, NodeName};
 use crate::time::Mono;
 
-/// The row that says that this node is no member any more, and why.
+/// The row that records that this node is no longer a member, and why.
 pub(super) const GONE: &[u8] = b"gone";
 
-/// How often a member is asked why it does not let this node in: often enough that a removed node ends within seconds of
-/// reaching anybody, seldom enough to be nothing at the door.
+/// How often to ask a member why it rejects this node: often enough that a removed node exits within seconds of
+/// reaching any member, and rarely enough not to load the join server.
 const ASK_EVERY: Duration = Duration::from_secs(5);
 
-/// How long a node that leaves waits until another member has written that down: a disk that is busy with something else
-/// takes several seconds for that.
+/// How long a leaving node waits for another member to persist its removal. A busy disk can take several seconds.
 const LEAVE_WITHIN: Duration = Duration::from_secs(30);
 
-/// Most records kept that came before the admission of the node they speak of: those of a wave of joins. What is dropped
-/// anti-entropy brings again.
+/// The maximum number of buffered records that arrived before their node's admission, sized for a wave of joins.
+/// Anti-entropy resends dropped ones.
 const EARLY_MAX: usize = 1_024;
 
-/// What this node knows of who belongs to the cluster, beside the members themselves.
+/// This node's membership state, apart from the member list itself.
 pub(super) struct Belonging {
     trust: Trust,
-    /// Who was a member once.
+    /// Former members.
     gone: BTreeMap<NodeKey, Gone>,
-    /// Records of nodes whose admission has not come yet.
+    /// Records of nodes whose admission has not arrived yet.
     early: BTreeMap<Vec<u8>, Signed>,
-    /// When a member that does not let this node in may be asked again why.
+    /// When this node may next ask a member why it is rejected.
     ask_again: Mono,
-    /// Set once this node is no member any more; with the news of its own leaving while others have not written it down.
+    /// Set once this node is no longer a member.
     end: Option<End>,
 }
 
 struct End {
     gone: Gone,
-    /// The request to leave; while it is not answered, this node still has something to say.
+    /// The request to leave. Until it is answered, this node still has messages to send.
     leaving: Option<u64>,
     told: bool,
 }
@@ -62,13 +61,13 @@ impl Belonging {
 }
 
 impl Engine {
-    /// Takes in what an admission's or removal's document says.
+    /// Applies a changed admission or removal document.
     pub(super) fn statements_changed(&mut self, key: &DocKey, out: &mut Out) {
         self.read_statements(key);
         self.refresh_members(out);
     }
 
-    /// All revisions count, not only the current one: two nodes may have removed a third at once.
+    /// Reads all revisions, not only the current one, because two nodes may have removed a third concurrently.
     pub(super) fn read_statements(&mut self, key: &DocKey) {
         let content = self.catalog.get(key).map(|entry| entry.content());
         for body in content.into_iter().flat_map(|content| content.revisions.values()) {
@@ -78,7 +77,7 @@ impl Engine {
         }
     }
 
-    /// What was said at the door when this node joined.
+    /// Reads the statements that the join server sent when this node joined.
     pub(super) fn read_welcome(&mut self) {
         let welcome = self.config.welcome.iter();
         for signed in welcome.flat_map(|welcome| welcome.admissions.iter().chain(&welcome.removals)) {
@@ -86,8 +85,8 @@ impl Engine {
         }
     }
 
-    /// Whether news of an admission or removal holds a statement that nobody signed, or takes one back: it is refused before it
-    /// is merged, so that only who made it up is blamed, and not who passes it on.
+    /// Whether an update of an admission or removal contains an unsigned statement or retracts one. Such an update is
+    /// rejected before it is merged, so that only its forger is blamed and not the nodes that would relay it.
     pub(super) fn is_made_up(&self, delta: &DocDelta) -> bool {
         if delta.key.as_admission().is_none() && delta.key.as_removal().is_none() {
             return false;
@@ -98,14 +97,14 @@ impl Engine {
             let signed = minicbor::decode::<Signed>(body);
             signed.is_ok_and(|signed| self.belonging.trust.is_signed(&*self.config.signatures, &signed))
         };
-        // The oldest of many are dropped by the document itself.
+        // A full document drops its oldest revisions by itself.
         let is_kept = |known: &BTreeMap<RevisionId, Vec<u8>>| {
             known.len() >= REVISIONS_MAX || known.keys().all(|id| merged.revisions.contains_key(id))
         };
         merged.deleted_at.is_some() || !known.is_none_or(is_kept) || !merged.revisions.values().all(is_signed)
     }
 
-    /// Works out anew who is admitted.
+    /// Recomputes the members.
     pub(super) fn refresh_members(&mut self, out: &mut Out) {
         let verdict = self.belonging.trust.verdict();
         let changed = self.cluster.set_members(self.now, &verdict.members);
@@ -129,7 +128,7 @@ impl Engine {
         }
     }
 
-    /// The same out of what the disk held: what follows from a removal was written down with it.
+    /// Computes the members after a restore. The consequences of each removal were persisted with it.
     pub(super) fn refresh_restored(&mut self) {
         let verdict = self.belonging.trust.verdict();
         for key in verdict.gone.keys() {
@@ -141,7 +140,7 @@ impl Engine {
         self.membership.set_members(self.now.mono, self.cluster.members().keys().copied().collect());
     }
 
-    /// Drops all that a node ever reported.
+    /// Drops everything that a node reported.
     fn forget_node(&mut self, key: &NodeKey, out: &mut Out) {
         let subjects: Vec<Subject> = self.roster.subjects_of(key).cloned().collect();
         self.dirty.services.extend(subjects.iter().filter_map(Subject::as_service));
@@ -155,7 +154,7 @@ impl Engine {
         self.refused.retain(|(node, _), _| node != key);
     }
 
-    /// Keeps a record until the node that it speaks of is admitted; one of a node that is gone is dropped.
+    /// Buffers a record until its node is admitted. Drops it if the node was removed.
     pub(super) fn keep_early(&mut self, key: &NodeKey, subject: &Subject, signed: &Signed) {
         let room = self.belonging.early.len() < EARLY_MAX;
         if room && !self.belonging.gone.contains_key(key) {
@@ -163,7 +162,7 @@ impl Engine {
         }
     }
 
-    /// The records that were kept for nodes which are members now.
+    /// Takes the buffered records of nodes that have become members.
     pub(super) fn take_early(&mut self) -> Vec<Signed> {
         let cluster = &self.cluster;
         let is_due = |key: &Vec<u8>, _: &mut Signed| {
@@ -172,37 +171,37 @@ impl Engine {
         self.belonging.early.extract_if(.., is_due).map(|(_, signed)| signed).collect()
     }
 
-    /// Whether a key was a member's once.
+    /// Whether a key belongs to a former member.
     pub(super) fn is_gone(&self, key: &NodeKey) -> bool {
         self.belonging.gone.contains_key(key)
     }
 
     pub(super) fn admit(&mut self, admit: &Admit, out: &mut Out) -> Answer {
         if let Some(member) = self.cluster.members().get(&admit.key) {
-            // It asked before, and the answer was lost: the use was burnt then.
+            // A retry after a lost response. The first request already consumed the ticket's use.
             if member.name == admit.name {
                 return Ok(self.welcome(admit));
             }
-            let text = format!("this node is a member already, under the name `{}`", member.name);
+            let text = format!("this node is already a member, named `{}`", member.name);
             return Err(Refusal::new(RefusalCode::Conflict, text).hint("`narun start` resumes it"));
         }
         if let Some(gone) = self.belonging.gone.get(&admit.key) {
             return Err(Refusal::new(RefusalCode::NotAllowed, gone)
-                .hint("a key that was removed never comes back: join with an empty data directory"));
+                .hint("a removed key cannot rejoin: join with an empty data directory"));
         }
         if let Some(other) = self.cluster.by_name(&admit.name) {
-            let text = format!("a node named `{}` is a member already, since {}", admit.name, other.at);
+            let text = format!("a node named `{}` has been a member since {}", admit.name, other.at);
             return Err(Refusal::new(RefusalCode::Conflict, text).hint(
-                "choose another name with `--name`; if that node is gone for good, `narun node remove` frees its name",
+                "choose another name with `--name`; if that node is permanently gone, `narun node remove` frees its name",
             ));
         }
         let members_max = self.config.members_max;
         if self.cluster.members().len() >= members_max {
-            return Err(Refusal::new(RefusalCode::Limit, format!("the cluster has {members_max} members already")));
+            return Err(Refusal::new(RefusalCode::Limit, format!("the cluster is full: the limit is {members_max} members")));
         }
         if self.belonging.trust.admissions_made() >= ADMISSIONS_MAX {
-            let text = format!("the cluster has let in {ADMISSIONS_MAX} nodes, and remembers each of them");
-            return Err(Refusal::new(RefusalCode::Limit, text).hint("found a new cluster, and move over to it"));
+            let text = format!("the cluster has reached its lifetime limit of {ADMISSIONS_MAX} admitted nodes");
+            return Err(Refusal::new(RefusalCode::Limit, text).hint("create a new cluster and migrate to it"));
         }
         let (ticket, role) = self.tickets.redeem(self.now.wall, &admit.secret, out)?;
         let admission = Admission {
@@ -237,7 +236,7 @@ impl Engine {
         }))
     }
 
-    /// Takes a member's membership away.
+    /// Removes a member.
     pub(super) fn remove(&mut self, name: &NodeName, out: &mut Out) -> Answer {
         let Some(member) = self.cluster.by_name(name).cloned() else {
             if self.belonging.gone.values().any(|gone| gone.name == *name) {
@@ -247,12 +246,12 @@ impl Engine {
                 .hint("`narun node list` shows all nodes"));
         };
         if member.key == self.me {
-            return Err(Refusal::new(RefusalCode::Conflict, format!("`{name}` is this node itself"))
-                .hint("`narun leave` takes it out of the cluster; or ask another node to remove it"));
+            return Err(Refusal::new(RefusalCode::Conflict, format!("`{name}` is this node"))
+                .hint("use `narun leave`, or remove it from another node"));
         }
         let delta = self.write_removal(member.key, &member.name, out);
         self.spread_document(delta.clone(), out);
-        // It is to hear of it from us before we cut it off.
+        // Notify the removed node before disconnecting it.
         let news = Message::News { news: News::Document(delta).encode(), acknowledge: false };
         if self.cluster.connected().contains(&member.key) {
             out.send_when_durable(member.key, &news);
@@ -261,9 +260,9 @@ impl Engine {
         Ok(Response::Removed { existed: true })
     }
 
-    /// Writes a removal down, without telling it or drawing the conclusion yet.
+    /// Writes a removal, without gossiping it or updating the members.
     fn write_removal(&mut self, key: NodeKey, name: &NodeName, out: &mut Out) -> DocDelta {
-        // What hung on the word of the removed node hangs on ours from now on.
+        // Re-sign the removals that the removed node made, so that they stay valid.
         for theirs in self.belonging.trust.removals_by(&key) {
             let ours = Removal { by: self.me, by_name: self.config.name.clone(), ..theirs };
             let signed = Signed::new(&*self.config.signatures, REMOVAL_DOMAIN, &ours);
@@ -287,7 +286,7 @@ impl Engine {
         delta
     }
 
-    /// Says something of a member in a document, and draws the conclusion.
+    /// Stores, applies and gossips a signed statement about a member.
     fn state(&mut self, document: &DocKey, signed: &Signed, out: &mut Out) -> NewsId {
         let body = minicbor::to_vec(signed).expect("encoding into memory cannot fail");
         let (_, delta) = self.catalog.put_revision(document, self.actor(), |_| body);
@@ -295,28 +294,29 @@ impl Engine {
         self.spread_document(delta, out)
     }
 
-    /// Takes this node out of the cluster for good. None: the answer comes once another member has written it down.
+    /// Removes this node from the cluster permanently. Returns `None` if the response is deferred until another member
+    /// has persisted the removal.
     pub(super) fn leave(&mut self, id: u64, out: &mut Out) -> Option<Answer> {
         if self.cluster.members().len() == 1 {
             return Some(Err(Refusal::new(RefusalCode::Conflict, "this node is the only member of its cluster")
-                .hint("`narun stop` ends it; its data directory can be deleted then")));
+                .hint("stop it with `narun stop`; you can then delete its data directory")));
         }
         if self.cluster.connected().is_empty() {
-            let text = "no other member can be reached: nobody would hear that this node leaves";
+            let text = "cannot leave: no other member is reachable to record it";
             return Some(Err(Refusal::new(RefusalCode::Unavailable, text).hint(
-                "`narun stop` ends it; `narun node remove` at another member takes it out of the cluster afterwards",
+                "stop it with `narun stop`, then run `narun node remove` on another member",
             )));
         }
         let name = self.config.name.clone();
         let delta = self.write_removal(self.me, &name, out);
-        // Told once, to all: who has heard of it takes nothing more from this node.
+        // Sent once, to all members: a member that has received it accepts nothing more from this node.
         let news = News::Document(delta).encode();
         let connected = self.cluster.connected();
         let (news, outbox) = self.dissemination.tell(self.now.mono, &mut self.rng, connected, news, true);
         for (to, message) in outbox {
             out.send_when_durable(to, &message);
         }
-        // Its leases go to others now, not when its session is missed.
+        // Release the leases now instead of when the session expires.
         self.close_session(out);
         let deadline = self.now.mono + LEAVE_WITHIN;
         self.acks.wait(self.now.mono, id, news, 2, deadline, Response::Left);
@@ -331,7 +331,7 @@ impl Engine {
         self.belonging.end = Some(End { gone, leaving, told: false });
     }
 
-    /// Ends the node once it is no member any more, and in case that it leaves, once its asker has been answered.
+    /// Stops the node once it is no longer a member. A leaving node first responds to the request.
     pub(super) fn settle_end(&mut self, out: &mut Out) {
         let is_waited_for = |request: u64| self.acks.is_waited_for(request);
         if let Some(end) = &mut self.belonging.end
@@ -343,17 +343,19 @@ impl Engine {
         }
     }
 
-    /// Whether this node is no member any more and has nothing left to say.
+    /// Whether this node is no longer a member and has nothing left to send.
     pub(super) fn is_over(&self) -> bool {
         self.belonging.end.as_ref().is_some_and(|end| end.told || end.leaving.is_none())
     }
 
-    /// A member's node takes this one for a stranger. It has not heard of its admission yet, or it knows of a removal.
+    /// Handles a member that treats this node as a non-member. The member has either not seen this node's admission
+    /// yet, or knows of its removal.
     pub(super) fn shut_out_by(&mut self, member: NodeKey, out: &mut Out) {
         let now = self.now.mono;
         let leaving = self.belonging.end.as_ref().and_then(|end| end.leaving);
         if let Some(request) = leaving.filter(|_| self.cluster.connected().is_empty()) {
-            // All have cut it off, so they know that it leaves. Their answer was lost with the connections.
+            // All members have disconnected this node, so they know that it leaves. Their acknowledgements were lost
+            // with the connections.
             if let Some(response) = self.acks.confirm(request) {
                 out.reply(request, Ok(response));
             }
@@ -365,13 +367,13 @@ impl Engine {
         }
     }
 
-    /// What a member answered to that: statements, to be believed as far as they are signed.
+    /// Handles a member's response to that request. Only validly signed statements count.
     pub(super) fn hear_standing(&mut self, statements: &[Signed], out: &mut Out) {
         let mut trust = self.belonging.trust.clone();
         for signed in statements {
             trust.take(&*self.config.signatures, signed);
         }
-        // They count if they say that this node is gone; otherwise gossip brings what there is to know.
+        // Use them only if they show this node's removal; gossip delivers everything else.
         if let Some(gone) = trust.verdict().gone.get(&self.me).cloned()
             && self.belonging.end.is_none()
         {
@@ -379,13 +381,13 @@ impl Engine {
         }
     }
 
-    /// The statements from which it follows that this node is a member.
+    /// The signed statements that prove this node's membership.
     pub(super) fn own_proof(&self) -> Vec<Signed> {
         self.belonging.trust.proof(&self.me)
     }
 
-    /// What shows a key that was a member's once how it stands. Where it is one and this node has not heard of it, what it shows is believed
-    /// as far as it is signed: whoever let it in may be gone.
+    /// Returns the signed statements that prove a former member's removal. If `shown` proves a membership that this
+    /// node has not heard of, accepts it, because the admitting node may be gone.
     pub(super) fn standing_of(&mut self, key: &NodeKey, shown: &[Signed], out: &mut Out) -> Answer {
         if self.belonging.gone.contains_key(key) {
             return Ok(Response::Standing(self.belonging.trust.proof(key)));
@@ -407,7 +409,7 @@ impl Engine {
     }
 }
 
-/// The row that says that a node is gone, out of its database.
+/// Decodes the row that records this node's removal.
 pub(super) fn gone_row(row: &[u8]) -> Option<Gone> {
     minicbor::decode(row).ok()
 }

@@ -1,7 +1,7 @@
-//! Services that were deleted: their binaries and data stay for a day, and bring them back. Pure.
+//! Deleted services: their binaries and data are kept for a day, during which they can be restored. Pure.
 //!
-//! A new service of the same name is another one. It starts without the data of the deleted one, which its *origin* tells apart: the revision that
-//! deployed it anew.
+//! A new service of the same name is a different service, and starts without the deleted one's data. The two are
+//! distinguished by their *origin*: the number of the revision that recreated the service.
 
 use super::Engine;
 use super::demand::Use;
@@ -34,14 +34,14 @@ impl Engine {
         let last = last.and_then(|body| minicbor::decode::<Revision>(body).ok());
         match (content, last) {
             (Some(content), Some(last)) if content.deleted_at.is_none() || last.keep_data => last.origin,
-            // They would lose it when they write the next revision.
+            // Older members would drop the origin when they write the next revision.
             _ if self.all_know("volumes", VOLUMES_SINCE).is_err() => 0,
             (Some(content), _) => content.revisions.keys().map(|id| id.number).max().map_or(0, |last| last + 1),
             (None, _) => self.catalog.last_forgotten(&key).map_or(0, |last| last + 1),
         }
     }
 
-    /// What a deleted service could run if it was brought back, also by a rollback: its blobs are kept for a day.
+    /// The revisions that a deleted service could be restored or rolled back to. Their blobs are kept for a day.
     pub(super) fn restorable(&self, name: &ServiceName) -> Vec<Rev> {
         let is_recent = |at| self.now.wall.since(at) < KEPT_FOR;
         let content = self.deleted(name).filter(|content| content.deleted_at.is_some_and(is_recent));
@@ -53,7 +53,7 @@ impl Engine {
         revisions.iter().filter_map(read).collect()
     }
 
-    /// The blobs of that.
+    /// The blobs of a deleted service's restorable revisions.
     pub(super) fn uses_of_deleted(&self, name: &ServiceName) -> Vec<Use> {
         let mut uses = Vec::new();
         for Rev { revision, .. } in self.restorable(name) {
@@ -64,7 +64,7 @@ impl Engine {
         uses
     }
 
-    /// Looks again at services that were deleted: some of them may be gone for good.
+    /// Marks deleted services dirty, because their retention may have expired.
     pub(super) fn look_at_deleted(&mut self) {
         let deleted = self.catalog.iter().filter(|(_, entry)| entry.content().deleted_at.is_some());
         self.dirty.services.extend(deleted.filter_map(|(key, _)| key.as_service()));
@@ -72,7 +72,7 @@ impl Engine {
 
     pub(super) fn restore_service(&mut self, name: &ServiceName, number: Option<u32>, out: &mut Out) -> Answer {
         if self.services.get(name).is_some() || self.services.unreadable().contains(name) {
-            return Err(Refusal::new(RefusalCode::Conflict, format!("there is a service `{name}`"))
+            return Err(Refusal::new(RefusalCode::Conflict, format!("service `{name}` already exists"))
                 .hint("only deleted services can be restored"));
         }
         let Some(content) = self.deleted(name) else {
@@ -81,8 +81,8 @@ impl Engine {
         };
         let Some((id, spec, revision)) = last_alive(content, number) else {
             let text = match number {
-                Some(number) => format!("revision {number} of `{name}` is not kept any more"),
-                None => format!("no revision of `{name}` is kept any more"),
+                Some(number) => format!("revision {number} of `{name}` is no longer retained"),
+                None => format!("no revision of `{name}` is retained"),
             };
             return Err(Refusal::new(RefusalCode::NotFound, text).hint("deploy it again"));
         };
@@ -109,7 +109,7 @@ impl Engine {
         Ok(self.revise(&spec, draft, false, out).0)
     }
 
-    /// Brings back a shared file that was deleted with its service.
+    /// Restores a shared file that was deleted with its service.
     pub(super) fn restore_file(&mut self, name: &FileName, out: &mut Out) {
         let key = DocKey::file(name);
         let Some(entry) = self.catalog.get(&key).filter(|entry| entry.content().deleted_at.is_some()) else { return };
@@ -122,7 +122,7 @@ impl Engine {
     }
 }
 
-/// The last revision of a document that ran, or the one with this number.
+/// The last revision that ran, or the one with this number.
 fn last_alive(content: &Content, number: Option<u32>) -> Option<(RevisionId, ServiceSpec, Revision)> {
     let revisions = content.revisions.iter().rev().filter(|(id, _)| number.is_none_or(|number| id.number == number));
     let revisions = revisions.filter_map(|(id, body)| Some((*id, minicbor::decode::<Revision>(body).ok()?)));
@@ -167,7 +167,7 @@ mod tests {
         assert_eq!(started(&mut node), ["web-0"]);
         assert_eq!(restore(&mut node, None).unwrap_err().code, RefusalCode::Conflict);
         delete(&mut node, false);
-        // Its binary stays that long.
+        // The binary is still kept after an hour.
         node.wait(Duration::from_secs(3600));
         assert!(node.take(|effect| matches!(effect, Effect::Sweep(..)).then_some(())).is_empty());
         assert_eq!(restore(&mut node, None), Ok(Response::Revised { revision: 2, changed: true }));

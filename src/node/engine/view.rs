@@ -1,6 +1,6 @@
-//! The read model: what API, CLI and UI see of a node. Pure, plain data, cheap to clone.
+//! The read model: what the API, the CLI and the web UI see of a node. Pure, plain data, cheap to clone.
 //!
-//! Sections are shared: one that did not change is the same allocation as in the view before.
+//! Sections are shared: an unchanged section is the same allocation as in the previous view.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -19,16 +19,15 @@ use crate::ledger::run::Run;
 use crate::spec::ServiceSpec;
 use crate::time::Wall;
 
-/// All that can be read of a node, at one moment.
+/// A snapshot of everything that can be read from a node.
 #[derive(Clone, Debug, Default)]
 pub struct View {
-    /// This node itself.
     pub me: Arc<Me>,
     /// All members, by name.
     pub nodes: Arc<Vec<Arc<NodeView>>>,
-    /// All services, by name; deleted ones are not here.
+    /// All services except deleted ones, by name.
     pub services: Arc<Vec<Arc<ServiceView>>>,
-    /// All instances that nodes report or that are wanted and not reported, by service, index, node.
+    /// All reported or desired instances, by service, index and node.
     pub instances: Arc<Vec<InstanceView>>,
     /// All shared files, by name.
     pub files: Arc<Vec<FileView>>,
@@ -36,25 +35,24 @@ pub struct View {
     pub secrets: Arc<Vec<SecretView>>,
     /// All volumes, by instance, name and node.
     pub volumes: Arc<Vec<VolumeView>>,
-    /// Where blobs stand: those of images and of shared files.
+    /// Where the blobs of images and shared files are stored.
     pub copies: Arc<CopiesView>,
-    /// Tickets that this node made and that are still good.
+    /// The valid tickets that this node created.
     pub tickets: Arc<Vec<TicketView>>,
-    /// All tokens for the API, by identifier.
+    /// All API tokens, by ID.
     pub tokens: Arc<Vec<TokenView>>,
     /// All workflows, by name.
     pub workflows: Arc<Vec<WorkflowView>>,
-    /// The last changes that people made, by the node through which they did.
+    /// The latest audit entries, by the node through which the change was made.
     pub deeds: Arc<BTreeMap<NodeKey, Vec<Deed>>>,
-    /// What is wrong, worst first, each with what to do.
+    /// The current problems, worst first, each with a hint.
     pub problems: Arc<Vec<Problem>>,
-    /// How often looking at everything found something to do that looking at what had changed had not. Zero, or narun has a
-    /// mistake.
+    /// How often a full settle found work that the dirty flags had missed. Anything but zero is a bug.
     pub overlooked: u64,
 }
 
 impl View {
-    /// A service that is there.
+    /// Looks up a service by name.
     pub fn service(&self, name: &str) -> Option<&ServiceView> {
         let place = self.services.binary_search_by(|service| service.name.as_str().cmp(name)).ok()?;
         Some(&self.services[place])
@@ -71,13 +69,10 @@ impl View {
 /// This node.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Me {
-    /// Its key.
     pub key: NodeKey,
-    /// Its name.
     pub name: Option<NodeName>,
-    /// The cluster that it belongs to.
     pub cluster: ClusterId,
-    /// How often it has started.
+    /// How many times the node has started.
     pub boot: u64,
 }
 
@@ -87,16 +82,16 @@ impl Default for Me {
     }
 }
 
-/// What is thought of a member.
+/// A member's status as seen by this node.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum NodeStatus {
-    /// It answers.
+    /// The member responds.
     Alive,
-    /// It did not answer a probe; it has a short time to refute.
+    /// The member missed a probe, and has a short time to refute the suspicion.
     Suspect,
-    /// It is taken for dead or cut off.
+    /// The member is considered dead or partitioned.
     Down,
-    /// This node started a moment ago and has not heard of it yet.
+    /// This node has just started and has not heard from the member yet.
     Unknown,
 }
 
@@ -115,51 +110,48 @@ impl NodeStatus {
 /// A member.
 #[derive(Clone, PartialEq, Debug)]
 pub struct NodeView {
-    /// Its key.
     pub key: NodeKey,
-    /// Its name.
     pub name: NodeName,
-    /// What this node thinks of it.
+    /// The member's status as seen by this node.
     pub status: NodeStatus,
-    /// Since when, by this node's clock.
+    /// Since when the member has had that status, by this node's clock.
     pub since: Wall,
-    /// Whether it is the node that made this view.
+    /// Whether this is the node that built the view.
     pub is_me: bool,
-    /// What it is there for.
     pub role: Role,
-    /// `linux`, once it has reported.
+    /// For example `linux`. `None` until the member has reported.
     pub os: Option<String>,
-    /// `amd64`, `arm64`, once it has reported.
+    /// For example `amd64` or `arm64`. `None` until the member has reported.
     pub arch: Option<String>,
-    /// narun's version there, once it has reported.
+    /// The member's narun version. `None` until it has reported.
     pub version: Option<String>,
-    /// Where it says it can be reached.
+    /// The addresses that the member reports.
     pub addresses: Vec<String>,
-    /// Its labels, by key.
+    /// Labels, sorted by key.
     pub labels: Vec<(String, String)>,
-    /// When it became a member.
     pub joined_at: Wall,
-    /// When it was started last, once it has reported.
+    /// When the member last started. `None` until it has reported.
     pub started_at: Option<Wall>,
-    /// How many instances it reports running.
+    /// How many instances the member reports as running.
     pub instances: u32,
-    /// What its host offers, once it has reported.
+    /// The host's capacity. `None` until the member has reported.
     pub capacity: Option<Capacity>,
-    /// How far it is drained, if it is to be.
+    /// The drain's progress, if the member is drained.
     pub drain: Option<DrainView>,
-    /// Where people say that it can be reached, beside what it says itself.
+    /// Addresses set by users, in addition to the reported ones.
     pub set_addresses: Vec<String>,
-    /// The release of its time zone data, once it has reported one.
+    /// The release of the member's time zone data, if reported.
     pub zones: Option<String>,
-    /// By how many milliseconds its clock is ahead of the voters' median (negative: behind), where it fires nothing for that.
+    /// How many milliseconds the member's clock is ahead of the voters' median (negative if behind), if the skew stops
+    /// it from firing.
     pub clock_ahead_ms: Option<i64>,
-    /// Of the programs that services run in place, by their paths, whether its host has them.
+    /// For each host program that a service runs, by path, whether the member has it.
     pub programs: BTreeMap<String, bool>,
-    /// Where it answers the API by HTTPS for other hosts, `HOST:PORT`.
+    /// Where the member serves the API to other hosts over HTTPS, as `HOST:PORT`.
     pub http: Option<String>,
 }
 
-/// How far a clock is off, in words.
+/// Describes a clock skew.
 pub fn clock_off(ahead_ms: i64) -> String {
     let seconds = ahead_ms.unsigned_abs().saturating_add(500) / 1_000;
     let parts = [(seconds / 3_600, "h"), (seconds / 60 % 60, "m"), (seconds % 60, "s")];
@@ -169,14 +161,14 @@ pub fn clock_off(ahead_ms: i64) -> String {
     format!("its clock is {} {side} the voters' clocks", span.join(" "))
 }
 
-/// A drain: wanted since when, and what is left to be done.
+/// A drain and its remaining instances.
 #[derive(Clone, PartialEq, Debug)]
 pub struct DrainView {
-    /// Since when, by the clock of the node that was asked.
+    /// When the drain was requested, by the clock of the node that received the request.
     pub since: Wall,
-    /// The name of the node that was asked.
+    /// The name of the node that received the request.
     pub asked_at: String,
-    /// What is still there; empty: the node is drained.
+    /// The instances that remain. Empty once the node is drained.
     pub left: Vec<LeftView>,
 }
 
@@ -190,47 +182,41 @@ impl DrainView {
 /// An instance that is still on a drained node.
 #[derive(Clone, PartialEq, Debug)]
 pub struct LeftView {
-    /// Its service.
     pub service: ServiceName,
-    /// Its index.
     pub index: u32,
-    /// Why it is still there.
+    /// Why the instance is still there.
     pub why: String,
 }
 
 /// A service or cron spec.
 #[derive(Clone, PartialEq, Debug)]
 pub struct ServiceView {
-    /// Its name.
     pub name: ServiceName,
-    /// The revision that is carried out.
     pub current: RevisionView,
-    /// All kept revisions, newest first, the current one among them.
+    /// All retained revisions, including the current one, newest first.
     pub history: Vec<RevisionView>,
-    /// How many instances are wanted on which node: one row a node, by node name. A row without a node counts indices that
-    /// no node can take now.
+    /// The desired number of instances per node, sorted by node name. A row without a node counts the indices that no
+    /// node can currently take.
     pub wanted: Vec<WantedView>,
 }
 
-/// How many instances of a service are wanted on a node.
+/// The desired number of a service's instances on a node.
 #[derive(Clone, PartialEq, Debug)]
 pub struct WantedView {
-    /// The node as named; it need not be a member. None: no eligible node.
+    /// The node's name, which need not be a member's. `None` if no node is eligible.
     pub node: Option<NodeName>,
-    /// How many are wanted there.
     pub desired: u32,
-    /// Why no node can take them, where none can.
+    /// Why no node can take the instances, if none can.
     pub why: Option<String>,
 }
 
-/// What became of a revision.
+/// A revision's place in its service's history.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum RevisionStatus {
-    /// It is carried out.
     Current,
-    /// It was current before.
+    /// The revision was current earlier.
     Past,
-    /// It was made at the same time as another one on the other side of a partition, and lost.
+    /// The revision lost against a concurrent one from the other side of a partition.
     Superseded,
 }
 
@@ -241,52 +227,47 @@ pub struct RevisionView {
     pub number: u32,
     /// `<n>-<hash8>`.
     pub id: String,
-    /// What it asks for.
     pub spec: Arc<ServiceSpec>,
-    /// Its binaries.
     pub images: Vec<Image>,
-    /// Whether a user has given up its binaries and files.
+    /// Whether a user has released the revision's binaries and files.
     pub is_released: bool,
-    /// True: its instances are to be stopped.
+    /// Whether the revision's instances must be stopped.
     pub stopped: bool,
-    /// The node that took it.
+    /// The node that accepted the revision.
     pub author: String,
-    /// When that node took it, by its clock.
+    /// When that node accepted it, by its clock.
     pub at: Wall,
     /// `deploy`, `scale`, `stop`, `start`, `restart`, `reload`, `pause`, `resume`, `restore`, `rollback`.
     pub cause: String,
-    /// Why narun made it, where no user did.
+    /// Why narun created the revision, if no user did.
     pub reason: Option<String>,
-    /// The number of the revision that it goes back to.
+    /// The number of the revision that this one rolls back to.
     pub like: Option<u32>,
-    /// The revision that deployed the service anew after a deletion, or 0.
+    /// The revision that recreated the service after a deletion, or 0.
     pub origin: u32,
-    /// What became of it.
     pub status: RevisionStatus,
 }
 
 /// The states of an instance.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum InstanceState {
-    /// Wanted, and its node has not said anything yet.
+    /// Desired, but its node has not reported it yet.
     Pending,
     /// Its node is fetching the binary.
     Fetching,
     /// Its node is starting it.
     Starting,
-    /// It runs.
     Running,
-    /// It is being stopped.
     Stopping,
-    /// It ended or could not be started, and waits for the next try.
+    /// Exited or failed to start, and waiting for the next attempt.
     Backoff,
-    /// It fails again and again, and waits for the next try.
+    /// Failing repeatedly, and waiting for the next attempt.
     CrashLoop,
-    /// Its node is down: whether it still runs cannot be known from here.
+    /// Its node is down, so it is unknown whether it still runs.
     Unreachable,
-    /// It is bound to a node that must not run it for now: it is drained, or does not meet the constraints any more.
+    /// Bound to a node that must not run it for now, because the node is drained or no longer meets the constraints.
     Stopped,
-    /// It ended by itself, and its service's restart policy wants no other start.
+    /// Exited by itself, and the restart policy does not restart it.
     Finished,
 }
 
@@ -311,62 +292,59 @@ impl InstanceState {
 /// An instance.
 #[derive(Clone, PartialEq, Debug)]
 pub struct InstanceView {
-    /// Its service.
     pub service: ServiceName,
-    /// Its index.
     pub index: u32,
-    /// The node that runs it.
+    /// The node that runs the instance.
     pub node_key: NodeKey,
     /// The node's name.
     pub node: NodeName,
-    /// What is thought of that node.
+    /// That node's status as seen by this node.
     pub node_status: NodeStatus,
-    /// Its state, as its node reported last.
+    /// The state that its node last reported.
     pub state: InstanceState,
-    /// True: it has been up long enough for the rollout to go on and for `--wait`, or has finished as it should.
+    /// Whether the instance has been up long enough for a rollout and `--wait` to continue, or has finished
+    /// successfully.
     pub ready: bool,
-    /// The revision that it was started by.
+    /// The revision that the instance was started from.
     pub revision: u32,
-    /// Whether it satisfies the current revision (one that only changed numbers does not replace it).
+    /// Whether the instance satisfies the current revision. A revision that only scales does not replace it.
     pub current: bool,
-    /// Whether the current revision wants it there.
+    /// Whether the current revision places the instance on this node.
     pub wanted: bool,
-    /// Its current or last start.
+    /// The current or last run.
     pub run: Option<RunId>,
-    /// Its first process, while it runs.
+    /// The main process, while the instance runs.
     pub pid: Option<u32>,
-    /// When it was started last.
+    /// When the instance last started.
     pub started_at: Option<Wall>,
-    /// How often it was started again after it ended by itself, since its revision was first started there.
+    /// How often the instance was restarted after exiting by itself, since its revision first started on that node.
     pub restarts: u32,
-    /// How its last start ended, if one has.
+    /// How the last run exited, if one has.
     pub exit: Option<crate::exec::plan::Ended>,
-    /// Why it does not run, where something failed.
+    /// Why the instance is not running, if something failed.
     pub error: Option<String>,
-    /// When it is tried again, while it waits for that.
+    /// When the next attempt is due, during a backoff.
     pub retry_at: Option<Wall>,
-    /// The revision that is to take its place and cannot yet.
+    /// The revision that should replace the instance but cannot yet.
     pub pending: Option<PendingRevision>,
-    /// What of its confinement it has, while it runs.
+    /// The confinement that is enforced, while the instance runs.
     pub enforced: Enforced,
-    /// Its ports, while it runs.
+    /// The ports, while the instance runs.
     pub ports: Vec<GivenPort>,
-    /// What its last health check has found wrong, while it runs.
+    /// The error of the last health check, while the instance runs.
     pub unhealthy: Option<String>,
-    /// Whether it has taken the place of one that worked, and was not ready yet.
+    /// Whether the instance has replaced a working one and has not become ready yet.
     pub replaced: bool,
 }
 
 /// A shared file.
 #[derive(Clone, PartialEq, Debug)]
 pub struct FileView {
-    /// Its name.
     pub name: FileName,
-    /// What it holds.
     pub content: Content,
-    /// What the file or folder was called where it came from.
+    /// The name of the source file or folder.
     pub original: String,
-    /// The service that it was deployed with, and goes with.
+    /// The service that the file was deployed with and is deleted with.
     pub service: Option<ServiceName>,
     /// The services that may mount it; empty: all.
     pub services: BTreeSet<ServiceName>,
@@ -375,7 +353,6 @@ pub struct FileView {
 /// A secret without its value.
 #[derive(Clone, PartialEq, Debug)]
 pub struct SecretView {
-    /// Its name.
     pub name: SecretName,
     /// Version of the value, from 1.
     pub version: u32,
@@ -383,7 +360,7 @@ pub struct SecretView {
     pub description: String,
     /// When it was created.
     pub created: Wall,
-    /// When the present value was stored.
+    /// When the current value was stored.
     pub updated: Wall,
     /// Services that may use it; empty: all.
     pub services: BTreeSet<ServiceName>,
@@ -391,7 +368,7 @@ pub struct SecretView {
     pub nodes: Vec<NodeName>,
     /// Members that can decrypt it.
     pub readers: Vec<NodeName>,
-    /// Members that could decrypt the present value at some time.
+    /// Members that have been able to decrypt the current value at some time.
     pub known_to: Vec<NodeName>,
     /// Number of completed `secret rotate` requests.
     pub sealing: u32,
@@ -400,30 +377,26 @@ pub struct SecretView {
 /// A volume on a node.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct VolumeView {
-    /// Which one.
     pub id: VolumeId,
-    /// The node's name.
     pub node: NodeName,
-    /// The node.
     pub node_key: NodeKey,
-    /// When the node found it first.
+    /// When the node first found the volume.
     pub since: Wall,
-    /// What it is good for.
     pub state: VolumeState,
 }
 
-/// What a volume is good for.
+/// Whether a volume is in use.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum VolumeState {
-    /// Its instance runs.
+    /// Its instance is running.
     Used,
-    /// Its instance does not run at the moment.
+    /// Its instance is not running at the moment.
     Idle,
-    /// The service does not want it any more, or not on that node.
+    /// The service no longer uses the volume, or not on that node.
     Unused,
-    /// Its service was deleted: it is deleted a day later.
+    /// Its service was deleted. The volume is deleted a day later.
     Orphaned,
-    /// A user has given it up, and its node has not deleted it yet.
+    /// A user has deleted the volume, but its node has not removed it yet.
     Deleting,
 }
 
@@ -440,17 +413,17 @@ impl VolumeState {
     }
 }
 
-/// Where blobs stand.
+/// Where blobs are stored.
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct CopiesView {
-    /// How many nodes should hold each blob, and do or will.
+    /// The desired number of replicas of each blob.
     pub wanted: u32,
-    /// The names of the nodes that hold a blob whole.
+    /// The names of the nodes that hold a complete copy of each blob.
     pub holders: BTreeMap<BlobHash, Vec<NodeName>>,
 }
 
 impl CopiesView {
-    /// The names of the nodes that hold a blob whole.
+    /// The names of the nodes that hold a complete copy of a blob.
     pub fn of(&self, blob: &BlobHash) -> &[NodeName] {
         self.holders.get(blob).map_or(&[], Vec::as_slice)
     }
@@ -459,35 +432,33 @@ impl CopiesView {
 /// A ticket of this node.
 #[derive(Clone, PartialEq, Debug)]
 pub struct TicketView {
-    /// Names it without giving it away.
+    /// Identifies the ticket without revealing its secret.
     pub id: String,
-    /// Until when it is good.
     pub expires: Wall,
     /// How many more members it admits.
     pub uses_left: u32,
-    /// What they are there for.
+    /// The role of the members that it admits.
     pub role: Role,
 }
 
 /// A token for the API.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct TokenView {
-    /// Names it without giving it away.
+    /// Identifies the token without revealing its secret.
     pub id: String,
-    /// What is known of it.
     pub token: Token,
 }
 
 /// A workflow.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct WorkflowView {
-    /// Its name.
     pub name: ServiceName,
-    /// Its newest revision.
+    /// The newest revision.
     pub file: Arc<WorkflowFile>,
 }
 
-/// The kind of a problem. Two problems with the same subject and code are the same one, whatever numbers their messages have.
+/// The kind of a problem. Problems with the same subject and code are the same problem, whatever numbers their messages
+/// contain.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 #[allow(missing_docs)]
 pub enum ProblemCode {
@@ -498,20 +469,21 @@ pub enum ProblemCode {
     OldTimeZones,
     /// Slots wait for a clock that was set back.
     ClockSetBack,
-    /// What a node reports of its host. That has no code in the roster, so the beginning of its message tells the kind.
+    /// A problem that a node reports about its host. The roster has no code for it, so the start of the message serves
+    /// as the kind.
     Host(String),
     NewerVersion,
     /// A deletion and a later revision were made while two nodes could not reach each other.
     DeletionOutlived,
-    /// An update that has failed and was undone.
+    /// An update failed and was rolled back.
     UndoneUpdate,
     NoNodeFits,
-    /// A program of the host that a specification names is not there.
+    /// A host program that a specification names is missing.
     MissingProgram,
     /// An instance waits for its volumes, whose node is down.
     VolumesOutOfReach,
     UnknownNode,
-    /// An instance that is tried again soon, or that waits for something.
+    /// An instance is about to be retried, or is waiting for something.
     Retried,
     CrashLoop,
     Finished,
@@ -519,28 +491,26 @@ pub enum ProblemCode {
     DiskSetBack,
     NoSlotFires,
     Overlooked,
-    /// What a member has sent wrong.
+    /// A member has sent invalid messages of this kind.
     BadMessages(String),
 }
 
-/// Something that is wrong.
+/// A problem, as shown by `narun status`.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Problem {
-    /// The thing: a node or service name.
+    /// The name of the affected node, service or instance.
     pub subject: String,
-    /// What kind of problem it is.
     pub code: ProblemCode,
-    /// What is wrong with it and since when.
+    /// What is wrong, and since when.
     pub message: String,
     /// What to do.
     pub hint: String,
 }
 
-/// A run of a cron spec, as the node's process knows it whose run it is. In no view: it is asked for where the ledger is out of reach.
+/// A cron run as known to the node that runs it. Not part of the view; it is requested when the ledger is unreachable.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct OwnRun {
-    /// The run.
     pub run: Run,
-    /// False where it is known by the keeper alone: then its trigger and how many attempts there may be are not known.
+    /// False if only the keeper knows the run. Its trigger and attempt limit are then unknown.
     pub is_told: bool,
 }

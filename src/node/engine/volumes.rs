@@ -1,7 +1,8 @@
-//! Volumes: which nodes have them, which instances they keep there, and which are to be deleted. Pure.
+//! Volumes: which nodes have them, which instances they pin there, and which must be deleted. Pure.
 //!
-//! A node's disk says which volumes it has, and the node reports them. An instance stays with its volumes, also if their node is down: only the
-//! user can give them up. That is a wish in the settings of their node, so that it can be made while that node is down.
+//! A node reports the volumes that it finds on its disk. An instance stays with its volumes, even if their node is
+//! down, until a user deletes them. The deletion is recorded in the node's settings, so it can be requested while that
+//! node is down.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,23 +22,23 @@ use crate::spec::{CronScope, NamedPlace, Place, Placement, RunMode, ServiceSpec}
 /// First version with volumes. Earlier ones would place instances without their data.
 pub(super) const VOLUMES_SINCE: (u32, u32) = (0, 7);
 
-/// Most volumes that a node is asked to delete at a time.
+/// The maximum number of volumes pending deletion on one node.
 const DISCARDED_MAX: usize = 1_000;
 
 /// This node's volumes.
 #[derive(Debug, Default)]
 pub(super) struct Volumes {
-    /// What the disk has; none before it was looked at.
+    /// The volumes on the disk, or `None` before the first scan.
     here: Option<BTreeSet<VolumeId>>,
-    /// To be looked at again.
+    /// Whether a scan is due.
     is_due: bool,
     is_asked: bool,
-    /// Being removed: their instances are not started meanwhile.
+    /// Volumes that are being removed. Their instances are not started in the meantime.
     removing: BTreeSet<VolumeId>,
 }
 
 impl Volumes {
-    /// Looks at the disk again: an instance was started, or somebody may have copied a volume.
+    /// Schedules a scan, because an instance was started or a user may have copied a volume.
     pub(super) fn look(&mut self) {
         self.is_due = true;
     }
@@ -72,10 +73,10 @@ impl Engine {
         }
     }
 
-    /// The disk has these volumes.
+    /// Handles the result of a scan.
     pub(super) fn found_volumes(&mut self, found: BTreeSet<VolumeId>, out: &mut Out) {
         self.volumes.is_asked = false;
-        // What could not be removed is tried again.
+        // Failed removals are retried.
         self.volumes.removing.clear();
         self.volumes.here = Some(found);
         self.report_volumes(out);
@@ -101,7 +102,7 @@ impl Engine {
         self.say(Subject::volumes(), report.as_ref(), out);
     }
 
-    /// The present volumes of a service with their nodes, except for those that users have given up.
+    /// A service's current volumes with their nodes, except those pending deletion.
     fn volumes_of<'a>(&'a self, service: &'a Service) -> impl Iterator<Item = (&'a NodeKey, &'a HeldVolume)> {
         let spec = &service.current.spec;
         let volumes = self.known.volumes_of(&service.name).filter(|_| spec.has_volumes());
@@ -122,7 +123,7 @@ impl Engine {
         for (node, held) in self.volumes_of(service) {
             let index = held.id.instance.index;
             let claim = incumbents.get(&index).into_iter().flatten().find(|claim| claim.node == *node);
-            // Several nodes may have some: from a partition, or copied by hand.
+            // Several nodes may have volumes for one index, after a partition or a manual copy.
             let rank = (claim.is_some_and(|claim| claim.running), claim.is_some(), held.since);
             let home = homes.entry(index).or_insert((rank, *node));
             *home = (*home).max((rank, *node));
@@ -130,7 +131,7 @@ impl Engine {
         homes.into_iter().map(|(index, (_, node))| (index, node)).collect()
     }
 
-    /// What keeps a node from running a service of which one node runs all, if its volumes are elsewhere.
+    /// For a singleton or a cluster-wide cron spec, the obstacle for a node if the service's volumes are elsewhere.
     pub(super) fn lacks_volumes(&self, service: &Service, node: &NodeKey) -> Option<Obstacle> {
         let spec = &service.current.spec;
         let is_of_one = match &spec.mode {
@@ -144,7 +145,7 @@ impl Engine {
         (!nodes.any(|holder| holder == node)).then_some(Obstacle::Volumes(name))
     }
 
-    /// Refuses to leave data behind without a word.
+    /// Rejects a deploy that would silently leave data behind.
     pub(super) fn check_volumes(&self, spec: &ServiceSpec) -> Result<(), Refusal> {
         if spec.has_volumes() {
             self.all_know("volumes", VOLUMES_SINCE)?;
@@ -160,7 +161,7 @@ impl Engine {
             members.map(|member| member.key).collect()
         };
         let holders: BTreeSet<NodeKey> = self.volumes_of(service).map(|(node, _)| *node).collect();
-        // Nodes that were named at another time may still have volumes: nobody has used those since.
+        // Nodes that earlier revisions named may still have volumes, unused since then.
         let used = match &service.current.spec.placement {
             Placement::Named(places) => &holders & &named(places),
             _ => holders.clone(),
@@ -173,11 +174,11 @@ impl Engine {
         let (name, which) = (&spec.name, if holders.contains(&new) { "older" } else { "empty" });
         let text = format!("`{name}` has volumes on `{left}`, and would start with {which} ones on `{to}`");
         Err(Refusal::new(RefusalCode::Conflict, text).hint(format!(
-            "copy them first if they are needed; `narun volume delete {name} --node {left}` gives them up"
+            "copy them first if they are needed; `narun volume delete {name} --node {left}` deletes them"
         )))
     }
 
-    /// Gives volumes up: their nodes delete them.
+    /// Marks volumes for deletion by their nodes.
     pub(super) fn delete_volumes(&mut self, which: &WhichVolumes, out: &mut Out) -> Answer {
         let node = which.node.as_ref().map(|name| self.member(name).map(|member| member.key)).transpose()?;
         let is_unwanted = |one: &VolumeView| matches!(one.state, VolumeState::Unused | VolumeState::Orphaned);
@@ -197,7 +198,7 @@ impl Engine {
             let text = format!("`{}` on `{node}` uses the volume `{}`", held.id.instance, held.id.name);
             let others = meant.iter().any(|(node, held)| !self.is_volume_used(node, &held.id));
             let hint = match others {
-                true => "`--unused` deletes only those that nothing uses".to_owned(),
+                true => "`--unused` deletes only the unused volumes".to_owned(),
                 false => format!("`narun service stop {}` stops it", which.service),
             };
             return Err(Refusal::new(RefusalCode::Conflict, text).hint(hint));
@@ -213,12 +214,12 @@ impl Engine {
         Ok(Response::VolumesDeleted(meant.into_iter().filter_map(named).collect()))
     }
 
-    /// Whether an instance runs with a volume, as far as that is known.
+    /// Whether a running instance uses a volume, as far as is known.
     fn is_volume_used(&self, node: &NodeKey, id: &VolumeId) -> bool {
         let has_it = |one: &InstanceReport| {
             let Some(service) = self.services.get(&id.instance.service) else { return true };
             let Rev { revision, spec, launch_hash, .. } = &service.current;
-            // One of an earlier revision may have it, as far as that was of the same origin.
+            // An instance of an earlier revision with the same origin may use it.
             let is_given = one.launch_hash != *launch_hash || spec.volumes.iter().any(|volume| volume.name == id.name);
             revision.origin == id.origin && is_given
         };
@@ -227,7 +228,7 @@ impl Engine {
         running.any(has_it) && self.cluster.status(node).0 != NodeStatus::Down
     }
 
-    /// Instances that wait for a node, because their volumes are there.
+    /// Problems for instances that wait for a down node because their volumes are there.
     pub(super) fn awaited_volumes(&self, instances: &[InstanceView]) -> Vec<(String, String, String)> {
         let waits = |one: &&InstanceView| {
             let service = self.services.get(&one.service);
@@ -241,7 +242,7 @@ impl Engine {
             let InstanceView { service, index, node, .. } = one;
             let text = format!("its volumes are on `{node}`, which is down");
             let hint = format!(
-                "it runs again with its node; `narun volume delete {service}-{index} --node {node}` gives the data up, and another node takes it"
+                "it runs again when the node returns; `narun volume delete {service}-{index} --node {node}` discards the data so that another node can run it"
             );
             (format!("{service}-{index}"), text, hint)
         };
@@ -297,7 +298,7 @@ mod tests {
         ServiceName::new("db").unwrap()
     }
 
-    /// Answers what is asked of a host whose disk has `disk`, and adds the volumes of what is started.
+    /// Responds as a host with the volumes in `disk`, and adds the volumes of launched instances.
     fn obey(node: &mut Node, disk: &mut BTreeSet<VolumeId>) -> usize {
         let mut started = 0;
         loop {
@@ -354,7 +355,7 @@ mod tests {
         obey(&mut node, &mut disk);
         assert!(disk.is_empty() && states(&node).is_empty());
         assert_eq!(delete(&mut node), Ok(Response::VolumesDeleted(vec![])));
-        // A new one of the same name is another one.
+        // A new volume of the same name is a different volume.
         node.wait(Duration::from_secs(1));
         node.request(Request::Start { service: db() }).unwrap();
         obey(&mut node, &mut disk);

@@ -1,4 +1,4 @@
-//! Workflows, whose files any node takes and all know. Pure: their runs are in the ledger.
+//! Workflow files, which any node accepts and all nodes store. Pure. Workflow runs are in the ledger.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,17 +13,17 @@ use crate::crdt::workflow_file::WorkflowFile;
 use crate::ids::ServiceName;
 use crate::ledger::flow::TEXT_LEN_MAX;
 
-/// Most workflows in one cluster.
+/// The maximum number of workflows in a cluster.
 const WORKFLOWS_MAX: usize = 1_000;
 
-/// The version that came with workflows: earlier voters cannot read their commands.
+/// The first version with workflows. Earlier voters cannot read their commands.
 pub(super) const WORKFLOWS_SINCE: (u32, u32) = (0, 11);
 
 /// All workflows, by name.
 pub(super) type Workflows = BTreeMap<ServiceName, Arc<WorkflowFile>>;
 
 impl Engine {
-    /// Stores a file that was checked.
+    /// Stores a validated workflow file.
     pub(super) fn put_workflow(
         &mut self,
         name: &ServiceName,
@@ -34,7 +34,7 @@ impl Engine {
         self.all_know("workflows", WORKFLOWS_SINCE)?;
         let limit = |text: String| Err(Refusal::new(RefusalCode::Limit, text));
         if text.len() > TEXT_LEN_MAX {
-            return limit(format!("the file is {} bytes long, at most {TEXT_LEN_MAX} are taken", text.len()));
+            return limit(format!("the file is {} bytes long; the limit is {TEXT_LEN_MAX}", text.len()));
         }
         let known = self.workflows.get(name);
         let is_paused = is_paused.or_else(|| known.map(|known| known.is_paused)).unwrap_or_default();
@@ -43,7 +43,7 @@ impl Engine {
                 return Ok(Response::Revised { revision: known.number, changed: false });
             }
             None if self.workflows.len() >= WORKFLOWS_MAX => {
-                return limit(format!("there are {WORKFLOWS_MAX} workflows already"));
+                return limit(format!("too many workflows: the limit is {WORKFLOWS_MAX}"));
             }
             _ => {}
         }

@@ -1,4 +1,4 @@
-//! Queries over several nodes: real logs on disk, pipes in place of connections.
+//! Tests of queries over several nodes, with real logs on disk and pipes instead of connections.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -24,15 +24,15 @@ use crate::node::handle::NodeHandle;
 use crate::node::layout::Layout;
 use crate::time::Wall;
 
-/// Longest that anything here may take; reached only when something is wrong.
+/// The timeout for everything here, reached only on failure.
 const WITHIN: Duration = Duration::from_secs(30);
 
-/// Small enough that an answer has to wait for its reader.
+/// Small enough that a response has to wait for its reader.
 const PIPE_LEN: usize = 512;
 
 const RUN: RunId = RunId([0xab; 16]);
 
-/// Some nodes in one process. The first one is asked.
+/// Several nodes in one process. Queries go to the first.
 struct Cluster {
     dirs: Vec<tempfile::TempDir>,
     view: watch::Sender<Arc<View>>,
@@ -40,7 +40,7 @@ struct Cluster {
     gather: Gather,
 }
 
-/// The ways to the other nodes.
+/// The connections to the other nodes.
 #[derive(Default)]
 struct Pipes {
     nodes: Mutex<BTreeMap<NodeKey, (NodeName, Layout)>>,
@@ -48,7 +48,7 @@ struct Pipes {
 }
 
 impl Pipes {
-    /// Breaks every connection off, as the end of a node does.
+    /// Breaks every connection, as when a node exits.
     fn cut(&self) {
         for connection in self.open.lock().unwrap().drain(..) {
             connection.abort();
@@ -145,14 +145,14 @@ impl Cluster {
         self.gather.query(query, over).unwrap()
     }
 
-    /// The texts of all that comes until the end.
+    /// The texts of all items until the stream ends.
     async fn all(&self, query: LogQuery) -> Vec<String> {
         let items = tokio::time::timeout(WITHIN, self.ask(query).collect::<Vec<_>>()).await.unwrap();
         items.iter().filter_map(text).collect()
     }
 }
 
-/// A line as `node/instance: text`, with `+` where it goes on; a notice as itself.
+/// Formats a line as `node/instance: text`, with `+` if it is unfinished, and a notice as itself.
 fn text(item: &LogItem) -> Option<String> {
     match item {
         LogItem::Line(record) | LogItem::Piece(record) => {
@@ -238,7 +238,7 @@ async fn a_node_that_is_down_is_a_notice_and_no_failure() {
     found.sort();
     assert_eq!(found[0], "n0/web-0: hello");
     assert_eq!(found[1], "node `n1` is down: its lines are missing");
-    assert_eq!(found[2], "node `n2` cannot be asked: connection refused: its lines are missing");
+    assert_eq!(found[2], "node `n2` cannot be queried: connection refused: its lines are missing");
     let elsewhere = LogQuery { node: Some("n9".parse().unwrap()), ..LogQuery::default() };
     let refusal = cluster.gather.query(elsewhere, CancellationToken::new());
     assert_eq!(refusal.map(drop).unwrap_err().code, RefusalCode::NotFound);
@@ -304,7 +304,7 @@ async fn a_question_is_shown_once_also_over_a_broken_connection() {
     cluster.peers.cut();
     writer.append(RUN, Kept::Stdout, b"bob\n");
     let found = texts(&mut items, 2).await;
-    assert!(found[0].starts_with("node `n1` cannot be asked"), "{found:?}");
+    assert!(found[0].starts_with("node `n1` cannot be queried"), "{found:?}");
     assert_eq!(found[1], "n1/web-0: bob");
     let grep = LogQuery { follow: true, grep: Some("bob".into()), tail: Some(0), ..LogQuery::default() };
     let mut items = cluster.ask(grep);

@@ -1,4 +1,4 @@
-//! This node's logs as they stand on its disk. A shell over `exec::logs`.
+//! This node's logs on disk. A shell over `exec::logs`.
 
 use std::path::PathBuf;
 
@@ -12,7 +12,7 @@ use crate::node::layout::Layout;
 
 use super::{LocalItem, LocalLine, LocalLogs, Start, Stream, parse_instance};
 
-/// How many lines may stand unfinished at the end of a log: one for each of its streams.
+/// How many unfinished lines a log can end with: one per stream.
 const UNFINISHED_MAX: u64 = 2;
 
 /// The logs in a data directory.
@@ -33,7 +33,7 @@ impl LocalLogs for DiskLogs {
         let folder = self.layout.logs();
         Box::pin(async move {
             let listed = tokio::task::spawn_blocking(move || {
-                // A folder that is not there has no logs; one that cannot be read is told when a log in it is read.
+                // A missing directory has no logs. An unreadable one is reported when a log in it is read.
                 let entries = std::fs::read_dir(folder).into_iter().flatten();
                 let names = entries.filter_map(|entry| entry.ok()?.file_name().into_string().ok());
                 names.filter_map(|name| parse_instance(&name)).collect()
@@ -47,7 +47,7 @@ impl LocalLogs for DiskLogs {
         if !follow {
             return read(dir, start, false);
         }
-        // History first, so that its end can be told; then what comes after its last whole line.
+        // Read the history first, so that its end can be signalled, then follow from its last complete line.
         let history = Some(read(dir.clone(), with_room(start), false));
         let last = match start {
             Start::After(seq) => seq,
@@ -61,7 +61,7 @@ impl LocalLogs for DiskLogs {
     }
 }
 
-/// Lines that are unfinished count as lines of a tail; whoever follows gets them when they are whole, and wants others besides.
+/// Unfinished lines count towards a tail, but a follower gets them only once they are complete, so request extra lines.
 fn with_room(start: Start) -> Start {
     match start {
         Start::Tail(lines) => Start::Tail(lines.saturating_add(UNFINISHED_MAX)),
@@ -71,7 +71,7 @@ fn with_room(start: Start) -> Start {
 
 struct Following {
     dir: PathBuf,
-    /// The last whole line that was given.
+    /// The sequence number of the last complete line returned.
     last: u64,
     history: Option<BoxStream<'static, LocalItem>>,
     live: Option<BoxStream<'static, LocalItem>>,
@@ -81,7 +81,7 @@ impl Following {
     async fn next(&mut self) -> Option<LocalItem> {
         while let Some(history) = &mut self.history {
             match history.next().await {
-                // An unfinished line has the number of the line before it. It comes again, whole.
+                // An unfinished line has the number of the previous line. It arrives again when complete.
                 Some(LocalItem::Line(line)) if line.seq <= self.last => {}
                 Some(LocalItem::Line(line)) => {
                     self.last = line.seq;

@@ -1,9 +1,9 @@
-//! A query answered by the whole cluster. Wiring.
+//! Runs a log query across the cluster. Wiring.
 //!
-//! This node's own lines and one stream for each other member, merged by time while they give history. A member that
-//! cannot be reached is a notice and not a failure. Where the query follows, a member that breaks off is asked again
-//! from the place where it stopped, and members that come later join in. When `over` is cancelled, every member is
-//! asked once more for the remaining lines, and the query ends.
+//! Merges this node's lines and one stream per other member by time, while they deliver history. An unreachable member
+//! produces a notice, not a failure. If the query follows, a broken stream is resumed where it stopped, and members
+//! that appear later are added. When `over` is cancelled, every member is asked once more for the remaining lines, and
+//! the query ends.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -25,16 +25,16 @@ use super::serve::{StreamError, ask, read_frame};
 use super::wire::{Frame, Question};
 use super::{ITEMS_MAX, LocalLogs, LogItem, LogPeers, LogQuery, TAIL_MAX, local};
 
-/// How long a member may take to open a stream: a dial over a slow line, not the patience of a person.
+/// How long a member may take to open a stream. Sized for a dial over a slow link.
 const OPEN_WITHIN: Duration = Duration::from_secs(5);
 
-/// How long a member may be silent while it owes history; a disk that takes longer is as good as gone.
+/// How long a member may be silent while it is sending history. A disk that takes longer counts as failed.
 const HISTORY_SILENCE_MAX: Duration = Duration::from_secs(10);
 
-/// How long to wait before a member that broke off is asked again. A restart of a node takes about as long.
+/// How long to wait before resuming a broken stream. A node restart takes about as long.
 const ASK_AGAIN_AFTER: Duration = Duration::from_millis(500);
 
-/// Asks all nodes.
+/// Queries the logs of all nodes.
 pub struct Gather {
     node: NodeHandle,
     local: Arc<dyn LocalLogs>,
@@ -42,19 +42,18 @@ pub struct Gather {
 }
 
 impl Gather {
-    /// A gatherer over this node's view, its own logs and the way to those of others.
     pub fn new(node: NodeHandle, local: Arc<dyn LocalLogs>, peers: Arc<dyn LogPeers>) -> Self {
         Self { node, local, peers }
     }
 
-    /// The items for `query`, from all nodes that it concerns. Refused when it names a node that is no member. The
-    /// stream ends with the last line. A query that follows ends when `over` is cancelled, after the lines written
-    /// until then, or when it is dropped.
+    /// The items for `query`, from all nodes that it concerns. Fails if it names a non-member. The stream ends with the
+    /// last line. A query that follows ends when it is dropped, or when `over` is cancelled and the lines written until
+    /// then are delivered.
     pub fn query(&self, query: LogQuery, over: CancellationToken) -> Result<BoxStream<'static, LogItem>, Refusal> {
         if query.tail.is_some_and(|tail| tail > TAIL_MAX) {
             return Err(Refusal::new(
                 RefusalCode::Limit,
-                format!("at most the last {TAIL_MAX} lines can be asked for"),
+                format!("at most the last {TAIL_MAX} lines can be requested"),
             ));
         }
         let view = self.node.view();
@@ -77,7 +76,7 @@ impl Gather {
     }
 }
 
-/// One query under way.
+/// A query in progress.
 #[derive(Clone)]
 struct Asking {
     node: NodeHandle,
@@ -88,7 +87,7 @@ struct Asking {
     over: CancellationToken,
 }
 
-/// A member to ask.
+/// A member to query.
 #[derive(Clone)]
 struct Member {
     key: NodeKey,
@@ -133,7 +132,7 @@ impl Asking {
         }
     }
 
-    /// The items of one member. `had_history`: all that it has is newer than the query.
+    /// The items of one member. `had_history` means that all its lines are newer than the query.
     fn stream(&self, member: Member, had_history: bool) -> BoxStream<'static, LogItem> {
         let (items, shown) = mpsc::channel(ITEMS_MAX);
         let lines = MemberLines { asking: self.clone(), member, heard: Heard::default(), had_history };
@@ -148,7 +147,7 @@ impl Asking {
     }
 }
 
-/// The members that a query concerns and that were not asked yet.
+/// The members that a query concerns and that have not been queried yet.
 fn members(view: &View, query: &LogQuery, asked: &BTreeSet<NodeKey>) -> Vec<Member> {
     let wanted = view.nodes.iter().filter(|node| query.node.as_ref().is_none_or(|name| *name == node.name));
     wanted
@@ -165,13 +164,13 @@ struct MemberLines {
     had_history: bool,
 }
 
-/// How an answer ended.
+/// How a response ended.
 enum AnswerEnd {
-    /// That was all.
+    /// The response is complete.
     Whole,
-    /// It failed, with the reason.
+    /// The response failed for this reason.
     Broken(String),
-    /// No more lines will be written: ask again for those that remain.
+    /// No more lines will be written. Query once more for the remaining ones.
     Over,
 }
 
@@ -180,7 +179,7 @@ type Frames = BoxStream<'static, Result<Frame, StreamError>>;
 impl MemberLines {
     async fn run(mut self, items: &mpsc::Sender<LogItem>) -> Result<(), Gone> {
         let mut told = false;
-        // The others' history must not wait for a member that cannot be reached, and neither must their live lines.
+        // An unreachable member must not hold up the other members' history or live lines.
         let mut live_said = false;
         loop {
             let ending = match self.is_down() {
@@ -223,7 +222,7 @@ impl MemberLines {
         view.nodes.iter().any(|node| node.key == self.member.key && node.status == NodeStatus::Down)
     }
 
-    /// Waits until the member may answer again; false if this node stops first.
+    /// Waits until the member may respond again. Returns false if this node stops first.
     async fn is_back(&self) -> bool {
         tokio::time::sleep(ASK_AGAIN_AFTER).await;
         let key = self.member.key;
@@ -232,7 +231,7 @@ impl MemberLines {
         self.asking.node.when(up).await.is_some()
     }
 
-    /// Asks once and forwards the answer.
+    /// Sends one request and forwards the response.
     async fn one_answer(
         &mut self,
         items: &mpsc::Sender<LogItem>,
@@ -249,7 +248,7 @@ impl MemberLines {
         };
         let mut frames = match self.ask(question).await {
             Ok(frames) => frames,
-            Err(reason) => return Ok(AnswerEnd::Broken(format!("cannot be asked: {reason}"))),
+            Err(reason) => return Ok(AnswerEnd::Broken(format!("cannot be queried: {reason}"))),
         };
         let mut owes_history = true;
         loop {
@@ -262,9 +261,9 @@ impl MemberLines {
             let item = match frame {
                 Ok(Frame::Item(item)) => item,
                 Ok(Frame::End) => return Ok(AnswerEnd::Whole),
-                Err(error) => return Ok(AnswerEnd::Broken(format!("cannot be asked: {error}"))),
+                Err(error) => return Ok(AnswerEnd::Broken(format!("cannot be queried: {error}"))),
             };
-            // Reached again: the next break is worth a notice of its own.
+            // The member is reachable again, so the next break gets its own notice.
             *told = false;
             if item == LogItem::Live {
                 owes_history = false;
@@ -279,7 +278,7 @@ impl MemberLines {
         }
     }
 
-    /// Puts the question to the member. Fails with the reason, for people.
+    /// Sends the request to the member. The error is a message for users.
     async fn ask(&self, question: Question) -> Result<Frames, String> {
         let Asking { local, peers, .. } = &self.asking;
         if self.member.is_me {
@@ -297,7 +296,7 @@ impl MemberLines {
     }
 }
 
-/// The next frame; fails when it takes longer than `patience`.
+/// The next frame. Fails if it takes longer than `patience`.
 async fn next(frames: &mut Frames, patience: Option<Duration>) -> Result<Frame, StreamError> {
     let frame = match patience {
         Some(patience) => {

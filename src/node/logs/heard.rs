@@ -1,7 +1,7 @@
 //! Tracks how far the lines of one member were received, so that a new request resumes there. Pure.
 //!
-//! Unfinished lines come in pieces. After a reconnect the member sends such a line from its beginning; text that was
-//! shown before is removed.
+//! Unfinished lines arrive in pieces. After a reconnect the member sends such a line from its beginning, and text that
+//! was already shown is removed.
 
 use std::collections::BTreeMap;
 
@@ -122,7 +122,7 @@ mod tests {
         assert_eq!(shown(&mut heard, piece("Name")), None, "all of it was shown");
         assert_eq!(shown(&mut heard, piece("? bo")).as_deref(), Some("bo"));
         heard.ask_again();
-        // An older member gives whole lines alone.
+        // An older member sends only complete lines.
         assert_eq!(shown(&mut heard, LogItem::Line(record(5, "Name? bob"))).as_deref(), Some("b"));
         assert_eq!(shown(&mut heard, LogItem::Line(record(6, "Name? "))).as_deref(), Some("Name? "), "another line");
         assert_eq!(heard.ask_again()[0].seq, 6);

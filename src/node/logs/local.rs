@@ -1,7 +1,7 @@
-//! The lines of this node that a question asks for, as one stream. Wiring.
+//! Streams this node's lines for a log request. Wiring.
 //!
-//! One task for each log, which ends with its reader; the streams are merged by `merge` while they give history. Where the
-//! question follows, logs that appear later join in.
+//! Each log is read by its own task, which stops when its reader goes away. `merge` orders the streams while they
+//! deliver history. If the request follows, logs that appear later are added.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -18,8 +18,8 @@ use super::merge::{Merge, Next};
 use super::wire::Question;
 use super::{ITEMS_MAX, LocalItem, LocalLine, LocalLogs, LogItem, LogQuery, LogRecord, Start, Stream};
 
-/// How often a reader that follows looks for logs of new instances: often enough that a person does not wait for the first
-/// line, seldom enough that listing a folder costs nothing.
+/// How often a following reader checks for logs of new instances: often enough that a user does not wait for the first
+/// line, and rarely enough that listing the directory is negligible.
 const NEW_LOGS_EVERY: Duration = Duration::from_millis(250);
 
 /// All items of this node for `question`. With `follow` the stream ends only when it is dropped.
@@ -90,7 +90,8 @@ async fn wanted(logs: &dyn LocalLogs, query: &LogQuery, known: &BTreeSet<Instanc
     instances
 }
 
-/// Sends the history of all `streams` in the order of time, and leaves them where they are live; those that ended are taken out.
+/// Sends the history of all `streams` in time order, and leaves them at their live part. Streams that ended are
+/// removed.
 pub(super) async fn history(
     streams: &mut Vec<BoxStream<'static, LogItem>>,
     items: &mpsc::Sender<LogItem>,
@@ -117,7 +118,7 @@ pub(super) async fn history(
     Ok(())
 }
 
-/// The items of one log. `all_new`: nothing of a log without a position was seen before, and all of it is wanted.
+/// The items of one log. `all_new` means that a log without a position has not been seen before and is wanted in full.
 fn one_log(
     logs: &dyn LocalLogs,
     node: &NodeName,
@@ -131,7 +132,8 @@ fn one_log(
     let start = match (position, query.since_ns, tail) {
         (Some(position), _, _) => Start::After(position.seq),
         (None, Some(since), _) => Start::Since(since),
-        // The reader can count lines where every line is meant. It is asked for one at least, which tells where the log ends.
+        // Without a line filter, the reader can count the tail itself. Request at least one line, to learn where the
+        // log ends.
         (None, None, Some(tail)) if !query.picks_lines() => Start::Tail(tail.max(1)),
         (None, None, _) => Start::Beginning,
     };
@@ -156,12 +158,12 @@ fn one_log(
     received(shown)
 }
 
-/// Picks the wanted lines out of one log.
+/// Filters the lines of one log.
 struct Filter {
     node: NodeName,
     instance: InstanceId,
     query: LogQuery,
-    /// Held back until all history was seen, when only its end is wanted. It cannot outgrow the log, whose size is bounded.
+    /// The tail, held back until the whole history has been read. It cannot outgrow the log, whose size is bounded.
     kept: Option<Tail>,
     last_seq: Option<u64>,
     /// Whether the client accepts unfinished lines.
@@ -246,7 +248,7 @@ impl Filter {
         }
     }
 
-    /// Gives out what was held back; from here on lines pass at once.
+    /// Sends the lines that were held back. Later lines pass immediately.
     async fn release(&mut self, items: &mpsc::Sender<LogItem>) -> Result<(), Gone> {
         for line in self.kept.take().map(|tail| tail.lines).unwrap_or_default() {
             items.send(line).await?;

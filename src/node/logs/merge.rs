@@ -1,29 +1,29 @@
-//! Several streams of lines made one, in the order of time. Pure.
+//! Merges several streams of lines in time order. Pure.
 //!
-//! While a source still gives its history, nothing later than its next line may be shown: so the next line is only known when
-//! every such source has shown its head. A source that is live takes no part: its lines are later than all history.
-//! The order within a source is never changed, even where its clock was set back.
+//! While a source is delivering history, nothing later than its next line may be shown, so the next line is known only
+//! once every such source has provided its head. A live source takes no part, because its lines are later than all
+//! history. The order within a source is never changed, even if its clock was set back.
 
 use std::collections::BTreeMap;
 
 use super::{LogItem, LogRecord};
 
-/// A source's number, given out by [`Merge::add`].
+/// A source's number, assigned by [`Merge::add`].
 pub(crate) type Source = usize;
 
-/// What is known of a source in its history.
+/// The head of a source that is delivering history.
 #[derive(Debug)]
 enum Head {
-    /// Its next item has not come.
+    /// The next item has not arrived.
     Awaited,
-    /// Its next line.
+    /// The next line.
     Line(Box<LogRecord>),
 }
 
 /// The state of one merge.
 #[derive(Debug, Default)]
 pub(crate) struct Merge {
-    /// The sources in their history, with the time up to which each has come.
+    /// The sources that are delivering history, with the latest timestamp of each.
     sources: BTreeMap<Source, (u64, Head)>,
     count: usize,
 }
@@ -40,7 +40,7 @@ pub(crate) enum Next {
 }
 
 impl Merge {
-    /// A new source, at the beginning of its history.
+    /// Adds a source at the start of its history.
     pub(crate) fn add(&mut self) -> Source {
         let source = self.count;
         self.count += 1;
@@ -48,7 +48,8 @@ impl Merge {
         source
     }
 
-    /// The next item of a source; none: it has ended. What is no line has no place in the order and comes back to be passed on.
+    /// Accepts a source's next item, or `None` at its end. Items other than lines are not ordered, and are returned to
+    /// be passed on.
     pub(crate) fn take(&mut self, source: Source, item: Option<LogItem>) -> Option<LogItem> {
         match item {
             Some(LogItem::Line(record)) => {

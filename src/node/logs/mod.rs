@@ -1,10 +1,10 @@
-//! The output of instances, asked for at any node and gathered from all. Plain data and two small doors.
+//! The output of instances, queried at any node and gathered from all. Plain data and two small traits.
 //!
-//! Each line is kept on the node where it was written. Whoever asks gets one stream: `gather` asks the node itself and every
-//! other member (`serve` answers there, in the frames of `wire`), and `merge` puts the answers in the order of their times.
-//! Nothing here holds a log or opens a file: that is `exec::logs`, met through [`LocalLogs`].
+//! Each line is stored on the node where it was written. A client gets one stream: `gather` queries the node itself and
+//! every other member (where `serve` responds, in the frames of `wire`), and `merge` orders the responses by time.
+//! Nothing here holds a log or opens a file; `exec::logs` does that, behind [`LocalLogs`].
 //!
-//! A slow reader slows only itself: every stream is pulled, and between two tasks stands a short bounded queue.
+//! A slow reader slows only itself: every stream is pulled, and tasks are connected by short bounded queues.
 
 pub mod disk;
 pub mod gather;
@@ -23,14 +23,14 @@ use tokio::io::{AsyncRead, AsyncWrite};
 
 use crate::ids::{InstanceId, NodeKey, NodeName, RunId, ServiceName, job_digits};
 
-/// How many items may wait between a reader of logs and its asker: enough that neither waits for the other on each line, few
-/// enough that lines of the greatest length fit into some megabytes.
+/// How many items may be queued between a log reader and its consumer: enough that neither waits on every line, and few
+/// enough that lines of maximum length take only a few megabytes.
 pub(crate) const ITEMS_MAX: usize = 64;
 
-/// Most lines that `tail` may ask for: it is kept in memory where the lines are filtered.
+/// The maximum `tail`. When lines are filtered, the tail is kept in memory.
 pub const TAIL_MAX: u64 = 100_000;
 
-/// Where a line was written to.
+/// The stream that a line was written to.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, minicbor::Encode, minicbor::Decode)]
 #[cbor(index_only)]
 pub enum Stream {
@@ -40,7 +40,7 @@ pub enum Stream {
     /// Standard error.
     #[n(2)]
     Stderr,
-    /// What narun itself notes between the lines: a start, an end, a loss.
+    /// Notes that narun adds between the lines: a start, an exit, lost output.
     #[n(3)]
     Narun,
 }
@@ -55,30 +55,30 @@ impl Stream {
         }
     }
 
-    /// The stream of that word.
+    /// Parses a stream's word.
     pub fn of_word(word: &str) -> Option<Self> {
         [Self::Stdout, Self::Stderr, Self::Narun].into_iter().find(|stream| stream.word() == word)
     }
 }
 
-/// Which lines are asked for; everything that is given must hold.
+/// Selects log lines. All given conditions must hold.
 #[derive(Clone, PartialEq, Eq, Debug, Default, minicbor::Encode, minicbor::Decode)]
 #[cbor(map)]
 pub struct LogQuery {
-    /// Of this service.
+    /// Only lines of this service.
     #[n(0)]
     pub service: Option<ServiceName>,
-    /// On this node.
+    /// Only lines on this node.
     #[n(1)]
     pub node: Option<NodeName>,
-    /// Of this instance.
+    /// Only lines of this instance.
     #[n(2)]
     pub instance: Option<InstanceId>,
-    /// Of the runs whose identifier begins with these hexadecimal digits. The last digits of a whole identifier are not looked at, see
+    /// Only runs whose ID starts with these hexadecimal digits. The last digits of a full ID are ignored; see
     /// [`RUN_DIGITS`].
     #[n(3)]
     pub run: Option<String>,
-    /// Written to this stream.
+    /// Only lines written to this stream.
     #[n(4)]
     pub stream: Option<Stream>,
     /// Not older than this, in nanoseconds since 1970.
@@ -87,21 +87,21 @@ pub struct LogQuery {
     /// Older than this, in nanoseconds since 1970.
     #[n(6)]
     pub until_ns: Option<u64>,
-    /// Of each instance the last so many lines for which the rest holds, at most [`TAIL_MAX`].
+    /// Only this many last matching lines of each instance, at most [`TAIL_MAX`].
     #[n(7)]
     pub tail: Option<u64>,
-    /// Holding this text.
+    /// Only lines that contain this text.
     #[n(8)]
     pub grep: Option<String>,
-    /// Whether to go on with what is written from now on.
+    /// Whether to continue with new lines as they are written.
     #[n(9)]
     pub follow: bool,
 }
 
 impl LogQuery {
-    /// Whether lines of this instance may be meant.
+    /// Whether lines of this instance can match.
     pub fn wants_instance(&self, instance: &InstanceId) -> bool {
-        // There may be thousands of jobs: their output is shown to those who ask for it.
+        // There may be thousands of jobs, so their output is shown only when requested explicitly.
         if let (Some(digits), None, None) = (job_digits(&instance.service), &self.service, &self.instance) {
             return self.run.as_ref().is_some_and(|run| run.starts_with(digits) || digits.starts_with(run.as_str()));
         }
@@ -109,7 +109,7 @@ impl LogQuery {
             && self.instance.as_ref().is_none_or(|wanted| wanted == instance)
     }
 
-    /// Whether this line of a wanted instance is meant.
+    /// Whether a line of a matching instance matches.
     pub fn wants_line(&self, line: &LocalLine) -> bool {
         self.stream.is_none_or(|stream| stream == line.stream)
             && self.since_ns.is_none_or(|since| line.at_ns >= since)
@@ -118,7 +118,7 @@ impl LogQuery {
             && self.grep.as_ref().is_none_or(|text| holds(&line.bytes, text.as_bytes()))
     }
 
-    /// Whether single lines are picked, so that a reader cannot count `tail` by itself.
+    /// Whether the query filters individual lines, so that a reader cannot count `tail` by itself.
     pub(crate) fn picks_lines(&self) -> bool {
         self.stream.is_some()
             || self.run.is_some()
@@ -128,8 +128,8 @@ impl LogQuery {
     }
 }
 
-/// So many digits of an identifier tell a run. All attempts of a cron run have them in common and differ in those after them, which
-/// hold the attempt's fence (`ledger::runner`): whoever names the run means all of them.
+/// How many digits of an ID identify a run. All attempts of a cron run share them, and differ in the remaining digits,
+/// which hold the attempt's fence (`ledger::runner`). Naming a run therefore selects all its attempts.
 const RUN_DIGITS: usize = 24;
 
 /// Whether `digits` is a prefix of the run, or of the cron run that this attempt belongs to.
@@ -146,80 +146,75 @@ fn holds(line: &[u8], text: &[u8]) -> bool {
 #[derive(Clone, PartialEq, Eq, Debug, minicbor::Encode, minicbor::Decode)]
 #[cbor(map)]
 pub struct LogRecord {
-    /// Where it was written.
     #[n(0)]
     pub node: NodeName,
-    /// By which instance.
     #[n(1)]
     pub instance: InstanceId,
-    /// The line itself.
     #[n(2)]
     pub line: LocalLine,
 }
 
-/// A line as its node keeps it.
+/// A line as its node stores it.
 #[derive(Clone, PartialEq, Eq, Debug, minicbor::Encode, minicbor::Decode)]
 #[cbor(map)]
 pub struct LocalLine {
-    /// Its place among the lines of its instance on its node: grows from line to line, over every restart.
+    /// The line's sequence number within its instance on its node. It keeps increasing across restarts.
     #[n(0)]
     pub seq: u64,
-    /// When it was read off the pipe, in nanoseconds since 1970, by its node's clock.
+    /// When the line was read from the pipe, in nanoseconds since 1970, by its node's clock.
     #[n(1)]
     pub at_ns: u64,
-    /// By which start of the instance.
+    /// The run that wrote the line.
     #[n(2)]
     pub run: RunId,
-    /// To which stream.
     #[n(3)]
     pub stream: Stream,
-    /// Without its line break. It need not be text.
+    /// The line without its line break. It need not be text.
     #[n(4)]
     #[cbor(with = "minicbor::bytes")]
     pub bytes: Vec<u8>,
-    /// True: the line was longer than a line may be, and goes on in the next record.
+    /// Whether the line exceeded the maximum length and continues in the next record.
     #[n(5)]
     pub cut: bool,
 }
 
-/// What comes back for a query.
+/// An item of the response to a query.
 #[derive(Clone, PartialEq, Eq, Debug, minicbor::Encode, minicbor::Decode)]
 pub enum LogItem {
-    /// A line.
     #[n(0)]
     Line(#[n(0)] LogRecord),
-    /// Everything up to this place of this instance was looked at: where to go on after a break.
+    /// This instance's log has been read up to this sequence number. A broken stream resumes there.
     #[n(1)]
     Position(#[n(0)] InstanceId, #[n(1)] u64),
-    /// So many lines are gone: the reader was slower than the rotation of the log.
+    /// This many lines were lost, because the log rotated faster than the reader read it.
     #[n(2)]
     Missed(#[n(0)] NodeName, #[n(1)] InstanceId, #[n(2)] u64),
-    /// Something that the asker should know, such as a node that cannot be reached.
+    /// A message for the user, for example about an unreachable node.
     #[n(3)]
     Notice(#[n(0)] String),
-    /// What was written before the query has come; from here on it is live. Only where the query follows.
+    /// The history is complete, and live lines follow. Sent only if the query follows.
     #[n(4)]
     Live,
-    /// More text of an unfinished line. Its last part comes as [`LogItem::Line`]. Sent only if the question sets
+    /// More text of an unfinished line. Its last part arrives as [`LogItem::Line`]. Sent only if the request sets
     /// `takes_pieces`.
     #[n(5)]
     Piece(#[n(0)] LogRecord),
 }
 
-/// Where to begin in the log of one instance.
+/// Where to start reading an instance's log.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Start {
     /// At the oldest line that is kept.
     Beginning,
-    /// At the last so many lines.
+    /// This many lines before the end.
     Tail(u64),
     /// At the first line not older than this, in nanoseconds since 1970.
     Since(u64),
-    /// At the first line after the one of this sequence number.
+    /// At the first line after this sequence number.
     After(u64),
 }
 
-/// What a log of this node's disk gives.
+/// An item read from a local log.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum LocalItem {
     /// The next line.
@@ -227,11 +222,11 @@ pub enum LocalItem {
     /// The text so far of a line that has been unfinished for a while. The whole line comes later as
     /// [`LocalItem::Line`].
     Unfinished(LocalLine),
-    /// So many lines are gone.
+    /// This many lines were lost.
     Missed(u64),
-    /// All that stood there when the reading began was given. Comes once where the reading follows, never otherwise.
+    /// All lines that existed when reading started have been returned. Sent once when following, otherwise never.
     CaughtUp,
-    /// The log cannot be read any further, and why.
+    /// The log cannot be read any further, for this reason.
     Failed(String),
 }
 
@@ -239,8 +234,8 @@ pub enum LocalItem {
 pub trait LocalLogs: Send + Sync + 'static {
     /// All instances that have a log here.
     fn instances(&self) -> BoxFuture<'_, Vec<InstanceId>>;
-    /// The lines of one log, in order. Without `follow` the stream ends with the last line that stands there; with it, it does
-    /// not end by itself. A stream that is not read costs nothing.
+    /// The lines of one log, in order. Without `follow` the stream ends with the last existing line; with it, the
+    /// stream does not end by itself. A stream that is not read costs nothing.
     fn lines(&self, instance: &InstanceId, start: Start, follow: bool) -> BoxStream<'static, LocalItem>;
 }
 
@@ -249,13 +244,13 @@ pub trait Duplex: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Duplex for T {}
 
-/// The way to the other members' logs.
+/// Connects to the other members' logs.
 pub trait LogPeers: Send + Sync + 'static {
-    /// Opens a stream of [`wire::PROTOCOL`] to a member. Fails with the reason, for people.
+    /// Opens a stream of [`wire::PROTOCOL`] to a member. The error is a message for users.
     fn open(&self, peer: NodeKey) -> BoxFuture<'_, Result<Box<dyn Duplex>, String>>;
 }
 
-/// An instance by its name, `<service>-<index>`; none if the text is none.
+/// Parses an instance name of the form `<service>-<index>`.
 pub fn parse_instance(text: &str) -> Option<InstanceId> {
     let (service, index) = text.rsplit_once('-')?;
     let digits_only = index.bytes().all(|byte| byte.is_ascii_digit());

@@ -1,6 +1,6 @@
-//! The answering side: what another member asks of this node's logs. A shell over one stream.
+//! Serves other members' requests for this node's logs. A shell over one stream.
 //!
-//! The transport lets only members through. A member that reads slowly holds up its own answer and nothing else.
+//! The transport admits only members. A member that reads slowly holds up only its own response.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,31 +14,31 @@ use crate::ids::NodeName;
 use super::wire::{self, Frame, Question, WireError};
 use super::{Duplex, LocalLogs, local};
 
-/// How long a member may take to say what it wants: it asks at once after opening the stream.
+/// How long a member may take to send its request. It does so right after opening the stream.
 const QUESTION_WITHIN: Duration = Duration::from_secs(5);
 
-/// Why a stream of lines broke off.
+/// Why a stream of lines failed.
 #[derive(Debug, thiserror::Error)]
 pub enum StreamError {
     /// The connection failed or ended early.
     #[error("the stream broke: {0}")]
     Broken(#[from] std::io::Error),
-    /// What came is not what belongs here.
+    /// The peer sent an invalid frame.
     #[error(transparent)]
     Wire(#[from] WireError),
-    /// As many are answered as may be.
-    #[error("{ANSWERS_MAX} questions are being answered already")]
+    /// Too many requests are being served.
+    #[error("too many concurrent requests: the limit is {ANSWERS_MAX}")]
     Busy,
-    /// Nothing came for too long.
-    #[error("nothing came for {0:?}")]
+    /// The peer was silent for too long.
+    #[error("no data received for {0:?}")]
     Silent(Duration),
 }
 
-/// How many questions are answered at once. Each costs a task for each log that it reads; a person has a handful open, and
-/// every node of a cluster may hand on some.
+/// The maximum number of concurrent requests. Each costs one task per log that it reads. A user has a handful open, and
+/// every node of a cluster may forward some.
 const ANSWERS_MAX: usize = 256;
 
-/// Answers the other members' questions.
+/// Serves the other members' log requests.
 pub struct LogServer {
     logs: Arc<dyn LocalLogs>,
     node: NodeName,
@@ -46,20 +46,20 @@ pub struct LogServer {
 }
 
 impl LogServer {
-    /// A server of the logs of the node with this name.
+    /// Creates a server for the logs of the node named `node`.
     pub fn new(logs: Arc<dyn LocalLogs>, node: NodeName) -> Self {
         Self { logs, node, room: Semaphore::new(ANSWERS_MAX) }
     }
 
-    /// Answers one stream until all was said, or the asker goes away. Broken off at once where too many are answered already: the
-    /// asker tries again.
+    /// Serves one stream until the response is complete or the client disconnects. Closes the stream immediately if too
+    /// many requests are being served; the client retries.
     pub async fn serve(&self, stream: impl AsyncRead + AsyncWrite + Send + Unpin) -> Result<(), StreamError> {
         let _place = self.room.try_acquire().map_err(|_| StreamError::Busy)?;
         serve(stream, self.logs.clone(), self.node.clone()).await
     }
 }
 
-/// Answers one stream of [`wire::PROTOCOL`] until all was said, or the asker goes away.
+/// Serves one stream of [`wire::PROTOCOL`] until the response is complete or the client disconnects.
 async fn serve(
     mut stream: impl AsyncRead + AsyncWrite + Send + Unpin,
     logs: Arc<dyn LocalLogs>,
@@ -77,10 +77,11 @@ async fn serve(
                 Some(item) => writing.write_all(&wire::encode(&Frame::Item(item))).await?,
                 None => break,
             },
-            // The asker says nothing more: whatever can be read is its end, also while there is no line to write.
+            // The client sends nothing more, so a completed read means that it disconnected. This detects that even
+            // while there is no line to write.
             _ = reading.read(&mut rest) => return Ok(()),
         }
-        // A line is shown when it is written, not when a buffer is full.
+        // Flush every line, so that it is shown when it is written.
         writing.flush().await?;
     }
     writing.write_all(&wire::encode(&Frame::End)).await?;
@@ -99,7 +100,7 @@ pub(in crate::node) async fn read_frame<T: for<'b> minicbor::Decode<'b, ()>>(
     Ok(wire::decode(&body)?)
 }
 
-/// Asks a question.
+/// Sends a request.
 pub(super) async fn ask(stream: &mut dyn Duplex, question: &Question) -> Result<(), StreamError> {
     stream.write_all(&wire::encode(question)).await?;
     stream.flush().await?;

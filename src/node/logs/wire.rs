@@ -1,7 +1,7 @@
-//! How nodes ask one another for lines: one question, then frames of items until the end. Pure.
+//! The log protocol between nodes: one request, then frames of items until the end. Pure.
 //!
-//! Every frame is a length (four bytes, big-endian) and a CBOR value. An answer that stops without [`Frame::End`] was broken
-//! off, and the asker goes on from the last positions that it heard of.
+//! Every frame is a length (four bytes, big-endian) and a CBOR value. A response that stops without [`Frame::End`] was
+//! interrupted, and the client resumes from the last positions that it received.
 
 use crate::ids::InstanceId;
 
@@ -10,21 +10,20 @@ use super::{LogItem, LogQuery};
 /// The protocol's name on a connection between members.
 pub const PROTOCOL: &str = "/narun/logs/1";
 
-/// Longest frame. A line is cut far below this; the largest frame is a question with the positions of all instances of a node,
-/// of which ten thousand fit.
+/// The maximum frame length. Lines are cut far below this. The largest frame is a request with the positions of all of
+/// a node's instances, and ten thousand of those fit.
 pub const FRAME_LEN_MAX: usize = 1024 * 1024;
 
-/// The question.
+/// A log request.
 #[derive(Clone, PartialEq, Eq, Debug, minicbor::Encode, minicbor::Decode)]
 #[cbor(map)]
 pub struct Question {
-    /// Which lines.
     #[n(0)]
     pub query: LogQuery,
-    /// What was heard already, where an earlier answer broke off.
+    /// Where to resume after an interrupted response.
     #[n(1)]
     pub positions: Vec<Position>,
-    /// True: the asker had all history, so that of an instance without a position everything is new.
+    /// Whether the client has received all history, so that everything from an instance without a position is new.
     #[n(2)]
     pub had_history: bool,
     /// Whether the client understands [`LogItem::Piece`].
@@ -33,25 +32,24 @@ pub struct Question {
     pub takes_pieces: bool,
 }
 
-/// How far the asker has come with one instance.
+/// How far the client has read one instance's log.
 #[derive(Clone, PartialEq, Eq, Debug, minicbor::Encode, minicbor::Decode)]
 #[cbor(map)]
 pub struct Position {
-    /// Which instance.
     #[n(0)]
     pub instance: InstanceId,
-    /// The sequence number of the last line that it needs no more.
+    /// The sequence number of the last line that the client does not need again.
     #[n(1)]
     pub seq: u64,
 }
 
-/// One frame of an answer.
+/// One frame of a response.
 #[derive(Clone, PartialEq, Eq, Debug, minicbor::Encode, minicbor::Decode)]
 pub enum Frame {
     /// The next item.
     #[n(0)]
     Item(#[n(0)] LogItem),
-    /// That was all.
+    /// The response is complete.
     #[n(1)]
     End,
 }
@@ -59,15 +57,15 @@ pub enum Frame {
 /// A message that cannot be read.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum WireError {
-    /// The length before it is not one.
-    #[error("a frame of {0} bytes was announced, and {FRAME_LEN_MAX} is the most")]
+    /// The length prefix exceeds the limit.
+    #[error("a frame of {0} bytes is too long: the limit is {FRAME_LEN_MAX}")]
     TooLong(usize),
-    /// It is not what belongs here.
-    #[error("a frame cannot be read: {0}")]
+    /// The frame does not decode as the expected type.
+    #[error("malformed frame: {0}")]
     Malformed(String),
 }
 
-/// A value as a frame, its length before it.
+/// Encodes a value as a length-prefixed frame.
 pub fn encode<T: minicbor::Encode<()>>(value: &T) -> Vec<u8> {
     let mut bytes = vec![0; 4];
     minicbor::encode(value, &mut bytes).expect("encoding into memory cannot fail");
@@ -76,13 +74,13 @@ pub fn encode<T: minicbor::Encode<()>>(value: &T) -> Vec<u8> {
     bytes
 }
 
-/// The length that these four bytes announce.
+/// Decodes and checks a length prefix.
 pub fn frame_len(header: [u8; 4]) -> Result<usize, WireError> {
     let len = usize::try_from(u32::from_be_bytes(header)).unwrap_or(usize::MAX);
     if len > FRAME_LEN_MAX { Err(WireError::TooLong(len)) } else { Ok(len) }
 }
 
-/// The value of a frame, its length taken off.
+/// Decodes a frame's body, without its length prefix.
 pub fn decode<T: for<'b> minicbor::Decode<'b, ()>>(body: &[u8]) -> Result<T, WireError> {
     minicbor::decode(body).map_err(|error| WireError::Malformed(error.to_string()))
 }

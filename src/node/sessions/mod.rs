@@ -1,9 +1,9 @@
-//! People at programs: the output of a job as it comes, its terminal, and commands beside an instance. From any node.
+//! Interactive sessions from any node: a job's live output, its terminal, and commands alongside an instance.
 //!
-//! A session is one stream to the node where the program runs. Its first frame is a [`Question`]; then [`Answer`]s come one way and
-//! [`Typed`] the other. `serve` answers, over the log of a job (`exec::logs::events`) or over the very ends of a command's input and
-//! output. Whoever is slow is waited for: a command whose output nobody takes stops at its next write, as in a pipe; a job goes on,
-//! since its output is on disk.
+//! A session is one stream to the node where the program runs. Its first frame is a [`Question`]; then [`Answer`]s flow
+//! one way and [`Typed`] the other. `serve` responds from a job's log (`exec::logs::events`), or directly from a
+//! command's input and output. Sessions apply backpressure: a command whose output is not read blocks at its next
+//! write, as in a pipe. A job keeps running, since its output goes to disk.
 
 mod present;
 pub mod serve;
@@ -24,51 +24,48 @@ use super::logs::Duplex;
 use super::logs::serve::read_frame;
 use super::logs::wire::encode;
 
-/// What a session is about.
+/// The request that opens a session.
 #[derive(Clone, PartialEq, Eq, Debug, minicbor::Encode, minicbor::Decode)]
 pub enum Question {
-    /// What has become of an attempt of a job.
+    /// Read the output and events of a job's attempt.
     #[n(0)]
     Attempt {
-        /// Which one.
         #[n(0)]
         instance: InstanceId,
-        /// Where to begin.
+        /// Where to start.
         #[n(1)]
         from: From,
-        /// Whether to go on to its end.
+        /// Whether to follow the attempt until it finishes.
         #[n(2)]
         follow: bool,
     },
-    /// Run a command beside an instance.
+    /// Run a command alongside an instance.
     #[n(1)]
     Exec {
-        /// Which instance.
         #[n(0)]
         instance: InstanceId,
-        /// What the ledger has of the job, if it is one.
+        /// The ledger's record of the job, if the instance is a job.
         #[n(1)]
         job: Option<TaskBody>,
         /// The program and its arguments.
         #[n(2)]
         command: Vec<String>,
-        /// Variables beside those of the instance.
+        /// Environment variables in addition to the instance's.
         #[n(3)]
         env: Vec<(String, String)>,
-        /// The size of its terminal, if it gets one.
+        /// The terminal size, if the command gets a terminal.
         #[n(4)]
         terminal: Option<Size>,
     },
-    /// Have an instance start anew.
+    /// Restart an instance.
     #[n(2)]
     Restart {
-        /// Which one.
         #[n(0)]
         instance: InstanceId,
     },
 }
 
-/// What comes back.
+/// A frame from the server.
 #[derive(Clone, PartialEq, Eq, Debug, minicbor::Encode, minicbor::Decode)]
 pub enum Answer {
     /// The next event.
@@ -77,50 +74,48 @@ pub enum Answer {
     /// Nothing follows.
     #[n(1)]
     End,
-    /// It cannot be done, and why; with a hint, if there is one.
+    /// The request failed, with the reason and an optional hint.
     #[n(2)]
     Refused(#[n(0)] String, #[n(1)] Option<String>),
-    /// Nothing has happened.
+    /// A keepalive.
     #[n(3)]
     Alive,
 }
 
-/// What somebody gives a program.
+/// A frame from the client to the program.
 #[derive(Clone, PartialEq, Eq, Debug, minicbor::Encode, minicbor::Decode)]
 pub enum Typed {
-    /// Input.
     #[n(0)]
     Input(#[cbor(n(0), with = "minicbor::bytes")] Vec<u8>),
-    /// There is no more of it.
+    /// The end of the input.
     #[n(1)]
     InputEnd,
-    /// Another size of the terminal.
+    /// The terminal was resized.
     #[n(2)]
     Resize(#[n(0)] Size),
-    /// Nobody reads this part of its output any more: it is to notice, as in a pipe.
+    /// The client has stopped reading this output stream. The program should notice, as with a closed pipe.
     #[n(3)]
     NoReader(#[n(0)] Stream),
 }
 
-/// The way to the sessions of all nodes.
+/// Connects to the session server of any node.
 pub trait SessionDoor: Send + Sync + 'static {
-    /// Opens a stream to a node, this one or another. Fails with the reason, for people.
+    /// Opens a stream to this node or another. The error is a message for users.
     fn open(&self, node: NodeKey) -> BoxFuture<'_, Result<Box<dyn Duplex>, String>>;
 }
 
-/// One session, from the side that asks.
+/// The client side of a session.
 pub struct Session {
-    /// What comes back. Ends after [`Answer::End`] and [`Answer::Refused`]; an error is the last item.
+    /// The server's frames. Ends after [`Answer::End`], [`Answer::Refused`] or an error.
     pub answers: BoxStream<'static, io::Result<Answer>>,
-    /// Where to type.
     pub keys: Keys,
 }
 
-/// The way in.
+/// The sending half of a session.
 pub struct Keys(WriteHalf<Box<dyn Duplex>>);
 
 impl Session {
-    /// Asks a node. Fails with the reason, for people.
+    /// Opens a session on a node. The error is a message for users.
     pub async fn ask(door: &dyn SessionDoor, node: NodeKey, question: &Question) -> Result<Self, String> {
         let mut stream = door.open(node).await?;
         let asked = async {
@@ -134,7 +129,7 @@ impl Session {
 }
 
 impl Keys {
-    /// Gives something to the program; waits while it does not take it.
+    /// Sends a frame to the program. Waits while the program is not reading.
     pub async fn send(&mut self, typed: &Typed) -> io::Result<()> {
         self.0.write_all(&encode(typed)).await?;
         self.0.flush().await

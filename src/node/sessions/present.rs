@@ -1,14 +1,15 @@
-//! Who is at which terminal. Pure.
+//! Tracks the clients attached to each terminal. Pure.
 //!
-//! All see the same output, and so all their terminals answer what a program asks of them. It is to hear one answer: that of whoever has typed or come
-//! last. The size is that person's too, and when they leave, that of who was there before.
+//! All clients see the same output, so all their terminals answer a program's terminal queries. The program must get
+//! only one answer: that of the client that typed or attached last. That client also sets the size; when it leaves, the
+//! previous client's size applies.
 
 use std::collections::BTreeMap;
 
 use crate::exec::terminal::Size;
 use crate::ids::InstanceId;
 
-/// Everybody at the terminals of this node's jobs.
+/// The clients attached to the terminals of this node's jobs.
 #[derive(Debug, Default)]
 pub(super) struct Present {
     at: BTreeMap<InstanceId, Terminal>,
@@ -17,9 +18,9 @@ pub(super) struct Present {
 
 #[derive(Debug, Default)]
 struct Terminal {
-    /// The last to have typed or come stands last.
+    /// The client that typed or attached most recently is last.
     people: Vec<Person>,
-    /// Its size, once somebody has said one.
+    /// The terminal's size, once a client has sent one.
     size: Option<Size>,
 }
 
@@ -30,13 +31,14 @@ struct Person {
 }
 
 impl Present {
-    /// Somebody comes. Gives their number. They count once they type or say a size: until then they only look on, and answer nothing.
+    /// Registers a client and returns its number. A client counts once it types or sends a size; until then it only
+    /// watches and answers no queries.
     pub(super) fn come(&mut self) -> u64 {
         self.next += 1;
         self.next
     }
 
-    /// Whether what somebody has typed is for the program.
+    /// Whether a client's input should reach the program.
     pub(super) fn may_type(&mut self, instance: &InstanceId, number: u64, keys: &[u8]) -> bool {
         let people = &mut self.at.entry(instance.clone()).or_default().people;
         if is_report(keys) {
@@ -46,14 +48,14 @@ impl Present {
         true
     }
 
-    /// Somebody's window has this size now.
+    /// Records a client's new window size.
     pub(super) fn resize(&mut self, instance: &InstanceId, number: u64, size: Size) {
         let terminal = self.at.entry(instance.clone()).or_default();
         terminal.size = Some(size);
         to_end(&mut terminal.people, number).size = Some(size);
     }
 
-    /// Somebody leaves. Gives the size that the terminal is to have now, if that is another one.
+    /// Removes a client. Returns the terminal's new size if it changes.
     pub(super) fn leave(&mut self, instance: &InstanceId, number: u64) -> Option<Size> {
         let Terminal { people, size } = self.at.get_mut(instance)?;
         let count = people.len();
@@ -77,7 +79,7 @@ fn to_end(people: &mut Vec<Person>, number: u64) -> &mut Person {
     people.last_mut().expect("one was put there just now")
 }
 
-/// Whether this is what a terminal says of itself, and no key: where its cursor is, what it can do, its colours.
+/// Whether the bytes are a terminal's report (cursor position, capabilities, colours) instead of a key.
 fn is_report(keys: &[u8]) -> bool {
     match keys {
         [0x1b, b'[', parameters @ .., last] => {
@@ -108,7 +110,7 @@ mod tests {
             assert!(present.may_type(&instance, one, keys), "{keys:?}");
         }
         assert!(present.may_type(&instance, one, report) && !present.may_type(&instance, other, report));
-        // Somebody who follows the job, and whose terminal answers nothing.
+        // A client that only follows the job, and whose terminal answers nothing.
         let onlooker = present.come();
         assert!(present.may_type(&instance, one, report));
         assert_eq!(present.leave(&instance, onlooker), None);

@@ -1,4 +1,4 @@
-//! The answering side, on the node where the program runs. A shell.
+//! The session server, on the node where the program runs. A shell.
 
 use std::io;
 use std::pin::pin;
@@ -30,22 +30,23 @@ use crate::node::logs::wire::encode;
 use super::present::Present;
 use super::{Answer, Question, Typed};
 
-/// How long an asker may take to say what it wants.
+/// How long a client may take to send its request.
 const QUESTION_WITHIN: Duration = Duration::from_secs(5);
 
-/// Most sessions at once. Each has a task and some small buffers.
+/// The maximum number of concurrent sessions. Each has a task and a few small buffers.
 const SESSIONS_MAX: usize = 1_024;
 
-/// How often a silent session is tried, so that an asker is missed that has gone without a word.
+/// How often a silent session sends a keepalive, to detect a client that has vanished.
 const ALIVE_EVERY: Duration = Duration::from_secs(15);
 
-/// How long a command's output is awaited once it has ended: nothing of it is left then, but a pipe may have been handed on.
+/// How long to wait for a command's output after it exits. Its processes are gone by then, but a pipe may have been
+/// passed to another process.
 const LAST_OUTPUT_WITHIN: Duration = Duration::from_secs(1);
 
-/// How much is read of a command's output at once: what a pipe holds by default.
+/// How much of a command's output is read at once: the default pipe capacity.
 const CHUNK_LEN: usize = 64 * 1024;
 
-/// Answers sessions.
+/// Serves sessions.
 pub struct SessionServer {
     node: NodeHandle,
     keeper: KeeperClient,
@@ -56,18 +57,17 @@ pub struct SessionServer {
 }
 
 impl SessionServer {
-    /// A server over what this node runs.
     pub fn new(node: NodeHandle, keeper: KeeperClient, layout: Layout, growth: Growth) -> Self {
         Self { node, keeper, layout, growth, room: Semaphore::new(SESSIONS_MAX), present: Mutex::default() }
     }
 
-    /// Serves one session until it has come to its end, or the asker goes away.
+    /// Serves one session until it ends or the client disconnects.
     pub async fn serve(&self, stream: impl AsyncRead + AsyncWrite + Send + Unpin) -> Result<(), StreamError> {
         let (mut reading, mut writing) = tokio::io::split(stream);
         let question = timeout(QUESTION_WITHIN, read_frame(&mut reading));
         let question: Question = question.await.map_err(|_| StreamError::Silent(QUESTION_WITHIN))??;
         let last = match self.room.try_acquire() {
-            Err(_) => Answer::Refused(format!("{SESSIONS_MAX} people are at programs of this node already"), None),
+            Err(_) => Answer::Refused(format!("too many sessions on this node: the limit is {SESSIONS_MAX}"), None),
             Ok(_place) => match question {
                 Question::Attempt { instance, from, follow } => {
                     let log = self.layout.log_dir(&instance);
@@ -93,7 +93,7 @@ impl SessionServer {
         Ok(())
     }
 
-    /// Types into the terminal of a job, if it has one, until the asker goes away.
+    /// Forwards input to a job's terminal, if it has one, until the client disconnects.
     async fn take_keys(
         &self,
         mut reading: impl AsyncRead + Send + Unpin,
@@ -116,7 +116,7 @@ impl SessionServer {
                         terminal = None;
                     }
                 }
-                // A terminal has no end: Ctrl-D is a key. A job goes on without readers.
+                // A terminal has no end of input: Ctrl-D is a key. A job keeps running without readers.
                 Ok(Typed::InputEnd | Typed::NoReader(_)) => {}
                 Ok(Typed::Resize(size)) => {
                     self.present().resize(&instance, person.number, size);
@@ -156,9 +156,9 @@ impl SessionServer {
                 let outputs = vec![(stdout.clone(), Output::Stdout), (stderr.clone(), Output::Stderr)];
                 (Input::Pipe(Some(stdin.clone())), outputs)
             }
-            _ => return Ok(Answer::Refused("the keeper gave no way to the command".to_owned(), None)),
+            _ => return Ok(Answer::Refused("the keeper did not return the command's input and output".to_owned(), None)),
         };
-        // Input ends when nobody holds its end any more.
+        // The input is closed only once all references to it are dropped.
         drop(ends);
         let readers = Readers::default();
         let outputs = outputs.into_iter().map(|(end, stream)| {
@@ -176,7 +176,7 @@ impl SessionServer {
     }
 }
 
-/// Somebody at the terminal of a job, for as long as this lives.
+/// Keeps a client attached to a job's terminal until dropped.
 struct AtTerminal<'a> {
     server: &'a SessionServer,
     instance: &'a InstanceId,
@@ -198,7 +198,7 @@ impl Drop for AtTerminal<'_> {
     }
 }
 
-/// Cancelled when nobody reads a part of a command's output any more: its end is closed then.
+/// Cancelled when the client stops reading one of a command's output streams, which is then closed.
 #[derive(Default)]
 struct Readers {
     stdout: CancellationToken,
@@ -211,7 +211,7 @@ impl Readers {
     }
 }
 
-/// A command whose asker may go away at any time.
+/// Stops a running command when dropped, because its client may disconnect at any time.
 struct Running<'a> {
     keeper: &'a KeeperClient,
     run: RunId,
@@ -229,11 +229,11 @@ impl Drop for Running<'_> {
 /// Where a command's input goes.
 enum Input {
     Terminal(Arc<End>),
-    /// None: it takes no more.
+    /// `None` once the pipe is closed.
     Pipe(Option<Arc<End>>),
 }
 
-/// Gives a command what is typed, until the asker goes away.
+/// Forwards the client's input to a command until the client disconnects.
 async fn feed(
     mut reading: impl AsyncRead + Send + Unpin,
     mut input: Input,
@@ -241,7 +241,7 @@ async fn feed(
 ) -> Result<(), StreamError> {
     loop {
         match (read_frame(&mut reading).await, &mut input) {
-            // Its end is told by its output.
+            // Ignore write errors: the output side reports the command's exit.
             (Ok(Typed::Input(bytes)), Input::Terminal(end)) => drop(end.write(&bytes).await),
             (Ok(Typed::Input(bytes)), Input::Pipe(end)) => {
                 if let Some(open) = end
@@ -265,7 +265,7 @@ async fn feed(
     }
 }
 
-/// Sends a command's output, and how it has ended.
+/// Sends a command's output and exit status.
 async fn show(
     mut outputs: impl Stream<Item = What> + Unpin,
     mut ended: oneshot::Receiver<Result<Ended, String>>,
@@ -303,17 +303,17 @@ async fn show(
         }
         Ok(Err(error)) => Ok(Answer::Refused(error, None)),
         Err(_) => {
-            let text = "the keeper of this node's processes has gone, and the command with it";
+            let text = "this node's keeper exited, and the command with it";
             Ok(Answer::Refused(text.to_owned(), None))
         }
     }
 }
 
-/// What comes out of an end.
+/// The output read from a pipe or terminal.
 fn chunks(end: Arc<End>, stream: Output) -> BoxStream<'static, What> {
     stream::unfold(end, move |end| async move {
         let mut buffer = vec![0; CHUNK_LEN];
-        // A terminal that no program has open any more gives an error, and a pipe nothing.
+        // At the end, a terminal returns an error and a pipe returns zero bytes.
         let len = end.read(&mut buffer).await.ok().filter(|len| *len > 0)?;
         buffer.truncate(len);
         Some((What::Output(stream, buffer), end))
@@ -331,7 +331,7 @@ async fn send_all(
         let answer = tokio::select! {
             event = events.next() => match event {
                 Some(Ok(event)) => Answer::Event(event),
-                Some(Err(error)) => return Ok(Answer::Refused(format!("its output cannot be read: {error}"), None)),
+                Some(Err(error)) => return Ok(Answer::Refused(format!("cannot read its output: {error}"), None)),
                 None => return Ok(Answer::End),
             },
             _ = alive.tick() => Answer::Alive,

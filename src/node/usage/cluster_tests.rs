@@ -1,4 +1,4 @@
-//! One question to several nodes, with pipes in place of connections.
+//! Tests of one query to several nodes, with pipes instead of connections.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,7 +20,7 @@ use crate::node::layout::Layout;
 use crate::node::logs::Duplex;
 use crate::time::Wall;
 
-/// What stands at the other end of a connection.
+/// The behaviour of the other end of a connection.
 #[derive(Clone)]
 enum End {
     Answers(Arc<UsageServer>),
@@ -62,7 +62,7 @@ fn service() -> ServiceName {
     ServiceName::new("web").unwrap()
 }
 
-/// The view of one of five nodes, each of which runs an instance; the last one is down.
+/// The view of one of five nodes, each of which runs an instance. The last node is down.
 fn view(of: u8) -> View {
     let node = |index| NodeView {
         key: key(index),
@@ -99,7 +99,7 @@ fn view(of: u8) -> View {
         current: true,
         wanted: true,
         run: Some(RunId([index; 16])),
-        // A process that lives, and is in no group of a run.
+        // A live process that is in no run's cgroup.
         pid: Some(std::process::id()),
         started_at: None,
         restarts: 0,
@@ -117,7 +117,7 @@ fn view(of: u8) -> View {
     View { nodes: nodes.into(), instances: instances.into(), ..View::default() }
 }
 
-/// A disk on which nothing is.
+/// An empty disk and history.
 fn known() -> Known {
     let disk = { DiskUse::new(Layout::new("/nowhere")) };
     Known { disk, past: Past::default() }

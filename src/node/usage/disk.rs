@@ -1,7 +1,7 @@
-//! How much room instances and volumes take on the disk of this node. Shell.
+//! The disk usage of this node's instances and volumes. Shell.
 //!
-//! A directory may hold a million files. So it is measured only when somebody asks, and seldom; whoever asks does not
-//! wait for long, and gets the figure the next time.
+//! A directory may hold a million files, so it is measured only on request, and rarely. A caller waits only briefly,
+//! and otherwise gets the figure next time.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -14,13 +14,13 @@ use crate::folders::remove::size;
 use crate::ids::{InstanceId, VolumeId};
 use crate::node::layout::Layout;
 
-/// How long a figure is good for.
+/// How long a measurement is cached.
 const GOOD_FOR: Duration = Duration::from_secs(10 * 60);
 
-/// How long one that is being measured is waited for: all nodes together have two seconds for their answers.
+/// How long to wait for a measurement. All nodes together have two seconds to respond.
 const WAITS_FOR: Duration = Duration::from_millis(500);
 
-/// Most files and directories that are looked at for one instance: some seconds on a disk that has to be read.
+/// The maximum number of files and directories scanned for one instance: a few seconds with a cold cache.
 const ENTRIES_MAX: usize = 1_000_000;
 
 /// What can be measured.
@@ -32,7 +32,7 @@ pub(super) enum Room {
     Volume(VolumeId),
 }
 
-/// The figures of one node; cheap to clone.
+/// The cached disk usage of one node. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct DiskUse {
     layout: Layout,
@@ -41,34 +41,33 @@ pub struct DiskUse {
 
 #[derive(Clone, Copy, Debug)]
 struct Figure {
-    /// None while it was never measured, or cannot be.
+    /// `None` if it has not been measured yet or cannot be.
     bytes: Option<u64>,
-    /// When it was asked for.
+    /// When the measurement was requested.
     at: Instant,
 }
 
 impl DiskUse {
-    /// Of a data directory.
     pub fn new(layout: Layout) -> Self {
         Self { layout, known: Arc::default() }
     }
 
-    /// What these take, in bytes, as far as that is known.
+    /// The known sizes of these directories, in bytes.
     pub(super) async fn of(&self, rooms: Vec<Room>) -> BTreeMap<Room, u64> {
         let due = self.take_due(&rooms);
         if !due.is_empty() {
             let this = self.clone();
-            // It goes on where it is not waited for.
+            // The measurement continues after the timeout.
             let _ = timeout(WAITS_FOR, tokio::task::spawn_blocking(move || this.measure(due))).await;
         }
         let known = self.known();
         rooms.into_iter().filter_map(|one| known.get(&one)?.bytes.map(|bytes| (one, bytes))).collect()
     }
 
-    /// Those that are to be measured now; nobody else measures them meanwhile.
+    /// Selects the directories that are due, and marks them so that no other caller measures them too.
     fn take_due(&self, rooms: &[Room]) -> Vec<Room> {
         let mut known = self.known();
-        // What nobody has asked about for so long has ended, most likely.
+        // An entry that has not been requested for this long has most likely gone.
         known.retain(|_, figure| figure.at.elapsed() < 6 * GOOD_FOR);
         let is_due = |one: &&Room| known.get(*one).is_none_or(|figure| figure.at.elapsed() >= GOOD_FOR);
         let due: Vec<Room> = rooms.iter().filter(is_due).cloned().collect();
@@ -120,7 +119,7 @@ mod tests {
         let disk = DiskUse::new(layout);
         let room = Room::Instance(instance, 0);
         let size = loop {
-            // On a busy machine the first answer may come without it.
+            // On a busy machine the first response may lack the size.
             if let Some(size) = disk.of(vec![room.clone()]).await.get(&room) {
                 break *size;
             }

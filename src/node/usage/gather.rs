@@ -1,6 +1,7 @@
-//! The usage of a service, from all nodes that run instances of it. Wiring.
+//! Gathers a service's usage from all nodes that run its instances. Wiring.
 //!
-//! All are asked at once, and have one deadline together. A member that does not answer by then is named, and is no failure.
+//! All nodes are queried concurrently, with one shared deadline. A member that misses it is listed in the result and
+//! does not fail the query.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,13 +23,13 @@ use super::past::merged;
 use super::wire::{Answer, Question};
 use super::{Known, ServiceUsage, UsagePeers, local};
 
-/// How long all nodes have to answer: a person waits for it.
+/// How long all nodes have to respond. A user is waiting.
 const ANSWERS_WITHIN: Duration = Duration::from_secs(2);
 
-/// How many nodes are asked at once; each takes a stream of a connection that is there already.
+/// How many nodes are queried at once. Each takes a stream on an existing connection.
 const ASKED_AT_ONCE: usize = 64;
 
-/// Asks all nodes.
+/// Queries the usage on all nodes.
 pub struct UsageGather {
     node: NodeHandle,
     peers: Arc<dyn UsagePeers>,
@@ -44,7 +45,6 @@ struct Holder {
 }
 
 impl UsageGather {
-    /// A gatherer over this node's view, the way to other members and what this node knows.
     pub fn new(node: NodeHandle, peers: Arc<dyn UsagePeers>, known: Known) -> Self {
         Self { node, peers, known }
     }
@@ -105,7 +105,7 @@ impl UsageGather {
     }
 }
 
-/// The members that have instances or volumes of a service, or had some when they were heard last.
+/// The members that last reported instances or volumes of a service.
 fn holders(view: &View, service: &ServiceName) -> Vec<Holder> {
     let running = view.instances.iter().filter(|one| one.service == *service && one.pid.is_some());
     let volumes = view.volumes.iter().filter(|one| one.id.instance.service == *service);

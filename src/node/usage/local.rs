@@ -1,4 +1,4 @@
-//! What this node's own instances and volumes use. Shell.
+//! The resource usage of this node's instances and volumes. Shell.
 
 use crate::exec::cgroup::Reader;
 use crate::exec::usage::Usage;
@@ -9,8 +9,7 @@ use super::disk::Room;
 use super::wire::{Answer, INSTANCES_MAX, VOLUMES_MAX};
 use super::{InstanceUsage, Known, VolumeUsage};
 
-/// Reads the figures of all instances of a service that run on this node, and of its volumes here. Fails with the reason where none can be
-/// read.
+/// Reads the usage of a service's instances and volumes on this node. Fails if none can be read.
 pub(super) async fn own(view: &View, service: &ServiceName, known: &Known) -> Result<Answer, String> {
     let disk = &known.disk;
     let running = running(view, service);
@@ -21,7 +20,7 @@ pub(super) async fn own(view: &View, service: &ServiceName, known: &Known) -> Re
     let origin = view.service(service.as_str()).map_or(0, |service| service.current.origin);
     let rooms = running.iter().map(|(instance, ..)| Room::Instance(instance.clone(), origin));
     let room = disk.of(rooms.chain(volumes.iter().cloned().map(Room::Volume)).collect());
-    // A handful of small files for each; the node's threads have other things to do meanwhile.
+    // Reads a few small files per instance, so keep it off the async threads.
     let read = tokio::task::spawn_blocking(move || {
         if running.is_empty() {
             return Ok(Vec::new());
@@ -42,7 +41,7 @@ pub(super) async fn own(view: &View, service: &ServiceName, known: &Known) -> Re
         one.disk = room.get(&Room::Instance(id, origin)).copied();
     }
     let volume = |id: VolumeId| {
-        // The kernel counts what is limited.
+        // The kernel tracks the usage of a volume with a quota.
         let quota = disk.quota(&id);
         let used = quota.map(|quota| quota.used).or_else(|| room.get(&Room::Volume(id.clone())).copied());
         VolumeUsage { id, used, limit: quota.map(|quota| quota.limit) }
@@ -66,7 +65,7 @@ fn running(view: &View, service: &ServiceName) -> Vec<(InstanceId, RunId, u32)> 
     running.take(INSTANCES_MAX).collect()
 }
 
-/// The figures of all instances that run on this node, without those of the disk. What cannot be read is left out.
+/// The usage of all instances on this node, except disk usage. Unreadable instances are omitted.
 pub(super) async fn all(view: &View) -> Vec<(InstanceId, Usage)> {
     let own = view.instances.iter().filter(|one| one.node_key == view.me.key);
     let running = own.filter_map(|one| {

@@ -1,9 +1,9 @@
-//! What the instances of a service use right now, asked for at any node and gathered from all that run some. Plain data
-//! and a door.
+//! The current resource usage of a service's instances, queried at any node and gathered from all that run them. Plain
+//! data and a trait.
 //!
-//! The figures are the kernel's, read when somebody asks (`local`), and the room on the disk, which is measured seldom
-//! (`disk`); nothing goes through the roster. `gather` asks this node itself and every other member that runs an
-//! instance (`serve` answers there, in the frames of `wire`).
+//! The figures are the kernel's counters, read on request (`local`), and the disk usage, which is measured rarely
+//! (`disk`). Nothing goes through the roster. `gather` queries this node and every other member that runs an instance
+//! (where `serve` responds, in the frames of `wire`).
 
 pub mod disk;
 pub mod gather;
@@ -28,40 +28,36 @@ use past::{Past, Sample};
 #[derive(Clone, PartialEq, Eq, Debug, minicbor::Encode, minicbor::Decode)]
 #[cbor(map)]
 pub struct InstanceUsage {
-    /// Its index.
     #[n(0)]
     pub index: u32,
-    /// Which start of it.
     #[n(1)]
     pub run: RunId,
-    /// The figures; none where no control group holds it, so that nobody counts.
+    /// `None` if the instance has no cgroup to account for it.
     #[n(2)]
     pub usage: Option<Usage>,
-    /// What its working directory and logs take on the disk, in bytes. None from a version that did not tell, and
-    /// before it was measured.
+    /// The disk usage of the working directory and logs, in bytes. `None` from older versions and before the first
+    /// measurement.
     #[n(3)]
     pub disk: Option<u64>,
 }
 
-/// What a volume holds.
+/// The disk usage of a volume.
 #[derive(Clone, PartialEq, Eq, Debug, minicbor::Encode, minicbor::Decode)]
 #[cbor(map)]
 pub struct VolumeUsage {
-    /// Which one.
     #[n(0)]
     pub id: VolumeId,
-    /// In bytes; none before it was measured.
+    /// In bytes. `None` before the first measurement.
     #[n(1)]
     pub used: Option<u64>,
-    /// The most that it can hold, in bytes, if it is limited.
+    /// The quota in bytes, if there is one.
     #[n(2)]
     pub limit: Option<u64>,
 }
 
-/// What a node knows of its instances beside what the kernel counts; cheap to clone.
+/// A node's usage data other than the kernel's counters. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Known {
-    /// The room that they take.
     pub disk: DiskUse,
     /// The last hour.
     pub past: Past,
@@ -70,18 +66,18 @@ pub struct Known {
 /// What all instances of a service use.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct ServiceUsage {
-    /// Those that run, each with its node; by index and node.
+    /// The running instances with their nodes, sorted by index and node.
     pub instances: Vec<(NodeName, InstanceUsage)>,
-    /// Its volumes, each with its node.
+    /// The volumes with their nodes.
     pub volumes: Vec<(NodeName, VolumeUsage)>,
-    /// The last hour of all of them together, the oldest minute first.
+    /// The totals for the last hour, oldest minute first.
     pub past: Vec<Sample>,
-    /// Nodes with instances or volumes of it that did not answer, each with the reason.
+    /// The nodes with instances or volumes that did not respond, each with the reason.
     pub silent: Vec<(NodeName, String)>,
 }
 
-/// The way to the other members.
+/// Connects to the other members.
 pub trait UsagePeers: Send + Sync + 'static {
-    /// Opens a stream of [`wire::PROTOCOL`] to a member. Fails with the reason, for people.
+    /// Opens a stream of [`wire::PROTOCOL`] to a member. The error is a message for users.
     fn open(&self, peer: NodeKey) -> BoxFuture<'_, Result<Box<dyn Duplex>, String>>;
 }

@@ -1,5 +1,5 @@
-//! What the services of this node have used, a figure for each minute of the last hour. For small charts: whoever needs more has a program
-//! for that. Shell.
+//! The usage of this node's services, one sample per minute for the last hour. Meant for small charts; use a monitoring
+//! system for more. Shell.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -15,40 +15,40 @@ use crate::node::shells::Clock;
 
 use super::local;
 
-/// How often all instances are looked at.
+/// The sampling interval.
 const EVERY: Duration = Duration::from_secs(60);
 
-/// How many figures are kept for each service.
+/// How many samples are kept per service.
 const KEPT: usize = 60;
 
-/// What all instances of a service have used together, on one node.
+/// The total usage of a service's instances on one node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, minicbor::Encode, minicbor::Decode)]
 #[cbor(map)]
 pub struct Sample {
-    /// In which minute since 1970.
+    /// Minutes since 1970.
     #[n(0)]
     pub minute: u64,
     /// Memory at that time, in bytes.
     #[n(1)]
     pub memory: u64,
-    /// Processor time since the sample before, in microseconds.
+    /// CPU time since the previous sample, in microseconds.
     #[n(2)]
     pub cpu_us: u64,
 }
 
-/// The figures of one node; cheap to clone.
+/// The samples of one node. Cheap to clone.
 #[derive(Clone, Default, Debug)]
 pub struct Past(Arc<Mutex<Kept>>);
 
 #[derive(Default, Debug)]
 struct Kept {
     services: BTreeMap<ServiceName, VecDeque<Sample>>,
-    /// The processor time that each instance had used up.
+    /// Each instance's total CPU time at the previous sample.
     before: BTreeMap<InstanceId, u64>,
 }
 
 impl Past {
-    /// Takes a figure each minute, for as long as the node runs.
+    /// Takes a sample every minute while the node runs.
     pub async fn keep(self, node: NodeHandle) {
         let mut minutes = interval(EVERY);
         minutes.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -67,7 +67,8 @@ impl Past {
             let sample = now.entry(instance.service.clone()).or_insert(Sample { minute, ..Sample::default() });
             sample.memory += usage.memory.unwrap_or_default();
             let cpu = usage.cpu_us.unwrap_or_default();
-            // One that was started anew begins at nothing. What is seen for the first time may be old.
+            // A restarted instance counts from zero. An instance seen for the first time may have run for long, so it
+            // adds nothing.
             sample.cpu_us += match kept.before.get(&instance) {
                 Some(before) if *before <= cpu => cpu - before,
                 Some(_) => cpu,
@@ -86,14 +87,14 @@ impl Past {
         }
     }
 
-    /// What a service has used on this node, the oldest first.
+    /// A service's samples on this node, oldest first.
     pub(super) fn of(&self, service: &ServiceName) -> Vec<Sample> {
         let kept = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         kept.services.get(service).map(|samples| samples.iter().copied().collect()).unwrap_or_default()
     }
 }
 
-/// The figures of several nodes as one.
+/// Sums the samples of several nodes by minute.
 pub(super) fn merged(all: impl IntoIterator<Item = Sample>) -> Vec<Sample> {
     let mut minutes: BTreeMap<u64, Sample> = BTreeMap::new();
     for Sample { minute, memory, cpu_us } in all {

@@ -1,6 +1,6 @@
-//! The answering side: what another member asks of this node's instances. A shell over one stream.
+//! Serves other members' requests for the usage of this node's instances. A shell over one stream.
 //!
-//! The transport lets only members through.
+//! The transport admits only members.
 
 use std::time::Duration;
 
@@ -14,13 +14,13 @@ use crate::node::logs::wire::encode;
 use super::wire::Question;
 use super::{Known, local};
 
-/// How long a question may take from the first byte to the last of its answer: longer than any asker waits.
+/// The timeout for a whole request and its response. Longer than any client waits.
 const ANSWER_WITHIN: Duration = Duration::from_secs(5);
 
-/// How many questions are answered at once. Each reads some thousand small files at most.
+/// The maximum number of concurrent requests. Each reads at most a few thousand small files.
 const ANSWERS_MAX: usize = 16;
 
-/// Answers the other members' questions.
+/// Serves the other members' usage requests.
 pub struct UsageServer {
     node: NodeHandle,
     known: Known,
@@ -28,12 +28,11 @@ pub struct UsageServer {
 }
 
 impl UsageServer {
-    /// A server over what this node runs, and what it knows of that.
     pub fn new(node: NodeHandle, known: Known) -> Self {
         Self { node, known, room: Semaphore::new(ANSWERS_MAX) }
     }
 
-    /// Answers one stream. Broken off at once where too many are answered already.
+    /// Serves one stream. Closes it immediately if too many requests are being served.
     pub async fn serve(&self, stream: impl AsyncRead + AsyncWrite + Send + Unpin) -> Result<(), StreamError> {
         let _place = self.room.try_acquire().map_err(|_| StreamError::Busy)?;
         let answered = tokio::time::timeout(ANSWER_WITHIN, answer(&self.node, &self.known, stream)).await;

@@ -1,6 +1,6 @@
-//! How nodes ask one another what instances use: one question, one answer. Pure.
+//! The usage protocol between nodes: one request, one response. Pure.
 //!
-//! Framed as the logs are: a length (four bytes, big-endian) and a CBOR value.
+//! Framed like the log protocol: a length (four bytes, big-endian) and a CBOR value.
 
 use super::past::Sample;
 use super::{InstanceUsage, VolumeUsage};
@@ -9,34 +9,33 @@ use crate::ids::ServiceName;
 /// The protocol's name on a connection between members.
 pub const PROTOCOL: &str = "/narun/usage/1";
 
-/// Most instances in an answer: as many as a keeper holds. With every figure there is, each takes some 200 bytes, so that an answer
-/// fits a frame (`logs::wire::FRAME_LEN_MAX`).
+/// The maximum number of instances in a response: as many as a keeper holds. Each takes at most about 200 bytes, so a
+/// response fits in a frame (`logs::wire::FRAME_LEN_MAX`).
 pub const INSTANCES_MAX: usize = 4096;
 
-/// The question.
+/// A usage request.
 #[derive(Clone, PartialEq, Eq, Debug, minicbor::Encode, minicbor::Decode)]
 #[cbor(map)]
 pub struct Question {
-    /// Of which service.
     #[n(0)]
     pub service: ServiceName,
 }
 
-/// Most volumes in an answer, which fits a frame with them.
+/// The maximum number of volumes in a response, so that it still fits in a frame.
 pub const VOLUMES_MAX: usize = 1024;
 
-/// The answer.
+/// A usage response.
 #[derive(Clone, PartialEq, Eq, Debug, Default, minicbor::Encode, minicbor::Decode)]
 #[cbor(map)]
 pub struct Answer {
-    /// Its instances that run there.
+    /// The service's instances that run on the node.
     #[n(0)]
     pub instances: Vec<InstanceUsage>,
-    /// Its volumes there, also those that nothing uses.
+    /// The service's volumes on the node, including unused ones.
     #[n(1)]
     #[cbor(default)]
     pub volumes: Vec<VolumeUsage>,
-    /// The last hour of its instances there. None from versions that did not tell.
+    /// The samples of the last hour. Empty from older versions.
     #[n(2)]
     #[cbor(default)]
     pub past: Vec<Sample>,

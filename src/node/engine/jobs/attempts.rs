@@ -1,4 +1,4 @@
-//! Attempts of runs beside the keeper: those that wait for their binary, that run, that are being stopped. Pure.
+//! The attempts of runs on this node: waiting for their binary, running, or being stopped. Pure.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -22,45 +22,45 @@ use crate::time::Mono;
 
 use super::steps::Given;
 
-/// How long an attempt may wait for its binary: a large one over a slow link takes less. After that it counts as one that could not be
-/// started.
+/// How long an attempt may wait for its binary before it counts as failed to start. Even a large binary over a slow
+/// link takes less.
 const WAIT_MAX: Duration = Duration::from_secs(60);
 
-/// The attempts of this node, by what the keeper calls them.
+/// This node's attempts, by the keeper's run ID.
 #[derive(Debug, Default)]
 pub(super) struct Attempts {
     all: BTreeMap<RunId, Attempt>,
-    /// One was begun since this was asked last.
+    /// Whether an attempt was added since the last check.
     has_new: bool,
 }
 
 #[derive(Debug)]
 struct Attempt {
-    /// Its spec, and its lane.
+    /// The spec and the index.
     id: InstanceId,
-    /// None if it was found running.
+    /// `None` if the attempt was adopted from the keeper.
     revision: Option<RevisionId>,
     stop: Stop,
     phase: Phase,
-    /// What it runs, if it is an attempt of a task: no catalog has that.
+    /// What the attempt runs if it belongs to a job, since jobs are not in the catalog.
     task: Option<Arc<Rev>>,
-    /// What it is given beside that, if it is a step.
+    /// The additional inputs of a workflow step.
     given: Option<Given>,
-    /// Where it works, once the keeper has it.
+    /// The working directory, once the attempt is handed to the keeper.
     work_dir: PathBuf,
 }
 
 #[derive(Debug)]
 enum Phase {
-    /// For its binary, until then.
+    /// Waiting for its binary until the given time.
     Waiting(Box<Run>, Mono),
-    /// The keeper has it; where it was asked to stop, it is killed then.
+    /// Handed to the keeper. If the attempt was asked to stop, holds the time at which it is killed.
     Handed(Option<Mono>),
-    /// It has ended, and the ledger does not know yet.
+    /// Finished, but not yet recorded in the ledger.
     Ended,
 }
 
-/// What becomes of one that waits.
+/// What to do with a waiting attempt.
 enum Verdict {
     Launch(Box<LaunchPlan>),
     Wait,
@@ -76,7 +76,7 @@ impl Attempts {
         self.wait(now, (InstanceId { service, index }, name), run, (None, None));
     }
 
-    /// The same for a task. Each of its attempts has a log of its own.
+    /// Adds an attempt of a job. Each attempt of a job has its own log.
     pub(super) fn begin_task(
         &mut self,
         now: Mono,
@@ -102,29 +102,29 @@ impl Attempts {
         );
     }
 
-    /// What the tasks run that wait for something.
+    /// The revisions of the jobs whose attempts are waiting.
     pub(super) fn waiting_tasks(&self) -> impl Iterator<Item = &Rev> {
         let waits = |attempt: &&Attempt| matches!(attempt.phase, Phase::Waiting(..));
         self.all.values().filter(waits).filter_map(|attempt| attempt.task.as_deref())
     }
 
-    /// What the keeper calls the attempt that runs as this instance.
+    /// The keeper's run ID of the attempt that runs as this instance.
     pub(super) fn running(&self, id: &InstanceId) -> Option<RunId> {
         let is_it = |(_, one): &(&RunId, &Attempt)| one.id == *id && matches!(one.phase, Phase::Handed(_));
         self.all.iter().find(is_it).map(|(name, _)| *name)
     }
 
-    /// Whether any of a spec is under way.
+    /// Whether a spec has an attempt in progress.
     pub(super) fn are_of(&self, service: &ServiceName) -> bool {
         self.all.values().any(|one| one.id.service == *service)
     }
 
-    /// Whether an attempt that was begun since this was asked last waits for its binary.
+    /// Whether an attempt was added since the last call and some attempt is waiting for its binary.
     pub(super) fn take_new_waiting(&mut self) -> bool {
         std::mem::take(&mut self.has_new) && self.waiting().next().is_some()
     }
 
-    /// Asks one to stop, as its specification says.
+    /// Sends an attempt the stop signal from its specification.
     pub(super) fn stop(&mut self, now: Mono, name: RunId, out: &mut Out) {
         let Some(attempt) = self.all.get_mut(&name) else { return };
         if let Phase::Handed(kill_at @ None) = &mut attempt.phase {
@@ -133,30 +133,30 @@ impl Attempts {
         }
     }
 
-    /// Ends those that did not stop in time.
+    /// Kills the attempts that did not stop in time.
     pub(super) fn kill_overdue(&mut self, now: Mono, out: &mut Out) {
         for (name, attempt) in &mut self.all {
             if let Phase::Handed(Some(at)) = attempt.phase
                 && at <= now
             {
-                // Once more after the same time, should the keeper not have heard it.
+                // Repeat after the same interval, in case the keeper missed the command.
                 attempt.phase = Phase::Handed(Some(now + Duration::from_millis(attempt.stop.grace_ms.max(1_000))));
                 out.act(Effect::Kill { run: *name });
             }
         }
     }
 
-    /// Forgets one. Gives its working directory.
+    /// Forgets an attempt and returns its working directory.
     pub(super) fn forget(&mut self, name: RunId) -> Option<PathBuf> {
         self.all.remove(&name).map(|attempt| attempt.work_dir)
     }
 
-    /// Where one works.
+    /// An attempt's working directory.
     pub(super) fn work_dir(&self, name: &RunId) -> Option<&Path> {
         self.all.get(name).map(|attempt| attempt.work_dir.as_path())
     }
 
-    /// Whether one works in a directory of this service.
+    /// Whether any attempt uses a working directory of this service.
     pub(super) fn work_in(&self, service: &ServiceName) -> bool {
         self.all.values().any(|attempt| owner_of_dir(&attempt.work_dir).as_ref() == Some(service))
     }
@@ -209,7 +209,7 @@ fn is_task(kept: &Kept) -> bool {
 }
 
 impl Engine {
-    /// Takes in what the keeper says of attempts. What it says of anything else is handed back.
+    /// Applies keeper events that concern attempts, and returns any other event.
     pub(in crate::node::engine) fn apply_attempt(
         &mut self,
         event: ProcessEvent,
@@ -230,7 +230,7 @@ impl Engine {
                     attempt: kept.plan.run,
                     is_task: is_task(kept),
                     at: kept.started_at,
-                    // The others are over once their archives are stored.
+                    // An attempt that leaves an archive is finished only once the archive is stored.
                     ended: kept.ended.filter(|_| !leaves_archive(kept)),
                 });
                 let held: Vec<HeldAttempt> = held.collect();
@@ -287,7 +287,8 @@ impl Engine {
         None
     }
 
-    /// Launches what has its binary now and may still be started, and gives up what waited too long. True: the ledger is to be told something.
+    /// Launches waiting attempts that have their binary and may still start, and fails those that waited too long.
+    /// Returns true if there is something to report to the ledger.
     pub(super) fn launch_waiting(&mut self, out: &mut Out) -> bool {
         let decided: Vec<(RunId, Verdict)> = self
             .jobs
@@ -322,7 +323,7 @@ impl Engine {
 
     fn look_at_waiting(&self, name: RunId, id: &InstanceId, run: &Run, until: Mono) -> Verdict {
         let Some(rev) = self.revision_of(&name, id, run) else {
-            return Verdict::Fail(format!("revision {} of `{}` is not kept any more", run.revision.number, id.service));
+            return Verdict::Fail(format!("revision {} of `{}` is no longer retained", run.revision.number, id.service));
         };
         if self.leftovers.is_removing(&id.service) || self.volumes.is_removing(&id.service) {
             return Verdict::Wait;
@@ -335,7 +336,7 @@ impl Engine {
         match self.jobs.runner.permit(self.now.mono, &name) {
             Permit::Gone => return Verdict::Fail("its run was closed before it could start".to_owned()),
             Permit::Unconfirmed if is_here && self.now.mono >= until => {
-                return Verdict::Fail(format!("the ledger did not confirm it within {} s", WAIT_MAX.as_secs()));
+                return Verdict::Fail(format!("the ledger did not confirm the run within {} s", WAIT_MAX.as_secs()));
             }
             Permit::Unconfirmed if is_here => return Verdict::Wait,
             Permit::Stands | Permit::Unconfirmed => {}
@@ -354,7 +355,7 @@ impl Engine {
             return Verdict::Wait;
         }
         let trouble = program.trouble(rev, stock);
-        let trouble = trouble.unwrap_or_else(|| "nobody in reach has it".to_owned());
+        let trouble = trouble.unwrap_or_else(|| "no reachable node has it".to_owned());
         let (waited, name) = (
             WAIT_MAX.as_secs(),
             match program {
@@ -363,10 +364,10 @@ impl Engine {
             },
         );
         let what = match program.is_found(stock) {
-            true => "what it is given".to_owned(),
+            true => "a required file or secret".to_owned(),
             false => format!("its binary `{name}`"),
         };
-        Verdict::Fail(format!("{what} was not here after {waited} s: {trouble}"))
+        Verdict::Fail(format!("{what} was not available after {waited} s: {trouble}"))
     }
 
     fn revision_of(&self, name: &RunId, id: &InstanceId, run: &Run) -> Option<&Rev> {
@@ -376,12 +377,12 @@ impl Engine {
         }
     }
 
-    /// What the attempts of this node run.
+    /// The revisions that this node's attempts run.
     pub(in crate::node::engine) fn attempted(&self) -> impl Iterator<Item = &Rev> {
         self.jobs.attempts.all.values().flat_map(|attempt| self.run_by(attempt))
     }
 
-    /// The revision of an attempt. One that was found running may have any.
+    /// The revision of an attempt. An adopted attempt may have any revision.
     fn run_by<'a>(&'a self, attempt: &'a Attempt) -> impl Iterator<Item = &'a Rev> {
         let history = self.services.get(&attempt.id.service).into_iter().flat_map(|service| &service.history);
         history.filter(|rev| attempt.revision.is_none_or(|id| id == rev.id)).chain(attempt.task.as_deref())

@@ -1,18 +1,18 @@
-//! Whether this node hears of the ledger: without its word nothing fires here. Pure.
+//! Tracks whether the ledger responds to this node. Without the ledger, nothing fires here. Pure.
 
 use std::time::Duration;
 
 use crate::ledger::question::Answer;
 use crate::time::{Mono, Now, Wall};
 
-/// How long the ledger may be silent before that is told: an election takes a second or two.
+/// How long the ledger may be silent before that is reported. An election takes a second or two.
 const SILENCE_MAX: Duration = Duration::from_secs(4);
 
-/// When the ledger was heard last.
+/// When the ledger last responded.
 #[derive(Debug)]
 pub(super) struct Firing {
     heard: Mono,
-    /// As it was told last.
+    /// The state that was last reported.
     is_silent: bool,
 }
 
@@ -21,7 +21,7 @@ impl Firing {
         Self { heard: now, is_silent: false }
     }
 
-    /// Something was answered.
+    /// Records a response.
     pub(super) fn heard(&mut self, now: Now, answer: &Answer) {
         match answer {
             Answer::NotLeader { .. } | Answer::Unknown | Answer::NotAllowed => {}
@@ -29,7 +29,7 @@ impl Firing {
         }
     }
 
-    /// True where it has become silent, or is not any more.
+    /// Returns true if the ledger has become silent or has started responding again.
     pub(super) fn settle(&mut self, now: Mono) -> bool {
         let is_silent = now.since(self.heard) >= SILENCE_MAX;
         std::mem::replace(&mut self.is_silent, is_silent) != is_silent
@@ -39,7 +39,7 @@ impl Firing {
         (!self.is_silent).then_some(self.heard + SILENCE_MAX)
     }
 
-    /// Since when, if it is silent.
+    /// Since when the ledger has been silent, if it is.
     pub(super) fn silent_since(&self, now: Now) -> Option<Wall> {
         self.is_silent.then(|| Wall(now.wall.0.saturating_sub(millis(now.mono.since(self.heard)))))
     }

@@ -1,8 +1,9 @@
-//! Cron specs on this node: connects the job runner with the ledger and the keeper. Pure.
+//! Cron specs on this node: connects the runner to the ledger and the keeper. Pure.
 //!
-//! `ledger::runner` decides what is asked and what is run; here its words become effects, and those of the ledger and the keeper become its
-//! inputs. Each attempt takes a *lane*, the lowest free index of its spec on this node, so that it has a log and a working directory as
-//! an instance has: one after the other the runs of a spec are in lane 0, and only those that overlap need more.
+//! `ledger::runner` decides what to request and what to run. This module turns its decisions into effects, and feeds it
+//! the responses of the ledger and the keeper. Each attempt takes the lowest free index of its spec on this node, so
+//! that it has a log and a working directory like an instance. Consecutive runs of a spec all use index 0; only
+//! overlapping runs need more.
 
 mod attempts;
 mod firing;
@@ -41,17 +42,18 @@ use silence::Silence;
 use steps::Storing;
 use tasks::Tasks;
 
-/// How often the runner may be settled in one turn. Each time but the first follows from an attempt that could not be started.
+/// How many times the runner may be settled in one turn. Every round after the first is caused by an attempt that
+/// failed to start.
 const ROUNDS_MAX: usize = 16;
 
-/// This node's part in what cron specs do.
+/// This node's state for running cron specs.
 #[derive(Debug)]
 pub(super) struct Jobs {
     runner: JobRunner,
     specs: Table,
     attempts: Attempts,
     own: Own,
-    /// Who votes and who leads, as it was heard last.
+    /// The voters and the leader, as last reported.
     standing: LedgerStatus,
     /// See [`LedgerEvent::SetBack`].
     is_set_back: bool,
@@ -59,11 +61,11 @@ pub(super) struct Jobs {
     silence: Silence,
     tasks: Tasks,
     storing: Storing,
-    /// The wall clock against the boot clock, in milliseconds, as the runner's alarms are set by it.
+    /// The wall clock minus the boot clock when the runner's alarms were set, in milliseconds.
     offset: Option<i128>,
 }
 
-/// Cron specs by name, as they are carried out.
+/// The execution plans of cron specs, by name.
 #[derive(Debug, Default)]
 struct Table(BTreeMap<ServiceName, JobSpec>);
 
@@ -73,19 +75,19 @@ impl Specs for Table {
     }
 }
 
-/// How many runs of `preDeploy` the ledger remembers: as many as revisions that a rollback goes back to.
+/// How many `preDeploy` runs the ledger keeps: one for each revision that a rollback can reach.
 const PRE_DEPLOYS_KEPT: u32 = 50;
 
-/// How far the two clocks may drift apart before it counts as a step of the wall clock, in milliseconds.
+/// How far the two clocks may drift apart before that counts as a wall clock step, in milliseconds.
 const STEP_MIN: i128 = 100;
 
 impl Jobs {
-    /// What the keeper calls the attempt that runs as this instance.
+    /// The keeper's run ID of the attempt that runs as this instance.
     pub(super) fn running_attempt(&self, id: &InstanceId) -> Option<RunId> {
         self.attempts.running(id)
     }
 
-    /// In this life of the node's process.
+    /// Creates the state for this boot of the node.
     pub(super) fn new(me: NodeKey, life: u64, now: Mono) -> Self {
         Self {
             runner: JobRunner::new(me, life),
@@ -102,22 +104,21 @@ impl Jobs {
         }
     }
 
-    /// What this node does for the ledger.
     pub(super) fn runner(&self) -> &JobRunner {
         &self.runner
     }
 
-    /// What this process knows of this node's runs of a spec, in no order.
+    /// What this process knows of this node's runs of a spec, unordered.
     pub(super) fn own_runs(&self, cron: &ServiceName) -> Vec<OwnRun> {
         self.own.of(cron, &self.runner)
     }
 
-    /// Whether this node has attempts of a spec under way.
+    /// Whether this node has attempts of a spec in progress.
     pub(super) fn has_attempts(&self, cron: &ServiceName) -> bool {
         self.attempts.are_of(cron)
     }
 
-    /// Takes over what a spec asks for now; none where it is no cron spec, or not there.
+    /// Updates the plan of a spec. `service` is `None` if it was deleted.
     pub(super) fn set_spec(&mut self, now: Wall, name: &ServiceName, service: Option<&Service>) {
         match service.and_then(|service| spec_of(service, now)) {
             Some(spec) => drop(self.specs.0.insert(name.clone(), spec)),
@@ -127,7 +128,7 @@ impl Jobs {
         self.runner.spec_changed(name);
     }
 
-    /// Whether slots of a spec are recorded as suspended and not fired.
+    /// Sets whether a spec's slots are recorded as suspended instead of fired.
     pub(super) fn suspend(&mut self, name: &ServiceName, suspend: bool) {
         let Some(spec) = self.specs.0.get_mut(name) else { return };
         if std::mem::replace(&mut spec.policy.suspend, suspend) != suspend {
@@ -135,7 +136,7 @@ impl Jobs {
         }
     }
 
-    /// By how many milliseconds this node's clock is ahead of the voters' median, where it is given no leases for that.
+    /// How many milliseconds this node's clock is ahead of the voters' median, if the skew denies it leases.
     pub(super) fn clock_ahead(&self) -> Option<i64> {
         self.runner.clock_ahead()
     }
@@ -148,7 +149,7 @@ impl Jobs {
 
     fn look_at_clock(&mut self, now: Now) {
         let offset = i128::from(now.wall.0) - i128::from(now.mono.0);
-        // A slow drift adds up: it is measured against what the alarms were set by.
+        // A slow drift accumulates, so compare with the offset at which the alarms were set.
         if self.offset.is_some_and(|before| (before - offset).abs() < STEP_MIN) {
             return;
         }
@@ -162,25 +163,25 @@ impl Jobs {
     }
 }
 
-/// A cron spec as it is carried out.
+/// The execution plan of a cron spec.
 fn spec_of(service: &Service, now: Wall) -> Option<JobSpec> {
     let RunMode::Cron(cron) = &service.current.spec.mode else { return pre_deploy_of(service) };
-    // Every part of a stored specification was checked when it was read.
+    // Every part of a stored specification was validated when it was read.
     let schedule = cron.slots(service.name.as_str()).ok()?;
     let mut policy = cron.policy;
     policy.suspend = service.current.is_suspended();
-    // It is resumed by now, whatever the clock showed of the node that was asked.
+    // The spec is already resumed, even if the clock of the node that resumed it was ahead.
     let suspended_until = service.resumed_at().map_or(Slot(0), |at| Slot::at(at.min(now)));
     Some(JobSpec { schedule, policy, revision: service.current.id, suspended_until, is_on_demand: false })
 }
 
-/// The command that runs before a service is updated.
+/// The plan of the `preDeploy` command, which runs before a service is updated.
 fn pre_deploy_of(service: &Service) -> Option<JobSpec> {
     if service.current.spec.pre_deploy.is_empty() || !service.wants_instances() {
         return None;
     }
     Some(JobSpec {
-        // Not looked at.
+        // Unused.
         schedule: Schedule::parse("@yearly", Zone::UTC, service.name.as_str()).ok()?,
         policy: CronPolicy { history_limit: PRE_DEPLOYS_KEPT, ..CronPolicy::default() },
         revision: service.current.id,
@@ -201,7 +202,7 @@ impl Engine {
                 self.jobs.firing.heard(self.now, &answer);
                 let before = self.jobs.clock_ahead();
                 self.jobs.runner.answered(self.now, id, answer);
-                // It is one of the facts that this node tells.
+                // The clock skew is one of the facts that this node reports.
                 self.dirty.cluster |= self.jobs.clock_ahead() != before;
             }
             LedgerEvent::News => self.jobs.runner.has_news(),
@@ -216,13 +217,13 @@ impl Engine {
         }
     }
 
-    /// A node that cannot run anything holds no lease: its session ends if that lasts. And none begins while something runs under a lease
-    /// of the last one.
+    /// A node that cannot run anything must hold no lease, so its session expires if that persists. No new session
+    /// starts while something runs under a lease of the previous one.
     pub(super) fn may_ask_ledger(&self) -> bool {
         self.instances.is_known() && !self.singletons.waits()
     }
 
-    /// Asks, launches and stops what is due.
+    /// Sends the requests and launches and stops the attempts that are due.
     pub(super) fn settle_jobs(&mut self, out: &mut Out) {
         let jobs = &mut self.jobs;
         if jobs.firing.settle(self.now.mono) | jobs.silence.settle(self.now, &jobs.runner) {
@@ -249,14 +250,14 @@ impl Engine {
         self.jobs.attempts.kill_overdue(self.now.mono, out);
     }
 
-    /// Lets go of a lease.
+    /// Releases a lease.
     pub(super) fn release(&mut self, lease: &LeaseKey, out: &mut Out) {
         if let Some(act) = self.jobs.runner.release(lease) {
             self.carry_out(act, out);
         }
     }
 
-    /// Nothing is asked of the ledger any more but to give this node's leases to others.
+    /// Closes this node's session, so that the ledger reassigns its leases. No further requests are sent.
     pub(super) fn close_session(&mut self, out: &mut Out) {
         if let Some(act) = self.jobs.runner.close() {
             self.carry_out(act, out);
@@ -282,25 +283,25 @@ impl Engine {
         }
     }
 
-    /// A cron spec of which nothing is fired since the clock was set back, and what to do about it.
+    /// A cron spec that does not fire because the clock was set back, with a message and a hint.
     pub(super) fn what_waits_for_the_clock(&self) -> Option<(ServiceName, String, &'static str)> {
         let (name, until) = self.jobs.silence.job()?;
         let text = format!(
-            "no slot is fired before {until}: the clock was set back, and slots up to then were decided already; none runs twice"
+            "no slot is fired before {until}: the clock was set back, and slots up to that time were already decided and never run twice"
         );
-        Some((name.clone(), text, "`narun cron run` runs it now; if the clock is wrong, set it right"))
+        Some((name.clone(), text, "`narun cron run` runs it now; if the clock is wrong, correct it"))
     }
 
-    /// That this node's disk was set back, and what that means, until it is settled.
+    /// The message and hint shown while this node's disk is rolled back and the node is not yet readmitted.
     pub(super) fn why_set_back(&self) -> Option<(&'static str, &'static str)> {
-        let text = "its disk was set back to an earlier state (a restored copy or snapshot), and has forgotten what it promised in the ledger: \
-                    it does not vote until the others have let it in anew";
-        let hint = "that takes a majority of the voters without this one, and every member within reach where this one alone voted; where they \
-                    are lost for good, see `narun ledger recover --help`";
+        let text = "its disk was rolled back to an earlier state (a restored backup or snapshot) and has lost ledger writes that it acknowledged: \
+                    it does not vote until the other voters readmit it";
+        let hint = "readmission needs a majority of the voters not counting this node, or every member reachable if it was the only voter; if they \
+                    are permanently lost, see `narun ledger recover --help`";
         self.jobs.is_set_back.then_some((text, hint))
     }
 
-    /// Why no slot fires from this node, since when, and what to do about it; none while it has nothing to fire either.
+    /// Why no slot fires from this node and since when, with a hint. `None` if the node has no schedule to fire.
     pub(super) fn why_nothing_fires(&self) -> Option<(String, &'static str)> {
         let since: Wall = self
             .jobs
@@ -312,16 +313,16 @@ impl Engine {
         let name = |node: &NodeKey| self.name_of(node).map_or_else(|| node.short(), ToString::to_string);
         let away: Vec<String> = voters.iter().filter(is_away).map(name).collect();
         let cause = match (voters.is_empty(), away.is_empty()) {
-            (true, _) => "no voter of the ledger was found yet".to_owned(),
+            (true, _) => "no ledger voter has been found yet".to_owned(),
             (false, true) => "its voters have no leader yet".to_owned(),
             (false, false) if away.len() * 2 >= voters.len() => {
-                format!("{} of its {} voters are out of reach: {}", away.len(), voters.len(), away.join(", "))
+                format!("{} of its {} voters are unreachable: {}", away.len(), voters.len(), away.join(", "))
             }
-            (false, false) => format!("its leader does not answer; out of reach: {}", away.join(", ")),
+            (false, false) => format!("its leader does not respond; unreachable: {}", away.join(", ")),
         };
-        let text = format!("no cron slot fires from this node: the ledger has not answered since {since}: {cause}");
-        let hint = "slots wait for a majority of the voters and are caught up by their policy; services run on; bring the voters back, \
-                    or see `narun ledger recover --help` if they are lost for good";
+        let text = format!("no cron slot fires from this node: the ledger has not responded since {since}: {cause}");
+        let hint = "slots wait for a majority of the voters and are caught up according to their policy; services keep running; bring the voters back, \
+                    or see `narun ledger recover --help` if they are permanently lost";
         Some((text, hint))
     }
 }

@@ -1,9 +1,10 @@
-//! What this process knows of this node's own runs, for as long as no voter of the ledger can be reached. Pure.
+//! What this process knows of this node's own runs, for use while no ledger voter is reachable. Pure.
 //!
-//! What became of a run is the ledger's to say, and it is asked first. Here is what happened on this node: it is told of each attempt that
-//! begins, starts or ends here and of those that the keeper has kept for an earlier process, and nothing is decided by it.
+//! The ledger is authoritative for the outcome of a run, and is asked first. This module records what happened locally:
+//! every attempt that is created, starts or finishes on this node, and those that the keeper holds from an earlier
+//! process. No decision depends on it.
 //!
-//! Invariant: of one run there is one entry, that of its latest attempt here.
+//! Invariant: each run has one entry, for its latest attempt on this node.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -16,18 +17,19 @@ use crate::ledger::time::{LedgerTime, Slot};
 use crate::node::engine::view::OwnRun;
 use crate::time::Wall;
 
-/// How many ended runs of one spec are known: as many as the ledger keeps where nobody says otherwise.
+/// How many finished runs are kept per spec. Equals the ledger's default history limit.
 const ENDED_MAX: usize = 20;
 
-/// How many of all specs: half a megabyte with the longest errors, and minutes of a host that runs something each second.
+/// How many finished runs are kept in total: half a megabyte with the longest errors, and several minutes on a host
+/// that starts a run every second.
 const ENDED_ALL_MAX: usize = 1_000;
 
 /// The runs of this node.
 #[derive(Debug, Default)]
 pub(super) struct Own {
-    /// Attempts that have not ended, by what the keeper calls them.
+    /// Unfinished attempts, by the keeper's run ID.
     open: BTreeMap<RunId, Known>,
-    /// Runs whose latest attempt here has ended, the last at the back.
+    /// Runs whose latest local attempt has finished, newest at the back.
     ended: VecDeque<(RunId, Known)>,
 }
 
@@ -38,12 +40,12 @@ struct Known {
 }
 
 impl Own {
-    /// An attempt of a run begins.
+    /// Records a new attempt of a run.
     pub(super) fn begun(&mut self, cron: ServiceName, attempt: RunId, run: &Run) {
         self.take(attempt, Known { cron, own: OwnRun { run: run.clone(), is_told: true } });
     }
 
-    /// The keeper holds an attempt. One that no longer shows which run it is of is left out.
+    /// Records an attempt that the keeper holds. Skips it if its run cannot be identified.
     pub(super) fn recall(&mut self, me: NodeKey, kept: &Kept) {
         let attempt = kept.plan.run;
         let is_known = self.open.contains_key(&attempt) || self.ended.iter().any(|(known, _)| *known == attempt);
@@ -64,7 +66,7 @@ impl Own {
         self.open.insert(attempt, known);
     }
 
-    /// An attempt was started.
+    /// Records that an attempt's process has started.
     pub(super) fn started(&mut self, attempt: &RunId, at: Wall) {
         if let Some(Known { own, .. }) = self.open.get_mut(attempt) {
             own.run.is_started = true;
@@ -72,12 +74,12 @@ impl Own {
         }
     }
 
-    /// Something has become of an attempt: whether it has ended, and how, is the runner's to say.
+    /// Records the outcome of an attempt, if the runner considers it finished.
     pub(super) fn ended(&mut self, attempt: &RunId, runner: &JobRunner) {
         let Some(end) = runner.end_of_attempt(attempt) else { return };
         let Some(mut known) = self.open.remove(attempt) else { return };
         let run = &mut known.own.run;
-        // The same as the ledger makes of it, once it hears of it.
+        // Mirrors what the ledger will record once it gets the report.
         if end.status == RunStatus::Failure && run.has_attempt_left() {
             (run.last_failure, run.is_started) = (Some(end.shortened()), false);
         } else {
@@ -87,7 +89,7 @@ impl Own {
         self.trim();
     }
 
-    /// The keeper was lost, and all attempts with it.
+    /// Finishes all attempts, after the keeper was lost.
     pub(super) fn all_ended(&mut self, runner: &JobRunner) {
         let all: Vec<RunId> = self.open.keys().copied().collect();
         for attempt in all {
@@ -95,7 +97,7 @@ impl Own {
         }
     }
 
-    /// Lets go of the oldest beyond what is kept, now that one more has ended.
+    /// Drops the oldest entries beyond the limits. Called after each finished attempt.
     fn trim(&mut self) {
         let Some((_, last)) = self.ended.back() else { return };
         let of_spec = |(_, known): &(RunId, Known)| known.cron == last.cron;
@@ -113,7 +115,7 @@ impl Own {
         self.open.values().chain(self.ended.iter().map(|(_, known)| known))
     }
 
-    /// What is known of the runs of a spec: what happened here, and what the ledger has told last of those that are open.
+    /// The known runs of a spec: local events, merged with the ledger's last report on open runs.
     pub(super) fn of(&self, cron: &ServiceName, runner: &JobRunner) -> Vec<OwnRun> {
         let mut told: BTreeMap<RunId, &Run> = runner.open_here(cron).map(|run| (run.id, run)).collect();
         let known = self.all().filter(|known| known.cron == *cron);
@@ -123,11 +125,11 @@ impl Own {
     }
 }
 
-/// A run as it is shown, with what the ledger told last of it while it was open there.
+/// Merges a local run with the ledger's last report on it, if it was open there.
 fn shown(own: &OwnRun, told: Option<&Run>) -> OwnRun {
     let OwnRun { mut run, mut is_told } = own.clone();
     match told {
-        // The next attempt was granted, and has not begun.
+        // The next attempt was granted but has not started.
         Some(told) if told.fence > run.fence => return OwnRun { run: told.clone(), is_told: true },
         Some(told) => {
             run.is_replaced = told.is_replaced;
@@ -135,37 +137,37 @@ fn shown(own: &OwnRun, told: Option<&Run>) -> OwnRun {
             (run.attempts_max, run.reruns) = (told.attempts_max, told.reruns);
             is_told = true;
         }
-        // Another attempt, if there was one, was not this node's.
+        // Any later attempt ran on another node.
         None => run.end = run.end.or(run.last_failure.take()),
     }
     OwnRun { run, is_told }
 }
 
-/// A run that this node was given, and of which it has begun nothing.
+/// A run that was assigned to this node but has no local attempt yet.
 fn not_begun(run: &Run, runner: &JobRunner) -> OwnRun {
     let end = runner.end_of_attempt(&attempt_of(run.id, run.fence)).cloned();
     OwnRun { run: Run { end, ..run.clone() }, is_told: true }
 }
 
-/// The run that an attempt is of, by the environment that it was given: all that the keeper knows of it.
+/// Reconstructs an attempt's run from its environment, which is all that the keeper knows about it.
 fn run_of(me: NodeKey, plan: &LaunchPlan, started: Wall) -> Option<Run> {
     let value = |name: &str| plan.env.iter().find(|(known, _)| known == name).map(|(_, value)| value.as_str());
     let attempt = value("NARUN_JOB_ATTEMPT")?.parse().ok()?;
     let scheduled: Wall = value("NARUN_JOB_SCHEDULED_TIME")?.parse().ok()?;
     Some(Run {
         id: value("NARUN_RUN_ID")?.parse().ok()?,
-        // Not shown: a request has a moment, too.
+        // Not displayed. A manually requested run also has a scheduled time.
         trigger: Trigger::Slot(Slot::at(scheduled)),
         scheduled,
         revision: RevisionId { number: plan.revision, hash: [0; 4] },
         node: Some(me),
         fence: Fence(value("NARUN_FENCE")?.parse().ok()?),
         attempt,
-        // Not known, and not shown: nothing is said of attempts that are to follow.
+        // Unknown and not displayed, so no further attempt is announced.
         attempts_max: attempt,
         on_node_loss: OnNodeLoss::default(),
         claimed: LedgerTime::default(),
-        // Of the first attempt it is when the run began; of a later one that is not known.
+        // The first attempt's start is the run's start. For a later attempt the run's start is unknown.
         started: (attempt == 1).then_some(started),
         is_started: true,
         orphaned: None,

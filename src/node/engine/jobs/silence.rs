@@ -1,4 +1,5 @@
-//! Whether slots of this node's jobs were decided ahead of the calendar: the clock was set back, and nothing is fired until it has caught up. Pure.
+//! Detects that slots of this node's cron jobs were decided ahead of the wall clock. That means that the clock was set
+//! back, and nothing fires until it catches up. Pure.
 
 use std::time::Duration;
 
@@ -7,13 +8,13 @@ use crate::ledger::runner::JobRunner;
 use crate::ledger::time::Slot;
 use crate::time::{Mono, Now};
 
-/// How far ahead the last decided slot has to be: what clocks are off by in everyday life is less.
+/// How far ahead the last decided slot must be. Ordinary clock skew is smaller.
 const AHEAD_MIN: Duration = Duration::from_secs(5);
 
-/// How often to look, while there is something to be seen, or may be.
+/// How often to check while the condition holds or may hold.
 const LOOK_EVERY: Duration = Duration::from_secs(5);
 
-/// What was seen last.
+/// The result of the last check.
 #[derive(Debug)]
 pub(super) struct Silence {
     job: Option<(ServiceName, Slot)>,
@@ -21,23 +22,23 @@ pub(super) struct Silence {
 }
 
 impl Silence {
-    /// It may have begun while this process was not there.
+    /// Schedules a first check, because the clock may have been set back while this process was not running.
     pub(super) fn new(now: Mono) -> Self {
         Self { job: None, due: Some(now + LOOK_EVERY) }
     }
 
-    /// The clock was stepped.
+    /// Schedules a check after a clock step.
     pub(super) fn look(&mut self, now: Mono) {
         self.due = Some(now + LOOK_EVERY);
     }
 
-    /// True where something else is to be told than before.
+    /// Returns true if the result changed.
     pub(super) fn settle(&mut self, now: Now, runner: &JobRunner) -> bool {
         if self.due.is_none_or(|due| due > now.mono) {
             return false;
         }
         let found = runner.decided_beyond(now.wall.plus(AHEAD_MIN)).map(|(name, until)| (name.clone(), until));
-        // Before the node has a session it does not know.
+        // The node cannot know until it has a session.
         let looks_on = found.is_some() || !runner.is_present();
         self.due = looks_on.then(|| now.mono + LOOK_EVERY);
         std::mem::replace(&mut self.job, found) != self.job
@@ -47,7 +48,7 @@ impl Silence {
         self.due
     }
 
-    /// A job of which nothing is fired, and until when.
+    /// A cron job that does not fire, and until when.
     pub(super) fn job(&self) -> Option<&(ServiceName, Slot)> {
         self.job.as_ref()
     }

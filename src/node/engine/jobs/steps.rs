@@ -1,6 +1,7 @@
-//! What steps of workflows are given beside what they run, and the files that they leave. Pure.
+//! The additional inputs of workflow steps, and the files that they leave. Pure.
 //!
-//! A step that leaves an archive has a working directory that outlives it. Its end is told to the ledger once the archive is a blob.
+//! A step that leaves an archive has a working directory that outlives it. Its exit is reported to the ledger once the
+//! archive is stored as a blob.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -30,32 +31,32 @@ use crate::time::Wall;
 /// The exit code of a step whose archive could not be stored.
 const NOT_STORED: i32 = 125;
 
-/// What the ledger tells of a step that begins.
+/// What the ledger provides for a step that is starting.
 pub(super) struct Told {
-    /// The run of the workflow.
+    /// The workflow run.
     pub(super) flow: RunId,
     pub(super) context: Option<String>,
-    /// The plan that it applies, with its name.
+    /// The plan that the step applies, with its name.
     pub(super) plan: Option<(String, String)>,
-    /// With the steps that have left them.
+    /// Input archives, each with the step that produced it.
     pub(super) archives: Vec<(String, Archive)>,
     pub(super) workspace: String,
 }
 
-/// What a step is given beside what it runs.
+/// The additional inputs of a step.
 #[derive(Debug)]
 pub(super) struct Given {
     plan: Option<GivenPlan>,
-    /// Whose directory it works in; none: one that is removed with it.
+    /// The owner of the step's working directory, or `None` for a directory that is removed with the step.
     place: Option<InstanceId>,
-    /// The name of the folder in which its repository is kept, if it has one.
+    /// The name of the directory that caches the step's repository, if it has one.
     repository: Option<String>,
 }
 
 /// An encrypted plan for a step.
 #[derive(Debug)]
 struct GivenPlan {
-    /// Where it is to be.
+    /// Where the step expects the plan.
     path: String,
     /// The name under which it was encrypted.
     name: SecretName,
@@ -83,7 +84,7 @@ impl Given {
         }
         let Some(GivenPlan { path, name, sealed }) = self.plan else { return };
         let path = places::placed(&path);
-        // It comes as a secret does: the keeper is given the plain file, and nobody else.
+        // The plan is delivered like a secret: only the keeper gets the plaintext.
         plan.secrets.push(GivenSecret { name: name.clone(), version: 1, sealed, value: None, variables: Vec::new() });
         plan.files.push(GivenFile {
             path,
@@ -99,28 +100,28 @@ impl Given {
     }
 }
 
-/// Ends of attempts whose archives are being stored.
+/// The exits of attempts whose archives are being stored.
 pub(super) type Storing = BTreeMap<RunId, Ended>;
 
-/// The directory of a workspace, among those of its run.
+/// Identifies the directory of a workspace within its workflow run.
 fn place_of_workspace(flow: RunId, workspace: &str) -> InstanceId {
     let BlobHash(hash) = BlobHash::of(workspace.as_bytes());
     InstanceId { service: flow_service(flow), index: u32::from_be_bytes([hash[0], hash[1], hash[2], hash[3]]) }
 }
 
 impl Engine {
-    /// Gives a step what is known of its workflow.
+    /// Adds the workflow context to a step's revision, and returns its additional inputs.
     pub(super) fn tell_step(&self, rev: &mut Rev, attempt: RunId, told: Told) -> Result<Given, String> {
         let Told { flow, context, plan, archives, workspace } = told;
-        let context = context.ok_or("too many steps with large outputs begin on this node at once")?;
+        let context = context.ok_or("too many steps with large outputs are starting on this node at once")?;
         let spec = Arc::make_mut(&mut rev.spec);
         let recipe = spec.args.get(1).and_then(|recipe| serde_json::from_str::<Recipe>(recipe).ok());
-        let recipe = recipe.ok_or("this version of narun cannot read what the step is to do")?;
+        let recipe = recipe.ok_or("this version of narun cannot read the step's definition")?;
         let repository = recipe.checkout.as_ref().and_then(|checkout| {
             let context: Context = serde_json::from_str(&context).ok()?;
             let address = filled(&checkout.repository, &Names { context: &context, matrix: &recipe.matrix }).ok()?;
             let user = spec.confinement.user.as_deref().unwrap_or_default();
-            // Others who can name it may not be allowed to read it.
+            // Keyed by user and workflow too: others who know the address may not be allowed to read the repository.
             Some(BlobHash::of(format!("{user}\n{}\n{address}", recipe.workflow).as_bytes()).short())
         });
         let [known, readers_of_plan] = STEP_VARIABLES;
@@ -132,7 +133,7 @@ impl Engine {
             tell(readers_of_plan, serde_json::to_string(&readers).unwrap_or_default());
         }
         for (number, (step, Archive { hash, size, .. })) in archives.into_iter().enumerate() {
-            // That is what people read if it cannot be fetched.
+            // Users see this name if the archive cannot be fetched.
             let name = FileName::new(&format!("artifacts of {}", step.replace('/', "-")));
             let name = name.map_err(|error| error.to_string())?;
             let path = format!("{}/{number:04}", places::ARCHIVES);
@@ -147,17 +148,17 @@ impl Engine {
         };
         let plan = match recipe.given {
             Some(path) => {
-                let (name, sealed) = plan.ok_or("the plan that it applies is not there")?;
+                let (name, sealed) = plan.ok_or("the plan to apply is missing")?;
                 let name = SecretName::new(&name).map_err(|error| error.to_string())?;
                 let sealed = BASE64.decode(sealed.as_bytes());
-                Some(GivenPlan { path, name, sealed: sealed.map_err(|error| format!("its plan is damaged: {error}"))? })
+                Some(GivenPlan { path, name, sealed: sealed.map_err(|error| format!("its plan is corrupt: {error}"))? })
             }
             None => None,
         };
         Ok(Given { plan, place, repository })
     }
 
-    /// Stores the archive that an attempt has left, if it has. Its end is told afterwards.
+    /// Starts storing an attempt's archive and returns true, if it left one. Its exit is reported afterwards.
     pub(super) fn store_archive(&mut self, attempt: RunId, ended: &Ended, out: &mut Out) -> bool {
         let Some(work_dir) = self.jobs.attempts.work_dir(&attempt) else { return false };
         if !self.jobs.runner.leaves_archive(&attempt) {
@@ -169,7 +170,7 @@ impl Engine {
         true
     }
 
-    /// The archive of an attempt is a blob, or cannot be stored: then the step has failed.
+    /// Handles the result of storing an attempt's archive. The step fails if the archive could not be stored.
     pub(in crate::node::engine) fn archive_stored(&mut self, attempt: RunId, stored: Result<(BlobHash, u64), String>) {
         let Some(ended) = self.jobs.storing.remove(&attempt) else { return };
         let code = if stored.is_err() && ended.code == Some(0) { Some(NOT_STORED) } else { ended.code };
@@ -179,7 +180,7 @@ impl Engine {
         self.jobs.runner.ended(attempt, &Ended { code, ..ended });
     }
 
-    /// The ledger knows the end of an attempt: what it has left in a directory of its own goes.
+    /// Removes an attempt's private working directory, once the ledger has recorded its exit.
     pub(super) fn remove_work_dir(&mut self, work_dir: &Path, out: &mut Out) {
         match owner_of_dir(work_dir) {
             Some(owner) if attempt_digits(&owner).is_some() => out.act(Effect::RemoveData(owner, Data::Files(0))),
@@ -190,7 +191,7 @@ impl Engine {
 }
 
 impl super::Jobs {
-    /// Whether an attempt works in a directory of this service.
+    /// Whether any attempt uses a working directory of this service.
     pub(in crate::node::engine) fn works_in(&self, service: &ServiceName) -> bool {
         self.attempts.work_in(service)
     }

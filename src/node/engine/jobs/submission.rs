@@ -1,4 +1,4 @@
-//! A job that somebody submits, on its way into the ledger. Pure.
+//! Prepares a submitted job for the ledger. Pure.
 
 use rand::RngExt;
 
@@ -18,19 +18,19 @@ use crate::spec::{OnNodeLoss as LossPolicy, RunMode, ServiceSpec};
 use super::tasks::TASKS_SINCE;
 
 impl Engine {
-    /// Checks a job, and says what the ledger needs to know of it.
+    /// Validates a job and returns what the ledger needs to know about it.
     pub(in crate::node::engine) fn submission(&mut self, submission: Submission) -> Answer {
         let Submission { mut spec, images, files: new } = submission;
         self.all_know("jobs", TASKS_SINCE)?;
         let RunMode::Job(job) = spec.mode.clone() else {
-            let text = format!("`{}` is no job", spec.name);
+            let text = format!("`{}` is not a job", spec.name);
             return Err(Refusal::new(RefusalCode::Invalid, text)
-                .hint("`runMode: job` makes it one; `narun deploy` takes services and cron specs"));
+                .hint("set `runMode: job`, or use `narun deploy` for services and cron specs"));
         };
         if spec.has_volumes() {
-            let text = "a job has no volumes: each runs in a new directory, which is removed when it has ended";
+            let text = "jobs cannot have volumes: each job runs in a new directory, which is removed when it finishes";
             return Err(
-                Refusal::new(RefusalCode::Invalid, text).hint("let it write to a path of the host, or to a server")
+                Refusal::new(RefusalCode::Invalid, text).hint("write to a host path or to a server instead")
             );
         }
         let files = self.check_deploy(&mut spec, &images, &new, 1, false)?;
@@ -39,12 +39,12 @@ impl Engine {
         let revision = self.revision(&spec, Draft::of_job(images, files), None);
         let body = TaskBody(Revision { number: 1, origin: 0, ..revision }.encode());
         let limit =
-            |text: String| Err(Refusal::new(RefusalCode::Limit, text).hint("put long texts into a file: `--file`"));
+            |text: String| Err(Refusal::new(RefusalCode::Limit, text).hint("pass long text as a file with `--file`"));
         if body.0.len() > BODY_LEN_MAX {
-            return limit(format!("the job takes {} bytes, at most {BODY_LEN_MAX} are taken", body.0.len()));
+            return limit(format!("the job is {} bytes; the limit is {BODY_LEN_MAX}", body.0.len()));
         }
         if blobs.len() > BLOBS_MAX {
-            return limit(format!("the job has {} files, at most {BLOBS_MAX} are taken", blobs.len()));
+            return limit(format!("the job has {} files; the limit is {BLOBS_MAX}", blobs.len()));
         }
         let id = RunId(self.rng.random());
         Ok(Response::ToSubmit(Box::new(NewTask {
@@ -77,7 +77,7 @@ fn blobs(images: &[Image], files: &[Pinned], author: NodeKey) -> Vec<TaskBlob> {
     images.chain(files).map(|(hash, size)| TaskBlob { hash, size, author }).collect()
 }
 
-/// All that decides where a job can run (see `eligibility`).
+/// Hashes everything that determines where a job can run (see `eligibility`).
 fn class_of(spec: &ServiceSpec, images: &[Image]) -> TaskClass {
     let mut hasher = blake3::Hasher::new();
     let mut add = |text: &str| {

@@ -1,7 +1,7 @@
-//! Tasks on this node: which it can run, and how one becomes a launch. Pure.
+//! Jobs on this node: which ones it can run, and how a job is launched. Pure.
 //!
-//! What users submit with `narun job` is a revision like that of a service, but the ledger has it and no catalog. Here it is
-//! read, and runs like an attempt of a cron spec.
+//! A job submitted with `narun job` is a revision like a service's, but is stored in the ledger instead of the catalog.
+//! This module decodes it and runs it like an attempt of a cron spec.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -22,35 +22,35 @@ use crate::node::engine::services::{Rev, Service};
 use crate::node::engine::view::NodeStatus;
 use crate::time::Mono;
 
-/// The version that came with tasks: earlier voters cannot read their commands.
+/// The first version with jobs. Earlier voters cannot read their commands.
 pub(in crate::node::engine) const TASKS_SINCE: (u32, u32) = (0, 8);
 
-/// How long a class is remembered of which there are no tasks any more. The ledger asks again if one comes.
+/// How long a class without jobs is remembered. The ledger asks again if another such job arrives.
 const CLASS_KEPT_FOR: Duration = Duration::from_secs(600);
 
-/// What this node knows of tasks.
+/// What this node knows about jobs.
 #[derive(Debug, Default)]
 pub(super) struct Tasks {
     classes: BTreeMap<TaskClass, Class>,
     has_offered: bool,
 }
 
-/// Tasks that can run on the same nodes.
+/// Jobs that can run on the same nodes.
 #[derive(Debug)]
 struct Class {
-    /// One of them, as a service.
+    /// One job of the class, represented as a service.
     sample: Option<Service>,
     asked: Mono,
 }
 
 impl Engine {
-    /// Reads what a task runs.
+    /// Decodes a job's revision.
     pub(in crate::node::engine) fn rev_of_task(&self, body: &TaskBody) -> Option<Rev> {
         let revision = minicbor::decode::<Revision>(&body.0).ok()?;
         Rev::read(RevisionId { number: 1, hash: [0; 4] }, revision, &self.files, &self.secrets)
     }
 
-    /// Takes up what the ledger has told of tasks, and says what this node is ready to run.
+    /// Processes the ledger's updates on jobs, and offers this node's capacity.
     pub(super) fn offer_slots(&mut self) {
         for ClassSample { class, body } in self.jobs.runner.take_unjudged() {
             self.judge_class(class, &body);
@@ -58,7 +58,8 @@ impl Engine {
         if let Some(blobs) = self.jobs.runner.take_task_blobs() {
             self.want_blobs(&blobs);
         }
-        // Voters of earlier versions cannot read what follows from an offer. Once there are tasks, they are looked after.
+        // Voters of earlier versions cannot read the commands that an offer causes. After the first offer, jobs may
+        // exist, so keep offering.
         if !self.jobs.tasks.has_offered && self.all_know("jobs", TASKS_SINCE).is_err() {
             return;
         }
@@ -78,7 +79,7 @@ impl Engine {
         self.jobs.runner.set_offer(Some(offer));
     }
 
-    /// Whether this node can run something. None: it has to find out.
+    /// Whether this node can run jobs of a class. `None` if that is not known yet.
     fn can_run(&self, sample: &Service) -> Option<bool> {
         let Some(member) = self.cluster.members().get(&self.me) else { return Some(false) };
         let program = programs::of_host(&sample.current.spec, &sample.current.revision.images);
@@ -86,10 +87,10 @@ impl Engine {
             return None;
         }
         match self.bar(sample, &self.me, member) {
-            // It has nothing to do with the tasks.
+            // A drain is independent of the class.
             None | Some(Bar::Drained) => Some(true),
             Some(Bar::Untold) => None,
-            // What was found is told with the next facts.
+            // The facts lag behind the lookup, so use the lookup's result.
             Some(Bar::Unfit(obstacles)) if matches!(obstacles[..], [Obstacle::NoProgram(_)]) => {
                 program.and_then(|program| self.programs.has(program))
             }
@@ -97,7 +98,7 @@ impl Engine {
         }
     }
 
-    /// Why no node can run a task, for people; none if one can.
+    /// Explains why no node can run a job. `None` if some node can.
     pub(in crate::node::engine) fn why_waits(&self, body: &TaskBody) -> Option<String> {
         let rev = self.rev_of_task(body)?;
         let sample = Service { name: rev.spec.name.clone(), current: rev, history: Vec::new(), outlived: None };
@@ -136,7 +137,7 @@ impl Engine {
         }
     }
 
-    /// These are the blobs that all tasks need: some nodes keep them.
+    /// Sets the blobs that all jobs need, so that some nodes keep replicas.
     fn want_blobs(&mut self, blobs: &[TaskBlob]) {
         let of_task = |TaskBlob { hash, size, author }: &TaskBlob| Use {
             hash: *hash,
@@ -148,13 +149,13 @@ impl Engine {
         self.dirty.copies = true;
     }
 
-    /// An attempt of a task begins: it waits for what it needs, and is launched.
+    /// Adds an attempt of a job. It is launched once its inputs are available.
     pub(super) fn begin_task(&mut self, attempt: RunId, task: Task) {
         let Task { context, plan, archives, workspace, .. } = task;
         let told = Told { flow: attempt, context, plan, archives, workspace };
         let (now, run) = (self.now, Box::new(task.run));
         let Some(mut rev) = self.rev_of_task(&task.new.body) else {
-            let error = "this version of narun cannot read what it is to run".to_owned();
+            let error = "this version of narun cannot read the job's specification".to_owned();
             return self.jobs.runner.failed_to_start(now, attempt, error);
         };
         let id = InstanceId { service: job_service(run.id), index: run.attempt.saturating_sub(1) };
@@ -168,13 +169,13 @@ impl Engine {
         self.jobs.attempts.begin_task(now.mono, (id, attempt), run, (Arc::new(rev), given));
     }
 
-    /// Asks for the secrets of waiting tasks that this node cannot read yet.
+    /// Requests the secrets that waiting jobs need and this node cannot decrypt yet.
     pub(super) fn ask_for_secrets(&mut self, out: &mut Out) {
         let waiting = self.jobs.attempts.waiting_tasks();
         let missing = waiting.flat_map(|rev| self.secrets.unreadable(&rev.spec)).cloned();
         let missing: BTreeSet<_> = missing.collect();
         for name in missing {
-            // What is against that shows where the task waits.
+            // A refusal shows up as the reason why the job is waiting.
             let _ = self.ask_for_secret(&name, out);
         }
     }

@@ -1,4 +1,4 @@
-//! Cron specs on one node, with a ledger of its own.
+//! Tests of cron specs on a single node with its own ledger.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -33,7 +33,7 @@ fn a_slot_becomes_a_run_with_its_fence_in_its_environment() {
     assert!(plan.is_job && !plan.replaceable, "{plan:?}");
     assert_eq!(plan.run.0[..12], run.id.0[..12], "the attempt's name begins as the run's");
     assert_eq!(plan.known_run(), run.id, "its output names the run");
-    // It is over: the ledger is told, then the keeper may forget it.
+    // The exit is reported to the ledger, and then the keeper may forget the run.
     solo.end(plan.run, 0);
     solo.wait(Duration::from_millis(600));
     assert_eq!(solo.account("tick").runs.last().unwrap().end.as_ref().unwrap().status, RunStatus::Success);
@@ -64,8 +64,8 @@ fn an_attempt_waits_for_its_binary_and_is_given_up_in_the_end() {
     let account = solo.account("tick");
     let end = account.runs.iter().find_map(|run| run.end.clone()).expect("it was given up");
     assert_eq!(end.status, RunStatus::FailureToStart);
-    assert!(end.error.unwrap().contains("`app` was not here after 60 s"));
-    // The binary comes: what waits is launched at once.
+    assert!(end.error.unwrap().contains("`app` was not available after 60 s"));
+    // The binary arrives, and the waiting attempt is launched immediately.
     solo.has_binary = true;
     solo.settle();
     assert_eq!(solo.launched.len(), 1);
@@ -78,7 +78,7 @@ fn an_attempt_that_waited_for_its_binary_is_not_started_once_it_may_be_lost() {
     solo.node.deploy(EACH_SECOND).unwrap();
     solo.wait(Duration::from_secs(2));
     let first = solo.account("tick").runs[0].id;
-    // The ledger is silent for longer than a session lives, and the binary comes.
+    // The ledger is silent for longer than a session lasts, and then the binary arrives.
     solo.is_dark = true;
     solo.wait(Duration::from_secs(4));
     solo.has_binary = true;
@@ -141,7 +141,7 @@ fn a_ledger_that_is_silent_is_told_once_there_is_something_to_fire() {
     solo.wait(Duration::from_secs(1));
     let problems = solo.problems();
     assert!(
-        problems[0].starts_with("no cron slot fires from this node: the ledger has not answered since"),
+        problems[0].starts_with("no cron slot fires from this node: the ledger has not responded since"),
         "{problems:?}"
     );
     solo.is_dark = false;
@@ -194,7 +194,7 @@ fn a_voter_hands_the_ledger_on_before_it_leaves() {
     solo.node.input(Input::Request { id: 100, request: Request::Leave { force: false } });
     solo.wait(Duration::from_secs(1));
     assert!(leaves(&solo) && solo.answers_to(100).is_empty(), "it waits");
-    // Nobody takes it: the node stays.
+    // No other node takes over the vote, so the node stays.
     solo.wait(Duration::from_secs(30));
     let refusal = solo.answers_to(100)[0].clone().unwrap_err();
     assert_eq!(refusal.code, RefusalCode::Unavailable);
@@ -219,18 +219,18 @@ fn a_member_is_removed_once_the_ledger_can_do_without_it() {
         solo.node.input(Input::Request { id, request });
         solo.wait(Duration::from_secs(1));
     };
-    // It has the only vote, and is down.
+    // The other node is the only voter, and is down.
     solo.wait(Duration::from_secs(30));
     solo.standing = LedgerStatus { voters: vec![other], leader: None, ..LedgerStatus::default() };
     remove(&mut solo, 100, false);
     assert!(solo.answers_to(100).is_empty(), "an election may be under way");
     solo.wait(Duration::from_secs(6));
     let refusal = solo.answers_to(100)[0].clone().unwrap_err();
-    assert!(refusal.message.contains("one of 1 voters of the ledger, of which 0 are in reach"), "{refusal:?}");
-    // Nobody knows who votes.
+    assert!(refusal.message.contains("one of 1 ledger voters, of which 0 are reachable"), "{refusal:?}");
+    // The voters are unknown.
     solo.standing = LedgerStatus::default();
     remove(&mut solo, 101, false);
-    assert!(solo.answers_to(101)[0].clone().unwrap_err().message.contains("no voter of the ledger answers"));
+    assert!(solo.answers_to(101)[0].clone().unwrap_err().message.contains("no ledger voter responds"));
     solo.standing = LedgerStatus { voters: vec![me], leader: Some(me), ..LedgerStatus::default() };
     remove(&mut solo, 102, false);
     assert_eq!(solo.answers_to(102), [Ok(Response::Removed { existed: true })], "it has no vote");
@@ -238,7 +238,7 @@ fn a_member_is_removed_once_the_ledger_can_do_without_it() {
     assert_eq!(solo.answers_to(103), [Ok(Response::Removed { existed: false })]);
 }
 
-/// So many seconds go by, and every program ends at once. Gives back how many were started.
+/// Advances time by `seconds`, with every program exiting immediately. Returns how many were started.
 fn live(solo: &mut SoloCluster, seconds: u64) -> usize {
     let before = solo.launched.len();
     let mut ended = before;
@@ -252,7 +252,7 @@ fn live(solo: &mut SoloCluster, seconds: u64) -> usize {
     solo.launched.len() - before
 }
 
-/// The slots that were run, each as often as it was.
+/// The slots that ran, including duplicates.
 fn slots(solo: &SoloCluster) -> Vec<String> {
     let mut slots: Vec<String> =
         solo.launched.iter().map(|plan| value(plan, "NARUN_JOB_SCHEDULED_TIME").to_owned()).collect();
@@ -260,7 +260,7 @@ fn slots(solo: &SoloCluster) -> Vec<String> {
     slots
 }
 
-/// A node whose clock shows a time that it can be set back from, and a slot each second.
+/// A node with a slot every second, and a clock late enough to be set back.
 fn in_1971() -> SoloCluster {
     let mut solo = SoloCluster::new(Node::founder());
     solo.node.now.wall = Wall(365 * 24 * 3_600_000);
@@ -291,7 +291,7 @@ fn late_slots_within_their_deadline_run_in_turn() {
     let mut solo = SoloCluster::with(yaml);
     live(&mut solo, 61);
     let before = solo.launched.len();
-    // The host stood still for five minutes.
+    // The host was suspended for five minutes.
     solo.node.jump(Duration::from_secs(300));
     live(&mut solo, 5);
     assert_eq!(solo.launched.len() - before, 5, "{:?}", solo.account("tick").gaps);
@@ -326,7 +326,7 @@ fn slots_between_a_deletion_and_the_next_deploy_are_not_run() {
     solo.node.request(Request::Delete { service: name("tick"), keep_data: false }).unwrap();
     solo.wait(Duration::from_secs(1));
     let launched = solo.launched.len();
-    // So soon that the ledger was not told that the spec is gone.
+    // Redeploy before the ledger learns that the spec was deleted.
     solo.wait(Duration::from_secs(5));
     assert_eq!(solo.launched.len(), launched);
     let again = solo.node.now.wall;
@@ -337,7 +337,7 @@ fn slots_between_a_deletion_and_the_next_deploy_are_not_run() {
     assert!(later.len() >= 2 && later.iter().all(|slot| *slot >= again), "{again}: {later:?}");
 }
 
-/// What the node tells of its own runs of `tick`, newest first.
+/// The node's own runs of `tick`, newest first.
 fn own_runs(solo: &mut SoloCluster) -> Vec<OwnRun> {
     let cron = name("tick");
     solo.node.input(Input::Request { id: 700, request: Request::OwnRuns { cron } });
@@ -361,13 +361,13 @@ fn a_node_tells_of_its_own_runs_where_the_ledger_is_silent() {
     assert_eq!(runs.iter().map(|own| (own.run.is_started, own.is_told)).collect::<Vec<_>>(), [(true, true); 2]);
     assert_eq!(runs[1].run.end.as_ref().map(|end| end.status), Some(RunStatus::Success), "the ledger has it, too");
     assert_eq!((runs[0].run.end.as_ref(), runs[0].run.node), (None, Some(solo.node.engine.me)));
-    // It fails, and nobody can be asked for another attempt.
+    // The attempt fails while the ledger cannot grant another.
     solo.end(second.run, 3);
     solo.wait(Duration::from_secs(5));
     let failed = &own_runs(&mut solo)[0].run;
     assert!(failed.is_waiting() && failed.last_failure.as_ref().is_some_and(|end| end.code == Some(3)), "{failed:?}");
     assert_eq!(own_runs(&mut solo).len(), 2, "nothing more was begun");
-    // What the ledger makes of it in the end is one run, with two attempts.
+    // The ledger eventually records one run with two attempts.
     solo.is_dark = false;
     solo.wait(Duration::from_secs(20));
     let again = solo.launched.iter().find(|plan| plan.run.0[..12] == second.run.0[..12] && plan.run != second.run);
@@ -395,7 +395,7 @@ fn of_what_an_earlier_process_began_the_keeper_s_word_is_told() {
     assert_eq!((own.started, own.end.as_ref()), (Some(started_at), None));
     solo.end(plan.run, 9);
     assert_eq!(own_runs(&mut solo)[0].run.end.as_ref().unwrap().code, Some(9));
-    // Once the ledger is heard, it knows more of it.
+    // Once the ledger is reachable, it learns the outcome.
     solo.is_dark = false;
     solo.wait(Duration::from_secs(2));
     assert_eq!(solo.account("tick").runs.last().unwrap().end.as_ref().unwrap().code, Some(9));

@@ -27,7 +27,7 @@ fn web() -> ServiceName {
     ServiceName::new("web").unwrap()
 }
 
-/// Where no instance has any data.
+/// Computes assignments when no instance has data.
 fn seats(
     service: &ServiceName,
     placement: &Placement,
@@ -187,7 +187,7 @@ proptest! {
         let spread = loads.iter().max().unwrap() - loads.iter().min().unwrap();
         prop_assert!(spread <= 1, "the others share it: {:?}", loads);
 
-        // While both report an index, every node gives it to the one that takes over.
+        // While both nodes report an index, every node assigns it to the one that takes over.
         let mut both = reports(&before);
         for (index, claims) in reports(&after) {
             let claims = claims.into_iter().map(|claim| Incumbent { running: false, ..claim });

@@ -1,4 +1,4 @@
-//! Why an instance is where it is: what is left on a drained node, and why no node can take what has none. Pure.
+//! Explains placement: why instances remain on a drained node, and why no node can take an unplaced instance. Pure.
 
 use std::collections::BTreeMap;
 
@@ -23,15 +23,15 @@ enum Why {
 }
 
 impl Why {
-    /// What is so of `nodes` nodes.
+    /// Describes this reason for `nodes` nodes.
     fn of(&self, nodes: usize) -> String {
         let (is, does, has) = if nodes == 1 { ("is", "does", "has") } else { ("are", "do", "have") };
         match self {
             Self::Down => format!("{nodes} {is} down"),
-            Self::NotHeardOf => format!("{nodes} {is} not heard of yet"),
+            Self::NotHeardOf => format!("{nodes} {has} not been seen yet"),
             Self::Drained => format!("{nodes} {is} drained"),
-            Self::TellsTooLittle => format!("{nodes} {has} not told enough yet"),
-            Self::Obstacle(Obstacle::Role) => format!("{nodes} {is} there to operate the cluster from"),
+            Self::TellsTooLittle => format!("{nodes} {has} not reported enough yet"),
+            Self::Obstacle(Obstacle::Role) => format!("{nodes} {is} operator-only"),
             Self::Obstacle(Obstacle::NoBinary(platform)) => {
                 format!("{nodes} {is} {platform}, for which there is no binary")
             }
@@ -46,10 +46,10 @@ impl Why {
 }
 
 impl Engine {
-    /// How far a node is drained, and what is left there.
+    /// A node's drain progress, and the instances that remain on it.
     pub(super) fn drain_view(&self, key: &NodeKey, instances: &[InstanceView]) -> Option<DrainView> {
         let drained = self.settings.drained(key)?;
-        // Of what has finished nothing is there any more.
+        // These states have no process on the node.
         let nothing = [InstanceState::Pending, InstanceState::Stopped, InstanceState::Finished];
         let reported = |one: &&InstanceView| !nothing.contains(&one.state);
         let here = instances.iter().filter(|one| one.node_key == *key).filter(reported);
@@ -60,8 +60,8 @@ impl Engine {
         Some(DrainView { since: drained.since, asked_at: drained.asked_at.clone(), left: left.collect() })
     }
 
-    /// Why an instance is still on its node, which is drained. None: it does not count, for its node is down and nothing is missed
-    /// for its sake.
+    /// Why an instance is still on its drained node. `None` if it does not count, because its node is down and the
+    /// service is not missing it.
     fn why_left(&self, one: &InstanceView, instances: &[InstanceView]) -> Option<String> {
         let is_down = one.node_status == NodeStatus::Down;
         let Some(service) = self.services.get(&one.service).filter(|service| service.wants_instances()) else {
@@ -70,7 +70,7 @@ impl Engine {
         if !service.is_movable() {
             let why = match one.state {
                 InstanceState::Stopping => BEING_STOPPED,
-                _ => "it is bound to this node, and stopped once those have gone that can",
+                _ => "it is bound to this node and stops once all movable instances have moved",
             };
             return (!is_down).then(|| why.to_owned());
         }
@@ -98,7 +98,7 @@ impl Engine {
         let state = there.map_or(InstanceState::Pending, |there| there.state);
         let mut text = format!("its replacement on `{name}` is {}", state.word());
         if state == InstanceState::Running {
-            text.push_str(", but not yet for long enough");
+            text.push_str(", but not ready yet");
         }
         if let Some(error) = there.and_then(|there| there.error.as_ref()) {
             text.push_str(&format!(": {error}"));
@@ -106,7 +106,7 @@ impl Engine {
         text
     }
 
-    /// Why no node, `but` aside, takes an instance of a service: how many nodes have what against it.
+    /// Why no node other than `but` takes an instance of a service, with the number of nodes for each reason.
     pub(in crate::node::engine) fn obstacles(&self, service: &Service, but: Option<&NodeKey>) -> String {
         let nodes: Vec<&NodeKey> = self.cluster.members().keys().filter(|node| Some(*node) != but).collect();
         if nodes.is_empty() {
@@ -120,7 +120,7 @@ impl Engine {
         }
         let told: Vec<String> = reasons.iter().map(|(why, count)| why.of(*count)).collect();
         if told.is_empty() {
-            return "not all nodes have been heard of yet".to_owned();
+            return "not all nodes have been seen yet".to_owned();
         }
         let other = if but.is_some() { "other " } else { "" };
         let plural = if nodes.len() == 1 { "" } else { "s" };
@@ -143,8 +143,8 @@ impl Engine {
         (!names.is_empty()).then(|| format!("does not run on {}, which {does} not have `{program}`", names.join(", ")))
     }
 
-    /// Whether a service that is to run on all members that have its program is still to hear of one of them. Until
-    /// then it has not arrived.
+    /// Whether a service that runs on every member with its host program is still waiting for a member's report. Until
+    /// then its rollout is incomplete.
     pub(super) fn awaits_word_on_program(&self, service: &Service) -> bool {
         let is_for_all = matches!(service.current.spec.placement, Placement::EachNode { .. });
         let may_say = |node: &NodeKey| matches!(self.cluster.status(node).0, NodeStatus::Alive | NodeStatus::Suspect);

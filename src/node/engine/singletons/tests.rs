@@ -1,4 +1,4 @@
-//! Singletons on one node, with a ledger of its own.
+//! Tests of singletons on a single node with its own ledger.
 
 use std::time::Duration;
 
