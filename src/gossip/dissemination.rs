@@ -1,16 +1,18 @@
-//! News to everybody at once: handed on along stretches of the ring of keys, and pulled by those whom that missed. Pure.
+//! Broadcast of updates: pushed along arcs of the key ring, and pulled by the nodes that the push missed. Pure.
 //!
-//! Every node knows all members, so no tree has to be built or kept. Keys lie on a ring; who has news cuts the ring into as many
-//! stretches as its fan-out and hands the news to one random member of each, who does the same within its stretch, until a
-//! stretch is small enough to be told member by member: two hops for hundreds of nodes, and one copy each. (El-Ansary et al.,
-//! Efficient broadcast in structured P2P networks, 2003.) Small news goes round twice, by two cuts of the ring, so that neither
-//! a lost message nor a relay that has just died costs anybody time. A moment later each node tells the name of the news to a few
-//! others, evenly spaced on the ring; who hears a name that it does not know asks for the news (Leitão, Pereira, Rodrigues:
-//! Epidemic broadcast trees, 2007, from where the names come). What still slips through is repaired by anti-entropy (`sync`).
+//! Every node knows all members, so no tree has to be built or maintained. Keys form a ring. A node with an update
+//! splits the ring into as many arcs (`Stretch`) as its fan-out and sends the update to one random member of each arc.
+//! That member does the same within its arc, until an arc is small enough to send to each member directly: two hops for
+//! hundreds of nodes, and one copy each. (El-Ansary et al., Efficient broadcast in structured P2P networks, 2003.) A
+//! small update is broadcast twice, with two different splits, so that neither a lost message nor a dead relay delays
+//! it. Shortly afterwards each node announces the update's ID to a few peers, evenly spaced on the ring, and a peer
+//! that does not know the ID requests the update (Leitão, Pereira, Rodrigues: Epidemic broadcast trees, 2007, the
+//! source of the announcements). Anti-entropy (`sync`) repairs any remaining gaps.
 //!
-//! Measured by `tests/netsim/spread.rs`, 300 nodes, links of 0.2 to 80 ms, one message in a hundred lost: two cuts take 130 ms (p99)
-//! with 1.0 duplicates a delivery and miss nobody. They were chosen by a sketch on the same model of a network: one cut took 160
-//! to 200 ms with 0.2 duplicates; pushing to 6 and then 3 random members 346 ms with 2.1, and missed somebody now and then.
+//! Measured by `tests/netsim/spread.rs` with 300 nodes, links of 0.2 to 80 ms and 1% message loss: two splits take 130
+//! ms (p99) with 1.0 duplicates per delivery, and miss no node. The alternatives were prototyped on the same network
+//! model: one split took 160 to 200 ms with 0.2 duplicates; pushing to 6 and then 3 random members took 346 ms with 2.1
+//! duplicates, and occasionally missed a node.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -22,52 +24,55 @@ use super::message::{Message, NewsId, Stretch};
 use crate::ids::NodeKey;
 use crate::time::Mono;
 
-/// Into how many stretches a ring is cut: about the root of 300, so that two hops reach everybody, and no node sends more than
-/// a few dozen copies. A cluster of no more than this is told member by member.
+/// Maximum number of arcs per split. About the square root of 300, so that two hops reach every node and no node sends
+/// more than a few dozen copies. With at most this many peers, each peer is sent the update directly.
 const FANOUT_MAX: usize = 20;
 
-/// How many copies of large news a node sends.
+/// Minimum fan-out, used for large updates.
 const FANOUT_MIN: usize = 4;
 
-/// How many bytes a node sends at once for one piece of news: larger news gets a smaller fan-out, as far as [`FANOUT_MIN`].
+/// Target number of bytes that a node sends at once for one update. Larger updates get a smaller fan-out, down to
+/// [`FANOUT_MIN`].
 const BURST_BYTES: usize = 512 << 10;
 
-/// How often small news goes round.
+/// How many times a small update is broadcast.
 const ROUNDS: u8 = 2;
 
-/// Up to how many bytes news counts as small: records and revisions do; sending them twice costs less than waiting does.
+/// Maximum size of a small update. Records and revisions qualify, and sending them twice is cheaper than waiting.
 const SMALL_BYTES: usize = 4 << 10;
 
-/// To how many others a name is told: it is 16 bytes, and who has the news does not ask. With 3, who was missed hears of it
-/// though a message is lost and another of the three was missed as well.
+/// Number of peers that an update's ID is announced to. An ID is 16 bytes, and peers that have the update do not
+/// respond. With 3, a missed node learns the ID even if one message is lost and another of the three announcers was
+/// also missed.
 const NAMES_FANOUT: usize = 3;
 
-/// How long names are gathered before they are told: nearly every member has the news by then and need not ask.
+/// How long IDs are batched before they are announced. By then nearly every member has the update and need not request
+/// it.
 const NAMES_DELAY: Duration = Duration::from_millis(100);
 
-/// How long somebody who was asked for news has to send it before another is asked: a round trip over a slow link.
+/// How long to wait for a requested update before trying another peer: a round trip over a slow link.
 const ASK_TIMEOUT: Duration = Duration::from_millis(200);
 
-/// How often a piece of news is asked for; then anti-entropy has to bring it.
+/// Maximum number of requests for one update. After that, anti-entropy has to deliver it.
 const ASKS_MAX: u32 = 5;
 
-/// How many bytes of news one question is answered with: the rest is asked for again, or comes from others.
+/// Maximum bytes of updates in response to one request. The rest is requested again or arrives from other peers.
 const ANSWER_BYTES_MAX: usize = 1 << 20;
 
-/// How many names of news are remembered, so that none is taken in twice: minutes of the highest rate that a cluster of 300 has.
+/// Number of update IDs remembered for deduplication: minutes' worth at the peak rate of a 300-node cluster.
 const SEEN_MAX: usize = 16_384;
 
-/// How many bytes of news are kept for those who ask.
+/// Maximum bytes of updates cached to serve requests.
 const KEPT_BYTES_MAX: usize = 8 << 20;
 
-/// How many news may be asked for at once; beyond, anti-entropy brings them.
+/// Maximum number of outstanding requests. Anti-entropy delivers any further updates.
 const ASKED_MAX: usize = 1_024;
 
-/// What one node knows of the news that go round.
+/// One node's broadcast state.
 #[derive(Debug)]
 pub struct Dissemination {
     me: NodeKey,
-    /// With how often it may still be passed on when another member asks for that.
+    /// Maps each ID to the number of times that the update may still be relayed for other members.
     seen: BTreeMap<NewsId, u8>,
     seen_order: VecDeque<NewsId>,
     kept: BTreeMap<NewsId, Vec<u8>>,
@@ -82,15 +87,14 @@ pub struct Dissemination {
 struct Asked {
     again_at: Mono,
     asks: u32,
-    /// Who has told us the name; the front one was asked last.
+    /// The peers that announced the ID. The last request went to the front one.
     sources: VecDeque<NodeKey>,
 }
 
-/// Messages with their receivers.
+/// Messages with their recipients.
 pub type Outbox = Vec<(NodeKey, Message)>;
 
 impl Dissemination {
-    /// A node that has heard of nothing.
     pub fn new(me: NodeKey) -> Self {
         Self {
             me,
@@ -105,7 +109,8 @@ impl Dissemination {
         }
     }
 
-    /// Spreads news of this node's own. With `acknowledge`, every connected member gets it and says when it is on its disk.
+    /// Broadcasts an update that originates on this node. With `acknowledge`, sends it to every connected member, and
+    /// each member acknowledges once the update is on its disk.
     pub fn tell(
         &mut self,
         now: Mono,
@@ -119,7 +124,7 @@ impl Dissemination {
         if acknowledge {
             outbox.extend(peers.iter().map(|peer| (*peer, Message::News { news: news.clone(), acknowledge })));
         } else {
-            // In a small cluster the second time would take the same way as the first.
+            // In a small cluster the second round would take the same paths as the first.
             let rounds = if news.len() <= SMALL_BYTES && peers.len() > FANOUT_MAX { ROUNDS } else { 1 };
             for _ in 0..rounds {
                 let Some(start) = peers.iter().choose(rng) else { break };
@@ -129,19 +134,19 @@ impl Dissemination {
         (id, outbox)
     }
 
-    /// Whether this news has not come yet.
+    /// Whether this update has not been seen yet.
     pub fn is_new(&self, news: &[u8]) -> bool {
         !self.seen.contains_key(&NewsId::of(news))
     }
 
-    /// This news was refused: it is neither passed on nor named to anybody, and not looked at again.
+    /// Marks an update as rejected: it is not relayed, announced or examined again.
     pub fn refuse(&mut self, news: &[u8]) {
         let id = NewsId::of(news);
         self.asked.remove(&id);
         self.see(id);
     }
 
-    /// Takes in news once it was found good: from now on it can be asked for, and its name goes round.
+    /// Accepts a validated update: caches it for requests and schedules the announcement of its ID.
     pub fn receive(&mut self, now: Mono, news: &[u8]) -> NewsId {
         let id = NewsId::of(news);
         self.asked.remove(&id);
@@ -152,8 +157,8 @@ impl Dissemination {
         id
     }
 
-    /// Passes news on to the members in a stretch, as `from` asked, whether or not it had come before. Nothing when it was
-    /// refused, or was passed on as often as news ever goes round: nobody can make one message into many more than that.
+    /// Relays an update to the members of an arc on behalf of `from`, even if the update was seen before. Sends nothing
+    /// if the update was rejected or has already been relayed `ROUNDS` times, which bounds amplification.
     pub fn relay(
         &mut self,
         rng: &mut ChaCha8Rng,
@@ -174,7 +179,7 @@ impl Dissemination {
         outbox
     }
 
-    /// A member told names: asks it for those that are not known.
+    /// Handles a member's announcement of IDs. Returns a request for the unknown ones.
     pub fn heard(&mut self, now: Mono, from: NodeKey, names: &[NewsId]) -> Option<Message> {
         let mut wanted = Vec::new();
         let mut room = ASKED_MAX.saturating_sub(self.asked.len());
@@ -196,12 +201,12 @@ impl Dissemination {
         (!wanted.is_empty()).then_some(Message::Ask(wanted))
     }
 
-    /// News that a member is to say again whether it is on its disk, if they are still kept.
+    /// Returns a message that asks a member again to acknowledge an update, if the update is still cached.
     pub fn ask_to_acknowledge(&self, id: &NewsId) -> Option<Message> {
         self.kept.get(id).map(|news| Message::News { news: news.clone(), acknowledge: true })
     }
 
-    /// A member asks for news: those that are still kept, as many as one answer holds.
+    /// Handles a request for updates. Returns those that are still cached, up to the response size limit.
     pub fn asked(&self, names: &[NewsId]) -> Vec<Message> {
         let names: BTreeSet<&NewsId> = names.iter().collect();
         let mut bytes = 0;
@@ -214,7 +219,7 @@ impl Dissemination {
         kept.map(|news| Message::News { news: news.clone(), acknowledge: false }).collect()
     }
 
-    /// Tells names that are due, and asks others for what did not come.
+    /// Sends the announcements that are due, and retries requests that timed out.
     pub fn tick(&mut self, now: Mono, peers: &BTreeSet<NodeKey>) -> Outbox {
         let mut outbox = Outbox::new();
         if self.names_due.is_some_and(|due| due <= now) {
@@ -227,7 +232,7 @@ impl Dissemination {
             if asked.again_at > now {
                 return true;
             }
-            // Whoever was asked last goes to the end, and is asked again when no other is left: the question may have got lost.
+            // Rotate through the sources. A sole source is retried, because the request may have been lost.
             asked.sources.rotate_left(1);
             asked.asks += 1;
             asked.again_at = now + ASK_TIMEOUT;
@@ -240,8 +245,9 @@ impl Dissemination {
         outbox
     }
 
-    /// Whom names are told to: spaced evenly on the ring from here on, so that everybody is told by as many as it tells. All of
-    /// one stretch may have been missed; those who tell one of them lie in other stretches.
+    /// The peers that receive this node's announcements. They are evenly spaced on the ring, starting at this node, so
+    /// every node receives as many announcements as it sends. If a whole arc was missed, its announcers are in other
+    /// arcs.
     fn namesakes(&self, peers: &BTreeSet<NodeKey>) -> Vec<NodeKey> {
         let onwards = peers.range(self.me..).chain(peers.range(..self.me));
         let ring: Vec<NodeKey> = onwards.filter(|peer| **peer != self.me).copied().collect();
@@ -249,7 +255,7 @@ impl Dissemination {
         (1..=count).map(|step| ring[(ring.len() + 1) * step / (count + 1) - 1]).collect()
     }
 
-    /// When [`Dissemination::tick`] wants to be called.
+    /// When [`Dissemination::tick`] must be called next.
     pub fn next_deadline(&self) -> Option<Mono> {
         let asked = self.asked.values().map(|asked| asked.again_at).min();
         [self.names_due, asked].into_iter().flatten().min()
@@ -281,7 +287,7 @@ impl Dissemination {
     }
 }
 
-/// Tells the members in a stretch, or hands each part of it to one of them.
+/// Sends an update to each member of an arc, or splits the arc and picks one relay for each part.
 fn hand_out(
     rng: &mut ChaCha8Rng,
     peers: &BTreeSet<NodeKey>,
@@ -299,7 +305,7 @@ fn hand_out(
         outbox.extend(members.iter().map(|peer| (*peer, Message::News { news: news.to_vec(), acknowledge: false })));
         return;
     }
-    // The parts lie end to end: a member that is not known here may be known to whoever is given the part that it lies in.
+    // The parts are contiguous: a member that this node does not know may be known to the relay of its part.
     let bound = |part: usize| members.len() * part / fanout;
     for part in 0..fanout {
         let stretch = Stretch {
@@ -338,7 +344,7 @@ mod tests {
             self.nodes.keys().filter(|key| *key != node).copied().collect()
         }
 
-        /// Delivers until nothing is under way; `lost` says of each message whether it gets lost.
+        /// Delivers messages until none is in flight. `lost` decides for each message whether it is dropped.
         fn deliver(&mut self, now: Mono, from: NodeKey, outbox: Outbox, lost: &mut dyn FnMut(&mut ChaCha8Rng) -> bool) {
             let mut mail: VecDeque<_> = outbox.into_iter().map(|(to, message)| (from, to, message)).collect();
             while let Some((from, to, message)) = mail.pop_front() {
@@ -377,7 +383,7 @@ mod tests {
             self.deliver(Mono(0), origin, outbox, lost);
         }
 
-        /// Lets names go round and questions be asked for four seconds.
+        /// Runs announcements and requests for four seconds.
         fn settle(&mut self, lost: &mut dyn FnMut(&mut ChaCha8Rng) -> bool) {
             for step in 1..40 {
                 for key in self.nodes.keys().copied().collect::<Vec<_>>() {
@@ -398,7 +404,7 @@ mod tests {
             let mut net = Net::new(count);
             net.tell(vec![7; len], &mut |_| false);
             assert_eq!(net.reached.len(), usize::from(count), "{count} nodes, {len} bytes");
-            // Where there are more than two hops, a copy may go back to one who is on the way to it.
+            // With more than two hops, a copy may go back to a node earlier on its path.
             let more = net.copies - copies;
             assert!(more <= copies / 20, "{count} nodes, {len} bytes: {} copies", net.copies);
         }
@@ -430,7 +436,7 @@ mod tests {
     fn a_part_of_the_cluster_that_a_lost_relay_left_out_is_told_from_the_others() {
         let mut net = Net::new(100);
         let mut sent = 0;
-        // The first copy, and all that would have followed from it.
+        // Drop the first copy, and with it all copies that would have been relayed from it.
         net.tell(vec![7; SMALL_BYTES + 1], &mut |_| {
             sent += 1;
             sent == 1

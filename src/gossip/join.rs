@@ -1,10 +1,10 @@
-//! What is said at the door: one request, one answer. Pure.
+//! The join protocol: one request, one response. Pure.
 //!
-//! The joiner dials the ticket's addresses and accepts nobody but the ticket's maker, whose key the handshake proves; only
-//! then it sends the secret. So the cluster is proven to the joiner before the joiner is proven to the cluster. [`serve`] is
-//! the maker's side, [`knock`] the joiner's: shells, over a stream of the transport.
+//! The joining node dials the ticket's addresses and accepts only the ticket's issuer, whose key the handshake proves.
+//! Only then does it send the secret, so the cluster authenticates to the joining node first. [`serve`] is the issuer's
+//! side and [`knock`] is the joining node's side. Both are shells over a transport stream.
 //!
-//! On the wire: four bytes of length (big-endian), then CBOR with integer keys.
+//! Wire format: a four-byte big-endian length, then CBOR with integer keys.
 
 mod door;
 mod knock;
@@ -21,83 +21,84 @@ use crate::node::engine::input::Admit;
 pub use door::{ATTEMPTS, ATTEMPTS_FROM_ONE, serve};
 pub use knock::{JoinError, ask_standing, knock};
 
-/// Longest request in bytes: all addresses at their longest, several times over.
+/// Maximum request length in bytes: several times the maximum number of addresses at their maximum length.
 pub const REQUEST_LEN_MAX: usize = 16 << 10;
 
-/// Longest answer in bytes: the admissions and addresses of more members than a full mesh can have.
+/// Maximum response length in bytes: enough for the admissions and addresses of more members than a full mesh supports.
 pub const ANSWER_LEN_MAX: usize = 4 << 20;
 
-/// How long one join may take in all, on either side: the maker burns the ticket durably before it answers.
+/// Timeout for a whole join, on either side. The issuer persists the use of the ticket before it responds.
 pub const JOIN_MAX: Duration = Duration::from_secs(10);
 
-/// Longest address in bytes: a DNS name (RFC 1035, 255) and a port.
+/// Maximum address length in bytes: a DNS name (255, RFC 1035) and a port.
 const ADDRESS_LEN_MAX: usize = 261;
 
-/// What the joiner asks.
+/// A join request.
 #[derive(Clone, PartialEq, Eq, Encode, Decode)]
 #[cbor(map)]
 pub struct Request {
-    /// The cluster that its ticket names.
+    /// The cluster named in the ticket.
     #[n(0)]
     pub cluster: ClusterId,
-    /// The ticket's secret; none for one who asks no more than how it stands: a member's node that is taken for a stranger.
+    /// The ticket's secret. `None` if the sender only requests a membership proof, because it is being treated as a
+    /// non-member.
     #[n(1)]
     #[cbor(with = "minicbor::bytes")]
     pub secret: Option<[u8; 32]>,
-    /// The name that it wants; not yet checked.
+    /// The requested node name, not validated yet.
     #[n(2)]
     pub name: String,
-    /// Where it can be reached, `HOST:PORT`.
+    /// The sender's addresses, as `HOST:PORT`.
     #[n(3)]
     pub addresses: Vec<String>,
-    /// The version of its narun, for the log.
+    /// The sender's narun version, for the log.
     #[n(4)]
     pub version: String,
-    /// What one who asks how it stands shows of its membership. None from a version that did not.
+    /// The sender's own evidence of membership, when it requests a membership proof. Empty from older versions.
     #[n(5)]
     #[cbor(default)]
     pub shown: Vec<Signed>,
 }
 
-/// What the maker answers.
+/// The issuer's response.
 #[derive(Clone, PartialEq, Debug, Encode, Decode)]
 pub enum Answer {
-    /// The joiner is a member now.
+    /// The joining node was admitted.
     #[n(0)]
     Welcome(#[n(0)] Box<Welcome>),
-    /// It is not, and nothing was changed.
+    /// The request was refused and nothing was changed.
     #[n(1)]
     Refused(#[n(0)] Refused),
-    /// What shows the asker how it stands.
+    /// The signed statements that prove the sender's admission or removal.
     #[n(2)]
     Standing(#[n(0)] Vec<Signed>),
 }
 
-/// What a stranger wants at the door, as it goes to the engine.
+/// A non-member's request, as passed to the engine.
 #[derive(Clone, Debug)]
 pub enum Asked {
-    /// To become a member.
+    /// A request to become a member.
     Admit(Admit),
-    /// To know why it is none.
+    /// A request for proof of why the sender is not a member.
     Standing {
-        /// Its key, proven by the connection.
+        /// The sender's key, authenticated by the connection.
         key: NodeKey,
-        /// What it says shows that it is a member; not checked yet.
+        /// The sender's evidence of membership, not verified yet.
         shown: Vec<Signed>,
     },
 }
 
-/// Why not.
+/// The reason for a refusal.
 #[derive(Clone, PartialEq, Eq, Debug, Encode, Decode)]
 #[cbor(map)]
 pub struct Refused {
-    /// For programs: a word of [`RefusalCode`](crate::node::engine::effect::RefusalCode).
+    /// Machine-readable: the word of a [`RefusalCode`](crate::node::engine::effect::RefusalCode).
     #[n(0)]
     pub code: String,
-    /// For people.
+    /// Human-readable.
     #[n(1)]
     pub message: String,
-    /// What to do about it.
+    /// How to fix the problem.
     #[n(2)]
     pub hint: Option<String>,
 }
@@ -109,11 +110,11 @@ impl From<Refusal> for Refused {
 }
 
 impl Request {
-    /// The name, if it is one, and the addresses, if they are few and short.
+    /// Validates the name and the number and length of the addresses. Returns the name.
     fn checked(&self) -> Result<NodeName, String> {
         let name = NodeName::new(&self.name).map_err(|error| error.to_string())?;
         if self.addresses.len() > ADDRESSES_MAX {
-            return Err(format!("{} addresses are too many; at most {ADDRESSES_MAX}", self.addresses.len()));
+            return Err(format!("too many addresses: {}; the limit is {ADDRESSES_MAX}", self.addresses.len()));
         }
         match self.addresses.iter().find(|address| address.len() > ADDRESS_LEN_MAX) {
             Some(long) => Err(format!("an address of {} bytes is too long", long.len())),
@@ -122,13 +123,13 @@ impl Request {
     }
 }
 
-/// Whether these bytes are a request that may be decided on, or an answer: for the fuzz targets.
+/// Whether `bytes` decode to a valid request or to a response. Used by the fuzz targets.
 pub(crate) fn understands(bytes: &[u8]) -> bool {
     let request = minicbor::decode::<Request>(bytes).is_ok_and(|request| request.checked().is_ok());
     request | minicbor::decode::<Answer>(bytes).is_ok()
 }
 
-/// One of each, with a word for it.
+/// One named sample of each message.
 #[cfg(test)]
 pub(crate) fn samples(welcome: &Welcome) -> Vec<(&'static str, Vec<u8>)> {
     let bytes = |answer: &Answer| minicbor::to_vec(answer).unwrap();

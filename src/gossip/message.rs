@@ -1,7 +1,7 @@
-//! What members say to one another. Pure.
+//! Messages between members. Pure.
 //!
-//! CBOR maps with integer keys (RFC 8949): a reader passes over keys that it does not know. Records and document changes travel
-//! as the bytes that their author made.
+//! CBOR maps with integer keys (RFC 8949); a decoder skips unknown keys. Records and document changes are transmitted
+//! as the exact bytes that their author encoded.
 
 use std::collections::BTreeMap;
 
@@ -14,49 +14,46 @@ use crate::crdt::tree::Version;
 use crate::gossip::membership::Believed;
 use crate::ids::{BlobHash, NodeKey};
 
-/// Largest message, in bytes: a document at its limit must fit.
+/// Maximum message size in bytes. A document of the maximum size must fit.
 pub const MESSAGE_LEN_MAX: usize = 8 << 20;
 
-/// Names a piece of news: the start of the hash of its bytes.
+/// Identifies an update by a prefix of the hash of its bytes.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, minicbor::Encode, minicbor::Decode)]
 #[cbor(transparent)]
 pub struct NewsId(#[cbor(with = "minicbor::bytes")] pub [u8; 16]);
 
-/// Something new, to be told to everybody.
+/// An update that is broadcast to all members.
 #[derive(Clone, PartialEq, Eq, Debug, minicbor::Encode, minicbor::Decode)]
 #[cbor(map)]
 pub enum News {
     /// A document was changed.
     #[n(0)]
     Document(#[n(0)] DocDelta),
-    /// A node says something about itself.
+    /// A node's signed record about itself.
     #[n(1)]
     Record(#[n(0)] Signed),
 }
 
 impl News {
-    /// Its bytes.
     pub fn encode(&self) -> Vec<u8> {
         minicbor::to_vec(self).expect("encoding into memory cannot fail")
     }
 }
 
 impl NewsId {
-    /// The name of the news in these bytes.
+    /// The ID of an encoded update.
     pub fn of(news: &[u8]) -> Self {
         let hash = blake3::hash(news);
         Self(std::array::from_fn(|at| hash.as_bytes()[at]))
     }
 }
 
-/// One of the two trees that members compare.
+/// One of the two hash trees that members compare.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, minicbor::Encode, minicbor::Decode)]
 #[cbor(index_only)]
 pub enum Which {
-    /// The catalog's.
     #[n(0)]
     Catalog,
-    /// The roster's.
     #[n(1)]
     Roster,
 }
@@ -69,20 +66,19 @@ pub struct RecordState {
     #[n(0)]
     #[cbor(with = "minicbor::bytes")]
     pub key: Vec<u8>,
-    /// Its stamp; zero for one that the sender has not.
+    /// Zero if the sender does not have the record.
     #[n(1)]
     pub stamp: Stamp,
 }
 
-/// A stretch of the ring of all keys: from one key on, up to another that is no longer in it. All of the ring where the two are
-/// the same.
+/// An arc of the key ring. It is the whole ring if both ends are equal.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, minicbor::Encode, minicbor::Decode)]
 #[cbor(map)]
 pub struct Stretch {
-    /// Where it begins.
+    /// Inclusive.
     #[n(0)]
     pub from: NodeKey,
-    /// Where the next one begins.
+    /// Exclusive.
     #[n(1)]
     pub to: NodeKey,
 }
@@ -91,41 +87,40 @@ pub struct Stretch {
 #[derive(Clone, PartialEq, Eq, Debug, minicbor::Encode, minicbor::Decode)]
 #[cbor(map)]
 pub enum Message {
-    /// SWIM's own bytes.
+    /// A foca packet.
     #[n(0)]
     Swim(
         #[n(0)]
         #[cbor(with = "minicbor::bytes")]
         Vec<u8>,
     ),
-    /// News, whole.
+    /// A complete update.
     #[n(1)]
     News {
-        /// An encoded [`News`], relayed as it is.
+        /// An encoded [`News`], relayed unchanged.
         #[n(0)]
         #[cbor(with = "minicbor::bytes")]
         news: Vec<u8>,
-        /// True: the sender waits to hear that it is on this node's disk.
+        /// Whether the sender waits for an acknowledgement that the update is on the receiver's disk.
         #[n(1)]
         acknowledge: bool,
     },
-    /// These news were heard of: who lacks one asks for it.
+    /// Announces update IDs. The receiver requests the updates that it lacks.
     #[n(2)]
     Heard(#[n(0)] Vec<NewsId>),
-    /// Send me these.
+    /// Requests updates.
     #[n(3)]
     Ask(#[n(0)] Vec<NewsId>),
-    /// This news is on my disk.
+    /// Confirms that the update is on the sender's disk.
     #[n(4)]
     Acknowledge(#[n(0)] NewsId),
-    /// The roots of the sender's trees: the beginning of a round of anti-entropy, and its end if the receiver's are equal.
+    /// The roots of the sender's trees. Starts a round of anti-entropy, which ends there if the receiver's roots are
+    /// equal.
     #[n(5)]
     Roots {
-        /// The catalog's.
         #[n(0)]
         #[cbor(with = "minicbor::bytes")]
         catalog: Version,
-        /// The roster's.
         #[n(1)]
         #[cbor(with = "minicbor::bytes")]
         roster: Version,
@@ -133,7 +128,6 @@ pub enum Message {
     /// The bucket hashes of a tree whose root differs.
     #[n(6)]
     Buckets {
-        /// Of which tree.
         #[n(0)]
         which: Which,
         /// As in [`HashTree::bucket_hashes`](crate::crdt::tree::HashTree::bucket_hashes).
@@ -141,10 +135,11 @@ pub enum Message {
         #[cbor(with = "minicbor::bytes")]
         hashes: Vec<u8>,
     },
-    /// The sender's documents in buckets that differ. The receiver sends what the sender lacks and asks for what it lacks.
+    /// The sender's documents in the buckets that differ. The receiver sends what the sender lacks and requests what it
+    /// lacks itself.
     #[n(7)]
     Documents {
-        /// The buckets that are spoken of, whole.
+        /// The buckets that `states` covers completely.
         #[n(0)]
         #[cbor(with = "minicbor::bytes")]
         buckets: Vec<u8>,
@@ -152,10 +147,10 @@ pub enum Message {
         #[n(1)]
         states: Vec<DocState>,
     },
-    /// The same for records.
+    /// Like `Documents`, for records.
     #[n(8)]
     Records {
-        /// The buckets that are spoken of, whole.
+        /// The buckets that `states` covers completely.
         #[n(0)]
         #[cbor(with = "minicbor::bytes")]
         buckets: Vec<u8>,
@@ -163,13 +158,13 @@ pub enum Message {
         #[n(1)]
         states: Vec<RecordState>,
     },
-    /// Send me what I lack of these.
+    /// Requests what the sender lacks of these documents and records.
     #[n(9)]
     Want {
-        /// Documents, as the sender has them.
+        /// The sender's state of each document.
         #[n(0)]
         documents: Vec<DocState>,
-        /// Records, as the sender has them.
+        /// The sender's stamp of each record.
         #[n(1)]
         records: Vec<RecordState>,
     },
@@ -179,93 +174,89 @@ pub enum Message {
         /// Changes to documents.
         #[n(0)]
         documents: Vec<DocDelta>,
-        /// Records.
         #[n(1)]
         records: Vec<Signed>,
-        /// True: the budget of a round was used up, there is more to be had in the next.
+        /// Whether the round's budget ran out, so that another round is needed.
         #[n(2)]
         more: bool,
     },
-    /// Every member held these tombstones, and the sender has forgotten them: the receiver may do so too.
+    /// Every member held these tombstones and the sender has purged them, so the receiver may purge them too.
     #[n(11)]
     Forgotten(#[n(0)] Vec<Tombstone>),
-    /// The sender is alive, in this life and incarnation of SWIM's: some tens of bytes for everyone whom it is connected to.
+    /// Reports that the sender is alive with this SWIM identity and incarnation. Costs a few dozen bytes per connected
+    /// member.
     #[n(12)]
     Hello {
-        /// Its life: the boot counter, and how often it renewed itself since.
+        /// The boot counter, and the number of identity renewals since that boot.
         #[n(0)]
         life: u64,
-        /// How often it has refuted in that life.
+        /// The number of refutations under this identity.
         #[n(1)]
         incarnation: u16,
-        /// What the sender thinks of the receiver, where that is not that it is well: it is to say hello in its turn.
+        /// The sender's view of the receiver, if it is not known to be healthy. Requests a hello in return.
         #[n(2)]
         you: Option<Believed>,
     },
-    /// News, whole, which the receiver passes on at once to all members whose keys lie in a stretch.
+    /// A complete update, which the receiver immediately forwards to all members whose keys are in an arc.
     #[n(13)]
     Relay {
-        /// An encoded [`News`], relayed as it is.
+        /// An encoded [`News`], relayed unchanged.
         #[n(0)]
         #[cbor(with = "minicbor::bytes")]
         news: Vec<u8>,
-        /// Who is to get it.
         #[n(1)]
         stretch: Stretch,
     },
-    /// Could this start at the receiver? Answered by [`Message::Tried`].
+    /// Requests a dry run: could this revision start on the receiver? The response is [`Message::Tried`].
     #[n(14)]
     Try {
-        /// Handed back with the answer.
+        /// Echoed in the response.
         #[n(0)]
         id: u64,
         /// A revision that is not stored.
         #[n(1)]
         revision: Revision,
-        /// The first lines of its scripts, whose blobs are nowhere yet.
+        /// The first lines of the revision's scripts, whose blobs are not stored anywhere yet.
         #[n(2)]
         first_lines: BTreeMap<BlobHash, String>,
     },
-    /// The answer to that.
+    /// The result of a dry run.
     #[n(15)]
     Tried {
-        /// The question's number.
+        /// The ID of the request.
         #[n(0)]
         id: u64,
-        /// Why it could not start, for people; none: it could.
+        /// A human-readable reason why the revision could not start, or `None` if it could.
         #[n(1)]
         error: Option<String>,
     },
 }
 
-/// A tombstone in the version that was forgotten.
+/// A tombstone, at the version that was purged.
 #[derive(Clone, PartialEq, Eq, Debug, minicbor::Encode, minicbor::Decode)]
 #[cbor(map)]
 pub struct Tombstone {
-    /// Which document.
     #[n(0)]
     pub key: DocKey,
-    /// In which version.
     #[n(1)]
     #[cbor(with = "minicbor::bytes")]
     pub version: Version,
-    /// The revisions that it had kept; none from a version that did not tell.
+    /// The revisions that the document had retained. Empty from older versions.
     #[n(2)]
     #[cbor(default)]
     pub revisions: Vec<RevisionId>,
-    /// Of which epoch it was; versions before 0.5 do not say.
+    /// The document's epoch. 0.4.0 does not send it.
     #[n(3)]
     #[cbor(default)]
     pub epoch: Epoch,
 }
 
 impl Message {
-    /// Its bytes.
     pub fn encode(&self) -> Vec<u8> {
         minicbor::to_vec(self).expect("encoding into memory cannot fail")
     }
 
-    /// A message out of bytes from a peer; none when they are none, or too many.
+    /// Decodes a peer's message. Returns `None` if the bytes are malformed or too long.
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         if bytes.len() > MESSAGE_LEN_MAX {
             return None;
@@ -274,8 +265,8 @@ impl Message {
     }
 }
 
-/// Whether bytes that do not decode are well-formed, and say something for which a later minor version has a name: a kind of message or
-/// of news that is unknown here. That is no fault of its sender, and is passed over.
+/// Whether bytes that fail to decode are well-formed CBOR with an unknown kind of message or update, as a later minor
+/// version may send. Such a message is ignored and is not held against its sender.
 pub fn is_of_later_version<T: for<'b> minicbor::Decode<'b, ()>>(bytes: &[u8]) -> bool {
     let mut decoder = minicbor::Decoder::new(bytes);
     let whole = decoder.skip().is_ok() && decoder.position() == bytes.len();

@@ -1,37 +1,42 @@
-//! Who is here, and how news travels.
+//! Membership and the propagation of updates.
 //!
-//! Pure: `message` is what members say to one another; `membership` is SWIM; `dissemination` spreads news at once; `sync` repairs
-//! what that missed. Shells: `transport`, the only place that knows a socket, and `join`, the door for strangers.
+//! Pure: `message` defines the messages between members; `membership` is SWIM; `dissemination` broadcasts updates
+//! immediately; `sync` repairs what the broadcast missed. Shells: `transport`, the only module that uses sockets, and
+//! `join`, the join protocol for non-members.
 //!
-//! # Who is here
+//! # Membership
 //!
-//! Who is a *member* follows from signed admissions and removals in the catalog (`crdt/trust`); gossip never changes it. How each member *fares* is
-//! what `membership` finds out:
+//! Signed admissions and removals in the catalog (`crdt/trust`) determine who is a *member*; gossip never changes that.
+//! `membership` determines each member's *health*:
 //!
-//! 1. Two members that connect say hello: in which life, and in which incarnation they are. That alone makes a restarted or healed
-//!    member alive, at once and for twenty bytes.
-//! 2. Once a second each member probes one other, half a second later through three more. Who does not answer is *suspect*; so is, after a
-//!    second, whose connection broke and did not come back. A node whose connections all break at once accuses nobody for it.
-//! 3. The suspicion goes round in milliseconds. Whoever is connected to the suspect asks it; it refutes with a greater incarnation. Whoever has heard
-//!    no refutation in three seconds (1.5 if its own connection broke) takes it for *down*.
-//! 4. Nobody takes another's word that a member is down to whom its own connection stands: it asks. Who learns that somebody takes it for
-//!    down renews its life, which overrules everything that was said of the last one.
-//! 5. A node that was woken late, misses answers or had to refute stretches steps 2 and 3 by up to nine times, and does not act on what
-//!    became due while it slept before it has read what came meanwhile.
+//! 1. Two members that connect exchange a hello with their SWIM identity and incarnation. These twenty bytes
+//!    immediately mark a restarted or reconnected member as alive.
+//! 2. Once a second each member probes one other member, and half a second later probes it indirectly through three
+//!    more. A member that does not respond becomes *suspect*, as does a member whose connection has been broken for a
+//!    second. A node that loses all its connections at once suspects no member because of that.
+//! 3. The suspicion spreads in milliseconds. Every node that is connected to the suspect queries it, and the suspect
+//!    refutes with a higher incarnation. A node that receives no refutation within three seconds (1.5 if its own
+//!    connection broke) marks the suspect *down*.
+//! 4. A node that is still connected to a member queries it before believing a report that it is down. A member that
+//!    learns that it was marked down renews its identity, which overrides all updates about the previous identity.
+//! 5. A node that woke up late, misses responses or had to refute multiplies the timeouts of steps 2 and 3 by up to
+//!    nine. After a stall it reads its backlog before it acts on expired timers.
 //!
-//! So a killed process is down everywhere after 2.6 s, a host that fell silent after seven to ten, a stalled node kills nobody, and one broken
-//! link harms nobody.
+//! So a killed process is down on all nodes after 2.6 s, and a silent host after seven to ten seconds. Neither a
+//! stalled node nor a single broken link causes another member to be marked down.
 //!
-//! # How news travels
+//! # Propagation of updates
 //!
-//! 1. News (a document's change, a node's record) goes out at once, in two hops: keys lie on a ring, the author hands the news to one random
-//!    member of each of twenty stretches, and that one tells the others of its stretch. Small news takes two such ways. (`dissemination`)
-//! 2. A tenth of a second later each node tells the news' name to three others, spaced evenly on the ring. Who lacks it asks.
-//! 3. Every ten seconds, and after each new connection, two members compare the roots of their hash trees, and, where those differ, go down to
-//!    buckets, to items, to what is lacking, in repairs of at most 256 KiB. (`sync`)
+//! 1. An update (a document change or a node's record) is broadcast immediately, in two hops. Keys form a ring; the
+//!    author sends the update to one random member in each of twenty arcs, and that member forwards it to the rest of
+//!    its arc. A small update is broadcast twice. (`dissemination`)
+//! 2. A tenth of a second later each node announces the update's ID to three peers, evenly spaced on the ring. A peer
+//!    that lacks the update requests it.
+//! 3. Every ten seconds, and after each new connection, two members compare the roots of their hash trees. If the roots
+//!    differ, they compare buckets, then items, and send what is missing in repairs of at most 256 KiB. (`sync`)
 //!
-//! Among 300 nodes, with links of 0.2 to 80 ms and one message in a hundred lost, 99 in 100 have a change after 130 ms, everybody has it
-//! within a second, and a node gets one copy too many. Two members that agree exchange 75 bytes.
+//! With 300 nodes, links of 0.2 to 80 ms and 1% message loss, 99% of the nodes have a change after 130 ms, all have it
+//! within a second, and each node receives one duplicate. Two members that are in sync exchange 75 bytes.
 
 #[cfg_attr(not(test), deny(clippy::disallowed_methods, clippy::disallowed_types))]
 pub mod message;

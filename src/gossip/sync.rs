@@ -1,13 +1,13 @@
-//! Anti-entropy: two nodes find what differs between them and move only that. Pure.
+//! Anti-entropy: two nodes find their differences and transfer only those. Pure.
 //!
-//! A round: *roots* (equal: that was all) → *bucket hashes* of the trees that differ → the sender's *states* in the buckets that
-//! differ → a *repair* with what the other lacks, and a *want* for what oneself lacks → the other's *repair*. Each repair keeps
-//! to a budget; where there is more, the receiver begins the next round at once, so that one who was away for long catches up as
-//! fast as it can take things in, and no faster.
+//! A round: *roots* (if equal, the round ends) → *bucket hashes* of the trees that differ → the sender's *states* in
+//! the buckets that differ → a *repair* with what the peer lacks, and a *want* for what this node lacks → the peer's
+//! *repair*. Each repair has a size budget. If more data remains, the receiver starts the next round immediately, so a
+//! node that was away for long catches up exactly as fast as it can process the data.
 //!
-//! A round begins every ten seconds with a random member, and soon with each that was connected to just now, one after the other:
-//! when the halves of a cluster meet, whoever got what it lacked from one agrees with the next, and that costs 75 bytes. Begun
-//! with all at once, every one of them would send the same.
+//! A round starts every ten seconds with a random member, and soon with each newly connected member, one at a time.
+//! When a partition heals, a node that has caught up from one peer is already in sync with the next, which costs 75
+//! bytes. If all rounds started at once, every peer would send the same data.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -23,42 +23,39 @@ use crate::crdt::tree::HashTree;
 use crate::ids::NodeKey;
 use crate::time::Mono;
 
-/// How often each node begins a round with a random member.
+/// How often each node starts a round with a random member.
 pub const SYNC_PERIOD: Duration = Duration::from_secs(10);
 
 /// How many bytes of documents and records one repair carries, unless a single document is larger.
 pub const REPAIR_BYTES_MAX: usize = 256 << 10;
 
-/// How many states one message carries: of buckets beyond that, the next round speaks.
+/// Maximum number of states in one message. The remaining buckets are left to the next round.
 pub const STATES_MAX: usize = 2_000;
 
-/// How long after the beginning of one round the next may begin, with another member that was connected to just now: most of a
-/// round is over by then.
+/// Minimum interval between rounds with newly connected members. Most of a round is over by then.
 pub const ROUND_PAUSE: Duration = Duration::from_millis(100);
 
-/// For how long after the beginning of a round another one, which comes from the same member, is taken for one that crossed it on
-/// its way: nobody is further away.
+/// A round that a member starts within this time after this node started one with that member counts as simultaneous.
+/// No link has a higher latency.
 pub const CROSSING: Duration = Duration::from_millis(500);
 
-/// With whom rounds are begun, and when.
+/// Schedules the rounds and chooses their peers.
 #[derive(Debug)]
 pub struct Rounds {
-    /// Connected to, and not spoken to since; the oldest first.
+    /// Connected peers that have not had a round yet, oldest first.
     met: VecDeque<NodeKey>,
     begun: Option<Mono>,
-    /// With whom a round was begun last, and when, while that has not been answered.
+    /// The peer and start time of the last round, until the peer responds.
     open: Option<(NodeKey, Mono)>,
-    /// Rounds that members began before this node could answer them.
+    /// Rounds that members started before this node could respond.
     early: BTreeMap<NodeKey, Roots>,
     next: Mono,
 }
 
-/// What a node says that begins a round: the roots of its hash trees.
+/// The roots of a node's hash trees, which start a round.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Roots {
-    /// Of its catalog.
     pub catalog: [u8; 32],
-    /// Of its roster.
     pub roster: [u8; 32],
 }
 
@@ -68,12 +65,13 @@ impl Rounds {
         Self { met: VecDeque::new(), begun: None, open: None, early: BTreeMap::new(), next: now }
     }
 
-    /// A member begins a round on its link while this node's own link to it does not stand yet.
+    /// Defers a round that a member started before this node's own link to that member was established.
     pub fn answer_later(&mut self, peer: NodeKey, roots: Roots) {
         self.early.insert(peer, roots);
     }
 
-    /// A connection stands. Gives back the round that the member has begun, to be answered; without one, a round with it is due soon.
+    /// Handles a new connection. Returns the deferred round to respond to, or else schedules a round with the peer
+    /// soon.
     pub fn connected(&mut self, now: Mono, peer: NodeKey) -> Option<Roots> {
         if let Some(roots) = self.early.remove(&peer) {
             return Some(roots);
@@ -85,7 +83,7 @@ impl Rounds {
         None
     }
 
-    /// With whom to begin a round now, if one is due and anybody is connected.
+    /// Returns the peer to start a round with, if a round is due and any peer is connected.
     pub fn begin(&mut self, now: Mono, rng: &mut ChaCha8Rng, connected: &BTreeSet<NodeKey>) -> Option<NodeKey> {
         if now < self.next {
             return None;
@@ -96,37 +94,37 @@ impl Rounds {
             self.begun = Some(now);
             self.open = Some((peer, now));
         }
-        // Spread by a tenth, so that nodes that started together do not stay in step.
+        // 10% jitter, so that nodes that started together do not stay synchronised.
         let period = SYNC_PERIOD.mul_f64(rng.random_range(0.9..1.1));
         self.next = now + if self.met.is_empty() { period } else { ROUND_PAUSE };
         peer
     }
 
-    /// A member begins a round: whether that one goes on. Where both have begun one at the same time, as they do when they meet, it
-    /// is that of the lesser key, or everything would cross twice.
+    /// Whether a round that `peer` started should continue. If both nodes started a round simultaneously, as they do
+    /// when they connect, only the round of the lower key continues; otherwise everything would be sent twice.
     pub fn goes_on(&mut self, now: Mono, me: NodeKey, peer: NodeKey) -> bool {
         self.met.retain(|met| *met != peer);
         let crossed = self.open.is_some_and(|(with, at)| with == peer && now.since(at) < CROSSING);
         !(crossed && me < peer)
     }
 
-    /// A member answers the round that was begun with it.
+    /// Records that a member responded to this node's round.
     pub fn answered(&mut self, peer: &NodeKey) {
         self.open.take_if(|(with, _)| with == peer);
     }
 
-    /// When [`Rounds::begin`] wants to be called.
+    /// When [`Rounds::begin`] must be called next.
     pub fn next_deadline(&self) -> Mono {
         self.next
     }
 }
 
-/// The beginning of a round.
+/// The first message of a round.
 pub fn roots(catalog: &Catalog, roster: &Roster) -> Message {
     Message::Roots { catalog: catalog.tree().root(), roster: roster.tree().root() }
 }
 
-/// Answers the beginning of a round: nothing when all is equal.
+/// Responds to a peer's roots. Returns nothing if both are equal to this node's.
 pub fn compare_roots(catalog: &Catalog, roster: &Roster, theirs: (&[u8; 32], &[u8; 32])) -> Vec<Message> {
     let mut answers = Vec::new();
     if catalog.tree().root() != *theirs.0 {
@@ -138,7 +136,7 @@ pub fn compare_roots(catalog: &Catalog, roster: &Roster, theirs: (&[u8; 32], &[u
     answers
 }
 
-/// Answers bucket hashes: this node's states in the buckets that differ.
+/// Responds to bucket hashes with this node's states in the buckets that differ.
 pub fn compare_buckets(catalog: &Catalog, roster: &Roster, which: Which, theirs: &[u8]) -> Option<Message> {
     match which {
         Which::Catalog => {
@@ -159,7 +157,7 @@ pub fn compare_buckets(catalog: &Catalog, roster: &Roster, which: Which, theirs:
     }
 }
 
-/// The differing buckets, as many as have their states in one message.
+/// The differing buckets, limited to those whose states fit in one message.
 fn within_limit(tree: &HashTree, theirs: &[u8]) -> Vec<u8> {
     let mut states = 0;
     let fits = |bucket: &u8| {
@@ -170,16 +168,17 @@ fn within_limit(tree: &HashTree, theirs: &[u8]) -> Vec<u8> {
     tree.differing(theirs).into_iter().take_while(fits).collect()
 }
 
-/// Which documents a node gives away.
+/// Which documents a node sends to a peer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Offer {
-    /// All that the other lacks.
+    /// Everything that the peer lacks.
     Everything,
-    /// Only changes to what the other has: of the rest it may be that everybody but this node knows that it was deleted.
+    /// Only changes to documents that the peer has. The others may have been deleted without this node's knowledge.
     WhatBothHold,
 }
 
-/// Answers the other's documents: what it lacks, what this node lacks, and what this node has forgotten.
+/// Responds to the peer's document states with what the peer lacks, what this node lacks, and what this node has
+/// purged.
 pub fn compare_documents(catalog: &Catalog, buckets: &[u8], theirs: &[DocState], offer: Offer) -> Vec<Message> {
     let known: BTreeSet<&DocKey> = theirs.iter().map(|state| &state.key).collect();
     let mut repair = Repair { offer, ..Repair::default() };
@@ -189,7 +188,7 @@ pub fn compare_documents(catalog: &Catalog, buckets: &[u8], theirs: &[DocState],
         if catalog.get(&state.key).is_none()
             && let Some(tombstone) = tombstone(catalog, &state.key)
         {
-            // It may have been written to since: its holder looks whether it has, and sends it then.
+            // The document may have been written since. The peer checks that, and sends the document if so.
             forgotten.push(tombstone);
         } else if catalog.state(&state.key) != *state {
             wanted.push(catalog.state(&state.key));
@@ -211,7 +210,7 @@ pub fn compare_documents(catalog: &Catalog, buckets: &[u8], theirs: &[DocState],
     answers
 }
 
-/// What a node says of documents that it does not offer: that it has them, so that it is told which of them were deleted.
+/// Lists the documents that this node has but does not offer, so that the peer can report which of them were deleted.
 pub fn withheld(catalog: &Catalog, buckets: &[u8], theirs: &[DocState]) -> Option<Message> {
     let known: BTreeSet<&DocKey> = theirs.iter().map(|state| &state.key).collect();
     let items = buckets.iter().flat_map(|bucket| catalog.tree().items(*bucket));
@@ -220,7 +219,7 @@ pub fn withheld(catalog: &Catalog, buckets: &[u8], theirs: &[DocState]) -> Optio
     (!states.is_empty()).then_some(Message::Documents { buckets: Vec::new(), states })
 }
 
-/// Answers the other's records: what it lacks, and what this node lacks.
+/// Responds to the peer's record states with what the peer lacks and what this node lacks.
 pub fn compare_records(roster: &Roster, buckets: &[u8], theirs: &[RecordState]) -> Vec<Message> {
     let known: BTreeMap<&[u8], Stamp> = theirs.iter().map(|state| (&state.key[..], state.stamp)).collect();
     let mut repair = Repair::default();
@@ -248,13 +247,13 @@ fn is_newer(roster: &Roster, theirs: &RecordState) -> bool {
     record_state(roster, &theirs.key).stamp < theirs.stamp
 }
 
-/// What this node remembers of a document that it has forgotten.
+/// The tombstone of a document that this node has purged.
 pub fn tombstone(catalog: &Catalog, key: &DocKey) -> Option<Tombstone> {
     let Forgotten { version, revisions, epoch, .. } = catalog.forgotten(key)?;
     Some(Tombstone { key: key.clone(), version: *version, revisions: revisions.clone(), epoch: *epoch })
 }
 
-/// Answers a want.
+/// Responds to a `Want`.
 pub fn supply(
     catalog: &Catalog,
     roster: &Roster,
@@ -388,7 +387,7 @@ mod tests {
         }
     }
 
-    /// Plays one round and gives back how many messages and bytes crossed.
+    /// Runs one round and returns the number of messages and bytes sent.
     fn round(a: &mut Side, b: &mut Side) -> (usize, usize) {
         let mut mail = std::collections::VecDeque::from([(false, roots(&a.catalog, &a.roster))]);
         let (mut messages, mut bytes) = (0, 0);
@@ -460,7 +459,7 @@ mod tests {
     fn one_who_was_away_catches_up_within_the_budget_of_each_message() {
         let (mut a, mut b) = (Side::new(1), Side::new(2));
         for n in 0..60_u8 {
-            // Bytes that cannot be compressed, or they would all fit into one repair.
+            // Incompressible bytes; otherwise all documents would fit in one repair.
             let mut body = vec![0; 20_000];
             blake3::Hasher::new().update(&[n]).finalize_xof().fill(&mut body);
             a.put(&format!("s{n}"), &body);
@@ -517,11 +516,11 @@ mod tests {
         let (mut of_lesser, mut of_greater) = (begun(greater), begun(lesser));
         assert!(!of_lesser.goes_on(Mono(20), lesser, greater));
         assert!(of_greater.goes_on(Mono(20), greater, lesser));
-        // What comes after the answer, or later, is a round of its own.
+        // A round that arrives after the response, or after the window, is a separate round.
         assert!(of_lesser.goes_on(Mono(600), lesser, greater));
         of_lesser.answered(&greater);
         assert!(of_lesser.goes_on(Mono(30), lesser, greater));
-        // Whoever was begun with by the other need not begin.
+        // A node need not start a round with a peer that has already started one.
         let mut met = Rounds::new(Mono(0));
         met.connected(Mono(0), lesser);
         assert!(met.goes_on(Mono(0), greater, lesser));

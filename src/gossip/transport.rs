@@ -1,19 +1,22 @@
-//! The one place that knows a socket: messages and streams between nodes. Shell.
+//! The only module that uses sockets: messages and streams between nodes. Shell.
 //!
-//! One libp2p swarm over TCP, noise and yamux on one port. Both ends of every connection are proven by their ed25519 keys before
-//! a byte of narun's passes. Whoever is not a member may open one stream, `/narun/join/1`, for ten seconds, and is told
-//! nothing: no name, no version, no cluster. Large blobs come over TLS on the same port, with the same keys (`direct`).
+//! One libp2p swarm over TCP, noise and yamux, on one port. Both ends of every connection are authenticated by their
+//! ed25519 keys before any narun data is sent. A non-member may open one stream, `/narun/join/1`, for ten seconds, and
+//! is not given this node's name, version or cluster. Large blobs use TLS on the same port, with the same keys
+//! (`direct`).
 //!
-//! One task ([`mesh`]) owns the swarm, the members and their connections; everything else asks it through channels. It keeps a
-//! connection to each member, dialling again with growing pauses, and on it one gossip stream in each direction. A
-//! connection counts as *connected* only when the member has greeted us on that stream: the dialling side of a
-//! handshake hears of it before the other side has made up its mind.
+//! One task ([`mesh`]) owns the swarm, the members and their connections; everything else sends it requests through
+//! channels. It maintains a connection to each member, redialling with backoff, with one gossip stream in each
+//! direction. A member counts as *connected* only after it has sent its greeting on that stream, because the dialler
+//! completes a handshake before the listener has decided whether to accept it.
 //!
-//! It never decides who is a member: [`Network::members`](crate::node::shells::Network::members) says so, and everybody else is cut at once.
+//! The transport never decides who is a member. [`Network::members`](crate::node::shells::Network::members) sets the
+//! list, and all other nodes are disconnected immediately.
 //!
-//! What it holds against whom: addresses may begin so many connections (`origin`), strangers stay for so long (`gate`), members
-//! send so much (`pace`), hold so many connections (`mesh`) and streams (`slots`); who breaks a limit is cut, counted (`counters`) and
-//! barred for a while (`conduct`). Of two processes with one key, the second is refused (`greeting`).
+//! It limits the connections per address (`origin`), how long non-members stay connected (`gate`), and each member's
+//! traffic (`pace`), connections (`mesh`) and streams (`slots`). A peer that exceeds a limit is disconnected, counted
+//! (`counters`) and temporarily banned (`conduct`). If two processes have the same key, the second is refused
+//! (`greeting`).
 
 mod address;
 mod batched;
@@ -78,17 +81,17 @@ use greeting::Life;
 use incoming::Acceptors;
 use mesh::{Command, Mesh};
 
-/// How many messages may wait for one member's connection. A settle of the engine sends a handful to each; a queue of this
-/// length means that the member does not read, and gossip repairs what it misses.
+/// Maximum number of messages queued for one member. The engine sends each member a handful per turn, so a full queue
+/// means that the member is not reading. Gossip repairs what it misses.
 pub const OUTBOX_MAX: usize = 256;
 
-/// How long opening a stream may take in all: resolving, dialling several addresses, two handshakes.
+/// Total timeout for opening a stream: resolving, dialling several addresses and two handshakes.
 pub const OPEN_MAX: Duration = Duration::from_secs(10);
 
-/// How many requests may wait for the task that owns the swarm; it answers each within microseconds.
+/// Maximum number of requests queued for the task that owns the swarm, which handles each within microseconds.
 const COMMANDS_MAX: usize = 64;
 
-/// The major version of all of narun's protocols; one that differs is another language.
+/// The major version of all of narun's protocols. Different major versions are incompatible.
 pub const PROTOCOL_MAJOR: u32 = 1;
 
 /// What a stream is for. On the wire: `/narun/<channel>/<major>`.
@@ -96,28 +99,28 @@ pub const PROTOCOL_MAJOR: u32 = 1;
 pub enum Protocol {
     /// Messages between engines: opened by the transport itself, one in each direction.
     Gossip,
-    /// The door: the only one that strangers may open.
+    /// Join requests: the only protocol that non-members may open.
     Join,
-    /// Whether the process at the other end lives and holds its key: answered by the transport itself.
+    /// Checks that the peer's process is alive and holds its key. Served by the transport itself.
     Life,
-    /// Blobs by their hash, for nodes before 0.12.
+    /// Blobs by hash, for 0.4.0 nodes.
     Blobs,
     /// Pieces of blobs, in a swarm.
     Pieces,
-    /// What a node stores, and its removal.
+    /// Listing and removing the blobs that a node stores.
     Stores,
     /// Output of instances, from the node that keeps it.
     Logs,
-    /// What instances use, from the node that runs them.
+    /// Resource usage of instances, from the node that runs them.
     Usage,
-    /// Terminals, and the output of jobs as it comes.
+    /// Terminals, and the live output of jobs.
     Sessions,
-    /// What nodes ask of the ledger, and what its voters say to one another.
+    /// Requests to the ledger, and messages between its voters.
     Ledger,
 }
 
 impl Protocol {
-    /// Its name on the wire.
+    /// The protocol's name on the wire.
     pub fn name(self) -> &'static str {
         match self {
             Self::Gossip => "/narun/gossip/1",
@@ -133,7 +136,7 @@ impl Protocol {
         }
     }
 
-    /// Whether its streams carry so much that gossip and leases must not wait behind them.
+    /// Whether this protocol carries bulk data that must not delay gossip and leases.
     fn is_large(self) -> bool {
         matches!(self, Self::Blobs | Self::Pieces | Self::Logs | Self::Sessions)
     }
@@ -145,10 +148,8 @@ impl AsRef<str> for Protocol {
     }
 }
 
-/// What a transport needs to start.
 #[derive(Clone, Debug)]
 pub struct TransportConfig {
-    /// Who this node is.
     pub identity: Identity,
     /// Where to listen; with port 0 the system picks one.
     pub listen: SocketAddr,
@@ -157,15 +158,11 @@ pub struct TransportConfig {
 /// Why the transport did not start.
 #[derive(Debug, thiserror::Error)]
 pub enum TransportError {
-    /// The address cannot be listened on.
     #[error("cannot listen on {address}: {cause}{}", hint_of(cause))]
     Listen {
-        /// Which one.
         address: SocketAddr,
-        /// Why.
         cause: io::Error,
     },
-    /// libp2p cannot be set up.
     #[error("cannot set up the network stack: {0}")]
     Setup(String),
 }
@@ -173,7 +170,7 @@ pub enum TransportError {
 fn hint_of(cause: &io::Error) -> &'static str {
     match cause.kind() {
         io::ErrorKind::AddrInUse => {
-            "\nhint: another program listens there, perhaps another node; choose a free port with `--listen`"
+            "\nhint: another program, possibly another node, is listening on that address; choose a free port with `--listen`"
         }
         io::ErrorKind::AddrNotAvailable => "\nhint: no interface of this host has that address",
         _ => "",
@@ -183,30 +180,29 @@ fn hint_of(cause: &io::Error) -> &'static str {
 /// Why a stream could not be opened.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum OpenError {
-    /// Streams go to members only.
+    /// Streams can only be opened to members.
     #[error("node {} is not a member", .0.short())]
     NotMember(NodeKey),
-    /// None of its addresses led to it.
+    /// The node was not reachable at any of its addresses.
     #[error("cannot reach node {}: {}", key.short(), list(failures))]
     Unreachable {
-        /// Which node.
         key: NodeKey,
-        /// Each address with its cause; empty where no address is known.
+        /// The failure at each address. Empty if no address is known.
         failures: Vec<AddressFailure>,
     },
-    /// The node does not speak that protocol, or not that version of it.
-    #[error("the node does not speak `{0}`")]
+    /// The node does not support the protocol, or this version of it.
+    #[error("the node does not support `{0}`")]
     Unsupported(&'static str),
-    /// The node speaks a later major version of narun's protocols, and not this one.
-    #[error("the node speaks `{0}`: upgrade narun on this node")]
+    /// The node supports only a later major version of narun's protocols.
+    #[error("the remote node uses `{0}`: upgrade narun on this node")]
     Newer(&'static str),
     /// The connection broke, or the other side closed it.
     #[error("the connection was closed: {0}")]
     Closed(String),
-    /// It took longer than [`OPEN_MAX`].
-    #[error("no answer within {} s", OPEN_MAX.as_secs())]
+    /// Opening took longer than [`OPEN_MAX`].
+    #[error("no response within {} s", OPEN_MAX.as_secs())]
     TimedOut,
-    /// As many streams as may are open to that node, or wait for a connection to it.
+    /// The limit of open or pending streams to the node was reached.
     #[error("too many streams to that node are open or waiting")]
     Crowded,
     /// The transport was stopped.
@@ -216,46 +212,47 @@ pub enum OpenError {
 
 fn list(failures: &[AddressFailure]) -> String {
     match failures {
-        [] => "no address of it is known".to_owned(),
+        [] => "no address is known".to_owned(),
         some => some.iter().map(AddressFailure::to_string).collect::<Vec<_>>().join("; "),
     }
 }
 
-/// What whoever runs the node should know of its connections.
+/// Connection status that the node's operator should know about.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Notices {
-    /// Members that speak a newer major version of the protocol than this node, and no other.
+    /// Members that support only a newer major version of the protocol.
     pub newer: BTreeSet<NodeKey>,
-    /// Another process with this node's key is connected to a member, and it lives: this one is a copy.
+    /// Set if another live process with this node's key is connected to a member, which makes this process a duplicate.
     pub displaced: Option<Displaced>,
-    /// Members to which no connection stands, with the cause for each of their addresses.
+    /// Members that are not connected, with the failure at each of their addresses.
     pub unreachable: BTreeMap<NodeKey, Vec<AddressFailure>>,
-    /// The address that this node dialled last with success, as it was given and as it was looked up.
+    /// The last address that this node dialled successfully, as given and as resolved.
     pub worked: Vec<String>,
 }
 
 impl Notices {
-    /// A dial has tried all addresses of a member. True where that is news.
+    /// Records that all addresses of a member failed. Returns whether that is a change.
     fn cannot_reach(&mut self, key: NodeKey, failures: Vec<AddressFailure>) -> bool {
         self.unreachable.insert(key, failures.clone()) != Some(failures)
     }
 
-    /// A connection to that one stands, or it is no member any more. True where it could not be reached before.
+    /// Records that a member is connected or was removed. Returns whether it was unreachable before.
     fn reached(&mut self, key: &NodeKey) -> bool {
         self.unreachable.remove(key).is_some()
     }
 }
 
-/// Who refused this process as a copy.
+/// Identifies the member that refused this process as a duplicate.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Displaced {
-    /// The member that refused it, having asked the other process.
+    /// The member that refused this process after probing the other one.
     pub by: NodeKey,
     /// Where that member reaches the other process.
     pub addresses: Vec<String>,
 }
 
-/// The door to the network; cheap to clone. The network goes down with [`Transport::stop`], or with the last clone.
+/// A handle to the network; cheap to clone. The network shuts down on [`Transport::stop`], or when the last clone is
+/// dropped.
 #[derive(Clone, Debug)]
 pub struct Transport {
     shared: Arc<Shared>,
@@ -273,30 +270,29 @@ struct Shared {
     remark: Mutex<Option<Remark>>,
 }
 
-/// What keeps others from reaching this node, as far as the node itself can see.
+/// A locally detectable reason why other nodes cannot reach this node.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Remark {
-    /// What is so.
     pub message: String,
-    /// What to do about it.
     pub hint: String,
 }
 
-/// The queues to connected members. Written by the mesh alone when a link comes or goes; locked for a look-up.
+/// The queues of the connected members. Only the mesh writes the map, when a link opens or closes; senders lock it for
+/// a lookup.
 type Outboxes = Arc<Mutex<BTreeMap<NodeKey, mpsc::Sender<Vec<u8>>>>>;
 
 impl Transport {
-    /// Listens, and reports to `inputs` what happens. There are no members yet: nobody is let in, and nobody dialled.
+    /// Starts listening, and reports events to `inputs`. There are no members yet, so no node is accepted or dialled.
     pub async fn start(config: TransportConfig, inputs: mpsc::Sender<Input>) -> Result<Self, TransportError> {
         Self::begin(&config.identity, Some(config.listen), Some(inputs)).await
     }
 
-    /// The same, without listening yet: see [`Transport::listen`].
+    /// Like `start`, but does not listen yet: see [`Transport::listen`].
     pub async fn start_silent(identity: &Identity, inputs: mpsc::Sender<Input>) -> Result<Self, TransportError> {
         Self::begin(identity, None, Some(inputs)).await
     }
 
-    /// A transport that only dials, and opens no gossip: for a stranger at another node's door.
+    /// Starts a transport that only dials and opens no gossip streams, for a non-member that sends a join request.
     pub async fn outward(identity: &Identity) -> Result<Self, TransportError> {
         Self::begin(identity, None, None).await
     }
@@ -338,7 +334,7 @@ impl Transport {
         Ok(Self { shared: Arc::new(Shared { listen, commands, members, acceptors, outboxes, notices, tally, remark }) })
     }
 
-    /// Listens at one more address, whose port is given.
+    /// Listens on an additional address, which must have an explicit port.
     pub async fn listen(&self, address: SocketAddr) -> Result<(), TransportError> {
         let stopped = || TransportError::Setup("this node is stopping".to_owned());
         let (reply, answer) = oneshot::channel();
@@ -346,7 +342,7 @@ impl Transport {
         answer.await.unwrap_or_else(|_| Err(stopped()))
     }
 
-    /// Shows people what keeps others from reaching this node, or takes that back. True where it is news.
+    /// Sets or clears the reachability hint shown to users. Returns whether it changed.
     pub fn set_remark(&self, remark: Option<Remark>) -> bool {
         let mut shown = self.shared.remark.lock().unwrap_or_else(PoisonError::into_inner);
         let is_news = *shown != remark;
@@ -354,38 +350,38 @@ impl Transport {
         is_news
     }
 
-    /// What was said there last.
+    /// The current reachability hint.
     pub fn remark(&self) -> Option<Remark> {
         self.shared.remark.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Where this node listened from the start, with the actual port.
+    /// The initial listen address, with the actual port.
     pub fn listen_address(&self) -> SocketAddr {
         self.shared.listen
     }
 
-    /// The end that the runtime sends through.
+    /// The sender that the runtime uses.
     pub fn network(&self) -> TransportSender {
         TransportSender { shared: self.shared.clone() }
     }
 
-    /// From now on these are the members; see [`Network::members`](crate::node::shells::Network::members).
+    /// Replaces the member list; see [`Network::members`](crate::node::shells::Network::members).
     pub fn set_members(&self, members: Vec<Peer>) {
         self.shared.members.send_replace(members);
     }
 
-    /// Opens a stream to a member, dialling it where there is no connection. Fails within [`OPEN_MAX`].
+    /// Opens a stream to a member, dialling it if it is not connected. Fails within [`OPEN_MAX`].
     pub async fn open(&self, to: NodeKey, protocol: Protocol) -> Result<Stream, OpenError> {
         self.open_as(to, protocol, protocol.is_large()).await
     }
 
-    /// Opens a stream for something large of a protocol whose streams are otherwise small.
+    /// Opens a stream for a large transfer on a protocol whose streams are normally small.
     pub async fn open_large(&self, to: NodeKey, protocol: Protocol) -> Result<Stream, OpenError> {
         self.open_as(to, protocol, true).await
     }
 
-    /// Opens a stream of [`Protocol::Pieces`] on a connection of its own if possible. That costs a handshake, and saves
-    /// processor time for each byte.
+    /// Opens a stream of [`Protocol::Pieces`], on a dedicated connection if possible. That costs a handshake, and saves
+    /// CPU time per byte.
     pub async fn open_direct(&self, to: NodeKey) -> Result<Stream, OpenError> {
         let (reply, answer) = oneshot::channel();
         self.shared.commands.send(Command::OpenDirect { to, reply }).await.map_err(|_| OpenError::Stopped)?;
@@ -400,13 +396,13 @@ impl Transport {
             let (reply, answer) = oneshot::channel();
             let command = Command::Open { to, protocol, is_large, reply };
             self.shared.commands.send(command).await.map_err(|_| OpenError::Stopped)?;
-            answer.await.unwrap_or_else(|_| Err(OpenError::Closed("it broke while the stream was opened".to_owned())))
+            answer.await.unwrap_or_else(|_| Err(OpenError::Closed("the connection broke while the stream was being opened".to_owned())))
         };
         timeout(OPEN_MAX, opening).await.unwrap_or(Err(OpenError::TimedOut))
     }
 
-    /// Takes the streams of `protocol` that members open, from now on and in place of whoever took them before. Without a taker
-    /// the protocol is not offered.
+    /// Accepts the streams of `protocol` that members open, replacing any previous acceptor. A protocol without an
+    /// acceptor is not offered.
     ///
     /// # Panics
     /// For [`Protocol::Gossip`] and [`Protocol::Life`], which the transport serves itself.
@@ -416,28 +412,28 @@ impl Transport {
         self.shared.acceptors.register(protocol)
     }
 
-    /// Takes the streams at the door: of strangers, one each, and of members whose welcome was lost and who ask again.
+    /// Accepts join streams: one from each non-member, and retries from members whose welcome was lost.
     pub fn door(&self) -> Incoming {
         self.accept(Protocol::Join)
     }
 
-    /// Takes the links that members open to a transport that only dials, and leaves them without an answer while the value lives: a
-    /// member whose link is refused hangs up.
+    /// Accepts the links that members open to a dial-only transport, and leaves them unanswered until the returned
+    /// value is dropped. A member would disconnect if its link were refused.
     pub(super) fn leave_ungreeted(&self) -> Incoming {
         self.shared.acceptors.register(Protocol::Gossip)
     }
 
-    /// What was refused, dropped or lost so far.
+    /// Counts of what was refused, dropped or lost so far.
     pub fn counters(&self) -> Counters {
         self.shared.tally.read()
     }
 
-    /// What is known of its connections now.
+    /// The current connection status.
     pub fn notices(&self) -> Notices {
         self.shared.notices.borrow().clone()
     }
 
-    /// Waits until this process is refused as a copy; for ever, if it never is.
+    /// Waits until this process is refused as a duplicate, which may never happen.
     pub async fn displaced(&self) -> Displaced {
         let mut notices = self.shared.notices.clone();
         loop {
@@ -445,7 +441,7 @@ impl Transport {
                 return displaced.clone();
             }
             if notices.changed().await.is_err() {
-                // Stopped: nobody refuses it any more.
+                // The transport has stopped, so no member can refuse this process.
                 return std::future::pending().await;
             }
         }
@@ -455,11 +451,11 @@ impl Transport {
         count(self.shared.tally.of_door(fault));
     }
 
-    /// Closes all connections and the port, and returns when that is done.
+    /// Closes all connections and the listening port, and waits until they are closed.
     pub async fn stop(&self) {
         let (done, stopped) = oneshot::channel();
         if self.shared.commands.send(Command::Stop { done }).await.is_ok() {
-            // The sender is dropped without a word when the task ends another way: stopped as well.
+            // The sender is dropped if the task exits another way, which also means that it has stopped.
             let _ = stopped.await;
         }
     }
@@ -476,7 +472,7 @@ impl TransportSender {
     pub fn send(&mut self, to: NodeKey, bytes: Vec<u8>) {
         let tally = &self.shared.tally;
         if bytes.len() > FRAME_LEN_MAX {
-            tracing::error!(peer = %to.short(), length = bytes.len(), "message longer than a frame: dropped");
+            tracing::error!(peer = %to.short(), length = bytes.len(), "dropped a message that exceeds the frame size limit");
             return count(&tally.messages_oversized);
         }
         let outboxes = self.shared.outboxes.lock().unwrap_or_else(PoisonError::into_inner);

@@ -1,4 +1,5 @@
-//! The maker's side of the door. Shell: it reads a request, asks, and writes the answer.
+//! The join server, which runs on the ticket's issuer. Shell: reads a request, queries the engine and writes the
+//! response.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -14,17 +15,17 @@ use crate::node::engine::input::Admit;
 
 use super::{ANSWER_LEN_MAX, Answer, Asked, JOIN_MAX, REQUEST_LEN_MAX, Request};
 
-/// How many requests are read, over all strangers. A secret of 256 bits is safe from guessing at any rate; this keeps the engine
-/// and its disk free for others. A burst is a rack of hosts that are installed together.
+/// Rate limit on requests from all non-members together. A 256-bit secret cannot be guessed at any rate; the limit
+/// protects the engine and its disk. The burst allows for a rack of hosts that are installed together.
 pub const ATTEMPTS: Rate = Rate { per_second: 20, burst: 40 };
 
-/// How many of those may come from one address: half, so that nobody can keep the door busy alone.
+/// Rate limit per source address: half of the total, so that one client cannot saturate the join server.
 pub const ATTEMPTS_FROM_ONE: Rate = Rate { per_second: 10, burst: 20 };
 
-/// How many may be under way at once: all strangers that may be there, and members that ask again.
+/// Maximum number of concurrent requests: all connected non-members, plus members that retry.
 const UNDER_WAY_MAX: usize = 2 * STRANGERS_MAX;
 
-/// Answers at the door until the transport stops. `decide` has made it durable when it says welcome.
+/// Serves join requests until the transport stops. `decide` must persist an admission before it returns a welcome.
 pub async fn serve<A, F>(transport: &Transport, cluster: ClusterId, decide: A)
 where
     A: Fn(Asked) -> F + Send + Sync + 'static,
@@ -69,7 +70,7 @@ where
     let request = match read_request(&mut stream, cluster).await {
         Ok(request) => request,
         Err((fault, refusal)) => {
-            tracing::debug!(peer = %from.short(), ?fault, "nothing came of a knock at the door");
+            tracing::debug!(peer = %from.short(), ?fault, "rejected an invalid join request");
             transport.count_at_door(fault);
             return answer(stream, Err(refusal)).await;
         }
@@ -77,7 +78,7 @@ where
     let decision = match (request.secret, request.checked()) {
         (None, _) => decide(Asked::Standing { key: from, shown: request.shown }).await,
         (Some(secret), Ok(name)) => {
-            tracing::info!(peer = %from.short(), node = %name, version = request.version, "a node asks to join");
+            tracing::info!(peer = %from.short(), node = %name, version = request.version, "received a join request");
             decide(Asked::Admit(Admit { key: from, name, addresses: request.addresses, secret })).await
         }
         (Some(_), Err(message)) => Err(Refusal::new(RefusalCode::Invalid, message)),
@@ -87,31 +88,31 @@ where
 
 async fn read_request(stream: &mut Stream, cluster: ClusterId) -> Result<Request, (DoorFault, Refusal)> {
     let garbled = || {
-        let message = "the request cannot be read: it was made by another version of narun";
+        let message = "cannot decode the join request: it was sent by a different version of narun";
         (DoorFault::Garbled, Refusal::new(RefusalCode::Invalid, message))
     };
     let length = stream.read_u32().await.map_err(|_| garbled())? as usize;
     if length > REQUEST_LEN_MAX {
-        let message = format!("a request of {length} bytes is too long; at most {REQUEST_LEN_MAX}");
+        let message = format!("a request of {length} bytes is too long; the limit is {REQUEST_LEN_MAX}");
         return Err((DoorFault::Oversized, Refusal::new(RefusalCode::Invalid, message)));
     }
     let mut bytes = vec![0; length];
     stream.read_exact(&mut bytes).await.map_err(|_| garbled())?;
     let request = minicbor::decode::<Request>(&bytes).map_err(|_| garbled())?;
     if request.cluster != cluster {
-        let refusal = Refusal::new(RefusalCode::NotAllowed, "this ticket is of another cluster");
+        let refusal = Refusal::new(RefusalCode::NotAllowed, "this ticket is for another cluster");
         return Err((DoorFault::OtherCluster, refusal));
     }
     Ok(request)
 }
 
-/// A joiner that has gone away is no fault: the ticket's use is burnt, and it may ask again.
+/// A client that has disconnected is not an error: its use of the ticket is recorded, and it may retry.
 async fn answer(mut stream: Stream, decision: Result<Answer, Refusal>) {
     let answer = decision.unwrap_or_else(|refusal| Answer::Refused(refusal.into()));
     let mut bytes = minicbor::to_vec(&answer).expect("encoding into memory cannot fail");
     if bytes.len() > ANSWER_LEN_MAX {
-        tracing::error!(length = bytes.len(), "the cluster is too large to be told at the door");
-        let refusal = Refusal::new(RefusalCode::Limit, "this cluster has more members than a joiner can be told of");
+        tracing::error!(length = bytes.len(), "the cluster is too large for a join response");
+        let refusal = Refusal::new(RefusalCode::Limit, "this cluster has too many members to fit in a join response");
         bytes = minicbor::to_vec(Answer::Refused(refusal.into())).expect("encoding into memory cannot fail");
     }
     let length = u32::try_from(bytes.len()).expect("bounded by ANSWER_LEN_MAX");
@@ -119,15 +120,15 @@ async fn answer(mut stream: Stream, decision: Result<Answer, Refusal>) {
         stream.write_u32(length).await?;
         stream.write_all(&bytes).await?;
         stream.shutdown().await?;
-        // Until the joiner has read it all and leaves: closing first could throw the answer away.
+        // Wait until the client has read everything and disconnects: closing first could discard the response.
         stream.read(&mut [0]).await
     };
     if let Err(error) = written.await {
-        tracing::debug!(%error, "a joiner left before its answer");
+        tracing::debug!(%error, "a joining node disconnected before the response was sent");
     }
 }
 
 fn busy() -> Refusal {
-    Refusal::new(RefusalCode::Unavailable, "too many nodes are joining at this moment")
+    Refusal::new(RefusalCode::Unavailable, "too many nodes are joining at the same time")
         .hint("try again in a few seconds")
 }

@@ -1,4 +1,4 @@
-//! The joiner's side of the door. Shell: one dial, one question, and the answer checked.
+//! The join client. Shell: dials once, sends one request and verifies the response.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -18,52 +18,47 @@ use super::{ANSWER_LEN_MAX, Answer, JOIN_MAX, REQUEST_LEN_MAX, Request};
 /// Why this node did not become a member.
 #[derive(Debug, thiserror::Error)]
 pub enum JoinError {
-    /// The network cannot be used at all.
+    /// The transport could not be started.
     #[error(transparent)]
     Network(#[from] TransportError),
-    /// None of the ticket's addresses answers.
-    #[error("cannot reach the node that made this ticket: {}{}", Failures(.0), hint(.0))]
+    /// None of the ticket's addresses responds.
+    #[error("cannot reach the node that issued this ticket: {}{}", Failures(.0), hint(.0))]
     Unreachable(Vec<AddressFailure>),
-    /// At an address of the ticket somebody else answers. Nothing was said to it.
-    #[error("the node at `{address}` is not the one that made this ticket{}", others(failures))]
+    /// A different node responds at one of the ticket's addresses. Nothing was sent to it.
+    #[error("the node at `{address}` is not the one that issued this ticket{}", others(failures))]
     WrongNode {
-        /// Where.
         address: String,
-        /// What happened at each address.
+        /// The failure at each address.
         failures: Vec<AddressFailure>,
     },
-    /// The node does not serve the door: it stands in no cluster yet, or speaks another version of the protocol.
-    #[error("the node that made this ticket lets nobody in: it has no cluster, or runs another version of narun")]
+    /// The node runs no join server: it is not in a cluster yet, or speaks another version of the protocol.
+    #[error("the node that issued this ticket does not accept join requests: it is not in a cluster, or runs a different version of narun")]
     NoDoor,
-    /// The maker closed the connection.
-    #[error("the node that made this ticket closed the connection: {0}\nhint: try again in a few seconds")]
+    /// The issuer closed the connection.
+    #[error("the node that issued this ticket closed the connection: {0}\nhint: try again in a few seconds")]
     Closed(String),
-    /// It took longer than [`JOIN_MAX`].
-    #[error("the node that made this ticket did not answer within {} s", JOIN_MAX.as_secs())]
+    /// The join took longer than [`JOIN_MAX`].
+    #[error("the node that issued this ticket did not respond within {} s", JOIN_MAX.as_secs())]
     TimedOut,
-    /// The maker refused.
+    /// The issuer refused the request.
     #[error("refused: {message}{}", hint.as_deref().map(|hint| format!("\nhint: {hint}")).unwrap_or_default())]
     Refused {
-        /// A stable word.
+        /// A stable error code.
         code: String,
-        /// In the maker's words.
         message: String,
-        /// What to do about it.
         hint: Option<String>,
     },
-    /// The answer is no answer.
-    #[error("the answer of the node that made this ticket cannot be read: {0}")]
+    /// The response is malformed.
+    #[error("invalid response from the node that issued this ticket: {0}")]
     Garbled(String),
-    /// The welcome is to another cluster than the ticket's.
-    #[error("the ticket is for cluster {wanted}, but the answer is of cluster {found}")]
+    /// The welcome is for a different cluster than the ticket.
+    #[error("the ticket is for cluster {wanted}, but the response is from cluster {found}")]
     OtherCluster {
-        /// The ticket's.
         wanted: String,
-        /// The answer's.
         found: String,
     },
-    /// The welcome does not hold what makes this node a member.
-    #[error("the answer does not admit this node: no chain of admissions leads to its key")]
+    /// The welcome contains no valid admission of this node.
+    #[error("the response does not admit this node: no chain of admissions leads to its key")]
     NotAdmitted,
 }
 
@@ -72,7 +67,7 @@ struct Failures<'a>(&'a [AddressFailure]);
 impl fmt::Display for Failures<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.0.is_empty() {
-            return f.write_str("it names no address");
+            return f.write_str("the ticket contains no address");
         }
         for (index, failure) in self.0.iter().enumerate() {
             let separator = if index == 0 { "" } else { "; " };
@@ -82,14 +77,14 @@ impl fmt::Display for Failures<'_> {
     }
 }
 
-/// A ticket whose maker listens on loopback alone is of no use on another host, where its addresses mean that host.
+/// A ticket whose issuer listens only on loopback is useless on another host, where those addresses refer to that host.
 fn hint(failures: &[AddressFailure]) -> &'static str {
     let is_loopback = |failure: &AddressFailure| {
         failure.address.parse::<SocketAddr>().is_ok_and(|address| address.ip().is_loopback())
     };
     if !failures.is_empty() && failures.iter().all(is_loopback) {
-        "\nhint: this ticket works only on the host that made it; where that is another one, start the node there with `--listen` \
-         at an address of a network, or name its address here: `narun join HOST:PORT --token TICKET`"
+        "\nhint: this ticket works only on the host that issued it; to join from another host, start the issuing node with `--listen` \
+         on a network address, or pass its address here: `narun join HOST:PORT --token TICKET`"
     } else {
         ""
     }
@@ -102,10 +97,10 @@ fn others(failures: &[AddressFailure]) -> String {
     }
 }
 
-/// Redeems `ticket`: asks its maker to make the node `identity` a member called `name`, reachable at `addresses`. The secret is
-/// sent to nobody but the maker. Fails within [`JOIN_MAX`]; a failure after the request was sent may have burnt a use, and
-/// asking again with the same identity is safe. Gives back the welcome, and the address that led to the maker: as it was given, and
-/// as it was looked up where that differs.
+/// Redeems `ticket`: asks its issuer to admit the node `identity` as `name`, reachable at `addresses`. The secret is
+/// sent only to the issuer. Fails within [`JOIN_MAX`]. A failure after the request was sent may have consumed a use of
+/// the ticket, but retrying with the same identity is safe. Returns the welcome and the address that reached the
+/// issuer, both as given and, if different, as resolved.
 pub async fn knock(
     identity: &Identity,
     ticket: &Ticket,
@@ -113,7 +108,7 @@ pub async fn knock(
     addresses: &[String],
 ) -> Result<(Welcome, Vec<String>), JoinError> {
     let transport = Transport::outward(identity).await?;
-    // The maker greets its new member before it has said welcome; to be refused would make it hang up.
+    // The issuer greets its new member before it sends the welcome, and would disconnect if the greeting were refused.
     let _links = transport.leave_ungreeted();
     let maker = Peer { key: ticket.maker, addresses: ticket.addresses.clone() };
     transport.set_members(vec![maker]);
@@ -137,12 +132,12 @@ pub async fn knock(
         Answer::Refused(refused) => {
             Err(JoinError::Refused { code: refused.code, message: refused.message, hint: refused.hint })
         }
-        Answer::Standing(_) => Err(JoinError::Garbled("it answers another question".to_owned())),
+        Answer::Standing(_) => Err(JoinError::Garbled("unexpected response type".to_owned())),
     }
 }
 
-/// Asks a member that takes this node for a stranger how it stands with the cluster, and shows it these statements. Those that come
-/// back are not checked here. Fails within [`JOIN_MAX`].
+/// Requests a membership proof from a member that treats this node as a non-member, and sends it the statements
+/// `shown`. The returned statements are not verified here. Fails within [`JOIN_MAX`].
 pub async fn ask_standing(
     transport: &Transport,
     cluster: ClusterId,
@@ -157,7 +152,7 @@ pub async fn ask_standing(
         version: env!("CARGO_PKG_VERSION").to_owned(),
         shown,
     };
-    // A chain of some fifty admissions. One that is longer is left to gossip.
+    // A request holds a chain of about fifty admissions. A longer chain is left to gossip.
     if minicbor::to_vec(&request).is_ok_and(|bytes| bytes.len() > REQUEST_LEN_MAX) {
         request.shown.clear();
     }
@@ -170,7 +165,7 @@ pub async fn ask_standing(
         Answer::Refused(refused) => {
             Err(JoinError::Refused { code: refused.code, message: refused.message, hint: refused.hint })
         }
-        Answer::Welcome(_) => Err(JoinError::Garbled("it answers another question".to_owned())),
+        Answer::Welcome(_) => Err(JoinError::Garbled("unexpected response type".to_owned())),
     }
 }
 
@@ -185,12 +180,12 @@ async fn ask(mut stream: Stream, request: &Request) -> Result<Answer, JoinError>
 
     let length = stream.read_u32().await.map_err(closed)? as usize;
     if length > ANSWER_LEN_MAX {
-        return Err(JoinError::Garbled(format!("it is {length} bytes long; at most {ANSWER_LEN_MAX}")));
+        return Err(JoinError::Garbled(format!("it is {length} bytes long; the limit is {ANSWER_LEN_MAX}")));
     }
     let mut bytes = Vec::new();
     (&mut stream).take(length as u64).read_to_end(&mut bytes).await.map_err(closed)?;
     if bytes.len() < length {
-        return Err(JoinError::Garbled(format!("it ends after {} of {length} bytes", bytes.len())));
+        return Err(JoinError::Garbled(format!("truncated after {} of {length} bytes", bytes.len())));
     }
     minicbor::decode(&bytes).map_err(|error| JoinError::Garbled(error.to_string()))
 }
@@ -217,7 +212,7 @@ fn explain(error: OpenError) -> JoinError {
         },
         OpenError::Unsupported(_) | OpenError::Newer(_) => JoinError::NoDoor,
         OpenError::TimedOut => JoinError::TimedOut,
-        // The bytes of the maker's key are no key at all: nobody can be reached under it.
+        // The issuer's key is not a valid public key, so no node can be reached with it.
         OpenError::NotMember(_) => JoinError::Unreachable(Vec::new()),
         other => JoinError::Closed(other.to_string()),
     }

@@ -1,4 +1,4 @@
-//! A real door and real knocks, on the loopback interface.
+//! Tests with a real join server and real clients on the loopback interface.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -24,7 +24,7 @@ struct Maker {
     identity: Identity,
     founding: Founding,
     transport: Transport,
-    /// How often the decision was asked for.
+    /// How many requests reached the decision callback.
     asked: Arc<AtomicUsize>,
     door: AbortHandle,
 }
@@ -50,7 +50,7 @@ fn welcome(identity: &Identity, founding: &Founding, admit: &Admit) -> Welcome {
 }
 
 impl Maker {
-    /// A node that admits whoever shows the secret, and says what `answer` makes of its welcome.
+    /// Starts a node that admits any client with the secret, and passes each welcome through `answer`.
     async fn start(answer: impl Fn(Welcome) -> Welcome + Send + Sync + 'static) -> Self {
         let identity = Identity::generate();
         let founding = founding(&identity);
@@ -85,7 +85,7 @@ impl Maker {
         maker
     }
 
-    /// The door is registered by a task.
+    /// Waits for the spawned task to register the join server.
     async fn until_open(&self) {
         let visitor = self.visitor().await;
         while visitor.open(self.identity.key(), Protocol::Join).await.is_err() {
@@ -147,11 +147,11 @@ async fn the_secret_is_shown_to_nobody_but_the_maker() {
     ticket.addresses = vec![other.address()];
     let error = knock_as("second", &ticket).await.unwrap_err();
     assert!(matches!(&error, JoinError::WrongNode { address, .. } if *address == other.address()), "{error}");
-    let expected = format!("the node at `{}` is not the one that made this ticket", other.address());
+    let expected = format!("the node at `{}` is not the one that issued this ticket", other.address());
     assert_eq!(error.to_string(), expected);
     assert_eq!(other.asked.load(Ordering::SeqCst), 0);
 
-    // A wrong node at one address does not keep the joiner from the maker at another.
+    // A wrong node at one address does not stop the client from reaching the issuer at another address.
     ticket.addresses.push(maker.address());
     knock_as("second", &ticket).await.unwrap();
 }
@@ -211,11 +211,11 @@ async fn a_welcome_that_does_not_check_out_is_refused() {
     assert!(matches!(error, JoinError::NotAdmitted), "{error}");
 }
 
-/// What comes back when these bytes are sent to the door.
+/// Sends raw bytes to the join server and returns its response.
 async fn sent_to(maker: &Maker, bytes: &[u8]) -> Result<Answer, JoinError> {
     let visitor = maker.visitor().await;
     let mut stream = visitor.open(maker.identity.key(), Protocol::Join).await.unwrap();
-    // The door may close before all is written.
+    // The server may close the stream before everything is written.
     let _ = stream.write_all(bytes).await;
     let _ = stream.shutdown().await;
     let mut answer = Vec::new();
@@ -284,7 +284,7 @@ async fn a_node_without_a_door_says_so() {
     let ticket = maker.ticket();
     maker.door.abort();
     let visitor = maker.visitor().await;
-    // The offer ends with the task.
+    // The protocol is unregistered when the task stops.
     loop {
         match visitor.open(maker.identity.key(), Protocol::Join).await {
             Err(OpenError::Unsupported(_)) => break,

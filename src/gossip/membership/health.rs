@@ -1,50 +1,53 @@
-//! How far this node may trust its own clock and its own ears. Pure.
+//! Local health: how far this node can trust its own timing and observations. Pure.
 //!
-//! A node that is starved of its processor, swapped out or paused misses answers that were sent in time, and would take healthy
-//! members for dead. So it keeps a score of what speaks against itself, and everything by which it accuses others takes so many
-//! times longer. (Dadgar, Phillips, Currey: Lifeguard: Local Health Awareness for More Accurate Failure Detection, 2018.)
+//! A node that is starved of CPU, swapped out or paused misses responses that were sent in time, and would declare
+//! healthy members dead. So it keeps a score of the evidence against itself, and multiplies its failure detection
+//! timeouts accordingly. (Dadgar, Phillips, Currey: Lifeguard: Local Health Awareness for More Accurate Failure
+//! Detection, 2018.)
 
 use std::time::Duration;
 
-/// The worst score: accusing takes nine times as long then, as in the paper. More would make a node that recovers useless for minutes.
+/// The worst score, at which timeouts are nine times as long, as in the paper. A higher limit would make a recovering
+/// node useless for minutes.
 const SCORE_MAX: u32 = 8;
 
-/// From this score on, what this node sees of its own connections is no evidence against others. One missed answer may be
-/// anybody's fault.
+/// At this score or above, the state of this node's own connections is not evidence against other nodes. A single
+/// missed response may be either side's fault.
 const SCORE_POOR: u32 = 2;
 
-/// By how much a deadline may be missed before this node holds itself for stalled: several times what a loaded host needs.
+/// This node considers itself stalled if it misses a deadline by more than this: several times the delay on a loaded
+/// host.
 pub(super) const LATE: Duration = Duration::from_millis(500);
 
-/// One node's doubt in itself: zero is perfect health.
+/// A node's local health score. Zero is fully healthy.
 #[derive(Clone, Copy, Default, Debug)]
 pub(super) struct Health {
     score: u32,
 }
 
 impl Health {
-    /// A member answered in time.
+    /// Records a timely response from a member.
     pub(super) fn answered(&mut self) {
         self.score = self.score.saturating_sub(1);
     }
 
-    /// A member that should have been heard was not, or this node had to refute that it is gone.
+    /// Records a missed response, or that this node had to refute a suspicion of itself.
     pub(super) fn doubted(&mut self) {
         self.score = (self.score + 1).min(SCORE_MAX);
     }
 
-    /// This node was woken so much too late. There is no stronger evidence: each second counts as another doubt.
+    /// Records that this node woke up `late`. This is the strongest evidence: each second adds another point.
     pub(super) fn stalled(&mut self, late: Duration) {
         let seconds = u32::try_from(late.as_secs()).unwrap_or(SCORE_MAX);
         self.score = self.score.saturating_add(1).saturating_add(seconds).min(SCORE_MAX);
     }
 
-    /// How many times longer accusing others takes.
+    /// The multiplier for failure detection timeouts.
     pub(super) fn stretch(self) -> u32 {
         1 + self.score
     }
 
-    /// Whether what this node sees by itself counts as evidence.
+    /// Whether this node is too unhealthy for its own observations to count as evidence.
     pub(super) fn is_poor(self) -> bool {
         self.score >= SCORE_POOR
     }

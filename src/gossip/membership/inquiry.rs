@@ -1,8 +1,8 @@
-//! Whom this node asks about members that it has never heard of. Pure.
+//! Chooses the peers to query about members that this node has never heard from. Pure.
 //!
-//! A member says hello to whoever is connected to it. One to which no connection can be had, because a route is missing or a firewall
-//! keeps the two apart, is known to others; gossip tells what is new, and that it is alive is old. So a node that has just started
-//! asks.
+//! A member sends a hello to every node that connects to it. If a missing route or a firewall prevents the connection,
+//! only other nodes know that the member is alive, and gossip does not repeat that because it only carries changes. So
+//! a node that has just started queries its peers.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -10,15 +10,15 @@ use std::time::Duration;
 use crate::ids::NodeKey;
 use crate::time::Mono;
 
-/// How soon others are asked, and how far apart: most members have said hello by then, and what is known of the rest is here long
-/// before a member that was never heard of is taken for down.
+/// Delay before the first query, and interval between queries. Most members have sent a hello by then, and the state of
+/// the rest arrives long before a silent member is declared down.
 pub(super) const ASK_EVERY: Duration = Duration::from_secs(1);
 
-/// How many times others are asked after the last change: each answer names a hundred members at random, and those who started at the
-/// same moment know no more than this node. Of one that is down nobody tells, and asking has to end.
+/// Maximum number of queries after the last change. Each response lists a hundred random members, and peers that
+/// started at the same time know no more than this node. No peer reports a member that is down, so the queries have to
+/// stop eventually.
 const QUESTIONS_MAX: u32 = 12;
 
-/// The questions of one node.
 #[derive(Default, Debug)]
 pub(super) struct Inquiry {
     due: Option<Mono>,
@@ -27,7 +27,7 @@ pub(super) struct Inquiry {
 }
 
 impl Inquiry {
-    /// Somebody new may know, or somebody new is to be known.
+    /// Restarts the queries, because there is a new peer to query or a new member to query about.
     pub(super) fn begin(&mut self, now: Mono) {
         self.left = QUESTIONS_MAX;
         self.due.get_or_insert(now + ASK_EVERY);
@@ -37,7 +37,7 @@ impl Inquiry {
         self.due
     }
 
-    /// Whom to ask now, if it is time: those who can be asked take turns. None is asked where `all_known`.
+    /// Returns the peer to query, if a query is due. The peers in `can_ask` take turns. Stops if `all_known`.
     pub(super) fn take(&mut self, now: Mono, all_known: bool, can_ask: &BTreeSet<NodeKey>) -> Option<NodeKey> {
         if self.due.is_none_or(|due| due > now) {
             return None;

@@ -1,4 +1,4 @@
-//! What this node's own connections say about members, and whom it asks over them. Pure.
+//! Evidence about members from this node's own connections, and the direct queries sent over them. Pure.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -7,20 +7,20 @@ use super::Believed;
 use crate::ids::NodeKey;
 use crate::time::Mono;
 
-/// How long after the last connection to a member broke another may take its place before that is evidence: the transport dials
-/// again within this time when somebody answers.
+/// How long after the last connection to a member breaks before that counts as evidence. The transport reconnects
+/// within this time if the member responds.
 pub(super) const BROKEN_WINDOW: Duration = Duration::from_secs(1);
 
-/// How soon a question is repeated at first: far above the time that an answer needs.
+/// Initial retry interval of a query: far above the normal response time.
 const ASK_AGAIN: Duration = Duration::from_secs(1);
 
-/// How far apart questions become: a process that hangs may do so for long, and is to be told within this time of its recovery.
+/// Maximum retry interval. A process may hang for a long time, and must be notified within this time after it recovers.
 const ASK_AGAIN_MAX: Duration = Duration::from_secs(16);
 
-/// A member in reach that is not known to be well, and is asked.
+/// An open query to a connected member that is not known to be healthy.
 #[derive(Clone, Debug)]
 struct Question {
-    /// What others say of it, where that is worse than what this node believes.
+    /// What other nodes report about the member, if that is worse than what this node believes.
     said: Option<Believed>,
     due: Mono,
     wait: Duration,
@@ -35,23 +35,21 @@ pub(super) struct Links {
 }
 
 impl Links {
-    /// Whether a connection to it stands.
+    /// Whether the member is connected.
     pub(super) fn stands(&self, key: &NodeKey) -> bool {
         self.standing.contains(key)
     }
 
-    /// To whom a connection stands.
     pub(super) fn connected(&self) -> Vec<NodeKey> {
         self.standing.iter().copied().collect()
     }
 
-    /// A connection stands.
     pub(super) fn connect(&mut self, key: NodeKey) {
         self.broken.remove(&key);
         self.standing.insert(key);
     }
 
-    /// The last connection broke.
+    /// Records that the last connection to a member broke.
     pub(super) fn break_off(&mut self, now: Mono, key: NodeKey) {
         self.questions.remove(&key);
         if self.standing.remove(&key) {
@@ -59,15 +57,15 @@ impl Links {
         }
     }
 
-    /// Forgets a node that is no member any more.
+    /// Forgets a removed member.
     pub(super) fn forget(&mut self, key: &NodeKey) {
         self.standing.remove(key);
         self.broken.remove(key);
         self.questions.remove(key);
     }
 
-    /// Whose connections broke a while ago and did not come back. Nobody's, if more broke at one time than stand: then it is more
-    /// likely this node that is cut off, and probing decides.
+    /// Returns the members that did not reconnect within the window. Returns none if more connections are broken than
+    /// intact: then this node is more likely the one that is cut off, and probing decides.
     pub(super) fn take_missing(&mut self, now: Mono) -> Vec<NodeKey> {
         let over = |at: &Mono| now.since(*at) >= BROKEN_WINDOW;
         if !self.broken.values().any(over) {
@@ -80,14 +78,15 @@ impl Links {
         self.broken.extract_if(.., |_, at| over(at)).map(|(key, _)| key).collect()
     }
 
-    /// Gives connections that broke the whole window again: this node was stalled, and does not know what it missed.
+    /// Restarts the window of every broken connection, because this node was stalled and may have missed events.
     pub(super) fn postpone(&mut self, now: Mono) {
         for at in self.broken.values_mut() {
             *at = now;
         }
     }
 
-    /// From now on a member in reach is asked how it is, until [`Links::settle`]. `said` is what others say of it.
+    /// Starts to query a connected member about its state, until [`Links::settle`]. `said` is what other nodes report
+    /// about the member.
     pub(super) fn question(&mut self, now: Mono, key: NodeKey, said: Option<Believed>) {
         if !self.standing.contains(&key) {
             return;
@@ -99,7 +98,8 @@ impl Links {
         }
     }
 
-    /// The same, unless it has said how it is by the time of the second question.
+    /// Like `question`, but delays the first query by one retry interval, in case the member reports its state
+    /// unprompted.
     pub(super) fn question_later(&mut self, now: Mono, key: NodeKey) {
         if self.standing.contains(&key) {
             let begun = Question { said: None, due: now + ASK_AGAIN, wait: ASK_AGAIN };
@@ -107,8 +107,8 @@ impl Links {
         }
     }
 
-    /// A member is known alive, in that life and incarnation: it need not be asked any more, unless what others say of it is not refuted
-    /// by that.
+    /// Records that a member is alive with the given boot ID and incarnation. Stops querying it, unless that does not
+    /// refute what other nodes report.
     pub(super) fn settle(&mut self, key: &NodeKey, believed: &Believed) {
         let open = |question: &Question| question.said.as_ref().is_some_and(|said| !believed.refutes(said));
         if !self.questions.get(key).is_some_and(open) {
@@ -116,7 +116,7 @@ impl Links {
         }
     }
 
-    /// Who is to be asked now, and what is said of them.
+    /// Returns the members to query now, each with what other nodes report about it.
     pub(super) fn take_questions(&mut self, now: Mono) -> Vec<(NodeKey, Option<Believed>)> {
         let mut asked = Vec::new();
         for (key, question) in self.questions.iter_mut().filter(|(_, question)| question.due <= now) {
@@ -127,7 +127,6 @@ impl Links {
         asked
     }
 
-    /// When there is something to be done.
     pub(super) fn next_deadline(&self) -> Option<Mono> {
         let missing = self.broken.values().map(|at| *at + BROKEN_WINDOW).min();
         let question = self.questions.values().map(|question| question.due).min();

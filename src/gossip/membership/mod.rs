@@ -1,25 +1,31 @@
-//! Who is alive: SWIM with suspicion and incarnations, by `foca`; local health, broken connections and greetings, by this module. Pure.
+//! Failure detection: SWIM with suspicion and incarnations from `foca`, plus local health, connection state and hellos.
+//! Pure.
 //!
-//! `foca` picks whom to probe, directly and through three others, and lets what it hears of members ride on the packets that go
-//! anyway (Das, Gupta, Motivala: SWIM, 2002). This module owns foca's timers and reads every packet before foca does, and so adds
-//! what foca has not:
+//! `foca` picks the members to probe, directly and through three other members, and piggybacks membership updates on
+//! its packets (Das, Gupta, Motivala: SWIM, 2002). This module owns foca's timers and reads every packet before foca
+//! does, which lets it add:
 //!
-//! - **Local health** (`health`): a node that misses answers, has to refute its own death or is woken late takes so many times longer
-//!   over every accusation (Lifeguard, 2018). What became due while it was stalled waits until it has read what came meanwhile.
-//! - **Links** (`links`): a connection that broke and did not come back is an accusation, once. A member that is suspected or was
-//!   said to be down is *asked* by everyone who is connected to it, and answers with a [`Message::Hello`]; so is a member that was
-//!   held for dead when the connection comes back.
-//! - **Inquiry** (`inquiry`): a node that has just started asks those whom it reaches about members that it does not.
-//! - **Everyone judges for himself.** foca lets only the accuser wait; here each node that hears of a suspicion waits for the
-//!   refutation itself, and nobody takes another's word that a member is down whom it is connected to. So a node that was paused can
-//!   tell everybody that all are dead, and is not believed. foca does not carry who accused whom, so that Lifeguard's
-//!   speeding up by the number of accusers is left out: asking directly takes its place.
-//! - **Only members** are spoken of, and everyone for himself: a packet's sender must be the one at the other end of the connection.
+//! - **Local health** (`health`): a node that misses responses, has to refute its own death or wakes up late multiplies
+//!   its failure detection timeouts (Lifeguard, 2018). Timers that expired during a stall are postponed until the node
+//!   has read its backlog.
+//! - **Links** (`links`): a connection that breaks and does not come back raises a suspicion, once. Every node that is
+//!   connected to a member that is suspected or reported down *queries* it, and the member responds with a
+//!   [`Message::Hello`]. A member that was considered dead is also queried when it reconnects.
+//! - **Inquiry** (`inquiry`): a node that has just started queries reachable members about the members that it cannot
+//!   reach.
+//! - **Each node decides for itself.** In foca only the accuser runs the suspicion timer. Here every node that learns
+//!   of a suspicion runs its own timer, and a node that is still connected to a member does not accept another node's
+//!   report that the member is down. So a node that was paused and reports all members dead is not believed. foca does
+//!   not record who accused whom, so Lifeguard's shortening of the timeout by the number of accusers is omitted; direct
+//!   queries replace it.
+//! - **Members only.** Updates about non-members are dropped, and a packet's sender must be the peer of the connection.
 //!
-//! A suspicion is refuted by a greater incarnation; a death, which foca never takes back, by a *renewed life*: the boot counter with
-//! the number of renewals below it. So a restart overrules every death before it, and an old greeting revives nobody.
+//! A higher incarnation refutes a suspicion. foca never revokes a death, so a death is refuted by a *renewed identity*,
+//! which has the boot counter in its upper bits and the number of renewals in its lower bits. A restart therefore
+//! overrides every earlier death, and an old hello revives no member.
 //!
-//! An idle member of 100 sends what `tests` measure: about 300 bytes a second in 2 messages. A wave of 300 joins costs each 76 KB.
+//! As measured in `tests`, an idle member of a 100-node cluster sends about 300 bytes per second in 2 messages. 300
+//! simultaneous joins cost each node 76 KB.
 
 mod health;
 mod inquiry;
@@ -47,90 +53,91 @@ use inquiry::Inquiry;
 use links::Links;
 use packet::{Packet, SwimId};
 
-/// How often a member is probed: a silent death is noticed after half of this in the mean, in a cluster of any size.
+/// Interval between probes. A silent failure is first probed after half of this on average, in a cluster of any size.
 const PROBE_PERIOD: Duration = Duration::from_secs(1);
 
-/// How long a direct answer may take before others are asked to probe: far above what a busy host needs.
+/// Timeout of a direct probe, after which other members probe indirectly: far above the response time of a busy host.
 const PROBE_RTT: Duration = Duration::from_millis(500);
 
-/// How long a suspect has to refute before it is taken for dead: long enough for three rounds of gossip through a loaded host.
+/// How long a suspect has to refute before it is declared down: enough for three rounds of gossip through a loaded
+/// host.
 const SUSPECT_TO_DOWN: Duration = Duration::from_secs(3);
 
-/// The same where this node has seen itself that the connection broke: long enough to hear from those who still reach it, and short
-/// enough that a killed process is known to be down 2.5 s after its death.
+/// Replaces `SUSPECT_TO_DOWN` if this node saw the connection break. Long enough to hear from nodes that still reach
+/// the member, and short enough that a killed process is declared down after 2.5 s.
 const BROKEN_TO_DOWN: Duration = Duration::from_millis(1_500);
 
-/// How long a stalled node reads what came meanwhile before it accuses anybody: several batches of inputs, and an answer to a question.
+/// How long a stalled node reads its backlog before it suspects any member: enough for several batches of inputs and
+/// one round trip.
 const STALL_GRACE: Duration = Duration::from_secs(2);
 
-/// How long changes are gathered before they are told: one packet carries the whole of a wave of joins, and a death still
-/// crosses a cluster of 300 within half a second.
+/// How long changes are batched before they are gossiped. One packet carries a whole wave of joins, and a death still
+/// crosses a 300-node cluster within half a second.
 const GOSSIP_DELAY: Duration = Duration::from_millis(50);
 
-/// How long a dead member's state is remembered, so that old news of it being alive does not revive it.
+/// How long a dead member's state is remembered, so that a stale update does not revive it.
 const REMEMBER_DOWN: Duration = Duration::from_secs(3600);
 
-/// Largest packet, in bytes: some hundred members, so that a wave of joins fits in few.
+/// Maximum packet size in bytes: about a hundred members, so that a wave of joins needs few packets.
 const PACKET_LEN_MAX: usize = 4 << 10;
 
-/// How often each piece of news of a member is sent on by each node that hears it: with six, one in 400 is reached by none of
-/// them, and those are connected to the member itself.
+/// How many times each node retransmits a membership update. With six, one node in 400 misses the update, and that node
+/// is connected to the member itself.
 const TRANSMISSIONS_MAX: u8 = 6;
 
-/// How often a random member is asked for a part of all that it knows: the repair of what gossip missed, and most of an idle
-/// member's traffic if it were more often.
+/// How often a random member is asked for part of its member list, to repair what gossip missed. Any more often, and
+/// this would be most of an idle member's traffic.
 const REPAIR_PERIOD: Duration = Duration::from_secs(30);
 
-/// What SWIM thinks of a member.
+/// A member's SWIM state.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, minicbor::Encode, minicbor::Decode)]
 #[cbor(index_only)]
 pub enum Liveness {
-    /// It answers.
+    /// The member responds.
     #[n(0)]
     Alive,
-    /// It did not answer, and may still refute.
+    /// The member did not respond, but may still refute the suspicion.
     #[n(1)]
     Suspect,
-    /// It is taken for dead.
+    /// The member is considered dead.
     #[n(2)]
     Down,
 }
 
-/// What is thought of a member, in one of its lives.
+/// The believed state of a member under one SWIM identity.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, minicbor::Encode, minicbor::Decode)]
 #[cbor(map)]
 pub struct Believed {
-    /// The boot counter, and how often it renewed itself since.
+    /// The boot counter, and the number of identity renewals since that boot.
     #[n(0)]
     pub life: u64,
-    /// How often it has refuted in that life.
+    /// The number of refutations under this identity.
     #[n(1)]
     pub incarnation: u16,
-    /// How it fares.
     #[n(2)]
     pub liveness: Liveness,
 }
 
 impl Believed {
-    /// The boot counter of that life.
+    /// The boot counter of this identity.
     pub fn boot(&self) -> u64 {
         packet::boot_of(self.life)
     }
 
-    /// Whether this, heard of a member that is alive, shows that it knew of `said` and is alive all the same.
+    /// Whether this state, reported for a live member, supersedes `said`.
     fn refutes(&self, said: &Believed) -> bool {
         let later = self.life == said.life && self.incarnation > said.incarnation;
         self.life > said.life || (later && said.liveness != Liveness::Down)
     }
 
-    /// Whether it takes more to refute this than `other`.
+    /// Whether this state is harder to refute than `other`.
     fn outweighs(&self, other: &Believed) -> bool {
         let weight = |it: &Believed| (it.life, it.liveness == Liveness::Down, it.incarnation);
         weight(self) > weight(other)
     }
 }
 
-/// The probe that is under way.
+/// The probe in progress.
 struct Probe {
     target: NodeKey,
     answered: bool,
@@ -139,30 +146,31 @@ struct Probe {
 /// SWIM on one node.
 pub struct Membership {
     me: NodeKey,
-    /// This node's own incarnation, which foca keeps to itself.
+    /// This node's own incarnation, which foca does not expose.
     incarnation: u16,
     foca: Foca<SwimId, PostcardCodec, ChaCha8Rng, NoCustomBroadcast>,
     timers: BTreeMap<(Mono, u64), Timer<SwimId>>,
     timers_made: u64,
     probe: Option<Probe>,
-    /// Who is admitted, without this node: nobody else is spoken of.
+    /// The admitted members, excluding this node. Updates about any other node are dropped.
     members: BTreeSet<NodeKey>,
-    /// What foca holds of each of them, kept beside it so that it need not be searched.
+    /// A copy of foca's state of each member, to avoid searching foca's list.
     believed: BTreeMap<NodeKey, Believed>,
-    /// When each suspect will have had its time to refute.
+    /// Each suspect's deadline to refute.
     suspects: BTreeMap<NodeKey, Mono>,
     links: Links,
     inquiry: Inquiry,
     health: Health,
-    /// When changes are to be told.
+    /// When to gossip the pending changes.
     gossip_at: Option<Mono>,
-    /// What [`Membership::next_deadline`] said after the last tick: if the next one comes much later, this node was stalled.
+    /// The value of [`Membership::next_deadline`] after the last tick. If the next tick is much later, this node was
+    /// stalled.
     promised: Option<Mono>,
     outbox: Vec<(NodeKey, Message)>,
     changed: bool,
 }
 
-/// What foca asks for while it is called, and whom it may have changed its mind about.
+/// Collects foca's timers and packets during a call, and the members whose state it may have changed.
 struct Collect<'a> {
     now: Mono,
     stretch: u32,
@@ -189,7 +197,7 @@ impl Runtime<SwimId> for Collect<'_> {
 
     fn submit_after(&mut self, event: Timer<SwimId>, after: Duration) {
         let after = match &event {
-            // Every suspect has its time here, whoever accused it: `Membership::suspects`.
+            // `Membership::suspects` times every suspect, regardless of which node accused it.
             Timer::ChangeSuspectToDown { .. } => return,
             Timer::SendIndirectProbe { probed_id, .. } => {
                 *self.probe = Some(Probe { target: NodeKey(probed_id.key), answered: false });
@@ -206,8 +214,8 @@ impl Runtime<SwimId> for Collect<'_> {
     }
 }
 
-/// Calls foca, and then takes over what it thinks of those in `touched` and those whom it says it has changed its mind about. foca's
-/// own errors tell that a timer or an update no longer applies; what members send was checked before.
+/// Calls foca, then copies its state of the members in `touched` and of those that it reports as changed. foca's errors
+/// only mean that a timer or an update is obsolete: packets from members have already been validated.
 macro_rules! with_foca {
     ($self:ident, $now:expr, $touched:expr, |$foca:ident, $runtime:ident| $body:expr) => {{
         let mut touched: BTreeSet<NodeKey> = $touched;
@@ -216,7 +224,7 @@ macro_rules! with_foca {
         let touching = &mut touched;
         let mut $runtime = Collect { now: $now, stretch, timers, timers_made, probe, outbox, touched: touching };
         let result = $body;
-        // A renewed node probes again at once, not only when the next packet comes.
+        // Makes a renewed node resume probing immediately instead of on the next packet.
         let _ = $foca.apply_many(std::iter::empty(), false, &mut $runtime);
         $self.take_over($now, &touched);
         result
@@ -224,7 +232,6 @@ macro_rules! with_foca {
 }
 
 impl Membership {
-    /// SWIM for this node in this life.
     pub fn new(me: NodeKey, boot: u64, seed: u64) -> Self {
         let foca = Foca::new(SwimId::at_boot(me, boot), config(), ChaCha8Rng::seed_from_u64(seed), PostcardCodec);
         Self {
@@ -247,10 +254,10 @@ impl Membership {
         }
     }
 
-    /// This node goes on in a later life: members know one that its disk has forgotten.
+    /// Switches to a later boot counter, because members know a boot that this node's disk has no record of.
     pub fn live_on(&mut self, now: Mono, boot: u64) {
         let id = SwimId::at_boot(self.me, boot);
-        // Fails where it is the same life.
+        // Fails if the identity is unchanged.
         let _ = with_foca!(self, now, BTreeSet::new(), |foca, runtime| foca.change_identity(id, &mut runtime));
         self.incarnation = 0;
         for key in self.links.connected() {
@@ -258,7 +265,7 @@ impl Membership {
         }
     }
 
-    /// Who is admitted. Those who no longer are, are forgotten.
+    /// Sets the admitted members, and forgets the removed ones.
     pub fn set_members(&mut self, now: Mono, members: BTreeSet<NodeKey>) {
         let gone: Vec<NodeKey> = self.members.difference(&members).copied().collect();
         if members.iter().any(|key| !self.members.contains(key) && *key != self.me) {
@@ -273,7 +280,7 @@ impl Membership {
             let id = SwimId { key: key.0, life: believed.life };
             let down = Member::new(id.clone(), believed.incarnation, State::Down);
             with_foca!(self, now, BTreeSet::new(), |foca, runtime| {
-                // It was admitted a moment ago, so foca knows this life, and neither call can fail.
+                // The node was a member until now, so foca knows this identity and neither call can fail.
                 let _ = foca.apply_many(std::iter::once(down), false, &mut runtime);
                 let _ = foca.handle_timer(Timer::RemoveDown(id), &mut runtime);
             });
@@ -281,7 +288,7 @@ impl Membership {
         }
     }
 
-    /// A connection to a member stands: it is greeted, and asked how it is if this node does not know it to be well.
+    /// Handles a new connection to a member: sends a hello, or queries the member if it is not known to be healthy.
     pub fn connect(&mut self, now: Mono, key: NodeKey) {
         if !self.members.contains(&key) {
             return;
@@ -290,7 +297,7 @@ impl Membership {
         self.inquiry.begin(now);
         match self.believed.get(&key).map(|believed| believed.liveness) {
             Some(Liveness::Suspect | Liveness::Down) => self.links.question(now, key, None),
-            // It greets this node as well, and only if that is lost it is asked.
+            // The member sends its own hello. Query it only if that is lost.
             None => self.links.question_later(now, key),
             Some(Liveness::Alive) => {}
         }
@@ -299,12 +306,13 @@ impl Membership {
         }
     }
 
-    /// The last connection to a member broke.
+    /// Records that the last connection to a member broke.
     pub fn break_off(&mut self, now: Mono, key: NodeKey) {
         self.links.break_off(now, key);
     }
 
-    /// Takes in a packet of a member; false when it made no sense, or spoke in another's name. A stranger's is passed over.
+    /// Handles a SWIM packet. Returns false if the packet is malformed or names a different sender. Ignores packets
+    /// from non-members.
     pub fn receive(&mut self, now: Mono, from: NodeKey, bytes: &[u8]) -> bool {
         let Some(mut packet) = Packet::decode(bytes).filter(|packet| packet.header.src.key == from.0) else {
             return false;
@@ -334,7 +342,7 @@ impl Membership {
         good
     }
 
-    /// Takes in a member's greeting: its own life and incarnation, and what it thinks of this node.
+    /// Handles a member's hello: its identity and incarnation, and its view of this node.
     pub fn receive_hello(&mut self, now: Mono, from: NodeKey, life: u64, incarnation: u16, you: Option<Believed>) {
         if let Some(said) = you {
             let me = self.foca.identity().clone();
@@ -355,7 +363,7 @@ impl Membership {
         }
     }
 
-    /// Fires what is due.
+    /// Fires the timers that are due.
     pub fn tick(&mut self, now: Mono) {
         self.notice_stall(now);
         for key in self.links.take_missing(now) {
@@ -392,17 +400,17 @@ impl Membership {
         self.promised = self.next_deadline();
     }
 
-    /// What is to be sent, and to whom.
+    /// Takes the pending messages with their recipients.
     pub fn take_outbox(&mut self) -> Vec<(NodeKey, Message)> {
         std::mem::take(&mut self.outbox)
     }
 
-    /// Whether [`Membership::believed`] shows anything else since this was asked last.
+    /// Whether [`Membership::believed`] has changed since the last call.
     pub fn take_changed(&mut self) -> bool {
         std::mem::take(&mut self.changed)
     }
 
-    /// When [`Membership::tick`] wants to be called.
+    /// When [`Membership::tick`] must be called next.
     pub fn next_deadline(&self) -> Option<Mono> {
         let timer = self.timers.first_key_value().map(|((due, _), _)| *due);
         let suspect = self.suspects.values().min().copied();
@@ -410,19 +418,18 @@ impl Membership {
         others.into_iter().chain([timer, suspect]).flatten().min()
     }
 
-    /// What is thought of each member that was ever heard of, in the last of its lives that was heard of.
+    /// The state of every member that this node has heard of, under its latest known identity.
     pub fn believed(&self) -> &BTreeMap<NodeKey, Believed> {
         &self.believed
     }
 
-    /// How many times longer than usual this node takes over accusations at present, for what speaks against itself: 1 is perfect
-    /// health.
+    /// The current multiplier for failure detection timeouts: 1 if this node is fully healthy.
     pub fn stretch(&self) -> u32 {
         self.health.stretch()
     }
 
-    /// Asks a member that is well for what it knows of all others, while there are some of whom this node has heard nothing, or that are
-    /// suspected and cannot be asked: what they say against it may have reached others alone.
+    /// Requests the member list from a healthy member while some members are unknown, or are suspected and not
+    /// connected: their refutation may have reached only other nodes.
     fn inquire(&mut self, now: Mono) {
         if self.inquiry.next_deadline().is_none_or(|due| due > now) {
             return;
@@ -437,16 +444,16 @@ impl Membership {
         let can_ask: BTreeSet<NodeKey> = self.members.iter().filter(is_well).copied().collect();
         let Some(key) = self.inquiry.take(now, all_known, &can_ask) else { return };
         let to = SwimId { key: key.0, life: self.believed[&key].life };
-        // Failing to announce is failing to encode a few numbers.
+        // Announcing fails only if encoding a few numbers fails.
         let _ = with_foca!(self, now, BTreeSet::new(), |foca, runtime| foca.announce(to, &mut runtime));
     }
 
-    /// What of one update foca is to see.
+    /// Filters one update: returns the version that foca should see, if any.
     fn weigh(&mut self, now: Mono, update: Member<SwimId>) -> Option<Member<SwimId>> {
         let key = NodeKey(update.id().key);
         if key == self.me {
             if update.id() != self.foca.identity() {
-                // Of an earlier life, which is over; or of a later one, which nobody has seen.
+                // The update is about an obsolete identity, or about a later one that this node has never used.
                 return None;
             }
             let refuted = match update.state() {
@@ -468,7 +475,7 @@ impl Membership {
         if update.state() != State::Down || !self.links.stands(&key) {
             return Some(update);
         }
-        // Somebody has taken it for dead, and nothing but a new life of its own will change that mind. This node asks it.
+        // Another node has declared the member dead, which only a renewed identity can refute. Query the member.
         let said = Believed { life: known.life, incarnation: update.incarnation(), liveness: Liveness::Down };
         self.links.question(now, key, Some(said));
         if update.incarnation() < known.incarnation {
@@ -479,14 +486,14 @@ impl Membership {
         Some(Member::new(update.id().clone(), update.incarnation(), State::Suspect))
     }
 
-    /// Whether foca may think otherwise of a member when it has heard this.
+    /// Whether this update could change foca's state of the member.
     fn is_news(&self, member: &Member<SwimId>) -> bool {
         let heard = (member.id().life, member.incarnation(), packet::liveness(member.state()));
         let known = self.believed.get(&NodeKey(member.id().key));
         known.is_none_or(|known| (known.life, known.incarnation, known.liveness) != heard)
     }
 
-    /// Takes over what foca thinks of these members.
+    /// Copies foca's state of the `touched` members.
     fn take_over(&mut self, now: Mono, touched: &BTreeSet<NodeKey>) {
         if touched.is_empty() {
             return;
@@ -509,7 +516,7 @@ impl Membership {
                     self.links.settle(&key, &believed);
                 }
                 Liveness::Suspect => {
-                    // It refuted what it was suspected of before, and its time begins anew.
+                    // The member refuted the previous suspicion, so its timer restarts.
                     if before.is_some_and(|before| believed.refutes(&before)) {
                         self.suspects.remove(&key);
                     }
@@ -528,7 +535,7 @@ impl Membership {
         }
     }
 
-    /// The connection to it did not come back.
+    /// Suspects a member that did not reconnect.
     fn accuse(&mut self, now: Mono, key: NodeKey) {
         if self.health.is_poor() {
             return;
@@ -536,12 +543,12 @@ impl Membership {
         self.say(now, key, State::Suspect);
         if let Some(due) = self.suspects.get_mut(&key) {
             *due = (*due).min(now + BROKEN_TO_DOWN);
-            // Whoever still reaches it has little time to say so.
+            // Gossip immediately: nodes that still reach the member have little time to report that.
             self.gossip_at = Some(now);
         }
     }
 
-    /// Says of a member what this node has found out by itself.
+    /// Applies and gossips a state that this node has determined for a member.
     fn say(&mut self, now: Mono, key: NodeKey, state: State) {
         let Some(believed) = self.believed.get(&key).filter(|believed| believed.liveness != Liveness::Down) else {
             return;
@@ -552,7 +559,7 @@ impl Membership {
 
     fn apply(&mut self, now: Mono, member: Member<SwimId>) {
         let touched = BTreeSet::from([NodeKey(member.id().key)]);
-        // Failing to apply is failing to encode a few numbers: there is nothing to be done about it here.
+        // Applying fails only if encoding a few numbers fails, which cannot be handled here.
         let _ = with_foca!(self, now, touched, |foca, runtime| {
             foca.apply_many(std::iter::once(member), true, &mut runtime)
         });
@@ -562,18 +569,18 @@ impl Membership {
         let ends = matches!(timer, Timer::ProbeRandomMember(_));
         let probe = if ends { self.probe.take() } else { None };
         let missed = probe.filter(|probe| !probe.answered).map(|probe| probe.target);
-        // A timer that no longer applies is an error in foca's words and harmless.
+        // foca returns an error for an obsolete timer, which is harmless.
         let _ = with_foca!(self, now, missed.into_iter().collect(), |foca, runtime| {
             foca.handle_timer(timer, &mut runtime)
         });
-        // That a member does not answer to whom no connection stands says nothing of this node. It is doubted afterwards: one
-        // missed answer does not slow down the suspicion that follows from it, a second one slows down the next.
+        // A missed response from a disconnected member is no evidence against this node. The score rises after the
+        // timer is handled, so a missed response slows down only later suspicions, not the one that it raises.
         if missed.is_some_and(|target| self.links.stands(&target)) {
             self.health.doubted();
         }
     }
 
-    /// Whether a packet answers the probe that is under way.
+    /// Records whether a packet acknowledges the probe in progress.
     fn note_answer(&mut self, packet: &Packet) {
         let answers = match &packet.header.message {
             foca::Message::Ack(_) => Some(&packet.header.src),
@@ -589,8 +596,8 @@ impl Membership {
         }
     }
 
-    /// A tick that comes long after the time that was asked for means that this node stood still. It has not yet read what came
-    /// meanwhile, so that nothing that became due meanwhile may accuse anybody now.
+    /// Detects a stall: a tick long after the requested deadline. This node has not read its backlog yet, so the timers
+    /// that expired in the meantime must not accuse any member yet.
     fn notice_stall(&mut self, now: Mono) {
         let late = self.promised.map_or(Duration::ZERO, |promised| now.since(promised));
         if late < LATE {
@@ -609,7 +616,7 @@ impl Membership {
         self.links.postpone(now);
     }
 
-    /// Reads this node's incarnation off a packet: foca shows it nowhere else.
+    /// Reads this node's incarnation from a packet, the only place where foca exposes it.
     fn read_own_incarnation(&mut self, now: Mono) {
         let sent = self.outbox.len();
         let nobody = SwimId { key: self.me.0, life: 0 };
@@ -622,7 +629,7 @@ impl Membership {
         }
     }
 
-    /// Says that this node is alive, and what it thinks of the other, if that is to be answered.
+    /// Sends a hello. `you` is this node's view of the recipient, and requests a hello in return.
     fn hello(&mut self, to: NodeKey, you: Option<Believed>) {
         let (life, incarnation) = (self.foca.identity().life, self.incarnation);
         self.outbox.push((to, Message::Hello { life, incarnation, you }));
@@ -639,7 +646,7 @@ fn config() -> Config {
         suspect_to_down_after: SUSPECT_TO_DOWN,
         remove_down_after: Some(REMEMBER_DOWN),
         max_packet_size: some(PACKET_LEN_MAX),
-        // Whoever is held for dead and in reach is asked instead.
+        // Connected members that are considered dead are queried instead.
         notify_down_members: false,
         periodic_announce_to_down_members: None,
         periodic_announce: Some(PeriodicParams { frequency: REPAIR_PERIOD, num_members: some(1) }),

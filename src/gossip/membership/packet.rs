@@ -1,32 +1,32 @@
-//! foca's packets, opened: who sends one, and what it says of whom. Pure.
+//! Decodes foca's packets into their sender and membership updates. Pure.
 //!
-//! foca believes whatever stands in a packet. This node does not, so it reads them first: the sender must be the one whom the
-//! connection proves, and what is said of third parties may be left out or softened before foca sees it.
+//! foca trusts everything in a packet, so this node inspects each packet first. The sender must be the authenticated
+//! peer of the connection, and updates about third parties may be dropped or downgraded before foca sees them.
 
 use bytes::{Buf, BufMut};
 use foca::{Codec, Header, Incarnation, Member, PostcardCodec, State};
 
 use crate::ids::NodeKey;
 
-/// A member in one of its lives: what foca tells apart.
+/// A member's SWIM identity.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, serde::Serialize, serde::Deserialize)]
 pub(super) struct SwimId {
     pub(super) key: [u8; 32],
-    /// The boot counter in the upper bits: a restarted node overrules what was said of it before.
+    /// Has the boot counter in its upper bits, so that a restarted node overrides earlier updates about itself.
     pub(super) life: u64,
 }
 
-/// Room for renewals between two boots.
+/// The number of low bits that count the renewals between two boots.
 const BOOT_SHIFT: u32 = 24;
 
 impl SwimId {
-    /// Before the first renewal of that boot.
+    /// The first identity of a boot.
     pub(super) fn at_boot(key: NodeKey, boot: u64) -> Self {
         Self { key: key.0, life: boot << BOOT_SHIFT }
     }
 }
 
-/// The boot counter that a life belongs to.
+/// The boot counter of an identity.
 pub(super) fn boot_of(life: u64) -> u64 {
     life >> BOOT_SHIFT
 }
@@ -47,15 +47,14 @@ impl foca::Identity for SwimId {
     }
 }
 
-/// A packet, opened.
+/// A decoded packet.
 pub(super) struct Packet {
     pub(super) header: Header<SwimId>,
-    /// What it says of members.
     pub(super) updates: Vec<Member<SwimId>>,
 }
 
 impl Packet {
-    /// A packet out of bytes; none when they are none, or too few or too many.
+    /// Returns `None` if the bytes are malformed, truncated or followed by trailing data.
     pub(super) fn decode(mut bytes: &[u8]) -> Option<Self> {
         let header = PostcardCodec.decode_header(&mut bytes).ok()?;
         let mut updates = Vec::new();
@@ -67,7 +66,7 @@ impl Packet {
         bytes.is_empty().then_some(Self { header, updates })
     }
 
-    /// Its bytes, in foca's form.
+    /// Encodes the packet in foca's format.
     pub(super) fn encode(&self) -> Vec<u8> {
         let mut bytes = Vec::new();
         let count = u16::try_from(self.updates.len())
@@ -83,13 +82,13 @@ impl Packet {
     }
 }
 
-/// The sender's identity and incarnation in a packet that foca has made.
+/// The sender's identity and incarnation in a packet that foca encoded.
 pub(super) fn sender(mut bytes: &[u8]) -> Option<(SwimId, Incarnation)> {
     let header: Header<SwimId> = PostcardCodec.decode_header(&mut bytes).ok()?;
     Some((header.src, header.src_incarnation))
 }
 
-/// What is thought of a member that foca knows.
+/// Converts from foca's member state.
 pub(super) fn liveness(state: State) -> super::Liveness {
     match state {
         State::Alive => super::Liveness::Alive,
@@ -98,7 +97,7 @@ pub(super) fn liveness(state: State) -> super::Liveness {
     }
 }
 
-/// The same in foca's word.
+/// Converts to foca's member state.
 pub(super) fn state(liveness: super::Liveness) -> State {
     match liveness {
         super::Liveness::Alive => State::Alive,

@@ -1,4 +1,4 @@
-//! Many memberships over a network in memory that is late, loses, and breaks.
+//! Tests of many `Membership` values over an in-memory network with latency, loss and broken connections.
 
 use rand::RngExt;
 
@@ -12,7 +12,7 @@ fn index(key: &NodeKey) -> usize {
     usize::from_be_bytes(key.0[..8].try_into().expect("eight bytes"))
 }
 
-/// One thing that happens to one node.
+/// An event for one node.
 #[expect(clippy::large_enum_variant, reason = "most of them are messages")]
 enum Event {
     Wake,
@@ -21,7 +21,7 @@ enum Event {
     Message { from: usize, message: Message },
 }
 
-/// A death that somebody believed in, of one who lived.
+/// A live node that another node believed to be dead.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 struct FalseDeath {
     believer: usize,
@@ -29,17 +29,17 @@ struct FalseDeath {
     at: Mono,
 }
 
-/// Some nodes, and what is on its way between them.
+/// The nodes and the messages in flight between them.
 struct Net {
     nodes: Vec<Membership>,
     boots: Vec<u64>,
-    /// False: its process is gone.
+    /// False if the node's process is gone.
     runs: Vec<bool>,
-    /// Until when each is paused.
+    /// When each node's pause ends.
     paused: Vec<Mono>,
-    /// Between whom connections stand, the lesser first.
+    /// The connected pairs, lower index first.
     links: BTreeSet<(usize, usize)>,
-    /// From whom to whom nothing comes through, although the connection stands.
+    /// The (from, to) pairs whose messages are dropped although they are connected.
     mute: BTreeSet<(usize, usize)>,
     lost: f64,
     events: BTreeMap<(Mono, u64), (usize, Event)>,
@@ -49,9 +49,8 @@ struct Net {
     rng: ChaCha8Rng,
     sent_messages: u64,
     sent_bytes: u64,
-    /// Deaths believed in, of nodes that ran then.
     false_deaths: Vec<FalseDeath>,
-    /// How long the longest false death was believed in.
+    /// The duration of the longest false death.
     longest: Duration,
     open: BTreeMap<(usize, usize), Mono>,
 }
@@ -86,7 +85,7 @@ impl Net {
         }
     }
 
-    /// A full mesh, some seconds old.
+    /// A full mesh that has run for a few seconds.
     fn settled(count: usize, seed: u64) -> Self {
         let mut net = Self::new(count, seed);
         for a in 0..count {
@@ -124,7 +123,7 @@ impl Net {
         }
     }
 
-    /// Its process ends, and all its connections break.
+    /// Kills a node's process, which breaks all its connections.
     fn kill(&mut self, node: usize) {
         self.runs[node] = false;
         for other in 0..self.nodes.len() {
@@ -134,7 +133,7 @@ impl Net {
         }
     }
 
-    /// It starts again, and connects to everybody.
+    /// Restarts a node and connects it to all running nodes.
     fn restart(&mut self, node: usize) {
         self.boots[node] += 1;
         self.runs[node] = true;
@@ -158,7 +157,7 @@ impl Net {
             let ((at, made), (to, event)) = self.events.pop_first().expect("it was looked at just now");
             self.now = at;
             if self.paused[to] > at {
-                // It waits in the inbox, in order.
+                // The event waits in the inbox, in order.
                 self.events.insert((self.paused[to], made), (to, event));
                 continue;
             }
@@ -204,7 +203,7 @@ impl Net {
         self.arrange(to);
     }
 
-    /// Sees to it that a node is woken when it wants to be.
+    /// Schedules a wake-up for a node's next deadline.
     fn arrange(&mut self, node: usize) {
         let Some(due) = self.nodes[node].next_deadline() else { return };
         if self.wake_at[node].is_none_or(|at| due < at) {
@@ -213,7 +212,7 @@ impl Net {
         }
     }
 
-    /// Looks for members that one node takes for dead although they run.
+    /// Records the running members that `believer` considers dead.
     fn look(&mut self, believer: usize) {
         for of in (0..self.nodes.len()).filter(|of| *of != believer) {
             let down = self.runs[of] && self.liveness(believer, of) == Some(Liveness::Down);
@@ -243,7 +242,7 @@ impl Net {
         }
     }
 
-    /// How long it takes until `holds`.
+    /// Runs until `holds` is true, and returns the elapsed time.
     fn until(&mut self, limit: Duration, what: &str, holds: impl Fn(&Net) -> bool) -> Duration {
         let start = self.now;
         while !holds(self) {
@@ -288,7 +287,7 @@ fn one_broken_link_is_one_accusation_and_no_death() {
         for (viewer, of) in [(0, 1), (1, 0)] {
             let believed = net.nodes[viewer].believed()[&key(of)];
             assert_eq!((believed.liveness, believed.boot()), (Liveness::Alive, 1));
-            // One for the break, and at most a few for probes that three others could not carry out in time.
+            // One for the break, and at most a few for indirect probes that timed out.
             assert!(believed.incarnation <= 3, "{count} nodes: accused again and again: {believed:?}");
         }
     }
@@ -337,7 +336,7 @@ fn at_a_fifth_lost_every_false_death_is_refuted_within_ten_seconds() {
     assert!(net.longest < Duration::from_secs(10), "{:?}", net.longest);
 }
 
-/// Lifeguard's experiment: a quarter of the nodes stands still for seconds, again and again.
+/// Lifeguard's experiment: a quarter of the nodes repeatedly stall for seconds.
 #[test]
 fn nodes_that_stall_take_no_healthy_member_for_dead() {
     let (count, stalled) = (32, 8);
@@ -363,7 +362,7 @@ fn nodes_that_stall_take_no_healthy_member_for_dead() {
     }
 }
 
-/// A node that was paused for so long that all its connections broke believes nothing bad of the others, and says nothing bad.
+/// A node that was paused until all its connections broke neither suspects nor accuses other members.
 #[test]
 fn a_node_that_slept_until_all_its_connections_broke_accuses_nobody() {
     let mut net = Net::settled(20, 16);
@@ -486,7 +485,7 @@ fn who_is_no_member_is_not_spoken_of_and_who_no_longer_is_is_forgotten() {
     let now = net.now;
     net.nodes[0].set_members(now, without);
     assert!(!net.nodes[0].believed().contains_key(&key(4)));
-    // The others go on speaking of it.
+    // The other nodes keep gossiping about the removed node.
     net.run(Duration::from_secs(120));
     assert!(!net.nodes[0].believed().contains_key(&key(4)));
     assert_eq!(net.nodes[0].foca.iter_membership_state().count(), 3);

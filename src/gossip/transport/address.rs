@@ -1,4 +1,5 @@
-//! Names and addresses: what narun says (`NodeKey`, `HOST:PORT`) and what libp2p says for it. Shell: it asks the resolver.
+//! Converts between narun's identifiers and addresses (`NodeKey`, `HOST:PORT`) and libp2p's. Shell: queries the
+//! resolver.
 
 use std::collections::BTreeMap;
 use std::error::Error;
@@ -16,32 +17,30 @@ use tokio::time::timeout;
 use crate::crdt::admission::ADDRESSES_MAX;
 use crate::ids::NodeKey;
 
-/// How many addresses of one member are dialled: those that it reports, those that people have set for it, and the one that
-/// worked last.
+/// Maximum number of addresses dialled for one member: those that it reports, those that users have set for it, and the
+/// last one that worked.
 const DIALLED_MAX: usize = 2 * ADDRESSES_MAX;
 
-/// How long one lookup may take. The system's resolver waits 5 s for each name server before it asks the next one, and there may
-/// be three of them, asked twice.
+/// Timeout of one lookup. The system resolver waits 5 s for each name server, and may try three servers twice each.
 const LOOKUP_MAX: Duration = Duration::from_secs(30);
 
-/// How long a dial waits for its names: until the second name server was asked, should the first one hang. The lookup goes on, and
-/// the next dial finds its answer.
+/// How long a dial waits for name resolution: long enough to query the second name server if the first one hangs. The
+/// lookup continues, and the next dial uses its result.
 const PATIENCE: Duration = Duration::from_secs(6);
 
-/// The same while there is another address to try.
+/// Replaces `PATIENCE` if there is another address to try.
 const PATIENCE_WITH_OTHERS: Duration = Duration::from_secs(1);
 
-/// How many names are remembered: those of the largest cluster, several times over.
+/// Maximum number of cached names: several times the names of the largest cluster.
 const NAMES_MAX: usize = 4096;
 
-/// One address, and why it did not lead to the node.
+/// Why a node could not be reached at one address.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct AddressFailure {
     /// `HOST:PORT`.
     pub address: String,
-    /// Why.
     pub cause: String,
-    /// Whether somebody answered there, but with another key.
+    /// Whether a peer responded at the address, but with a different key.
     pub impostor: bool,
 }
 
@@ -51,15 +50,15 @@ impl fmt::Display for AddressFailure {
     }
 }
 
-/// libp2p's name for a node. None where the bytes are no key at all: such a node cannot exist.
+/// libp2p's ID for a node. `None` if the bytes are not a valid public key, in which case the node cannot exist.
 pub(super) fn peer_id(key: &NodeKey) -> Option<PeerId> {
     let public = identity::ed25519::PublicKey::try_from_bytes(&key.0).ok()?;
     Some(PeerId::from_public_key(&identity::PublicKey::from(public)))
 }
 
-/// narun's name for a peer. None for keys of another kind than ed25519, which no node has.
+/// The node key of a libp2p peer. `None` if the key is not ed25519, which all nodes use.
 pub(super) fn node_key(peer: &PeerId) -> Option<NodeKey> {
-    // A short public key stands in the identifier itself (multihash code 0, identity).
+    // A short public key is embedded in the peer ID (multihash code 0, identity).
     let hash = peer.as_ref();
     if hash.code() != 0 {
         return None;
@@ -85,11 +84,11 @@ pub(super) fn tcp_port(address: &Multiaddr) -> Option<u16> {
     })
 }
 
-/// Looks names up, and remembers the last good answer for each; cheap to clone.
+/// Resolves names and caches the last successful result for each; cheap to clone.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Names(Arc<Mutex<BTreeMap<String, Name>>>);
 
-/// What came of a lookup; none while it is under way.
+/// The result of a lookup, or `None` while it is in progress.
 type Answer = Option<Result<Vec<SocketAddr>, String>>;
 
 #[derive(Debug, Default)]
@@ -99,9 +98,9 @@ struct Name {
 }
 
 impl Names {
-    /// Looks up every `HOST:PORT`: what was found, in the order given, with the words it was found by; and what was not. A name
-    /// that cannot be looked up now stands for what it stood for last, and is among the failures as well. `once`: no other dial
-    /// follows, so that no name is given up for the sake of other addresses.
+    /// Resolves every `HOST:PORT`. Returns the socket addresses in the given order, each with its original text, and
+    /// the failures. A name that cannot be resolved falls back to its last successful result, and is also listed as a
+    /// failure. `once` means that no later dial follows, so no lookup is abandoned early in favour of other addresses.
     pub(super) async fn resolve(
         &self,
         addresses: &[String],
@@ -146,7 +145,7 @@ impl Names {
         }
     }
 
-    /// The lookup of this name that is under way, or a new one.
+    /// Joins the lookup of this name that is in progress, or starts a new one.
     fn ask(&self, address: &str) -> watch::Receiver<Answer> {
         let mut names = self.lock();
         if names.len() >= NAMES_MAX {
@@ -181,7 +180,7 @@ impl Names {
     }
 }
 
-/// Asks the system's resolver.
+/// Queries the system resolver.
 async fn system_lookup(address: &str) -> Result<Vec<SocketAddr>, String> {
     match timeout(LOOKUP_MAX, tokio::net::lookup_host(address)).await {
         Ok(Ok(hosts)) => {
@@ -193,7 +192,7 @@ async fn system_lookup(address: &str) -> Result<Vec<SocketAddr>, String> {
     }
 }
 
-/// Names the lookup as what failed: the system's own words for it are `Temporary failure in name resolution` and the like.
+/// Makes clear that the lookup failed. The system's own text is `Temporary failure in name resolution` or similar.
 fn lookup_cause(cause: &str) -> String {
     match cause.strip_prefix("failed to lookup address information: ") {
         Some(cause) => format!("cannot look up the name: {cause}"),
@@ -201,7 +200,7 @@ fn lookup_cause(cause: &str) -> String {
     }
 }
 
-/// The innermost cause of an error: libp2p wraps `connection refused` in four layers of its own words.
+/// The innermost cause of an error: libp2p wraps `connection refused` in four layers of its own errors.
 pub(super) fn root_cause(error: &dyn Error) -> String {
     let mut deepest = error;
     while let Some(source) = deepest.source() {
@@ -237,7 +236,7 @@ mod tests {
         let names = Names::default();
         let [name, literal] = ["b.example:7470", "10.0.0.9:7470"].map(str::to_owned);
         let known: SocketAddr = "10.0.0.2:7470".parse().unwrap();
-        // A lookup that hangs: its other end says nothing.
+        // A lookup that hangs: its sender never sends.
         let (_hangs, under_way) = watch::channel(None);
         names.lock().insert(name.clone(), Name { last_good: vec![known], under_way: Some(under_way) });
         let (found, failures) = names.resolve(&[name.clone(), literal.clone(), literal.clone()], false).await;

@@ -1,7 +1,7 @@
 //! A TCP stream that moves large transfers in few system calls. Shell.
 //!
-//! yamux flushes after each 16 KiB, and noise reads 8 KiB at a time. Neither can be configured. Small writes pass at
-//! once, and an idle connection holds no buffer.
+//! yamux flushes after each 16 KiB, and noise reads 8 KiB at a time. Neither can be configured. Small writes pass
+//! through immediately, and an idle connection holds no buffer.
 
 use std::io;
 use std::pin::Pin;
@@ -18,10 +18,9 @@ use super::window::Window;
 /// A write of this length is a full frame of yamux, so another one is likely to follow.
 const FRAME_LEN: usize = 16 << 10;
 
-/// What the kernel passes on as one packet.
+/// The size that the kernel handles as one packet.
 const BATCH_LEN: usize = 64 << 10;
 
-/// The stream.
 #[derive(Debug)]
 pub(super) struct Batched {
     stream: TcpStream,
@@ -29,7 +28,8 @@ pub(super) struct Batched {
     unread: BytesMut,
     /// Whether the last read from the socket has filled its buffer.
     has_more: bool,
-    /// Whether streams get to read the last batch first. Then they grant more while the sender is still busy.
+    /// Whether to yield so that streams read the last batch first. They then grant more credit while the sender is
+    /// still busy.
     yields: bool,
     unwritten: BytesMut,
     /// Whether the next flush lets the writer add to the batch first.

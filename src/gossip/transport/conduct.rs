@@ -1,7 +1,7 @@
-//! Members that break limits: each strike bars them for longer. Pure: it is told the time.
+//! Bans members that exceed limits, for longer with each strike. Pure: the caller passes in the time.
 //!
-//! A member that is cut for a fault dials again at once, and honest members are made by the same code: without a pause a node
-//! with a fault, or with malice, would cost its peers a handshake and a burst several times a second, for ever.
+//! A disconnected member redials immediately, whether or not it misbehaved. Without a ban, a faulty or malicious node
+//! would cost its peers a handshake and a burst several times a second, indefinitely.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -10,16 +10,16 @@ use tokio::time::Instant;
 
 use crate::ids::NodeKey;
 
-/// How long the first strike bars: a fault that does not come again costs no more than a restart.
+/// Duration of the first ban. A one-off fault costs no more than a restart.
 pub const BAR_MIN: Duration = Duration::from_secs(1);
 
-/// The longest bar: somebody who has mended the member's host sees it back within it.
+/// Maximum duration of a ban. A member whose host was fixed reconnects within this time.
 pub const BAR_MAX: Duration = Duration::from_secs(300);
 
-/// A member without a strike for this long, its bar not counted, begins anew.
+/// A member's strikes are reset after this long without a new one, counted from the end of its ban.
 pub const FORGIVEN_AFTER: Duration = Duration::from_secs(600);
 
-/// What is held against members.
+/// The strikes and bans of members.
 #[derive(Debug, Default)]
 pub(super) struct Conduct {
     records: BTreeMap<NodeKey, Record>,
@@ -32,7 +32,7 @@ struct Record {
 }
 
 impl Conduct {
-    /// One more strike: until when the member is barred now.
+    /// Records a strike. Returns when the member's ban ends.
     pub(super) fn strike(&mut self, key: NodeKey, now: Instant) -> Instant {
         self.records.retain(|_, record| now < record.barred_until + FORGIVEN_AFTER);
         let record = self.records.entry(key).or_insert(Record { strikes: 0, barred_until: now });
@@ -42,7 +42,7 @@ impl Conduct {
         record.barred_until
     }
 
-    /// Whether it is not to be let in now.
+    /// Whether the member is currently banned.
     pub(super) fn is_barred(&self, key: &NodeKey, now: Instant) -> bool {
         self.records.get(key).is_some_and(|record| now < record.barred_until)
     }

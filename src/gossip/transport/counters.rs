@@ -1,23 +1,23 @@
-//! What the transport refused, dropped or lost, each kind under its own name. Shell.
+//! Counters of what the transport refused, dropped or lost. Shell.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
 macro_rules! counters {
     ($($(#[$doc:meta])* $name:ident,)*) => {
-        /// How often each thing happened since the start.
+        /// How often each event has occurred since the transport started.
         #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
         pub struct Counters {
             $($(#[$doc])* pub $name: u64,)*
         }
 
         impl Counters {
-            /// Each with its name, in the order in which a connection meets them.
+            /// The counters with their names, in the order of a connection's life cycle.
             pub fn named(&self) -> impl Iterator<Item = (&'static str, u64)> {
                 [$((stringify!($name), self.$name),)*].into_iter()
             }
         }
 
-        /// The same, while it is being counted.
+        /// The live, atomic form of `Counters`.
         #[derive(Debug, Default)]
         pub(super) struct Tally {
             $(pub(super) $name: AtomicU64,)*
@@ -32,73 +32,73 @@ macro_rules! counters {
 }
 
 counters! {
-    /// Connections refused because too many handshakes were under way.
+    /// Connections refused because too many handshakes were in progress.
     handshakes_refused,
-    /// Connections refused because their address began too many within a short time.
+    /// Connections refused because their address exceeded its rate limit.
     handshakes_hurried,
-    /// Connections refused because too many handshakes of their address were under way.
+    /// Connections refused because too many handshakes from their address were in progress.
     handshakes_crowded,
-    /// Connections from outside that broke off before their key was proven.
+    /// Inbound connections that failed before authentication.
     handshakes_failed,
-    /// Connections from outside whose key was not proven in time.
+    /// Inbound connections that did not authenticate in time.
     handshakes_slow,
-    /// Proven strangers refused because as many as may were there already.
+    /// Authenticated non-members refused because the limit of non-members was reached.
     strangers_refused,
-    /// Proven strangers refused because as many as may were there already from their address.
+    /// Authenticated non-members refused because the limit of non-members from their address was reached.
     strangers_crowded,
-    /// Strangers cut because their time was over.
+    /// Non-members disconnected because their time limit expired.
     strangers_overdue,
-    /// Streams of members' protocols that strangers opened: dropped unread.
+    /// Streams of member-only protocols that non-members opened, dropped unread.
     strangers_trespassing,
-    /// Second streams that strangers opened at the door: dropped unread.
+    /// Additional join streams that non-members opened, dropped unread.
     strangers_insisting,
-    /// Requests at the door refused because too many came from everywhere.
+    /// Join requests refused by the overall rate limit.
     door_hurried,
-    /// Requests at the door refused because too many came from their address.
+    /// Join requests refused by the rate limit of their address.
     door_pestered,
-    /// Requests at the door that could not be read.
+    /// Join requests that could not be decoded.
     door_garbled,
-    /// Requests at the door that were too long.
+    /// Join requests that were too long.
     door_oversized,
-    /// Requests at the door with a ticket of another cluster.
+    /// Join requests with a ticket for another cluster.
     door_other_cluster,
-    /// Requests at the door that were not over in time.
+    /// Join requests that timed out.
     door_slow,
-    /// Connections made to an address where somebody else than the member answered.
+    /// Outbound connections on which a node other than the expected member responded.
     impostors,
-    /// Frames of members longer than the longest allowed; the connection was closed.
+    /// Frames from members that exceeded the size limit. The connection was closed.
     frames_oversized,
-    /// First frames of members' links that make no sense; the connection was closed.
+    /// Malformed greetings on members' links. The connection was closed.
     greetings_garbled,
-    /// Times that a member was not read for a moment because it sent more than it may.
+    /// Times that reading from a member was paused because it exceeded its rate limit.
     members_held_back,
-    /// Members' connections closed because they sent more than they may for minutes.
+    /// Connections closed because the member exceeded its rate limit for minutes.
     members_pressing,
-    /// Connections of members refused because they broke a limit not long ago.
+    /// Connections refused because the member is banned.
     members_barred,
-    /// Connections of members refused because they hold as many as they may.
+    /// Connections refused because the member reached its connection limit.
     members_crowded,
-    /// Members' connections closed because nothing came for too long.
+    /// Connections closed because the member was silent for too long.
     members_silent,
-    /// Members found to speak a newer version of the protocol.
+    /// Members found to use a newer version of the protocol.
     members_newer,
-    /// Connections refused because another process with the same key is connected and lives.
+    /// Connections refused because another live process with the same key is connected.
     copies_refused,
-    /// Times that a member called this process a copy and could not prove it.
+    /// Times that a member reported this process as a duplicate without valid proof.
     copies_unproven,
-    /// Streams of members dropped because they have as many open as they may.
+    /// Streams dropped because the member reached its stream limit.
     streams_crowded,
-    /// Streams dropped because those who serve the protocol were too slow to take them.
+    /// Streams dropped because the protocol's server was too slow to accept them.
     streams_dropped,
     /// Messages not sent because the queue to the member was full.
     messages_overflowed,
-    /// Messages not sent because they were longer than a frame may be.
+    /// Messages not sent because they exceeded the frame size limit.
     messages_oversized,
     /// Messages not sent because the member was not connected.
     messages_unconnected,
 }
 
-/// What can be wrong with a knock at the door.
+/// Why a join request was rejected.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(in crate::gossip) enum DoorFault {
     Hurried,
@@ -122,7 +122,7 @@ impl Tally {
     }
 }
 
-/// Counts one.
+/// Increments a counter.
 pub(super) fn count(counter: &AtomicU64) {
     counter.fetch_add(1, Ordering::Relaxed);
 }

@@ -1,7 +1,7 @@
-//! When to dial a member, and at which address. Pure: it takes the time and gives back what to do.
+//! When to dial a member, and at which address. Pure: takes the time and returns what to do.
 //!
-//! Its addresses are tried one after another, each a moment after the one before it, so that a dead address delays the next
-//! ones by little. They are never handed to libp2p together: where one of them led to somebody else, it would not try the rest.
+//! A member's addresses are tried in order with a short stagger, so that a dead address barely delays the others. They
+//! are never passed to libp2p together, because it would not try the rest if one of them led to a different node.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
@@ -12,23 +12,23 @@ use tokio::time::Instant;
 
 use super::AddressFailure;
 
-/// The pause after the first failure: a node that restarts is back within it.
+/// The backoff after the first failure. A restarting node is back within this time.
 pub const PAUSE_MIN: Duration = Duration::from_millis(200);
 
-/// The longest pause: a member that returns, or a network that heals, is found within it.
+/// The maximum backoff. A returning member or a healed network is noticed within this time.
 pub const PAUSE_MAX: Duration = Duration::from_secs(5);
 
-/// How much longer or shorter a pause is made, in percent, lest a whole cluster dials a returning node at one moment.
+/// Jitter of the backoff in percent, so that the whole cluster does not dial a returning node at once.
 const JITTER: u32 = 20;
 
-/// Of two members the one with the lesser key dials first; the other only if nothing has come after this long. Otherwise both
-/// would dial at once, and hold two connections for one.
+/// The member with the lower key dials first, and the other dials only if it is not connected after this long.
+/// Otherwise both would dial at once and hold two connections.
 pub(super) const HEAD_START: Duration = Duration::from_millis(200);
 
 /// How long one address is tried alone: a handshake between continents fits in.
 const STAGGER: Duration = Duration::from_millis(500);
 
-/// Dialling one member.
+/// The dialling state of one member.
 #[derive(Debug)]
 pub(super) struct Dial {
     state: State,
@@ -37,13 +37,13 @@ pub(super) struct Dial {
 
 #[derive(Debug)]
 enum State {
-    /// Nothing to do: it is connected, or no address is known.
+    /// Nothing to do: the member is connected, or has no known address.
     Idle,
-    /// The next attempt is due then.
+    /// The next attempt is due at this time.
     Waiting(Instant),
-    /// Its addresses are being looked up.
+    /// The member's addresses are being resolved.
     Resolving,
-    /// Its addresses are being dialled.
+    /// The member's addresses are being dialled.
     Trying(Attempt),
 }
 
@@ -61,7 +61,7 @@ impl Dial {
         Self { state: State::Waiting(at), pause: PAUSE_MIN }
     }
 
-    /// When it wants to be asked again.
+    /// When the next step is due.
     pub(super) fn deadline(&self) -> Option<Instant> {
         match &self.state {
             State::Waiting(at) => Some(*at),
@@ -70,7 +70,7 @@ impl Dial {
         }
     }
 
-    /// Whether an attempt is due; then the addresses are to be looked up.
+    /// Starts an attempt if one is due. Returns true if the caller must resolve the addresses.
     pub(super) fn begin(&mut self, now: Instant) -> bool {
         let due = matches!(self.state, State::Waiting(at) if at <= now);
         if due {
@@ -79,14 +79,14 @@ impl Dial {
         due
     }
 
-    /// The next attempt is due now, unless one is under way.
+    /// Makes the next attempt due now, unless one is in progress.
     pub(super) fn hurry(&mut self, now: Instant) {
         if let State::Idle | State::Waiting(_) = self.state {
             self.state = State::Waiting(now);
         }
     }
 
-    /// The addresses were looked up.
+    /// Records the result of resolving the addresses.
     pub(super) fn resolved(&mut self, now: Instant, found: Vec<(String, SocketAddr)>, failures: Vec<AddressFailure>) {
         if let State::Resolving = self.state {
             let (left, under_way) = (found.into(), BTreeMap::new());
@@ -104,14 +104,14 @@ impl Dial {
         attempt.left.pop_front()
     }
 
-    /// `address` is being dialled.
+    /// Records that `address` is being dialled.
     pub(super) fn dialling(&mut self, connection: ConnectionId, address: (String, SocketAddr)) {
         if let State::Trying(attempt) = &mut self.state {
             attempt.under_way.insert(connection, address);
         }
     }
 
-    /// That one failed.
+    /// Records that a dial failed.
     pub(super) fn failed(&mut self, connection: ConnectionId, cause: String, impostor: bool) {
         if let State::Trying(attempt) = &mut self.state
             && let Some((address, _)) = attempt.under_way.remove(&connection)
@@ -120,7 +120,7 @@ impl Dial {
         }
     }
 
-    /// The attempt's failures, when nothing is left to try: then the next one is due after a pause. `chance` is any number.
+    /// If no address is left to try, schedules the next attempt and returns the failures. `chance` is a random number.
     pub(super) fn exhausted(&mut self, now: Instant, chance: u32) -> Option<Vec<AddressFailure>> {
         match &mut self.state {
             State::Trying(attempt) if attempt.left.is_empty() && attempt.under_way.is_empty() => {
@@ -132,20 +132,20 @@ impl Dial {
         }
     }
 
-    /// The next attempt is due after a pause, the one after that after a longer one.
+    /// Schedules the next attempt after the current backoff, and doubles the backoff.
     pub(super) fn pause(&mut self, now: Instant, chance: u32) {
         let percent = 100 - JITTER + chance % (2 * JITTER + 1);
         self.state = State::Waiting(now + self.pause * percent / 100);
         self.pause = (self.pause * 2).min(PAUSE_MAX);
     }
 
-    /// The next attempt is due at `at`, whatever was under way.
+    /// Schedules the next attempt at `at`, abandoning any attempt in progress.
     pub(super) fn wait_until(&mut self, at: Instant) {
         self.state = State::Waiting(at);
     }
 
-    /// A connection stands: nothing more to dial. The pauses stay long until the member has greeted us. Gives back the address that
-    /// led there, if this node dialled it: as it was given, and as it was looked up where that is another one.
+    /// Stops dialling because a connection is established. The backoff is not reset until the member's greeting
+    /// arrives. If this node dialled the connection, returns its address as given and, if different, as resolved.
     pub(super) fn reached(&mut self, connection: ConnectionId) -> Option<Vec<String>> {
         let State::Trying(mut attempt) = std::mem::replace(&mut self.state, State::Idle) else { return None };
         let (given, found) = attempt.under_way.remove(&connection)?;
@@ -153,7 +153,7 @@ impl Dial {
         Some(if given == found { vec![given] } else { vec![given, found] })
     }
 
-    /// The member has greeted us: the next pause is short again.
+    /// Resets the backoff after the member's greeting.
     pub(super) fn greeted(&mut self) {
         self.pause = PAUSE_MIN;
     }

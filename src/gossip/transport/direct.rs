@@ -1,7 +1,8 @@
 //! A *direct* connection carries one stream of pieces over TLS, without noise and yamux. Shell.
 //!
-//! Those two copy each byte several times, wake a task for each 16 KiB, and cannot use a processor's AES. A direct
-//! connection comes in on the same port, and its handshake is under the same limits. Then it is taken away from libp2p.
+//! Noise and yamux copy each byte several times, wake a task for each 16 KiB, and cannot use the CPU's AES
+//! instructions. A direct connection arrives on the same port, and its handshake is subject to the same limits. It is
+//! then diverted from libp2p.
 
 use std::io;
 use std::net::SocketAddr;
@@ -20,10 +21,10 @@ use super::{INCOMING_MAX, tcp};
 use crate::ids::NodeKey;
 use crate::node::identity::Identity;
 
-/// What the dialler sends before TLS. libp2p's connections begin with another byte.
+/// What the dialler sends before TLS. libp2p's connections start with a different byte.
 const PREAMBLE: &[u8; 16] = b"/narun/direct/1\n";
 
-/// The error with which libp2p is told that a connection is not its own.
+/// The error that signals to libp2p that a connection was diverted.
 pub(super) const DIVERTED: &str = "it is a direct connection";
 
 /// rustls alone would make a system call for each 4 KiB.
@@ -32,7 +33,7 @@ const READ_LEN: usize = 64 << 10;
 /// A connection whose handshake is done.
 pub(super) type Connection = Box<TlsStream<Socket>>;
 
-/// Connections that others have dialled, with their keys.
+/// Inbound direct connections, with the keys of their peers.
 pub(super) type Accepted = mpsc::Receiver<(NodeKey, Connection)>;
 
 type Socket = Join<BufReader<Windowed>, OwnedWriteHalf>;
@@ -44,7 +45,7 @@ pub(super) async fn dial(tls: &Tls, to: NodeKey, address: SocketAddr) -> io::Res
     tls.connect(to, socket(stream)).await.map(Box::new)
 }
 
-/// Picks direct connections from those that come in.
+/// Separates direct connections from other inbound connections.
 #[derive(Clone)]
 pub(super) struct Diverter {
     tls: Tls,
@@ -57,7 +58,7 @@ impl Diverter {
         (Self { tls: Tls::new(identity), accepted }, taken)
     }
 
-    /// Gives a connection back untouched if it is for libp2p.
+    /// Returns the connection untouched if it is for libp2p.
     pub(super) async fn pass(self, mut stream: TcpStream) -> io::Result<TcpStream> {
         let mut head = [0; PREAMBLE.len()];
         stream.peek(&mut head[..1]).await?;

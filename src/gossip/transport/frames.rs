@@ -1,8 +1,8 @@
-//! The gossip stream: frames of four bytes of length (big-endian) and as many bytes. Shell.
+//! Framing of the gossip stream: a four-byte big-endian length, then that many bytes. Shell.
 //!
-//! A stream carries messages one way. Its first frame says which process speaks, and whoever accepts it answers with one frame of the
-//! same form, the greeting, and nothing more: it tells the opener that it is a member in the other's eyes. An empty frame says
-//! only that the writer is alive: TCP alone would notice a cut cable after a quarter of an hour, and a healed one after minutes.
+//! A stream carries messages in one direction. Its first frame identifies the sending process. The acceptor responds
+//! with exactly one frame, the greeting, which confirms that it regards the opener as a member. An empty frame is a
+//! keepalive: TCP alone would notice a cut cable after a quarter of an hour, and a repaired one after minutes.
 
 use std::io;
 use std::time::Duration;
@@ -20,48 +20,48 @@ use super::greeting::{Answer, CopyFound, GREETING_LEN_MAX, Hello, Life, SignOfLi
 use super::pace::{Pace, Verdict};
 use super::rest::{Rest, SILENCE_MIN};
 
-/// Longest message in bytes. A full-state exchange of a large cluster is split well below it; it bounds what one member can make
-/// another hold.
+/// Maximum message length in bytes, which bounds the memory that one member can make another allocate. The full-state
+/// exchange of a large cluster is split into much smaller messages.
 pub const FRAME_LEN_MAX: usize = 8 << 20;
 
 /// How long the greeting may take.
 pub(super) const GREETING_MAX: Duration = Duration::from_secs(5);
 
-/// First allocation for a frame; more follows only as bytes really come.
+/// Initial allocation for a frame. The buffer grows only as bytes arrive.
 const FRAME_LEN_FIRST: usize = 64 << 10;
 
 /// Why reading a link ended.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum ReadEnd {
-    /// The other side ended it, or the connection broke.
+    /// The peer closed the stream, or the connection broke.
     Closed,
-    /// Nothing came for [`Rest::silence_max`].
+    /// Nothing arrived for [`Rest::silence_max`].
     Silent,
-    /// A frame was announced with this length.
+    /// The peer announced a frame of this length, which exceeds the limit.
     Oversized(usize),
-    /// It sent more than it may for too long.
+    /// The peer exceeded its rate limit for too long.
     Pressing,
 }
 
-/// Why a link does not stand.
+/// Why a link was not established.
 #[derive(Debug)]
 pub(super) enum Unwelcome {
-    /// No greeting came; why.
+    /// No valid greeting arrived, for this reason.
     Broken(String),
-    /// The other side says that this process is a copy.
+    /// The peer reports that this process is a duplicate.
     Copy(CopyFound),
 }
 
-/// Why the first frame is none.
+/// Why the first frame could not be read.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Unread {
-    /// The stream ended, or nothing came in time.
+    /// The stream ended or timed out.
     Broken,
-    /// It is too long, or makes no sense.
+    /// The frame is too long or malformed.
     Garbled,
 }
 
-/// Introduces this process on a stream that it opened, and waits for the greeting: which process answers.
+/// Identifies this process on a stream that it opened, and waits for the greeting, which identifies the peer's process.
 pub(super) async fn introduce(stream: &mut Stream, life: Life) -> Result<Hello, Unwelcome> {
     let greeting = async {
         write_value(stream, &Hello::of(life)).await?;
@@ -70,13 +70,13 @@ pub(super) async fn introduce(stream: &mut Stream, life: Life) -> Result<Hello, 
     match timeout(GREETING_MAX, greeting).await {
         Ok(Ok(Some(Answer::Welcome(hello)))) => Ok(hello),
         Ok(Ok(Some(Answer::Copy(found)))) => Err(Unwelcome::Copy(found)),
-        Ok(Ok(None)) => Err(Unwelcome::Broken("the greeting makes no sense".to_owned())),
+        Ok(Ok(None)) => Err(Unwelcome::Broken("invalid greeting".to_owned())),
         Ok(Err(error)) => Err(Unwelcome::Broken(error.to_string())),
-        Err(_) => Err(Unwelcome::Broken("no greeting in time".to_owned())),
+        Err(_) => Err(Unwelcome::Broken("timed out waiting for the greeting".to_owned())),
     }
 }
 
-/// Waits for the first frame on a stream that a member opened: which process it is.
+/// Waits for the first frame on a stream that a member opened, which identifies the member's process.
 pub(super) async fn hear_hello(stream: &mut Stream) -> Result<Hello, Unread> {
     match timeout(GREETING_MAX, read_value::<Hello>(stream)).await {
         Ok(Ok(Some(hello))) => Ok(hello),
@@ -85,23 +85,23 @@ pub(super) async fn hear_hello(stream: &mut Stream) -> Result<Hello, Unread> {
     }
 }
 
-/// Tells a process that it is a copy, and waits until it has read that: closing first could throw the words away.
+/// Notifies a process that it is a duplicate, and waits until it has read the frame: closing first could discard it.
 pub(super) async fn turn_away(mut stream: Stream, found: CopyFound) {
     let told = async {
         write_value(&mut stream, &Answer::Copy(found)).await?;
         stream.read_u8().await
     };
-    // It leaves when it has read; where it does not, it is cut.
+    // The peer disconnects after reading. If it does not, it is disconnected.
     let _ = timeout(GREETING_MAX, told).await;
 }
 
-/// Asks the process at the other end of a stream for a sign of life, about `newcomer`.
+/// Requests a sign of life about `newcomer` from the process at the other end of a stream.
 pub(super) async fn ask_for_life(stream: &mut Stream, newcomer: Life) -> io::Result<Option<SignOfLife>> {
     write_value(stream, &Hello::of(newcomer)).await?;
     read_value(stream).await
 }
 
-/// Answers such a question with what `sign` makes of it.
+/// Responds to a request for a sign of life with the result of `sign`.
 pub(super) async fn give_life(mut stream: Stream, sign: impl FnOnce(Life) -> Option<SignOfLife>) {
     let answered = async {
         let Some(asked) = read_value::<Hello>(&mut stream).await? else { return Ok(()) };
@@ -109,7 +109,7 @@ pub(super) async fn give_life(mut stream: Stream, sign: impl FnOnce(Life) -> Opt
         write_value(&mut stream, &sign).await?;
         stream.read_u8().await.map(drop)
     };
-    // The asker leaves when it has read; whatever goes wrong, it has no answer, and that is an answer.
+    // The requester disconnects after reading. On any failure it gets no response, which it handles.
     let _: Result<io::Result<()>, _> = timeout(GREETING_MAX, answered).await;
 }
 
@@ -119,13 +119,13 @@ async fn write_value<T: minicbor::Encode<()>>(stream: &mut Stream, value: &T) ->
     stream.flush().await
 }
 
-/// A short frame's value; none where it is too long or no such value.
+/// Reads and decodes a short frame. Returns `None` if the frame is too long or malformed.
 async fn read_value<T: for<'b> minicbor::Decode<'b, ()>>(stream: &mut Stream) -> io::Result<Option<T>> {
     let bytes = read_frame(stream, GREETING_LEN_MAX).await?;
     Ok(bytes.ok().and_then(|bytes| minicbor::decode(&bytes).ok()))
 }
 
-/// Writes messages as they come, until the queue is closed (then the stream is ended in order) or writing fails.
+/// Writes queued messages until writing fails or the queue is closed, which shuts the stream down cleanly.
 pub(super) async fn write(
     reader: impl AsyncRead + Unpin,
     writer: impl AsyncWrite + Unpin,
@@ -146,12 +146,12 @@ pub(super) async fn write(
     };
     tokio::select! {
         written = writing => written,
-        // Nothing comes after the greeting: this is the end of the stream, or a member that does not know the protocol.
+        // Nothing follows the greeting, so a read completes only at the end of the stream or on a protocol violation.
         ended = hear_end(reader) => Err(ended),
     }
 }
 
-/// All that wait are written before the flush, so that a burst costs few packets.
+/// Writes all queued messages before the flush, so that a burst needs few packets.
 async fn write_batch(
     writer: &mut (impl AsyncWrite + Unpin),
     first: Vec<u8>,
@@ -164,7 +164,8 @@ async fn write_batch(
     Ok(())
 }
 
-/// A member that holds this node back takes a frame now and then; one that takes none for so long is gone.
+/// Applies a timeout to a write. Even a member that throttles this node accepts a frame occasionally; one that accepts
+/// none for this long is gone.
 async fn in_time(writing: impl Future<Output = io::Result<()>>) -> io::Result<()> {
     timeout(SILENCE_MIN, writing).await.unwrap_or(Err(io::ErrorKind::TimedOut.into()))
 }
@@ -182,7 +183,8 @@ async fn hear_end(mut reader: impl AsyncRead + Unpin) -> io::Error {
     }
 }
 
-/// Greets, then hands every message to `inputs`, as fast as the engine takes them and the member may send them.
+/// Sends the greeting, then forwards every message to `inputs`, as fast as the engine and the member's rate limit
+/// allow.
 pub(super) async fn read(
     from: NodeKey,
     stream: Stream,
@@ -220,7 +222,7 @@ pub(super) async fn read(
     }
 }
 
-/// One frame, or the length of one that is longer than `length_max`.
+/// Reads one frame. Returns only its length if that exceeds `length_max`.
 async fn read_frame(reader: &mut (impl AsyncRead + Unpin), length_max: usize) -> io::Result<Result<Vec<u8>, usize>> {
     let length = reader.read_u32().await? as usize;
     if length > length_max {

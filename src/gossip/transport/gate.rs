@@ -1,8 +1,9 @@
-//! Who is let in, and which streams pass: narun's own behaviour in libp2p's swarm. Shell.
+//! Access control for connections and streams: narun's behaviour in the libp2p swarm. Shell.
 //!
-//! libp2p asks it about every connection once the other side's key is proven. A member is let in. A stranger is let as far as
-//! the door: few at once, not for long, one stream. Streams go out and come in through its handlers; `libp2p-stream` would do
-//! that, but it drops streams that arrive close together, and cannot tell connections of one peer apart.
+//! libp2p consults the gate about every connection once the peer is authenticated. Members are accepted. Non-members
+//! may only reach the join server: few at a time, briefly, and with one stream. All streams pass through the gate's
+//! handlers. `libp2p-stream` could do that, but it drops streams that arrive close together and cannot distinguish the
+//! connections of one peer.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -31,24 +32,24 @@ use super::slots::STREAMS_PER_CONNECTION_MAX;
 use super::tcp::Tcp;
 use super::{Protocol, Stream, TransportError};
 
-/// How many strangers may be connected at once. Joining takes well under a second; half as many, which one address may have, let a
-/// whole rack join together.
+/// Maximum number of connected non-members. A join takes well under a second, so the half that one address may use lets
+/// a whole rack join together.
 pub const STRANGERS_MAX: usize = 32;
 
-/// How long a stranger may stay: the time of one join, disk included.
+/// How long a non-member may stay connected: the duration of one join, including the disk write.
 pub const STRANGER_STAY_MAX: Duration = Duration::from_secs(10);
 
-/// How many connections from outside may be in their handshake. All members of the largest mesh (300 nodes) come back at once
-/// after a power cut, and those who are refused dial again.
+/// Maximum number of inbound handshakes in progress. After a power cut all members of the largest mesh (300 nodes)
+/// reconnect at once; those that are refused redial.
 pub const HANDSHAKES_MAX: usize = 256;
 
-/// How long a handshake may take: three round trips, generously for a loaded host.
+/// Timeout of a handshake: three round trips, with a generous margin for a loaded host.
 const HANDSHAKE_MAX: Duration = Duration::from_secs(5);
 
-/// Connections are closed by the mesh, never for being idle; libp2p wants a number.
+/// Only the mesh closes connections, never an idle timeout, but libp2p requires a value.
 const IDLE_MAX: Duration = Duration::from_secs(3600);
 
-/// A stream that was let in.
+/// An accepted inbound stream.
 #[derive(Debug)]
 pub(super) struct Arrival {
     pub(super) from: NodeKey,
@@ -73,24 +74,24 @@ struct Stranger {
 
 #[derive(Debug, thiserror::Error)]
 enum Refused {
-    #[error("too many handshakes are under way")]
+    #[error("too many handshakes are in progress")]
     Handshakes,
-    #[error("its address began too many handshakes")]
+    #[error("too many handshakes from this address")]
     Hurried,
-    #[error("too many strangers are at the door")]
+    #[error("too many non-members are connected")]
     Strangers,
-    #[error("the member broke a limit not long ago")]
+    #[error("the member is temporarily banned for exceeding a limit")]
     Barred,
-    #[error("the node is no member")]
+    #[error("the node is not a member")]
     NotMember,
 }
 
-/// The behaviour.
+/// narun's `NetworkBehaviour`.
 pub(super) struct Gate {
     members: BTreeSet<PeerId>,
     strangers: BTreeMap<ConnectionId, Stranger>,
     handshakes: BTreeMap<ConnectionId, Handshake>,
-    /// Where the other end of each connection is.
+    /// The remote origin of each connection.
     came_from: BTreeMap<ConnectionId, Origin>,
     origins: Origins,
     conduct: Conduct,
@@ -133,7 +134,7 @@ pub(super) fn swarm(
         .with_swarm_config(|config| {
             config
                 .with_idle_connection_timeout(IDLE_MAX)
-                // A stream that waits to be negotiated takes up its whole window; one that is being negotiated is read.
+                // A stream that is waiting for negotiation buffers a whole window, whereas one in negotiation is read.
                 .with_max_negotiating_inbound_streams(STREAMS_PER_CONNECTION_MAX)
         })
         .with_connection_timeout(HANDSHAKE_MAX)
@@ -141,8 +142,8 @@ pub(super) fn swarm(
 }
 
 impl Gate {
-    /// From now on these are the members. Gives back connections of strangers who have become members just now; closing those of
-    /// former members is the caller's part.
+    /// Replaces the member list. Returns the connections of non-members that have just become members. The caller must
+    /// close the connections of former members.
     pub(super) fn set_members(&mut self, members: BTreeSet<PeerId>) -> Vec<(ConnectionId, PeerId)> {
         self.members = members;
         let members = &self.members;
@@ -152,23 +153,25 @@ impl Gate {
         promoted.into_iter().map(|(connection, stranger)| (connection, stranger.peer)).collect()
     }
 
-    /// A member broke a limit: until when its connections are refused now. Closing those that stand is the caller's part.
+    /// Bans a member that exceeded a limit, and returns when the ban ends. The caller must close the existing
+    /// connections.
     pub(super) fn strike(&mut self, key: NodeKey, now: Instant) -> Instant {
         self.conduct.strike(key, now)
     }
 
-    /// Opens a stream on one connection; where that breaks first, the request is dropped, which its sender notices.
+    /// Opens a stream on one connection. If the connection breaks first, the request is dropped, which its sender
+    /// notices.
     pub(super) fn open(&mut self, peer: PeerId, connection: ConnectionId, request: OpenRequest) {
         let handler = NotifyHandler::One(connection);
         self.outgoing.push_back(ToSwarm::NotifyHandler { peer_id: peer, handler, event: request });
     }
 
-    /// When the first stranger has to go.
+    /// When the next non-member's time limit expires.
     pub(super) fn deadline(&self) -> Option<Instant> {
         self.strangers.values().map(|stranger| stranger.until).min()
     }
 
-    /// Strangers whose time is over: to be closed by the caller.
+    /// Returns the connections of non-members whose time limit has expired. The caller must close them.
     pub(super) fn overdue(&mut self, now: Instant) -> Vec<ConnectionId> {
         let overdue: Vec<_> = self.strangers.extract_if(.., |_, stranger| stranger.until <= now).collect();
         for (_, stranger) in &overdue {
@@ -178,7 +181,7 @@ impl Gate {
         overdue.into_iter().map(|(connection, _)| connection).collect()
     }
 
-    /// Its handshake is over; when it began, if it was under way.
+    /// Ends a connection's handshake. Returns its start time if it was in progress.
     fn end_handshake(&mut self, connection: ConnectionId) -> Option<Instant> {
         let handshake = self.handshakes.remove(&connection)?;
         handshake.origin.into_iter().for_each(|origin| self.origins.end(origin));
@@ -213,7 +216,7 @@ impl Gate {
         Ok(())
     }
 
-    /// Whether this stream may pass.
+    /// Whether this stream is allowed.
     fn admits(&mut self, peer: &PeerId, connection: ConnectionId, protocol: Protocol) -> bool {
         if self.members.contains(peer) {
             return true;
@@ -224,7 +227,7 @@ impl Gate {
                 return true;
             }
             Some(_) if protocol == Protocol::Join => count(&self.tally.strangers_insisting),
-            // Without an entry: a member until a moment ago, whose connection is being closed.
+            // No entry means a member that was just removed, whose connection is being closed.
             Some(_) | None => count(&self.tally.strangers_trespassing),
         }
         false
@@ -286,11 +289,11 @@ impl NetworkBehaviour for Gate {
         _role: Endpoint,
         _port: PortUse,
     ) -> Result<Handler, ConnectionDenied> {
-        // It may have ceased to be one while it was dialled.
+        // The peer may have been removed while it was being dialled.
         if !self.members.contains(&peer) {
             return Err(ConnectionDenied::new(Refused::NotMember));
         }
-        // Somebody here may have asked for a stream to it.
+        // A local caller may have requested a stream to a banned member.
         self.refuse_barred(&peer, Instant::now())?;
         if let Some(origin) = Origin::of(address) {
             self.came_from.insert(connection, origin);
@@ -310,7 +313,7 @@ impl NetworkBehaviour for Gate {
                 if let Some(begun) = self.end_handshake(failure.connection_id)
                     && root_cause(failure.error) != DIVERTED
                 {
-                    // libp2p's own clock begins a little before this one.
+                    // libp2p's timer starts slightly before this one.
                     let slow = begun.elapsed() >= HANDSHAKE_MAX * 9 / 10;
                     count(if slow { &self.tally.handshakes_slow } else { &self.tally.handshakes_failed });
                 }
@@ -322,7 +325,8 @@ impl NetworkBehaviour for Gate {
     fn on_connection_handler_event(&mut self, peer: PeerId, connection: ConnectionId, arrived: Arrived) {
         let Arrived { protocol, stream } = arrived;
         if !self.admits(&peer, connection, protocol) {
-            // Whoever tries the wrong door is no joiner: the connection goes, and with it the stream, unread.
+            // A non-member that opens any other stream is not joining. Close the connection, and drop the stream
+            // unread.
             let connection = libp2p::swarm::CloseConnection::One(connection);
             return self.outgoing.push_back(ToSwarm::CloseConnection { peer_id: peer, connection });
         }
@@ -333,7 +337,7 @@ impl NetworkBehaviour for Gate {
     }
 
     fn poll(&mut self, _cx: &mut Context<'_>) -> Poll<ToSwarm<Arrival, OpenRequest>> {
-        // Filled only by calls that the swarm's owner makes, after which it polls the swarm again.
+        // Only calls from the swarm's owner fill the queue, and the owner polls the swarm again after each call.
         self.outgoing.pop_front().map_or(Poll::Pending, Poll::Ready)
     }
 }

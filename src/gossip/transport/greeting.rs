@@ -1,12 +1,14 @@
-//! What two processes say to each other before any message passes, and how a copy of a data directory is told from a restart. Pure.
+//! The greeting that precedes all messages on a link, and how a copied data directory is distinguished from a restart.
+//! Pure.
 //!
-//! A key names a node, but two processes may hold it: one and its successor after a crash, or one and a copy of its data
-//! directory. So every process draws a number when it starts, its *life*, and shows it at the head of each link. Where another life
-//! comes while a connection of the first stands, the first is asked for a *sign of life*: its signature over the newcomer's number.
-//! If it gives one within [`SIGN_OF_LIFE_MAX`], the newcomer is refused and shown the signature; if not, the newcomer takes over.
+//! A key identifies a node, but two processes may hold it: a crashed process and its successor, or a process and a
+//! duplicate that runs on a copy of its data directory. So every process generates a random *process ID* at startup and
+//! sends it at the start of each link. If a new process ID arrives while the first process is still connected, the
+//! first is asked for a *sign of life*: its signature over the newcomer's ID. If it responds within
+//! [`SIGN_OF_LIFE_MAX`], the newcomer is refused and is sent the signature; otherwise the newcomer takes over.
 //!
-//! The signature keeps members from talking each other to death: a node ends itself only where its own key has signed, in another life,
-//! the very number that it drew itself. Nobody else can make that, and nobody can have kept it from before.
+//! The signature prevents members from shutting each other down. A node exits only if another process has signed this
+//! process's ID with the node's own key. No other node can forge that signature or replay an earlier one.
 
 use std::fmt;
 use std::time::Duration;
@@ -15,23 +17,23 @@ use minicbor::{Decode, Encode};
 
 use crate::crdt::admission::{ADDRESSES_MAX, Signatures};
 
-/// How long a process has to show that it lives: it answers within a round trip unless its host is overloaded, and a node that was
-/// restarted behind a dead connection is back after this long.
+/// How long a process has to prove that it is alive. It responds within a round trip unless its host is overloaded. A
+/// node that restarted behind a dead connection is accepted after this long.
 pub const SIGN_OF_LIFE_MAX: Duration = Duration::from_secs(3);
 
-/// Longest frame of a greeting, in bytes: some addresses of the longest kind and a signature.
+/// Maximum length of a greeting frame in bytes: several addresses of maximum length and a signature.
 pub(super) const GREETING_LEN_MAX: usize = 4 << 10;
 
-/// The purpose of the signature; it is worthless for another.
+/// Domain separator of the signature.
 const DOMAIN: &[u8] = b"narun/life/1\0";
 
-/// The number that a process draws at its start.
+/// The random ID that a process generates at startup.
 #[derive(Clone, Copy, PartialEq, Eq, Encode, Decode)]
 #[cbor(transparent)]
 pub(super) struct Life(#[cbor(with = "minicbor::bytes")] pub(super) [u8; 16]);
 
 impl Life {
-    /// A new one. Fails where the system has no randomness.
+    /// Generates an ID. Fails if the system has no source of randomness.
     pub(super) fn draw() -> Result<Self, getrandom::Error> {
         let mut bytes = [0; 16];
         getrandom::fill(&mut bytes)?;
@@ -49,87 +51,88 @@ impl fmt::Debug for Life {
 #[derive(Clone, PartialEq, Eq, Debug, Encode, Decode)]
 #[cbor(map)]
 pub(super) struct Hello {
-    /// The process that speaks.
+    /// The sender's process ID.
     #[n(0)]
     pub(super) life: Life,
-    /// Whether it gives up a connection when the other side moves its link to a newer one. A node of 0.4.0 does not, and does not say so.
+    /// Whether the sender abandons a connection when the peer moves its link to a newer one. A 0.4.0 node does not, and
+    /// omits this field.
     #[n(1)]
     #[cbor(default)]
     pub(super) follows: bool,
 }
 
 impl Hello {
-    /// What this version says.
+    /// The hello that this version sends.
     pub(super) fn of(life: Life) -> Self {
         Self { life, follows: true }
     }
 }
 
-/// The one frame that comes back.
+/// The single response frame.
 #[derive(Clone, PartialEq, Eq, Debug, Encode, Decode)]
 pub(super) enum Answer {
     /// Messages may follow.
     #[n(0)]
     Welcome(#[n(0)] Hello),
-    /// Another process with the same key is connected here, and it lives.
+    /// Another live process with the same key is connected to the responder.
     #[n(1)]
     Copy(#[n(0)] CopyFound),
 }
 
-/// Why a process is taken for a copy.
+/// The evidence that a process is a duplicate.
 #[derive(Clone, PartialEq, Eq, Debug, Encode, Decode)]
 #[cbor(map)]
 pub(super) struct CopyFound {
-    /// What the other process said when it was asked.
+    /// The other process's sign of life.
     #[n(0)]
     pub(super) sign: SignOfLife,
-    /// Where the node that refuses reaches it.
+    /// The addresses at which the refusing node reaches the other process.
     #[n(1)]
     pub(super) addresses: Vec<String>,
 }
 
-/// A process shows that it lives and holds the key.
+/// Proof that a process is alive and holds the key.
 #[derive(Clone, PartialEq, Eq, Debug, Encode, Decode)]
 #[cbor(map)]
 pub(super) struct SignOfLife {
-    /// Which process.
+    /// The signer's process ID.
     #[n(0)]
     pub(super) life: Life,
-    /// Its signature over the number that it was asked about and its own.
+    /// A signature over the queried process ID and the signer's own.
     #[n(1)]
     #[cbor(with = "minicbor::bytes")]
     pub(super) signature: Vec<u8>,
 }
 
 impl SignOfLife {
-    /// The sign of the process `life`, which was asked about another one. None where that is its own number: somebody sends its
-    /// words back to it.
+    /// The sign of life of the process `life`, queried about the process `asked`. Returns `None` if the IDs are equal,
+    /// which means that the process's own hello was reflected back to it.
     pub(super) fn give(signatures: &dyn Signatures, life: Life, asked: Life) -> Option<Self> {
         (asked != life).then(|| Self { life, signature: signatures.sign(&signed(asked, life)) })
     }
 
-    /// Whether another process with this key gave it, when it was asked about `asked`.
+    /// Whether a different process with `key` produced this sign in response to a query about `asked`.
     pub(super) fn is_of(&self, signatures: &dyn Signatures, key: &crate::ids::NodeKey, asked: Life) -> bool {
         self.life != asked && signatures.verify(key, &signed(asked, self.life), &self.signature)
     }
 }
 
 impl CopyFound {
-    /// The addresses, as far as they are fit to be shown: they are a peer's word.
+    /// The addresses that are safe to display. They are untrusted input from a peer.
     pub(super) fn shown_addresses(&self) -> Vec<String> {
         let plain = |address: &&String| address.len() <= 261 && address.chars().all(|c| c.is_ascii_graphic());
         self.addresses.iter().filter(plain).take(ADDRESSES_MAX).cloned().collect()
     }
 }
 
-/// Whether these bytes are one of the frames of a greeting: for the fuzz targets.
+/// Whether `bytes` decode to any greeting frame. Used by the fuzz targets.
 pub(crate) fn understands(bytes: &[u8]) -> bool {
     minicbor::decode::<Hello>(bytes).is_ok()
         | minicbor::decode::<Answer>(bytes).is_ok()
         | minicbor::decode::<SignOfLife>(bytes).is_ok()
 }
 
-/// One of each, with a word for it.
+/// One named sample of each frame.
 #[cfg(test)]
 pub(crate) fn samples() -> Vec<(&'static str, Vec<u8>)> {
     let (hello, sign) = (Hello::of(Life([1; 16])), SignOfLife { life: Life([2; 16]), signature: vec![3; 64] });

@@ -1,4 +1,5 @@
-//! One connection's end of the gate: streams go out and come in here. Shell; it runs in libp2p's task for that connection.
+//! The gate's handler for one connection, which opens and accepts streams. Shell; runs in libp2p's task for that
+//! connection.
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
@@ -16,23 +17,22 @@ use super::incoming::Acceptors;
 use super::slots::Slot;
 use super::{OpenError, Protocol, Stream};
 
-/// Names of the gossip of later major versions. Whoever agrees to one of them, and not to ours, speaks a newer narun: that is all
-/// that they are offered for, after our own. libp2p's negotiation tells nothing but *unsupported*, and a protocol of its own that
-/// tells the version would have to be kept by all versions to come; these names they keep anyway.
+/// Gossip protocol names of later major versions, offered after ours only to detect a newer narun: such a peer accepts
+/// one of them and not ours. libp2p's negotiation reports nothing but *unsupported*. A dedicated version protocol would
+/// bind all future versions, whereas they will use these names anyway.
 const LATER_GOSSIP: [&str; 4] = ["/narun/gossip/2", "/narun/gossip/3", "/narun/gossip/4", "/narun/gossip/5"];
 
-/// A stream to be opened, with the way back.
+/// A request to open a stream, with its reply channel.
 #[derive(Debug)]
 pub(super) struct OpenRequest {
     pub(super) protocol: Protocol,
-    /// Whether it carries so much that small streams are to be kept from it.
+    /// Whether the stream carries bulk data and must be kept apart from small streams.
     pub(super) is_large: bool,
     /// Held by the stream for as long as it is open.
     pub(super) slot: Option<Slot>,
     pub(super) reply: oneshot::Sender<Result<Stream, OpenError>>,
 }
 
-/// The handler.
 pub(super) struct Handler {
     acceptors: Arc<Acceptors>,
     /// Cancelled when the connection is closed.
@@ -41,7 +41,7 @@ pub(super) struct Handler {
     arrived: VecDeque<Arrived>,
 }
 
-/// Also where a connection ends without being closed in order.
+/// Covers connections that end without an orderly close.
 impl Drop for Handler {
     fn drop(&mut self) {
         self.closed.cancel();
@@ -113,7 +113,7 @@ impl ConnectionHandler for Handler {
                     Name::Ours(_) => Ok(Stream::new(stream, self.closed.clone()).holding(info.slot)),
                     Name::Later(name) => Err(OpenError::Newer(name)),
                 };
-                // The asker may have given up; then the stream closes here.
+                // If the requester has gone, the stream is closed here.
                 let _ = info.reply.send(opened);
             }
             ConnectionEvent::DialUpgradeError(failed) => {
@@ -129,7 +129,7 @@ impl ConnectionHandler for Handler {
     }
 }
 
-/// What a stream may turn out to be.
+/// A protocol name that a stream may negotiate.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Name {
     Ours(Protocol),
@@ -145,7 +145,7 @@ impl AsRef<str> for Name {
     }
 }
 
-/// The names that one stream is offered under, best first.
+/// The protocol names offered for one stream, in order of preference.
 #[derive(Debug)]
 pub(super) struct Offer(Vec<Name>);
 

@@ -1,4 +1,4 @@
-//! Who serves which protocol on this node. Shell.
+//! The acceptors of inbound streams, by protocol. Shell.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
@@ -9,25 +9,26 @@ use crate::ids::NodeKey;
 
 use super::{Protocol, Stream};
 
-/// How many streams of one protocol may wait to be taken. Those who serve only spawn, so that this many at once means that the
-/// node is overloaded; further ones are dropped, and their openers try another node.
+/// Maximum number of queued inbound streams per protocol. Servers only spawn a task for each stream, so a full queue
+/// means that the node is overloaded. Further streams are dropped, and their openers try another node.
 pub const INCOMING_MAX: usize = 64;
 
-/// Streams of one protocol, as others open them. Dropping it ends the offer.
+/// The inbound streams of one protocol. Dropping this withdraws the protocol.
 #[derive(Debug)]
 pub struct Incoming {
     streams: mpsc::Receiver<(NodeKey, Stream)>,
 }
 
 impl Incoming {
-    /// Waits for the next one; none when the transport was stopped, or somebody else accepts the protocol now.
+    /// Waits for the next stream. Returns `None` if the transport has stopped, or another acceptor has replaced this
+    /// one.
     pub async fn next(&mut self) -> Option<(NodeKey, Stream)> {
         self.streams.recv().await
     }
 }
 
-/// Where streams go. Shared by the task that owns the swarm, the connections' tasks that ask what is offered, and those who
-/// register; locked for a look-up.
+/// Routes inbound streams. Shared by the task that owns the swarm, the connection tasks and the callers that register;
+/// locked only for a lookup.
 #[derive(Debug, Default)]
 pub(super) struct Acceptors {
     takers: Mutex<BTreeMap<Protocol, mpsc::Sender<(NodeKey, Stream)>>>,
@@ -40,14 +41,14 @@ impl Acceptors {
         Incoming { streams }
     }
 
-    /// What this node offers: its protocols that somebody serves, and those that the transport serves itself.
+    /// The protocols that this node offers: those that have an acceptor, and those that the transport serves itself.
     pub(super) fn offered(&self) -> Vec<Protocol> {
         let mut offered = vec![Protocol::Gossip, Protocol::Life];
         offered.extend(self.lock().iter().filter(|(_, taker)| !taker.is_closed()).map(|(protocol, _)| *protocol));
         offered
     }
 
-    /// Whether somebody took the stream.
+    /// Passes a stream to its acceptor. Returns whether it was accepted.
     pub(super) fn hand_over(&self, protocol: Protocol, from: NodeKey, stream: Stream) -> bool {
         self.lock().get(&protocol).is_some_and(|taker| taker.try_send((from, stream)).is_ok())
     }

@@ -1,4 +1,4 @@
-//! The sockets that others dial. Shell.
+//! The listening sockets. Shell.
 
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener};
@@ -15,12 +15,12 @@ use super::gate::Gate;
 /// How many ports to try until one is free for both families. Nearly every port is.
 const PORT_TRIES: usize = 16;
 
-/// Listens at `address`, and gives back where, with the actual port.
+/// Listens on `address`, and returns it with the actual port.
 pub(super) async fn listen(swarm: &mut Swarm<Gate>, address: SocketAddr) -> Result<SocketAddr, TransportError> {
     let address = if address.ip().is_unspecified() { with_port(address)? } else { address };
     begin(swarm, address)?;
     if address.port() != 0 {
-        // libp2p names the addresses of a wildcard one by one, and none on a host that has no network yet.
+        // libp2p reports a wildcard's addresses one by one, and reports none on a host that has no network yet.
         return Ok(address);
     }
     loop {
@@ -32,19 +32,19 @@ pub(super) async fn listen(swarm: &mut Swarm<Gate>, address: SocketAddr) -> Resu
             SwarmEvent::ListenerClosed { reason: Err(cause), .. } | SwarmEvent::ListenerError { error: cause, .. } => {
                 return Err(TransportError::Listen { address, cause });
             }
-            // Nobody is a member yet: whatever else comes at this moment is a stranger, who will dial again.
+            // There are no members yet, so any other event is from a non-member, which will redial.
             _ => {}
         }
     }
 }
 
-/// Listens at `address`, whose port is given. `[::]` stands for all addresses of both families.
+/// Listens on `address`, which must have an explicit port. `[::]` means all addresses of both families.
 pub(super) fn begin(swarm: &mut Swarm<Gate>, address: SocketAddr) -> Result<(), TransportError> {
     let both = address.ip() == Ipv6Addr::UNSPECIFIED;
     let ipv4 = SocketAddr::from((Ipv4Addr::UNSPECIFIED, address.port()));
-    // libp2p binds with SO_REUSEPORT, so that two nodes of one user would share a port and each get half of the
-    // connections. A plain socket is refused where anybody listens already. Both families are probed: with
-    // `net.ipv6.bindv6only` an IPv6 socket does not cover IPv4.
+    // libp2p binds with SO_REUSEPORT, so two nodes of one user would share a port and each get half of the connections.
+    // Binding a plain socket fails if the port is in use. Both families are probed: with `net.ipv6.bindv6only` an IPv6
+    // socket does not cover IPv4.
     for address in [address].into_iter().chain(both.then_some(ipv4)) {
         match free(address) {
             Ok(_) => {}
@@ -55,15 +55,15 @@ pub(super) fn begin(swarm: &mut Swarm<Gate>, address: SocketAddr) -> Result<(), 
     let mut listen_on = |address: SocketAddr| {
         swarm.listen_on(multiaddr(address)).map(drop).map_err(|error| match error {
             ListenError::Other(cause) => TransportError::Listen { address, cause },
-            ListenError::MultiaddrNotSupported(_) => TransportError::Setup(format!("{address} is no TCP address")),
+            ListenError::MultiaddrNotSupported(_) => TransportError::Setup(format!("invalid TCP address `{address}`")),
         })
     };
     listen_on(address)?;
-    // A socket of libp2p's takes one family.
+    // A libp2p socket serves only one family.
     if both { listen_on(ipv4) } else { Ok(()) }
 }
 
-/// A wildcard with a port that is free for all that it stands for.
+/// Picks a port for a wildcard address that is free in every family that the wildcard covers.
 fn with_port(address: SocketAddr) -> Result<SocketAddr, TransportError> {
     if address.port() != 0 {
         return Ok(address);
@@ -77,7 +77,7 @@ fn with_port(address: SocketAddr) -> Result<SocketAddr, TransportError> {
         });
         match found {
             Ok(port) => break port,
-            // The port is taken for IPv4.
+            // The port is in use for IPv4.
             Err(cause) if cause.kind() == io::ErrorKind::AddrInUse && tries < PORT_TRIES => {}
             Err(cause) if address.is_ipv6() && lacks_ipv6(&cause) => {
                 return with_port(SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0)))
@@ -120,7 +120,7 @@ mod tests {
         if TcpListener::bind((Ipv6Addr::LOCALHOST, 0)).is_ok() {
             TcpStream::connect((Ipv6Addr::LOCALHOST, port)).unwrap();
         }
-        // Another node does not get to share the port, whichever family it asks for.
+        // Another node cannot share the port, in either family.
         for taken in ["[::]", "0.0.0.0", "127.0.0.1"] {
             let listen = format!("{taken}:{port}").parse().unwrap();
             let refused = Transport::start(TransportConfig { listen, ..config() }, inputs.clone()).await;

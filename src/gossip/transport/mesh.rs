@@ -1,11 +1,13 @@
-//! The task that owns the swarm: a connection to each member, and a gossip link on it. Shell.
+//! The task that owns the swarm, and maintains a connection and a gossip link to each member. Shell.
 //!
-//! In: commands, the newest members, libp2p's events, ends of its own small tasks. Out: the node's inputs, streams to those who
-//! accept them. Its small tasks (a look-up, a greeting, a link's reader or writer) stand in one `JoinSet` and end with it.
+//! Input: commands, member lists, libp2p events and the results of its subtasks. Output: the node's inputs, and inbound
+//! streams for their acceptors. The subtasks (a lookup, a greeting, a link's reader or writer) are in one `JoinSet` and
+//! stop with this task.
 //!
-//! Members and dialling stand here, connections and links in [`links`], the second connection for large streams in [`bulk`]. A *link* is
-//! the gossip stream that this node opened to a member, once the member has greeted it. Whatever is wrong with a link, its connection
-//! is closed, and all begins anew: there is one way to recover, and it is used daily.
+//! This module handles members and dialling; [`links`] handles connections and links, and [`bulk`] the second
+//! connection for large streams. A *link* is the gossip stream that this node opened to a member, once the member has
+//! sent its greeting. On any failure of a link, its connection is closed and everything starts from scratch, so there
+//! is only one recovery path and it is exercised daily.
 
 mod bulk;
 mod direct_streams;
@@ -42,18 +44,18 @@ use super::rest::Rest;
 use super::slots::Slots;
 use super::{AddressFailure, Notices, OpenError, Outboxes, Protocol, Stream, TransportError, direct, listen};
 
-/// How many streams may wait for a connection to one member. They wait for one dial at most; more of them means that somebody
-/// opens streams in a loop.
+/// Maximum number of streams waiting for a connection to one member. They wait for at most one dial, so more than this
+/// means that a caller is opening streams in a loop.
 const WAITING_MAX: usize = 64;
 
-/// How many connections one member may hold: two where both dialled at the same moment, one that each side dialled for large streams,
-/// and as many as the first two that hang in a network which was cut and healed.
+/// Maximum number of connections per member: two if both sides dialled at once, one from each side for large streams,
+/// and two stale ones left by a healed partition.
 pub const CONNECTIONS_OF_ONE_MAX: usize = 6;
 
-/// Longest sleep without anything due.
+/// Maximum sleep when nothing is due.
 const REST: Duration = Duration::from_secs(60);
 
-/// What others ask of the task.
+/// Requests to the task.
 #[derive(Debug)]
 pub(super) enum Command {
     Open { to: NodeKey, protocol: Protocol, is_large: bool, reply: oneshot::Sender<Result<Stream, OpenError>> },
@@ -62,10 +64,10 @@ pub(super) enum Command {
     Stop { done: oneshot::Sender<()> },
 }
 
-/// What the task is made of.
+/// The task's channels and shared state.
 pub(super) struct Ends {
     pub(super) identity: Identity,
-    /// This process.
+    /// This process's ID.
     pub(super) life: Life,
     pub(super) swarm: Swarm<Gate>,
     pub(super) direct: direct::Accepted,
@@ -82,9 +84,9 @@ pub(super) struct Ends {
 pub(super) struct Mesh {
     ends: Ends,
     members: BTreeMap<NodeKey, Member>,
-    /// Connected and broken members that the engine has not yet been told of.
+    /// Connection events that the engine has not received yet.
     news: VecDeque<NetworkEvent>,
-    /// The one reader of each member's link to this node, with its connection.
+    /// The reader of each member's link to this node, with its connection.
     readers: BTreeMap<NodeKey, (ConnectionId, AbortHandle)>,
     tasks: JoinSet<Done>,
     rest: Arc<Rest>,
@@ -96,24 +98,24 @@ struct Member {
     peer: PeerId,
     addresses: Vec<String>,
     dial: Dial,
-    /// Each with the process that speaks on it, once it has said which.
+    /// Each connection with the peer's process ID, once known.
     connections: BTreeMap<ConnectionId, Option<Life>>,
-    /// The last one that was made, and when.
+    /// The most recent connection, and when it was established.
     latest: Option<(ConnectionId, Instant)>,
     link: Link,
     bulk: bulk::Bulk,
     direct: direct_streams::DirectStreams,
-    /// Where this node reached it last.
+    /// The address at which this node last reached the member.
     reached_at: Option<Multiaddr>,
-    /// Whether it leaves its link where it is when this node moves to another connection: so do nodes of 0.4.0.
+    /// Whether the member keeps its link on the old connection when this node moves to a new one, as 0.4.0 nodes do.
     holds_on: bool,
-    /// Before then it is not dialled, whoever wants a stream to it.
+    /// The member is not dialled before this time, even if a stream is requested.
     left_alone_until: Option<Instant>,
     trial: Option<links::Trial>,
-    /// How many streams it may open here, and this node there.
+    /// The limits on inbound and outbound streams.
     slots_in: Slots,
     slots_out: Slots,
-    /// Whether the engine was last told that it is connected.
+    /// Whether the member was last reported to the engine as connected.
     connected: bool,
     waiting: Vec<OpenRequest>,
 }
@@ -126,32 +128,32 @@ enum Link {
 }
 
 impl Link {
-    /// Whether it is on this connection, or being made there.
+    /// Whether the link is established, or being established, on this connection.
     fn is_on(&self, connection: ConnectionId) -> bool {
         matches!(self, Self::Greeting(on) | Self::Up(on) if *on == connection)
     }
 }
 
-/// How long a removed member's connection may stay for the last words to it: some round trips between continents.
+/// How long a removed member's connection stays open to flush the last messages: a few intercontinental round trips.
 const FAREWELL_MAX: Duration = Duration::from_secs(1);
 
-/// Why a member does not take the gossip of this node.
+/// Why a member refuses this node's gossip.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Refused {
-    /// It speaks a newer version of the protocol.
+    /// The member uses a newer version of the protocol.
     Newer,
-    /// It seems to take this node for a stranger.
+    /// The member appears to regard this node as a non-member.
     Stranger,
 }
 
-/// How one of the small tasks ended.
+/// The result of a subtask.
 enum Done {
     Resolved {
         key: NodeKey,
         found: Vec<(String, SocketAddr)>,
         failures: Vec<AddressFailure>,
     },
-    /// Where a member is that large streams wait for.
+    /// The resolved addresses of a member that large streams are waiting for.
     Located {
         key: NodeKey,
         found: Vec<SocketAddr>,
@@ -182,7 +184,7 @@ enum Done {
         key: NodeKey,
     },
     Served,
-    /// The last words to one who is no member any more have had their time.
+    /// The time to flush the last messages to a removed member is over.
     Farewell {
         key: NodeKey,
     },
@@ -214,7 +216,7 @@ impl Mesh {
         Self { ends, members, news, readers, tasks: JoinSet::new(), rest: Arc::default(), names: Names::default() }
     }
 
-    /// Runs until it is told to stop, or nobody is left who could tell it.
+    /// Runs until it receives `Stop` or all command senders are dropped.
     pub(super) async fn run(mut self) {
         let stopped = loop {
             match self.next().await {
@@ -223,7 +225,7 @@ impl Mesh {
                 }
                 Happened::Command(Some(Command::OpenDirect { to, reply })) => self.open_direct(to, reply),
                 Happened::Command(Some(Command::Listen { address, reply })) => {
-                    // Whoever asked may have gone away.
+                    // The requester may have gone.
                     let _ = reply.send(listen::begin(&mut self.ends.swarm, address));
                 }
                 Happened::Command(Some(Command::Stop { done })) => break Some(done),
@@ -244,7 +246,7 @@ impl Mesh {
         self.tasks.shutdown().await;
         drop(self);
         if let Some(done) = stopped {
-            // Whoever asked may have gone away.
+            // The requester may have gone.
             let _ = done.send(());
         }
     }
@@ -266,7 +268,7 @@ impl Mesh {
             Some((from, connection)) = direct.recv() => Happened::Direct(from, connection),
             Some(done) = self.tasks.join_next() => Happened::Done(done),
             permit = tell => {
-                // Without a permit the engine is gone, and nobody wants to know.
+                // No permit means that the engine has stopped.
                 if let (Some(permit), Some(event)) = (permit, self.news.pop_front()) {
                     permit.send(Input::Network(event));
                 }
@@ -296,7 +298,7 @@ impl Mesh {
     }
 }
 
-/// Members come and go.
+/// Membership changes.
 impl Mesh {
     fn set_members(&mut self, members: Vec<Peer>) {
         let now = Instant::now();
@@ -333,8 +335,8 @@ impl Mesh {
         }
     }
 
-    /// Nothing more is taken from it, and whatever was under way with it fails. What waits to be said to it is still said: that it
-    /// was removed is among it.
+    /// Removes a member: nothing more is accepted from it, and pending requests fail. Queued messages are still sent,
+    /// because they include its removal.
     fn remove(&mut self, key: NodeKey) {
         let Some(member) = self.members.remove(&key) else { return };
         let linked = self.outboxes().remove(&key).is_some();
@@ -351,7 +353,7 @@ impl Mesh {
                 Done::Farewell { key }
             });
         } else {
-            // An error says that there was no connection.
+            // An error means that there was no connection.
             let _ = self.ends.swarm.disconnect_peer_id(member.peer);
         }
     }
@@ -363,7 +365,7 @@ impl Mesh {
         is_large: bool,
         reply: oneshot::Sender<Result<Stream, OpenError>>,
     ) {
-        // Whoever names members and then opens a stream to one of them means it in that order.
+        // Apply a pending member list first: a caller may set the members and then open a stream to one of them.
         if self.ends.members.has_changed().unwrap_or(false) {
             let members = self.ends.members.borrow_and_update().clone();
             self.set_members(members);
@@ -409,7 +411,7 @@ impl Mesh {
                 let options = DialOpts::peer_id(member.peer)
                     .condition(PeerCondition::Always)
                     .addresses(vec![multiaddr(address)])
-                    // The listening port is for those who dial us.
+                    // The listening port is for inbound connections.
                     .allocate_new_port()
                     .build();
                 let connection = options.connection_id();
@@ -464,7 +466,7 @@ impl Member {
         }
     }
 
-    /// The one that is known to work, else the newest.
+    /// The connection that is known to work, or else the newest.
     fn best_connection(&self) -> Option<ConnectionId> {
         match self.link {
             Link::Up(connection) if self.connections.contains_key(&connection) => Some(connection),
@@ -472,10 +474,10 @@ impl Member {
         }
     }
 
-    /// Why each address failed, when none is left to try.
+    /// Ends the attempt if no address is left to try, and returns the failure at each address.
     fn give_up_if_exhausted(&mut self, key: NodeKey, now: Instant) -> Option<Vec<AddressFailure>> {
         let failures = self.dial.exhausted(now, chance())?;
-        tracing::debug!(peer = %key.short(), ?failures, "cannot be reached");
+        tracing::debug!(peer = %key.short(), ?failures, "peer is unreachable");
         for request in self.waiting.drain(..) {
             let failures = failures.clone();
             let _ = request.reply.send(Err(OpenError::Unreachable { key, failures }));
@@ -484,8 +486,8 @@ impl Member {
     }
 }
 
-/// Whether this node itself answered at the address. Hosts share addresses such as those of container bridges, so that what a
-/// member reports for itself may lead back here.
+/// Whether this node itself responded at the address. Hosts share addresses such as those of container bridges, so an
+/// address that a member reports may lead back here.
 fn is_own(error: &DialError, own: &NodeKey) -> bool {
     match error {
         DialError::LocalPeerId { .. } => true,
@@ -494,24 +496,24 @@ fn is_own(error: &DialError, own: &NodeKey) -> bool {
     }
 }
 
-/// What to tell people of a failed dial to one address.
+/// A human-readable cause of a failed dial to one address.
 fn dial_cause(error: &DialError, own: &NodeKey) -> String {
     match error {
-        _ if is_own(error, own) => "this node itself answers there".to_owned(),
+        _ if is_own(error, own) => "the address leads back to this node".to_owned(),
         DialError::WrongPeerId { obtained, .. } => match node_key(obtained) {
-            Some(other) => format!("another node answers there ({})", other.short()),
-            None => "another node answers there".to_owned(),
+            Some(other) => format!("the address belongs to another node ({})", other.short()),
+            None => "the address belongs to another node".to_owned(),
         },
         DialError::Transport(failures) => match failures.first() {
             Some((_, DialFailure::Other(cause))) => root_cause(cause),
-            Some((_, DialFailure::MultiaddrNotSupported(_))) => "this is no address to dial".to_owned(),
-            None => "no answer".to_owned(),
+            Some((_, DialFailure::MultiaddrNotSupported(_))) => "the address cannot be dialled".to_owned(),
+            None => "no response".to_owned(),
         },
         other => root_cause(other),
     }
 }
 
-/// Any number, for the jitter of pauses. Without a source of randomness the pauses are just not spread.
+/// A random number for the backoff jitter. Without a source of randomness there is simply no jitter.
 fn chance() -> u32 {
     getrandom::u32().unwrap_or(0)
 }

@@ -1,4 +1,4 @@
-//! What one address may do to the port, whoever speaks from it: nobody is proven yet. Pure: it is told the time.
+//! Limits per source address, which apply before authentication. Pure: the caller passes in the time.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv6Addr};
@@ -9,26 +9,26 @@ use tokio::time::Instant;
 
 use super::rate::{Buckets, Rate};
 
-/// How many connections one address may begin. Three hundred nodes on one host, or behind one address, all come back at once after
-/// a power cut; those who are refused dial again.
+/// Rate limit on new connections from one address. After a power cut, 300 nodes on one host or behind one address
+/// reconnect at once; those that are refused redial.
 pub const HANDSHAKES_FROM_ONE: Rate = Rate { per_second: 50, burst: 500 };
 
-/// How many of an address's connections may be in their handshake: half of all, so that the other half is left to others.
+/// Maximum number of handshakes in progress from one address: half of the total, leaving the rest to other addresses.
 pub const HANDSHAKES_FROM_ONE_MAX: usize = super::HANDSHAKES_MAX / 2;
 
-/// How many strangers may be there from one address: half of all, so that nobody alone can keep the door shut for others.
+/// Maximum number of non-members from one address: half of the total, so that one client cannot block joins.
 pub const STRANGERS_FROM_ONE_MAX: usize = super::STRANGERS_MAX / 2;
 
-/// How many addresses are remembered: far more than a cluster has, and some hundred kilobytes.
+/// Maximum number of tracked addresses: far more than a cluster has, and a few hundred kilobytes.
 pub const ORIGINS_MAX: usize = 4096;
 
-/// Where a connection comes from: an IPv4 address, or the 64 bits of an IPv6 address that name a network, since whoever has one of
-/// its addresses has them all.
+/// The source of a connection: an IPv4 address, or the /64 prefix of an IPv6 address, since a host with one address in
+/// a /64 can use all of them.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(in crate::gossip) struct Origin(IpAddr);
 
 impl Origin {
-    /// None where the address holds no IP address, which TCP has always.
+    /// `None` if `address` contains no IP address, which cannot happen with TCP.
     pub(super) fn of(address: &Multiaddr) -> Option<Self> {
         address.iter().find_map(|part| match part {
             Part::Ip4(ip) => Some(Self::new(ip.into())),
@@ -48,13 +48,13 @@ impl Origin {
 /// Why an address is refused.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Excess {
-    /// It began too many connections lately.
+    /// The address exceeded its connection rate.
     Hurried,
-    /// Too many of its connections are in their handshake.
+    /// Too many handshakes from the address are in progress.
     Crowded,
 }
 
-/// What all addresses are doing.
+/// The activity of all source addresses.
 #[derive(Debug)]
 pub(super) struct Origins {
     begun: Buckets<Origin>,
@@ -68,7 +68,7 @@ impl Origins {
         Self { begun, handshakes: Count::default(), strangers: Count::default() }
     }
 
-    /// A connection begins: whether its handshake may.
+    /// Records a new connection, and checks whether its handshake may start.
     pub(super) fn begin(&mut self, origin: Origin, now: Instant) -> Result<(), Excess> {
         if !self.begun.takes(origin, now) {
             return Err(Excess::Hurried);
@@ -76,23 +76,23 @@ impl Origins {
         if self.handshakes.enter(origin, HANDSHAKES_FROM_ONE_MAX) { Ok(()) } else { Err(Excess::Crowded) }
     }
 
-    /// Its handshake is over, one way or the other.
+    /// Records that a handshake succeeded or failed.
     pub(super) fn end(&mut self, origin: Origin) {
         self.handshakes.leave(origin);
     }
 
-    /// Whether one more stranger may come from there.
+    /// Counts one more non-member from `origin`. Returns false if the limit is reached.
     pub(super) fn enter(&mut self, origin: Origin) -> bool {
         self.strangers.enter(origin, STRANGERS_FROM_ONE_MAX)
     }
 
-    /// A stranger has left.
+    /// Records that a non-member disconnected.
     pub(super) fn leave(&mut self, origin: Origin) {
         self.strangers.leave(origin);
     }
 }
 
-/// How many there are from each address; addresses with none take no room.
+/// A count per address. Addresses with a count of zero are not stored.
 #[derive(Debug, Default)]
 struct Count(BTreeMap<Origin, usize>);
 

@@ -1,7 +1,7 @@
-//! How fast one member's messages are read. Pure: it is told the time.
+//! Rate limiting of one member's messages. Pure: the caller passes in the time.
 //!
-//! A member that sends more than it may is not read for a while, so that its own queue fills: that is all that happens to an honest
-//! one in a storm. Who presses on for minutes is no honest one.
+//! Reading from a member that exceeds its rate is paused, so that the member's own queue fills. That is all that
+//! happens to an honest member in a burst. A member that stays over the limit for minutes is not honest.
 
 use std::time::Duration;
 
@@ -9,18 +9,20 @@ use tokio::time::Instant;
 
 use super::rate::{Bucket, Rate};
 
-/// Messages of one member. An idle cluster of 300 exchanges a few a second with each; a wave of deploys some hundred. The burst is
-/// a full exchange of a large catalog after a week away, in messages of [`REPAIR_BYTES_MAX`](crate::gossip::sync::REPAIR_BYTES_MAX) and less.
+/// Message rate per member. In a 300-node cluster each pair exchanges a few messages per second when idle, and a few
+/// hundred during a wave of deploys. The burst covers a full exchange of a large catalog after a week offline, in
+/// messages of at most [`REPAIR_BYTES_MAX`](crate::gossip::sync::REPAIR_BYTES_MAX).
 pub const MESSAGES: Rate = Rate { per_second: 2_000, burst: 10_000 };
 
-/// Bytes of one member's messages: more than a gigabit's share in a mesh, and a burst of the largest messages there may be.
+/// Byte rate per member: more than its share of a gigabit link in a mesh, with a burst of several maximum-size
+/// messages.
 pub const BYTES: Rate = Rate { per_second: 16 << 20, burst: 64 << 20 };
 
-/// How long a member may press on, with never a moment in which it was not held back: the longest storm that is somebody's work
-/// (a mass restart of 300 nodes) is over in half of it.
+/// How long a member may be throttled without interruption. The longest legitimate burst, a mass restart of 300 nodes,
+/// takes half as long.
 pub const PRESSING_MAX: Duration = Duration::from_secs(120);
 
-/// What one member has sent lately.
+/// One member's recent traffic.
 #[derive(Debug)]
 pub(super) struct Pace {
     messages: Bucket,
@@ -31,11 +33,11 @@ pub(super) struct Pace {
 /// What to do before the next message is read.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Verdict {
-    /// Nothing.
+    /// Continue reading.
     GoOn,
-    /// Wait for so long; `first` where it was not waited for just before.
+    /// Wait for `pause`. `first` is true if the previous message was not throttled.
     Wait { pause: Duration, first: bool },
-    /// Nothing more: it was held back for too long without a break.
+    /// Stop reading: the member was throttled for too long without interruption.
     TooLong,
 }
 
@@ -44,7 +46,7 @@ impl Pace {
         Self { messages: Bucket::new(MESSAGES, now), bytes: Bucket::new(BYTES, now), pressing_since: None }
     }
 
-    /// A message of `length` bytes was read.
+    /// Records a message of `length` bytes.
     pub(super) fn read(&mut self, length: usize, now: Instant) -> Verdict {
         let pause = self.messages.charge(1, now).max(self.bytes.charge(length, now));
         if pause.is_zero() {
@@ -64,7 +66,7 @@ impl Pace {
 mod tests {
     use super::*;
 
-    /// Reads as fast as it may, messages of this length; how many were read, and how long it took until the end.
+    /// Reads messages of `length` bytes as fast as allowed. Returns how many were read and how long that took.
     fn press(pace: &mut Pace, now: &mut Instant, length: usize, most: usize) -> (usize, Duration, Option<Verdict>) {
         let began = *now;
         for read in 0..most {
@@ -84,7 +86,7 @@ mod tests {
         assert_eq!(press(&mut pace, &mut now, 100, 10_000), (10_000, Duration::ZERO, None));
         let (_, took, end) = press(&mut pace, &mut now, 100, 20_000);
         assert_eq!((took.as_secs_f64().round(), end), (10.0, None), "two thousand a second");
-        // The largest messages count by their bytes.
+        // The largest messages are limited by the byte rate.
         now += Duration::from_secs(60);
         assert_eq!(press(&mut pace, &mut now, 8 << 20, 8), (8, Duration::ZERO, None));
         let (_, took, _) = press(&mut pace, &mut now, 8 << 20, 8);

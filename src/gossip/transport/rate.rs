@@ -1,24 +1,24 @@
-//! Token buckets: how much of something may pass in a second, and how much at once. Pure: they are told the time.
+//! Token buckets. Pure: the caller passes in the time.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// How much may pass.
+/// A rate limit.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Rate {
-    /// In a second, for as long as one likes.
+    /// The sustained rate.
     pub per_second: u32,
-    /// At once, after a rest.
+    /// The size of the bucket.
     pub burst: u32,
 }
 
-/// One bucket. It is full at first, and fills evenly.
+/// A token bucket. It starts full and refills at a constant rate.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::gossip) struct Bucket {
     rate: Rate,
-    /// Below zero after a charge that was larger than what was there.
+    /// Negative after a charge that exceeded the balance.
     tokens: f64,
     at: Instant,
 }
@@ -28,7 +28,7 @@ impl Bucket {
         Self { rate, tokens: f64::from(rate.burst), at: now }
     }
 
-    /// Takes one, if one is there.
+    /// Takes one token, if available.
     pub(in crate::gossip) fn takes(&mut self, now: Instant) -> bool {
         self.fill(now);
         let taken = self.tokens >= 1.0;
@@ -38,14 +38,13 @@ impl Bucket {
         taken
     }
 
-    /// Takes `amount` whether or not it is there, and tells how long to wait until the bucket is out of debt.
+    /// Takes `amount` tokens, even if that overdraws the bucket. Returns how long to wait until the debt is repaid.
     pub(super) fn charge(&mut self, amount: usize, now: Instant) -> Duration {
         self.fill(now);
         self.tokens -= amount as f64;
         Duration::from_secs_f64((-self.tokens / f64::from(self.rate.per_second)).max(0.0))
     }
 
-    /// Whether it is as if nothing had ever been taken.
     pub(super) fn is_full(&mut self, now: Instant) -> bool {
         self.fill(now);
         self.tokens >= f64::from(self.rate.burst)
@@ -58,7 +57,7 @@ impl Bucket {
     }
 }
 
-/// A bucket for each of many, of which only so many are remembered.
+/// One bucket per key, for a bounded number of keys.
 #[derive(Debug)]
 pub(in crate::gossip) struct Buckets<K> {
     rate: Rate,
@@ -71,8 +70,8 @@ impl<K: Ord> Buckets<K> {
         Self { rate, remembered_max, buckets: BTreeMap::new() }
     }
 
-    /// Takes one from the bucket of `key`, if one is there. Nobody new is taken while as many as may are remembered: they were all
-    /// here within the time that a bucket takes to fill.
+    /// Takes one token from the bucket of `key`, if available. Refuses new keys while the table is full of keys whose
+    /// buckets have not refilled yet.
     pub(in crate::gossip) fn takes(&mut self, key: K, now: Instant) -> bool {
         if self.buckets.len() >= self.remembered_max && !self.buckets.contains_key(&key) {
             self.buckets.retain(|_, bucket| !bucket.is_full(now));

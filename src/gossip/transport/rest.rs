@@ -1,43 +1,44 @@
-//! How often a link says that it is alive, and how long it may be silent. Pure, but for the one number that all links share.
+//! Keepalive interval and silence timeout of links. Pure, except for the member count that all links share.
 //!
-//! In a small cluster a link that was cut is given up after ten seconds, so that a network that heals is used at once. In a large
-//! one a hundred links would then be most of what an idle node says; there SWIM finds out about hosts long before their links do.
+//! In a small cluster a dead link is closed after ten seconds, so that a healed network is used promptly. In a large
+//! cluster keepalives at that rate would be most of an idle node's traffic, and SWIM detects failed hosts long before
+//! the links do.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-/// After how long without a message an empty frame is sent, in a small cluster.
+/// The idle time before an empty frame is sent, in a small cluster.
 const KEEPALIVE_MIN: Duration = Duration::from_secs(3);
 
-/// The same in a large one: half of what common firewalls and address translators remember an idle connection for at least.
+/// The idle time in a large cluster: half of the shortest idle timeout of common firewalls and NATs.
 const KEEPALIVE_MAX: Duration = Duration::from_secs(15);
 
-/// By how much it grows with each member: up to 100 members a node sends at most seven empty frames a second, with 300 twenty.
+/// The increase per member. A node sends at most seven empty frames per second with up to 100 members, and twenty with
+/// 300.
 const KEEPALIVE_OF_ONE: Duration = Duration::from_millis(150);
 
-/// How many empty frames may be lost, with a second on top, before a link is taken for broken.
+/// How many keepalive intervals may pass, plus one second, before a link is considered broken.
 const LOST_MAX: u32 = 3;
 
-/// How long a link may be silent at least.
+/// The minimum silence timeout.
 pub const SILENCE_MIN: Duration = Duration::from_secs(10);
 
-/// The number of members, which sets the pace.
+/// The number of members, which determines the intervals.
 #[derive(Debug, Default)]
 pub(super) struct Rest(AtomicUsize);
 
 impl Rest {
-    /// There are this many members now.
     pub(super) fn set_members(&self, members: usize) {
         self.0.store(members, Ordering::Relaxed);
     }
 
-    /// After how long without a message an empty frame is sent.
+    /// The idle time before an empty frame is sent.
     pub(super) fn keepalive(&self) -> Duration {
         let members = u32::try_from(self.0.load(Ordering::Relaxed)).unwrap_or(u32::MAX);
         KEEPALIVE_OF_ONE.saturating_mul(members).clamp(KEEPALIVE_MIN, KEEPALIVE_MAX)
     }
 
-    /// How long a link may be silent before it is taken for broken.
+    /// How long a link may be silent before it is considered broken.
     pub(super) fn silence_max(&self) -> Duration {
         (self.keepalive() * LOST_MAX + Duration::from_secs(1)).max(SILENCE_MIN)
     }

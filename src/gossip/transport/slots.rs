@@ -1,7 +1,7 @@
-//! How many streams may be open with one member, for each protocol and each direction. Shell.
+//! Limits on the open streams with one member, per protocol and direction. Shell.
 //!
-//! A stream holds its slot until it is dropped. Both sides keep to the same numbers: a node opens no more than the other would
-//! take, so that only a member with a fault or with malice is ever refused a stream.
+//! A stream holds its slot until it is dropped. Both sides use the same limits, so a node never opens more streams than
+//! its peer accepts, and only a faulty or malicious member is refused a stream.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,55 +10,55 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::Protocol;
 
-/// How many streams one connection may carry in both directions, whatever they are for: all the slots below, both ways, and
-/// a few that are about to go. An unread stream takes up to 256 KiB (yamux).
+/// Maximum number of streams on one connection: all the slots below in both directions, plus a few that are closing. An
+/// unread stream uses up to 256 KiB (yamux).
 pub const STREAMS_PER_CONNECTION_MAX: usize = 448;
 
-/// How many streams a member may have open here at once.
+/// Maximum number of streams of `protocol` that a member may have open on this node.
 pub(super) const fn slots_of(protocol: Protocol) -> usize {
     match protocol {
-        // The link that stands, the one that replaces it, and what is left of those before.
+        // The current link, its replacement, and the remains of earlier links.
         Protocol::Gossip => 4,
-        // One lost welcome is asked for again.
+        // Allows one retry after a lost welcome.
         Protocol::Join => 2,
-        // One newcomer is on trial at a time; the next one after that.
+        // One new process is checked at a time, plus the next one.
         Protocol::Life => 2,
-        // Several for each fetch, as those that end overlap with those that begin.
+        // Several per fetch, because closing streams overlap with new ones.
         Protocol::Blobs | Protocol::Pieces => 32,
-        // One for each `narun image` that runs at this moment.
+        // One per running `narun image` command.
         Protocol::Stores => 16,
-        // A follower of logs holds one for as long as somebody looks.
+        // One per client that follows logs.
         Protocol::Logs => 32,
-        // One for each person who looks at a service at this moment.
+        // One per user who is viewing a service.
         Protocol::Usage => 6,
-        // One for each person who types into something there, or waits for a job.
+        // One per user who is attached to a terminal or waiting for a job.
         Protocol::Sessions => 64,
-        // Kept for the next request: entries, snapshots, questions (`ledger::raft::streams`).
+        // Kept open for reuse: entries, snapshots and requests (`ledger::raft::streams`).
         Protocol::Ledger => 32,
     }
 }
 
-/// A place for one stream; free again when the last clone is dropped.
+/// A permit for one stream, released when the last clone is dropped.
 #[derive(Clone, Debug)]
 pub(super) struct Slot {
     _permit: Arc<OwnedSemaphorePermit>,
-    /// Shows that its connection is in use, where somebody wants to know.
+    /// Marks the stream's connection as in use, if that is tracked.
     _in_use: Option<Arc<()>>,
 }
 
 impl Slot {
-    /// The same, for a stream on a connection whose users hold `in_use`.
+    /// Attaches the usage marker of the stream's connection.
     pub(super) fn on(self, in_use: Option<Arc<()>>) -> Self {
         Self { _in_use: in_use, ..self }
     }
 }
 
-/// The places of one member in one direction.
+/// The slots of one member in one direction.
 #[derive(Debug, Default)]
 pub(super) struct Slots(BTreeMap<Protocol, Arc<Semaphore>>);
 
 impl Slots {
-    /// A place, if one is free.
+    /// Takes a slot, if one is free.
     pub(super) fn take(&mut self, protocol: Protocol) -> Option<Slot> {
         let places = self.0.entry(protocol).or_insert_with(|| Arc::new(Semaphore::new(slots_of(protocol))));
         let permit = places.clone().try_acquire_owned().ok()?;

@@ -17,36 +17,36 @@ use super::slots::Slot;
 /// A stream of yamux, or a whole connection.
 type Carrier = Either<libp2p::Stream, Compat<direct::Connection>>;
 
-/// Both directions of one stream. Shutting it down ends the writing half only; dropping it ends both, and may throw away what
-/// the other side has not read. It fails when its connection is closed, from whichever side.
+/// A bidirectional stream. Shutting it down closes only the write half. Dropping it closes both halves, and may discard
+/// data that the peer has not read. It fails when either side closes its connection.
 pub struct Stream {
     bytes: Compat<Carrier>,
     origin: Option<Origin>,
     end: End,
-    /// Held until all of the stream is gone.
+    /// Held until both halves are dropped.
     slot: Option<Slot>,
 }
 
-/// The half of a stream that is read from.
+/// The read half of a stream.
 pub struct StreamReader {
     bytes: Compat<futures::io::ReadHalf<Carrier>>,
     end: End,
     _slot: Option<Slot>,
 }
 
-/// The half of a stream that is written to.
+/// The write half of a stream.
 pub struct StreamWriter {
     bytes: Compat<futures::io::WriteHalf<Carrier>>,
     end: End,
     _slot: Option<Slot>,
 }
 
-/// The end of the connection that a stream is on. yamux wakes nobody who waits on a stream when this side closes the connection:
-/// without this a reader of another node's log would wait for ever on a member that was cut.
+/// Signals that a stream's connection was closed. yamux does not wake the tasks waiting on a stream when this side
+/// closes the connection, so without this a reader of a remote log would wait forever on a disconnected member.
 struct End {
     closed: CancellationToken,
     waiting: Pin<Box<WaitForCancellationFutureOwned>>,
-    /// Nobody else closes a direct connection, so it might never run dry.
+    /// Fail even if data is ready. Nothing else closes a direct connection, so it might never run out of data.
     is_abrupt: bool,
 }
 
@@ -56,7 +56,7 @@ impl End {
         Self { closed, waiting, is_abrupt }
     }
 
-    /// What a stream gives, or the end while it gives nothing.
+    /// Polls the stream, and fails instead of returning `Pending` if the connection is closed.
     fn or<T>(
         &mut self,
         cx: &mut Context<'_>,
@@ -71,12 +71,12 @@ impl End {
 }
 
 impl Stream {
-    /// On a connection that cancels `closed` when it is closed.
+    /// A stream on a connection that cancels `closed` when it closes.
     pub(super) fn new(stream: libp2p::Stream, closed: CancellationToken) -> Self {
         Self { bytes: Either::Left(stream).compat(), origin: None, end: End::new(closed, false), slot: None }
     }
 
-    /// A connection of its own, which fails once `closed` is cancelled.
+    /// A stream on a dedicated connection, which fails once `closed` is cancelled.
     pub(super) fn direct(connection: direct::Connection, closed: CancellationToken) -> Self {
         Self {
             bytes: Either::Right(connection.compat()).compat(),
@@ -86,22 +86,22 @@ impl Stream {
         }
     }
 
-    /// The same, known to come from there.
+    /// Sets the stream's origin.
     pub(super) fn coming_from(self, origin: Option<Origin>) -> Self {
         Self { origin, ..self }
     }
 
-    /// The same, holding a slot for as long as it is open.
+    /// Attaches a slot, which the stream holds while it is open.
     pub(super) fn holding(self, slot: Option<Slot>) -> Self {
         Self { slot, ..self }
     }
 
-    /// Where it came from; none for a stream that this node opened.
+    /// The origin of an inbound stream. `None` if this node opened the stream.
     pub(in crate::gossip) fn origin(&self) -> Option<Origin> {
         self.origin
     }
 
-    /// Splits it in two, which can be used from two tasks.
+    /// Splits the stream into halves that separate tasks can use.
     pub fn split(self) -> (StreamReader, StreamWriter) {
         // futures' halves are `Sync` although the stream is not; tokio's would not be.
         let (reader, writer) = futures::AsyncReadExt::split(self.bytes.into_inner());

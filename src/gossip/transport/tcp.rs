@@ -1,8 +1,8 @@
-//! TCP as narun needs it: libp2p's, with the socket options that it does not set. Shell.
+//! libp2p's TCP transport, with the socket options that it does not set. Shell.
 //!
-//! Three things go wrong with the kernel's defaults. A send buffer of megabytes keeps a lease waiting for seconds behind a blob. A
-//! connection that a firewall forgot is given up after a quarter of an hour. And where a link on the way takes only small packets
-//! and nobody says so, large ones vanish while small ones pass.
+//! The kernel's defaults cause three problems. A send buffer of megabytes delays a lease for seconds behind a blob. A
+//! connection that a firewall has dropped times out only after a quarter of an hour. And on a path with a small MTU
+//! that no router reports, large packets vanish while small ones pass.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -23,23 +23,23 @@ use tokio::net::{TcpSocket, TcpStream};
 use super::direct::Diverter;
 use super::rest::SILENCE_MIN;
 
-/// Bytes that a socket takes before the earlier ones are sent: what a small message waits for behind a large one on the same
-/// connection, 50 ms at 10 Mbit/s. A gigabit link needs less than this from one wake-up to the next.
+/// Maximum unsent bytes in a socket. This is how much of a large message can delay a small one on the same connection:
+/// 50 ms at 10 Mbit/s. A gigabit link sends less than this between two wake-ups.
 const UNSENT_MAX: u32 = 64 << 10;
 
-/// Longest TCP segment: with the headers of IPv6 and TCP it fits a link of 1,280 bytes, which IPv6 demands of every link. That holds
-/// for tunnels and DSL too, and costs one percent of an Ethernet's throughput.
+/// Maximum TCP segment size. With IPv6 and TCP headers it fits the minimum IPv6 MTU of 1,280 bytes. It also fits
+/// tunnels and DSL, and costs 1% of the throughput on Ethernet.
 const SEGMENT_MAX: u32 = 1_220;
 
-/// How long sent data may go without an acknowledgement before the kernel closes the connection. Readers close a silent link sooner;
-/// this is for connections on which this side only writes.
+/// How long sent data may go unacknowledged before the kernel closes the connection. Readers close a silent link
+/// sooner; this is for connections on which this side only writes.
 const UNACKNOWLEDGED_MAX: Duration = SILENCE_MIN.saturating_add(Duration::from_secs(5));
 
-/// After how long without a byte from the other side the kernel asks whether it is there: links are never idle for so long.
+/// Idle time before the kernel sends TCP keepalive probes. Links are never idle for this long.
 const IDLE_MAX: Duration = Duration::from_secs(20);
 
 sockopt_impl!(
-    /// How many unsent bytes a socket takes.
+    /// The limit on a socket's unsent bytes.
     Unsent,
     SetOnly,
     libc::IPPROTO_TCP,
@@ -48,7 +48,7 @@ sockopt_impl!(
 );
 
 sockopt_impl!(
-    /// What a socket does where a link on the way takes only smaller packets.
+    /// The socket's path MTU discovery mode.
     PathMtu,
     SetOnly,
     libc::IPPROTO_IP,
@@ -56,7 +56,7 @@ sockopt_impl!(
     libc::c_int
 );
 
-/// libp2p's TCP transport, but for dialling: the length of segments is agreed upon with the first packet.
+/// Wraps libp2p's TCP transport but dials by itself, because the segment size is negotiated in the first packet.
 pub(super) struct Tcp(tcp::tokio::Transport, Diverter);
 
 impl Tcp {
@@ -103,7 +103,7 @@ impl Transport for Tcp {
 
 pub(super) async fn dial(to: SocketAddr) -> io::Result<tcp::tokio::TcpStream> {
     let socket = if to.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
-    // Both sides keep to it: it is told to the other one, and bounds what this one sends.
+    // This limits both directions: it is advertised to the peer, and bounds what this side sends.
     setsockopt(&socket, sockopt::TcpMaxSeg, &SEGMENT_MAX)?;
     socket.set_nodelay(true)?;
     let stream = socket.connect(to).await?;
@@ -120,13 +120,14 @@ fn configure(stream: &TcpStream) -> io::Result<()> {
     setsockopt(stream, sockopt::TcpKeepInterval, &seconds(UNACKNOWLEDGED_MAX / 3))?;
     setsockopt(stream, sockopt::TcpKeepCount, &3)?;
     if stream.peer_addr()?.is_ipv4() && getsockopt(stream, sockopt::TcpMaxSeg)? <= SEGMENT_MAX {
-        // These segments fit nearly every link. Where one does not, a router may cut it up, rather than drop it and tell nobody.
+        // These segments fit nearly every link. If one does not, let routers fragment it instead of dropping it
+        // silently.
         setsockopt(stream, PathMtu, &libc::IP_PMTUDISC_DONT)?;
     }
     Ok(())
 }
 
-/// Where an address of the form `/ip4|ip6/…/tcp/…` leads.
+/// The socket address in an address of the form `/ip4|ip6/…/tcp/…`.
 pub(super) fn socket_address(address: &Multiaddr) -> Option<SocketAddr> {
     let mut parts = address.iter();
     let host: IpAddr = match parts.next()? {
@@ -175,7 +176,7 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let dialled = dial(listener.local_addr().unwrap()).await.unwrap().0;
         let (unread, _) = listener.accept().await.unwrap();
-        // What the other side takes without reading is in its receive buffer; what stays here is bounded.
+        // The peer's receive buffer absorbs some data without a read. The data left in this socket is bounded.
         while tokio::time::timeout(Duration::from_millis(200), dialled.writable()).await.is_ok() {
             let _ = dialled.try_write(&[0; 16 << 10]);
         }

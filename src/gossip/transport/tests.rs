@@ -50,7 +50,7 @@ impl Node {
         }
     }
 
-    /// Waits until each of these is connected; messages on the way are skipped.
+    /// Waits until all of `keys` are connected, skipping any messages.
     async fn connected(&mut self, keys: &[NodeKey]) {
         let mut missing: Vec<NodeKey> = keys.to_vec();
         while !missing.is_empty() {
@@ -68,7 +68,7 @@ impl Node {
         }
     }
 
-    /// Whether all that it has heard lately is that its dials lead to others, who treat it as a stranger.
+    /// Whether the only recent events are that this node reached peers and was treated as a non-member.
     fn is_only_shut_out(&mut self) -> bool {
         let is_shut_out =
             |input| matches!(input, Input::Network(NetworkEvent::ShutOut(_) | NetworkEvent::Reached { .. }));
@@ -95,14 +95,14 @@ fn acquaint(nodes: &[&Node]) {
     }
 }
 
-/// Somebody with a key who dials and opens what it likes, with no gossip of its own.
+/// A client that dials `to` and can open any stream, but does not gossip.
 async fn caller(identity: &Identity, to: &Node) -> Transport {
     let transport = Transport::outward(identity).await.unwrap();
     transport.set_members(vec![to.peer()]);
     transport
 }
 
-/// A member that does by hand what a transport would do: the greeting given, and its own stream, greeted.
+/// A member that performs the greetings on both links by hand.
 async fn member_by_hand(one: &Node) -> (Identity, Stream, Stream, Transport) {
     let member = Identity::generate();
     one.transport.set_members(vec![Peer { key: member.key(), addresses: Vec::new() }]);
@@ -120,13 +120,13 @@ async fn member_by_hand(one: &Node) -> (Identity, Stream, Stream, Transport) {
     (member, stream, link, caller)
 }
 
-/// Whether the other side ended the stream without a byte.
+/// Whether the peer closed the stream without sending anything.
 async fn ends_without_a_byte(stream: &mut Stream) -> bool {
     let mut byte = [0];
     matches!(timeout(PATIENCE, stream.read(&mut byte)).await.expect("neither bytes nor an end"), Ok(0) | Err(_))
 }
 
-/// Whether a stream cannot be opened, or ends without a byte: the end may come before it was agreed upon, or after.
+/// Whether a stream fails to open or is closed without data. The close may arrive before or after protocol negotiation.
 async fn gets_nothing(caller: &Transport, one: &Node, protocol: Protocol) -> bool {
     match caller.open(one.key(), protocol).await {
         Ok(mut stream) => ends_without_a_byte(&mut stream).await,
@@ -184,12 +184,12 @@ async fn a_stranger_gets_nothing_but_the_door() {
         assert!(gets_nothing(&caller, &one, protocol).await);
         one.until_counted("a trespasser", |counters| counters.strangers_trespassing == tries).await;
     }
-    // What nobody serves is not even offered.
+    // A protocol without an acceptor is not offered.
     let caller = caller(&stranger, &one).await;
     let error = caller.open(one.key(), Protocol::Logs).await.unwrap_err();
     assert_eq!(error, OpenError::Unsupported("/narun/logs/1"));
 
-    // The door opens once.
+    // Only one join stream is allowed.
     let mut stream = caller.open(one.key(), Protocol::Join).await.unwrap();
     stream.write_all(b"knock").await.unwrap();
     let (from, mut inside) = timeout(PATIENCE, door.next()).await.unwrap().unwrap();
@@ -261,7 +261,7 @@ async fn streams_that_arrive_together_are_all_taken() {
         timeout(PATIENCE, incoming.next()).await.expect("a stream was lost").unwrap();
     }
     assert_eq!(two.transport.counters(), Counters::default());
-    // One more than the other side takes is not even opened; when one has ended, it is.
+    // A stream beyond the peer's limit is not opened. It can be opened once another has closed.
     assert_eq!(one.transport.open(two.key(), Protocol::Blobs).await.unwrap_err(), OpenError::Crowded);
     drop(opened);
     one.transport.open(two.key(), Protocol::Blobs).await.unwrap();
@@ -282,7 +282,7 @@ async fn a_removed_member_is_cut_at_once() {
     assert!(matches!(two.event().await, NetworkEvent::Broken(key) if key == one.key()));
     one.send(&two, "too late");
     assert_eq!(one.transport.counters().messages_unconnected, 1);
-    // It dials again, and comes no further than any stranger.
+    // The removed node redials, and is treated like any non-member.
     one.until_counted("a trespasser", |counters| counters.strangers_trespassing >= 1).await;
     assert!(two.is_only_shut_out(), "never connected again, and broken once");
 }
@@ -293,7 +293,7 @@ async fn who_has_become_a_member_is_connected_although_it_dialled_too_early() {
     two.transport.set_members(vec![one.peer(), two.peer()]);
     one.until_counted("the first try", |counters| counters.strangers_trespassing >= 1).await;
     assert!(two.is_only_shut_out(), "an established connection is no admission");
-    // No address of it is known: it must come by itself.
+    // No address of `two` is known, so `two` has to dial.
     one.transport.set_members(vec![Peer { key: two.key(), addresses: Vec::new() }]);
     two.connected(&[one.key()]).await;
     one.connected(&[two.key()]).await;
@@ -340,7 +340,7 @@ async fn several_addresses_are_tried_and_each_failure_is_told() {
     let mut addresses = vec![dead.clone(), other.transport.listen_address().to_string()];
     one.transport.set_members(vec![Peer { key: two.key(), addresses: addresses.clone() }]);
     two.transport.set_members(Vec::new());
-    // The connection that stood until a moment ago may still be closing.
+    // The previous connection may still be closing.
     let until = Instant::now() + PATIENCE;
     let error = loop {
         match one.transport.open(two.key(), Protocol::Blobs).await {
@@ -357,7 +357,7 @@ async fn several_addresses_are_tried_and_each_failure_is_told() {
     addresses.push(two.transport.listen_address().to_string());
     acquaint(&[&two, &one]);
     one.transport.set_members(vec![Peer { key: two.key(), addresses }]);
-    // The other side may not have heard yet that this one is a member again.
+    // The peer may not have applied the new member list yet.
     let until = Instant::now() + PATIENCE;
     while let Err(error) = one.transport.open(two.key(), Protocol::Blobs).await {
         assert!(Instant::now() < until, "still {error}");
@@ -403,7 +403,7 @@ async fn an_idle_link_is_kept() {
 async fn a_member_that_does_not_read_costs_a_bounded_queue() {
     let mut one = Node::start().await;
     let slow = Identity::generate();
-    // Its engine takes nothing, so that its reader stops reading.
+    // The slow node's engine consumes nothing, so its reader stops reading.
     let (sender, mut inputs) = mpsc::channel(1);
     let config = TransportConfig { identity: slow.clone(), listen: "127.0.0.1:0".parse().unwrap() };
     let transport = Transport::start(config, sender).await.unwrap();
@@ -421,7 +421,7 @@ async fn a_member_that_does_not_read_costs_a_bounded_queue() {
         sent += 1;
         tokio::task::yield_now().await;
     }
-    // What was queued arrives once it reads again, the newest was dropped.
+    // The queued messages arrive once reading resumes. The newest was dropped.
     let mut arrived = 0;
     while let Ok(Some(input)) = timeout(Duration::from_millis(500), inputs.recv()).await {
         arrived += usize::from(matches!(input, Input::Network(NetworkEvent::Message { .. })));

@@ -1,7 +1,7 @@
-//! TLS 1.3 between nodes. Both ends are proven by their node keys, as raw public keys (RFC 7250). Shell.
+//! TLS 1.3 between nodes. Both ends authenticate with their node keys, as raw public keys (RFC 7250). Shell.
 //!
-//! The key also signs other things. None of them can pass for a handshake, whose signed text begins with 64 spaces
-//! (RFC 8446, 4.4.3). Sessions are never resumed.
+//! The node key also signs other data. None of it can be mistaken for a handshake, whose signed text starts with 64
+//! spaces (RFC 8446, 4.4.3). Sessions are never resumed.
 
 use std::io;
 use std::net::Ipv4Addr;
@@ -34,7 +34,7 @@ const KEY_PREFIX: [u8; 12] = [0x30, 0x2a, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x
 #[derive(Clone, Debug)]
 pub(super) struct Tls {
     identity: Identity,
-    /// The key that it shows.
+    /// The public key that this node presents.
     key: NodeKey,
 }
 
@@ -56,12 +56,12 @@ impl Tls {
             .with_custom_certificate_verifier(Arc::new(Expected(to)))
             .with_client_cert_resolver(Arc::new(AlwaysResolvesClientRawPublicKeys::new(self.credentials())));
         config.resumption = Resumption::disabled();
-        // rustls wants a name. An address is not sent.
+        // rustls requires a server name. An IP address is not sent as SNI.
         let name = ServerName::from(Ipv4Addr::UNSPECIFIED);
         Ok(TlsConnector::from(Arc::new(config)).connect(name, socket).await?.into())
     }
 
-    /// Gives the key that the other side has proven. It may be anybody's.
+    /// Returns the peer's authenticated key, which need not be a member's.
     pub(super) async fn accept<S: AsyncRead + AsyncWrite + Unpin>(
         &self,
         socket: S,
@@ -85,7 +85,7 @@ impl Tls {
     }
 }
 
-/// AES is used if both processors have instructions for it.
+/// Prefers AES if both CPUs have instructions for it.
 fn provider() -> Arc<CryptoProvider> {
     let mut cipher_suites = vec![TLS13_AES_128_GCM_SHA256, TLS13_CHACHA20_POLY1305_SHA256];
     if !has_fast_aes() {
@@ -127,7 +127,7 @@ impl Signer for Tls {
     }
 }
 
-/// The methods that both verifiers have: the other side holds the key that it shows.
+/// The methods common to both verifiers, which check that the peer holds the key that it presents.
 macro_rules! verify_possession {
     () => {
         fn verify_tls12_signature(
@@ -178,7 +178,7 @@ impl ServerCertVerifier for Expected {
     verify_possession!();
 }
 
-/// Accepts each client that has a key.
+/// Accepts any client that has a key.
 #[derive(Debug)]
 struct AnyKey;
 
@@ -203,7 +203,7 @@ impl ClientCertVerifier for AnyKey {
 mod tests {
     use super::*;
 
-    /// Whether the client is content, and whom the server has accepted.
+    /// Returns whether the client succeeded, and the key that the server accepted.
     async fn handshake(client: &Tls, to: NodeKey, server: &Tls) -> (bool, Option<NodeKey>) {
         let (near, far) = tokio::io::duplex(64 << 10);
         let (connected, accepted) = tokio::join!(client.connect(to, near), server.accept(far));

@@ -1,8 +1,8 @@
-//! Keeps large transfers from filling the queues of links, where gossip and the ledger would wait behind them. Shell.
+//! Keeps large transfers from filling network queues, which would delay gossip and the ledger. Shell.
 //!
-//! The receiver grants what has lately arrived in two round trips of the empty path and [`QUEUED`]. While queues are
-//! shorter than that, the window grows; when they are longer, it shrinks. That works with every sender, whatever its
-//! congestion control, and whichever link is the narrow one.
+//! The receiver sets its window to the recent rate times two minimum round trips plus [`QUEUED`]. The window grows
+//! while the queueing delay is shorter than that, and shrinks when it is longer. This works with any sender's
+//! congestion control, wherever the bottleneck is.
 
 use std::os::fd::AsRawFd;
 use std::time::{Duration, Instant};
@@ -11,10 +11,10 @@ use nix::sys::socket::setsockopt;
 use nix::{setsockopt_impl, sockopt_impl};
 use tokio::net::TcpStream;
 
-/// How long data may wait on its way.
+/// The target queueing delay.
 const QUEUED: Duration = Duration::from_millis(2);
 
-/// The smallest window. With less, packets cost too much processor time, and other traffic leaves a transfer nothing.
+/// The minimum window. With less, packets cost too much CPU time, and other traffic starves a transfer.
 const WINDOW_MIN: usize = 16 << 10;
 
 /// A rate is measured over at least this time and a round trip, and this many bytes.
@@ -43,7 +43,7 @@ impl Window {
         Self { since: Instant::now(), received: 0, round_trip: Duration::ZERO }
     }
 
-    /// Counts bytes that were read, and adjusts the window now and then.
+    /// Counts bytes that were read, and periodically adjusts the window.
     pub(super) fn count(&mut self, stream: &TcpStream, len: usize) {
         self.received += len;
         if self.received < SAMPLE_LEN_MIN || self.since.elapsed() < SAMPLE_TIME_MIN.max(self.round_trip) {
@@ -51,7 +51,7 @@ impl Window {
         }
         let rate = std::mem::take(&mut self.received) as f64 / self.since.elapsed().as_secs_f64();
         self.since = Instant::now();
-        // A kernel that cannot do this has longer queues.
+        // Best effort: a kernel without support just has longer queues.
         if let Some(round_trip) = shortest_round_trip(stream) {
             self.round_trip = round_trip;
             let _ = setsockopt(stream, WindowClamp, &window(rate, round_trip));
@@ -59,17 +59,18 @@ impl Window {
     }
 }
 
-/// For a rate in bytes a second.
+/// The window for a rate in bytes per second.
 fn window(rate: f64, round_trip: Duration) -> u32 {
     /// The most that TCP can advertise.
     const WINDOW_MAX: usize = 1 << 30;
     ((rate * (2 * round_trip + QUEUED).as_secs_f64()) as usize).clamp(WINDOW_MIN, WINDOW_MAX) as u32
 }
 
-/// The shortest round trip of the last minutes.
+/// The minimum round-trip time of the last few minutes.
 fn shortest_round_trip(stream: &TcpStream) -> Option<Duration> {
     let mut len = size_of::<libc::tcp_info>() as libc::socklen_t;
-    // SAFETY: the structure is all numbers, and the kernel writes at most `len` bytes of it. nix would insist on all.
+    // SAFETY: the structure contains only integers, and the kernel writes at most `len` bytes of it. nix would require
+    // the kernel to fill all of it.
     let info = unsafe {
         let mut info: libc::tcp_info = std::mem::zeroed();
         libc::getsockopt(stream.as_raw_fd(), libc::IPPROTO_TCP, libc::TCP_INFO, (&raw mut info).cast(), &raw mut len);

@@ -1,9 +1,10 @@
-//! A second connection to a member, for what is large: blobs, logs, snapshots. Shell.
+//! A second connection to a member, for large streams: blobs, logs, snapshots. Shell.
 //!
-//! All streams of a connection share one queue: a packet that is lost, or a socket that is full, holds up a lease behind a blob. So
-//! large streams go over a connection that carries no link. Any such connection serves, whoever dialled it, and nothing on the wire
-//! marks it: earlier versions answer a stream on the connection on which it comes. Where there is none, this node dials one; where
-//! that fails, as with a member that can only dial itself, large streams share the connection that stands.
+//! All streams of a connection share one queue, so a lost packet or a full socket would delay a lease behind a blob.
+//! Large streams therefore use a connection that carries no link. Any such connection will do, whichever side dialled
+//! it, and it is not marked on the wire: earlier versions serve a stream on whichever connection it arrives. If there
+//! is none, this node dials one. If that fails, for example because the member accepts no inbound connections, large
+//! streams share the existing connection.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -21,43 +22,43 @@ use super::super::address::multiaddr;
 use super::super::handler::OpenRequest;
 use super::{Done, Link, Member, Mesh, WAITING_MAX};
 
-/// How long a stream waits for a connection of its own: several round trips between continents, and far less than whoever opened it
-/// waits.
+/// How long a stream waits for a separate connection: several intercontinental round trips, and far less than its
+/// opener's timeout.
 pub(super) const DIAL_MAX: Duration = Duration::from_secs(2);
 
-/// How long after a failure large streams share the standing connection before another is dialled. What keeps a member from being
-/// dialled is mostly a firewall, which stays.
+/// How long large streams share the existing connection after a failed dial. The usual cause is a firewall, which is
+/// permanent.
 pub(super) const RETRY_AFTER: Duration = Duration::from_secs(60);
 
-/// How long an unused connection is kept: the pieces of a blob, and the logs that a person reads, follow one another sooner.
+/// How long an unused connection is kept. The pieces of a blob, and a user's log requests, follow each other more
+/// closely.
 pub(super) const UNUSED_MAX: Duration = Duration::from_secs(60);
 
-/// What a member's second connection is at.
+/// The state of a member's second connection.
 #[derive(Debug, Default)]
 pub(super) struct Bulk {
-    /// Streams that wait for it.
+    /// Streams waiting for the second connection.
     waiting: Vec<OpenRequest>,
-    /// When those that wait take the connection that stands.
+    /// When the waiting streams fall back to the existing connection.
     patience: Option<Instant>,
     dialled: Option<ConnectionId>,
-    /// None is dialled before.
+    /// No connection is dialled before this time.
     not_before: Option<Instant>,
-    /// The one that this node dialled, which it closes when it is not used.
+    /// The connection that this node dialled, and closes when it is unused.
     own: Option<Own>,
 }
 
 #[derive(Debug)]
 struct Own {
     connection: ConnectionId,
-    /// Each stream on it holds a clone.
+    /// Each stream on the connection holds a clone.
     in_use: Arc<()>,
-    /// When it is looked at next, and whether it was unused at the last look.
+    /// The time of the next check, and whether the connection was unused at the last check.
     look_at: Instant,
     unused: bool,
 }
 
 impl Bulk {
-    /// When something is due.
     pub(super) fn deadline(&self) -> Option<Instant> {
         let own = self.own.as_ref().map(|own| own.look_at);
         [self.patience, own].into_iter().flatten().min()
@@ -68,20 +69,20 @@ impl Bulk {
         self.not_before.is_none_or(|at| at <= now)
     }
 
-    /// All that wait, and nothing is dialled any more.
+    /// Takes the waiting streams and abandons the dial.
     fn take_waiting(&mut self) -> Vec<OpenRequest> {
         (self.patience, self.dialled) = (None, None);
         std::mem::take(&mut self.waiting)
     }
 
-    /// What each stream on this connection holds, if it is one that is closed when it is unused.
+    /// The usage marker that each stream holds, if this connection is closed when unused.
     fn in_use(&self, connection: ConnectionId) -> Option<Arc<()>> {
         self.own.as_ref().filter(|own| own.connection == connection).map(|own| own.in_use.clone())
     }
 }
 
 impl Mesh {
-    /// Opens a stream to a connected member, on the connection that is meant for what it carries.
+    /// Opens a stream to a connected member, on the connection that suits the stream's size.
     pub(super) fn open_on_best(&mut self, key: NodeKey, request: OpenRequest) {
         let now = Instant::now();
         let read_on = self.readers.get(&key).map(|(connection, _)| *connection);
@@ -89,7 +90,7 @@ impl Mesh {
         let spare = if request.is_large { member.spare_connection(read_on) } else { None };
         let Some(standing) = spare.or(member.best_connection()) else { return };
         let may_dial = member.bulk.may_dial(now);
-        // Without a link nothing small is under way that could be held up.
+        // Without a link there is no small traffic to delay.
         if !request.is_large || spare.is_some() || member.link == Link::None || !may_dial {
             return self.open_on(key, standing, request);
         }
@@ -116,10 +117,10 @@ impl Mesh {
         self.ends.swarm.behaviour_mut().open(member.peer, connection, request);
     }
 
-    /// The addresses of a member that large streams wait for are known.
+    /// Dials a member that large streams are waiting for, once its addresses are resolved.
     pub(super) fn dial_for_bulk(&mut self, key: NodeKey, found: &[SocketAddr]) {
         let Some(member) = self.members.get_mut(&key).filter(|member| member.bulk.patience.is_some()) else { return };
-        // Where this node reached it last, it is; the others may lead to somebody else, which would end the attempt.
+        // Prefer the last working address. The others may lead to a different node, which would end the attempt.
         let addresses = match &member.reached_at {
             Some(address) => vec![address.clone()],
             None => found.iter().copied().map(multiaddr).collect(),
@@ -135,7 +136,7 @@ impl Mesh {
         }
     }
 
-    /// A connection stands: what waits for one without a link may go.
+    /// Handles a new connection: opens the waiting streams if there is a connection without a link.
     pub(super) fn serve_bulk(&mut self, key: NodeKey, connection: ConnectionId) {
         let read_on = self.readers.get(&key).map(|(connection, _)| *connection);
         let Some(member) = self.members.get_mut(&key) else { return };
@@ -153,23 +154,23 @@ impl Mesh {
     pub(super) fn on_bulk_dial_failed(&mut self, peer: PeerId, connection: ConnectionId) {
         let Some((key, member)) = self.member_of(peer) else { return };
         if member.bulk.dialled == Some(connection) {
-            // It may have moved: next time all its addresses are tried.
+            // The member may have moved, so try all its addresses next time.
             member.reached_at = None;
             self.do_without(key);
         }
     }
 
-    /// There is no second connection to be had: all that wait share the first.
+    /// Falls back to the first connection for all waiting streams.
     fn do_without(&mut self, key: NodeKey) {
         let Some(member) = self.members.get_mut(&key) else { return };
-        tracing::debug!(peer = %key.short(), "no connection of its own for what is large");
+        tracing::debug!(peer = %key.short(), "cannot open a separate connection for large streams");
         member.bulk.not_before = Some(Instant::now() + RETRY_AFTER);
         for request in member.bulk.take_waiting() {
             self.open_on_best(key, request);
         }
     }
 
-    /// Ends waits that are over, and closes connections that nobody uses.
+    /// Handles expired waits, and closes unused connections.
     pub(super) fn look_after_bulk(&mut self, now: Instant) {
         let impatient = |member: &Member| member.bulk.patience.is_some_and(|until| until <= now);
         let tired: Vec<NodeKey> =
@@ -192,22 +193,22 @@ impl Mesh {
             }
         }
         for (key, connection) in unused {
-            self.close(key, connection, "not used");
+            self.close(key, connection, "idle");
         }
     }
 
-    /// A connection is gone.
+    /// Handles a closed connection.
     pub(super) fn forget_bulk(&mut self, key: NodeKey, connection: ConnectionId) {
         let Some(member) = self.members.get_mut(&key) else { return };
         member.bulk.own.take_if(|own| own.connection == connection);
         if member.connections.is_empty() {
-            // They wait for the next connection as all others do, which is dialled at once.
+            // These streams wait with all others for the next connection, which is dialled immediately.
             let waiting = member.bulk.take_waiting();
             member.waiting.extend(waiting);
         }
     }
 
-    /// Holds a stream that the member opened as one of this connection's.
+    /// The usage marker for an inbound stream on this connection.
     pub(super) fn use_of(&self, key: &NodeKey, connection: ConnectionId) -> Option<Arc<()>> {
         self.members.get(key).and_then(|member| member.bulk.in_use(connection))
     }

@@ -1,4 +1,4 @@
-//! Who may have a direct connection, and for how long: members, while they are connected otherwise. Shell.
+//! Restricts direct connections to members, for as long as they also have a regular connection. Shell.
 
 use futures::future::select_ok;
 use tokio::sync::oneshot;
@@ -14,11 +14,11 @@ use super::bulk::{DIAL_MAX, RETRY_AFTER};
 use super::{Done, Mesh};
 use crate::ids::NodeKey;
 
-/// The direct streams with one member. Dropping this ends them.
+/// The direct streams with one member. Dropping this closes them.
 #[derive(Debug, Default)]
 pub(super) struct DirectStreams {
     closed: CancellationToken,
-    /// None is dialled before.
+    /// No direct connection is dialled before this time.
     not_before: Option<Instant>,
 }
 
@@ -29,7 +29,7 @@ impl Drop for DirectStreams {
 }
 
 impl Mesh {
-    /// Drops `reply` if no direct stream can be had.
+    /// Drops `reply` if no direct stream can be opened.
     pub(super) fn open_direct(&mut self, key: NodeKey, reply: oneshot::Sender<Stream>) {
         let now = Instant::now();
         let Some(member) = self.members.get_mut(&key).filter(|member| member.connected) else { return };
@@ -52,7 +52,7 @@ impl Mesh {
         };
         self.tasks.spawn(async move {
             let Ok(Some(connection)) = timeout(DIAL_MAX, connecting).await else { return Done::NotDirect { key } };
-            // The asker may have given up; then the stream closes here.
+            // If the requester has gone, the stream is closed here.
             let _ = reply.send(Stream::direct(connection, closed).holding(Some(slot)));
             Done::Served
         });
@@ -60,7 +60,7 @@ impl Mesh {
 
     /// The member cannot be dialled, or runs an earlier version.
     pub(super) fn on_direct_failed(&mut self, key: NodeKey) {
-        tracing::debug!(peer = %key.short(), "no direct connection");
+        tracing::debug!(peer = %key.short(), "cannot open a direct connection");
         if let Some(member) = self.members.get_mut(&key) {
             member.direct.not_before = Some(Instant::now() + RETRY_AFTER);
         }
@@ -69,7 +69,7 @@ impl Mesh {
     pub(super) fn on_direct_accepted(&mut self, from: NodeKey, connection: Connection) {
         let tally = &self.ends.tally;
         let Some(member) = self.members.get_mut(&from) else { return count(&tally.strangers_trespassing) };
-        // That includes members that are barred.
+        // This includes banned members.
         if member.connections.is_empty() {
             return count(&tally.streams_dropped);
         }

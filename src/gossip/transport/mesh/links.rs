@@ -1,10 +1,10 @@
-//! Connections and links: how they come to stand, who is on the other end of them, and how they end. Shell.
+//! Connections and links: how they are established, which process is at the other end, and how they are closed. Shell.
 //!
-//! Every link begins with a greeting in which both processes say which they are (`greeting.rs`). Where a second process comes with
-//! the key of one that is connected, it is put on *trial*: the first is asked for a sign of life, and the second waits.
+//! Every link starts with a greeting in which both processes send their IDs (`greeting.rs`). A second process with the
+//! key of a connected process is put on hold (`Trial`) while the first is asked for a sign of life.
 //!
-//! Both sides have a link of their own, and notice at different moments that nothing comes through any more. Whoever does first begins
-//! anew; the other one follows it to the newer connection (`welcome`).
+//! Each side has its own link, and the two notice a dead connection at different times. The first to notice reconnects,
+//! and the other follows it to the newer connection (`welcome`).
 
 use std::time::Duration;
 
@@ -27,12 +27,12 @@ use super::super::handler::OpenRequest;
 use super::super::{Displaced, OUTBOX_MAX, OpenError, Protocol, Stream};
 use super::{CONNECTIONS_OF_ONE_MAX, Done, Link, Member, Mesh, Refused, chance};
 
-/// A process that came with the key of one that is connected.
+/// A new process with the key of a process that is already connected.
 #[derive(Debug)]
 pub(super) struct Trial {
     connection: ConnectionId,
     life: Life,
-    /// Its link, not yet answered.
+    /// The new process's link, which has not been greeted yet.
     stream: Stream,
 }
 
@@ -58,12 +58,12 @@ impl Mesh {
             SwarmEvent::ListenerClosed { reason, .. } => {
                 tracing::error!(?reason, "the listening socket was closed: members can no longer dial this node");
             }
-            // Failed handshakes are counted at the gate; the rest is news of our own doing.
+            // The gate counts failed handshakes. The remaining events result from this node's own actions.
             _ => {}
         }
     }
 
-    /// Also called for a stranger's connection when the stranger has become a member.
+    /// Also called for an existing connection when its peer becomes a member.
     pub(super) fn on_established(&mut self, peer: PeerId, connection: ConnectionId) {
         let gossips = self.ends.inputs.is_some();
         let Some((key, member)) = self.member_of(peer) else { return };
@@ -76,7 +76,8 @@ impl Mesh {
         member.latest = Some((connection, Instant::now()));
         let reached_at = member.dial.reached(connection);
         let waiting = std::mem::take(&mut member.waiting);
-        // A question at the door comes alone: where this node is a stranger, the attempt at a link would end the connection.
+        // Open no link beside a join request: if the peer regards this node as a non-member, it would close the
+        // connection.
         let knocks = waiting.iter().any(|request| request.protocol == Protocol::Join);
         if gossips && !knocks && member.link == Link::None {
             self.greet(key, peer, connection);
@@ -111,7 +112,7 @@ impl Mesh {
             };
             let refused = match &greeted {
                 Err(_) if newer => Some(Refused::Newer),
-                // Its gate drops the streams of strangers without a word.
+                // The peer's gate silently drops the streams of non-members.
                 Err(Unwelcome::Broken(_)) => Some(Refused::Stranger),
                 _ => None,
             };
@@ -133,7 +134,7 @@ impl Mesh {
         }
         let newest = member.connections.keys().last().copied();
         self.forget_bulk(key, connection);
-        // Where the member's own link is, both directions are known to work.
+        // Prefer the connection that carries the member's link: it is known to work in both directions.
         let read_on = self.readers.get(&key).map(|(on, _)| *on);
         let Some(member) = self.members.get_mut(&key) else { return };
         let other = read_on.filter(|on| member.connections.contains_key(on)).or(newest);
@@ -143,7 +144,7 @@ impl Mesh {
                 tracing::info!(peer = %key.short(), cause, "disconnected");
                 self.news.push_back(NetworkEvent::Broken(key));
             }
-            // The other side notices at the same moment: one of the two goes first, as at the beginning.
+            // The peer notices at the same time, so the lower key dials first, as for the first connection.
             let at = if own < key { now } else { now + HEAD_START };
             if let Some(member) = self.members.get_mut(&key) {
                 member.dial.pause(at, chance());
@@ -157,7 +158,7 @@ impl Mesh {
         }
     }
 
-    /// Closes a connection, and takes it for closed at once: on a dead link the closing itself may hang for minutes.
+    /// Closes a connection and treats it as closed immediately, because closing a dead connection may hang for minutes.
     pub(super) fn close(&mut self, key: NodeKey, connection: ConnectionId, cause: &str) {
         self.ends.swarm.close_connection(connection);
         if let Some(peer) = self.members.get(&key).map(|member| member.peer) {
@@ -171,7 +172,7 @@ impl Mesh {
         let stream = match self.members.get_mut(&from).map(|member| member.slots_in.take(protocol)) {
             Some(Some(slot)) => stream.holding(Some(slot.on(in_use))),
             Some(None) => return count(&self.ends.tally.streams_crowded),
-            // A stranger, of whom the gate lets one stream pass.
+            // A non-member, which the gate allows one stream.
             None => stream,
         };
         match protocol {
@@ -204,7 +205,7 @@ impl Mesh {
             }
             Done::Heard { key, connection, stream, hello } => self.on_heard(key, connection, stream, hello),
             Done::Tried { key, connection, sign } => self.on_tried(key, connection, sign),
-            Done::TurnedAway { key, connection } => self.close(key, connection, "a copy"),
+            Done::TurnedAway { key, connection } => self.close(key, connection, "duplicate node"),
             Done::NotDirect { key } => self.on_direct_failed(key),
             Done::Served => {}
             Done::Farewell { key } => self.part(key),
@@ -223,19 +224,19 @@ impl Mesh {
         }
     }
 
-    /// Cuts one who is no member any more, now that all has been said.
+    /// Disconnects a removed member once its last messages have been sent.
     fn part(&mut self, key: NodeKey) {
         if !self.members.contains_key(&key)
             && let Some(peer) = peer_id(&key)
         {
-            // An error says that there was no connection.
+            // An error means that there was no connection.
             let _ = self.ends.swarm.disconnect_peer_id(peer);
         }
     }
 
     fn on_read(&mut self, key: NodeKey, end: &ReadEnd) {
         match end {
-            // Where the connection broke with it, libp2p says so.
+            // If the connection broke as well, libp2p reports that.
             ReadEnd::Closed => {}
             ReadEnd::Silent => {
                 count(&self.ends.tally.members_silent);
@@ -247,15 +248,16 @@ impl Mesh {
                 self.strike(key, "frame too long");
             }
             ReadEnd::Pressing => {
-                tracing::warn!(peer = %key.short(), "sent too much for too long: closing the connection");
+                tracing::warn!(peer = %key.short(), "peer exceeded its rate limit for too long: closing the connection");
                 count(&self.ends.tally.members_pressing);
-                self.strike(key, "sent too much for too long");
+                self.strike(key, "rate limit exceeded for too long");
             }
         }
     }
 
-    /// Nothing comes from a member. What this node sends on another connection may get lost as well, and nobody would say so: all of
-    /// them are closed, and the member is dialled anew. One that has just been made stays: the member was sooner.
+    /// Handles a silent member. Messages on its other connections may be getting lost unnoticed too, so all of them are
+    /// closed and the member is redialled. A connection that was just established is kept: it means that the member
+    /// noticed first.
     fn give_up(&mut self, key: NodeKey) {
         let latest = self.members.get(&key).and_then(|member| member.latest);
         let new = latest.filter(|(_, at)| at.elapsed() < GREETING_MAX).map(|(connection, _)| connection);
@@ -265,7 +267,8 @@ impl Mesh {
         }
         let patience = self.rest.keepalive() + Duration::from_secs(1);
         if let Some(member) = self.members.get_mut(&key).filter(|member| member.holds_on) {
-            // It would leave its own link on the dead connection. Within one more keepalive it notices the silence by itself.
+            // The member would leave its link on the dead connection. Wait one more keepalive interval, until it
+            // notices the silence itself.
             let until = Instant::now() + patience;
             member.left_alone_until = Some(until);
             member.dial.wait_until(until);
@@ -274,7 +277,7 @@ impl Mesh {
 
     fn close_those(&mut self, key: NodeKey, cause: &str, which: impl Fn(ConnectionId) -> bool) {
         let Some(member) = self.members.get(&key) else { return };
-        // The one with the link last: else the link would be made anew on one that is about to go.
+        // Close the link's connection last; otherwise the link would move to a connection that is about to be closed.
         let (mut closing, link): (Vec<_>, Vec<_>) =
             member.connections.keys().copied().filter(|one| which(*one)).partition(|one| !member.link.is_on(*one));
         closing.extend(link);
@@ -283,7 +286,7 @@ impl Mesh {
         }
     }
 
-    /// A member broke a limit: it is cut, and neither let in nor dialled for a while.
+    /// Disconnects a member that exceeded a limit, and bans it: it is neither accepted nor dialled for a while.
     fn strike(&mut self, key: NodeKey, cause: &str) {
         let until = self.ends.swarm.behaviour_mut().strike(key, Instant::now());
         self.close_those(key, cause, |_| true);
@@ -302,18 +305,18 @@ impl Mesh {
         let (stream, Hello { life, follows }) = match greeted {
             Ok(greeted) => greeted,
             Err(Unwelcome::Broken(cause)) => {
-                // Mostly a member that has not heard of our admission yet.
-                tracing::debug!(peer = %key.short(), cause, "not greeted");
-                return self.close(key, connection, "not greeted");
+                // Usually the member has not learned of this node's admission yet.
+                tracing::debug!(peer = %key.short(), cause, "no greeting from peer");
+                return self.close(key, connection, "no greeting");
             }
             Err(Unwelcome::Copy(found)) => {
                 self.hear_of_another(key, &found);
-                return self.close(key, connection, "taken for a copy");
+                return self.close(key, connection, "refused as a duplicate node");
             }
         };
         if member.rival_of(connection, life).is_some() {
-            // It will introduce itself on a link of its own, and be put on trial.
-            return self.close(key, connection, "another process answers there");
+            // That process will open its own link, and is checked then.
+            return self.close(key, connection, "a different process responded");
         }
         member.connections.insert(connection, Some(life));
         member.link = Link::Up(connection);
@@ -330,29 +333,30 @@ impl Mesh {
         self.tasks.spawn(async move {
             let (reader, writer) = stream.split();
             let written = frames::write(reader, writer, outbox, &rest).await;
-            let cause = written.err().map_or_else(|| "ended here".to_owned(), |error| error.to_string());
+            let cause = written.err().map_or_else(|| "closed by this node".to_owned(), |error| error.to_string());
             Done::Written { key, connection, cause }
         });
     }
 
-    /// Whoever runs this node is told of members that speak a newer version of the protocol, until they are heard to speak ours.
+    /// Reports a member that uses a newer protocol version to the operator, until a link to that member succeeds.
     fn tell_of_newer(&mut self, key: NodeKey) {
         let known = self.members.contains_key(&key);
         if known && self.ends.notices.send_if_modified(|notices| notices.newer.insert(key)) {
             count(&self.ends.tally.members_newer);
-            tracing::warn!(peer = %key.short(), "speaks a newer version of narun's protocol: upgrade narun on this node");
+            tracing::warn!(peer = %key.short(), "peer uses a newer version of narun's protocol: upgrade narun on this node");
         }
     }
 
-    /// A member says that this process is a copy. It is believed only where another process with this node's key has signed that.
+    /// Handles a member's report that this process is a duplicate. The report is believed only if another process
+    /// signed it with this node's key.
     fn hear_of_another(&mut self, by: NodeKey, found: &CopyFound) {
         let identity = &self.ends.identity;
         if !found.sign.is_of(identity, &identity.key(), self.ends.life) {
-            tracing::warn!(peer = %by.short(), "calls this node a copy and cannot prove it");
+            tracing::warn!(peer = %by.short(), "peer reported this node as a duplicate without valid proof");
             return count(&self.ends.tally.copies_unproven);
         }
         let addresses = found.shown_addresses();
-        tracing::error!(peer = %by.short(), ?addresses, "another process runs with this node's key");
+        tracing::error!(peer = %by.short(), ?addresses, "another process is running with this node's key");
         self.ends.notices.send_modify(|notices| notices.displaced = Some(Displaced { by, addresses }));
     }
 }
@@ -373,17 +377,17 @@ impl Mesh {
         }
         let life = match hello {
             Ok(hello) => hello.life,
-            // The member notices as well, and begins anew.
+            // The member also notices, and reconnects.
             Err(Unread::Broken) => return,
             Err(Unread::Garbled) => {
-                tracing::warn!(peer = %key.short(), "the first frame of its link makes no sense: closing the connection");
+                tracing::warn!(peer = %key.short(), "invalid greeting from peer: closing the connection");
                 count(&self.ends.tally.greetings_garbled);
-                return self.strike(key, "garbled greeting");
+                return self.strike(key, "invalid greeting");
             }
         };
         match member.rival_of(connection, life) {
             None => self.welcome(key, connection, life, stream),
-            Some(_) if member.trial.is_some() => self.close(key, connection, "another newcomer is on trial"),
+            Some(_) if member.trial.is_some() => self.close(key, connection, "another process with the same key is being checked"),
             Some(standing) => {
                 let peer = member.peer;
                 member.trial = Some(Trial { connection, life, stream });
@@ -397,7 +401,7 @@ impl Mesh {
         let Some(member) = self.members.get_mut(&key) else { return };
         member.connections.insert(connection, Some(life));
         if member.link == Link::None {
-            // It let this node in after all, on a connection on which there was only a question at its door.
+            // The member has accepted this node after all, on a connection that had only carried a join request.
             let peer = member.peer;
             self.greet(key, peer, connection);
         }
@@ -409,14 +413,14 @@ impl Mesh {
         if let Some((before, replaced)) = self.readers.insert(key, (connection, reader)) {
             replaced.abort();
             if before != connection {
-                // The member opens a second link only when it has given up the connection of the first. Nobody reads there what this
-                // node sends, nor on those that are older still.
-                self.close_those(key, "the member has moved to a newer one", |one| one == before || one < connection);
+                // A member opens a second link only after abandoning the connection of the first. It does not read from
+                // that connection or any older one.
+                self.close_those(key, "the member has moved to a newer connection", |one| one == before || one < connection);
             }
         }
     }
 
-    /// Asks the process on `standing` whether it lives.
+    /// Requests a sign of life from the process on the connection `standing`.
     fn try_newcomer(&mut self, key: NodeKey, peer: PeerId, standing: ConnectionId, newcomer: (ConnectionId, Life)) {
         let (reply, opened) = oneshot::channel();
         let request = OpenRequest { protocol: Protocol::Life, is_large: false, slot: None, reply };
@@ -436,20 +440,20 @@ impl Mesh {
 
     fn on_tried(&mut self, key: NodeKey, connection: ConnectionId, sign: Option<SignOfLife>) {
         let Some(member) = self.members.get_mut(&key) else { return };
-        // It may have gone away in the meantime, or another one have come.
+        // The new process may have disconnected or been replaced in the meantime.
         let Some(trial) = member.trial.take_if(|trial| trial.connection == connection) else { return };
         let Some(sign) = sign else {
             let old = member.connections.iter().filter(|(_, life)| life.is_some_and(|life| life != trial.life));
             let old: Vec<ConnectionId> = old.map(|(connection, _)| *connection).collect();
-            tracing::info!(peer = %key.short(), "another process has taken its place");
+            tracing::info!(peer = %key.short(), "a new process has replaced the peer's previous process");
             self.welcome(key, connection, trial.life, trial.stream);
             for connection in old {
-                self.close(key, connection, "another process has taken its place");
+                self.close(key, connection, "replaced by a new process");
             }
             return;
         };
         let addresses = member.addresses.clone();
-        tracing::warn!(peer = %key.short(), ?addresses, "a second process came with its key while it lives: refused");
+        tracing::warn!(peer = %key.short(), ?addresses, "refused a second process with the key of a live peer");
         count(&self.ends.tally.copies_refused);
         self.tasks.spawn(async move {
             frames::turn_away(trial.stream, CopyFound { sign, addresses }).await;
@@ -457,7 +461,7 @@ impl Mesh {
         });
     }
 
-    /// Shows a member that asks that this process lives.
+    /// Responds to a member's request for a sign of life.
     fn give_life(&mut self, stream: Stream) {
         let (identity, life) = (self.ends.identity.clone(), self.ends.life);
         self.tasks.spawn(async move {
@@ -468,7 +472,7 @@ impl Mesh {
 }
 
 impl Member {
-    /// A connection on which another process than `life` speaks.
+    /// A connection from a process other than `life`.
     fn rival_of(&self, connection: ConnectionId, life: Life) -> Option<ConnectionId> {
         let mut others = self.connections.iter().filter(|(other, _)| **other != connection);
         others.find(|(_, other)| other.is_some_and(|other| other != life)).map(|(other, _)| *other)

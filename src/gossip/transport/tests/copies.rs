@@ -2,7 +2,7 @@
 
 use super::*;
 
-/// A node that is connected to each of the others.
+/// Two connected nodes.
 async fn connected_pair() -> (Node, Node) {
     let (mut one, mut two) = (Node::start().await, Node::start().await);
     acquaint(&[&one, &two]);
@@ -19,7 +19,7 @@ async fn a_copy_is_refused_and_told_so_and_the_first_goes_on() {
     let displaced = timeout(PATIENCE, copy.transport.displaced()).await.expect("the copy hears of it");
     assert_eq!(displaced, Displaced { by: one.key(), addresses: two.peer().addresses });
     assert!(one.transport.counters().copies_refused >= 1);
-    // Nobody hears of the copy, and the first is as it was.
+    // Neither engine learns of the duplicate, and the first process is unaffected.
     assert!(one.inputs.try_recv().is_err() && two.inputs.try_recv().is_err());
     one.send(&two, "still you");
     assert_eq!(two.message().await.1, b"still you");
@@ -30,8 +30,8 @@ async fn a_copy_is_refused_and_told_so_and_the_first_goes_on() {
     assert_eq!(notices, Notices { worked: notices.worked.clone(), ..Notices::default() });
 }
 
-/// A member that is connected and greeted, and deaf from then on: a host that was switched off behind a connection that still stands.
-/// Its tasks live in a runtime that nobody drives any more.
+/// A member that completes the greeting and then stops responding, like a host that was powered off with its connection
+/// still open. Its tasks belong to a runtime that is no longer driven.
 async fn frozen_member(one: &Node) -> Identity {
     let (identity, peer) = (Identity::generate(), one.peer());
     one.transport.set_members(vec![Peer { key: identity.key(), addresses: Vec::new() }]);
@@ -93,7 +93,7 @@ async fn a_restart_is_let_in_at_once() {
 #[tokio::test]
 async fn nobody_is_talked_to_death() {
     let mut one = Node::start().await;
-    // A member that calls every process a copy, with a sign that it made itself.
+    // A member that reports every process as a duplicate, with a sign of life that it signed itself.
     let liar = Identity::generate();
     let caller = caller(&liar, &one).await;
     let mut links = caller.shared.acceptors.register(Protocol::Gossip);

@@ -1,4 +1,4 @@
-//! Limits, and what becomes of those who break them.
+//! Limits, and what happens to peers that exceed them.
 
 use super::*;
 
@@ -12,7 +12,7 @@ async fn who_breaks_a_limit_again_and_again_is_let_in_ever_later() {
     let mut gaps = Vec::new();
     let mut last = Instant::now();
     for strikes in 1..=3 {
-        // It dials again and again by itself, and is let in when its bar is over.
+        // The member keeps redialling, and is accepted when its ban ends.
         let deadline = Instant::now() + PATIENCE;
         let mut stream = loop {
             if let Ok(mut stream) = caller.open(one.key(), Protocol::Gossip).await
@@ -52,7 +52,7 @@ async fn streams_over_the_limit_are_dropped_unread_and_counted() {
     let mut incoming = one.transport.accept(Protocol::Sessions);
     let member = Identity::generate();
     one.transport.set_members(vec![Peer { key: member.key(), addresses: Vec::new() }]);
-    // Each of its transports keeps to the limit; together they break it.
+    // Each of the member's transports respects the limit, but together they exceed it.
     let (first, second) = (caller(&member, &one).await, caller(&member, &one).await);
     let _ungreeted = (first.leave_ungreeted(), second.leave_ungreeted());
     let mut held = Vec::new();
@@ -110,7 +110,7 @@ async fn connections_that_say_nothing_are_few_and_not_there_for_long() {
     }
     one.until_counted("those too many", |counters| counters.handshakes_crowded >= 50).await;
     one.until_counted("the others", |counters| counters.handshakes_slow >= HANDSHAKES_FROM_ONE_MAX as u64).await;
-    // There is room again, and whoever is proven comes through.
+    // Handshake capacity is free again, and an authenticated member connects.
     let (mut one, mut two) = (one, Node::start().await);
     acquaint(&[&one, &two]);
     one.connected(&[two.key()]).await;
@@ -135,7 +135,7 @@ async fn a_member_of_a_newer_version_is_named() {
     use libp2p::swarm::SwarmEvent;
 
     let one = Node::start().await;
-    // Its gossip is of the second version: it knows nothing of the first.
+    // A node that supports only version 2 of the gossip protocol.
     let newer = Identity::generate();
     let mut swarm = libp2p::SwarmBuilder::with_existing_identity(newer.keypair().clone())
         .with_tokio()
@@ -160,7 +160,7 @@ async fn a_member_of_a_newer_version_is_named() {
     until("the newer one is named", || one.transport.notices().newer.contains(&newer.key())).await;
     assert_eq!(one.transport.counters().members_newer, 1, "told once, however often it is dialled");
 
-    // It is replaced by one that speaks this version.
+    // Replace it with a node of this version.
     speaking.abort();
     let mut back = Node::start_as(newer, "127.0.0.1:0").await;
     one.transport.set_members(vec![back.peer()]);
@@ -169,7 +169,7 @@ async fn a_member_of_a_newer_version_is_named() {
     until("it is no longer named", || one.transport.notices().newer.is_empty()).await;
 }
 
-/// A node of a version to come, as far as libp2p is concerned.
+/// A node of a future version, as far as libp2p is concerned.
 mod second_version {
     use std::convert::Infallible;
     use std::task::{Context, Poll};

@@ -1,4 +1,4 @@
-//! What lies between two nodes: second connections, and networks that forget the first.
+//! The network between two nodes: second connections, and paths that silently drop the first.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
@@ -7,7 +7,7 @@ use tokio::net::{TcpListener, TcpStream};
 
 use super::*;
 
-/// A relay on the way to a node.
+/// A TCP relay in front of a node.
 struct Relay {
     address: SocketAddr,
     path: Arc<Path>,
@@ -18,9 +18,9 @@ struct Relay {
 struct Path {
     /// How many connections have come through.
     connections: AtomicUsize,
-    /// New ones are closed at once.
+    /// Whether new connections are closed immediately.
     refuses: AtomicBool,
-    /// Nothing comes back on the connections before this one, and nobody is told.
+    /// Connections with a lower number silently drop all data.
     forgotten: AtomicUsize,
 }
 
@@ -50,7 +50,7 @@ impl Relay {
         self.path.connections.load(Ordering::Relaxed)
     }
 
-    /// As a firewall does that has lost its state.
+    /// Drops the existing connections silently, like a firewall that has lost its state.
     fn forget(&self) {
         self.path.forgotten.store(self.connections(), Ordering::Relaxed);
     }
@@ -68,7 +68,7 @@ async fn carry(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, number: usize, p
         let read = from.read(&mut bytes).await.unwrap_or(0);
         if number < path.forgotten.load(Ordering::Relaxed) {
             if read == 0 {
-                // Its end gets lost as well.
+                // The end of the stream is lost as well.
                 return std::future::pending().await;
             }
         } else if read == 0 || to.write_all(&bytes[..read]).await.is_err() {
@@ -77,7 +77,7 @@ async fn carry(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, number: usize, p
     }
 }
 
-/// Two members of whom only the first can dial, through a relay.
+/// Two members, of which only the first can dial, through a relay.
 async fn relayed() -> (Node, Node, Relay) {
     let (mut one, mut two) = (Node::start().await, Node::start().await);
     let relay = Relay::to(two.transport.listen_address()).await;
@@ -116,7 +116,7 @@ async fn large_streams_share_the_first_connection_where_no_second_can_be_had() {
     relay.path.refuses.store(true, Ordering::Relaxed);
     let _refused = one.transport.open(two.key(), Protocol::Blobs).await.unwrap();
     blobs.next().await.unwrap();
-    // Nobody has told this one where the other is.
+    // `two` knows no address of `one`.
     let mut logs = one.transport.accept(Protocol::Logs);
     let _unknown = two.transport.open(one.key(), Protocol::Logs).await.unwrap();
     logs.next().await.unwrap();
@@ -126,7 +126,7 @@ async fn large_streams_share_the_first_connection_where_no_second_can_be_had() {
 async fn both_links_move_to_a_newer_connection_when_the_old_one_is_forgotten() {
     let (mut one, mut two, relay) = relayed().await;
     relay.forget();
-    // Each sends until the other hears it: what went the old way is lost.
+    // Each node sends until the other receives something: messages on the old connection are lost.
     let deadline = Instant::now() + PATIENCE;
     let (mut one_hears, mut two_hears) = (false, false);
     while !(one_hears && two_hears) {
@@ -141,7 +141,7 @@ async fn both_links_move_to_a_newer_connection_when_the_old_one_is_forgotten() {
     assert!(relay.connections() >= 2);
 }
 
-/// Both ends of a stream for pieces, through which bytes have passed.
+/// Opens a stream for pieces, sends data through it and returns both ends.
 async fn pieces(from: &Node, to: &Node) -> (Stream, Stream) {
     let mut incoming = to.transport.accept(Protocol::Pieces);
     let mut near = from.transport.open_direct(to.key()).await.unwrap();
