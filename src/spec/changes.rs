@@ -1,4 +1,4 @@
-//! What is different between two specifications, field by field. Pure.
+//! Field-by-field differences between two specifications. Pure.
 
 use std::collections::BTreeMap;
 
@@ -6,19 +6,17 @@ use serde_json::Value;
 
 use super::ServiceSpec;
 
-/// A field whose value is another one. A field without a value is left out.
+/// A field whose value changed. `None` means that the field is omitted.
 #[derive(serde::Serialize, Clone, PartialEq, Eq, Debug)]
 pub struct Change {
-    /// Its path, as `env[PORT].value`.
+    /// The field's path, such as `env[PORT].value`.
     pub field: String,
-    /// Its value before.
     pub before: Option<Value>,
-    /// Its new value.
     pub after: Option<Value>,
 }
 
 impl ServiceSpec {
-    /// What is different from an earlier specification.
+    /// The differences from an earlier specification.
     pub fn changes_since(&self, before: &Self) -> Vec<Change> {
         let (mut old, mut new) = (BTreeMap::new(), BTreeMap::new());
         flatten(String::new(), Value::Object(before.to_written()), &mut old);
@@ -28,13 +26,14 @@ impl ServiceSpec {
         fields.into_iter().map(change).filter(|change| change.before != change.after).collect()
     }
 
-    /// Whether a running instance of that specification has to be replaced for this one.
+    /// Whether deploying this specification replaces the running instances of `before`.
     pub fn replaces(&self, before: &Self) -> bool {
         self.launch_hash_input() != before.launch_hash_input()
     }
 }
 
-/// Puts all values below a field by their paths. Entries of lists go by their names where they have some, so that one more changes no other.
+/// Collects all leaf values by path. List entries are keyed by name if they have one, so that inserting an entry does
+/// not change the others.
 fn flatten(path: String, value: Value, found: &mut BTreeMap<String, Value>) {
     match value {
         Value::Object(fields) => {

@@ -1,6 +1,6 @@
-//! A tree held against the table of fields: names, types, ranges, words. Pure.
+//! Validates a tree against the field table: names, types, ranges and choices. Pure.
 //!
-//! It tells every mistake that one field can have by itself; what must hold between fields is told by `written`.
+//! Reports every error that concerns a single field. `written` checks the rules between fields.
 
 use std::collections::BTreeSet;
 
@@ -8,7 +8,7 @@ use super::fields::{Absent, Field, NOT_YET, Shape, TextRule};
 use super::mistake::{MISTAKES_MAX, Mistake};
 use super::tree::{self, Fields, Node, shortened};
 
-/// Tells all that is wrong with `given`, the fields of the map at `path` (empty: the specification itself).
+/// Reports all errors in `given`, the fields of the map at `path` (empty for the top level).
 pub(super) fn fields(table: &[Field], given: &Fields, path: &str, mistakes: &mut Vec<Mistake>) {
     let mut seen = BTreeSet::new();
     for (name, node) in given {
@@ -30,7 +30,7 @@ pub(super) fn fields(table: &[Field], given: &Fields, path: &str, mistakes: &mut
         if tree::field(given, row.name).is_none() {
             let is_named = given.iter().any(|(name, _)| name == row.name);
             let message =
-                if is_named { "found nothing; a text that begins with `#` or `&` needs quotes" } else { "missing" };
+                if is_named { "found nothing; a value that starts with `#` or `&` must be quoted" } else { "missing" };
             mistakes.push(Mistake::new(joined(path, row.name), message));
         }
     }
@@ -43,16 +43,16 @@ pub(super) fn joined(path: &str, name: &str) -> String {
 
 fn field(row: &Field, node: &Node, path: &str, mistakes: &mut Vec<Mistake>) {
     if *node == Node::Null {
-        // What follows a `#` or `&` is gone by now, and a password is seldom empty on purpose.
+        // YAML has discarded whatever followed a `#` or `&`, and a password is rarely empty on purpose.
         if without_positions(path) == "env[].value" {
-            let message = "found nothing: put the value in quotes (`\"\"` is an empty one)";
+            let message = "found nothing: put the value in quotes (use `\"\"` for an empty value)";
             mistakes.push(Mistake::new(path, message.to_owned()));
         }
         return;
     }
     let before = mistakes.len();
     shape(&row.shape, node, path, mistakes);
-    // A list or map with a mistake in it asks all the same; a word that means nothing does not.
+    // A list or map that contains an error still requests the feature; an invalid scalar does not.
     let understood = mistakes.len() == before
         || matches!(
             (&row.shape, node),
@@ -63,11 +63,11 @@ fn field(row: &Field, node: &Node, path: &str, mistakes: &mut Vec<Mistake>) {
             Node::Text(word) if matches!(row.shape, Shape::Choice(_)) => format!("`{word}` is "),
             _ => String::new(),
         };
-        mistakes.push(Mistake::new(path, format!("{what}not carried out by this version of narun")));
+        mistakes.push(Mistake::new(path, format!("{what}not supported by this version of narun")));
     }
 }
 
-/// Whether the field, given this value, asks for the same as the field left out.
+/// Whether this value is equivalent to omitting the field.
 pub(super) fn asks_nothing(row: &Field, node: &Node) -> bool {
     match (&row.absent, node) {
         (_, Node::Null) => true,
@@ -92,7 +92,7 @@ fn shape(shape: &Shape, node: &Node, path: &str, mistakes: &mut Vec<Mistake>) {
     match (shape, node) {
         (Shape::List(of, len_max), Node::List(list)) => {
             if list.len() > *len_max {
-                wrong(format!("found {} entries, wanted at most {len_max}", list.len()));
+                wrong(format!("found {} entries, expected at most {len_max}", list.len()));
             }
             for (position, node) in list.iter().take(*len_max).enumerate() {
                 if mistakes.len() > MISTAKES_MAX {
@@ -109,7 +109,7 @@ fn shape(shape: &Shape, node: &Node, path: &str, mistakes: &mut Vec<Mistake>) {
         (Shape::Text(rule), _) => text(rule, node).unwrap_or_else(wrong),
         (Shape::Choice(words), _) => choice(words, node).unwrap_or_else(wrong),
         (Shape::List(..) | Shape::Map(_) | Shape::Labels | Shape::Flag | Shape::FlagOrMap(_), _) => {
-            // Other tools take variables as a map or as `A=b`, and nodes by their names alone.
+            // Other tools accept variables as a map or as `A=b`, and nodes as plain names.
             let form = match without_positions(path).as_str() {
                 "env" | "env[]" => ", as in `env: [{name: A, value: b}]`",
                 "nodes" | "nodes[]" => ", as in `nodes: [{name: n1}]`",
@@ -143,16 +143,16 @@ fn wanted(shape: &Shape) -> &'static str {
 fn mismatch(node: &Node, wanted: &str) -> String {
     let hint = match node {
         Node::Text(text) => match in_plain_form(text, wanted) {
-            Some(plain) if plain == *text => " (leave out the quotes)".to_owned(),
+            Some(plain) if plain == *text => " (remove the quotes)".to_owned(),
             Some(plain) => format!(" (write it as `{plain}`)"),
             None => String::new(),
         },
         _ => String::new(),
     };
-    format!("found {}, wanted {wanted}{hint}", node.described())
+    format!("found {}, expected {wanted}{hint}", node.described())
 }
 
-/// What is wanted, where a text says it in another way: in quotes, with leading zeros, as `yes`.
+/// The canonical form of a value that was written another way: in quotes, with leading zeros, or as `yes`.
 fn in_plain_form(text: &str, wanted: &str) -> Option<String> {
     let number = text.trim().replace('_', "");
     match wanted {
@@ -170,10 +170,10 @@ fn in_plain_form(text: &str, wanted: &str) -> Option<String> {
 fn whole(min: u64, max: u64, node: &Node) -> Result<(), String> {
     let Node::Whole(number, _) = node else { return Err(mismatch(node, wanted(&Shape::Whole(min, max)))) };
     if *number < i128::from(min) {
-        return Err(format!("found {}, wanted a whole number of at least {min}", node.described()));
+        return Err(format!("found {}, expected a whole number of at least {min}", node.described()));
     }
     if *number > i128::from(max) {
-        return Err(format!("found {}, wanted a whole number of at most {max}", node.described()));
+        return Err(format!("found {}, expected a whole number of at most {max}", node.described()));
     }
     Ok(())
 }
@@ -184,23 +184,23 @@ fn number(max: f64, node: &Node) -> Result<(), String> {
         Node::Fraction(number, _) => *number,
         _ => return Err(mismatch(node, "a number")),
     };
-    // Written so that what is no number at all (`.nan`) is refused too.
+    // This form of the comparison also rejects NaN (`.nan`).
     if (0.0..=max).contains(&number) {
         return Ok(());
     }
-    Err(format!("found {}, wanted a number from 0 to {max}", node.described()))
+    Err(format!("found {}, expected a number from 0 to {max}", node.described()))
 }
 
 fn text(rule: &TextRule, node: &Node) -> Result<(), String> {
     let Some(text) = node.text() else {
         let hint = if matches!(node, Node::Fraction(..)) { " (put it in quotes)" } else { "" };
-        return Err(format!("found {}, wanted text{hint}", node.described()));
+        return Err(format!("found {}, expected text{hint}", node.described()));
     };
     if text.contains('\0') {
-        return Err("holds a NUL character, which no program can be given".to_owned());
+        return Err("contains a NUL character, which cannot be passed to a program".to_owned());
     }
     if text.len() > rule.len_max {
-        return Err(format!("`{}` is {} bytes long, wanted at most {}", shortened(text), text.len(), rule.len_max));
+        return Err(format!("`{}` is {} bytes long, expected at most {}", shortened(text), text.len(), rule.len_max));
     }
     (rule.check)(text)
 }
@@ -208,7 +208,7 @@ fn text(rule: &TextRule, node: &Node) -> Result<(), String> {
 fn choice(words: &[&str], node: &Node) -> Result<(), String> {
     match node.text() {
         Some(text) if words.contains(&text) => Ok(()),
-        _ => Err(format!("found {}, wanted {}", node.described(), alternatives(words))),
+        _ => Err(format!("found {}, expected {}", node.described(), alternatives(words))),
     }
 }
 
@@ -238,7 +238,7 @@ fn labels(given: &Fields, path: &str, mistakes: &mut Vec<Mistake>) {
 
 fn unknown_field(table: &[Field], name: &str) -> String {
     if name == "<<" {
-        return "YAML merge keys are not taken; write the fields out".to_owned();
+        return "YAML merge keys are not supported; write out the fields".to_owned();
     }
     match suggestion(table, name) {
         Some(known) => format!("unknown field; did you mean `{known}`?"),
@@ -249,7 +249,7 @@ fn unknown_field(table: &[Field], name: &str) -> String {
     }
 }
 
-/// What other tools call a field.
+/// Other tools' names for fields, with narun's.
 const SYNONYMS: [(&str, &str); 37] = [
     ("cpu", "cpuCores"),
     ("cpus", "cpuCores"),
@@ -292,23 +292,23 @@ const SYNONYMS: [(&str, &str); 37] = [
 
 /// Fields of other tools that have no counterpart, and what to do instead.
 const NOT_FIELDS: [(&str, &str); 7] = [
-    ("after", "there is no order: a program that fails is started again until what it needs is there"),
-    ("binary", "the program's file is named on the command line: `narun deploy --config FILE BINARY`"),
-    ("continueOnError", "a script goes on after `make || true`, and a step with `always: true` runs after a failure"),
-    ("dependsOn", "there is no order: a program that fails is started again until what it needs is there"),
-    ("environmentFile", "variables stand in `env`; or a shell reads a mounted file: `sh -c '. ./app.env; exec ...'`"),
-    ("image", "the program's file is named on the command line: `narun deploy --config FILE BINARY`"),
+    ("after", "there is no start order: a program that fails is restarted until its dependencies are up"),
+    ("binary", "pass the program's file on the command line: `narun deploy --config FILE BINARY`"),
+    ("continueOnError", "use `make || true` to continue a script, or `always: true` to run a step after a failure"),
+    ("dependsOn", "there is no start order: a program that fails is restarted until its dependencies are up"),
+    ("environmentFile", "set variables in `env`, or read a mounted file in a shell: `sh -c '. ./app.env; exec ...'`"),
+    ("image", "pass the program's file on the command line: `narun deploy --config FILE BINARY`"),
     ("shell", "the first line of a script names its interpreter, as in `#!/bin/bash -e`"),
 ];
 
-/// A name without regard to case, dashes and underscores.
+/// Normalises a name by ignoring case, dashes and underscores.
 pub(super) fn plain(text: &str) -> String {
     text.chars().filter(char::is_ascii_alphanumeric).collect::<String>().to_lowercase()
 }
 
-/// The field whose name is nearest to `name`, if one is near: without regard to case, dashes and underscores, then by typing errors.
+/// The field that `name` most likely means, if any. Compares normalised names by edit distance.
 fn suggestion(table: &[Field], name: &str) -> Option<&'static str> {
-    /// Longer than twice any field's name, a text means none of them; comparing it would only cost time.
+    /// A name more than twice as long as any field's cannot be a typo, and comparing it would only waste time.
     const MEANT_LEN_MAX: usize = 64;
     if name.len() > MEANT_LEN_MAX {
         return None;
@@ -318,13 +318,13 @@ fn suggestion(table: &[Field], name: &str) -> Option<&'static str> {
     if let Some(row) = synonyms.find_map(|(_, field)| table.iter().find(|row| row.name == *field)) {
         return Some(row.name);
     }
-    // One error in three letters is still recognised; more would suggest anything for anything.
+    // Allow one typo per three letters. More would produce arbitrary suggestions.
     let near = |row: &&Field| strsim::osa_distance(&plain(row.name), &meant);
     let best = table.iter().min_by_key(near)?;
     (near(&best) <= meant.len() / 3).then_some(best.name)
 }
 
-/// `env[2].name` as the table's lists name it: `env[].name`.
+/// Removes list indices from a path: `env[2].name` becomes `env[].name`.
 fn without_positions(path: &str) -> String {
     let mut inside = false;
     path.chars()

@@ -1,7 +1,8 @@
-//! What a cron spec says beside what it runs: when, where, and what becomes of runs that overlap, fail or are missed. Pure.
+//! The cron fields of a specification: when and where it runs, and how overlapping, failed and missed runs are handled.
+//! Pure.
 //!
-//! Here the fields are read and written; they are carried out by whoever fires slots. None of them is part of what a running
-//! instance depends on: a revision that changes them disturbs no run.
+//! This module only reads and writes the fields; the code that fires slots applies them. None of them is part of the
+//! launch hash, so a revision that changes them disturbs no run.
 
 use std::time::Duration;
 
@@ -11,108 +12,104 @@ use super::mistake::Mistake;
 use super::schedule::{Schedule, ScheduleError, Zone};
 use super::tree::{self, Fields, Node};
 
-/// How late a run may start where its specification does not say, in seconds.
+/// Default for how late a run may start, in seconds.
 pub(super) const STARTING_DEADLINE_SECONDS: u64 = 60;
 
-/// How many runs are remembered where the specification does not say.
+/// Default number of runs kept in the history.
 pub(super) const HISTORY_LIMIT: u64 = 20;
 
-/// Most runs of one spec that are remembered: the ledger of every voter holds them.
+/// Maximum history of one cron spec. Every voter's ledger stores it.
 pub const HISTORY_LIMIT_MAX: u64 = 1_000;
 
-/// How far back `catchUp: all` reaches where the specification does not say: a day.
+/// Default for how far back `catchUp: all` reaches: one day.
 pub(super) const CATCH_UP_WINDOW_SECONDS: u64 = 86_400;
 
-/// The pause before a failed run is tried again the first time where the specification does not say, in seconds: what predecessors
-/// waited before every retry.
+/// Default delay before the first retry, in seconds. The earlier narun waited this long before every retry.
 pub(super) const RETRY_BACKOFF_SECONDS: u64 = 2;
 
-/// Longest first pause before a retry, in seconds. What is to be tried again after more than an hour wants a schedule.
+/// Maximum delay before the first retry, in seconds. Use a schedule to retry after more than an hour.
 pub const RETRY_BACKOFF_SECONDS_MAX: u64 = 3_600;
 
-/// Pauses between retries double up to this one, or stay as they are if the first is longer already.
+/// Retry delays double up to this limit. A first delay above the limit stays constant.
 const RETRY_PAUSE_MAX: Duration = Duration::from_secs(300);
 
 /// When a cron spec runs and how.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct CronSpec {
-    /// The expression as written; with the zone and the spec's name it was parsed and has a next slot.
+    /// The expression as written. It has been parsed with the zone and the spec's name, and has a next slot.
     pub schedule: String,
-    /// The zone that the expression is read in.
+    /// The time zone of the expression.
     pub timezone: Zone,
-    /// Who runs a slot.
     pub scope: CronScope,
-    /// What becomes of runs that overlap, fail or are missed.
     pub policy: CronPolicy,
 }
 
-/// Who runs a slot.
+/// Which nodes run a slot.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub enum CronScope {
-    /// One node of those that are eligible: one run a slot.
+    /// One eligible node: one run per slot.
     #[default]
     Cluster,
-    /// Every eligible node for itself: one run a slot and node.
+    /// Every eligible node: one run per slot and node.
     Node,
 }
 
-/// What becomes of runs that overlap, fail or are missed.
+/// How overlapping, failed and missed runs are handled.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct CronPolicy {
-    /// What happens at a slot while an earlier run still runs.
+    /// What happens when a slot is due while an earlier run is still active.
     pub concurrency: Concurrency,
     /// Which of the missed slots are run late.
     pub catch_up: CatchUp,
-    /// How late after its slot a run may start, in seconds; a slot that is later than that counts as missed. At least 1.
+    /// How many seconds after its slot a run may start; at least 1. After that the slot counts as missed.
     pub starting_deadline_seconds: u64,
-    /// What becomes of a run whose node is lost.
+    /// What happens to a run whose node is lost.
     pub on_node_loss: OnNodeLoss,
-    /// Whether no slot is fired for now.
+    /// Whether the schedule is suspended.
     pub suspend: bool,
-    /// How many runs are remembered, from 1 to [`HISTORY_LIMIT_MAX`].
+    /// How many runs are kept, from 1 to [`HISTORY_LIMIT_MAX`].
     pub history_limit: u32,
-    /// How often a failed run is tried again.
+    /// How many times a failed run is retried.
     pub max_retries: u32,
-    /// The pause before the first retry, in seconds; see [`retry_pause`](Self::retry_pause).
+    /// The delay before the first retry, in seconds; see [`retry_pause`](Self::retry_pause).
     pub retry_backoff_seconds: u64,
-    /// After how many seconds a run is ended; 0: never.
+    /// The time limit of a run in seconds; 0 for none.
     pub timeout_seconds: u64,
 }
 
-/// What happens at a slot while an earlier run of the same spec still runs.
+/// What happens when a slot is due while an earlier run of the same spec is still active.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum Concurrency {
-    /// The slot is not run, which is recorded.
+    /// The slot is skipped, and recorded as skipped.
     #[default]
     Skip,
     /// Both run.
     Allow,
-    /// The earlier run is ended, then the slot is run.
+    /// The earlier run is stopped, then the slot is run.
     Replace,
 }
 
-/// Which of the slots that were missed, for want of a quorum or of an eligible node, are run late.
+/// Which slots are run late after they were missed for lack of a quorum or an eligible node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum CatchUp {
-    /// The last of them.
+    /// Only the most recent slot.
     #[default]
     Latest,
-    /// None.
     None,
-    /// All of them, in order, as far back as this.
+    /// All slots within the window, in order.
     All {
         /// At least 1.
         window_seconds: u64,
     },
 }
 
-/// What becomes of a run whose node is lost while it runs.
+/// What happens to an active run whose node is lost.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum OnNodeLoss {
-    /// It has failed.
+    /// The run fails.
     #[default]
     Fail,
-    /// It gets another attempt on another node; the two may overlap.
+    /// The run gets another attempt on another node. The two attempts may overlap.
     Rerun,
 }
 
@@ -133,14 +130,13 @@ impl Default for CronPolicy {
 }
 
 impl CronPolicy {
-    /// How long to wait before the retry with this number, counted from 1; doubles from one to the next. Chance is not in it:
-    /// whoever waits adds that.
+    /// The delay before the given retry, counted from 1. It doubles with each retry. The caller adds jitter.
     pub fn retry_pause(&self, retry: u32) -> Duration {
         retry_pause(self.retry_backoff_seconds, retry)
     }
 }
 
-/// The pause before a retry, whose first one is `backoff_seconds`.
+/// The delay before the given retry, if the first delay is `backoff_seconds`.
 pub fn retry_pause(backoff_seconds: u64, retry: u32) -> Duration {
     let first = Duration::from_secs(backoff_seconds);
     let doubled = 1_u32.checked_shl(retry.saturating_sub(1)).unwrap_or(u32::MAX);
@@ -148,24 +144,24 @@ pub fn retry_pause(backoff_seconds: u64, retry: u32) -> Duration {
 }
 
 impl CronSpec {
-    /// The slots of the spec called `name`. Fails for what was not checked, as every part of a specification is.
+    /// The schedule of the spec called `name`. Cannot fail for a validated specification.
     pub fn slots(&self, name: &str) -> Result<Schedule, ScheduleError> {
         Schedule::parse(&self.schedule, self.timezone, name)
     }
 }
 
-/// The words of a choice with what they mean, the default first, as in the table of fields.
+/// The values of each choice, with the default first, as in the field table.
 const SCOPES: [(&str, CronScope); 2] = [("cluster", CronScope::Cluster), ("node", CronScope::Node)];
 const CONCURRENCIES: [(&str, Concurrency); 3] =
     [("skip", Concurrency::Skip), ("allow", Concurrency::Allow), ("replace", Concurrency::Replace)];
 const LOSSES: [(&str, OnNodeLoss); 2] = [("fail", OnNodeLoss::Fail), ("rerun", OnNodeLoss::Rerun)];
 
-/// Who runs a slot.
+/// Reads `cronScope`.
 pub(super) fn scope(top: &Fields) -> CronScope {
     meant(&SCOPES, text(top, "cronScope"))
 }
 
-/// What the fields say, older spellings included. Values that a field may not have count as not given: they were told.
+/// Reads the policy, including older spellings. Invalid values have already been reported, and count as omitted.
 pub(super) fn policy(top: &Fields) -> CronPolicy {
     let otherwise = CronPolicy::default();
     let either = |name: &str, older: &str| whole(top, name).or_else(|| whole(top, older));
@@ -193,21 +189,21 @@ pub(super) fn policy(top: &Fields) -> CronPolicy {
     }
 }
 
-/// Older spellings, and what they stand for.
+/// Older spellings, with their current names.
 const OLDER: [(&str, &str); 3] = [
     ("cronMaxRetries", "jobMaxRetries"),
     ("cronTimeoutSeconds", "jobTimeoutSeconds"),
     ("cronAllowConcurrent", "concurrencyPolicy"),
 ];
 
-/// The rules between these fields.
+/// Checks the rules between the cron fields.
 pub(super) fn between_fields(top: &Fields, mistakes: &mut Vec<Mistake>) {
     let is_given = |name: &str| tree::field(top, name).is_some();
     for (older, name) in OLDER {
         if is_given(older) && is_given(name) {
             let meaning = match older {
-                "cronAllowConcurrent" => "means `concurrencyPolicy: allow`; give one of them".to_owned(),
-                _ => format!("means the same as `{name}`; give one of them"),
+                "cronAllowConcurrent" => "means `concurrencyPolicy: allow`; set only one of them".to_owned(),
+                _ => format!("means the same as `{name}`; set only one of them"),
             };
             mistakes.push(Mistake::new(older, meaning));
         }
@@ -216,14 +212,14 @@ pub(super) fn between_fields(top: &Fields, mistakes: &mut Vec<Mistake>) {
     if whole(top, "catchUpWindowSeconds").is_some_and(|seconds| seconds != CATCH_UP_WINDOW_SECONDS)
         && !matches!(policy.catch_up, CatchUp::All { .. })
     {
-        mistakes.push(Mistake::new("catchUpWindowSeconds", "needs `catchUp: all`"));
+        mistakes.push(Mistake::new("catchUpWindowSeconds", "requires `catchUp: all`"));
     }
     if policy.retry_backoff_seconds != RETRY_BACKOFF_SECONDS && policy.max_retries == 0 {
-        mistakes.push(Mistake::new("jobRetryBackoffSeconds", "needs `jobMaxRetries`, which is 0"));
+        mistakes.push(Mistake::new("jobRetryBackoffSeconds", "requires `jobMaxRetries` to be greater than 0"));
     }
 }
 
-/// The fields that ask for something, in the order of the table.
+/// Writes the fields that differ from their defaults, in table order.
 pub(super) fn write(cron: &CronSpec) -> Map<String, Value> {
     let CronSpec { schedule, timezone, scope, policy } = cron;
     let CronPolicy {
@@ -274,7 +270,7 @@ pub(super) fn write(cron: &CronSpec) -> Map<String, Value> {
     fields
 }
 
-/// The fields for runs that fail or take too long.
+/// Writes the fields for retries, timeouts and node loss.
 pub(super) fn write_failures(
     fields: &mut Map<String, Value>,
     (max_retries, retry_backoff_seconds, timeout_seconds): (u32, u64, u64),

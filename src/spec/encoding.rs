@@ -1,23 +1,23 @@
-//! The bytes of a file as text: UTF-8, or UTF-16 as some editors save it. Pure.
+//! Decodes a file as text: UTF-8, or the UTF-16 that some editors write. Pure.
 
-/// Why bytes are no text that can be read without guessing.
+/// Why bytes cannot be decoded as text without guessing.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum EncodingError {
-    /// A program, an archive, a picture.
-    #[error("it is no text")]
+    /// Binary data, such as a program, an archive or an image.
+    #[error("it is not a text file")]
     NoText,
-    /// Most likely a code page; which one cannot be told from the bytes.
-    #[error("line {line} is not UTF-8: it holds the byte 0x{byte:02X}; save the file as UTF-8")]
+    /// Most likely a legacy code page, which cannot be identified from the bytes.
+    #[error("line {line} is not UTF-8: it contains the byte 0x{byte:02X}; save the file as UTF-8")]
     NotUtf8 {
         /// Counted from 1.
         line: usize,
-        /// The first byte that does not fit.
+        /// The first invalid byte.
         byte: u8,
     },
-    /// UTF-16 with half a character in it.
-    #[error("it is UTF-16 and damaged; save the file as UTF-8")]
+    /// UTF-16 with an incomplete character.
+    #[error("it is invalid UTF-16; save the file as UTF-8")]
     DamagedUtf16,
-    /// Nobody saves files so on purpose.
+    /// Files are practically never saved as UTF-32 on purpose.
     #[error("it is UTF-32; save the file as UTF-8")]
     Utf32,
 }
@@ -29,14 +29,14 @@ pub fn decode(bytes: &[u8]) -> Result<String, EncodingError> {
         [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes),
         [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes),
         [0xef, 0xbb, 0xbf, rest @ ..] => utf8(rest),
-        // Without a mark the first character tells the order: it is ASCII (YAML 1.2, 5.2).
+        // Without a byte order mark, the first character shows the order, because it is ASCII (YAML 1.2, 5.2).
         [b' '..=b'~', 0, ..] if bytes.len().is_multiple_of(2) => utf16(bytes, u16::from_le_bytes),
         [0, b' '..=b'~', ..] if bytes.len().is_multiple_of(2) => utf16(bytes, u16::from_be_bytes),
         _ => utf8(bytes),
     }
 }
 
-/// A part of an address as it was before it was put there: `a%20b` is `a b`.
+/// Percent-decodes part of a URL: `a%20b` becomes `a b`.
 pub fn unescaped(text: &str) -> String {
     let mut bytes = Vec::with_capacity(text.len());
     let mut rest = text.as_bytes();

@@ -1,4 +1,4 @@
-//! How an instance is run and looked after: the fields of its sandbox, limits and supervision, read and written. Pure.
+//! Reads and writes the fields for an instance's sandbox, limits and supervision. Pure.
 
 use serde_json::{Map, Value, json};
 
@@ -12,11 +12,11 @@ use crate::confinement::{
 
 const MEBIBYTE: u64 = 1 << 20;
 
-/// Least processor time that can be asked for, in thousandths of a core: the kernel grants a millisecond of each period at least
+/// Minimum CPU limit, in millicores. The kernel grants at least one millisecond per period
 /// (Documentation/scheduler/sched-bwc.rst).
 const MILLICORES_MIN: u32 = 10;
 
-/// The signals that can ask a program to stop, with their numbers on Linux (signal(7)).
+/// The valid stop signals, with their numbers on Linux (signal(7)).
 pub(super) const SIGNALS: [(&str, i32); 10] = [
     ("TERM", 15),
     ("INT", 2),
@@ -36,22 +36,21 @@ pub(super) fn signal_number(name: &str) -> Option<i32> {
     SIGNALS.into_iter().find(|(known, _)| *known == name).map(|(_, number)| number)
 }
 
-/// The name of such a signal, without `SIG`.
+/// The name of a signal in `SIGNALS`, without `SIG`.
 pub(super) fn signal_name(number: i32) -> &'static str {
     SIGNALS.into_iter().find(|(_, known)| *known == number).expect("only signals of the table are read").0
 }
 
-/// How long a program may take to stop where its specification does not say, in seconds.
+/// Default grace period for stopping a program, in seconds.
 const STOP_GRACE_SECONDS: u64 = 10;
 
-/// How an instance is looked after. A change of it replaces no instance.
+/// How an instance is supervised. Changing this does not replace instances.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Supervision {
-    /// When it is started again after it has ended by itself.
     pub restart: Restart,
-    /// The number of the signal that asks it to stop, signal(7).
+    /// The number of the stop signal, signal(7).
     pub stop_signal: i32,
-    /// How long it may take to stop before its whole tree is killed, in seconds.
+    /// How long the instance may take to stop before its whole process tree is killed, in seconds.
     pub stop_grace_seconds: u64,
 }
 
@@ -61,23 +60,22 @@ impl Default for Supervision {
     }
 }
 
-/// When an instance that has ended by itself is started again.
+/// When an instance that exits is restarted.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum Restart {
-    /// However it ended.
+    /// Regardless of the exit status.
     #[default]
     Always,
     /// Unless it exited with code 0.
     OnFailure,
-    /// Never.
     Never,
 }
 
 impl Restart {
-    /// All of them, the default first.
+    /// All variants, with the default first.
     pub const ALL: [Self; 3] = [Self::Always, Self::OnFailure, Self::Never];
 
-    /// The word in specifications.
+    /// The value as written in specifications.
     pub fn word(self) -> &'static str {
         match self {
             Self::Always => "always",
@@ -87,7 +85,7 @@ impl Restart {
     }
 }
 
-/// What holds the program.
+/// Reads the sandbox and limits.
 pub(super) fn confinement(top: &Fields) -> Confinement {
     let word = |name: &str| text(top, name).filter(|word| !word.is_empty()).map(str::to_owned);
     let landlock = (text(top, "mode") == Some("landlock")).then(|| match tree::field(top, "landlock") {
@@ -122,7 +120,7 @@ fn limits(top: &Fields) -> Limits {
     }
 }
 
-/// The thousandths nearest to what was asked for.
+/// `cpuCores`, rounded to millicores.
 fn millicores(top: &Fields) -> Option<u32> {
     let cores = match tree::field(top, "cpuCores")? {
         Node::Whole(number, _) => *number as f64,
@@ -130,7 +128,7 @@ fn millicores(top: &Fields) -> Option<u32> {
         _ => return None,
     };
     let thousandths = (cores * 1000.0).round();
-    // The table's bounds make it fit; a value outside them was told as a mistake.
+    // The table's bounds guarantee that the value fits. A value outside them has already been reported.
     (0.0..=f64::from(u32::MAX)).contains(&thousandths).then_some(thousandths as u32)
 }
 
@@ -179,7 +177,7 @@ fn landlock(given: &Fields) -> Landlock {
     }
 }
 
-/// How it is looked after.
+/// Reads the supervision fields.
 pub(super) fn supervision(top: &Fields) -> Supervision {
     let otherwise = Supervision::default();
     let signal = text(top, "stopSignal").and_then(signal_number);
@@ -193,36 +191,36 @@ pub(super) fn supervision(top: &Fields) -> Supervision {
     }
 }
 
-/// The rules between these fields.
+/// Checks the rules between these fields.
 pub(super) fn between_fields(top: &Fields, mistakes: &mut Vec<Mistake>) {
     let mut wrong = |path: &str, message: String| mistakes.push(Mistake::new(path, message));
     let (soft, hard) = (whole(top, "memoryMB").unwrap_or(0), whole(top, "memoryMaxMB").unwrap_or(0));
     if hard != 0 && hard < soft {
-        wrong("memoryMaxMB", format!("found `{hard}`, wanted at least the {soft} of `memoryMB`"));
+        wrong("memoryMaxMB", format!("found `{hard}`, expected at least `memoryMB` ({soft})"));
     }
     if let Some(Node::Fraction(cores, _)) = tree::field(top, "cpuCores")
         && *cores > 0.0
         && millicores(top).is_some_and(|thousandths| thousandths < MILLICORES_MIN)
     {
-        wrong("cpuCores", format!("found `{cores}`, wanted at least {}", f64::from(MILLICORES_MIN) / 1000.0));
+        wrong("cpuCores", format!("found `{cores}`, expected at least {}", f64::from(MILLICORES_MIN) / 1000.0));
     }
     if text(top, "mode") == Some("jail") {
         wrong(
             "mode",
-            "`jail` is a sandbox of FreeBSD, and this narun runs on Linux; `landlock` is its like".to_owned(),
+            "`jail` is a FreeBSD sandbox, but this narun runs on Linux; use `landlock` instead".to_owned(),
         );
     }
     if text(top, "networkNamespacePath").is_some_and(|path| !path.is_empty())
         && matches!(tree::field(top, "nonet"), Some(Node::Flag(true, _) | Node::Map(_)))
     {
-        wrong("nonet", "`networkNamespacePath` names another network; give one of them".to_owned());
+        wrong("nonet", "conflicts with `networkNamespacePath`; set only one of them".to_owned());
     }
     if text(top, "require") == Some("strict") && text(top, "mode") != Some("landlock") {
-        wrong("require", "needs `mode: landlock`, whose rules it is about".to_owned());
+        wrong("require", "requires `mode: landlock`".to_owned());
     }
 }
 
-/// The fields that ask for something, in the order of the table.
+/// Writes the fields that differ from their defaults, in table order.
 pub(super) fn write(confinement: &Confinement, supervision: &Supervision) -> Map<String, Value> {
     let mut fields = written_confinement(confinement);
     let otherwise = Supervision::default();
@@ -239,7 +237,7 @@ pub(super) fn write(confinement: &Confinement, supervision: &Supervision) -> Map
     fields
 }
 
-/// The fields of the confinement alone: what a running instance depends on.
+/// Writes only the confinement fields, which are part of the launch hash.
 pub(super) fn written_confinement(confinement: &Confinement) -> Map<String, Value> {
     let Confinement { user, capabilities, limits, namespaces, network, landlock, best_effort, require_strict, reach } =
         confinement;

@@ -1,22 +1,22 @@
-//! A specification out of the options of `narun deploy`. Pure.
+//! Builds a specification from the options of `narun deploy`. Pure.
 //!
-//! The options become the same tree as a file's text, so that one code checks both; only the mistakes are told in the words of
-//! the command line.
+//! The options are converted to the same tree as a file, so the same code validates both. Errors are then reworded to
+//! name the options.
 
 use super::ServiceSpec;
 use super::mistake::{Mistake, Mistakes};
 use super::tree::{Fields, Node, shortened};
 
-/// What stood on the command line; numbers still as text, so that they are judged here like all else.
+/// The command-line options. Numbers are still text, so that they are validated here like everything else.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Flags {
     /// `--name`.
     pub name: Option<String>,
     /// `--tag`.
     pub tag: Option<String>,
-    /// `--node`. Not given, a service belongs on the node that takes the deploy, and a cron spec on any.
+    /// `--node`. By default a service runs on the node that receives the deploy, and a cron spec on any node.
     pub node: Option<String>,
-    /// `--replicas`; 1 where it is not given.
+    /// `--replicas`; 1 by default.
     pub replicas: Option<String>,
     /// `--run-mode`.
     pub run_mode: Option<String>,
@@ -36,7 +36,7 @@ pub struct Flags {
     pub env: Vec<String>,
 }
 
-/// Which option stands for which field.
+/// Maps fields to their options.
 const OPTIONS: [(&str, &str); 13] = [
     ("nodes[0].name", "--node"),
     ("nodes[0].replicas", "--replicas"),
@@ -54,10 +54,10 @@ const OPTIONS: [(&str, &str); 13] = [
 ];
 
 impl ServiceSpec {
-    /// Checks the options of a deploy as [`parse`](Self::parse) checks a file. Each mistake names its option.
+    /// Validates the options of a deploy as [`parse`](Self::parse) validates a file. Each error names its option.
     pub fn from_flags(flags: &Flags) -> Result<Self, Mistakes> {
         let mut pairs: Vec<_> = flags.env.iter().filter_map(|variable| not_a_pair(variable)).collect();
-        // A variable of a script that is not set: without a schedule this would be a service.
+        // Probably an unset shell variable. Without a schedule this would deploy a service.
         if flags.cron_schedule.as_ref().is_some_and(|text| text.trim().is_empty()) {
             pairs.push(Mistake::new("--cron-schedule", "is empty".to_owned()));
         }
@@ -119,11 +119,11 @@ fn variable(pair: &str) -> Option<Node> {
 }
 
 fn not_a_pair(variable: &str) -> Option<Mistake> {
-    let message = || format!("`{}` has no `=`, wanted `NAME=VALUE`", shortened(variable));
+    let message = || format!("`{}` has no `=`, expected `NAME=VALUE`", shortened(variable));
     (!variable.contains('=')).then(|| Mistake::new("--env", message()))
 }
 
-/// The mistake in the words of the command line.
+/// Rewords an error to name options instead of fields.
 fn in_options(mistake: Mistake) -> Mistake {
     let Mistake { path, mut message } = mistake;
     let option = OPTIONS.iter().find(|(field, _)| *field == path).map(|(_, option)| (*option).to_owned());
@@ -132,7 +132,7 @@ fn in_options(mistake: Mistake) -> Mistake {
         Some("env") => "--env".to_owned(),
         _ => path,
     });
-    // Fields that a message mentions: `runMode: cron` is `--run-mode cron` here.
+    // Also replace fields in the message: `runMode: cron` becomes `--run-mode cron`.
     for (field, option) in OPTIONS {
         message = message.replace(&format!("`{field}`"), &format!("`{option}`"));
         message = message.replace(&format!("`{field}: "), &format!("`{option} "));

@@ -1,4 +1,4 @@
-//! When an instance is well, and how a service is updated. Pure.
+//! Health checks and update settings. Pure.
 
 use std::time::Duration;
 
@@ -8,38 +8,35 @@ use super::ServiceSpec;
 use super::mistake::Mistake;
 use super::tree::{self, Fields, Node};
 
-/// How to find out whether an instance is well.
+/// An instance's health check.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Health {
-    /// What to ask it.
     pub probe: Probe,
-    /// When.
     pub timing: Timing,
 }
 
-/// What an instance is asked.
+/// The kind of health check.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Probe {
-    /// A page, which has to answer 2xx or 3xx.
+    /// An HTTP request, which must return 2xx or 3xx.
     Http {
-        /// The port on its loopback; 0: the first that it is given.
+        /// The port on the instance's loopback; 0 for its first assigned port.
         port: u16,
-        /// The path of the page.
         path: String,
     },
-    /// Whether it takes connections.
+    /// A TCP connection, which must be accepted.
     Tcp {
-        /// The same.
+        /// As for `Http`.
         port: u16,
     },
-    /// A command, which has to end with 0.
+    /// A command, which must exit with code 0.
     Exec {
         /// The program and its arguments.
         command: Vec<String>,
     },
-    /// Nothing: it says itself that it is ready, as programs for systemd do (sd_notify(3)).
+    /// No probe: the program reports readiness itself, as under systemd (sd_notify(3)).
     Notify {
-        /// How often it has to say that it is well from then on, in seconds; 0: never.
+        /// How often the program must then report that it is healthy, in seconds; 0 for no watchdog.
         watchdog_seconds: u64,
     },
 }
@@ -47,13 +44,13 @@ pub enum Probe {
 /// When an instance is probed, and when it counts as unhealthy.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Timing {
-    /// From an answer to the next probe, in seconds.
+    /// The time from a result to the next probe.
     pub interval_seconds: u64,
-    /// How long an answer may take, in seconds.
+    /// The time limit of a probe.
     pub timeout_seconds: u64,
-    /// How many probes in a row have to fail.
+    /// How many consecutive probes must fail.
     pub retries: u32,
-    /// How long after the start failures do not count, in seconds.
+    /// How long after the start failures are ignored.
     pub start_seconds: u64,
 }
 
@@ -64,21 +61,21 @@ impl Default for Timing {
 }
 
 impl Timing {
-    /// How long a program may take from its start until it is well for the first time.
+    /// How long a program may take to become healthy for the first time.
     pub fn up_within(&self) -> Duration {
         let retries = self.interval_seconds.saturating_mul(u64::from(self.retries));
         Duration::from_secs(self.start_seconds.saturating_add(retries))
     }
 }
 
-/// How a new revision takes over.
+/// How instances are replaced by a new revision.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Updates {
     /// How many instances may be replaced at once.
     pub max_unavailable: u32,
-    /// Whether an update that fails is undone; none: where there is a health check.
+    /// Whether a failed update is rolled back. `None` means only if there is a health check.
     pub rollback: Option<bool>,
-    /// Whether an instance is started before the one is stopped that it replaces.
+    /// Whether a new instance starts before the old one is stopped.
     pub start_first: bool,
 }
 
@@ -88,25 +85,25 @@ impl Default for Updates {
     }
 }
 
-/// The word of `order` for starting the new instance first.
+/// The value of `order` that starts the new instance first.
 const START_FIRST: &str = "start-first";
 
-/// How long a program has to run before it counts as ready, if nothing but its health check says so. One that fails at once is noticed.
+/// Minimum uptime before a program that passes its health check is ready, so that an immediate crash is noticed.
 const SOUND_AFTER: Duration = Duration::from_millis(500);
 
-/// The same if the check may be answered by the instance that it replaces, and if there is no check.
+/// The minimum uptime if there is no health check, or if the old instance could respond to it.
 const RUNS_AFTER: Duration = Duration::from_secs(1);
 
-/// The words of `rollback`.
+/// The values of `rollback`.
 const ROLLBACK: [(&str, bool); 2] = [("auto", true), ("never", false)];
 
 impl ServiceSpec {
-    /// Whether an update that fails is undone.
+    /// Whether a failed update is rolled back.
     pub fn rolls_back(&self) -> bool {
         self.updates.rollback.unwrap_or(self.health.is_some())
     }
 
-    /// How long an instance has to run at least before it counts as ready.
+    /// The minimum uptime before an instance counts as ready.
     pub fn ready_after(&self) -> Duration {
         match &self.health {
             None => RUNS_AFTER,
@@ -117,31 +114,31 @@ impl ServiceSpec {
         }
     }
 
-    /// How long it has to run at least before its update has worked. Where another instance may have answered its health check, it has to pass
-    /// that after the other one is gone.
+    /// The minimum uptime before an instance's update counts as successful. If another instance could have responded to
+    /// its health check, it must also pass the check after that instance is gone.
     pub fn proven_after(&self) -> Duration {
         if self.is_answered_by_others() { self.ready_after() + self.up_within() } else { RUNS_AFTER }
     }
 
-    /// Whether the health check of an instance may be answered by another one.
+    /// Whether another instance could respond to an instance's health check.
     fn is_answered_by_others(&self) -> bool {
         match self.health.as_ref().map(|health| &health.probe) {
             Some(Probe::Http { port, .. } | Probe::Tcp { port }) => {
                 let is_held = self.sockets.iter().any(|socket| socket.address.port() == *port);
-                // Nobody else has a port that was chosen for it.
+                // An automatically assigned port belongs to one instance only.
                 *port != 0 && (is_held || self.updates.start_first)
             }
             Some(Probe::Exec { .. } | Probe::Notify { .. }) | None => false,
         }
     }
 
-    /// How long an instance may take until it is ready, before its update has failed.
+    /// How long an instance may take to become ready before its update fails.
     pub fn up_within(&self) -> Duration {
         self.health.as_ref().map_or_else(Timing::default, |health| health.timing).up_within()
     }
 }
 
-/// The health check, if there is one without mistakes.
+/// Reads the health check, if there is a valid one.
 pub(super) fn health(top: &Fields, has_ports: bool, mistakes: &mut Vec<Mistake>) -> Option<Health> {
     let Some(Node::Map(given)) = tree::field(top, "health") else { return None };
     let probes: Vec<(&str, &Node)> = ["http", "tcp", "exec", "notify"]
@@ -150,7 +147,7 @@ pub(super) fn health(top: &Fields, has_ports: bool, mistakes: &mut Vec<Mistake>)
         .collect();
     let [(name, Node::Map(probe))] = &probes[..] else {
         if probes.len() != 1 {
-            let message = format!("found {} probes, wanted one of `http`, `tcp`, `exec` and `notify`", probes.len());
+            let message = format!("found {} probes, expected one of `http`, `tcp`, `exec` and `notify`", probes.len());
             mistakes.push(Mistake::new("health", message));
         }
         return None;
@@ -160,7 +157,7 @@ pub(super) fn health(top: &Fields, has_ports: bool, mistakes: &mut Vec<Mistake>)
         None => has_ports.then_some(0),
     };
     if tree::field(probe, "port").is_none() && matches!(*name, "http" | "tcp") && !has_ports {
-        mistakes.push(Mistake::new(format!("health.{name}.port"), "missing; or give the program one by `ports`"));
+        mistakes.push(Mistake::new(format!("health.{name}.port"), "missing; set it, or declare a port in `ports`"));
     }
     let probe = match *name {
         "http" => {
@@ -173,7 +170,7 @@ pub(super) fn health(top: &Fields, has_ports: bool, mistakes: &mut Vec<Mistake>)
             let Some(Node::List(words)) = tree::field(probe, "command") else { return None };
             let command: Vec<String> = words.iter().filter_map(Node::text).map(str::to_owned).collect();
             if command.first().is_none_or(String::is_empty) {
-                mistakes.push(Mistake::new("health.exec.command", "names no program"));
+                mistakes.push(Mistake::new("health.exec.command", "must name a program"));
             }
             Probe::Exec { command }
         }
@@ -188,7 +185,7 @@ pub(super) fn health(top: &Fields, has_ports: bool, mistakes: &mut Vec<Mistake>)
     Some(Health { probe, timing })
 }
 
-/// How updates go.
+/// Reads the update settings.
 pub(super) fn updates(top: &Fields) -> Updates {
     let word = tree::field(top, "rollback").and_then(Node::text);
     let max_unavailable = whole(top, "maxUnavailable").and_then(|number| u32::try_from(number).ok());
@@ -199,7 +196,7 @@ pub(super) fn updates(top: &Fields) -> Updates {
     }
 }
 
-/// The fields that ask for something.
+/// Writes the fields that differ from their defaults.
 pub(super) fn write(health: Option<&Health>, updates: &Updates) -> Map<String, Value> {
     let mut fields = Map::new();
     if let Some(Health { probe, timing }) = health {

@@ -1,6 +1,6 @@
-//! What a specification says of a job, beside what it runs: its queue, and what becomes of it when it fails. Pure.
+//! The job fields of a specification: its queue, and how failures are handled. Pure.
 //!
-//! The fields for failures are those of cron specs.
+//! The fields for failures are shared with cron specs.
 
 use serde_json::{Map, Value, json};
 
@@ -9,32 +9,30 @@ use super::tree::{self, Fields, Node};
 use crate::exec::terminal::Size;
 use crate::ids::ServiceName;
 
-/// The queue of jobs that name none.
+/// The queue of jobs that do not name one.
 pub const QUEUE_DEFAULT: &str = "default";
 
-/// The greatest priority.
+/// The highest priority.
 pub const PRIORITY_MAX: u64 = 1_000;
 
 /// How a job is run.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct JobSpec {
-    /// Where it waits.
     pub queue: ServiceName,
-    /// Jobs with a greater one go first.
+    /// Jobs with a higher priority start first.
     pub priority: u32,
-    /// How often it is tried again when it has failed.
+    /// How many times a failed job is retried.
     pub max_retries: u32,
-    /// The pause before the first retry; it doubles with each one.
+    /// The delay before the first retry. It doubles with each retry.
     pub retry_backoff_seconds: u64,
-    /// After how many seconds an attempt is ended; 0: never.
+    /// The time limit of an attempt; 0 for none.
     pub timeout_seconds: u64,
-    /// What becomes of it when its node is lost.
     pub on_node_loss: OnNodeLoss,
-    /// The size of the terminal that it has for input and output, if it has one.
+    /// The size of the job's terminal, if it has one.
     pub terminal: Option<Size>,
 }
 
-/// What the fields say.
+/// Reads the job fields.
 pub(super) fn read(top: &Fields) -> Option<JobSpec> {
     let CronPolicy { max_retries, retry_backoff_seconds, timeout_seconds, on_node_loss, .. } = cron::policy(top);
     let queue = tree::field(top, "queue").and_then(Node::text).filter(|queue| !queue.is_empty());
@@ -47,7 +45,7 @@ pub(super) fn read(top: &Fields) -> Option<JobSpec> {
     Some(JobSpec { queue, priority, max_retries, retry_backoff_seconds, timeout_seconds, on_node_loss, terminal })
 }
 
-/// The fields that ask for something.
+/// Writes the fields that differ from their defaults.
 pub(super) fn write(job: &JobSpec) -> Map<String, Value> {
     let JobSpec { queue, priority, max_retries, retry_backoff_seconds, timeout_seconds, on_node_loss, terminal } = job;
     let mut fields = Map::from_iter([("runMode".to_owned(), json!("job"))]);

@@ -1,16 +1,16 @@
-//! JSON as people write it: with comments, and with a comma after the last entry, as editors allow it. Pure.
+//! Lenient JSON, with the comments and trailing commas that editors allow. Pure.
 
-/// JSON text that was made strict.
+/// Lenient JSON converted to strict JSON.
 pub(super) struct Strict {
-    /// Blanks stand in the place of all that is not JSON, so that errors name the right line and column.
+    /// Everything that is not JSON is replaced by spaces, so that errors have the right line and column.
     pub(super) text: String,
-    /// Whether there was a comment: then it was meant as JSON and as nothing else.
+    /// Whether there was a `//` or `/*` comment, which means that the text cannot be YAML.
     pub(super) has_comments: bool,
     /// The numbers as they were written, in order.
     pub(super) numbers: Vec<String>,
 }
 
-/// `text` as strict JSON, where it begins as a JSON object does: with `{` and a quoted name.
+/// Converts `text` to strict JSON, if it starts like a JSON object: with `{` and a quoted name.
 pub(super) fn strict(text: &str) -> Option<Strict> {
     if !text.trim_start().starts_with(['{', '/', '#']) {
         return None;
@@ -18,7 +18,7 @@ pub(super) fn strict(text: &str) -> Option<Strict> {
     let mut bytes = text.as_bytes().to_vec();
     let mut numbers = Vec::new();
     let mut has_comments = false;
-    // The last byte that was neither blank nor comment, and where it is if it is a comma behind an entry.
+    // The last byte outside whitespace and comments, and its position if it is a comma after an entry.
     let (mut last, mut comma) = (b'{', None);
     let mut at = 0;
     while let Some(&byte) = bytes.get(at) {
@@ -29,7 +29,7 @@ pub(super) fn strict(text: &str) -> Option<Strict> {
                 for byte in bytes[at..end].iter_mut().filter(|byte| !matches!(**byte, b'\n' | b'\r')) {
                     *byte = b' ';
                 }
-                // YAML has this one, and reads what JSON does not.
+                // `#` comments are also valid in YAML, so they do not rule it out.
                 has_comments |= byte == b'/';
                 at = end;
                 continue;
@@ -56,7 +56,7 @@ pub(super) fn strict(text: &str) -> Option<Strict> {
     is_object.then_some(Strict { text, has_comments, numbers })
 }
 
-/// Where the string that begins at `at` has ended.
+/// The end of the string that starts at `at`.
 fn string_end(bytes: &[u8], at: usize) -> usize {
     let mut end = at + 1;
     while let Some(byte) = bytes.get(end) {
@@ -69,7 +69,7 @@ fn string_end(bytes: &[u8], at: usize) -> usize {
     bytes.len()
 }
 
-/// Whether a comment begins at this `/`. YAML has texts without quotes, such as `http://host`.
+/// Whether a comment starts at this `/`. YAML has unquoted strings, such as `http://host`.
 fn is_comment(bytes: &[u8], at: usize) -> bool {
     let within_a_word = at.checked_sub(1).is_some_and(|before| matches!(bytes[before], b':' | b'/' | b'a'..=b'z'));
     matches!(bytes.get(at + 1), Some(b'/' | b'*')) && !within_a_word

@@ -1,13 +1,14 @@
-//! What is wrong with a specification, told all at once. Pure.
+//! The errors in a specification, reported all at once. Pure.
 
 use std::fmt;
 
-/// One thing that is wrong, and where.
+/// One error and its location.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Mistake {
-    /// The field, as `env[2].name`, or the option, as `--replicas`; empty where the whole text is meant.
+    /// The field, such as `env[2].name`, or the option, such as `--replicas`. Empty if the error concerns the whole
+    /// text.
     pub path: String,
-    /// What was found and what was wanted.
+    /// What was found and what was expected.
     pub message: String,
 }
 
@@ -23,38 +24,38 @@ impl fmt::Display for Mistake {
     }
 }
 
-/// Most mistakes that are told. A person mends these first; a text that has more is no specification, and whoever sends it shall not
-/// make a node write a book about it.
+/// Maximum number of errors reported. A text with more is hardly a specification, and its sender must not be able to
+/// make a node produce unbounded output.
 pub(super) const MISTAKES_MAX: usize = 100;
 
-/// Everything that is wrong with a specification. Never empty; prints one mistake a line.
+/// All errors in a specification. Never empty; prints one error per line.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Mistakes(Vec<Mistake>);
 
 impl Mistakes {
-    /// The mistakes as an error, or `Ok` where there is none.
+    /// Returns the errors, or `Ok` if there are none.
     pub(super) fn check(mut mistakes: Vec<Mistake>) -> Result<(), Self> {
         if mistakes.is_empty() {
             return Ok(());
         }
         if mistakes.len() > MISTAKES_MAX {
             mistakes.truncate(MISTAKES_MAX);
-            mistakes.push(Mistake::new("", format!("there are more; the first {MISTAKES_MAX} are told")));
+            mistakes.push(Mistake::new("", format!("too many errors; only the first {MISTAKES_MAX} are shown")));
         }
         Err(Self(mistakes))
     }
 
-    /// Each mistake, in the order found.
+    /// The errors, in the order found.
     pub fn iter(&self) -> impl Iterator<Item = &Mistake> {
         self.0.iter()
     }
 
-    /// The same mistakes, each rewritten by `rewrite`.
+    /// Applies `rewrite` to each error.
     pub(super) fn map(self, rewrite: impl FnMut(Mistake) -> Mistake) -> Self {
         Self(self.0.into_iter().map(rewrite).collect())
     }
 
-    /// These mistakes and `more`.
+    /// Appends `more`.
     pub(super) fn and(mut self, more: Vec<Mistake>) -> Self {
         self.0.extend(more);
         self

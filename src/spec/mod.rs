@@ -1,13 +1,20 @@
-//! What a user may ask for: validated words. Pure.
+//! Specifications: parsing and validation. Pure.
 //!
-//! A [`ServiceSpec`] is to be had by parsing and checking alone, so that whoever holds one holds a good one. The CLI and the node
-//! run the same code; the node runs it again, because a client is not to be trusted.
+//! A [`ServiceSpec`] can only be obtained by parsing and validation, so every value is valid. The CLI and the node run
+//! the same code; the node repeats the validation because clients are not trusted.
 //!
-//! `written` reads what users write (YAML or JSON). It uses `encoding` (bytes as text), `tree` (the text as it stands) with `json` and `syntax`
-//! (what is behind a mistake of the YAML reader), `fields` (the table of all that may be written), `words` (rules for single texts), `check` (the
-//! one held against the other), `mistake` (all that is wrong, told at once), `execution` (the fields of sandbox, limits and supervision),
-//! `mounts` (what the program is given), `volumes` (what it keeps), `ports`, `sockets`, `health` (when it is well, and updates), `cron` (when it runs) and `job` (in which queue). `changes` compares two of them. `flags` reads the options of `narun deploy` by the same rules, `node_file` the configuration of a node. `stored`
-//! writes, `yaml` for people; `schema` publishes the table as JSON schema. Beside them, `schedule` knows due times, and `platform` tells a program's platform from the first bytes of its file.
+//! `written` reads the YAML or JSON that users write. It uses:
+//!
+//! - `encoding` to decode bytes, and `tree` to parse the text, with `json` and `syntax` (which explains YAML errors);
+//! - `fields` (the field table), `words` (rules for single strings) and `check` (which validates a tree against them);
+//! - `mistake` to collect all errors;
+//! - `execution` (sandbox, limits and supervision), `mounts`, `volumes`, `ports`, `sockets`, `health` (health checks
+//!   and updates), `cron` and `job` for each group of fields.
+//!
+//! `changes` compares two specifications. `flags` reads the options of `narun deploy` by the same rules, and
+//! `node_file` reads a node's configuration. `stored` writes the stored form, `yaml` writes YAML for users, and
+//! `schema` publishes the table as a JSON schema. `schedule` computes due times, and `platform` detects a program's
+//! platform from the start of its file.
 
 pub mod platform;
 pub mod schedule;
@@ -72,56 +79,52 @@ use crate::capacity::CgroupLayout;
 use crate::confinement::Confinement;
 use crate::ids::{NodeName, SecretName, ServiceName};
 
-/// A service or cron spec that was checked in full.
+/// A fully validated specification.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ServiceSpec {
-    /// The name that the cluster knows it by.
+    /// Unique in the cluster.
     pub name: ServiceName,
     /// The version label of the binary, chosen by the user.
     pub tag: String,
-    /// The interpreter to run the binary with; none: the binary itself is run.
+    /// The interpreter to run the binary with. `None` runs the binary directly.
     pub command: Option<String>,
-    /// Where it begins; none: in its own directory.
+    /// The working directory. `None` means the instance's own directory.
     pub directory: Option<String>,
     /// Arguments after the binary.
     pub args: Vec<String>,
-    /// The command to run once in the cluster before an update; empty: none.
+    /// The command to run once in the cluster before an update, or empty.
     pub pre_deploy: Vec<String>,
-    /// The command to run before each start; empty: none.
+    /// The command to run before each start, or empty.
     pub pre_start: Vec<String>,
-    /// Variables beside the documented `NARUN_*` ones, in the order written; names are unique.
+    /// Variables in addition to the documented `NARUN_*` ones, in the order written. Names are unique.
     pub env: Vec<EnvVar>,
-    /// The shared files and secrets that it is given; each place occurs once.
+    /// The program's shared files and secrets. Paths are unique.
     pub mounts: Vec<Mount>,
-    /// What follows when one of them, or a secret in its environment, changes.
+    /// What happens when a mount, or a secret in the environment, changes.
     pub on_change: OnChange,
     /// The command for [`OnChange::Reload`]; empty otherwise.
     pub reload: Vec<String>,
-    /// Folders for data that stays; their places and those of mounts are apart.
+    /// Folders for persistent data. Their paths do not overlap with each other or with mounts.
     pub volumes: Vec<Volume>,
-    /// Ports that its instances are given.
+    /// Ports assigned to each instance.
     pub ports: Vec<Port>,
-    /// Sockets that its instances on a node share.
+    /// Sockets shared by the instances on a node.
     pub sockets: Vec<ListenSocket>,
-    /// Where they show their metrics.
+    /// The instances' metrics endpoint.
     pub metrics: Option<Metrics>,
-    /// Whether the values of its secrets are left in its output.
+    /// Whether secret values are left unredacted in the output.
     pub shows_secrets: bool,
-    /// Where its instances belong.
     pub placement: Placement,
-    /// What a node must have to run any of them.
+    /// What a node must have to run an instance.
     pub constraints: Constraints,
     /// At most one instance at any time, under a lease of the ledger.
     pub singleton: bool,
-    /// What holds its processes.
+    /// The sandbox and resource limits.
     pub confinement: Confinement,
-    /// How its processes are looked after.
     pub supervision: Supervision,
-    /// When an instance is well; none: when it has been up for a moment.
+    /// Without a health check, an instance is healthy once it has been up briefly.
     pub health: Option<Health>,
-    /// How a new revision takes over.
     pub updates: Updates,
-    /// Whether it stays up or runs at due times.
     pub mode: RunMode,
 }
 
@@ -130,16 +133,16 @@ pub struct ServiceSpec {
 pub struct EnvVar {
     /// Not empty; without `=` and NUL.
     pub name: String,
-    /// May be empty, may hold `=`; without NUL.
+    /// May be empty or contain `=`; without NUL.
     pub value: String,
-    /// The secret that holds its value instead.
+    /// The secret that supplies the value instead.
     pub secret: Option<SecretName>,
 }
 
 /// Which nodes run how many instances.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Placement {
-    /// `nodes: [{name, replicas}]` with node names: indices count per node. Each place occurs once.
+    /// `nodes: [{name, replicas}]` with node names: indices count per node. Each node occurs once.
     Named(Vec<NamedPlace>),
     /// `replicas: N`, or `nodes: [{name: any, replicas: N}]`: indices count over the cluster, narun chooses the nodes.
     Cluster {
@@ -156,18 +159,16 @@ pub enum Placement {
 /// A number of instances on one node.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct NamedPlace {
-    /// The node.
     pub node: Place,
     /// At least 1.
     pub replicas: u32,
 }
 
-/// A node by name, or the one that takes the deploy.
+/// A named node, or the node that receives the deploy.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Place {
-    /// The node that answers the API; resolved to its name before the revision is stored.
+    /// The node that serves the API request; resolved to its name before the revision is stored.
     Local,
-    /// The node of that name.
     Node(NodeName),
 }
 
@@ -176,21 +177,20 @@ pub enum Place {
 pub struct Constraints {
     /// Labels with exactly these values.
     pub labels: BTreeMap<String, String>,
-    /// This operating system, as `linux`.
+    /// The operating system, such as `linux`.
     pub os: Option<String>,
-    /// This processor, as `amd64`.
+    /// The CPU architecture, such as `amd64`.
     pub arch: Option<String>,
-    /// At least so many processors.
+    /// The minimum number of CPUs.
     pub cores_min: u32,
-    /// At least so much memory, in MiB.
+    /// The minimum memory, in MiB.
     pub memory_min_mb: u64,
-    /// At least this version of Landlock's interface.
+    /// The minimum Landlock ABI version.
     pub landlock_min: u32,
-    /// These control groups.
     pub cgroup: Option<CgroupLayout>,
 }
 
-/// Checks a label as it is given to a node. Fails with what is wrong with it.
+/// Validates a node label.
 pub fn check_label(key: &str, value: &str) -> Result<(), String> {
     words::label_key(key).map_err(|wrong| format!("the label's key {wrong}"))?;
     words::label_value(value).map_err(|wrong| format!("the value of the label `{key}`: {wrong}"))
@@ -199,26 +199,26 @@ pub fn check_label(key: &str, value: &str) -> Result<(), String> {
 /// When a spec runs.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum RunMode {
-    /// Its instances are kept running.
+    /// Instances are kept running.
     Service,
-    /// It is run at each slot of its schedule.
+    /// Runs at each slot of the schedule.
     Cron(CronSpec),
-    /// It is run once, when somebody submits it.
+    /// Runs once, when a user submits it.
     Job(JobSpec),
 }
 
 impl ServiceSpec {
-    /// Whether the text of a specification gives this field.
+    /// Whether the text of a specification sets this field.
     pub fn mentions(text: &str, field: &str) -> bool {
         matches!(tree::Node::read(text), Ok(tree::Node::Map(fields)) if tree::field(&fields, field).is_some())
     }
 
-    /// Whether specifications have a field of this name, whatever its case and dashes.
+    /// Whether specifications have a field of this name, ignoring case and dashes.
     pub fn has_field(name: &str) -> bool {
         fields::FIELDS.iter().any(|field| check::plain(field.name) == check::plain(name))
     }
 
-    /// The nodes that it names.
+    /// The nodes that the placement names.
     pub fn named_nodes(&self) -> impl Iterator<Item = &NodeName> {
         let places = if let Placement::Named(places) = &self.placement { &places[..] } else { &[] };
         places.iter().filter_map(|place| match &place.node {
@@ -227,7 +227,8 @@ impl ServiceSpec {
         })
     }
 
-    /// Puts its instances on a node onto another one, or onto any. Tells whether it had some there.
+    /// Moves the instances on `old` to `new`, or to any node if `new` is `None`. Returns whether the placement named
+    /// `old`.
     pub fn move_node(&mut self, old: &NodeName, new: Option<&NodeName>) -> Result<bool, String> {
         if !self.named_nodes().any(|name| name == old) {
             return Ok(false);
@@ -235,7 +236,7 @@ impl ServiceSpec {
         let Placement::Named(places) = &mut self.placement else { return Ok(false) };
         match new {
             Some(new) if places.iter().any(|place| place.node == Place::Node(new.clone())) => {
-                return Err(format!("it names `{new}` already, and cannot have the instances of `{old}` there too"));
+                return Err(format!("`nodes` already lists `{new}`, so the instances of `{old}` cannot be moved there"));
             }
             Some(new) => {
                 let old = Place::Node(old.clone());
@@ -244,20 +245,20 @@ impl ServiceSpec {
                     .filter(|place| place.node == old)
                     .for_each(|place| place.node = Place::Node(new.clone()));
             }
-            None if places.len() > 1 => return Err(format!("it names other nodes beside `{old}`, which `any` cannot")),
+            None if places.len() > 1 => return Err(format!("`nodes` lists other nodes besides `{old}`, and `any` cannot be combined with them")),
             None => self.placement = Placement::Cluster { replicas: places[0].replicas },
         }
         Ok(true)
     }
 
-    /// Puts the name of the node that takes the deploy in the place of `local`. Fails, and changes nothing, where that node is
-    /// also placed by its name: two counts for one node cannot both be meant.
+    /// Replaces `local` with the name of the node that receives the deploy. Fails without changing anything if that
+    /// node is also placed by name, because the two counts would conflict.
     pub fn resolve_local(&mut self, name: &NodeName) -> Result<(), Mistakes> {
         let Placement::Named(places) = &mut self.placement else { return Ok(()) };
         let Some(local) = places.iter().position(|place| place.node == Place::Local) else { return Ok(()) };
         let node = Place::Node(name.clone());
         if places.iter().any(|place| place.node == node) {
-            let message = format!("`local` is the node `{name}` here, which `nodes` names too; name it once");
+            let message = format!("`local` is the node `{name}` here, which `nodes` also lists; list it only once");
             return Err(Mistake::new(format!("nodes[{local}].name"), message).into());
         }
         places[local].node = node;

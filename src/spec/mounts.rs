@@ -1,4 +1,4 @@
-//! What a program finds beside itself: shared files and secrets, where it looks for them. Pure.
+//! Mounts: the shared files and secrets that a program gets, and their paths. Pure.
 
 use std::collections::BTreeSet;
 use std::path::{Component, Path, PathBuf};
@@ -16,16 +16,15 @@ use crate::ids::{FileName, SecretName};
 pub struct Mount {
     /// Under the working directory, or an absolute path of the host; without `.` and `..`.
     pub path: String,
-    /// What.
     pub source: Source,
-    /// Permissions of the file, or of the files in the folder; none: everybody may read them, and execute those that could be executed
-    /// where they came from; a secret is read by its owner alone.
+    /// Permissions of the file, or of the files in the folder. By default files are world-readable and keep their
+    /// execute bit, and a secret is readable only by its owner.
     pub mode: Option<u32>,
-    /// To whom it belongs, by name or number; none: the user that the program runs as.
+    /// The owner's name or ID. By default, the user that the program runs as.
     pub owner: Option<String>,
 }
 
-/// What is placed.
+/// What is mounted.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Source {
     /// A shared file or folder.
@@ -35,7 +34,7 @@ pub enum Source {
 }
 
 impl ServiceSpec {
-    /// The shared files that it mounts, in the order of its mounts.
+    /// The mounted shared files, in mount order.
     pub fn files(&self) -> impl Iterator<Item = &FileName> {
         self.mounts.iter().filter_map(|mount| match &mount.source {
             Source::File(name) => Some(name),
@@ -43,7 +42,7 @@ impl ServiceSpec {
         })
     }
 
-    /// The secrets that it is given, each once.
+    /// The secrets used by mounts and variables, without duplicates.
     pub fn secrets(&self) -> BTreeSet<&SecretName> {
         let mounted = self.mounts.iter().filter_map(|mount| match &mount.source {
             Source::File(_) => None,
@@ -52,45 +51,44 @@ impl ServiceSpec {
         mounted.chain(self.env.iter().filter_map(|variable| variable.secret.as_ref())).collect()
     }
 
-    /// Whether it is given any.
     pub fn has_secrets(&self) -> bool {
         !self.secrets().is_empty()
     }
 
-    /// Mounts one more shared file; fails where it cannot be placed there.
+    /// Mounts an additional shared file. Fails if the path is invalid or already mounted.
     pub fn mount(&mut self, path: &str, file: FileName) -> Result<(), String> {
         (words::TARGET.check)(path)?;
-        let path = cleaned(path).ok_or("it leads nowhere")?;
+        let path = cleaned(path).ok_or("the path does not name a file or folder")?;
         if self.mounts.iter().any(|other| other.path == path) {
-            return Err(format!("`{path}` is mounted already"));
+            return Err(format!("`{path}` is already mounted"));
         }
         self.mounts.push(Mount { path, source: Source::File(file), mode: None, owner: None });
         Ok(())
     }
 }
 
-/// What happens to running instances when a shared file or secret that they are given changes.
+/// What happens to running instances when one of their shared files or secrets changes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum OnChange {
-    /// Nothing: they have a file from the next deploy on, a secret from their next start on.
+    /// Nothing. Instances get a changed file at the next deploy, and a changed secret at their next start.
     #[default]
     Ignore,
-    /// They are restarted with it, one after the other.
+    /// Instances are restarted with the new content, one at a time.
     Restart,
-    /// They are given it while they run, one after the other, and then get this signal, signal(7).
+    /// Instances get the new content while running, one at a time, and then receive this signal, signal(7).
     Signal(i32),
-    /// They are given it while they run, one after the other, and then a command is run beside them.
+    /// Instances get the new content while running, one at a time, and then the reload command is run.
     Reload,
 }
 
-/// What stands before the name of a signal.
+/// The prefix of a signal name in `onChange`.
 const SIGNAL: &str = "signal:";
 
 impl OnChange {
-    /// The word for doing nothing.
+    /// The default value.
     pub(super) const DEFAULT: [&str; 1] = ["ignore"];
 
-    /// Reads what `onChange` says; fails with what is wrong.
+    /// Parses the value of `onChange`.
     pub(super) fn parse(text: &str) -> Result<Self, String> {
         let signal = text.strip_prefix(SIGNAL).map(str::trim);
         match (text, signal) {
@@ -98,10 +96,10 @@ impl OnChange {
             ("restart", _) => Ok(Self::Restart),
             ("reload", _) => Ok(Self::Reload),
             (_, Some(name)) => signal_number(name).map(Self::Signal).ok_or_else(|| {
-                format!("`{}` is no signal for programs; one is written as `signal:HUP`", shortened(name))
+                format!("unsupported signal `{}`; expected a signal such as `signal:HUP`", shortened(name))
             }),
             _ => Err(format!(
-                "found `{}`, wanted `ignore`, `restart`, `reload` or a signal, as `signal:HUP`",
+                "found `{}`, expected `ignore`, `restart`, `reload` or a signal such as `signal:HUP`",
                 shortened(text)
             )),
         }
@@ -121,28 +119,28 @@ impl OnChange {
         self != Self::Ignore
     }
 
-    /// Whether they get it without a restart.
+    /// Whether running instances get new content without a restart.
     pub fn is_live(self) -> bool {
         matches!(self, Self::Signal(_) | Self::Reload)
     }
 }
 
-/// What `onChange` says. A command to `reload` is enough to ask for it.
+/// Reads `onChange`. A `reload` command implies `onChange: reload`.
 pub(super) fn on_change(top: &Fields, has_command: bool, mistakes: &mut Vec<Mistake>) -> OnChange {
     let Some(word) = text(top, "onChange") else {
         return if has_command { OnChange::Reload } else { OnChange::default() };
     };
     let on_change = OnChange::parse(word).unwrap_or_default();
     if on_change == OnChange::Reload && !has_command {
-        mistakes.push(Mistake::new("onChange", "`reload` needs the field `reload`, the command to run"));
+        mistakes.push(Mistake::new("onChange", "`reload` requires the field `reload`, the command to run"));
     }
     if on_change != OnChange::Reload && has_command {
-        mistakes.push(Mistake::new("reload", "is run only with `onChange: reload`"));
+        mistakes.push(Mistake::new("reload", "requires `onChange: reload`"));
     }
     on_change
 }
 
-/// The mounts of a specification. A text that was found wrong before counts as not given.
+/// Reads the mounts. Values that were already reported as invalid count as omitted.
 pub(super) fn mounts(list: &[Node], mistakes: &mut Vec<Mistake>) -> Vec<Mount> {
     let mut mounts: Vec<Mount> = Vec::new();
     for (position, node) in list.iter().enumerate() {
@@ -156,7 +154,7 @@ pub(super) fn mounts(list: &[Node], mistakes: &mut Vec<Mistake>) -> Vec<Mount> {
         };
         let (Some(path), Some(source)) = (text(given, "path").and_then(cleaned), source) else { continue };
         if mounts.iter().any(|other| other.path == path) {
-            let message = format!("`{}` was given before", shortened(&path));
+            let message = format!("`{}` is listed more than once", shortened(&path));
             mistakes.push(Mistake::new(format!("mounts[{position}].path"), message));
             continue;
         }
@@ -170,22 +168,22 @@ pub(super) fn mounts(list: &[Node], mistakes: &mut Vec<Mistake>) -> Vec<Mount> {
     mounts
 }
 
-/// What `source` names; none where the name is no good, which was told before.
+/// Reads `source`. Returns `None` if the name is invalid, which has already been reported.
 fn source_of(source: &Fields) -> Result<Option<Source>, &'static str> {
     let given = |name| text(source, name).filter(|text| !text.is_empty());
     let is_text = |name| tree::field(source, name).is_none_or(|node| *node == Node::Null || node.text().is_some());
     match (given("objectStore"), given("secret")) {
-        (Some(_), Some(_)) => Err("`objectStore` and `secret` were both given; wanted one of them"),
+        (Some(_), Some(_)) => Err("`objectStore` and `secret` are both set; expected only one of them"),
         (Some(file), None) => Ok(FileName::new(file).ok().map(Source::File)),
         (None, Some(secret)) => Ok(SecretName::new(secret).ok().map(Source::Secret)),
         (None, None) if is_text("objectStore") && is_text("secret") => {
-            Err("names nothing; wanted `objectStore`, a shared file, or `secret`")
+            Err("is empty; expected `objectStore` (a shared file) or `secret`")
         }
         (None, None) => Ok(None),
     }
 }
 
-/// The fields that ask for something.
+/// Writes the fields that differ from their defaults.
 pub(super) fn write(mounts: &[Mount], on_change: OnChange) -> Map<String, Value> {
     let mut fields = Map::new();
     if !mounts.is_empty() {
@@ -211,7 +209,8 @@ fn written(mount: &Mount) -> Value {
     Value::Object(fields)
 }
 
-/// A path without what says nothing in it (`.`, `a/..`, a second `/`); none where it leads out, or nowhere.
+/// Normalises a path by removing `.`, `a/..` and repeated `/`. Returns `None` if the path escapes its base or has no
+/// final component.
 pub(super) fn cleaned(path: &str) -> Option<String> {
     let mut clean = PathBuf::new();
     for part in Path::new(path).components() {
@@ -219,7 +218,7 @@ pub(super) fn cleaned(path: &str) -> Option<String> {
             Component::RootDir => clean.push("/"),
             Component::CurDir => {}
             Component::ParentDir => {
-                // Above the root there is the root.
+                // The parent of the root is the root.
                 if !clean.pop() && !clean.has_root() {
                     return None;
                 }
@@ -232,7 +231,7 @@ pub(super) fn cleaned(path: &str) -> Option<String> {
     clean.into_os_string().into_string().ok()
 }
 
-/// Permissions as they are written for `chmod`.
+/// Parses octal permissions, as for `chmod`.
 pub(super) fn permissions(text: &str) -> Option<u32> {
     let digits = text.strip_prefix("0o").unwrap_or(text);
     let is_good = (3..=4).contains(&digits.len()) && digits.bytes().all(|digit| (b'0'..=b'7').contains(&digit));

@@ -1,4 +1,4 @@
-//! The file of `narun start --config`, read as specifications are. Pure.
+//! The file of `narun start --config`, parsed by the same rules as specifications. Pure.
 
 use std::collections::BTreeMap;
 
@@ -8,82 +8,80 @@ use super::mistake::{Mistake, Mistakes};
 use super::tree::{self, Fields, Node, TreeError};
 use super::words;
 
-/// Most addresses that a node can be given: far more than hosts have.
+/// Maximum number of advertised addresses: far more than hosts have.
 const ADVERTISE_MAX: usize = 64;
 
-/// Most trusted proxies, each an address or a network.
+/// Maximum number of trusted proxies, each an address or a network.
 const PROXIES_MAX: usize = 64;
 
-/// Most jobs at the same time: with the longest descriptions, a node can be told of so many in one message.
+/// Maximum number of concurrent jobs on a node. This many jobs with the longest descriptions fit in one message.
 pub const SLOTS_MAX: u64 = 200;
 
 const FIELDS: &[Field] = &[
     field("name", Shape::Text(&words::TEXT), Absent::Unlike, "the node's name"),
-    field("listen", Shape::Text(&words::TEXT), Absent::Unlike, "where it listens for other nodes"),
-    field("advertise", Shape::List(&Shape::Text(&words::TEXT), ADVERTISE_MAX), Absent::Empty, "where others reach it"),
-    field("labels", Shape::Labels, Absent::Empty, "its labels"),
-    field("dns", Shape::Text(&words::TEXT), Absent::Unlike, "where it answers DNS for the names of services"),
-    field("slots", Shape::Whole(0, SLOTS_MAX), Absent::Unlike, "how many jobs it runs at the same time"),
-    field("store_limit", Shape::Text(&words::TEXT), Absent::Unlike, "how much room its binaries and files take"),
-    field("upload_limit", Shape::Text(&words::TEXT), Absent::Unlike, "how fast it sends them to other nodes"),
-    field("repair_limit", Shape::Text(&words::TEXT), Absent::Unlike, "how fast it replaces lost copies"),
-    field("http", Shape::Text(&words::TEXT), Absent::Unlike, "where it answers the API by HTTPS"),
-    field("http_plain", Shape::Flag, Absent::Unlike, "whether it answers other hosts by plain HTTP, too"),
-    field("http_certificate", Shape::Text(&words::PATH), Absent::Unlike, "the certificate for that"),
+    field("listen", Shape::Text(&words::TEXT), Absent::Unlike, "the address to listen on for other nodes"),
+    field("advertise", Shape::List(&Shape::Text(&words::TEXT), ADVERTISE_MAX), Absent::Empty, "addresses to advertise"),
+    field("labels", Shape::Labels, Absent::Empty, "the node's labels"),
+    field("dns", Shape::Text(&words::TEXT), Absent::Unlike, "the address to serve DNS for services on"),
+    field("slots", Shape::Whole(0, SLOTS_MAX), Absent::Unlike, "the maximum number of concurrent jobs"),
+    field("store_limit", Shape::Text(&words::TEXT), Absent::Unlike, "the disk limit for binaries and files"),
+    field("upload_limit", Shape::Text(&words::TEXT), Absent::Unlike, "the rate limit for uploads to other nodes"),
+    field("repair_limit", Shape::Text(&words::TEXT), Absent::Unlike, "the rate limit for replacing lost copies"),
+    field("http", Shape::Text(&words::TEXT), Absent::Unlike, "the address to serve the API on over HTTPS"),
+    field("http_plain", Shape::Flag, Absent::Unlike, "whether to also serve other hosts over plain HTTP"),
+    field("http_certificate", Shape::Text(&words::PATH), Absent::Unlike, "the TLS certificate"),
     field("http_key", Shape::Text(&words::PATH), Absent::Unlike, "the key of the certificate"),
     field(
         "http_proxies",
         Shape::List(&Shape::Text(&words::TEXT), PROXIES_MAX),
         Absent::Empty,
-        "proxies that are trusted",
+        "trusted proxies",
     ),
     field("data_dir", Shape::Text(&words::PATH), Absent::Unlike, "the data directory"),
 ];
 
-/// What a node's configuration file says. Names and addresses are checked with those of the command line.
+/// A node's configuration file. Names and addresses are validated later, with those from the command line.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct NodeFile {
-    /// The node's name.
     pub name: Option<String>,
-    /// Where it listens, `HOST:PORT`.
+    /// The address to listen on, `HOST:PORT`.
     pub listen: Option<String>,
-    /// Where others reach it.
+    /// The addresses at which other nodes reach this node.
     pub advertise: Vec<String>,
-    /// Its labels.
     pub labels: BTreeMap<String, String>,
-    /// Where it answers DNS.
+    /// The address to serve DNS on.
     pub dns: Option<String>,
-    /// How many jobs it runs at the same time.
+    /// The maximum number of concurrent jobs.
     pub slots: Option<u32>,
-    /// How much room its binaries and files take.
+    /// The disk limit for binaries and files.
     pub store_limit: Option<String>,
-    /// How fast it sends them to other nodes.
+    /// The rate limit for uploads to other nodes.
     pub upload_limit: Option<String>,
-    /// How fast it replaces lost copies.
+    /// The rate limit for replacing lost copies.
     pub repair_limit: Option<String>,
-    /// Where it answers the API by HTTPS.
+    /// The address to serve the API on over HTTPS.
     pub http: Option<String>,
-    /// Whether it answers other hosts by plain HTTP, too.
+    /// Whether to also serve other hosts over plain HTTP.
     pub http_plain: Option<bool>,
-    /// The certificate for that.
+    /// The TLS certificate.
     pub http_certificate: Option<String>,
     /// The key of the certificate.
     pub http_key: Option<String>,
-    /// Proxies that are trusted.
+    /// Trusted proxies.
     pub http_proxies: Vec<String>,
     /// The data directory, as it was written.
     pub data_dir: Option<String>,
 }
 
 impl NodeFile {
-    /// Reads and checks the file's text. Fails with all that is wrong.
+    /// Parses and validates the file's text. Returns all errors.
     pub fn parse(text: &str) -> Result<Self, Mistakes> {
         let tree = Node::read(text).map_err(|error| match error {
             TreeError::Empty => Mistake::new("", "it is empty"),
             error => Mistake::new("", error.to_string()),
         })?;
         let Node::Map(mut top) = tree else {
-            let message = format!("found {}, wanted a map of fields, such as `name: n1`", tree.described());
+            let message = format!("found {}, expected a map of fields, such as `name: n1`", tree.described());
             return Err(Mistake::new("", message).into());
         };
         labels_without_value(&mut top);
@@ -129,7 +127,7 @@ impl NodeFile {
     }
 }
 
-/// `gpu:` is a label that says all by being there.
+/// Treats a label without a value, such as `gpu:`, as having an empty value.
 fn labels_without_value(top: &mut Fields) {
     let labels = top.iter_mut().find(|(name, _)| name == "labels").map(|(_, node)| node);
     if let Some(Node::Map(labels)) = labels {

@@ -1,16 +1,16 @@
-//! A written specification as a JSON object, for those who change some of its fields before it is read. Pure.
+//! A written specification as a JSON object, for callers that change some fields before validating it. Pure.
 
 use serde_json::{Map, Number, Value};
 
 use super::tree::Node;
 
-/// Below these fields every number and flag is text, as it was written: `3.10` is a version, and no 3.1.
+/// Under these fields, numbers and booleans stay strings as written: `3.10` is a version, not 3.1.
 const TEXTS: [&str; 4] = ["args", "env", "environment", "metadata"];
 
-/// The fields of YAML or JSON. Fails with the reason, for people.
+/// Parses YAML or JSON into a JSON object. The error is human-readable.
 pub fn object(text: &str) -> Result<Map<String, Value>, String> {
     let Node::Map(fields) = Node::read(text).map_err(|error| error.to_string())? else {
-        return Err("it is no map of fields".to_owned());
+        return Err("expected a map of fields".to_owned());
     };
     let mut object = Map::new();
     for (name, value) in fields {

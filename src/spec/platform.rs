@@ -1,8 +1,9 @@
-//! What a program runs on, from the first bytes of its file. Pure.
+//! Detects a program's platform from the start of its file. Pure.
 //!
-//! ELF, Mach-O (thin and fat) and PE say so in their headers; a script with `#!` runs wherever its interpreter is. Everything
-//! else is refused by what it is, for a wrong file in a deploy is most often an archive, an object file or a page of text.
-//! The file is never executed nor read beyond its head: that it runs is found out by running it.
+//! ELF, Mach-O (thin and fat) and PE headers name the platform; a script with `#!` runs wherever its interpreter
+//! exists. Any other file is rejected with a description of its type, because a wrong file in a deploy is usually an
+//! archive, an object file or text. The file is never executed or read beyond its head, so detection does not prove
+//! that it runs.
 
 mod elf;
 mod macho;
@@ -11,14 +12,14 @@ mod script;
 
 use crate::platform::Platform;
 
-/// How much of a file has to be looked at, in bytes. Linkers put the PE header within the first kilobyte, and a fat Mach-O file
-/// has its list of platforms at its very beginning.
+/// How many bytes of a file are examined. Linkers put the PE header in the first kilobyte, and a fat Mach-O file starts
+/// with its list of platforms.
 pub const HEAD_LEN: usize = 4_096;
 
-/// What the head of a program says.
+/// The result of detection.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Detected {
-    /// What it runs on: at least one, each once; several for a fat Mach-O file.
+    /// At least one platform, without duplicates. A fat Mach-O file has several.
     pub platforms: Vec<Platform>,
     /// The interpreter of a script.
     pub interpreter: Option<String>,
@@ -30,32 +31,31 @@ impl Detected {
     }
 }
 
-/// Why a file is no program. The messages say "it"; who knows the file's name puts it in front.
+/// Why a file is not a program. The messages start with "it"; the caller prefixes the file's name.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum PlatformError {
-    /// The file is empty.
     #[error("it is empty")]
     Empty,
-    /// The file ends, or the head that was read, before the header does.
-    #[error("it is cut off: its {0} header is not whole")]
+    /// The file, or the head that was read, ends inside the header.
+    #[error("it is truncated: its {0} header is incomplete")]
     CutOff(&'static str),
-    /// An executable format, and yet no program: an object file, a library, a core dump.
+    /// An executable format, but not a program: an object file, a library or a core dump.
     #[error("it is {0}, not a program")]
     NotAProgram(String),
-    /// A program for a processor or system that narun has no name for.
+    /// A program for a CPU or operating system that narun does not know.
     #[error("it is a program for {0}, which narun does not know")]
     UnknownPlatform(String),
-    /// A `#!` line that no kernel can follow.
+    /// An invalid `#!` line.
     #[error("its `#!` line {0}")]
     BadScript(String),
-    /// Something else altogether.
+    /// Any other kind of file.
     #[error(
-        "it is {0}; wanted an ELF, Mach-O or PE program, or a script that begins with `#!`; other files need an interpreter, such as `command: python3` in the specification"
+        "it is {0}; expected an ELF, Mach-O or PE program, or a script that begins with `#!`; other files need an interpreter, such as `command: python3` in the specification"
     )]
     NoExecutable(String),
 }
 
-/// Tells the platforms of a program by its head: the first [`HEAD_LEN`] bytes of its file, or all of a shorter one.
+/// Detects a program's platforms from its head: the first [`HEAD_LEN`] bytes of its file, or all of a shorter file.
 pub fn detect(head: &[u8]) -> Result<Detected, PlatformError> {
     if head.is_empty() {
         return Err(PlatformError::Empty);
@@ -69,7 +69,7 @@ pub fn detect(head: &[u8]) -> Result<Detected, PlatformError> {
     }
 }
 
-/// The head with numbers in it; what lies behind its end is none.
+/// Reads integers from the head. Reads past its end return `None`.
 #[derive(Clone, Copy)]
 struct Head<'a>(&'a [u8]);
 
@@ -101,7 +101,7 @@ impl Head<'_> {
     }
 }
 
-/// A system by the name that nodes report; one that is not known stays as it is.
+/// Normalises an operating system to the name that nodes report. An unknown name is returned unchanged.
 pub(super) fn os(word: &str) -> &str {
     match word.to_ascii_lowercase().as_str() {
         "linux" => "linux",
@@ -112,7 +112,7 @@ pub(super) fn os(word: &str) -> &str {
     }
 }
 
-/// A processor by the name that nodes report, where `word` is what `uname -m`, Rust or Debian call it.
+/// Converts the name that `uname -m`, Rust or Debian use for a CPU architecture to the name that nodes report.
 pub(super) fn arch(word: &str) -> &str {
     match word.to_ascii_lowercase().as_str() {
         "x86_64" | "x86-64" | "x64" | "amd64" => "amd64",
@@ -122,7 +122,7 @@ pub(super) fn arch(word: &str) -> &str {
     }
 }
 
-/// What a file that is no program is, as far as its first bytes tell.
+/// Describes a file that is not a program, from its first bytes.
 fn described(head: &[u8]) -> String {
     const BEGINNINGS: [(&[u8], &str); 17] = [
         (b"\x1f\x8b", "a gzip archive"),
@@ -146,7 +146,7 @@ fn described(head: &[u8]) -> String {
     if let Some((_, what)) = BEGINNINGS.iter().find(|(beginning, _)| head.starts_with(beginning)) {
         return (*what).to_owned();
     }
-    // The magic of tar(5) stands behind the header's names and numbers.
+    // The magic of tar(5) follows the header's names and numbers.
     if head.get(257..262) == Some(b"ustar") {
         return "a tar archive".to_owned();
     }
@@ -160,7 +160,7 @@ fn described(head: &[u8]) -> String {
     format!("of no known format (it begins with the bytes {})", bytes.join(" "))
 }
 
-/// The first line, where the head is text. A character that the head's end cuts in two does not make it less so.
+/// The first line, if the head is text. A character that is cut off at the end of the head is ignored.
 fn first_line(head: &[u8]) -> Option<&str> {
     let text = match std::str::from_utf8(head) {
         Ok(text) => text,

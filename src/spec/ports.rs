@@ -1,4 +1,4 @@
-//! Ports that narun gives to programs, so that instances on one node do not clash. Pure.
+//! Ports that narun assigns to programs, so that instances on one node do not clash. Pure.
 
 use serde_json::{Map, Value, json};
 
@@ -6,28 +6,26 @@ use super::ServiceSpec;
 use super::mistake::Mistake;
 use super::tree::{self, Fields, Node};
 
-/// Most ports of one program.
+/// Maximum number of ports of one program.
 pub(super) const PORTS_MAX: usize = 32;
 
 /// A port for each instance.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Port {
-    /// Its name: small letters, digits and `-`; each occurs once.
+    /// Lower-case letters, digits and `-`; unique.
     pub name: String,
-    /// The port; none: a free one of the node.
+    /// `None` means any free port on the node.
     pub port: Option<u16>,
 }
 
-/// A page with metrics.
+/// An HTTP metrics endpoint.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Metrics {
-    /// Its port.
     pub port: u16,
-    /// Its path.
     pub path: String,
 }
 
-/// The path where none is given.
+/// The default path.
 const METRICS: &str = "/metrics";
 
 pub(super) fn metrics(top: &Fields) -> Option<Metrics> {
@@ -37,13 +35,13 @@ pub(super) fn metrics(top: &Fields) -> Option<Metrics> {
     Some(Metrics { port: u16::try_from(*port).ok()?, path: path.unwrap_or(METRICS).to_owned() })
 }
 
-/// Says what is wrong with the name of a port: it becomes a part of a variable's name.
+/// Validates the name of a port, which becomes part of a variable's name.
 pub(super) fn check_name(text: &str) -> Result<(), String> {
     let is_made_of = text.chars().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-');
     match is_made_of && !text.is_empty() && !text.starts_with('-') && !text.ends_with('-') {
         true => Ok(()),
         false => Err(format!(
-            "`{}` is no name of a port; it is made of a-z, digits and `-` between them",
+            "invalid port name `{}`; expected a-z and digits, with `-` only between them",
             tree::shortened(text)
         )),
     }
@@ -64,9 +62,9 @@ pub(super) fn ports(list: &[Node], mistakes: &mut Vec<Mistake>) -> Vec<Port> {
             mistakes.push(Mistake::new(format!("ports[{position}].{key}"), message));
         };
         if ports.iter().any(|other| other.name == name) {
-            wrong("name", format!("`{name}` was given before"));
+            wrong("name", format!("`{name}` is listed more than once"));
         } else if let Some(port) = port.filter(|port| ports.iter().any(|other| other.port == Some(*port))) {
-            wrong("port", format!("`{port}` was given before"));
+            wrong("port", format!("`{port}` is listed more than once"));
         } else {
             ports.push(Port { name: name.to_owned(), port });
         }
@@ -74,7 +72,7 @@ pub(super) fn ports(list: &[Node], mistakes: &mut Vec<Mistake>) -> Vec<Port> {
     ports
 }
 
-/// A port that arguments or variables name, as `${NARUN_PORT_HTTP}`, and that the program is not given.
+/// Finds an undeclared port that an argument or variable refers to, as in `${NARUN_PORT_HTTP}`.
 pub(super) fn unknown(spec: &ServiceSpec) -> Option<Mistake> {
     let args = spec.args.iter().enumerate().map(|(at, text)| (format!("args[{at}]"), text));
     let env = spec.env.iter().enumerate().map(|(at, variable)| (format!("env[{at}].value"), &variable.value));
@@ -83,12 +81,12 @@ pub(super) fn unknown(spec: &ServiceSpec) -> Option<Mistake> {
         let name = rest.split_once('}')?.0.to_lowercase().replace('_', "-");
         let is_known =
             before.ends_with('$') || check_name(&name).is_err() || spec.ports.iter().any(|port| port.name == name);
-        let message = || format!("names a port that the program is not given; wanted `ports: [{{name: {name}}}]`");
+        let message = || format!("refers to an undeclared port; add `ports: [{{name: {name}}}]`");
         (!is_known).then(|| Mistake::new(path, message()))
     })
 }
 
-/// The fields that ask for something.
+/// Writes the fields that differ from their defaults.
 pub(super) fn write(ports: &[Port], metrics: Option<&Metrics>) -> Map<String, Value> {
     let written = |port: &Port| match port.port {
         Some(number) => json!({ "name": port.name, "port": number }),

@@ -1,19 +1,21 @@
-//! The due times of a cron spec: what an expression may say, and which slot comes next. Pure.
+//! Cron schedules: the syntax of expressions, and the computation of slots. Pure.
 //!
-//! Five fields as in POSIX crontab(5), six with seconds in front, `@hourly` to `@yearly`, and `@every 1h30m`, whose slots are the
-//! multiples of the period since 1970, so that every node finds the same ones whenever it was started. Values may be left to the
-//! hash of the name (`hashed`). Of day and weekday either is enough where both restrict; one that begins with `*` or `?` does not
-//! restrict, and then both have to match: Vixie's reading of crontab(5), and POSIX' where there are no steps.
+//! An expression has five fields as in POSIX crontab(5), or six with seconds first, or is one of `@hourly` to
+//! `@yearly`, or `@every 1h30m`. The slots of `@every` are the multiples of the period since 1970, so every node
+//! computes the same slots whenever it started. `H` derives a value from the hash of the name (`hashed`). If both day
+//! and weekday are restricted, either may match. A field that starts with `*` or `?` counts as unrestricted, and then
+//! both must match. This is Vixie's reading of crontab(5), and also POSIX's if there are no steps.
 //!
-//! A slot is an instant in whole seconds. `expression` judges the fields, `calendar` and `dates` find the local times that match them
-//! (`croner` says which dates do), `zone` knows what clocks show, `names` how people call zones, `foreign` how other programs write schedules, and here stands the rule that
-//! joins them:
+//! A slot is an instant in whole seconds. `expression` parses the fields, `calendar` and `dates` find the matching
+//! local times (with `croner` for some dates), `zone` converts between instants and local times, `names` suggests zone
+//! names, and `foreign` recognises other programs' syntax. This module defines how slots behave when clocks change:
 //!
-//! - *Fixed times*: second, minute and hour are numbers or lists of numbers, `H` included. Each local time is one slot: the first
-//!   instant at which clocks show it, so that one that comes twice fires once; one that clocks leave out fires at the first
-//!   instant after the gap, where all that fall into one gap are one slot. A day that is left out as a whole has no slots.
-//! - *All others* (a wildcard, range or step in one of the three): every instant at which clocks show a matching time is a slot, so that
-//!   `*/15` goes on every quarter of an hour while clocks change.
+//! - *Fixed times*, where second, minute and hour are numbers or lists of numbers, including `H`: each local time is
+//!   one slot, at the first instant that clocks show it. A repeated time therefore fires once. A skipped time fires at
+//!   the first instant after the gap, and all times in one gap are one slot. A day that is skipped entirely has no
+//!   slots.
+//! - *All others*, with a wildcard, range or step in one of these three fields: every instant at which clocks show a
+//!   matching time is a slot, so `*/15` keeps firing every quarter of an hour while clocks change.
 
 mod calendar;
 mod dates;
@@ -30,22 +32,22 @@ pub use zone::Zone;
 use super::tree::shortened;
 use crate::time::Wall;
 
-/// Longest expression in bytes: one that lists every second, minute and hour stays below it.
+/// Maximum length of an expression in bytes. An expression that lists every second, minute and hour fits.
 pub const EXPRESSION_LEN_MAX: usize = 1_024;
 
-/// Longest period of `@every`: a year. Longer ones are dates.
+/// Maximum period of `@every`: one year. Use dates for longer periods.
 const PERIOD_SECONDS_MAX: u64 = 366 * 86_400;
 
-/// Most slots that [`Schedule::slots_between`] gives: an hour of a schedule that fires every second. Who catches up on more than
-/// that is better served by the latest.
+/// Maximum number of slots that [`Schedule::slots_between`] returns: one hour of a schedule that fires every second. To
+/// catch up on more than that, running only the latest slot is better.
 pub const SLOTS_MAX: usize = 3_600;
 
-/// The last slot there is, 9999-12-31T23:59:59Z: later years are not written in four digits (RFC 3339).
+/// The last possible slot, 9999-12-31T23:59:59Z. RFC 3339 has four-digit years.
 const SLOT_LAST: i64 = 253_402_300_799;
 
 const DAY: i64 = 86_400;
 
-/// A checked expression in its zone: it has slots.
+/// A validated expression with its time zone. It has at least one slot.
 #[derive(Clone, Debug)]
 pub struct Schedule {
     slots: Slots,
@@ -56,97 +58,93 @@ pub struct Schedule {
 enum Slots {
     /// Times that match the fields.
     Calendar(Calendar),
-    /// Multiples of so many seconds since 1970-01-01T00:00:00Z.
+    /// Multiples of `seconds` since 1970-01-01T00:00:00Z.
     Every { seconds: i64 },
 }
 
-/// Why a text is no expression.
+/// Why a text is not a valid expression.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum ScheduleError {
-    /// The text is empty.
-    #[error("found an empty schedule, wanted an expression such as `0 3 * * *`")]
+    #[error("found an empty schedule, expected an expression such as `0 3 * * *`")]
     Empty,
     /// The text is longer than [`EXPRESSION_LEN_MAX`].
-    #[error("the schedule is {0} bytes long, wanted at most {EXPRESSION_LEN_MAX}")]
+    #[error("the schedule is {0} bytes long, expected at most {EXPRESSION_LEN_MAX}")]
     TooLong(usize),
-    /// The text has not five and not six fields.
-    #[error("`{0}` has {1} fields, wanted 5 (minute hour day month weekday) or 6 (with seconds in front)")]
+    /// The text has neither five nor six fields.
+    #[error("`{0}` has {1} fields, expected 5 (minute hour day month weekday) or 6 (with seconds first)")]
     FieldCount(String, usize),
-    /// A word behind `@` that means nothing.
+    /// An unknown word after `@`.
     #[error(
-        "`{0}` is unknown, wanted `@hourly`, `@daily`, `@midnight`, `@weekly`, `@monthly`, `@yearly`, `@annually` or `@every DURATION`"
+        "`{0}` is unknown, expected `@hourly`, `@daily`, `@midnight`, `@weekly`, `@monthly`, `@yearly`, `@annually` or `@every DURATION`"
     )]
     UnknownWord(String),
-    /// cron(8) runs it once when the host starts.
-    #[error("`@reboot` is no time: a program that starts with its host is a service, without `cronSchedule`")]
+    /// `@reboot`, which cron(8) runs once when the host starts.
+    #[error("`@reboot` is not supported: a program that starts with its host is a service, without `cronSchedule`")]
     Reboot,
-    /// What follows `@every` is no duration.
-    #[error("`{0}` is no period for `@every`, wanted one such as `90s`, `15m` or `1h30m`, from 1 s to 366 days")]
+    /// An invalid duration after `@every`.
+    #[error("`{0}` is not a valid period for `@every`, expected one such as `90s`, `15m` or `1h30m`, from 1 s to 366 days")]
     Period(String),
-    /// One field breaks a rule.
+    /// One field is invalid.
     #[error("{field} `{text}`: {problem}")]
     Field {
-        /// Which one.
         field: &'static str,
-        /// As it was written.
+        /// The field as written.
         text: String,
-        /// What is wrong with it.
         problem: String,
     },
-    /// Another program's way to write a schedule.
+    /// A schedule in another program's syntax.
     #[error("`{text}` {what}; write `{form}`")]
     Foreign {
-        /// As it was written.
+        /// The schedule as written.
         text: String,
-        /// What is wrong with it.
+        /// A description of the problem.
         what: &'static str,
-        /// The expression that means the same.
+        /// The equivalent expression.
         form: String,
     },
     /// The text names a time zone.
-    #[error("`{0}` does not belong into the schedule; the zone is a field of its own, `timezone`")]
+    #[error("`{0}` is not allowed in the schedule; set the time zone in the field `timezone`")]
     Zone(String),
-    /// No zone of that name; and the one that was most likely meant.
-    #[error("`{0}` is no time zone; {hint}", hint = suggestion(.1))]
+    /// An unknown zone, with the zone that was most likely meant.
+    #[error("unknown time zone `{0}`; {hint}", hint = suggestion(.1))]
     UnknownZone(String, Option<&'static str>),
     /// No time matches.
     #[error("`{0}` never fires: no date matches it")]
     NeverFires(String),
-    /// The library refused what was found well-formed here.
-    #[error("`{0}` is no schedule: {1}")]
+    /// `croner` rejected an expression that passed validation here.
+    #[error("invalid schedule `{0}`: {1}")]
     Refused(String, String),
 }
 
-/// Judges an expression as far as it can be without the spec's name and zone.
+/// Validates an expression as far as possible without the spec's name and zone.
 pub(super) fn check(text: &str) -> Result<(), ScheduleError> {
     read(text, "").map(drop)
 }
 
-/// Why an expression is most likely meant otherwise than it is read, if it is.
+/// Explains why a valid expression probably does not mean what its author intended, if that is so.
 pub(super) fn misread(text: &str) -> Option<String> {
     foreign::misread(text)
 }
 
 impl Schedule {
-    /// Reads the expression of the spec called `name`, which `H` is drawn from. Fails where it is not well-formed, and where it
-    /// would never fire.
+    /// Parses the expression of the spec called `name`, from which `H` is derived. Fails if the expression is malformed
+    /// or never fires.
     pub fn parse(expression: &str, zone: Zone, name: &str) -> Result<Self, ScheduleError> {
         let schedule = Self { slots: read(expression, name)?, zone };
-        // The calendar repeats after 400 years, so the answer is the same whenever it is asked.
+        // The calendar repeats every 400 years, so the result does not depend on the start time.
         match schedule.next_after(Wall(0)) {
             Some(_) => Ok(schedule),
             None => Err(ScheduleError::NeverFires(shortened(expression.trim()))),
         }
     }
 
-    /// The zone that it is read in.
     pub fn zone(&self) -> Zone {
         self.zone
     }
 
-    /// The first slot after `time`; none where the calendar ends.
+    /// The first slot after `time`, or `None` at the end of the calendar.
     pub fn next_after(&self, time: Wall) -> Option<Wall> {
-        // Slots are whole seconds: one that is after `time` is after the second that `time` lies in.
+        // Slots are whole seconds, so a slot after `time` is after the second that contains `time`.
         let instant = i64::try_from(time.0 / 1_000).ok().filter(|instant| *instant < SLOT_LAST)?;
         let next = match &self.slots {
             Slots::Every { seconds } => (instant / seconds + 1) * seconds,
@@ -156,7 +154,7 @@ impl Schedule {
         wall(next)
     }
 
-    /// The last slot that is not after `time`; none before 1970.
+    /// The last slot at or before `time`, or `None` if that would be before 1970.
     pub fn last_at_or_before(&self, time: Wall) -> Option<Wall> {
         let instant = i64::try_from(time.0 / 1_000).map_or(SLOT_LAST, |instant| instant.min(SLOT_LAST));
         let last = match &self.slots {
@@ -167,20 +165,21 @@ impl Schedule {
         wall(last)
     }
 
-    /// The slots after `after` up to and with `until`, in order: the first `max` of them, and at most [`SLOTS_MAX`].
+    /// The slots after `after`, up to and including `until`, in order. Returns at most `max`, and at most
+    /// [`SLOTS_MAX`].
     pub fn slots_between(&self, after: Wall, until: Wall, max: usize) -> impl Iterator<Item = Wall> + '_ {
         std::iter::successors(self.next_after(after), |slot| self.next_after(*slot))
             .take_while(move |slot| *slot <= until)
             .take(max.min(SLOTS_MAX))
     }
 
-    /// A slot as clocks of the zone show it: RFC 3339 with the offset.
+    /// A slot in the zone's local time, as RFC 3339 with the offset.
     pub fn local_time(&self, slot: Wall) -> String {
         let written = i64::try_from(slot.0 / 1_000).ok().and_then(|instant| self.zone.written(instant));
         written.unwrap_or_else(|| "-".to_owned())
     }
 
-    /// A slot's local time is greater than all that clocks have shown up to `instant`.
+    /// The next fixed-time slot. Its local time is later than any that clocks have shown up to `instant`.
     fn fixed_after(&self, calendar: &Calendar, instant: i64) -> Option<i64> {
         let mut local = calendar.from(self.zone.reached(instant) + 1)?;
         loop {
@@ -203,14 +202,14 @@ impl Schedule {
         }
     }
 
-    /// Whether the day of the time `local`, which stands for `slot`, exists in the zone.
+    /// Whether the day of `local`, the local time of `slot`, exists in the zone.
     fn is_in_a_day(&self, local: i64, slot: i64) -> bool {
         self.zone.local(slot) == local || self.zone.has_day(local.div_euclid(DAY))
     }
 
-    /// Between two changes of the clock, local time runs as time does: so a match is a slot if no change comes before it. If it is far
-    /// off, only the time round it has to be looked at: whatever offset holds in between, no slot is farther from its place
-    /// than two offsets can differ.
+    /// The next slot by elapsed time. The offset is constant between clock changes, so a match is a slot if no change
+    /// precedes it. If the match is far away, only the time around it needs checking: whichever offsets apply in
+    /// between, a slot cannot move by more than the difference of two offsets.
     fn elapsing_after(&self, calendar: &Calendar, instant: i64) -> Option<i64> {
         let mut at = instant + 1;
         loop {
@@ -228,7 +227,7 @@ impl Schedule {
         }
     }
 
-    /// [`elapsing_after`](Self::elapsing_after), the other way round.
+    /// Like [`elapsing_after`](Self::elapsing_after), but searches backwards.
     fn elapsing_until(&self, calendar: &Calendar, instant: i64) -> Option<i64> {
         let mut at = instant;
         loop {
@@ -247,7 +246,7 @@ impl Schedule {
     }
 }
 
-/// An instant as a slot, if it can be one.
+/// Converts an instant to a slot, if it is in range.
 fn wall(instant: i64) -> Option<Wall> {
     u64::try_from(instant).ok().filter(|_| instant <= SLOT_LAST).map(|seconds| Wall(seconds * 1_000))
 }
@@ -256,11 +255,11 @@ fn suggestion(nearest: &Option<&str>) -> String {
     match nearest {
         Some(name) if name.starts_with("Etc/") => {
             format!(
-                "did you mean `{name}`? Its sign is the other way round; a place, such as `Europe/Berlin`, has summer time"
+                "did you mean `{name}`? Its sign is inverted; for daylight saving time, use a place such as `Europe/Berlin`"
             )
         }
         Some(name) => format!("did you mean `{name}`?"),
-        None => "one is written as `Europe/Berlin`".to_owned(),
+        None => "expected a name such as `Europe/Berlin`".to_owned(),
     }
 }
 
@@ -307,7 +306,7 @@ fn named(word: &str) -> Result<Slots, ScheduleError> {
     expression::read(fields, "").map(Slots::Calendar)
 }
 
-/// The seconds of `1h30m`, `90s`, `2d`; each unit at most once, from the greatest down.
+/// Parses `1h30m`, `90s` or `2d` into seconds. Each unit may occur once, in descending order.
 fn period_seconds(text: &str) -> Option<u64> {
     let mut total = 0_u64;
     let mut rest = text;

@@ -1,14 +1,14 @@
-//! The table of fields as a JSON schema, for editors. Pure.
+//! The field table as a JSON schema, for editors. Pure.
 //!
-//! It says what a schema can say: names, types, ranges, words. What must hold between fields is told by the checks alone.
+//! The schema covers names, types, ranges and choices. Only validation checks the rules between fields.
 
 use serde_json::{Map, Value, json};
 
 use super::fields::{Absent, FIELDS, Field, NOT_YET, Shape};
 use super::tree::WRITTEN_LEN_MAX;
 
-/// The JSON schema (draft 2020-12) of the specification. narun takes a little more than it says: a field that is null counts as
-/// left out.
+/// The JSON schema (draft 2020-12) of the specification. narun accepts slightly more than the schema does: a null field
+/// counts as omitted.
 pub fn json_schema() -> Value {
     let limit = format!("A service or cron spec, at most {WRITTEN_LEN_MAX} bytes of YAML or JSON.");
     of("narun specification", &limit, FIELDS)
@@ -42,7 +42,7 @@ fn map(table: &[Field], path: &str) -> Map<String, Value> {
 }
 
 fn field(row: &Field, path: &str) -> Value {
-    let later = if NOT_YET.contains(&path) { " (not carried out yet)" } else { "" };
+    let later = if NOT_YET.contains(&path) { " (not supported yet)" } else { "" };
     let mut schema = Map::new();
     schema.insert("description".to_owned(), json!(format!("{}{later}", row.purpose)));
     schema.extend(shape(&row.shape, path));
@@ -59,7 +59,7 @@ fn field(row: &Field, path: &str) -> Value {
 fn shape(shape: &Shape, path: &str) -> Map<String, Value> {
     let schema = match shape {
         Shape::Text(rule) => {
-            // Numbers and flags are taken as they are written: `tag: 1.10`.
+            // Numbers and booleans are accepted as written: `tag: 1.10`.
             let mut text = json!({ "type": ["string", "number", "boolean"], "maxLength": rule.len_max });
             if let (Some(pattern), Some(text)) = (rule.pattern, text.as_object_mut()) {
                 text.insert("pattern".to_owned(), json!(pattern));

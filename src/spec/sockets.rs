@@ -1,4 +1,4 @@
-//! Listening sockets that outlive the instances that they are handed to. Pure.
+//! Listening sockets that outlive the instances that they are passed to. Pure.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
@@ -8,26 +8,25 @@ use super::mistake::Mistake;
 use super::tree::{self, Node, shortened};
 use crate::confinement::Protocol;
 
-/// Most sockets of one service. The keeper has so many descriptors reserved for them.
+/// Maximum number of sockets of one service. The keeper reserves this many file descriptors for them.
 pub const SOCKETS_MAX: usize = 16;
 
 /// A socket that all instances of a service on a node share.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ListenSocket {
-    /// Its name in `LISTEN_FDNAMES`; each occurs once.
+    /// The name in `LISTEN_FDNAMES`; unique.
     pub name: String,
-    /// Where it listens.
     pub address: SocketAddr,
-    /// TCP or UDP.
     pub protocol: Protocol,
 }
 
-/// Reads `HOST:PORT`, where the host is an IP address, `localhost`, or `*` or nothing for all addresses. A port alone stands for these too.
+/// Parses `HOST:PORT`. The host is an IP address, `localhost`, or `*` or empty for all addresses. A bare port also
+/// means all addresses.
 pub(super) fn address(text: &str) -> Result<SocketAddr, String> {
     let wrong = || {
         let text = shortened(text);
         format!(
-            "`{text}` is no address to listen on; one is written as `0.0.0.0:80`, `[::]:80`, `127.0.0.1:80` or `*:80`"
+            "invalid listen address `{text}`; expected a form such as `0.0.0.0:80`, `[::]:80`, `127.0.0.1:80` or `*:80`"
         )
     };
     let address = match text.parse::<SocketAddr>() {
@@ -45,7 +44,7 @@ pub(super) fn address(text: &str) -> Result<SocketAddr, String> {
     if address.port() == 0 { Err(wrong()) } else { Ok(address) }
 }
 
-/// The sockets of a specification. A text that was found wrong before counts as not given.
+/// Reads the sockets. Values that were already reported as invalid count as omitted.
 pub(super) fn sockets(list: &[Node], mistakes: &mut Vec<Mistake>) -> Vec<ListenSocket> {
     let mut sockets: Vec<ListenSocket> = Vec::new();
     for (position, node) in list.iter().enumerate() {
@@ -54,7 +53,7 @@ pub(super) fn sockets(list: &[Node], mistakes: &mut Vec<Mistake>) -> Vec<ListenS
         let (Some(name), Some(Ok(address))) = (text("name"), text("address").map(address)) else { continue };
         let protocol = if text("protocol") == Some("udp") { Protocol::Udp } else { Protocol::Tcp };
         let mut wrong = |key: &str, value: &str| {
-            let message = format!("`{}` was given before", shortened(value));
+            let message = format!("`{}` is listed more than once", shortened(value));
             mistakes.push(Mistake::new(format!("sockets[{position}].{key}"), message));
         };
         if sockets.iter().any(|other| other.name == name) {
@@ -68,7 +67,7 @@ pub(super) fn sockets(list: &[Node], mistakes: &mut Vec<Mistake>) -> Vec<ListenS
     sockets
 }
 
-/// The field, if there is a socket.
+/// Writes the `sockets` field, unless it is empty.
 pub(super) fn write(sockets: &[ListenSocket]) -> Map<String, Value> {
     let written = |socket: &ListenSocket| {
         let mut fields = Map::new();

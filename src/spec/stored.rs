@@ -1,8 +1,7 @@
-//! The forms that narun itself writes: stored bytes, YAML for people, and the bytes that say what a running instance depends
-//! on. Pure.
+//! The forms that narun writes: the stored bytes, YAML for users, and the input of the launch hash. Pure.
 //!
-//! The stored form is the written form as JSON with a version in front, every field in one fixed order and none that says
-//! nothing: equal specifications have equal bytes. Reading it back runs every check again, for the bytes come from peers.
+//! The stored form is the written form as JSON, with a version first, a fixed field order and no default values, so
+//! equal specifications have equal bytes. Reading it repeats all validation, because the bytes come from peers.
 
 use serde_json::{Map, Value, json};
 
@@ -13,27 +12,27 @@ use super::{
     ports, sockets, volumes, yaml,
 };
 
-/// The version that this program writes, and the only one so far. It is raised when a field changes its meaning; a field that is
-/// only new is refused by older programs as it is.
+/// The format version that this program writes, and the only one so far. Raise it when a field changes its meaning. A
+/// new field needs no new version, because older programs reject unknown fields.
 const VERSION: u64 = 1;
 
 /// Longest stored form: JSON needs at most six bytes for one of the text.
 const STORED_LEN_MAX: usize = 6 * WRITTEN_LEN_MAX;
 
-/// Why bytes are no stored specification.
+/// Why bytes are not a valid stored specification.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum StoredError {
     /// Longer than any specification can be.
-    #[error("a stored specification of {0} bytes is longer than any can be")]
+    #[error("a stored specification of {0} bytes exceeds the size limit")]
     TooLong(usize),
-    /// Not the text of a JSON object with a version.
+    /// Not a JSON object with a version.
     #[error("not a stored specification: {0}")]
     Malformed(String),
-    /// Written by a version of narun that knows more.
+    /// Written by a newer version of narun.
     #[error("stored in format {0}, this version of narun reads format {VERSION}; upgrade this node")]
     Newer(u64),
-    /// Well-formed, and no specification that this version takes.
-    #[error("a stored specification that this version of narun does not take: {0}")]
+    /// Well-formed, but not a specification that this version accepts.
+    #[error("a stored specification that this version of narun does not accept: {0}")]
     Mistakes(#[from] Mistakes),
 }
 
@@ -46,7 +45,7 @@ impl ServiceSpec {
         Value::Object(stored).to_string().into_bytes()
     }
 
-    /// Reads what [`to_stored`](Self::to_stored) wrote, with all checks. Fails on a newer format, unknown fields included.
+    /// Reads and validates the output of [`to_stored`](Self::to_stored). Fails on a newer format or unknown fields.
     pub fn from_stored(bytes: &[u8]) -> Result<Self, StoredError> {
         if bytes.len() > STORED_LEN_MAX {
             return Err(StoredError::TooLong(bytes.len()));
@@ -54,15 +53,15 @@ impl ServiceSpec {
         let text = std::str::from_utf8(bytes).map_err(|e| StoredError::Malformed(e.to_string()))?;
         let tree = Node::read_json(text).map_err(|e| StoredError::Malformed(e.to_string()))?;
         let Node::Map(mut fields) = tree else {
-            return Err(StoredError::Malformed(format!("found {}, wanted a map", tree.described())));
+            return Err(StoredError::Malformed(format!("found {}, expected a map", tree.described())));
         };
         let version = match fields.first() {
             Some((name, Node::Whole(version, _))) if name == "version" => u64::try_from(*version).unwrap_or(0),
-            _ => return Err(StoredError::Malformed("no version stands first".to_owned())),
+            _ => return Err(StoredError::Malformed("the first field is not `version`".to_owned())),
         };
         match version {
             VERSION => {}
-            0 => return Err(StoredError::Malformed("there is no format 0".to_owned())),
+            0 => return Err(StoredError::Malformed("invalid format version 0".to_owned())),
             newer => return Err(StoredError::Newer(newer)),
         }
         fields.remove(0);
@@ -74,9 +73,9 @@ impl ServiceSpec {
         yaml::write(&self.to_written())
     }
 
-    /// Canonical bytes of what a running instance depends on: name, tag, command, arguments, environment, what holds it, and whether it runs under a lease. A
-    /// revision that changes none of these (another number of replicas, another node, another grace) leaves running instances
-    /// alone.
+    /// The canonical bytes of everything that a running instance depends on, such as its name, tag, command, arguments,
+    /// environment, confinement and whether it runs under a lease. A revision that changes only other fields (replicas,
+    /// nodes, grace period) leaves running instances alone.
     pub fn launch_hash_input(&self) -> Vec<u8> {
         let variable = |variable: &super::EnvVar| match &variable.secret {
             Some(secret) => json!([variable.name, "", secret.as_str()]),
@@ -92,7 +91,7 @@ impl ServiceSpec {
             json!(self.args),
             json!(env),
         ];
-        // What asks for nothing is left out: so it was before there were such fields.
+        // Defaults are omitted, so that the hash matches that of versions without these fields.
         let confinement = execution::written_confinement(&self.confinement);
         if !confinement.is_empty() {
             input.push(Value::Object(confinement));
@@ -118,11 +117,11 @@ impl ServiceSpec {
         if !self.pre_start.is_empty() {
             input.push(json!(["before", self.pre_start]));
         }
-        // It runs before something is replaced.
+        // Included because `preDeploy` runs only before instances are replaced.
         if !self.pre_deploy.is_empty() {
             input.push(json!(["first", self.pre_deploy]));
         }
-        // A check that is wrong is to cost one instance, like a program that is.
+        // Included so that a faulty health check costs one instance, like a faulty program.
         if self.health.is_some() {
             input.push(Value::Object(health::write(self.health.as_ref(), &Updates::default())));
         }
@@ -132,18 +131,18 @@ impl ServiceSpec {
         Value::Array(input).to_string().into_bytes()
     }
 
-    /// What it says about where its instances belong, in canonical words.
+    /// The placement fields, in canonical form.
     pub fn written_places(&self) -> String {
         let is_place = |(name, _): &(String, Value)| ["replicas", "nodes", "constraints"].contains(&name.as_str());
         Value::Object(self.to_written().into_iter().filter(is_place).collect()).to_string()
     }
 
-    /// The fields that ask for something.
+    /// The names of the fields that differ from their defaults.
     pub fn given_fields(&self) -> impl Iterator<Item = String> {
         self.to_written().into_iter().map(|(name, _)| name)
     }
 
-    /// The same with their values, in the order in which they are stored and shown.
+    /// The fields that differ from their defaults, in the order in which they are stored and shown.
     pub(super) fn to_written(&self) -> Map<String, Value> {
         let mut fields = Map::new();
         let mut put = |name: &str, value: Value| fields.insert(name.to_owned(), value);
@@ -216,7 +215,7 @@ impl ServiceSpec {
 }
 
 impl Constraints {
-    /// The fields that ask for something.
+    /// The fields that differ from their defaults.
     fn to_written(&self) -> Map<String, Value> {
         let mut fields = Map::new();
         let mut put = |name: &str, value: Value| fields.insert(name.to_owned(), value);

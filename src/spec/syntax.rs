@@ -1,11 +1,11 @@
-//! What stands behind a mistake that the YAML reader reports: it tells where it could not go on, seldom why. Pure.
+//! Explains YAML syntax errors. The parser reports where it stopped, but rarely why. Pure.
 
 use std::collections::BTreeSet;
 
 use super::tree::{TreeError, shortened};
 use crate::ids;
 
-/// Characters that mean something to YAML where a text begins.
+/// Characters that have a special meaning at the start of a YAML scalar.
 const INDICATORS: [char; 8] = ['*', '&', '@', '`', '%', '!', '|', '>'];
 
 /// A line of the text.
@@ -16,7 +16,7 @@ struct Line<'a> {
     text: &'a str,
 }
 
-/// `text` with quotes round the text that begins with the colon at which the reader stopped, as `:8080` in `[--listen, :8080]`.
+/// Quotes the scalar that starts with the colon at which the parser stopped, such as `:8080` in `[--listen, :8080]`.
 pub(super) fn quoted_colon(text: &str, error: &serde_norway::Error) -> Option<String> {
     let (before, rest) = text.split_at_checked(error.location()?.index())?;
     let value = rest.strip_prefix(':')?;
@@ -30,7 +30,7 @@ pub(super) fn quoted_colon(text: &str, error: &serde_norway::Error) -> Option<St
     Some(format!("{before}'{}'{behind}", value.replace('\'', "''")))
 }
 
-/// The error in words that name its cause, or else in the reader's own.
+/// Converts a parser error to one that names its cause, or else keeps the parser's message.
 pub(super) fn explained(text: &str, error: &serde_norway::Error) -> TreeError {
     let told = error.to_string();
     let cause = error.location().and_then(|place| cause(text, place.line(), place.column(), &told));
@@ -45,10 +45,10 @@ fn cause(text: &str, number: usize, column: usize, told: &str) -> Option<String>
     let above = above.map_or(Line { number: 0, text: "" }, |at| Line { number: at + 1, text: lines[at] });
     if told.contains("for the name of a field") {
         return line.text.contains("{{").then(|| {
-            format!("line {number}: `{{{{` begins a map in YAML; put the text in quotes, or fill in the template first")
+            format!("line {number}: `{{{{` starts a map in YAML; put the text in quotes, or fill in the template first")
         });
     }
-    // What is told in our own words needs no other ones.
+    // These messages are narun's own or already clear.
     if told.contains('`') || told.contains("limit exceeded") || told.contains("aliases grow") {
         return None;
     }
@@ -63,20 +63,20 @@ fn cause(text: &str, number: usize, column: usize, told: &str) -> Option<String>
         .or_else(|| out_of_line(line, above, column, told))
 }
 
-/// A fence of a page, a tab or a space of another kind, where YAML takes spaces alone.
+/// Detects a Markdown code fence, or a tab or Unicode space where YAML requires plain spaces.
 fn foreign_character(Line { number, text }: Line<'_>) -> Option<String> {
     let trimmed = text.trim_start();
     if trimmed.starts_with("```") || trimmed.starts_with("~~~") {
-        return Some(format!("line {number} is the fence round a block of code; leave it out"));
+        return Some(format!("line {number} is a Markdown code fence; remove it"));
     }
     let indent = &text[..text.len() - trimmed.len()];
     if indent.contains('\t') {
-        return Some(format!("line {number} is indented with a tab; YAML takes spaces"));
+        return Some(format!("line {number} is indented with a tab; YAML requires spaces"));
     }
-    odd_space(text).map(|odd| format!("line {number} holds {}; write a plain space", ids::shown(odd)))
+    odd_space(text).map(|odd| format!("line {number} contains {}; use a plain space", ids::shown(odd)))
 }
 
-/// A character that looks like a space or like nothing, where a space parts a field from its value.
+/// Finds a Unicode space or invisible character in the indentation or between a field and its value.
 pub(super) fn odd_space(text: &str) -> Option<char> {
     let is_odd = |c: char| {
         !c.is_ascii() && (c.is_whitespace() || matches!(c, '\u{200b}'..='\u{200d}' | '\u{2060}' | '\u{feff}'))
@@ -85,13 +85,13 @@ pub(super) fn odd_space(text: &str) -> Option<char> {
     text.char_indices().find(|(at, c)| is_odd(*c) && parts(&text[..*at])).map(|(_, c)| c)
 }
 
-/// A text without quotes that begins with a character of YAML's own.
+/// Detects an unquoted scalar that starts with a YAML indicator.
 fn indicator(Line { number, text }: Line<'_>, column: usize, told: &str) -> Option<String> {
     let riddles = ["any token", "alias", "anchor", " tag", "block scalar", "directive"];
     if !riddles.into_iter().any(|riddle| told.contains(riddle)) {
         return None;
     }
-    // The reader stops at the character, or behind it and says where the text has begun.
+    // The parser stops at the indicator, or after it and reports where the scalar started.
     let begun = told.rsplit_once("column ").and_then(|(_, column)| column.parse::<usize>().ok());
     let near = [begun, Some(column), column.checked_sub(1)].into_iter().flatten();
     let mut near = near.filter_map(|column| text.char_indices().nth(column.checked_sub(1)?).map(|(at, _)| at));
@@ -106,13 +106,13 @@ fn indicator(Line { number, text }: Line<'_>, column: usize, told: &str) -> Opti
     let quoted =
         if value.contains(['"', '\\']) { format!("'{}'", value.replace('\'', "''")) } else { format!("\"{value}\"") };
     let shown = shortened(value);
-    // A quoted text is given whole or not at all: one that was cut would be wrong.
+    // Suggest the quoted form only if it is complete: a truncated one would be wrong.
     let hint = if shown == value && first != '`' { format!(": `{quoted}`") } else { String::new() };
-    Some(format!("line {number}: `{shown}` begins with `{first}`, which has a meaning in YAML; put it in quotes{hint}"))
+    Some(format!("line {number}: `{shown}` begins with `{first}`, which has a special meaning in YAML; put it in quotes{hint}"))
 }
 
 fn missing_space(Line { number, text }: Line<'_>) -> Option<String> {
-    name_without_space(text).map(|name| format!("line {number}: a space is missing behind `{name}:`"))
+    name_without_space(text).map(|name| format!("line {number}: missing space after `{name}:`"))
 }
 
 /// The name in `name:web`.
@@ -124,18 +124,18 @@ pub(super) fn name_without_space(text: &str) -> Option<&str> {
     (is_name && has_value).then_some(name)
 }
 
-/// Mistakes within quotes.
+/// Detects errors inside quotes.
 fn in_quotes(Line { number, .. }: Line<'_>, told: &str) -> Option<String> {
     if told.contains("escape") || told.contains("hexadecimal") {
         return Some(format!(
-            "line {number}: within double quotes a backslash begins an escape; use single quotes, or write `\\\\`"
+            "line {number}: a backslash in double quotes starts an escape sequence; use single quotes, or write `\\\\`"
         ));
     }
     let (_, opened) = told.split_once("quoted scalar at ")?;
     Some(format!("the quote at {opened} is never closed"))
 }
 
-/// Text behind a closing quote.
+/// Detects text after a closing quote.
 fn behind_quotes(Line { number, text }: Line<'_>) -> Option<String> {
     let value = text.split_once(": ").map_or(text, |(_, value)| value);
     let value = value.trim_start().trim_start_matches("- ");
@@ -144,7 +144,7 @@ fn behind_quotes(Line { number, text }: Line<'_>) -> Option<String> {
     behind
         .trim_start()
         .starts_with(char::is_alphanumeric)
-        .then(|| format!("line {number}: text follows the closing quote; within single quotes a `'` is written twice"))
+        .then(|| format!("line {number}: text follows the closing quote; inside single quotes, write `'` as `''`"))
 }
 
 /// `value: a: b`.
@@ -152,7 +152,7 @@ fn colon_in_value(Line { number, text }: Line<'_>, told: &str) -> Option<String>
     let (_, value) = text.split_once(": ").filter(|_| told.contains("mapping values"))?;
     let value = value.trim();
     (value.contains(": ") || value.ends_with(':'))
-        .then(|| format!("line {number}: `{}` has a colon with a space behind it; put it in quotes", shortened(value)))
+        .then(|| format!("line {number}: `{}` contains a colon followed by a space; put it in quotes", shortened(value)))
 }
 
 /// `name web`.
@@ -160,27 +160,27 @@ fn without_colon(lines: &[&str], told: &str) -> Option<String> {
     let (_, begun) = told.split_once("expected ':'")?.1.rsplit_once("simple key at line ")?;
     let number: usize = begun.split(' ').next()?.parse().ok()?;
     let text = lines.get(number.checked_sub(1)?)?.trim();
-    Some(format!("line {number}, `{}`, is no field: it has no colon with a space behind it", shortened(text)))
+    Some(format!("line {number}, `{}`, is not a field: expected a colon followed by a space", shortened(text)))
 }
 
-/// A line that begins in another column than those that it belongs to.
+/// Detects a line that is not aligned with its siblings.
 fn out_of_line(line: Line<'_>, above: Line<'_>, column: usize, told: &str) -> Option<String> {
     let Line { number, text } = line;
     if let Some(closing) = text.chars().nth(column.saturating_sub(1)).filter(|c| matches!(c, '}' | ']')) {
         let is_over = told.contains("<document start>") || told.contains("expected key");
-        return is_over.then(|| format!("line {number} has one `{closing}` too many"));
+        return is_over.then(|| format!("line {number} has an unmatched `{closing}`"));
     }
     let riddles = ["<document start>", "mapping values", "expected key", "'-' indicator"];
     let is_one = riddles.into_iter().any(|riddle| told.contains(riddle));
     (is_one && above.number > 0 && !text.trim().is_empty()).then(|| {
         format!(
-            "line {number}, `{}`, is not in line with those above it: the fields of a map begin in one column",
+            "line {number}, `{}`, is not aligned with the lines above it: the fields of a map must start in the same column",
             shortened(text.trim())
         )
     })
 }
 
-/// The beginnings of the texts that are marked as base 64: the reader gives them as they stand.
+/// The prefixes of the scalars tagged `!!binary`, which the parser returns undecoded.
 pub(super) fn marked_binary(text: &str) -> BTreeSet<&str> {
     text.split("!!binary")
         .skip(1)
@@ -189,7 +189,7 @@ pub(super) fn marked_binary(text: &str) -> BTreeSet<&str> {
         .collect()
 }
 
-/// The first characters of a text in base 64: enough to tell it from others.
+/// The first characters of a base64 string: enough to distinguish it from others.
 pub(super) fn base64_beginning(text: &str) -> &str {
     const LEN: usize = 12;
     let is_part = |byte: &u8| byte.is_ascii_alphanumeric() || matches!(byte, b'+' | b'/' | b'=');

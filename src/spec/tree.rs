@@ -1,8 +1,7 @@
-//! YAML and JSON text as a tree that nobody has judged yet. Pure.
+//! Parses YAML and JSON into an unvalidated tree. Pure.
 //!
-//! The tree keeps what a library's own value type throws away: fields that are given twice, and each scalar as it was
-//! written, so that `tag: 1.10` stays `1.10` and `value: 0x1F` is not turned into `31`.
-//! It never judges what a field means; `check` does that.
+//! The tree keeps what the libraries' own value types discard: duplicate fields, and each scalar as it was written, so
+//! that `tag: 1.10` stays `1.10` and `value: 0x1F` does not become `31`. It never interprets fields; `check` does that.
 
 use std::borrow::Cow;
 use std::cell::Cell;
@@ -14,67 +13,67 @@ use serde::de::{
 
 use super::{json, syntax};
 
-/// Longest specification, in bytes. A large one (hundreds of variables) has some tens of kilobytes; every node holds and passes
-/// on every specification of the cluster, so it is no place for data.
+/// Maximum size of a specification, in bytes. A large one (hundreds of variables) is a few dozen kilobytes. Every node
+/// stores and relays every specification, so it is not a place for data.
 pub const WRITTEN_LEN_MAX: usize = 1 << 20;
 
-/// What a tree may grow to: one for each node and one for each byte of text. Without aliases a text of [`WRITTEN_LEN_MAX`] stays
-/// below twice its length; with them a short text could ask for all the memory there is.
+/// Maximum tree size, counting one per node and one per byte of text. Without aliases, a text of [`WRITTEN_LEN_MAX`]
+/// stays below twice its length; with aliases, a short text could exhaust memory.
 const TREE_SIZE_MAX: usize = 4 * WRITTEN_LEN_MAX;
 
-/// Most that reading YAML may cost, in opening brackets times bytes. The YAML reader looks at every open bracket anew for each
-/// word it reads, so that a text of a mebibyte could keep it busy for minutes; this much takes it three seconds at worst. It
-/// still lets 200 KiB pass with two thousand brackets in them, as when a variable holds JSON. JSON itself has no such limit.
+/// Maximum cost of parsing YAML, in opening brackets times bytes. The parser rescans every open bracket for each token,
+/// so one mebibyte could take minutes; this limit takes three seconds at worst. It still allows 200 KiB with two
+/// thousand brackets, as when a variable contains JSON. JSON input has no such limit.
 const YAML_COST_MAX: usize = 1 << 29;
 
-/// Most texts without quotes that begin with a colon, such as `:8080`, in one specification. Each is another reading.
+/// Maximum number of unquoted scalars that start with a colon, such as `:8080`. Each one costs another parse.
 const COLONS_MAX: usize = 64;
 
 /// One node of the tree.
 #[derive(Clone, PartialEq, Debug)]
 pub(super) enum Node {
-    /// Nothing: the same as leaving the field out.
+    /// Equivalent to omitting the field.
     Null,
     /// `true` or `false`.
     Flag(bool, AsWritten),
-    /// A whole number; what is greater than `i128` can hold stands as its maximum, which no field takes.
+    /// An integer. Values beyond `i128` saturate at its maximum, which no field accepts.
     Whole(i128, AsWritten),
     /// A number with a fraction or an exponent.
     Fraction(f64, AsWritten),
     /// Text, quoted or not.
     Text(String),
-    /// A list.
     List(Vec<Node>),
-    /// Fields in the order written, each as often as it was given.
+    /// Fields in the order written, including duplicates.
     Map(Fields),
 }
 
-/// The characters of a scalar that is not text, where the format still tells them.
+/// The source text of a scalar that is not a string, if the format preserves it.
 pub(super) type AsWritten = Option<String>;
 
 /// The fields of a map, in the order written.
 pub(super) type Fields = Vec<(String, Node)>;
 
-/// Why a text is no tree.
+/// Why a text cannot be parsed.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub(super) enum TreeError {
-    #[error("the specification is {0} bytes long; at most {WRITTEN_LEN_MAX} are taken")]
+    #[error("the specification is {0} bytes long; the limit is {WRITTEN_LEN_MAX}")]
     TooLong(usize),
     #[error("the specification is empty")]
     Empty,
-    #[error("found several YAML documents (parted by `---`), wanted one")]
+    #[error("found several YAML documents (separated by `---`), expected one")]
     SeveralDocuments,
     #[error("too many brackets for YAML of {0} bytes; write it as JSON, or without `[` and `{{`")]
     TooManyBrackets(usize),
     #[error("neither YAML nor JSON: {0}")]
     Syntax(String),
-    /// The cause of what the YAML reader stumbles over.
+    /// The diagnosed cause of a YAML syntax error.
     #[error("{0}")]
     Cause(String),
 }
 
 impl Node {
-    /// Reads YAML or JSON. What begins as JSON does is read as JSON, and only if it is none as YAML, which takes texts without quotes.
+    /// Parses YAML or JSON. Text that starts like JSON is parsed as JSON first, and then as YAML, which allows unquoted
+    /// strings.
     pub(super) fn read(text: &str) -> Result<Self, TreeError> {
         if text.len() > WRITTEN_LEN_MAX {
             return Err(TreeError::TooLong(text.len()));
@@ -104,16 +103,16 @@ impl Node {
                 Err(Unread::Tree(error)) => return Err(error),
                 Ok(tree) => return Ok(tree),
             };
-            // `[--listen, :8080]` is YAML 1.2; the library reads 1.1, where such a text needs quotes.
+            // `[--listen, :8080]` is valid YAML 1.2, but the library implements 1.1, which requires quotes.
             let quoted = syntax::quoted_colon(&text, &error).filter(|_| spent.saturating_add(cost) <= YAML_COST_MAX);
             let Some(quoted) = quoted else { return Err(syntax::explained(&text, &error)) };
             text = Cow::Owned(quoted);
             spent += cost;
         }
-        Err(TreeError::Cause(format!("more than {COLONS_MAX} texts begin with a colon; put them in quotes")))
+        Err(TreeError::Cause(format!("more than {COLONS_MAX} values start with a colon; put them in quotes")))
     }
 
-    /// Reads the one document that says something: a `---` may stand before it and behind it.
+    /// Parses the only non-empty document. A `---` may precede or follow it.
     fn read_document(text: &str) -> Result<Self, Unread> {
         let left = Cell::new(TREE_SIZE_MAX);
         let mut found: Option<(usize, Node)> = None;
@@ -122,7 +121,7 @@ impl Node {
                 (found, Ok(Node::Null)) => found,
                 (None, Ok(tree)) => Some((position, tree)),
                 (Some(_), Ok(_)) => return Err(TreeError::SeveralDocuments.into()),
-                // Something follows that does not belong to it. The first mistake is that this is no map.
+                // Unrelated text follows a scalar. The first error is that the document is not a map.
                 (Some((_, first @ Node::Text(_))), Err(_)) => return Ok(first),
                 (_, Err(error)) => return Err(Unread::Syntax(error)),
             };
@@ -134,7 +133,7 @@ impl Node {
         Ok(tree)
     }
 
-    /// Notes how the numbers were written, in their order.
+    /// Records the source text of the numbers, in order.
     fn note_numbers(&mut self, numbers: &mut impl Iterator<Item = String>) {
         match self {
             Node::Whole(_, written) | Node::Fraction(_, written) => *written = numbers.next(),
@@ -144,13 +143,14 @@ impl Node {
         }
     }
 
-    /// Whether a text in the tree is one that `text`, which it was read from, marks as base 64: the library gives it as it stands.
+    /// Whether the tree contains a string that its source `text` tags as `!!binary`, which the library returns
+    /// undecoded.
     pub(super) fn has_binary(&self, text: &str) -> bool {
         let marked = syntax::marked_binary(text);
         !marked.is_empty() && self.any_text(&|value| marked.contains(syntax::base64_beginning(value)))
     }
 
-    /// Whether any text in the tree is such a one.
+    /// Whether any string in the tree satisfies `is_such`.
     fn any_text(&self, is_such: &impl Fn(&str) -> bool) -> bool {
         match self {
             Node::Text(value) => is_such(value),
@@ -160,14 +160,14 @@ impl Node {
         }
     }
 
-    /// Reads JSON alone: the stored form, and the few texts (surrogate pairs in escapes) that are JSON and no YAML.
+    /// Parses only JSON: the stored form, and the few texts that are JSON but not YAML (escaped surrogate pairs).
     pub(super) fn read_json(text: &str) -> Result<Self, TreeError> {
         let mut reader = serde_json::Deserializer::from_str(text);
         let tree = Seed { left: &Cell::new(TREE_SIZE_MAX) }.deserialize(&mut reader);
         tree.and_then(|tree| reader.end().map(|()| tree)).map_err(|e| TreeError::Syntax(e.to_string()))
     }
 
-    /// The text of a text, and of a number or flag as it was written.
+    /// The value of a string, or the source text of a number or boolean.
     pub(super) fn text(&self) -> Option<&str> {
         match self {
             Node::Text(text) => Some(text),
@@ -176,7 +176,7 @@ impl Node {
         }
     }
 
-    /// What this is, for "found …".
+    /// Describes the node for a "found …" message.
     pub(super) fn described(&self) -> String {
         match self {
             Node::Null => "nothing".to_owned(),
@@ -197,22 +197,23 @@ impl Node {
     }
 }
 
-/// What reading `text` as YAML costs at most.
+/// The worst-case cost of parsing `text` as YAML.
 fn yaml_cost(text: &str) -> usize {
     text.bytes().filter(|byte| matches!(byte, b'[' | b'{')).count().saturating_mul(text.len())
 }
 
-/// Whether `text` is read as YAML, however many brackets it has.
+/// Whether `text` is within the cost limit for YAML.
 pub(super) fn is_cheap_yaml(text: &str) -> bool {
     yaml_cost(text) <= YAML_COST_MAX
 }
 
-/// The field `name` of `fields`, where it is given and not null. Of two, the first: the second is a mistake already told.
+/// The field `name`, if it is present and not null. Of duplicates, returns the first; the second has already been
+/// reported.
 pub(super) fn field<'a>(fields: &'a [(String, Node)], name: &str) -> Option<&'a Node> {
     fields.iter().find(|(key, _)| key == name).map(|(_, node)| node).filter(|node| **node != Node::Null)
 }
 
-/// `text` as a message can quote it: on one line and not too long.
+/// Escapes and truncates `text` for quoting in a message.
 pub(super) fn shortened(text: &str) -> String {
     /// Long enough to recognise a value by, short enough for a line of a terminal.
     const QUOTED_LEN_MAX: usize = 40;
@@ -225,7 +226,7 @@ pub(super) fn shortened(text: &str) -> String {
 
 /// Why a document was not read.
 enum Unread {
-    /// The YAML reader has stumbled.
+    /// A YAML syntax error.
     Syntax(serde_norway::Error),
     Tree(TreeError),
 }
@@ -236,7 +237,7 @@ impl From<TreeError> for Unread {
     }
 }
 
-/// Builds a tree, as long as `left` lasts.
+/// Builds a tree within the size budget `left`.
 #[derive(Clone, Copy)]
 struct Seed<'a> {
     left: &'a Cell<usize>,
@@ -275,7 +276,7 @@ impl<'de> Visitor<'de> for Seed<'_> {
     }
 
     fn visit_none<E: de::Error>(self) -> Result<Node, E> {
-        // What a document without content is to the YAML reader.
+        // The YAML parser represents an empty document this way.
         self.visit_unit()
     }
 
@@ -301,7 +302,7 @@ impl<'de> Visitor<'de> for Seed<'_> {
     }
 
     fn visit_f64<E: de::Error>(self, number: f64) -> Result<Node, E> {
-        // How it was written cannot be told from the number (`1.10`): the second reading adds it.
+        // The source text (`1.10`) cannot be recovered from the number. The second pass adds it.
         self.scalar(Node::Fraction(number, None))
     }
 
@@ -334,13 +335,14 @@ impl<'de> Visitor<'de> for Seed<'_> {
     fn visit_enum<A: EnumAccess<'de>>(self, access: A) -> Result<Node, A::Error> {
         let (tag, _) = access.variant::<String>()?;
         Err(de::Error::custom(format!(
-            "found the YAML tag `!{}`; a text that begins with `!` needs quotes",
+            "found the YAML tag `!{}`; a value that starts with `!` must be quoted",
             shortened(&tag)
         )))
     }
 }
 
-/// Reads the same text once more along a finished tree, and notes how each number and flag was written.
+/// The second pass: parses the text again along the finished tree, and records the source text of each number and
+/// boolean.
 struct AsWrittenSeed<'a>(&'a mut Node);
 
 impl<'de> DeserializeSeed<'de> for AsWrittenSeed<'_> {
@@ -371,7 +373,7 @@ impl<'de> Visitor<'de> for AsWrittenSeed<'_> {
         for node in list {
             access.next_element_seed(AsWrittenSeed(node))?;
         }
-        // The list has as many elements as before; asking for one more lets the reader step over its end.
+        // The list has the same length as before. Requesting one more element moves the parser past its end.
         access.next_element::<IgnoredAny>().map(drop)
     }
 

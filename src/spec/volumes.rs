@@ -10,28 +10,28 @@ use super::mounts::{Mount, cleaned};
 use super::tree::{self, Node, shortened};
 use crate::ids::VolumeName;
 
-/// Most volumes of one service: each node reports all of its volumes to every other.
+/// Maximum number of volumes of one service. Each node reports all its volumes to every other node.
 pub(super) const VOLUMES_MAX: usize = 16;
 
 /// A volume of each instance.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Volume {
-    /// Its name; each occurs once.
+    /// Unique in the specification.
     pub name: VolumeName,
     /// Where the program finds it: under the working directory, or an absolute path; without `.` and `..`.
     pub path: String,
-    /// The most that it can hold, in MiB; 0: no limit.
+    /// The size limit in MiB; 0 for none.
     pub size_mb: u64,
 }
 
 impl ServiceSpec {
-    /// Whether its instances have data that stays on their nodes.
+    /// Whether the instances keep persistent data on their nodes.
     pub fn has_volumes(&self) -> bool {
         !self.volumes.is_empty()
     }
 }
 
-/// The volumes of a specification. A text that was found wrong before counts as not given.
+/// Reads the volumes. Values that were already reported as invalid count as omitted.
 pub(super) fn volumes(list: &[Node], mounts: &[Mount], mistakes: &mut Vec<Mistake>) -> Vec<Volume> {
     let mut volumes: Vec<Volume> = Vec::new();
     for (position, node) in list.iter().enumerate() {
@@ -44,14 +44,14 @@ pub(super) fn volumes(list: &[Node], mounts: &[Mount], mistakes: &mut Vec<Mistak
             _ => 0,
         };
         if volumes.iter().any(|other| other.name == name) {
-            mistakes.push(Mistake::new(format!("volumes[{position}].name"), format!("`{name}` was given before")));
+            mistakes.push(Mistake::new(format!("volumes[{position}].name"), format!("`{name}` is listed more than once")));
             continue;
         }
         let other = volumes.iter().map(|volume| &volume.path).chain(mounts.iter().map(|mount| &mount.path));
         if let Some(other) = other.into_iter().find(|other| overlap(&path, other)) {
             let message = match *other == path {
-                true => format!("`{}` was given before", shortened(&path)),
-                false => format!("`{}` and `{}` cannot be in one another", shortened(&path), shortened(other)),
+                true => format!("`{}` is listed more than once", shortened(&path)),
+                false => format!("`{}` and `{}` overlap", shortened(&path), shortened(other)),
             };
             mistakes.push(Mistake::new(format!("volumes[{position}].path"), message));
             continue;
@@ -66,7 +66,7 @@ fn overlap(one: &str, other: &str) -> bool {
     one.starts_with(other) || other.starts_with(one)
 }
 
-/// The field, if there is a volume.
+/// Writes the `volumes` field, unless it is empty.
 pub(super) fn write(volumes: &[Volume]) -> Map<String, Value> {
     let written = |volume: &Volume| {
         let mut fields = Map::new();

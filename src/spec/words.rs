@@ -1,4 +1,4 @@
-//! Rules for the texts in a specification: each says what is wrong with a word. Pure.
+//! Validation rules for the strings in a specification. Pure.
 
 use std::net::Ipv4Addr;
 
@@ -13,13 +13,13 @@ use crate::confinement::Capabilities;
 use crate::exec::terminal::Size;
 use crate::ids::{self, FileName, GivenNameError, NodeName, RESERVED_NODE_NAMES, SecretName, ServiceName, VolumeName};
 
-/// What stands for every capability.
+/// The value that means all capabilities.
 pub(super) const ALL_CAPABILITIES: &str = "all";
 
-/// Longest path, PATH_MAX of Linux without its closing NUL.
+/// Maximum path length: Linux's PATH_MAX without the terminating NUL.
 const PATH_LEN_MAX: usize = 4_095;
 
-/// Longest label, user name and the like: what a DNS name holds, and a file name.
+/// Maximum length of a label, user name or similar. It fits in a DNS name and in a file name.
 const LABEL_LEN_MAX: usize = 253;
 
 const NAME_PATTERN: &str = "^[a-z0-9]([a-z0-9._-]{0,61}[a-z0-9])?$";
@@ -30,12 +30,12 @@ const fn rule(len_max: usize, pattern: Option<&'static str>, check: fn(&str) -> 
 
 /// Any text.
 pub(super) const TEXT: TextRule = rule(STRING_LEN_MAX, None, |_| Ok(()));
-/// The name of a service. Its length is judged with its characters, in the words of `ids`.
+/// The name of a service. `ids` checks both its length and its characters.
 pub(super) const SERVICE: TextRule =
     rule(STRING_LEN_MAX, Some(NAME_PATTERN), |text| ServiceName::new(text).map(drop).map_err(|e| e.to_string()));
-/// The name of a node, or a word for a set of nodes.
+/// The name of a node, or a keyword for a set of nodes.
 pub(super) const NODE: TextRule = rule(STRING_LEN_MAX, Some(NAME_PATTERN), node);
-/// The size of a terminal, or nothing.
+/// The size of a terminal, or empty.
 pub(super) const TERMINAL: TextRule = rule(LABEL_LEN_MAX, Some("^([0-9]+[xX][0-9]+)?$"), terminal);
 /// The name of a volume.
 pub(super) const VOLUME: TextRule =
@@ -46,31 +46,31 @@ pub(super) const PORT: TextRule = rule(LABEL_LEN_MAX, Some("^[a-z0-9]([a-z0-9-]*
 pub(super) const TAG: TextRule = rule(TAG_LEN_MAX, Some("^[A-Za-z0-9._+-]+$"), tag);
 /// The name of an environment variable.
 pub(super) const VARIABLE: TextRule = rule(STRING_LEN_MAX, Some("^[^\\s=]+$"), variable);
-/// A key or value that labels something.
+/// A label key or value.
 pub(super) const LABEL: TextRule = rule(LABEL_LEN_MAX, Some("^[A-Za-z0-9._/-]*$"), label);
-/// A user of the system.
+/// A system user.
 pub(super) const USER: TextRule = rule(LABEL_LEN_MAX, Some("^[^\\s:/]*$"), user);
-/// A capability of Linux, or `all`.
+/// A Linux capability, or `all`.
 pub(super) const CAPABILITY: TextRule = rule(LABEL_LEN_MAX, Some("^(CAP_)?[A-Z_]+$|^all$"), capability);
-/// A control group, by its path from the hierarchy's root; empty, as not given.
+/// A cgroup path from the root of the hierarchy. Empty means omitted.
 pub(super) const GROUP: TextRule = rule(PATH_LEN_MAX, None, group);
 /// Any path.
 pub(super) const PATH: TextRule = rule(PATH_LEN_MAX, Some("^.+$"), not_empty);
-/// A path from the root.
+/// An absolute path.
 pub(super) const ABSOLUTE: TextRule = rule(PATH_LEN_MAX, Some("^(/.*)?$"), absolute);
 /// Where a file is placed: a path under the working directory, or an absolute one.
 pub(super) const TARGET: TextRule = rule(PATH_LEN_MAX, Some("^.+$"), target);
-/// Permissions in octal digits; empty, as not given.
+/// Permissions in octal. Empty means omitted.
 pub(super) const PERMISSIONS: TextRule = rule(LABEL_LEN_MAX, Some("^((0o)?0?[0-7]{3})?$"), permissions);
-/// The name of a shared file; empty, as not given.
+/// The name of a shared file. Empty means omitted.
 pub(super) const FILE: TextRule = rule(STRING_LEN_MAX, Some("^[^/]*$"), |text| given_name(text, FileName::new));
-/// The name of a secret; empty, as not given.
+/// The name of a secret. Empty means omitted.
 pub(super) const SECRET: TextRule = rule(STRING_LEN_MAX, Some("^[^/]*$"), |text| given_name(text, SecretName::new));
-/// Landlock access: some of `rwxc`.
+/// Landlock access: any combination of `rwxc`.
 pub(super) const LANDLOCK_MODES: TextRule = rule(4, Some("^[rwxc]+$"), landlock_modes);
-/// An operating system and a processor.
+/// An operating system and a CPU architecture.
 pub(super) const PLATFORM: TextRule = rule(LABEL_LEN_MAX, Some("^([a-z0-9]+/[a-z0-9]+)?$"), platform);
-/// An operating system or a processor.
+/// An operating system or a CPU architecture.
 pub(super) const PLATFORM_WORD: TextRule = rule(LABEL_LEN_MAX, Some("^[a-z0-9]*$"), platform_word);
 /// An IPv4 address.
 pub(super) const IP4: TextRule = rule(LABEL_LEN_MAX, None, ip4);
@@ -86,7 +86,7 @@ pub(super) const ON_CHANGE: TextRule =
     });
 /// A time zone.
 pub(super) const TIMEZONE: TextRule = rule(LABEL_LEN_MAX, None, timezone);
-/// A cron expression; empty, as not given.
+/// A cron expression. Empty means omitted.
 pub(super) const SCHEDULE: TextRule = rule(EXPRESSION_LEN_MAX, None, schedule);
 
 fn not_empty(text: &str) -> Result<(), String> {
@@ -95,7 +95,7 @@ fn not_empty(text: &str) -> Result<(), String> {
 
 fn only(text: &str, allowed: impl Fn(char) -> bool, made_of: &str) -> Result<(), String> {
     match text.chars().find(|c| !allowed(*c)) {
-        Some(bad) => Err(format!("`{}` holds {}; it is made of {made_of}", shortened(text), ids::shown(bad))),
+        Some(bad) => Err(format!("`{}` contains {}; allowed characters: {made_of}", shortened(text), ids::shown(bad))),
         None => Ok(()),
     }
 }
@@ -125,7 +125,7 @@ fn variable(text: &str) -> Result<(), String> {
             shortened(text)
         ));
     }
-    only(text, |c| c != '=' && !c.is_whitespace(), "anything but spaces and `=`")
+    only(text, |c| c != '=' && !c.is_whitespace(), "all except spaces and `=`")
 }
 
 fn given_name<T>(text: &str, read: fn(&str) -> Result<T, GivenNameError>) -> Result<(), String> {
@@ -137,7 +137,7 @@ fn label(text: &str) -> Result<(), String> {
     only(text, allowed, "the letters a-z and A-Z, digits, `.`, `_`, `/` and `-`")
 }
 
-/// Checks a key that labels a node: a label that says something.
+/// Validates a label key, which is a non-empty label.
 pub(super) fn label_key(text: &str) -> Result<(), String> {
     not_empty(text)?;
     label_value(text)
@@ -146,13 +146,13 @@ pub(super) fn label_key(text: &str) -> Result<(), String> {
 /// Checks the value of a label.
 pub(super) fn label_value(text: &str) -> Result<(), String> {
     if text.len() > LABEL_LEN_MAX {
-        return Err(format!("`{}` is {} bytes long, wanted at most {LABEL_LEN_MAX}", shortened(text), text.len()));
+        return Err(format!("`{}` is {} bytes long, expected at most {LABEL_LEN_MAX}", shortened(text), text.len()));
     }
     label(text)
 }
 
 fn user(text: &str) -> Result<(), String> {
-    only(text, |c| !c.is_whitespace() && c != ':' && c != '/', "anything but spaces, `:` and `/`")
+    only(text, |c| !c.is_whitespace() && c != ':' && c != '/', "all except spaces, `:` and `/`")
 }
 
 fn capability(text: &str) -> Result<(), String> {
@@ -161,13 +161,13 @@ fn capability(text: &str) -> Result<(), String> {
     }
     let known = Capabilities::NAMES.map(|name| (strsim::jaro_winkler(name, &text.to_uppercase()), name));
     let nearest = known.into_iter().max_by(|one, other| one.0.total_cmp(&other.0)).map_or("", |(_, name)| name);
-    Err(format!("`{}` is no capability; did you mean `{nearest}`? `all` keeps every one", shortened(text)))
+    Err(format!("unknown capability `{}`; did you mean `{nearest}`? `all` keeps all capabilities", shortened(text)))
 }
 
-/// No part may lead up: what is made there is also removed there.
+/// The path must not lead upwards, because narun creates and removes cgroups under it.
 fn group(text: &str) -> Result<(), String> {
     if text.split('/').any(|part| part == ".." || part == ".") {
-        return Err(format!("`{}` holds `.` or `..`; wanted the path of a group from the root", shortened(text)));
+        return Err(format!("`{}` contains `.` or `..`; expected a cgroup path from the root", shortened(text)));
     }
     Ok(())
 }
@@ -181,9 +181,9 @@ fn absolute(text: &str) -> Result<(), String> {
 
 fn target(text: &str) -> Result<(), String> {
     not_empty(text)?;
-    only(text, |c| !c.is_control(), "characters that can be seen")?;
+    only(text, |c| !c.is_control(), "all except control characters")?;
     if text.ends_with(' ') || text.ends_with('\\') {
-        return Err(format!("`{}` ends with what names no file", shortened(text)));
+        return Err(format!("`{}` must not end with a space or a backslash", shortened(text)));
     }
     if mounts::cleaned(text).is_some() {
         return Ok(());
@@ -191,16 +191,16 @@ fn target(text: &str) -> Result<(), String> {
     let is_outside = mounts::cleaned(&format!("{text}/x")).is_none();
     Err(match is_outside {
         true => {
-            format!("`{}` leaves the working directory; wanted a path under it, or an absolute one", shortened(text))
+            format!("`{}` leaves the working directory; expected a path under it, or an absolute one", shortened(text))
         }
-        false => format!("`{}` is a directory that is there already; wanted a file or folder in it", shortened(text)),
+        false => format!("`{}` is an existing directory; expected a file or folder inside it", shortened(text)),
     })
 }
 
 fn permissions(text: &str) -> Result<(), String> {
     match mounts::permissions(text) {
         None if !text.is_empty() => {
-            Err(format!("`{}` is no permissions; wanted three octal digits, such as `0440`", shortened(text)))
+            Err(format!("invalid permissions `{}`; expected three octal digits, such as `0440`", shortened(text)))
         }
         _ => Ok(()),
     }
@@ -211,7 +211,7 @@ fn landlock_modes(text: &str) -> Result<(), String> {
     only(text, |c| matches!(c, 'r' | 'w' | 'x' | 'c'), "`r`, `w`, `x` and `c`")?;
     let twice = text.chars().enumerate().find(|(at, c)| text.chars().take(*at).any(|before| before == *c));
     match twice {
-        Some((_, c)) => Err(format!("`{text}` holds `{c}` twice")),
+        Some((_, c)) => Err(format!("`{text}` contains `{c}` twice")),
         None => Ok(()),
     }
 }
@@ -221,7 +221,7 @@ fn platform(text: &str) -> Result<(), String> {
     match text.split_once('/') {
         Some((os, arch)) if word(os) && word(arch) => Ok(()),
         None if text.is_empty() => Ok(()),
-        _ => Err(format!("`{}` is no platform; one is written as `linux/amd64`", shortened(text))),
+        _ => Err(format!("invalid platform `{}`; expected a form such as `linux/amd64`", shortened(text))),
     }
 }
 
@@ -230,7 +230,7 @@ fn platform_word(text: &str) -> Result<(), String> {
 }
 
 fn ip4(text: &str) -> Result<(), String> {
-    text.parse::<Ipv4Addr>().map(drop).map_err(|_| format!("`{}` is no IPv4 address", shortened(text)))
+    text.parse::<Ipv4Addr>().map(drop).map_err(|_| format!("invalid IPv4 address `{}`", shortened(text)))
 }
 
 fn signal(text: &str) -> Result<(), String> {
@@ -239,7 +239,7 @@ fn signal(text: &str) -> Result<(), String> {
         return Ok(());
     }
     Err(format!(
-        "`{}` is no signal that stops a program; wanted one of `SIG{}`",
+        "unsupported stop signal `{}`; expected one of `SIG{}`",
         shortened(text),
         names.join("`, `SIG")
     ))

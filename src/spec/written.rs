@@ -1,8 +1,8 @@
-//! The form that users write: YAML or JSON to a checked [`ServiceSpec`]. Pure.
+//! The written form: parses YAML or JSON into a validated [`ServiceSpec`]. Pure.
 //!
-//! Reading has three steps, and the mistakes of all of them are told at once: the text becomes a tree (`tree`), each field is
-//! held against the table (`check`), and here the rules between fields are checked and the specification is built. A
-//! specification is built only where there is no mistake at all.
+//! There are three steps, and the errors of all three are reported together: `tree` parses the text, `check` validates
+//! each field against the table, and this module checks the rules between fields and builds the specification. A
+//! specification is returned only if there are no errors.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,11 +19,11 @@ use crate::capacity::CgroupLayout;
 use crate::ids::{self, NodeName, SecretName, ServiceName};
 
 impl ServiceSpec {
-    /// Reads and checks a specification in YAML or JSON. Fails with every mistake that it finds, not only the first.
+    /// Parses and validates a specification in YAML or JSON. Returns all errors, not only the first.
     pub fn parse(text: &str) -> Result<Self, Mistakes> {
         let tree = Node::read(text).map_err(|e| Mistake::new("", e.to_string()))?;
         let binary = tree.has_binary(text);
-        let message = || Mistake::new("", "`!!binary` is not decoded; give the text itself, in quotes");
+        let message = || Mistake::new("", "`!!binary` is not decoded; write the decoded text in quotes");
         let mistakes = binary.then(message).into_iter().collect();
         match Self::from_written(tree) {
             Ok(spec) => Mistakes::check(mistakes).map(|()| spec),
@@ -31,13 +31,13 @@ impl ServiceSpec {
         }
     }
 
-    /// Reads what [`to_yaml`](Self::to_yaml) wrote: a specification that was stored, perhaps by an earlier version.
+    /// Reads the output of [`to_yaml`](Self::to_yaml): a stored specification, possibly from an earlier version.
     pub fn from_yaml(text: &str) -> Result<Self, Mistakes> {
         Self::from_tree(&Node::read(text).map_err(|e| Mistake::new("", e.to_string()))?)
     }
 
-    /// Checks a tree that somebody has just written and builds what it says. It is read more strictly than what is stored: earlier
-    /// versions took some values otherwise than they were meant, and what they stored stays as it is.
+    /// Validates and builds a tree from new user input. This is stricter than for stored specifications: earlier
+    /// versions misinterpreted some values, and what they stored must keep its meaning.
     pub(super) fn from_written(mut tree: Node) -> Result<Self, Mistakes> {
         let mut mistakes = Vec::new();
         if let Node::Map(top) = &mut tree {
@@ -57,11 +57,11 @@ impl ServiceSpec {
         }
     }
 
-    /// Checks a tree and builds what it says.
+    /// Validates a tree and builds the specification.
     pub(super) fn from_tree(tree: &Node) -> Result<Self, Mistakes> {
         let Node::Map(top) = tree else {
             let hint = tree.text().and_then(meant_as_map).unwrap_or_default();
-            let message = format!("found {}, wanted a map of fields, such as `name: web`{hint}", tree.described());
+            let message = format!("found {}, expected a map of fields, such as `name: web`{hint}", tree.described());
             return Err(Mistake::new("", message).into());
         };
         let mut mistakes = Vec::new();
@@ -74,7 +74,7 @@ impl ServiceSpec {
     }
 }
 
-/// The rules between fields. A value that a field by itself may not have was told before: here it counts as not given.
+/// Checks the rules between fields. Invalid values have already been reported, and count as omitted here.
 struct Rules<'a> {
     top: &'a Fields,
     mistakes: Vec<Mistake>,
@@ -85,7 +85,7 @@ impl<'a> Rules<'a> {
         self.mistakes.push(Mistake::new(path, message));
     }
 
-    /// The field `name`, if it is given and asks for something.
+    /// The field `name`, if it is set to something other than its default.
     fn asked(&self, name: &str) -> Option<&'a Node> {
         let row = FIELDS.iter().find(|row| row.name == name).expect("a field of the table");
         tree::field(self.top, name).filter(|node| !check::asks_nothing(row, node))
@@ -106,7 +106,7 @@ impl<'a> Rules<'a> {
     fn command(&mut self, name: &str) -> Vec<String> {
         let words = self.texts(name);
         if words.first().is_some_and(String::is_empty) {
-            self.wrong(name, "names no program");
+            self.wrong(name, "must name a program");
         }
         words
     }
@@ -151,8 +151,8 @@ impl<'a> Rules<'a> {
         })
     }
 
-    /// What `runMode` says; none where it has a mistake. `cronSchedule` alone means `runMode: cron`: one line of
-    /// predecessors had no `runMode`.
+    /// Reads `runMode`; `None` if it is invalid. `cronSchedule` alone implies `runMode: cron`, because one branch of
+    /// the earlier narun had no `runMode`.
     fn kind(&self) -> Option<Kind> {
         match tree::field(self.top, "runMode").map(Node::text) {
             Some(Some("cron")) => Some(Kind::Cron),
@@ -164,16 +164,16 @@ impl<'a> Rules<'a> {
         }
     }
 
-    /// Whether its program is to end: that of a cron spec or a job.
+    /// Whether the program is expected to exit, as for a cron spec or a job.
     fn runs_once(&self) -> bool {
         matches!(self.kind(), Some(Kind::Cron | Kind::Job))
     }
 
-    /// What is wrong with several instances of it.
+    /// The error for requesting several instances of a cron spec or job.
     fn one_run(&self) -> &'static str {
         match self.kind() {
-            Some(Kind::Job) => "a job runs once, wanted 1",
-            _ => "a cron spec runs once for each due time, wanted 1",
+            Some(Kind::Job) => "a job runs only once, expected 1",
+            _ => "a cron spec runs once per scheduled time, expected 1",
         }
     }
 
@@ -181,7 +181,7 @@ impl<'a> Rules<'a> {
         if kind != Kind::Job {
             for name in JOB_FIELDS {
                 if self.asked(name).is_some() {
-                    self.wrong(name, "only a job has it; it needs `runMode: job`");
+                    self.wrong(name, "applies only to jobs; requires `runMode: job`");
                 }
             }
         }
@@ -189,13 +189,13 @@ impl<'a> Rules<'a> {
             let is_shared = |name: &&str| kind == Kind::Job && FAILURE_FIELDS.contains(name);
             for name in CRON_FIELDS.iter().filter(|name| !is_shared(name)) {
                 if self.asked(name).is_some() {
-                    self.wrong(*name, "only a cron spec has it; it needs `runMode: cron`");
+                    self.wrong(*name, "applies only to cron specs; requires `runMode: cron`");
                 }
             }
             return if kind == Kind::Job { job::read(self.top).map(RunMode::Job) } else { Some(RunMode::Service) };
         }
         let Some(schedule) = self.asked("cronSchedule") else {
-            self.wrong("cronSchedule", "missing; `runMode: cron` needs the times to run at");
+            self.wrong("cronSchedule", "missing; `runMode: cron` requires a schedule");
             return None;
         };
         let cron = CronSpec {
@@ -204,7 +204,7 @@ impl<'a> Rules<'a> {
             scope: cron::scope(self.top),
             policy: cron::policy(self.top),
         };
-        // Whether it ever fires is the one thing that depends on name and zone; all else about the text was told before.
+        // Only whether the schedule ever fires depends on the name and zone. All other errors were already reported.
         match cron.slots(text(self.top, "name").unwrap_or_default()) {
             Ok(_) => Some(RunMode::Cron(cron)),
             Err(never @ ScheduleError::NeverFires(_)) => {
@@ -219,7 +219,7 @@ impl<'a> Rules<'a> {
         let places = self.list("nodes");
         let replicas = tree::field(self.top, "replicas");
         if !places.is_empty() && replicas.is_some() {
-            self.wrong("replicas", "`nodes` and `replicas` were both given; `nodes` says how many run on each node");
+            self.wrong("replicas", "`nodes` and `replicas` are both set; with `nodes`, set `replicas` for each node");
             return None;
         }
         if runs_once && let Some(2..) = whole(self.top, "replicas") {
@@ -247,7 +247,7 @@ impl<'a> Rules<'a> {
             if !seen.insert(name) {
                 self.wrong(
                     format!("{path}.name"),
-                    format!("`{name}` was given before; each node stands once in `nodes`"),
+                    format!("`{name}` is listed more than once; list each node only once in `nodes`"),
                 );
                 continue;
             }
@@ -256,15 +256,15 @@ impl<'a> Rules<'a> {
                 "any" | "all" if places.len() > 1 => {
                     self.wrong(
                         format!("{path}.name"),
-                        format!("`{name}` must stand alone: it says nothing beside other nodes"),
+                        format!("`{name}` cannot be combined with other nodes"),
                     );
                 }
                 "any" => set = replicas.map(|replicas| Placement::Cluster { replicas }),
                 "all" if runs_once && cron::scope(self.top) == CronScope::Cluster => {
                     let hint = match self.kind() {
-                        Some(Kind::Job) => "a job runs once; leave out `nodes` to let any node run it",
+                        Some(Kind::Job) => "a job runs only once; omit `nodes` to let any node run it",
                         _ => {
-                            "a cron spec runs once for each due time; leave out `nodes` to let any node run it, or give \
+                            "a cron spec runs once per scheduled time; omit `nodes` to let any node run it, or set \
                              `cronScope: node` to let each node run it"
                         }
                     };
@@ -299,7 +299,7 @@ impl<'a> Rules<'a> {
                 if given.is_some() {
                     self.wrong(
                         format!("constraints.{name}"),
-                        "`constraints.platform` says it already; give one of them",
+                        "conflicts with `constraints.platform`; set only one of them",
                     );
                 }
             }
@@ -319,19 +319,19 @@ impl<'a> Rules<'a> {
             if !value.is_empty() && !secret.is_empty() {
                 self.wrong(
                     format!("env[{position}]"),
-                    "`value` and `valueFromSecret` were both given; wanted one of them",
+                    "`value` and `valueFromSecret` are both set; expected only one of them",
                 );
             }
-            // A template whose variable was not set leaves this; the program would begin with an empty password.
+            // An unset template variable leaves this behind, and the program would start with an empty password.
             if secret.is_empty()
                 && given.iter().any(|(name, _)| name == "valueFromSecret")
                 && tree::field(given, "value").is_none()
             {
-                self.wrong(format!("env[{position}].valueFromSecret"), "names no secret");
+                self.wrong(format!("env[{position}].valueFromSecret"), "must name a secret");
             }
             let Some(name) = text(given, "name") else { continue };
             if !seen.insert(name) {
-                self.wrong(format!("env[{position}].name"), format!("`{}` was given before", tree::shortened(name)));
+                self.wrong(format!("env[{position}].name"), format!("`{}` is listed more than once", tree::shortened(name)));
                 continue;
             }
             let secret = SecretName::new(secret).ok();
@@ -346,32 +346,32 @@ impl<'a> Rules<'a> {
             total += arg.len() + 1;
         }
         for (position, variable) in env.iter().enumerate() {
-            // With the `=` between the two.
+            // Including the `=`.
             let len = variable.name.len() + 1 + variable.value.len();
             total += len + 1;
             if len > STRING_LEN_MAX {
                 self.wrong(
                     format!("env[{position}]"),
-                    format!("name and value are {len} bytes long, wanted at most {STRING_LEN_MAX}"),
+                    format!("name and value are {len} bytes long, expected at most {STRING_LEN_MAX}"),
                 );
             }
         }
         if total > ARGS_AND_ENV_LEN_MAX {
             let message =
-                format!("`args` and `env` together are {total} bytes long, wanted at most {ARGS_AND_ENV_LEN_MAX}");
+                format!("`args` and `env` together are {total} bytes long, expected at most {ARGS_AND_ENV_LEN_MAX}");
             self.wrong("", message);
         }
     }
 
-    /// The rules between fields. Those of fields that this version refuses anyway are told too, so that no file passes today that
-    /// a later version has to refuse.
+    /// Checks the rules between fields. Unsupported fields are checked too, so that a later version need not reject a
+    /// file that passes today.
     fn between_fields(&mut self) {
         execution::between_fields(self.top, &mut self.mistakes);
         cron::between_fields(self.top, &mut self.mistakes);
         let mode = text(self.top, "mode").unwrap_or("exec");
         for name in ["landlock", "jail"] {
             if mode != name && self.asked(name).is_some() {
-                self.wrong(name, format!("needs `mode: {name}`"));
+                self.wrong(name, format!("requires `mode: {name}`"));
             }
         }
         let total: u64 = match self.list("nodes") {
@@ -384,21 +384,21 @@ impl<'a> Rules<'a> {
         if self.asked("singleton").is_some() && self.runs_once() {
             self.wrong(
                 "singleton",
-                "is for services; a run of a cron spec or a job is one, and `concurrencyPolicy` says what several do",
+                "applies only to services; use `concurrencyPolicy` to control overlapping cron runs",
             );
         }
         if self.asked("singleton").is_some() && total > 1 {
-            self.wrong("singleton", format!("found {total} instances, wanted 1"));
+            self.wrong("singleton", format!("found {total} instances, expected 1"));
         }
         let is_all = |place: &Node| in_map(place, "name").and_then(Node::text) == Some("all");
         if self.asked("singleton").is_some() && self.list("nodes").iter().any(is_all) {
-            self.wrong("singleton", "is one instance in the cluster; `name: all` asks for one on each node");
+            self.wrong("singleton", "allows one instance in the cluster; `name: all` requests one on each node");
         }
         for name in ["health", "rollback", "maxUnavailable", "order", "sockets", "preDeploy"] {
             if self.asked(name).is_some() && self.runs_once() {
                 self.wrong(
                     name,
-                    "is for services; a run of a cron spec or a job has failed when it does not end with 0",
+                    "applies only to services; a cron run or job fails if it exits with a non-zero code",
                 );
             }
         }
@@ -414,54 +414,54 @@ impl<'a> Rules<'a> {
         if self.list("sockets").iter().any(has_port) {
             self.wrong(
                 "health.tcp",
-                "never fails: `sockets` keeps this port open; `http`, `exec` or `notify` ask the program",
+                "can never fail, because `sockets` keeps this port open; use `http`, `exec` or `notify`",
             );
         }
     }
 
-    /// What two instances cannot share while one takes over from the other.
+    /// Rejects resources that the old and the new instance cannot share.
     fn start_first(&mut self) {
         let mut wrong = |why: &str| self.mistakes.push(Mistake::new("order", why));
         if tree::field(self.top, "singleton").is_some_and(|node| matches!(node, Node::Flag(true, _))) {
-            wrong("`start-first` runs two instances for a moment, and `singleton` allows one");
+            wrong("`start-first` briefly runs two instances, but `singleton` allows only one");
         }
         if matches!(tree::field(self.top, "volumes"), Some(Node::List(list)) if !list.is_empty()) {
-            wrong("`start-first` runs two instances for a moment, which would share their `volumes`");
+            wrong("`start-first` briefly runs two instances, which would share their `volumes`");
         }
         let Some(Node::List(ports)) = tree::field(self.top, "ports") else { return };
         if ports.iter().any(|port| in_map(port, "port").and_then(as_whole).is_some_and(|port| port != 0)) {
             wrong(
-                "`start-first` runs two instances for a moment, which cannot both have a fixed port of `ports`; leave \
-                 the number out, or give them one of `sockets`",
+                "`start-first` briefly runs two instances, which cannot both bind a fixed port in `ports`; omit \
+                 the port number, or use `sockets`",
             );
         }
     }
 }
 
-/// A command that was written as one text: no program has such a name.
+/// Rejects a command line that was written as a single string: no program has such a name.
 fn one_word(name: &str, words: &[String]) -> Option<Mistake> {
     let [only] = words else { return None };
     let only = Some(tree::shortened(only)).filter(|only| only.contains(' '))?;
     Some(Mistake::new(
         name,
-        format!("`{only}` is one word; wanted a program and its arguments, or `[sh, -c, '{only}']`"),
+        format!("`{only}` is a single string; expected a program and its arguments, or `[sh, -c, '{only}']`"),
     ))
 }
 
-/// Why a text that was meant as a map of fields is none.
+/// A hint why a string that was meant as a map was not parsed as one.
 fn meant_as_map(text: &str) -> Option<String> {
     if let Some(odd) = syntax::odd_space(text) {
-        return Some(format!("; it holds {}, where a plain space belongs", ids::shown(odd)));
+        return Some(format!("; it contains {} instead of a plain space", ids::shown(odd)));
     }
     if let Some(name) = syntax::name_without_space(text) {
-        return Some(format!("; a space is missing behind `{name}:`"));
+        return Some(format!("; missing space after `{name}:`"));
     }
     let (name, _) = text.split_once('=')?;
     let is_variable = !name.is_empty() && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
-    is_variable.then(|| "; variables stand in `env`, a list of `name` and `value`".to_owned())
+    is_variable.then(|| "; variables belong in `env`, a list of `name` and `value`".to_owned())
 }
 
-/// Puts the words of `uname` and of container images for systems and processors into those that nodes report.
+/// Converts the OS and CPU names of `uname` and of container images to the names that nodes report.
 fn platforms_in_our_words(top: &mut Fields) {
     let constraints = top.iter_mut().filter(|(name, _)| name == "constraints").map(|(_, node)| node);
     for node in constraints {
@@ -471,7 +471,7 @@ fn platforms_in_our_words(top: &mut Fields) {
             match name.as_str() {
                 "os" => *word = os(word).to_owned(),
                 "arch" => *word = arch(word).to_owned(),
-                // `linux/arm64/v8` names a variant of the processor too.
+                // `linux/arm64/v8` also names a CPU variant.
                 "platform" => {
                     let mut parts = word.splitn(3, '/');
                     if let (Some(one), Some(other)) = (parts.next(), parts.next()) {
@@ -484,7 +484,7 @@ fn platforms_in_our_words(top: &mut Fields) {
     }
 }
 
-/// Fields that say nothing about a service.
+/// Fields that do not apply to services.
 const CRON_FIELDS: [&str; 16] = [
     "cronSchedule",
     "cronScope",
@@ -504,7 +504,7 @@ const CRON_FIELDS: [&str; 16] = [
     "historyLimit",
 ];
 
-/// Those that say something about a job as well.
+/// The cron fields that also apply to jobs.
 const FAILURE_FIELDS: [&str; 6] = [
     "jobMaxRetries",
     "jobRetryBackoffSeconds",
@@ -514,10 +514,10 @@ const FAILURE_FIELDS: [&str; 6] = [
     "onNodeLoss",
 ];
 
-/// Fields that only say something about a job.
+/// Fields that apply only to jobs.
 const JOB_FIELDS: [&str; 3] = ["queue", "priority", "terminal"];
 
-/// What `runMode` says.
+/// The value of `runMode`.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Kind {
     Service,

@@ -1,19 +1,19 @@
-//! The specification as YAML for people and for other tools. Pure.
+//! Writes a specification as YAML for users and other tools. Pure.
 //!
-//! Many tools still read YAML 1.1, to which `no` is false, `012` ten and `1:30` ninety. Texts that any version takes for something else stand in
-//! quotes here, and only those: the rest reads as people write it.
+//! Many tools still read YAML 1.1, in which `no` is false, `012` is ten and `1:30` is ninety. Strings that any YAML
+//! version parses as another type are quoted. The rest are left plain, as users write them.
 
 use serde_json::{Map, Value};
 
 use super::tree;
 
-/// How much deeper a map, a list's entry or a block of text stands than what it belongs to.
+/// The indentation of a nested map, list entry or block scalar.
 const INDENT: usize = 2;
 
 /// The fields as a YAML document.
 pub(super) fn write(fields: &Map<String, Value>) -> String {
     let text = document(fields, false);
-    // Brackets cost the reader time even within quotes, where they can be escaped.
+    // Brackets count towards the parser's cost limit even inside quotes, where they can be escaped.
     if tree::is_cheap_yaml(&text) { text } else { document(fields, true) }
 }
 
@@ -29,7 +29,7 @@ struct Writer {
 }
 
 impl Writer {
-    /// Writes a map whose first field stands where the text has got to, and the others in the column `indent`.
+    /// Writes a map with its first field at the current position, and the others in column `indent`.
     fn map(&mut self, fields: &Map<String, Value>, indent: usize) {
         for (position, (name, value)) in fields.iter().enumerate() {
             if position > 0 {
@@ -75,7 +75,7 @@ impl Writer {
         }
     }
 
-    /// Writes what takes no lines of its own, and ends the line.
+    /// Writes a scalar or an empty collection, and ends the line.
     fn scalar(&mut self, value: &Value, indent: usize) {
         match value {
             Value::String(text) => self.text(text, indent),
@@ -106,7 +106,7 @@ impl Writer {
         }
     }
 
-    /// Within double quotes everything can be written.
+    /// Writes a double-quoted string, which can represent anything.
     fn escaped(&mut self, text: &str) {
         self.out.push('"');
         for c in text.chars() {
@@ -131,15 +131,15 @@ impl Writer {
     }
 }
 
-/// Whether a character shows as what it is. Accents may be characters of their own, which show with the one before them.
+/// Whether a character is printable. This includes combining accents, which render with the preceding character.
 fn is_seen(c: char) -> bool {
     matches!(c, ' '..='~') || (!c.is_ascii() && format!("a{c}").escape_debug().count() == 2)
 }
 
-/// Whether a text can stand without quotes.
+/// Whether a string can be written without quotes.
 fn is_plain(text: &str) -> bool {
     let begins_well = text.starts_with(|c: char| c.is_alphanumeric() || "/.$+(_".contains(c))
-        // An option, and neither an entry of a list nor the end of a document.
+        // A command-line option, as opposed to a list entry or a document marker.
         || text.strip_prefix('-').is_some_and(|rest| rest.trim_start_matches('-').starts_with(|c: char| c.is_ascii_alphanumeric()));
     begins_well
         && !text.starts_with("...")
@@ -151,7 +151,7 @@ fn is_plain(text: &str) -> bool {
         && !is_retyped(text)
 }
 
-/// Whether a reader of some version of YAML takes the text for a flag, a number, a time or nothing.
+/// Whether any YAML version parses the string as a boolean, number, timestamp or null.
 fn is_retyped(text: &str) -> bool {
     const WORDS: [&str; 11] = ["y", "n", "yes", "no", "on", "off", "true", "false", "null", ".inf", ".nan"];
     let unsigned = text.strip_prefix(['+', '-']).unwrap_or(text).to_ascii_lowercase();
@@ -167,7 +167,7 @@ fn is_retyped(text: &str) -> bool {
     {
         return true;
     }
-    // `1:30` counts in sixties.
+    // `1:30` is a base-60 number.
     let is_number = |text: &str| {
         text.chars().all(|c| c.is_ascii_digit() || matches!(c, '.' | 'e' | '+' | '-')) && text.parse::<f64>().is_ok()
     };
@@ -182,7 +182,7 @@ fn is_retyped(text: &str) -> bool {
         && day.is_some_and(|day| day.starts_with(|c: char| c.is_ascii_digit()))
 }
 
-/// Whether a text of several lines can stand as a block, each line as it is.
+/// Whether a multi-line string can be written verbatim as a block scalar.
 fn is_block(text: &str) -> bool {
     let is_good = |line: &str| line.is_empty() || !line.trim().is_empty();
     text.contains('\n')

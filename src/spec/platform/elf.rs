@@ -9,7 +9,7 @@ pub(super) fn detect(head: Head<'_>) -> Result<Detected, PlatformError> {
     read(head).unwrap_or(Err(PlatformError::CutOff("ELF")))
 }
 
-/// None where the header ends too early.
+/// Returns `None` if the header is truncated.
 fn read(head: Head<'_>) -> Option<Result<Detected, PlatformError>> {
     let [class, data, _, os_abi] = head.bytes(4)?;
     let endian = match data {
@@ -29,7 +29,7 @@ fn read(head: Head<'_>) -> Option<Result<Detected, PlatformError>> {
     let entry = head.0.get(24..if class == CLASS_64 { 32 } else { 28 })?;
     let kind = match file_type {
         2 => None,
-        // A program that can be loaded anywhere, or a library; only the program has a place to begin at.
+        // A position-independent executable or a library. Only the executable has an entry point.
         3 if entry.iter().any(|byte| *byte != 0) => None,
         3 => Some("a shared library".to_owned()),
         1 => Some("an object file (it was not linked)".to_owned()),
@@ -48,13 +48,13 @@ fn not_a_program(what: String) -> PlatformError {
 
 fn platform(os_abi: u8, machine: u16, class: u8, endian: Endian) -> Result<Detected, PlatformError> {
     let os = match os_abi {
-        // Linux's own programs say "System V" as a rule, and "Linux" where they use GNU extensions.
+        // Linux programs usually declare "System V", and "Linux" if they use GNU extensions.
         0 | 3 => "linux",
         2 => "netbsd",
         6 => "solaris",
         9 => "freebsd",
         12 => "openbsd",
-        other => return Err(PlatformError::UnknownPlatform(format!("the system with ELF number {other}"))),
+        other => return Err(PlatformError::UnknownPlatform(format!("the operating system with ELF number {other}"))),
     };
     let arch = match (machine, class, endian) {
         (62, CLASS_64, Endian::Little) => "amd64",
@@ -75,7 +75,7 @@ fn platform(os_abi: u8, machine: u16, class: u8, endian: Endian) -> Result<Detec
         _ => {
             let bits = if class == CLASS_64 { 64 } else { 32 };
             let order = if endian == Endian::Little { "little" } else { "big" };
-            let what = format!("{os} on the processor with ELF number {machine} ({bits} bits, {order} endian)");
+            let what = format!("{os} on the CPU with ELF number {machine} ({bits} bits, {order} endian)");
             return Err(PlatformError::UnknownPlatform(what));
         }
     };

@@ -3,11 +3,11 @@
 use super::{Detected, Endian, Head, PlatformError};
 use crate::platform::Platform;
 
-/// Most slices of a fat file. A Java class begins with the same four bytes; where a fat file has its count, the class has its
-/// version, which is 45 or more. No fat file comes near.
+/// Maximum number of slices in a fat file. A Java class has the same magic, and has its version, 45 or more, where a
+/// fat file has its count. No fat file comes close to that.
 const SLICES_MAX: u32 = 30;
 
-/// None where the head is no Mach-O at all.
+/// Returns `None` if the head is not Mach-O.
 pub(super) fn detect(head: Head<'_>) -> Option<Result<Detected, PlatformError>> {
     match head.bytes(0)? {
         [0xfe, 0xed, 0xfa, 0xce | 0xcf] => Some(thin(head, Endian::Big)),
@@ -15,7 +15,7 @@ pub(super) fn detect(head: Head<'_>) -> Option<Result<Detected, PlatformError>> 
         [0xca, 0xfe, 0xba, 0xbe] if head.u32(4, Endian::Big).is_none_or(|count| count <= SLICES_MAX) => {
             Some(fat(head, 20))
         }
-        // Its offsets have 64 bits; the number belongs to no Java class.
+        // The variant with 64-bit offsets. Java classes do not use this magic.
         [0xca, 0xfe, 0xba, 0xbf] => Some(fat(head, 32)),
         _ => None,
     }
@@ -48,7 +48,7 @@ fn fat(head: Head<'_>, slice_len: usize) -> Result<Detected, PlatformError> {
     for position in 0..count as usize {
         let processor = head.u32(8 + position * slice_len, Endian::Big).ok_or_else(cut_off)?;
         match arch(processor) {
-            // One processor may have two slices, for its sub-types.
+            // One CPU may have two slices, for its subtypes.
             Some(arch) if platforms.iter().all(|known| known.arch != arch) => {
                 platforms.push(Platform::new("darwin", arch));
             }
@@ -56,7 +56,7 @@ fn fat(head: Head<'_>, slice_len: usize) -> Result<Detected, PlatformError> {
             None => unknown_processor = processor,
         }
     }
-    // A slice for a processor of long ago does not keep the others from running.
+    // A slice for an obsolete CPU does not prevent the others from running.
     if platforms.is_empty() { Err(unknown(unknown_processor)) } else { Ok(Detected { platforms, interpreter: None }) }
 }
 
@@ -73,5 +73,5 @@ fn arch(processor: u32) -> Option<&'static str> {
 }
 
 fn unknown(processor: u32) -> PlatformError {
-    PlatformError::UnknownPlatform(format!("darwin on the processor with Mach-O number {processor:#x}"))
+    PlatformError::UnknownPlatform(format!("darwin on the CPU with Mach-O number {processor:#x}"))
 }

@@ -2,7 +2,7 @@
 
 use super::{Detected, Endian, HEAD_LEN, Head, PlatformError};
 
-/// Where the old DOS header says where the new one begins.
+/// The position in the DOS header of the PE header's offset.
 const OFFSET_AT: usize = 0x3c;
 
 const EXECUTABLE_IMAGE: u16 = 0x0002;
@@ -35,7 +35,7 @@ pub(super) fn detect(head: Head<'_>) -> Result<Detected, PlatformError> {
         0x014c => "386",
         0x01c0 | 0x01c4 => "arm",
         other => {
-            let what = format!("windows on the processor with PE number {other:#06x}");
+            let what = format!("windows on the CPU with PE number {other:#06x}");
             return Err(PlatformError::UnknownPlatform(what));
         }
     };

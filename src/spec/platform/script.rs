@@ -4,7 +4,7 @@ use super::{Detected, PlatformError};
 use crate::platform::Platform;
 use crate::spec::tree::shortened;
 
-/// How much of a file the kernel looks at for the `#!` line (BINPRM_BUF_SIZE), the `#!` counted.
+/// How many bytes the kernel reads for the `#!` line (BINPRM_BUF_SIZE), including the `#!`.
 const LINE_LEN_MAX: usize = 256;
 
 /// `line` is what follows the `#!`.
@@ -24,18 +24,18 @@ pub(super) fn detect(line: &[u8]) -> Result<Detected, PlatformError> {
         return bad(format!("is longer than the {LINE_LEN_MAX} bytes that the kernel reads"));
     }
     let Ok(path) = std::str::from_utf8(path) else {
-        return bad("names an interpreter that is no text".to_owned());
+        return bad("names an interpreter that is not valid UTF-8".to_owned());
     };
     if line.ends_with(b"\r") {
         return bad(
-            "ends in a carriage return, which becomes a part of the name; save it with Unix line ends".to_owned()
+            "ends in a carriage return, which becomes part of the name; use Unix line endings".to_owned()
         );
     }
     if path.contains('\0') {
-        return bad("holds a NUL character".to_owned());
+        return bad("contains a NUL character".to_owned());
     }
     if !path.starts_with('/') {
-        return bad(format!("names `{}`, wanted a path from the root, such as `/usr/bin/env`", shortened(path)));
+        return bad(format!("names `{}`, expected an absolute path, such as `/usr/bin/env`", shortened(path)));
     }
     Ok(Detected { platforms: vec![Platform::any()], interpreter: Some(path.to_owned()) })
 }

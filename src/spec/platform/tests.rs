@@ -102,11 +102,11 @@ fn elf_files_that_are_no_programs_are_refused() {
     assert_eq!(refusal(&elf(7, 1, 0, 2, 62)), "it is a damaged ELF file (class 7), not a program");
     assert_eq!(
         refusal(&elf(2, 1, 0, 2, 6_000)),
-        "it is a program for linux on the processor with ELF number 6000 (64 bits, little endian), which narun does not know"
+        "it is a program for linux on the CPU with ELF number 6000 (64 bits, little endian), which narun does not know"
     );
-    // 32-bit pointers on a 64-bit processor (x32): not what `linux/amd64` means.
+    // 32-bit pointers on a 64-bit CPU (x32) are not `linux/amd64`.
     assert!(refusal(&elf(1, 1, 0, 2, 62)).contains("ELF number 62 (32 bits, little endian)"));
-    assert!(refusal(&elf(2, 1, 200, 2, 62)).contains("the system with ELF number 200"));
+    assert!(refusal(&elf(2, 1, 200, 2, 62)).contains("the operating system with ELF number 200"));
 }
 
 #[test]
@@ -124,7 +124,7 @@ fn macho_programs_are_told_by_processor() {
     assert_eq!(refusal(&macho(little_64, Endian::Little, ARM64, 6)), "it is a shared library, not a program");
     assert!(refusal(&macho(little_64, Endian::Little, ARM64, 1)).contains("object file"));
     assert!(
-        refusal(&macho(little_64, Endian::Little, 99, 2)).contains("darwin on the processor with Mach-O number 0x63")
+        refusal(&macho(little_64, Endian::Little, 99, 2)).contains("darwin on the CPU with Mach-O number 0x63")
     );
 }
 
@@ -137,7 +137,7 @@ fn fat_macho_programs_have_several_platforms() {
     assert_eq!(refusal(&fat(0xcafe_babe, 20, &[])), "it is a fat Mach-O file with 0 slices, not a program");
     assert_eq!(refusal(&fat(0xcafe_babf, 32, &[AMD64; 31])), "it is a fat Mach-O file with 31 slices, not a program");
     let cut = &fat(0xcafe_babe, 20, &[AMD64, ARM64])[..28];
-    assert_eq!(refusal(cut), "it is cut off: its fat Mach-O header is not whole");
+    assert_eq!(refusal(cut), "it is truncated: its fat Mach-O header is incomplete");
 }
 
 #[test]
@@ -146,7 +146,7 @@ fn a_java_class_is_no_fat_macho() {
         let mut class = vec![0xca, 0xfe, 0xba, 0xbe, 0, 0];
         class.extend(major.to_be_bytes());
         class.extend([0; 100]);
-        assert!(refusal(&class).starts_with("it is a Java class; wanted an ELF"), "{major}");
+        assert!(refusal(&class).starts_with("it is a Java class; expected an ELF"), "{major}");
     }
 }
 
@@ -160,7 +160,7 @@ fn pe_programs_are_told_by_processor() {
     }
     assert_eq!(refusal(&pe(0x80, 0x8664, 0x2022)), "it is a Windows library (DLL), not a program");
     assert_eq!(refusal(&pe(0x80, 0x8664, 0x0020)), "it is a PE file that was not linked, not a program");
-    assert!(refusal(&pe(0x80, 0x0200, 0x0002)).contains("windows on the processor with PE number 0x0200"));
+    assert!(refusal(&pe(0x80, 0x0200, 0x0002)).contains("windows on the CPU with PE number 0x0200"));
     let mut dos = pe(0x80, 0x8664, 0x0022);
     dos[0x80] = b'N';
     assert!(refusal(&dos).contains("a DOS program"));
@@ -180,7 +180,7 @@ fn headers_that_end_early_are_told() {
         assert!(detect(&whole).is_ok());
         for len in 4..whole.len() {
             let cut = refusal(&whole[..len]);
-            assert_eq!(cut, format!("it is cut off: its {what} header is not whole"), "{len} bytes");
+            assert_eq!(cut, format!("it is truncated: its {what} header is incomplete"), "{len} bytes");
         }
     }
 }
@@ -203,16 +203,16 @@ fn scripts_run_on_any_platform() {
         ("#!", "names no interpreter"),
         ("#!\n/bin/sh", "names no interpreter"),
         ("#!  \t \necho", "names no interpreter"),
-        ("#!python3\n", "names `python3`, wanted a path from the root"),
+        ("#!python3\n", "names `python3`, expected an absolute path"),
         ("#!/bin/sh\r\necho\r\n", "ends in a carriage return"),
         ("#!/bin/sh -e\r\necho\r\n", "ends in a carriage return"),
-        ("#!/bin/\0sh\n", "holds a NUL character"),
+        ("#!/bin/\0sh\n", "contains a NUL character"),
         (&long, "is longer than the 256 bytes"),
     ] {
         let refusal = refusal(script.as_bytes());
         assert!(refusal.starts_with("its `#!` line ") && refusal.contains(reason), "{script:?}: {refusal}");
     }
-    assert!(refusal(b"#!/bin/\xff\n").contains("is no text"));
+    assert!(refusal(b"#!/bin/\xff\n").contains("is not valid UTF-8"));
 }
 
 #[test]
@@ -238,7 +238,7 @@ fn all_else_is_refused_by_what_it_is() {
         (b"\x01\x02\xff", "of no known format (it begins with the bytes 01 02 ff)"),
         (b"\xff", "of no known format (it begins with the bytes ff)"),
         (b"\0\0\0\0\0\0\0\0\0\0", "of no known format (it begins with the bytes 00 00 00 00 00 00 00 00)"),
-        (b"\xca\xfe\xba\xbe", "cut off"),
+        (b"\xca\xfe\xba\xbe", "truncated"),
     ] {
         let refusal = refusal(head);
         assert!(refusal.contains(what), "{refusal}");
@@ -273,7 +273,7 @@ proptest! {
         }
     }
 
-    /// Headers that are whole but for a few bytes get further than random bytes.
+    /// Valid headers with a few damaged bytes reach more code than random bytes do.
     #[test]
     fn no_damaged_header_makes_it_panic(which in 0_usize..5, damage in prop::collection::vec((any::<usize>(), any::<u8>()), 1..6)) {
         let mut head = match which {

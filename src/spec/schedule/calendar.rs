@@ -1,6 +1,6 @@
-//! Local times that match an expression, on a clock that is never put forward or back. Pure.
+//! Finds the local times that match an expression, on a clock without offset changes. Pure.
 //!
-//! Times are seconds since 1970-01-01T00:00:00 on that clock. What becomes of them in a zone is `schedule`'s.
+//! Times are seconds since 1970-01-01T00:00:00 on that clock. `schedule` maps them to instants in a zone.
 
 use super::dates::Dates;
 
@@ -22,13 +22,13 @@ impl Numbers {
         self.0 >> number & 1 == 1
     }
 
-    /// The least one not below `number`, which is at most 63.
+    /// The smallest element that is at least `number`, which must be at most 63.
     fn from(self, number: u32) -> Option<u32> {
         let rest = self.0 >> number;
         (rest != 0).then(|| number + rest.trailing_zeros())
     }
 
-    /// The greatest one below `number`, which is at most 63.
+    /// The largest element below `number`, which must be at most 63.
     fn below(self, number: u32) -> Option<u32> {
         let rest = self.0 & ((1 << number) - 1);
         rest.checked_ilog2()
@@ -47,7 +47,7 @@ pub(super) struct Calendar {
 }
 
 impl Calendar {
-    /// The first match from `local` on.
+    /// The first match at or after `local`.
     pub(super) fn from(&self, local: i64) -> Option<i64> {
         let (day, time) = (local.div_euclid(DAY), local.rem_euclid(DAY));
         let first = self.dates.from(day)?;
@@ -60,7 +60,7 @@ impl Calendar {
         Some(day * DAY + self.time_from(0)?)
     }
 
-    /// The last match up to `local`.
+    /// The last match at or before `local`.
     pub(super) fn until(&self, local: i64) -> Option<i64> {
         let (day, time) = (local.div_euclid(DAY), local.rem_euclid(DAY));
         let last = self.dates.until(day)?;
@@ -73,7 +73,7 @@ impl Calendar {
         Some(day * DAY + self.time_until(DAY - 1)?)
     }
 
-    /// The first matching time of day from `time` on.
+    /// The first matching time of day at or after `time`.
     fn time_from(&self, time: i64) -> Option<i64> {
         let (hour, minute, second) = parted(time);
         if self.hours.has(hour) {
@@ -89,7 +89,7 @@ impl Calendar {
         Some(joined(self.hours.from(hour + 1)?, self.minutes.from(0)?, self.seconds.from(0)?))
     }
 
-    /// The last matching time of day up to `time`.
+    /// The last matching time of day at or before `time`.
     fn time_until(&self, time: i64) -> Option<i64> {
         let (hour, minute, second) = parted(time);
         if self.hours.has(hour) {

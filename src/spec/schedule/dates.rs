@@ -1,15 +1,16 @@
 //! The dates on which a schedule fires. Pure.
 //!
-//! Numbers are sets of our own; `croner` judges what depends on the month: `L`, `W`, `#`. The walk from one date to the next is ours too,
-//! so that it goes both ways and ends after one round of the calendar. `croner`'s own search would be right as well (a test holds
-//! it against this one), but its expressions take 75 microseconds to read and five kilobytes to keep, for each cron spec on each node.
+//! Plain numbers are matched with our own sets, and `croner` matches the entries that depend on the month: `L`, `W` and
+//! `#`. The search over dates is also ours, so that it works in both directions and stops after one calendar cycle.
+//! `croner`'s search is correct too (a test compares them), but its expressions take 75 microseconds to parse and five
+//! kilobytes to store, for each cron spec on each node.
 
 use chrono::{Datelike, Days, Months, NaiveDate};
 use croner::{CronPattern, Weekday};
 
 use super::calendar::Numbers;
 
-/// The Gregorian calendar repeats after 400 years, weekdays included: what has not come by then never comes.
+/// The Gregorian calendar, including weekdays, repeats every 400 years. A date that has not matched by then never will.
 const ROUND_DAYS: i64 = 146_097;
 
 /// 1970-01-01 counted from the first day of the year 1, as `chrono` counts.
@@ -19,9 +20,9 @@ const EPOCH_FROM_CE: i64 = 719_163;
 #[derive(Clone, Debug)]
 pub(super) struct Dates {
     pub(super) months: Numbers,
-    /// None: the field is `*`.
+    /// `None` if the field is `*`.
     pub(super) days: Option<DaysOfMonth>,
-    /// None: the field is `*`.
+    /// `None` if the field is `*`.
     pub(super) weekdays: Option<DaysOfMonth>,
     /// Whether a date has to match the day field and the weekday field, rather than one of them.
     pub(super) both: bool,
@@ -36,8 +37,8 @@ pub(super) struct DaysOfMonth {
     pub(super) of_month: Option<Box<CronPattern>>,
 }
 
-/// The entries with `L`, `W` or `#` of a day field and of a weekday field, in numbers and capitals, as `croner` reads them; none where
-/// there is neither. Fails with the library's word.
+/// Parses the `L`, `W` and `#` entries of the day and weekday fields with `croner`. The entries must be numeric and in
+/// upper case. Returns `None` if there are no entries, and `croner`'s message on failure.
 pub(super) fn of_month(days: &str, weekdays: &str) -> Result<Option<Box<CronPattern>>, String> {
     if days.is_empty() && weekdays.is_empty() {
         return Ok(None);
@@ -53,7 +54,7 @@ impl DaysOfMonth {
     fn has(&self, number: u32, date: NaiveDate) -> bool {
         let is_of_month = |pattern: &CronPattern| {
             let weekday = Weekday::from_days_from_sunday(date.weekday().num_days_from_sunday());
-            // It fails for what is no date alone.
+            // Fails only for an invalid date.
             pattern.day_match(date.year(), date.month(), date.day(), weekday).unwrap_or(false)
         };
         self.numbers.has(number) || self.of_month.as_deref().is_some_and(is_of_month)
@@ -61,13 +62,13 @@ impl DaysOfMonth {
 }
 
 impl Dates {
-    /// The first matching day from `day` on, counted from 1970-01-01.
+    /// The first matching day at or after `day`, counted from 1970-01-01.
     pub(super) fn from(&self, day: i64) -> Option<i64> {
         let next_month = |date: NaiveDate| date.with_day(1)?.checked_add_months(Months::new(1));
         self.walk(day, |date| date.succ_opt(), next_month)
     }
 
-    /// The last matching day up to `day`.
+    /// The last matching day at or before `day`.
     pub(super) fn until(&self, day: i64) -> Option<i64> {
         self.walk(day, |date| date.pred_opt(), |date| date.with_day(1)?.checked_sub_days(Days::new(1)))
     }

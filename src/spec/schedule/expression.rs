@@ -1,7 +1,7 @@
-//! What an expression of five or six fields says, judged field by field, so that a mistake can be named. Pure.
+//! Parses an expression of five or six fields, one field at a time, so that errors can name the field. Pure.
 //!
-//! `croner` alone would take more than we promise (a weekday's name among the minutes, a seventh field) and says less about
-//! what it refuses.
+//! `croner` alone would accept more than narun documents (a weekday name in the minute field, a seventh field), and its
+//! errors are less specific.
 
 use std::ops::RangeInclusive;
 
@@ -16,10 +16,10 @@ use crate::spec::tree::shortened;
 struct Part {
     name: &'static str,
     values: RangeInclusive<u32>,
-    /// What `H` is drawn from, and where a wildcard ends.
+    /// The last value of a wildcard. `last_hashed` is the last value of `H`.
     last: u32,
     last_hashed: u32,
-    /// Names of values, the first for `names_from`.
+    /// Names of values. The first name has the value `names_from`.
     names: &'static [&'static str],
     names_from: u32,
     kind: Kind,
@@ -32,13 +32,13 @@ enum Kind {
     Weekday,
 }
 
-/// What one entry of a list says.
+/// One entry of a list.
 enum Entry {
     /// One number.
     Number(u32),
-    /// Each so many-th number of a range.
+    /// Every `step`-th number of a range.
     Steps { first: u32, last: u32, step: u32 },
-    /// Days that depend on the month, with `L`, `W` or `#`, in numbers.
+    /// Days that depend on the month (`L`, `W` or `#`), in numeric form.
     OfMonth(String),
 }
 
@@ -46,7 +46,7 @@ pub(super) const MONTHS: [&str; 12] =
     ["JAN", "FEB", "MAR", "APR", "MAY", "JUN", "JUL", "AUG", "SEP", "OCT", "NOV", "DEC"];
 pub(super) const WEEKDAYS: [&str; 7] = ["SUN", "MON", "TUE", "WED", "THU", "FRI", "SAT"];
 
-/// As a weekday, this number is 0.
+/// The other number for Sunday, equivalent to 0.
 const SUNDAY_TOO: u32 = 7;
 
 const fn plain(name: &'static str, values: RangeInclusive<u32>) -> Part {
@@ -80,8 +80,8 @@ pub(super) fn read(text: &str, name: &str) -> Result<Calendar, ScheduleError> {
     let fields = PARTS.iter().zip(&given).map(|(part, field)| part.read(field, name)).collect::<Result<Vec<_>, _>>()?;
     let [second, minute, hour, day, month, weekday] =
         <[Read; 6]>::try_from(fields).unwrap_or_else(|_| unreachable!("six parts give six fields"));
-    // Vixie's crontab(5): a field that begins with `*` restricts nothing, and the other one has to match as well; where both
-    // restrict, one of them is enough, as POSIX has it.
+    // As in Vixie's crontab(5): if either field starts with `*`, both must match. If both are restricted, either may
+    // match, as in POSIX.
     let both = [given[3], given[5]].iter().any(|field| field.starts_with(['*', '?']));
     let refused = |problem| ScheduleError::Refused(shortened(text), problem);
     let dates = Dates {
@@ -99,20 +99,20 @@ pub(super) fn read(text: &str, name: &str) -> Result<Calendar, ScheduleError> {
     })
 }
 
-/// A field that was read.
+/// A parsed field.
 struct Read {
-    /// Its plain numbers; Sunday is 0.
+    /// The plain numbers. Sunday is 0.
     numbers: Numbers,
-    /// Whether it consists of numbers alone.
+    /// Whether the field consists only of numbers.
     is_fixed: bool,
-    /// Whether it is nothing but `*` or `?`.
+    /// Whether the field is exactly `*` or `?`.
     is_any: bool,
-    /// Its entries with `L`, `W` and `#`.
+    /// The entries with `L`, `W` or `#`.
     of_month: String,
 }
 
 impl Read {
-    /// The field as one of days; none where it says nothing of them.
+    /// Converts the field to a day or weekday constraint, or `None` if it is unrestricted.
     fn days(&self, of_month: Option<Box<CronPattern>>) -> Option<DaysOfMonth> {
         (!self.is_any).then_some(DaysOfMonth { numbers: self.numbers, of_month })
     }
@@ -143,9 +143,9 @@ impl Part {
         Ok(read)
     }
 
-    /// The entry with what `H` stands for in its place.
+    /// Replaces `H` in an entry with its hashed value.
     fn without_hash(&self, item: &str, name: &str) -> Result<String, String> {
-        // `H` begins no name of a month or weekday.
+        // No month or weekday name starts with `H`.
         let Some(rest) = item.strip_prefix('H') else { return Ok(item.to_owned()) };
         let (range, step) = match rest.split_once('/') {
             Some((range, step)) => (range, Some(self.step(step)?)),
@@ -157,17 +157,17 @@ impl Part {
                 let bounds = range.strip_prefix('(').and_then(|range| range.strip_suffix(')'));
                 let bounds = bounds.and_then(|bounds| bounds.split_once('-'));
                 let (from, to) =
-                    bounds.ok_or_else(|| "`H` is written as `H`, `H(0-29)`, `H/15` or `H(0-29)/10`".to_owned())?;
+                    bounds.ok_or_else(|| "`H` must be written as `H`, `H(0-29)`, `H/15` or `H(0-29)/10`".to_owned())?;
                 self.range(from, to)?
             }
         };
         if first > last {
-            return Err("the range runs backwards; the smaller number stands first".to_owned());
+            return Err("the range runs backwards; put the smaller number first".to_owned());
         }
         Ok(hashed::written(hashed::draw(name, self.name), first, last, step))
     }
 
-    /// Judges one entry of a list.
+    /// Parses one entry of a list.
     fn entry(&self, item: &str) -> Result<Entry, String> {
         let (range, step) = match item.split_once('/') {
             Some((range, step)) => (range, Some(self.step(step)?)),
@@ -177,7 +177,7 @@ impl Part {
             return Err(self.drawn(from, to));
         }
         if self.kind == Kind::Day && range.starts_with("L-") {
-            return Err(format!("`{range}` is not known; `L` is the last day, and `28` the last that every month has"));
+            return Err(format!("`{range}` is not supported; `L` is the last day, and `28` is the last day that every month has"));
         }
         if let Some(step) = step
             && range != "*"
@@ -191,7 +191,7 @@ impl Part {
         }
         let steps = |first, last| Entry::Steps { first, last, step: step.unwrap_or(1) };
         match range {
-            "" => Err("holds an empty entry".to_owned()),
+            "" => Err("contains an empty entry".to_owned()),
             "*" => Ok(steps(self.first(), self.last)),
             "?" if self.kind != Kind::Plain => Ok(steps(self.first(), self.last)),
             _ => match range.split_once('-') {
@@ -204,28 +204,28 @@ impl Part {
         }
     }
 
-    /// Refuses a range that runs backwards, and names what runs forwards.
+    /// The error for a backwards range, with the equivalent forward ranges.
     fn forwards(&self, from: &str, to: &str, step: Option<u32>) -> String {
         let step = step.map(|step| format!("/{step}")).unwrap_or_default();
-        // The week may begin with Sunday as 7.
+        // The range may start with Sunday as 7.
         if self.kind == Kind::Weekday && from == "7" {
             return format!("the range runs backwards; write `0-{to}{step}`");
         }
         let (first, last) = (self.first(), self.last);
-        format!("the range runs backwards; write it as two, `{from}-{last}{step},{first}-{to}{step}`")
+        format!("the range runs backwards; split it into two, `{from}-{last}{step},{first}-{to}{step}`")
     }
 
-    /// Refuses `10~30`, which some crons draw anew at each start, and names `H`, which is drawn once.
+    /// The error for `10~30`, which some crons randomise at each start. Suggests `H`, which is stable.
     fn drawn(&self, from: &str, to: &str) -> String {
         if from.is_empty() && to.is_empty() {
-            return "`~` is not known; write `H`, which is drawn from the name".to_owned();
+            return "`~` is not supported; write `H`, which is derived from the name".to_owned();
         }
         let (first, last) = (self.first().to_string(), self.last.to_string());
         let (from, to) =
             (if from.is_empty() { first.as_str() } else { from }, if to.is_empty() { last.as_str() } else { to });
         let is_good = self.range(from, to).is_ok_and(|(first, last)| first <= last);
         let form = if is_good { format!("H({from}-{to})") } else { "H".to_owned() };
-        format!("`~` is not known; write `{form}`, which is drawn from the name")
+        format!("`~` is not supported; write `{form}`, which is derived from the name")
     }
 
     fn step(&self, text: &str) -> Result<u32, String> {
@@ -242,22 +242,22 @@ impl Part {
         };
         let period = u64::from(step.unwrap_or_default()).saturating_mul(unit);
         let form = match step {
-            Some(step) if unit > 0 && step == last + 1 => format!("; write `0` for once in {step} {}s", self.name),
+            Some(step) if unit > 0 && step == last + 1 => format!("; write `0` for once every {step} {}s", self.name),
             _ if (1..=PERIOD_SECONDS_MAX).contains(&period) => {
                 format!("; write the schedule as `@every {}`", foreign::written_period(period))
             }
             _ => String::new(),
         };
-        Err(format!("a step is a number from 1 to {last}{form}"))
+        Err(format!("a step must be a number from 1 to {last}{form}"))
     }
 
-    /// The first and the last value; the last may be the smaller one.
+    /// The first and last values of a range. The last may be smaller than the first.
     fn range(&self, from: &str, to: &str) -> Result<(u32, u32), String> {
         if self.kind == Kind::Weekday && from == "SUN" && matches!(to, "SUN" | "7") {
             return Ok((0, 0));
         }
         let first = self.value(from)?;
-        // The week ends on a Sunday where Sunday ends a range.
+        // At the end of a range, Sunday is 7.
         let last = if self.kind == Kind::Weekday && to == "SUN" { 7 } else { self.value(to)? };
         Ok((first, last))
     }
@@ -265,7 +265,7 @@ impl Part {
     fn single(&self, item: &str) -> Result<Entry, String> {
         match self.kind {
             Kind::Day if item == "LW" => {
-                Err("`LW` is not known; `L` is the last day, `15W` the weekday nearest to a day".to_owned())
+                Err("`LW` is not supported; `L` is the last day, and `15W` is the weekday nearest to the 15th".to_owned())
             }
             Kind::Day if item == "L" => Ok(Entry::OfMonth(item.to_owned())),
             Kind::Day if item.ends_with('W') => {
@@ -277,7 +277,7 @@ impl Part {
                 let day = self.value(day)? % SUNDAY_TOO;
                 match nth {
                     "1" | "2" | "3" | "4" | "5" | "L" => Ok(Entry::OfMonth(format!("{day}#{nth}"))),
-                    _ => Err("behind `#` stands a number from 1 to 5, or `L` for the last one".to_owned()),
+                    _ => Err("expected a number from 1 to 5 after `#`, or `L` for the last".to_owned()),
                 }
             }
             Kind::Weekday if item.len() > 1 && item.ends_with('L') => {

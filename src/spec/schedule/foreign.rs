@@ -1,12 +1,12 @@
-//! Schedules as other programs write them, and the form that means the same here. Pure.
+//! Recognises other programs' schedule syntax, and suggests the equivalent expression. Pure.
 //!
-//! It is asked only about texts that are no expression. What it names is one: whoever asks checks that.
+//! It is consulted only for invalid expressions. The caller checks that the suggestion is valid.
 
 use super::ScheduleError;
 use super::expression::WEEKDAYS;
 use crate::spec::tree::shortened;
 
-/// Words of systemd.time(7); its weeks begin on Monday.
+/// The shorthands of systemd.time(7), whose weeks start on Monday.
 const CALENDAR_WORDS: [(&str, &str); 9] = [
     ("minutely", "* * * * *"),
     ("hourly", "@hourly"),
@@ -19,7 +19,7 @@ const CALENDAR_WORDS: [(&str, &str); 9] = [
     ("annually", "@yearly"),
 ];
 
-/// The units of periods, by their first letters, in seconds.
+/// The spellings of each unit of a period, with its length in seconds.
 const UNITS: [(&[&str], u64); 5] = [
     (&["s", "sec", "secs", "second", "seconds"], 1),
     (&["m", "min", "mins", "minute", "minutes"], 60),
@@ -28,7 +28,7 @@ const UNITS: [(&[&str], u64); 5] = [
     (&["w", "week", "weeks"], 7 * 86_400),
 ];
 
-/// The error for `text` that names the form to write instead, where one is known.
+/// An error that suggests the equivalent of `text`, if one is known.
 pub(super) fn meant(text: &str) -> Option<ScheduleError> {
     let (lower, upper) = (text.to_ascii_lowercase(), text.to_ascii_uppercase());
     let called = |name: &str| lower.strip_prefix(name)?.trim_start().strip_prefix('(')?.strip_suffix(')');
@@ -38,16 +38,17 @@ pub(super) fn meant(text: &str) -> Option<ScheduleError> {
     let year = || with_year(&upper, 6).or_else(|| with_year(&upper, 5).filter(|_| upper.contains('?')));
     let quoted = || ['"', '\''].into_iter().find_map(|quote| text.strip_prefix(quote)?.strip_suffix(quote));
     let found = |what, form: Option<String>| form.map(|form| (what, form));
-    let (what, form) = found("is a schedule of AWS", aws())
-        .or_else(|| found("has quotes of its own", quoted().map(str::to_owned)))
-        .or_else(|| found("is no period for `@every`", period().and_then(every)))
-        .or_else(|| found("is written for a timer of systemd", systemd()))
-        .or_else(|| found("has a command behind it, which is deployed as the binary", before_command(text)))
-        .or_else(|| found("has a field for years at its end", year()))?;
+    let (what, form) = found("is an AWS schedule", aws())
+        .or_else(|| found("contains literal quotes", quoted().map(str::to_owned)))
+        .or_else(|| found("is not a valid period for `@every`", period().and_then(every)))
+        .or_else(|| found("is a systemd timer expression", systemd()))
+        .or_else(|| found("includes a command, which must be deployed as the binary instead", before_command(text)))
+        .or_else(|| found("ends with a year field", year()))?;
     Some(ScheduleError::Foreign { text: shortened(text), what, form })
 }
 
-/// A schedule that is read here and was most likely meant otherwise: Quartz, whose mark is the `?` in six fields, counts Sunday as 1.
+/// Detects a valid schedule that was probably meant differently: Quartz, recognisable by `?` in six fields, counts
+/// Sunday as 1.
 pub(super) fn misread(text: &str) -> Option<String> {
     let upper = text.to_ascii_uppercase();
     let fields: Vec<&str> = upper.split_whitespace().collect();
@@ -58,7 +59,7 @@ pub(super) fn misread(text: &str) -> Option<String> {
     })
 }
 
-/// `@every` with the period that `text` says, such as `5 minutes`.
+/// Converts a period such as `5 minutes` to an `@every` expression.
 fn every(text: &str) -> Option<String> {
     let mut seconds = 0_u64;
     let mut rest = text.trim();
@@ -79,7 +80,7 @@ fn every(text: &str) -> Option<String> {
     Some(format!("@every {}", written_period(seconds)))
 }
 
-/// `1h30m`.
+/// Formats a period, such as `1h30m`.
 pub(super) fn written_period(mut seconds: u64) -> String {
     let mut text = String::new();
     for (unit, length) in [('d', 86_400), ('h', 3_600), ('m', 60), ('s', 1)] {
@@ -96,7 +97,7 @@ fn calendar_word(lower: &str) -> Option<String> {
     CALENDAR_WORDS.into_iter().find(|(theirs, _)| *theirs == word).map(|(_, ours)| ours.to_owned())
 }
 
-/// `Mon..Fri *-*-* 02:00:00`, or any part of it that has a time.
+/// Converts a systemd calendar event such as `Mon..Fri *-*-* 02:00:00`. Only the time is required.
 fn calendar_event(lower: &str) -> Option<String> {
     let mut parts: Vec<&str> = lower.split_whitespace().collect();
     let mut time = parts.pop()?.split(':');
@@ -125,7 +126,7 @@ fn calendar_event(lower: &str) -> Option<String> {
         .then(|| if second == "0" { fields } else { format!("{second} {fields}") })
 }
 
-/// The schedule of a line of a crontab, without the command that follows it.
+/// The schedule of a crontab line, without the command that follows it.
 fn before_command(text: &str) -> Option<String> {
     let words: Vec<&str> = text.split_whitespace().collect();
     let is_weekday =
@@ -140,7 +141,7 @@ fn before_command(text: &str) -> Option<String> {
     (is_command(command) && !command.starts_with(|c: char| c.is_ascii_digit())).then(|| words[..count].join(" "))
 }
 
-/// An expression with a last field for years, which says nothing, and `count` fields before it, as Quartz and AWS have it.
+/// Converts a Quartz or AWS expression: `count` fields, followed by an unrestricted year field.
 fn with_year(upper: &str, count: usize) -> Option<String> {
     let fields: Vec<&str> = upper.split_whitespace().collect();
     let (year, fields) = fields.split_last()?;
@@ -151,7 +152,7 @@ fn with_year(upper: &str, count: usize) -> Option<String> {
     Some(format!("{} {}", others.join(" "), weekday_names(weekday, 1)?).replace('?', "*"))
 }
 
-/// A weekday field with names for numbers, where Sunday is `sunday`.
+/// Replaces the numbers in a weekday field with names. Sunday has the number `sunday`.
 fn weekday_names(field: &str, sunday: usize) -> Option<String> {
     let name = |day: &str| match day.parse::<usize>() {
         Ok(number) => Some(WEEKDAYS[number.checked_sub(sunday).filter(|_| number <= 7)? % 7]),

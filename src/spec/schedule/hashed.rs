@@ -1,13 +1,14 @@
-//! `H`: a value out of the hash of the spec's name, so that many specs that are due "once an hour" do not all start at once. Pure.
+//! `H`: a value derived from the hash of the spec's name, so that many hourly specs do not all start at once. Pure.
 //!
-//! The notation is Jenkins' (its cron trigger's help): `H` is one value of the field, `H(a-b)` one from a to b, `H/n` every n-th from a
-//! hashed start, `H(a-b)/n` the same within a to b. Days of the month are drawn from 1 to 28, which every month has. The draw
-//! depends on the name and the field alone, and is the same in every version: see the test that pins it.
+//! The notation is from Jenkins (see the help of its cron trigger): `H` is one value of the field, `H(a-b)` one value
+//! from a to b, `H/n` every n-th value from a hashed start, and `H(a-b)/n` every n-th value from a to b. Days of the
+//! month range from 1 to 28, which every month has. The value depends only on the name and the field, and is the same
+//! in every version; a test pins it.
 
-/// What the hash is keyed with. Another text would move every such slot of every cluster.
+/// The hash's key derivation context. Changing it would move every hashed slot in every cluster.
 const CONTEXT: &str = "narun schedule H 1";
 
-/// The number drawn for a field of the spec called `name`.
+/// The hash for one field of the spec called `name`.
 pub(super) fn draw(name: &str, field: &str) -> u64 {
     let mut hasher = blake3::Hasher::new_derive_key(CONTEXT);
     hasher.update(field.as_bytes()).update(b"\0").update(name.as_bytes());
@@ -16,14 +17,14 @@ pub(super) fn draw(name: &str, field: &str) -> u64 {
     u64::from_le_bytes(*first)
 }
 
-/// What stands for `H` with the values from `first` to `last`: a number, or, with a step, a range with that step.
+/// The replacement for `H` in the range `first` to `last`: a number, or a range if there is a step.
 pub(super) fn written(draw: u64, first: u32, last: u32, step: Option<u32>) -> String {
     let count = last.saturating_sub(first).saturating_add(1);
-    // The remainder is below a number of 32 bits.
+    // The remainder fits in 32 bits.
     let drawn = |below: u32| first + u32::try_from(draw % u64::from(below.max(1))).unwrap_or_default();
     match step {
         None => drawn(count).to_string(),
-        // A step beyond the range still hits it once.
+        // A step larger than the range still matches once.
         Some(step) => format!("{}-{last}/{step}", drawn(step.min(count))),
     }
 }

@@ -1,16 +1,17 @@
-//! What people call time zones, and which zone of the database they mean. Pure.
+//! Maps informal time zone names to zones of the database. Pure.
 //!
-//! Only a suggestion comes of it: an abbreviation names an offset, and often several places.
+//! The result is only a suggestion, because an abbreviation names an offset, and often several places.
 
 use super::Zone;
 
-/// Longest name of a zone that is compared with those that there are; the longest of those has 32 bytes.
+/// Maximum length of a name that is compared with the known zones. The longest known name has 32 bytes.
 const MEANT_LEN_MAX: usize = 64;
 
-/// Longest abbreviation. Two of them that differ in one letter are hours apart, so that the nearest one says nothing.
+/// Maximum length of an abbreviation. Abbreviations are not matched fuzzily: two that differ in one letter are hours
+/// apart.
 const ABBREVIATION_LEN_MAX: usize = 5;
 
-/// Abbreviations, cities without a zone of their own, and names in Windows, with the zone that is meant most often.
+/// Abbreviations, cities without their own zone, and Windows zone names, each with the zone that it usually means.
 pub(super) const MEANT: [(&str, &str); 85] = [
     ("Z", "UTC"),
     ("PT", "America/Los_Angeles"),
@@ -124,8 +125,8 @@ fn plain(text: &str) -> String {
     text.to_lowercase().replace([' ', '-'], "_")
 }
 
-/// The zone of an offset from UTC, such as `GMT+2` or `+02:00`; inside none where it is not of whole hours. The database names these
-/// zones the other way round, by what has to be added to get UTC.
+/// The zone for a UTC offset such as `GMT+2` or `+02:00`, or `Some(None)` if the offset is not in whole hours. The
+/// database names these zones with the opposite sign.
 fn offset(text: &str) -> Option<Option<String>> {
     let upper = text.to_ascii_uppercase();
     let rest = upper.strip_prefix("UTC").or_else(|| upper.strip_prefix("GMT")).unwrap_or(&upper).trim_start();
@@ -147,7 +148,7 @@ fn offset(text: &str) -> Option<Option<String>> {
     })
 }
 
-/// The zone whose name, or the last part of whose name, is most like `text`, if one is.
+/// The zone whose name, or last name component, is closest to `text`, if any is close.
 fn nearest(text: &str) -> Option<&'static str> {
     let meant = plain(text);
     let distance = |zone: &str| {
@@ -155,8 +156,8 @@ fn nearest(text: &str) -> Option<&'static str> {
         let place = name.rsplit('/').next().unwrap_or(&name);
         strsim::osa_distance(&name, &meant).min(strsim::osa_distance(place, &meant))
     };
-    // Of two that are as near, the shorter one: `Iran` and `Asia/Tehran` are both good, `Zulu` is not better than `UTC`.
+    // On a tie, prefer the shorter name: `Iran` and `Asia/Tehran` are both fine, but `Zulu` is no better than `UTC`.
     let best = Zone::names().min_by_key(|zone| (distance(zone), zone.len()))?;
-    // One error in four letters is still recognised.
+    // Allow one typo per four letters.
     (distance(best) <= meant.len() / 4).then_some(best)
 }

@@ -8,7 +8,7 @@ const PAGES: [&str; 3] = [
     include_str!("../../../docs/jobs.md"),
 ];
 
-/// The names below a field that this version carries out.
+/// Collects the names of fields, and of the nested fields that this version implements.
 fn names(fields: &'static [Field], above: &str, found: &mut Vec<&'static str>) {
     for field in fields {
         found.push(field.name);
@@ -26,7 +26,7 @@ fn names(fields: &'static [Field], above: &str, found: &mut Vec<&'static str>) {
 
 #[test]
 fn every_field_is_in_the_manual() {
-    // What stands between backticks, word by word.
+    // The words between backticks.
     let quoted = |page: &&'static str| page.split('`').skip(1).step_by(2).collect::<Vec<_>>();
     let words: Vec<&str> =
         PAGES.iter().flat_map(quoted).flat_map(|text| text.split(|c: char| !c.is_alphanumeric())).collect();

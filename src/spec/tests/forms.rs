@@ -17,7 +17,7 @@ use crate::spec::{
     Source, StoredError, Supervision, Timing, Updates, Volume, WRITTEN_LEN_MAX, json_schema,
 };
 
-/// Any text without NUL: with quotes, line breaks, control characters, and words that YAML takes for something else.
+/// Any text without NUL, including quotes, line breaks, control characters and words that YAML parses as other types.
 fn text() -> impl Strategy<Value = String> {
     let tricky = prop::sample::select(vec![
         "",
@@ -119,7 +119,7 @@ fn policy() -> impl Strategy<Value = CronPolicy> {
         |(concurrency, catch_up, on_node_loss, suspend, times, (history_limit, max_retries))| {
             let (starting_deadline_seconds, retry_backoff_seconds, timeout_seconds) = times;
             let otherwise = CronPolicy::default().retry_backoff_seconds;
-            // Without a retry a pause before it cannot be asked for.
+            // A backoff cannot be set without retries.
             let retry_backoff_seconds = if max_retries == 0 { otherwise } else { retry_backoff_seconds };
             CronPolicy {
                 concurrency,
@@ -154,7 +154,7 @@ fn mounts() -> impl Strategy<Value = (Vec<Mount>, OnChange)> {
     let mounts = prop::collection::btree_map("/?[a-z]{1,5}(/[a-z]{1,5})?", mount, 0..4);
     (mounts, any::<bool>()).prop_map(|(mounts, follows)| {
         let mount = |(path, (file, mode, owner)): (String, (String, _, _))| {
-            // Both have names by the same rule.
+            // Files and secrets have the same naming rule.
             let source = match file.len() % 2 {
                 0 => Source::File(FileName::new(&file).unwrap()),
                 _ => Source::Secret(SecretName::new(&file).unwrap()),
@@ -171,7 +171,7 @@ fn mounts() -> impl Strategy<Value = (Vec<Mount>, OnChange)> {
     })
 }
 
-/// Any specification that can be asked for.
+/// Any valid specification.
 fn spec() -> impl Strategy<Value = ServiceSpec> {
     let command = prop::option::of(text().prop_filter("an empty command is none", |text| !text.is_empty()));
     let variable = |(name, (value, secret)): (String, (String, Option<String>))| match secret {
@@ -267,7 +267,7 @@ fn confinement() -> impl Strategy<Value = Confinement> {
             limits,
             namespaces,
             network,
-            // Without Landlock there is nothing to be strict about.
+            // `require: strict` requires Landlock.
             require_strict: strict && landlock.is_some(),
             landlock,
             best_effort,
@@ -356,7 +356,7 @@ fn updates() -> impl Strategy<Value = Updates> {
     })
 }
 
-/// Any tree out of the schema's own words, most of it wrong: what a clever stranger would send.
+/// Any tree built from the schema's field names. Most are invalid, like input from a knowledgeable attacker.
 fn tree() -> impl Strategy<Value = Node> {
     let leaf = prop_oneof![
         Just(Node::Null),
@@ -439,7 +439,7 @@ proptest! {
         prop_assert!(ServiceSpec::from_stored(&bytes).is_err());
     }
 
-    /// A stored form with some bytes changed is refused or is another good specification.
+    /// A stored form with some bytes changed is either rejected or another valid specification.
     #[test]
     fn damage_never_makes_a_bad_specification(spec in spec(), damage in prop::collection::vec((any::<usize>(), any::<u8>()), 1..4)) {
         let mut stored = spec.to_stored();
@@ -457,7 +457,8 @@ proptest! {
         let _ = ServiceSpec::parse(&text);
     }
 
-    /// Whatever is taken can be shown and read back: no check was forgotten, and building never fails without a mistake.
+    /// Every accepted tree can be written and read back: no check is missing, and building never fails without an
+    /// error.
     #[test]
     fn any_tree_is_refused_or_is_a_specification(top in tree(), name in name()) {
         let mut fields = vec![("name".to_owned(), Node::Text(name)), ("tag".to_owned(), Node::Text("v1".to_owned()))];
@@ -470,7 +471,7 @@ proptest! {
     }
 }
 
-/// YAML 1.1, which many tools read, has more words and numbers than narun.
+/// YAML 1.1, which many tools use, parses more words as booleans and numbers than narun does.
 #[test]
 fn texts_that_other_readers_retype_stand_in_quotes() {
     let written = |value: &str| {
@@ -500,7 +501,7 @@ fn texts_that_other_readers_retype_stand_in_quotes() {
     }
 }
 
-/// What `spec check` takes, `deploy` takes too, which sends it as YAML.
+/// `deploy` sends a specification as YAML, and must accept whatever `spec check` accepts.
 #[test]
 fn many_brackets_in_a_value_can_be_sent() {
     let value = "[{}]".repeat(32_000);
@@ -575,8 +576,8 @@ fn the_schema_has_every_field_and_its_rules() {
     assert_eq!(schema["properties"]["runMode"]["enum"], serde_json::json!(["service", "cron", "job"]));
     assert_eq!(schema["properties"]["nodes"]["items"]["required"], serde_json::json!(["name"]));
     let description = |value: &serde_json::Value| value["description"].as_str().unwrap().to_owned();
-    assert!(description(&schema["properties"]["spread"]).ends_with("(not carried out yet)"));
-    assert!(!description(&schema["properties"]["replicas"]).contains("not carried out"));
+    assert!(description(&schema["properties"]["spread"]).ends_with("(not supported yet)"));
+    assert!(!description(&schema["properties"]["replicas"]).contains("not supported"));
 }
 
 #[test]
@@ -584,5 +585,5 @@ fn a_spec_that_was_scaled_by_hand_is_checked_when_it_is_read_back() {
     let mut spec = parsed("name: web\ntag: v1\nreplicas: 3");
     spec.placement = Placement::Cluster { replicas: 0 };
     assert!(ServiceSpec::from_stored(&spec.to_stored()).is_err());
-    assert_eq!(refused(&spec.to_yaml()).to_string(), "`replicas`: found `0`, wanted a whole number of at least 1");
+    assert_eq!(refused(&spec.to_yaml()).to_string(), "`replicas`: found `0`, expected a whole number of at least 1");
 }

@@ -1,4 +1,5 @@
-//! Tests of the written and the stored form: what is taken, what is refused in which words, and that all forms say the same.
+//! Tests of the written and stored forms: what is accepted, what is rejected with which message, and that all forms are
+//! equivalent.
 
 mod documented;
 mod forms;
@@ -8,7 +9,7 @@ mod text;
 
 use super::{Mistakes, ServiceSpec};
 
-/// The specification that `text` says.
+/// Parses `text`, which must be valid.
 fn parsed(text: &str) -> ServiceSpec {
     ServiceSpec::parse(text).unwrap_or_else(|mistakes| panic!("refused:\n{mistakes}\n--- text:\n{text}"))
 }

@@ -2,19 +2,19 @@ use super::{parsed, refused};
 use crate::ids::NodeName;
 use crate::spec::{Flags, ServiceSpec};
 
-/// A service with `lines` beside its name and tag is refused for exactly this one reason.
+/// Asserts that a service with `lines` after its name and tag is rejected with exactly this one error.
 fn one_mistake(lines: &str, expected: &str) {
     exactly(&format!("name: web\ntag: v1\n{lines}\n"), &[expected]);
 }
 
-/// The same, of which this is a part.
+/// Like `one_mistake`, but the error need only contain `part`.
 fn one_mistake_with(lines: &str, part: &str) {
     let found = refused(&format!("name: web\ntag: v1\n{lines}\n"));
     let found: Vec<String> = found.iter().map(ToString::to_string).collect();
     assert!(found.len() == 1 && found[0].contains(part), "{found:#?}\n--- text:\n{lines}");
 }
 
-/// `text` is refused with exactly these mistakes, in any order.
+/// Asserts that `text` is rejected with exactly these errors, in any order.
 fn exactly(text: &str, expected: &[&str]) {
     let mut found: Vec<String> = refused(text).iter().map(ToString::to_string).collect();
     let mut expected: Vec<String> = expected.iter().map(|&line| line.to_owned()).collect();
@@ -25,21 +25,21 @@ fn exactly(text: &str, expected: &[&str]) {
 
 #[test]
 fn unknown_fields_are_refused_with_a_suggestion() {
-    // The predecessor's own sample has `CPUCores`, so its limit was dropped without a word.
+    // The earlier narun's own sample has `CPUCores`, so its limit was silently dropped.
     one_mistake("CPUCores: 0.5", "`CPUCores`: unknown field; did you mean `cpuCores`?");
     one_mistake("replcas: 3", "`replcas`: unknown field; did you mean `replicas`?");
     one_mistake("schedule: '@daily'", "`schedule`: unknown field; did you mean `cronSchedule`?");
-    one_mistake("ports: [80]", "`ports[0]`: found `80`, wanted a map, as in `ports: [{name: http}]`");
-    one_mistake("ports: ['8080:80']", "`ports[0]`: found text `8080:80`, wanted a map, as in `ports: [{name: http}]`");
+    one_mistake("ports: [80]", "`ports[0]`: found `80`, expected a map, as in `ports: [{name: http}]`");
+    one_mistake("ports: ['8080:80']", "`ports[0]`: found text `8080:80`, expected a map, as in `ports: [{name: http}]`");
     one_mistake("job_max_retries: 3", "`job_max_retries`: unknown field; did you mean `jobMaxRetries`?");
     one_mistake(
         "volumes: [a:/b]",
-        "`volumes[0]`: found text `a:/b`, wanted a map, as in `volumes: [{name: data, path: data}]`",
+        "`volumes[0]`: found text `a:/b`, expected a map, as in `volumes: [{name: data, path: data}]`",
     );
     one_mistake("env: [{name: A, vlaue: b}]", "`env[0].vlaue`: unknown field; did you mean `value`?");
     one_mistake("nodes: [{name: n1, replica: 2}]", "`nodes[0].replica`: unknown field; did you mean `replicas`?");
     one_mistake("8080: x", "`8080`: unknown field");
-    one_mistake("<<: {args: [a]}", "`<<`: YAML merge keys are not taken; write the fields out");
+    one_mistake("<<: {args: [a]}", "`<<`: YAML merge keys are not supported; write out the fields");
 }
 
 #[test]
@@ -52,30 +52,30 @@ fn a_field_given_twice_is_refused() {
 #[test]
 fn a_wrong_type_is_told_with_what_was_found_and_wanted() {
     for (lines, expected) in [
-        ("replicas: three", "`replicas`: found text `three`, wanted a whole number"),
-        ("replicas: '3'", "`replicas`: found text `3`, wanted a whole number (leave out the quotes)"),
-        ("replicas: 03", "`replicas`: found text `03`, wanted a whole number (write it as `3`)"),
-        ("replicas: 1_000", "`replicas`: found text `1_000`, wanted a whole number (write it as `1000`)"),
-        ("replicas: 2.5", "`replicas`: found `2.5`, wanted a whole number"),
-        ("replicas: 1e3", "`replicas`: found `1e3`, wanted a whole number"),
-        ("replicas: true", "`replicas`: found `true`, wanted a whole number"),
-        ("replicas: [1]", "`replicas`: found a list, wanted a whole number"),
-        ("replicas: {n: 1}", "`replicas`: found a map, wanted a whole number"),
-        ("args: --port", "`args`: found text `--port`, wanted a list"),
-        ("args: [[a]]", "`args[0]`: found a list, wanted text"),
-        ("args: [a, {b: c}]", "`args[1]`: found a map, wanted text"),
-        ("env: {A: b}", "`env`: found a map, wanted a list, as in `env: [{name: A, value: b}]`"),
-        ("env: [A=b]", "`env[0]`: found text `A=b`, wanted a map, as in `env: [{name: A, value: b}]`"),
-        ("nodes: n1", "`nodes`: found text `n1`, wanted a list, as in `nodes: [{name: n1}]`"),
-        ("nodes: [n1]", "`nodes[0]`: found text `n1`, wanted a map, as in `nodes: [{name: n1}]`"),
-        ("command: [python3]", "`command`: found a list, wanted text"),
-        ("singleton: 'true'", "`singleton`: found text `true`, wanted `true` or `false` (leave out the quotes)"),
-        ("singleton: yes", "`singleton`: found text `yes`, wanted `true` or `false` (write it as `true`)"),
-        ("nonet: 1", "`nonet`: found `1`, wanted `true`, `false` or a map"),
-        ("runMode: crom", "`runMode`: found text `crom`, wanted `service`, `cron` or `job`"),
-        ("mode: [exec]", "`mode`: found a list, wanted `exec`, `landlock` or `jail`"),
-        ("cpuCores: two", "`cpuCores`: found text `two`, wanted a number"),
-        ("cpuCores: .nan", "`cpuCores`: found `.nan`, wanted a number from 0 to 65536"),
+        ("replicas: three", "`replicas`: found text `three`, expected a whole number"),
+        ("replicas: '3'", "`replicas`: found text `3`, expected a whole number (remove the quotes)"),
+        ("replicas: 03", "`replicas`: found text `03`, expected a whole number (write it as `3`)"),
+        ("replicas: 1_000", "`replicas`: found text `1_000`, expected a whole number (write it as `1000`)"),
+        ("replicas: 2.5", "`replicas`: found `2.5`, expected a whole number"),
+        ("replicas: 1e3", "`replicas`: found `1e3`, expected a whole number"),
+        ("replicas: true", "`replicas`: found `true`, expected a whole number"),
+        ("replicas: [1]", "`replicas`: found a list, expected a whole number"),
+        ("replicas: {n: 1}", "`replicas`: found a map, expected a whole number"),
+        ("args: --port", "`args`: found text `--port`, expected a list"),
+        ("args: [[a]]", "`args[0]`: found a list, expected text"),
+        ("args: [a, {b: c}]", "`args[1]`: found a map, expected text"),
+        ("env: {A: b}", "`env`: found a map, expected a list, as in `env: [{name: A, value: b}]`"),
+        ("env: [A=b]", "`env[0]`: found text `A=b`, expected a map, as in `env: [{name: A, value: b}]`"),
+        ("nodes: n1", "`nodes`: found text `n1`, expected a list, as in `nodes: [{name: n1}]`"),
+        ("nodes: [n1]", "`nodes[0]`: found text `n1`, expected a map, as in `nodes: [{name: n1}]`"),
+        ("command: [python3]", "`command`: found a list, expected text"),
+        ("singleton: 'true'", "`singleton`: found text `true`, expected `true` or `false` (remove the quotes)"),
+        ("singleton: yes", "`singleton`: found text `yes`, expected `true` or `false` (write it as `true`)"),
+        ("nonet: 1", "`nonet`: found `1`, expected `true`, `false` or a map"),
+        ("runMode: crom", "`runMode`: found text `crom`, expected `service`, `cron` or `job`"),
+        ("mode: [exec]", "`mode`: found a list, expected `exec`, `landlock` or `jail`"),
+        ("cpuCores: two", "`cpuCores`: found text `two`, expected a number"),
+        ("cpuCores: .nan", "`cpuCores`: found `.nan`, expected a number from 0 to 65536"),
     ] {
         one_mistake(lines, expected);
     }
@@ -84,25 +84,25 @@ fn a_wrong_type_is_told_with_what_was_found_and_wanted() {
 #[test]
 fn numbers_out_of_range_are_refused() {
     for (lines, expected) in [
-        ("replicas: 0", "`replicas`: found `0`, wanted a whole number of at least 1"),
-        ("replicas: -1", "`replicas`: found `-1`, wanted a whole number of at least 1"),
-        ("replicas: 1001", "`replicas`: found `1001`, wanted a whole number of at most 1000"),
+        ("replicas: 0", "`replicas`: found `0`, expected a whole number of at least 1"),
+        ("replicas: -1", "`replicas`: found `-1`, expected a whole number of at least 1"),
+        ("replicas: 1001", "`replicas`: found `1001`, expected a whole number of at most 1000"),
         (
             "replicas: 99999999999999999999999",
-            "`replicas`: found `99999999999999999999999`, wanted a whole number of at most 1000",
+            "`replicas`: found `99999999999999999999999`, expected a whole number of at most 1000",
         ),
         (
             "replicas: 340282366920938463463374607431768211455",
-            "`replicas`: found `340282366920938463463374607431768211455`, wanted a whole number of at most 1000",
+            "`replicas`: found `340282366920938463463374607431768211455`, expected a whole number of at most 1000",
         ),
-        ("nodes: [{name: n1, replicas: 0}]", "`nodes[0].replicas`: found `0`, wanted a whole number of at least 1"),
-        ("nodes: [{name: n1, replicas: -2}]", "`nodes[0].replicas`: found `-2`, wanted a whole number of at least 1"),
+        ("nodes: [{name: n1, replicas: 0}]", "`nodes[0].replicas`: found `0`, expected a whole number of at least 1"),
+        ("nodes: [{name: n1, replicas: -2}]", "`nodes[0].replicas`: found `-2`, expected a whole number of at least 1"),
         (
             "cronSchedule: '@daily'\njobMaxRetries: -1",
-            "`jobMaxRetries`: found `-1`, wanted a whole number of at least 0",
+            "`jobMaxRetries`: found `-1`, expected a whole number of at least 0",
         ),
-        ("memoryMB: -1", "`memoryMB`: found `-1`, wanted a whole number of at least 0"),
-        ("cpuCores: -0.5", "`cpuCores`: found `-0.5`, wanted a number from 0 to 65536"),
+        ("memoryMB: -1", "`memoryMB`: found `-1`, expected a whole number of at least 0"),
+        ("cpuCores: -0.5", "`cpuCores`: found `-0.5`, expected a number from 0 to 65536"),
     ] {
         one_mistake(lines, expected);
     }
@@ -131,18 +131,18 @@ fn names_keep_their_rules() {
     );
     exactly("name: ''\ntag: v1", &["`name`: a name must not be empty"]);
     exactly("tag: v1", &["`name`: missing"]);
-    exactly("name: web\ntag: #v1", &["`tag`: found nothing; a text that begins with `#` or `&` needs quotes"]);
+    exactly("name: web\ntag: #v1", &["`tag`: found nothing; a value that starts with `#` or `&` must be quoted"]);
     exactly("name: web", &["`tag`: missing"]);
     exactly("name: web\ntag: ''", &["`tag`: must not be empty"]);
     exactly("{}", &["`name`: missing", "`tag`: missing"]);
     exactly(
         "name: web\ntag: a b",
-        &["`tag`: `a b` holds ` `; it is made of the letters a-z and A-Z, digits, `.`, `_`, `+` and `-`"],
+        &["`tag`: `a b` contains ` `; allowed characters: the letters a-z and A-Z, digits, `.`, `_`, `+` and `-`"],
     );
     let long = "t".repeat(129);
     exactly(
         &format!("name: web\ntag: {long}"),
-        &[&format!("`tag`: `{}…` is 129 bytes long, wanted at most 128", &long[..40])],
+        &[&format!("`tag`: `{}…` is 129 bytes long, expected at most 128", &long[..40])],
     );
 }
 
@@ -151,20 +151,20 @@ fn placement_keeps_its_rules() {
     for (lines, expected) in [
         (
             "nodes: [{name: n1}]\nreplicas: 1",
-            "`replicas`: `nodes` and `replicas` were both given; `nodes` says how many run on each node",
+            "`replicas`: `nodes` and `replicas` are both set; with `nodes`, set `replicas` for each node",
         ),
         ("nodes: [{replicas: 1}]", "`nodes[0].name`: missing"),
         (
             "nodes: [{name: n1}, {name: n2}, {name: n1, replicas: 2}]",
-            "`nodes[2].name`: `n1` was given before; each node stands once in `nodes`",
+            "`nodes[2].name`: `n1` is listed more than once; list each node only once in `nodes`",
         ),
         (
             "nodes: [{name: any}, {name: n1}]",
-            "`nodes[0].name`: `any` must stand alone: it says nothing beside other nodes",
+            "`nodes[0].name`: `any` cannot be combined with other nodes",
         ),
         (
             "nodes: [{name: n1}, {name: all}]",
-            "`nodes[1].name`: `all` must stand alone: it says nothing beside other nodes",
+            "`nodes[1].name`: `all` cannot be combined with other nodes",
         ),
         (
             "nodes: [{name: 'n 1'}]",
@@ -181,18 +181,18 @@ fn environment_keeps_its_rules() {
     for (lines, expected) in [
         ("env: [{value: a}]", "`env[0].name`: missing"),
         ("env: [{name: '', value: a}]", "`env[0].name`: must not be empty"),
-        ("env: [{name: 'A B'}]", "`env[0].name`: `A B` holds ` `; it is made of anything but spaces and `=`"),
-        ("env: [{name: 'A=B'}]", "`env[0].name`: `A=B` holds `=`; it is made of anything but spaces and `=`"),
-        ("env: [{name: A}, {name: B}, {name: A}]", "`env[2].name`: `A` was given before"),
+        ("env: [{name: 'A B'}]", "`env[0].name`: `A B` contains ` `; allowed characters: all except spaces and `=`"),
+        ("env: [{name: 'A=B'}]", "`env[0].name`: `A=B` contains `=`; allowed characters: all except spaces and `=`"),
+        ("env: [{name: A}, {name: B}, {name: A}]", "`env[2].name`: `A` is listed more than once"),
         (
             "env: [{name: NARUN_NODE_ID, value: x}]",
             "`env[0].name`: `NARUN_NODE_ID` is reserved: narun itself sets the variables that begin with `NARUN_`",
         ),
-        ("env: [{name: A, value: \"x\\0y\"}]", "`env[0].value`: holds a NUL character, which no program can be given"),
-        ("args: [\"\\0\"]", "`args[0]`: holds a NUL character, which no program can be given"),
-        ("env: [{name: A, value: [b]}]", "`env[0].value`: found a list, wanted text"),
-        ("env: [{name: A, valueFromSecret: ''}]", "`env[0].valueFromSecret`: names no secret"),
-        ("env: [{name: A, valueFromSecret: }]", "`env[0].valueFromSecret`: names no secret"),
+        ("env: [{name: A, value: \"x\\0y\"}]", "`env[0].value`: contains a NUL character, which cannot be passed to a program"),
+        ("args: [\"\\0\"]", "`args[0]`: contains a NUL character, which cannot be passed to a program"),
+        ("env: [{name: A, value: [b]}]", "`env[0].value`: found a list, expected text"),
+        ("env: [{name: A, valueFromSecret: ''}]", "`env[0].valueFromSecret`: must name a secret"),
+        ("env: [{name: A, valueFromSecret: }]", "`env[0].valueFromSecret`: must name a secret"),
         (
             "env: [{name: A, valueFromSecret: a/b}]",
             "`env[0].valueFromSecret`: `a/b` holds `/`, which a name cannot have",
@@ -202,7 +202,7 @@ fn environment_keeps_its_rules() {
     }
     exactly(
         "name: web\ntag: v1\nenv: [{name: A, value: x, valueFromSecret: db}]",
-        &["`env[0]`: `value` and `valueFromSecret` were both given; wanted one of them"],
+        &["`env[0]`: `value` and `valueFromSecret` are both set; expected only one of them"],
     );
 }
 
@@ -212,75 +212,75 @@ fn what_execve_cannot_take_is_refused() {
     parsed(&format!("name: web\ntag: v1\nargs: [{longest}]"));
     one_mistake(
         &format!("args: [{longest}x]"),
-        &format!("`args[0]`: `{}…` is 131072 bytes long, wanted at most 131071", &longest[..40]),
+        &format!("`args[0]`: `{}…` is 131072 bytes long, expected at most 131071", &longest[..40]),
     );
     let value = &longest[2..];
     parsed(&format!("name: web\ntag: v1\nenv: [{{name: A, value: {value}}}]"));
     one_mistake(
         &format!("env: [{{name: A, value: {value}x}}]"),
-        "`env[0]`: name and value are 131072 bytes long, wanted at most 131071",
+        "`env[0]`: name and value are 131072 bytes long, expected at most 131071",
     );
     one_mistake(
         &format!("args: [{longest}]\nenv: [{{name: A, value: {}}}]", "y".repeat(64 * 1024)),
-        "`args` and `env` together are 196611 bytes long, wanted at most 196608",
+        "`args` and `env` together are 196611 bytes long, expected at most 196608",
     );
-    one_mistake(&format!("args: [{}]", "a,".repeat(4_097)), "`args`: found 4097 entries, wanted at most 4096");
+    one_mistake(&format!("args: [{}]", "a,".repeat(4_097)), "`args`: found 4097 entries, expected at most 4096");
 }
 
 #[test]
 fn cron_keeps_its_rules() {
-    let needs_cron = "only a cron spec has it; it needs `runMode: cron`";
+    let needs_cron = "applies only to cron specs; requires `runMode: cron`";
     for (lines, expected) in [
-        ("runMode: cron", "`cronSchedule`: missing; `runMode: cron` needs the times to run at"),
-        ("runMode: cron\ncronSchedule: ''", "`cronSchedule`: missing; `runMode: cron` needs the times to run at"),
+        ("runMode: cron", "`cronSchedule`: missing; `runMode: cron` requires a schedule"),
+        ("runMode: cron\ncronSchedule: ''", "`cronSchedule`: missing; `runMode: cron` requires a schedule"),
         ("runMode: cron\ncronSchedule: '0 0 31 2 *'", "`cronSchedule`: `0 0 31 2 *` never fires: no date matches it"),
         ("runMode: cron\ncronSchedule: '61 * * * *'", "`cronSchedule`: minute `61`: `61` is not a number from 0 to 59"),
-        ("runMode: job\nreplicas: 2", "`replicas`: a job runs once, wanted 1"),
-        ("queue: builds", "`queue`: only a job has it; it needs `runMode: job`"),
-        ("runMode: job\ncronSchedule: '@daily'", "`cronSchedule`: only a cron spec has it; it needs `runMode: cron`"),
-        ("cronSchedule: '@daily'\nreplicas: 2", "`replicas`: a cron spec runs once for each due time, wanted 1"),
+        ("runMode: job\nreplicas: 2", "`replicas`: a job runs only once, expected 1"),
+        ("queue: builds", "`queue`: applies only to jobs; requires `runMode: job`"),
+        ("runMode: job\ncronSchedule: '@daily'", "`cronSchedule`: applies only to cron specs; requires `runMode: cron`"),
+        ("cronSchedule: '@daily'\nreplicas: 2", "`replicas`: a cron spec runs once per scheduled time, expected 1"),
         (
             "cronSchedule: '@daily'\nnodes: [{name: n1, replicas: 2}]",
-            "`nodes[0].replicas`: a cron spec runs once for each due time, wanted 1",
+            "`nodes[0].replicas`: a cron spec runs once per scheduled time, expected 1",
         ),
         (
             "cronSchedule: '@daily'\nnodes: [{name: all}]",
-            "`nodes[0].name`: a cron spec runs once for each due time; leave out `nodes` to let any node run it, or give \
+            "`nodes[0].name`: a cron spec runs once per scheduled time; omit `nodes` to let any node run it, or set \
              `cronScope: node` to let each node run it",
         ),
         (
             "cronSchedule: '@daily'\njobMaxRetries: 1\ncronMaxRetries: 1",
-            "`cronMaxRetries`: means the same as `jobMaxRetries`; give one of them",
+            "`cronMaxRetries`: means the same as `jobMaxRetries`; set only one of them",
         ),
         (
             "cronSchedule: '@daily'\njobMaxRetries: 1001",
-            "`jobMaxRetries`: found `1001`, wanted a whole number of at most 1000",
+            "`jobMaxRetries`: found `1001`, expected a whole number of at most 1000",
         ),
         (
             "cronSchedule: '@daily'\ncronAllowConcurrent: true\nconcurrencyPolicy: skip",
-            "`cronAllowConcurrent`: means `concurrencyPolicy: allow`; give one of them",
+            "`cronAllowConcurrent`: means `concurrencyPolicy: allow`; set only one of them",
         ),
         (
             "cronSchedule: '@daily'\ntimezone: Europe/Berlinn",
-            "`timezone`: `Europe/Berlinn` is no time zone; did you mean `Europe/Berlin`?",
+            "`timezone`: unknown time zone `Europe/Berlinn`; did you mean `Europe/Berlin`?",
         ),
         (
             "cronSchedule: '@daily'\nconcurrencyPolicy: Forbid",
-            "`concurrencyPolicy`: found text `Forbid`, wanted `skip`, `allow` or `replace`",
+            "`concurrencyPolicy`: found text `Forbid`, expected `skip`, `allow` or `replace`",
         ),
-        ("cronSchedule: '@daily'\ncatchUp: some", "`catchUp`: found text `some`, wanted `latest`, `none` or `all`"),
-        ("cronSchedule: '@daily'\ncatchUpWindowSeconds: 60", "`catchUpWindowSeconds`: needs `catchUp: all`"),
+        ("cronSchedule: '@daily'\ncatchUp: some", "`catchUp`: found text `some`, expected `latest`, `none` or `all`"),
+        ("cronSchedule: '@daily'\ncatchUpWindowSeconds: 60", "`catchUpWindowSeconds`: requires `catchUp: all`"),
         (
             "cronSchedule: '@daily'\nstartingDeadlineSeconds: 0",
-            "`startingDeadlineSeconds`: found `0`, wanted a whole number of at least 1",
+            "`startingDeadlineSeconds`: found `0`, expected a whole number of at least 1",
         ),
         (
             "cronSchedule: '@daily'\nhistoryLimit: 1001",
-            "`historyLimit`: found `1001`, wanted a whole number of at most 1000",
+            "`historyLimit`: found `1001`, expected a whole number of at most 1000",
         ),
         (
             "cronSchedule: '@daily'\njobRetryBackoffSeconds: 5",
-            "`jobRetryBackoffSeconds`: needs `jobMaxRetries`, which is 0",
+            "`jobRetryBackoffSeconds`: requires `jobMaxRetries` to be greater than 0",
         ),
         ("cronSchedule: 0 0 H(30-31) 2 *", "`cronSchedule`: `0 0 H(30-31) 2 *` never fires: no date matches it"),
         ("cronSchedule: 'H(0-60) * * * *'", "`cronSchedule`: minute `H(0-60)`: `60` is not a number from 0 to 59"),
@@ -298,17 +298,17 @@ fn cron_keeps_its_rules() {
 
 #[test]
 fn what_is_not_carried_out_is_refused_by_name() {
-    let not_yet = |path: &str| format!("`{path}`: not carried out by this version of narun");
+    let not_yet = |path: &str| format!("`{path}`: not supported by this version of narun");
     one_mistake("spread: zone", &not_yet("spread"));
 }
 
 #[test]
 fn two_instances_at_once_share_no_port_volume_or_lease() {
     for (lines, expected) in [
-        ("singleton: true", "`order`: `start-first` runs two instances for a moment, and `singleton` allows one"),
-        ("volumes: [{name: data, path: data}]", "`order`: `start-first` runs two instances for a moment, which would"),
-        ("ports: [{name: a}, {name: http, port: 80}]", "`order`: `start-first` runs two instances for a moment, which"),
-        ("cronSchedule: '@daily'", "`order`: is for services"),
+        ("singleton: true", "`order`: `start-first` briefly runs two instances, but `singleton` allows only one"),
+        ("volumes: [{name: data, path: data}]", "`order`: `start-first` briefly runs two instances, which would"),
+        ("ports: [{name: a}, {name: http, port: 80}]", "`order`: `start-first` briefly runs two instances, which"),
+        ("cronSchedule: '@daily'", "`order`: applies only to services"),
     ] {
         one_mistake_with(&format!("order: start-first\n{lines}"), expected);
     }
@@ -318,31 +318,31 @@ fn two_instances_at_once_share_no_port_volume_or_lease() {
 #[test]
 fn sandbox_and_limits_keep_their_rules() {
     for (lines, expected) in [
-        ("cpuCores: 0.001", "`cpuCores`: found `0.001`, wanted at least 0.01"),
-        ("memoryMB: 64\nmemoryMaxMB: 32", "`memoryMaxMB`: found `32`, wanted at least the 64 of `memoryMB`"),
-        ("cgroupParent: ../x", "`cgroupParent`: `../x` holds `.` or `..`; wanted the path of a group from the root"),
+        ("cpuCores: 0.001", "`cpuCores`: found `0.001`, expected at least 0.01"),
+        ("memoryMB: 64\nmemoryMaxMB: 32", "`memoryMaxMB`: found `32`, expected at least `memoryMB` (64)"),
+        ("cgroupParent: ../x", "`cgroupParent`: `../x` contains `.` or `..`; expected a cgroup path from the root"),
         (
             "capabilities: [NET_BIND_SERVISE]",
-            "`capabilities[0]`: `NET_BIND_SERVISE` is no capability; did you mean `NET_BIND_SERVICE`? `all` keeps every one",
+            "`capabilities[0]`: unknown capability `NET_BIND_SERVISE`; did you mean `NET_BIND_SERVICE`? `all` keeps all capabilities",
         ),
-        ("landlock: {tmp: true}", "`landlock`: needs `mode: landlock`"),
-        ("require: strict", "`require`: needs `mode: landlock`, whose rules it is about"),
+        ("landlock: {tmp: true}", "`landlock`: requires `mode: landlock`"),
+        ("require: strict", "`require`: requires `mode: landlock`"),
         (
             "networkNamespacePath: /run/netns/a\nnonet: true",
-            "`nonet`: `networkNamespacePath` names another network; give one of them",
+            "`nonet`: conflicts with `networkNamespacePath`; set only one of them",
         ),
         (
             "nonet: {localPorts: [{port: 80}]}",
-            "`nonet.localPorts[0].port`: found `80`, wanted a whole number of at least 1025",
+            "`nonet.localPorts[0].port`: found `80`, expected a whole number of at least 1025",
         ),
     ] {
         one_mistake(lines, expected);
     }
-    let jails = "`mode`: `jail` is a sandbox of FreeBSD, and this narun runs on Linux; `landlock` is its like";
+    let jails = "`mode`: `jail` is a FreeBSD sandbox, but this narun runs on Linux; use `landlock` instead";
     exactly("name: web\ntag: v1\nmode: jail", &[jails]);
     exactly(
         "name: web\ntag: v1\nmode: jail\njail: {ip4Addresses: [10.0.0.1]}",
-        &["`jail`: not carried out by this version of narun", jails],
+        &["`jail`: not supported by this version of narun", jails],
     );
 }
 
@@ -364,19 +364,19 @@ fn files_are_placed_where_their_path_says() {
         "..//x",
         "a/./../../x",
     ] {
-        one_mistake_with(&mount(outside), "leaves the working directory; wanted a path under it, or an absolute one");
+        one_mistake_with(&mount(outside), "leaves the working directory; expected a path under it, or an absolute one");
     }
     for whole in [".", "./", "./.", "a/..", "a/b/../..", "/", "//", "/.", "/..", "/../..", "/etc/..", "/a/b/../.."] {
-        one_mistake_with(&mount(whole), "is a directory that is there already; wanted a file or folder in it");
+        one_mistake_with(&mount(whole), "is an existing directory; expected a file or folder inside it");
     }
     for (odd, told) in [
         ("", "must not be empty"),
         ("  ", "must not be empty"),
-        ("a\nb", "it is made of characters that can be seen"),
-        ("a\u{1b}[0m", "it is made of characters that can be seen"),
-        ("a\0b", "holds a NUL character"),
-        ("conf\\", "ends with what names no file"),
-        ("conf ", "ends with what names no file"),
+        ("a\nb", "allowed characters: all except control characters"),
+        ("a\u{1b}[0m", "allowed characters: all except control characters"),
+        ("a\0b", "contains a NUL character"),
+        ("conf\\", "must not end with a space or a backslash"),
+        ("conf ", "must not end with a space or a backslash"),
     ] {
         one_mistake_with(&mount(odd), told);
     }
@@ -387,22 +387,22 @@ fn files_are_placed_where_their_path_says() {
     }
     for (lines, told) in [
         ("mounts: [{path: x}]", "`mounts[0].source`: missing"),
-        ("mounts: [{path: x, source: {}}]", "`mounts[0].source`: names nothing; wanted `objectStore`"),
+        ("mounts: [{path: x, source: {}}]", "`mounts[0].source`: is empty; expected `objectStore`"),
         (
             "mounts: [{path: x, source: {objectStore: a, secret: b}}]",
-            "`mounts[0].source`: `objectStore` and `secret` were both given",
+            "`mounts[0].source`: `objectStore` and `secret` are both set",
         ),
         ("mounts: [{path: x, source: {secret: a/b}}]", "`mounts[0].source.secret`: `a/b` holds `/`"),
         ("mounts: [{path: x, source: {objectStore: a/b}}]", "`mounts[0].source.objectStore`: `a/b` holds `/`"),
-        ("mounts: [{path: x, source: {objectStore: a}, mode: rw}]", "`mounts[0].mode`: `rw` is no permissions"),
-        ("mounts: [{path: x, source: {objectStore: a}, mode: 4755}]", "`mounts[0].mode`: `4755` is no permissions"),
+        ("mounts: [{path: x, source: {objectStore: a}, mode: rw}]", "`mounts[0].mode`: invalid permissions `rw`"),
+        ("mounts: [{path: x, source: {objectStore: a}, mode: 4755}]", "`mounts[0].mode`: invalid permissions `4755`"),
         (
             "mounts: [{path: x, source: {objectStore: a}}, {path: ./x, source: {objectStore: b}}]",
-            "`mounts[1].path`: `x` was given before",
+            "`mounts[1].path`: `x` is listed more than once",
         ),
         (
             "mounts: [{path: x, source: {objectStore: a}}]\nonChange: replace",
-            "`onChange`: found `replace`, wanted `ignore`, `restart`, `reload` or a signal, as `signal:HUP`",
+            "`onChange`: found `replace`, expected `ignore`, `restart`, `reload` or a signal such as `signal:HUP`",
         ),
     ] {
         one_mistake_with(lines, told);
@@ -415,63 +415,63 @@ fn files_are_placed_where_their_path_says() {
 #[test]
 fn what_is_not_carried_out_is_checked_all_the_same() {
     for (lines, expected) in [
-        ("mode: fast", "`mode`: found text `fast`, wanted `exec`, `landlock` or `jail`"),
+        ("mode: fast", "`mode`: found text `fast`, expected `exec`, `landlock` or `jail`"),
         ("networkNamespacePath: netns", "`networkNamespacePath`: `netns` does not begin with `/`"),
-        ("stopSignal: SIGFOO", "`stopSignal`: `SIGFOO` is no signal that stops a program"),
-        ("user: 'a b'", "`user`: `a b` holds ` `; it is made of anything but spaces, `:` and `/`"),
-        ("cronSchedule: '@daily'\ntimezone: Mars/Olympus", "`timezone`: `Mars/Olympus` is no time zone"),
+        ("stopSignal: SIGFOO", "`stopSignal`: unsupported stop signal `SIGFOO`"),
+        ("user: 'a b'", "`user`: `a b` contains ` `; allowed characters: all except spaces, `:` and `/`"),
+        ("cronSchedule: '@daily'\ntimezone: Mars/Olympus", "`timezone`: unknown time zone `Mars/Olympus`"),
         ("cronSchedule: '@daily'\nhistoryLimit: 0", "`historyLimit`: found `0`"),
-        ("memoryMB: 64\nmemoryMaxMB: 32", "`memoryMaxMB`: found `32`, wanted at least the 64 of `memoryMB`"),
-        ("landlock: {paths: [{path: /srv, modes: rz}]}", "`landlock.paths[0].modes`: `rz` holds `z`"),
-        ("landlock: {paths: [{path: /srv, modes: rr}]}", "`landlock.paths[0].modes`: `rr` holds `r` twice"),
+        ("memoryMB: 64\nmemoryMaxMB: 32", "`memoryMaxMB`: found `32`, expected at least `memoryMB` (64)"),
+        ("landlock: {paths: [{path: /srv, modes: rz}]}", "`landlock.paths[0].modes`: `rz` contains `z`"),
+        ("landlock: {paths: [{path: /srv, modes: rr}]}", "`landlock.paths[0].modes`: `rr` contains `r` twice"),
         ("landlock: {paths: [{path: ''}]}", "`landlock.paths[0].modes`: missing"),
-        ("landlock: {tmp: true}", "`landlock`: needs `mode: landlock`"),
+        ("landlock: {tmp: true}", "`landlock`: requires `mode: landlock`"),
         ("landlock: {Tmp: true}", "`landlock.Tmp`: unknown field; did you mean `tmp`?"),
         (
             "nonet: {localPorts: [{port: 80}]}",
-            "`nonet.localPorts[0].port`: found `80`, wanted a whole number of at least 1025",
+            "`nonet.localPorts[0].port`: found `80`, expected a whole number of at least 1025",
         ),
         ("nonet: {localPorts: [{port: 8080, protocol: sctp}]}", "`nonet.localPorts[0].protocol`: found text `sctp`"),
         ("metrics: {port: 70000}", "`metrics.port`: found `70000`"),
         ("metrics: {path: /m}", "`metrics.port`: missing"),
-        ("jail: {ip4Addresses: [300.0.0.1]}", "`jail.ip4Addresses[0]`: `300.0.0.1` is no IPv4 address"),
+        ("jail: {ip4Addresses: [300.0.0.1]}", "`jail.ip4Addresses[0]`: invalid IPv4 address `300.0.0.1`"),
         ("health: {}", "`health`: found 0 probes"),
         ("health: {tcp: {port: 1}, http: {port: 1}}", "`health`: found 2 probes"),
-        ("health: {exec: {command: []}}", "`health.exec.command`: names no program"),
+        ("health: {exec: {command: []}}", "`health.exec.command`: must name a program"),
         ("health: {http: {port: 80, path: status}}", "`health.http.path`: "),
-        ("cronSchedule: '@daily'\nhealth: {tcp: {port: 1}}", "`health`: is for services"),
-        ("cronSchedule: '@daily'\nmaxUnavailable: 2", "`maxUnavailable`: is for services"),
-        ("sockets: [{name: a, address: ftp}]", "`sockets[0].address`: `ftp` is no address to listen on"),
-        ("sockets: [{name: a, address: '80'}, {name: a, address: '81'}]", "`sockets[1].name`: `a` was given before"),
+        ("cronSchedule: '@daily'\nhealth: {tcp: {port: 1}}", "`health`: applies only to services"),
+        ("cronSchedule: '@daily'\nmaxUnavailable: 2", "`maxUnavailable`: applies only to services"),
+        ("sockets: [{name: a, address: ftp}]", "`sockets[0].address`: invalid listen address `ftp`"),
+        ("sockets: [{name: a, address: '80'}, {name: a, address: '81'}]", "`sockets[1].name`: `a` is listed more than once"),
         (
             "sockets: [{name: a, address: '80'}, {name: b, address: '*:80'}]",
-            "`sockets[1].address`: `[::]:80` was given",
+            "`sockets[1].address`: `[::]:80` is listed",
         ),
-        ("preStart: ['', a]", "`preStart`: names no program"),
-        ("preStart: [mkdir -p x]", "`preStart`: `mkdir -p x` is one word; wanted a program and its arguments"),
+        ("preStart: ['', a]", "`preStart`: must name a program"),
+        ("preStart: [mkdir -p x]", "`preStart`: `mkdir -p x` is a single string; expected a program and its arguments"),
         (
             "args: ['${NARUN_PORT_WEB}']",
-            "`args[0]`: names a port that the program is not given; wanted `ports: [{name: web}]`",
+            "`args[0]`: refers to an undeclared port; add `ports: [{name: web}]`",
         ),
-        ("onChange: reload", "`onChange`: `reload` needs the field `reload`"),
-        ("onChange: restart\nreload: [a]", "`reload`: is run only with `onChange: reload`"),
-        ("cronSchedule: '@daily'\nsingleton: true", "`singleton`: is for services"),
-        ("singleton: true\nreplicas: 2", "`singleton`: found 2 instances, wanted 1"),
+        ("onChange: reload", "`onChange`: `reload` requires the field `reload`"),
+        ("onChange: restart\nreload: [a]", "`reload`: requires `onChange: reload`"),
+        ("cronSchedule: '@daily'\nsingleton: true", "`singleton`: applies only to services"),
+        ("singleton: true\nreplicas: 2", "`singleton`: found 2 instances, expected 1"),
         (
             "singleton: true\nnodes: [{name: all, replicas: 1}]",
-            "`singleton`: is one instance in the cluster; `name: all`",
+            "`singleton`: allows one instance in the cluster; `name: all`",
         ),
-        ("cronSchedule: '@daily'\ncatchUpWindowSeconds: 60", "`catchUpWindowSeconds`: needs `catchUp: all`"),
-        ("constraints: {platform: linux}", "`constraints.platform`: `linux` is no platform"),
-        ("constraints: {labels: {zone: [a]}}", "`constraints.labels.zone`: found a list, wanted text"),
+        ("cronSchedule: '@daily'\ncatchUpWindowSeconds: 60", "`catchUpWindowSeconds`: requires `catchUp: all`"),
+        ("constraints: {platform: linux}", "`constraints.platform`: invalid platform `linux`"),
+        ("constraints: {labels: {zone: [a]}}", "`constraints.labels.zone`: found a list, expected text"),
         ("constraints: {labels: {'': a}}", "`constraints.labels.`: must not be empty"),
-        ("constraints: {labels: {zone: 'a b'}}", "`constraints.labels.zone`: `a b` holds ` `"),
-        ("constraints: {os: Plan9}", "`constraints.os`: `Plan9` holds `P`"),
-        ("constraints: {platform: linux/amd64, arch: arm64}", "`constraints.arch`: `constraints.platform` says it"),
-        ("constraints: {coresMin: -1}", "`constraints.coresMin`: found `-1`, wanted a whole number of at least 0"),
-        ("constraints: {memoryMinMB: '64'}", "`constraints.memoryMinMB`: found text `64`, wanted a whole number"),
+        ("constraints: {labels: {zone: 'a b'}}", "`constraints.labels.zone`: `a b` contains ` `"),
+        ("constraints: {os: Plan9}", "`constraints.os`: `Plan9` contains `P`"),
+        ("constraints: {platform: linux/amd64, arch: arm64}", "`constraints.arch`: conflicts with `constraints.platform`"),
+        ("constraints: {coresMin: -1}", "`constraints.coresMin`: found `-1`, expected a whole number of at least 0"),
+        ("constraints: {memoryMinMB: '64'}", "`constraints.memoryMinMB`: found text `64`, expected a whole number"),
         ("constraints: {landlockMin: 5000}", "`constraints.landlockMin`: found `5000`"),
-        ("constraints: {cgroup: v3}", "`constraints.cgroup`: found text `v3`, wanted `v1`, `v2` or `hybrid`"),
+        ("constraints: {cgroup: v3}", "`constraints.cgroup`: found text `v3`, expected `v1`, `v2` or `hybrid`"),
         ("constraints: {corseMin: 4}", "`constraints.corseMin`: unknown field; did you mean `coresMin`?"),
     ] {
         let mistakes = refused(&format!("name: web\ntag: v1\n{lines}\n")).to_string();
@@ -486,13 +486,13 @@ fn all_mistakes_are_told_at_once() {
         &[
             "`name`: `My App` holds `M`; a name is made of the letters a-z, digits, `-`, `_` and `.`",
             "`tag`: missing",
-            "`replicas`: found `0`, wanted a whole number of at least 1",
+            "`replicas`: found `0`, expected a whole number of at least 1",
             "`CPUCores`: unknown field; did you mean `cpuCores`?",
-            "`env[0].name`: `A B` holds ` `; it is made of anything but spaces and `=`",
-            "`env[1].value`: found a list, wanted text",
-            "`args`: found text `x`, wanted a list",
-            "`spread`: not carried out by this version of narun",
-            "`cronSchedule`: missing; `runMode: cron` needs the times to run at",
+            "`env[0].name`: `A B` contains ` `; allowed characters: all except spaces and `=`",
+            "`env[1].value`: found a list, expected text",
+            "`args`: found text `x`, expected a list",
+            "`spread`: not supported by this version of narun",
+            "`cronSchedule`: missing; `runMode: cron` requires a schedule",
         ],
     );
 }
@@ -514,23 +514,23 @@ fn mistakes_of_options_name_the_options() {
     assert_eq!(
         found,
         [
-            "`--arg`: holds a NUL character, which no program can be given",
-            "`--env`: `A` has no `=`, wanted `NAME=VALUE`",
-            "`--env`: `B` was given before",
+            "`--arg`: contains a NUL character, which cannot be passed to a program",
+            "`--env`: `A` has no `=`, expected `NAME=VALUE`",
+            "`--env`: `B` is listed more than once",
             "`--env`: must not be empty",
-            "`--job-max-retries`: found `-1`, wanted a whole number of at least 0",
-            "`--job-max-retries`: only a cron spec has it; it needs `--run-mode cron`",
-            "`--job-timeout-seconds`: only a cron spec has it; it needs `--run-mode cron`",
+            "`--job-max-retries`: found `-1`, expected a whole number of at least 0",
+            "`--job-max-retries`: applies only to cron specs; requires `--run-mode cron`",
+            "`--job-timeout-seconds`: applies only to cron specs; requires `--run-mode cron`",
             "`--name`: `my app` holds ` `; a name is made of the letters a-z, digits, `-`, `_` and `.`",
             "`--node`: `n/1` holds `/`; a name is made of the letters a-z, digits, `-`, `_` and `.`",
-            "`--replicas`: found text `three`, wanted a whole number",
+            "`--replicas`: found text `three`, expected a whole number",
             "`--tag`: missing",
         ]
     );
     let cron = Flags { run_mode: Some("cron".to_owned()), replicas: Some("2".to_owned()), ..Flags::default() };
     let found = ServiceSpec::from_flags(&cron).unwrap_err().to_string();
     assert!(found.contains("`--replicas`: a cron spec runs once"), "{found}");
-    assert!(found.contains("`--cron-schedule`: missing; `--run-mode cron` needs the times"), "{found}");
+    assert!(found.contains("`--cron-schedule`: missing; `--run-mode cron` requires a schedule"), "{found}");
 }
 
 #[test]
@@ -540,7 +540,7 @@ fn local_cannot_stand_beside_the_name_of_the_same_node() {
     let mistakes = spec.resolve_local(&NodeName::new("n1").unwrap()).unwrap_err();
     assert_eq!(
         mistakes.to_string(),
-        "`nodes[1].name`: `local` is the node `n1` here, which `nodes` names too; name it once"
+        "`nodes[1].name`: `local` is the node `n1` here, which `nodes` also lists; list it only once"
     );
     assert_eq!(spec, before);
 }
@@ -555,7 +555,7 @@ fn a_value_that_yaml_has_taken_away_is_refused() {
     ServiceSpec::parse("name: a\ntag: v1\nenv:\n  - name: PASSWORD\n    value: \"\"\n").unwrap();
 }
 
-/// Quartz counts weekdays from 1, and its mark is the `?`. What was stored runs on as it did.
+/// Quartz, recognisable by `?`, counts weekdays from 1. A specification that is already stored keeps running.
 #[test]
 fn weekdays_that_are_counted_in_two_ways_are_refused() {
     let ambiguous = "0 0 12 ? * 2-6";

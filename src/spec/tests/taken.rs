@@ -97,7 +97,7 @@ fn json_keeps_its_texts() {
     let value = "one \u{2028} two\u{85}";
     let spec = parsed(&format!(r#"{{"name": "web", "tag": "v1", "env": [{{"name": "A", "value": "{value}"}}]}}"#));
     assert_eq!(spec.env[0].value, value);
-    // Flow maps of YAML may begin with a quoted name too.
+    // YAML flow maps may also start with a quoted name.
     let spec = parsed("{\"name\": web, tag: v1, args: [http://a, 010] # comment\n}");
     assert_eq!(spec.args, ["http://a", "010"]);
 }
@@ -135,7 +135,7 @@ fn platforms_have_the_names_of_other_tools_too() {
     ] {
         assert_eq!(constraints(theirs), constraints(ours), "{theirs}");
     }
-    // What was stored keeps its meaning.
+    // A stored specification keeps its meaning.
     let stored = r#"{"version":1,"name":"web","tag":"v1","replicas":1,"constraints":{"arch":"aarch64"}}"#;
     let spec = ServiceSpec::from_stored(stored.as_bytes()).unwrap();
     assert_eq!((spec.constraints.arch.as_deref(), spec.to_stored()), (Some("aarch64"), stored.into()));
@@ -206,7 +206,7 @@ fn cron_is_read_in_both_spellings() {
         mode("runMode: cron\ncronSchedule: ' 0 3 * * * '\njobMaxRetries: 2\njobTimeoutSeconds: 60"),
         cron(2, 60)
     );
-    // One line of predecessors had no `runMode`.
+    // One branch of the earlier narun had no `runMode`.
     let older = "cronSchedule: 0 3 * * *\ncronMaxRetries: 2\ncronTimeoutSeconds: 60\ncronAllowConcurrent: false";
     assert_eq!(mode(older), cron(2, 60));
     let allowed = mode("cronSchedule: 0 3 * * *\ncronAllowConcurrent: true");
@@ -306,7 +306,7 @@ networkNamespacePath: ~
 namespaces: []
 landlock: {shared: false, tty: no_such_thing}
 ";
-    // A field inside that is wrong is told even where the rest asks for nothing.
+    // An invalid nested field is reported even if all the others have their defaults.
     let mistakes = super::refused(&format!("name: web\ntag: v1\n{asks_nothing}")).to_string();
     assert!(mistakes.starts_with("`landlock.tty`: found text `no_such_thing`"), "{mistakes}");
 

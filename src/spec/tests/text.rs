@@ -10,12 +10,12 @@ fn what_is_no_map_of_fields_is_refused_whole() {
         ("---\n", "the specification is empty"),
         ("~", "the specification is empty"),
         ("null", "the specification is empty"),
-        ("- name: web", "found a list, wanted a map of fields, such as `name: web`"),
-        ("hello", "found text `hello`, wanted a map"),
-        ("3", "found `3`, wanted a map"),
+        ("- name: web", "found a list, expected a map of fields, such as `name: web`"),
+        ("hello", "found text `hello`, expected a map"),
+        ("3", "found `3`, expected a map"),
         ("name: web\n---\nname: db\n", "several YAML documents"),
         ("name: [web\n", "neither YAML nor JSON"),
-        ("name: web\n tag: v1\n", "line 2, `tag: v1`, is not in line with those above it"),
+        ("name: web\n tag: v1\n", "line 2, `tag: v1`, is not aligned with the lines above it"),
         ("{\"name\": \"web\" \"tag\": \"v1\"}", "at line 1 column"),
         ("{name: web, tag: [}", "at line 1 column 19"),
         ("name: *unknown", "line 1: `*unknown` begins with `*`"),
@@ -31,42 +31,42 @@ fn what_is_no_map_of_fields_is_refused_whole() {
     }
 }
 
-/// The reader of YAML says where it could not go on. People need to know why.
+/// The YAML parser reports where it stopped. Users need to know why.
 #[test]
 fn mistakes_of_form_are_told_by_their_cause() {
     for (lines, reason) in [
         (
             "cronSchedule: */5 * * * *",
-            "line 3: `*/5 * * * *` begins with `*`, which has a meaning in YAML; put it in quotes: `\"*/5 * * * *\"`",
+            "line 3: `*/5 * * * *` begins with `*`, which has a special meaning in YAML; put it in quotes: `\"*/5 * * * *\"`",
         ),
         ("cronSchedule: * * * * *", "line 3: `* * * * *` begins with `*`"),
         ("cronSchedule: @daily", "line 3: `@daily` begins with `@`"),
         ("args: [-n, %d]", "line 3: `%d` begins with `%`"),
         ("env:\n- {name: A, value: `date`}", "line 4: ``date`` begins with"),
-        ("env:\n\t- name: A", "line 4 is indented with a tab; YAML takes spaces"),
-        ("```", "line 3 is the fence round a block of code; leave it out"),
-        ("env:\n- name: A\n  value: a: b", "line 5: `a: b` has a colon with a space behind it; put it in quotes"),
+        ("env:\n\t- name: A", "line 4 is indented with a tab; YAML requires spaces"),
+        ("```", "line 3 is a Markdown code fence; remove it"),
+        ("env:\n- name: A\n  value: a: b", "line 5: `a: b` contains a colon followed by a space; put it in quotes"),
         ("env:\n- name: A\n  value: 'it's'", "line 5: text follows the closing quote"),
-        ("env:\n- name: A\n  value: \"C:\\Users\"", "line 5: within double quotes a backslash begins an escape"),
+        ("env:\n- name: A\n  value: \"C:\\Users\"", "line 5: a backslash in double quotes starts an escape sequence"),
         ("command: \"sh", "the quote at line 3 column 10 is never closed"),
-        ("args: [{{ .Values.port }}]", "line 3: `{{` begins a map in YAML"),
+        ("args: [{{ .Values.port }}]", "line 3: `{{` starts a map in YAML"),
         ("env: [{name: A, value: !!binary aGVsbG8=}]", "`!!binary` is not decoded"),
         ("env: [{name: A, value: !pass}]", "line 3: `!pass` begins with `!`"),
-        ("name web", "line 3, `name web`, is no field: it has no colon with a space behind it"),
-        ("args: [a]}", "line 3 has one `}` too many"),
+        ("name web", "line 3, `name web`, is not a field: expected a colon followed by a space"),
+        ("args: [a]}", "line 3 has an unmatched `}`"),
     ] {
         let mistakes = refused(&format!("name: web\ntag: v1\n{lines}\n")).to_string();
         assert!(mistakes.contains(reason), "{lines}\n{mistakes}");
     }
     for (text, reason) in [
-        ("```yaml\nname: web\ntag: v1\n```\n", "line 1 is the fence round a block of code"),
-        ("name:\u{a0}web\ntag: v1\n", "line 1 holds a character that does not show (U+00A0); write a plain space"),
-        ("name:\u{a0}web", "it holds a character that does not show (U+00A0), where a plain space belongs"),
-        ("name:web\ntag: v1\n", "line 1: a space is missing behind `name:`"),
-        ("name:web\ntag:v1\n", "a space is missing behind `name:`"),
-        ("  name: web\n  tag: v1\nreplicas: 2\n", "line 3, `replicas: 2`, is not in line with those above it"),
-        ("PORT=8080\n# comment\nA=1\n", "found text `PORT=8080`, wanted a map of fields"),
-        ("PORT=8080\nA=1\n", "variables stand in `env`, a list of `name` and `value`"),
+        ("```yaml\nname: web\ntag: v1\n```\n", "line 1 is a Markdown code fence"),
+        ("name:\u{a0}web\ntag: v1\n", "line 1 contains a character that does not show (U+00A0); use a plain space"),
+        ("name:\u{a0}web", "it contains a character that does not show (U+00A0) instead of a plain space"),
+        ("name:web\ntag: v1\n", "line 1: missing space after `name:`"),
+        ("name:web\ntag:v1\n", "missing space after `name:`"),
+        ("  name: web\n  tag: v1\nreplicas: 2\n", "line 3, `replicas: 2`, is not aligned with the lines above it"),
+        ("PORT=8080\n# comment\nA=1\n", "found text `PORT=8080`, expected a map of fields"),
+        ("PORT=8080\nA=1\n", "variables belong in `env`, a list of `name` and `value`"),
         ("name: web\u{200b}\ntag: v1\n", "holds a character that does not show (U+200B)"),
         ("name: \u{430}pp\ntag: v1\n", "holds `\u{430}` (U+0430)"),
     ] {
@@ -80,7 +80,7 @@ fn a_text_cannot_cost_more_than_its_size() {
     let long = format!("name: web\ntag: v1\n#{}", "x".repeat(WRITTEN_LEN_MAX));
     assert!(refused(&long).to_string().starts_with("the specification is 10485"), "{}", refused(&long));
 
-    // Ten aliases to ten aliases, and so on: ten to the ninth in a few hundred bytes.
+    // Ten aliases of ten aliases, and so on: a billion nodes from a few hundred bytes.
     let mut laughs = "a0: &a0 [x, x, x, x, x, x, x, x, x, x]\n".to_owned();
     for level in 1..9 {
         let aliases = vec![format!("*a{}", level - 1); 10].join(", ");
@@ -124,5 +124,5 @@ fn a_flood_of_mistakes_is_cut() {
         let mistakes = refused(text);
         assert!(mistakes.iter().count() <= 101, "{}", mistakes.iter().count());
     }
-    assert!(refused(&unknown).to_string().ends_with("\nthere are more; the first 100 are told"));
+    assert!(refused(&unknown).to_string().ends_with("\ntoo many errors; only the first 100 are shown"));
 }

@@ -1,6 +1,6 @@
 //! Expressions in workflows: `steps.build.outputs.version == '2'`. Pure.
 //!
-//! Every value is a text. An empty one, `false` and what is not there count as false.
+//! Every value is a string. The empty string, `false` and missing values are false.
 //!
 //! ```text
 //! or    = and { "||" and }
@@ -17,34 +17,32 @@ const LEN_MAX: usize = 4 << 10;
 /// How deep parentheses and `!` may be nested.
 const DEPTH_MAX: usize = 32;
 
-/// An expression.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Expression {
-    /// This text.
+    /// A string literal.
     Text(String),
     /// The value with this name.
     Name(Vec<String>),
-    /// True if the other is false.
     Not(Box<Expression>),
-    /// Whether both are the same text.
+    /// Whether both operands are the same string.
     Equal(Box<Expression>, Box<Expression>),
-    /// The first one that is false, or else the last one.
+    /// The first operand that is false, or else the last.
     And(Vec<Expression>),
-    /// The first one that is true, or else the last one.
+    /// The first operand that is true, or else the last.
     Or(Vec<Expression>),
 }
 
-/// Knows the values of names.
+/// Resolves the names in an expression.
 pub trait Scope {
-    /// None: there is none.
+    /// Returns `None` if the name has no value.
     fn value(&self, name: &[String]) -> Option<String>;
 }
 
 impl Expression {
-    /// Reads an expression, which may stand in `${{ }}`. Fails with the reason, for people.
+    /// Parses an expression, optionally wrapped in `${{ }}`. The error is human-readable.
     pub fn parse(text: &str) -> Result<Self, String> {
         if text.len() > LEN_MAX {
-            return Err(format!("the expression is {} bytes long, wanted at most {LEN_MAX}", text.len()));
+            return Err(format!("the expression is {} bytes long, expected at most {LEN_MAX}", text.len()));
         }
         let inner = text.trim();
         let inner = inner.strip_prefix("${{").and_then(|rest| rest.strip_suffix("}}")).unwrap_or(inner);
@@ -52,11 +50,11 @@ impl Expression {
         let expression = reader.or()?;
         match reader.words.get(reader.at) {
             None => Ok(expression),
-            Some(word) => Err(format!("`{word}` does not belong there")),
+            Some(word) => Err(format!("unexpected `{word}`")),
         }
     }
 
-    /// Its value.
+    /// Evaluates the expression.
     pub fn value(&self, scope: &dyn Scope) -> String {
         let flag = |is_true: bool| is_true.to_string();
         match self {
@@ -69,12 +67,12 @@ impl Expression {
         }
     }
 
-    /// Whether its value counts as true.
+    /// Whether the expression evaluates to true.
     pub fn is_true(&self, scope: &dyn Scope) -> bool {
         is_true(&self.value(scope))
     }
 
-    /// All names that are compared with a text, each with that.
+    /// All comparisons of a name with a string literal.
     pub fn comparisons(&self) -> Vec<(&[String], &str)> {
         match self {
             Self::Text(_) | Self::Name(_) => Vec::new(),
@@ -87,7 +85,7 @@ impl Expression {
         }
     }
 
-    /// All names in it.
+    /// All names in the expression.
     pub fn names(&self) -> Vec<&[String]> {
         match self {
             Self::Text(_) => Vec::new(),
@@ -99,7 +97,7 @@ impl Expression {
     }
 }
 
-/// The first value that is wanted, or else the last one.
+/// The first value that satisfies `is_wanted`, or else the last value.
 fn last_or(all: &[Expression], scope: &dyn Scope, is_wanted: impl Fn(&str) -> bool) -> String {
     let mut value = String::new();
     for one in all {
@@ -115,12 +113,12 @@ fn is_true(value: &str) -> bool {
     !matches!(value, "" | "false")
 }
 
-/// The expressions in `${{ }}` of a text.
+/// Parses the `${{ }}` expressions in a text.
 pub fn in_text(text: &str) -> Result<Vec<Expression>, String> {
     parts(text)?.into_iter().filter_map(|part| part.err()).map(Expression::parse).collect()
 }
 
-/// The text with the values of the expressions in it.
+/// Replaces the expressions in a text with their values.
 pub fn filled(text: &str, scope: &dyn Scope) -> Result<String, String> {
     let mut filled = String::new();
     for part in parts(text)? {
@@ -132,7 +130,7 @@ pub fn filled(text: &str, scope: &dyn Scope) -> Result<String, String> {
     Ok(filled)
 }
 
-/// Plain parts and, as errors, what stands in `${{ }}`.
+/// Splits a text into literal parts (`Ok`) and the contents of `${{ }}` (`Err`).
 fn parts(text: &str) -> Result<Vec<Result<&str, &str>>, String> {
     let (mut parts, mut rest) = (Vec::new(), text);
     while let Some((before, behind)) = rest.split_once("${{") {
@@ -170,12 +168,12 @@ fn words(text: &str) -> Result<Vec<Word>, String> {
             words.push(Word::Sign(sign));
             sign.len()
         } else if first == '\'' || first == '"' {
-            let end = rest[1..].find(first).ok_or_else(|| format!("the text {rest} has no closing quote"))?;
+            let end = rest[1..].find(first).ok_or_else(|| format!("the string {rest} has no closing quote"))?;
             words.push(Word::Text(rest[1..=end].to_owned()));
             end + 2
         } else if is_of_name(first) {
             let len = rest.find(|c| !is_of_name(c)).unwrap_or(rest.len());
-            // A number has a dot of its own.
+            // A dot in a number is part of the number.
             let is_number = |text: &str| text.parse::<f64>().is_ok();
             let longer = rest.find(|c| !is_of_name(c) && c != '.').unwrap_or(rest.len());
             if first.is_ascii_digit() && is_number(&rest[..longer]) {
@@ -187,13 +185,13 @@ fn words(text: &str) -> Result<Vec<Word>, String> {
             }
         } else {
             let hint = match first {
-                '=' => "; two texts are compared by `==`",
-                '&' => "; both are wanted by `&&`",
-                '|' => "; one of two is wanted by `||`",
-                '<' | '>' => "; values are texts, which are only compared by `==` and `!=`",
+                '=' => "; use `==` to compare",
+                '&' => "; use `&&` for logical and",
+                '|' => "; use `||` for logical or",
+                '<' | '>' => "; values are strings, and can only be compared with `==` and `!=`",
                 _ => "",
             };
-            return Err(format!("`{}` means nothing in an expression{hint}", first.escape_debug()));
+            return Err(format!("invalid character `{}` in expression{hint}", first.escape_debug()));
         };
         rest = rest[len..].trim_start();
     }
@@ -246,7 +244,7 @@ impl Reader {
     fn one(&mut self) -> Result<Expression, String> {
         self.depth += 1;
         if self.depth > DEPTH_MAX {
-            return Err(format!("it is nested more than {DEPTH_MAX} deep"));
+            return Err(format!("the expression is nested more than {DEPTH_MAX} levels deep"));
         }
         let one = self.unnested();
         self.depth -= 1;
@@ -271,7 +269,7 @@ impl Reader {
                 while self.takes(".") {
                     match self.words.get(self.at) {
                         Some(Word::Name(next) | Word::Text(next)) => name.push(next.clone()),
-                        _ => return Err(format!("a name is missing behind `{}.`", name.join("."))),
+                        _ => return Err(format!("expected a name after `{}.`", name.join("."))),
                     }
                     self.at += 1;
                 }
@@ -280,19 +278,19 @@ impl Reader {
                 }
                 Ok(Expression::Name(name))
             }
-            Some(sign @ Word::Sign(_)) => Err(format!("`{sign}` does not belong there")),
-            None => Err("it ends too early".to_owned()),
+            Some(sign @ Word::Sign(_)) => Err(format!("unexpected `{sign}`")),
+            None => Err("unexpected end of expression".to_owned()),
         }
     }
 }
 
-/// What to write in the place of a function that other tools have.
+/// The error for a function that other tools have, with the alternative to use.
 fn no_function(name: &str) -> String {
     let instead = match name {
         "always" | "cancelled" | "failure" => {
-            "; `always: true` has a step run also after a failure, and `steps.NAME.state == 'failed'` says whether it was one"
+            "; use `always: true` to run a step after a failure, and `steps.NAME.state == 'failed'` to test for one"
         }
-        "success" => "; a step runs only if those before it have succeeded, unless it has `always: true`",
+        "success" => "; a step runs only if the steps before it have succeeded, unless it has `always: true`",
         _ => "",
     };
     format!("there is no function `{name}`{instead}")
@@ -334,13 +332,13 @@ mod tests {
     #[test]
     fn what_is_none_is_refused_with_its_reason() {
         for (text, reason) in [
-            ("", "ends too early"),
+            ("", "unexpected end of expression"),
             ("inputs.env = 'a'", "`==`"),
-            ("inputs. == 'a'", "missing behind `inputs.`"),
+            ("inputs. == 'a'", "expected a name after `inputs.`"),
             ("success()", "no function `success`"),
             ("failure() || always()", "`steps.NAME.state == 'failed'`"),
             ("(a", "without `)`"),
-            ("a b", "`b` does not belong there"),
+            ("a b", "unexpected `b`"),
             ("'a", "no closing quote"),
             (&"!".repeat(100), "nested"),
         ] {

@@ -1,4 +1,4 @@
-//! The fields of a workflow's file. Pure.
+//! The fields of a workflow file. Pure.
 
 use crate::spec::fields::{Absent, FIELDS, Field, RETRIES_MAX, Shape, field};
 use crate::spec::words;
@@ -6,36 +6,36 @@ use crate::spec::words;
 use Absent::{Empty, Flag as Otherwise, Refused, Unlike, Whole as Number};
 use Shape::{Flag, Own, Text, Whole};
 
-/// The fields of the file itself.
+/// The top-level fields.
 pub(super) const TOP: &[Field] = &[
-    field("name", Text(&words::SERVICE), Refused, "the name that the cluster knows it by"),
-    field("description", Text(&words::TEXT), Empty, "what it is for"),
-    field("inputs", Own(INPUTS_SCHEMA), Empty, "what a run can be given"),
-    field("on", Own(ON_SCHEMA), Unlike, "what begins it, beside people"),
+    field("name", Text(&words::SERVICE), Refused, "the name, unique in the cluster"),
+    field("description", Text(&words::TEXT), Empty, "what the workflow is for"),
+    field("inputs", Own(INPUTS_SCHEMA), Empty, "the inputs of a run"),
+    field("on", Own(ON_SCHEMA), Unlike, "the triggers that start a run automatically"),
     field("env", Own(ENV_SCHEMA), Empty, "environment variables of all steps"),
     field("workspace", Own(WORKSPACE_SCHEMA), Unlike, "a working directory that all steps share, on one node"),
-    field("steps", Own(r#"{"type": "array"}"#), Refused, "what it does"),
+    field("steps", Own(r#"{"type": "array"}"#), Refused, "the workflow's steps"),
 ];
 
 /// The fields of `on`.
 pub(super) const ON: &[Field] = &[
-    field("manual", Flag, Otherwise(true), "people can always run it"),
-    field("cron", Own(r#"{"type": ["string", "object"]}"#), Unlike, "due times, as `cronSchedule` or with its fields"),
-    field("events", Own(r#"{"type": ["string", "array", "object"]}"#), Unlike, "types of events"),
-    field("webhook", Own(r#"{"type": ["boolean", "object"]}"#), Unlike, "a request by HTTP from another program"),
+    field("manual", Flag, Otherwise(true), "users can always start a run"),
+    field("cron", Own(r#"{"type": ["string", "object"]}"#), Unlike, "a cron expression, or a map of cron fields"),
+    field("events", Own(r#"{"type": ["string", "array", "object"]}"#), Unlike, "event types"),
+    field("webhook", Own(r#"{"type": ["boolean", "object"]}"#), Unlike, "an HTTP request from another program"),
 ];
 
 /// The fields of `on.events`.
 pub(super) const EVENTS: &[Field] = &[
-    field("types", Own(NAMES_SCHEMA), Refused, "types of events, or their beginnings"),
-    field("inputs", Own(GIVEN_SCHEMA), Empty, "inputs with their values, which may have expressions with `event`"),
+    field("types", Own(NAMES_SCHEMA), Refused, "event types, or prefixes of them"),
+    field("inputs", Own(GIVEN_SCHEMA), Empty, "input values, whose expressions may use `event`"),
 ];
 
 /// The fields of `on.webhook`.
 pub(super) const WEBHOOK: &[Field] =
-    &[field("inputs", Own(GIVEN_SCHEMA), Empty, "inputs with their values, which may have expressions with `body`")];
+    &[field("inputs", Own(GIVEN_SCHEMA), Empty, "input values, whose expressions may use `body`")];
 
-/// The fields of `on.cron`, which mean the same in specifications.
+/// The fields of `on.cron`, which have the same meaning as in specifications.
 const CRON: [&str; 7] = [
     "cronSchedule",
     "timezone",
@@ -53,81 +53,81 @@ pub(super) fn of_cron() -> Vec<Field> {
 
 /// The fields of an input.
 pub(super) const INPUT: &[Field] = &[
-    field("type", Shape::Choice(&["text", "number", "flag"]), Absent::Word(&["text"]), "what it takes"),
-    field("default", Text(&words::TEXT), Unlike, "its value if none is given; without one it has to be given"),
-    field("options", Shape::List(&Text(&words::TEXT), 256), Empty, "the only values that it takes"),
-    field("description", Text(&words::TEXT), Empty, "what it is for"),
+    field("type", Shape::Choice(&["text", "number", "flag"]), Absent::Word(&["text"]), "the input's type"),
+    field("default", Text(&words::TEXT), Unlike, "the default value; without one the input is required"),
+    field("options", Shape::List(&Text(&words::TEXT), 256), Empty, "the allowed values"),
+    field("description", Text(&words::TEXT), Empty, "what the input is for"),
 ];
 
 /// Fields of a step that a specification does not have, or has in another form.
 const OF_STEPS: &[Field] = &[
-    field("name", Text(&words::SERVICE), Empty, "its name; none given: `step-` and its number"),
-    field("description", Text(&words::TEXT), Empty, "what it is for"),
+    field("name", Text(&words::SERVICE), Empty, "the step's name; default: `step-` and its number"),
+    field("description", Text(&words::TEXT), Empty, "what the step is for"),
     field("run", Text(&words::TEXT), Empty, "a script, for `sh` or the interpreter of its `#!` line"),
     field(
         "command",
         Own(r#"{"type": ["string", "array"], "items": {"type": ["string", "number", "boolean"]}}"#),
         Empty,
-        "a program with its arguments, as a list; a text is a script, as `run`",
+        "a program with its arguments, as a list; a string is a script, like `run`",
     ),
-    field("image", Text(&words::TEXT), Empty, "a stored program: that of a service, or one of `narun list-images`"),
-    field("approve", Text(&words::TEXT), Empty, "a question to people: the run goes on once somebody has approved"),
+    field("image", Text(&words::TEXT), Empty, "a stored program: a service's binary, or one from `narun list-images`"),
+    field("approve", Text(&words::TEXT), Empty, "an approval prompt: the run continues once a user approves"),
     field("uses", Text(&words::SERVICE), Empty, "another workflow, whose steps run in its place"),
-    field("with", Own(GIVEN_SCHEMA), Empty, "the inputs of that workflow, which may have expressions"),
-    field("needs", Own(NAMES_SCHEMA), Unlike, "the steps to wait for; none given: the one above; `[]`: nothing"),
-    field("if", Text(&words::TEXT), Empty, "the expression that has to be true for it to run"),
-    field("always", Flag, Otherwise(false), "run it also after a failure, and when the run was cancelled"),
+    field("with", Own(GIVEN_SCHEMA), Empty, "the inputs of that workflow, which may contain expressions"),
+    field("needs", Own(NAMES_SCHEMA), Unlike, "the steps to wait for; default: the previous step; `[]`: none"),
+    field("if", Text(&words::TEXT), Empty, "an expression that must be true for the step to run"),
+    field("always", Flag, Otherwise(false), "run the step even after a failure or a cancellation"),
     field(
         "matrix",
         Own(r#"{"type": "object", "additionalProperties": {"type": "array"}}"#),
         Empty,
-        "lists of values: it runs once for each combination",
+        "lists of values: the step runs once for each combination",
     ),
-    field("env", Own(ENV_SCHEMA), Empty, "environment variables, which may have expressions"),
+    field("env", Own(ENV_SCHEMA), Empty, "environment variables, which may contain expressions"),
     field(
         "secrets",
         Own(r#"{"type": "object", "additionalProperties": {"type": "string"}}"#),
         Empty,
-        "variables with the names of the secrets that they hold",
+        "a map from environment variables to secret names",
     ),
-    field("checkout", Own(r#"{"type": ["string", "object"]}"#), Unlike, "a git repository to fetch before"),
-    field("workspace", Own(WORKSPACE_SCHEMA), Unlike, "the working directory that it shares with others, on one node"),
-    field("artifacts", Own(NAMES_SCHEMA), Unlike, "files and folders that it leaves for later steps"),
-    field("artifacts-from", Own(NAMES_SCHEMA), Unlike, "the steps whose artifacts it is given"),
+    field("checkout", Own(r#"{"type": ["string", "object"]}"#), Unlike, "a git repository to check out first"),
+    field("workspace", Own(WORKSPACE_SCHEMA), Unlike, "a working directory shared with other steps, on one node"),
+    field("artifacts", Own(NAMES_SCHEMA), Unlike, "files and folders to save for later steps"),
+    field("artifacts-from", Own(NAMES_SCHEMA), Unlike, "the steps whose artifacts this step receives"),
     field(
         "plan",
         Own(r#"{"type": ["string", "object"]}"#),
         Unlike,
-        "a file that it leaves for a later step, encrypted",
+        "a file to save for a later step, encrypted",
     ),
     field(
         "apply",
         Text(&words::TEXT),
         Empty,
-        "the step whose plan it is given, unless another run has applied one since",
+        "the step whose plan this step receives, unless another run has applied one since",
     ),
-    field("timeout", Text(&DURATION), Empty, "after which time it is ended, such as `10m`"),
-    field("retries", Whole(0, RETRIES_MAX), Number(0), "how often it is tried again if it fails, on any node"),
-    field("on-cancel", Text(&words::TEXT), Empty, "a script to run when it was cancelled"),
-    field("cleanup", Text(&words::TEXT), Empty, "a script to run at its end, however that came"),
+    field("timeout", Text(&DURATION), Empty, "the time limit, such as `10m`"),
+    field("retries", Whole(0, RETRIES_MAX), Number(0), "how many times a failed step is retried, on any node"),
+    field("on-cancel", Text(&words::TEXT), Empty, "a script to run when the step is cancelled"),
+    field("cleanup", Text(&words::TEXT), Empty, "a script to run when the step ends, regardless of the outcome"),
 ];
 
 /// The fields of `checkout`.
 pub(super) const CHECKOUT: &[Field] = &[
-    field("repository", Text(&words::PATH), Refused, "its address"),
-    field("ref", Text(&words::TEXT), Empty, "a branch, tag or commit; none given: the default branch"),
-    field("path", Text(&words::PATH), Unlike, "the folder for it; none given: the working directory"),
+    field("repository", Text(&words::PATH), Refused, "the repository's URL"),
+    field("ref", Text(&words::TEXT), Empty, "a branch, tag or commit; default: the default branch"),
+    field("path", Text(&words::PATH), Unlike, "the folder to check out into; default: the working directory"),
     field("depth", Whole(0, 1 << 31), Number(1), "how many commits are fetched; 0: all"),
-    field("submodules", Flag, Otherwise(false), "whether its submodules are fetched as well"),
+    field("submodules", Flag, Otherwise(false), "whether to fetch submodules"),
 ];
 
 /// The fields of `plan`.
 pub(super) const PLAN: &[Field] = &[
-    field("file", Text(&words::TARGET), Refused, "the plan"),
-    field("text", Text(&words::TARGET), Unlike, "a text about it, for people"),
+    field("file", Text(&words::TARGET), Refused, "the plan file"),
+    field("text", Text(&words::TARGET), Unlike, "a file with a human-readable form of the plan"),
 ];
 
-/// Fields of specifications that mean the same for a step.
+/// Specification fields that have the same meaning for a step.
 const SHARED: [&str; 30] = [
     "mounts",
     "user",
@@ -161,7 +161,7 @@ const SHARED: [&str; 30] = [
     "preStart",
 ];
 
-/// A span of time; empty, as not given.
+/// A duration. Empty means omitted.
 const DURATION: crate::spec::fields::TextRule = crate::spec::fields::TextRule {
     len_max: 32,
     pattern: Some("^([0-9]+(ms|s|m|h|d)?)*$"),
@@ -182,7 +182,7 @@ pub(super) fn of_steps() -> Vec<Field> {
     OF_STEPS.iter().chain(shared).copied().collect()
 }
 
-/// Whether a field of a step is handed on to its specification as it is.
+/// Whether a step's field is passed unchanged to its specification.
 pub(super) fn is_shared(name: &str) -> bool {
     SHARED.contains(&name)
 }

@@ -1,4 +1,4 @@
-//! The file that users write, to a checked [`Workflow`]. Pure.
+//! Parses a workflow file into a validated [`Workflow`]. Pure.
 
 mod carried;
 mod inputs;
@@ -22,35 +22,35 @@ use crate::spec::mistake::{MISTAKES_MAX, Mistake, Mistakes};
 use crate::spec::tree::{self, Fields, Node, shortened};
 use crate::spec::{ServiceSpec, schema};
 
-/// Most steps of a workflow, each combination of a matrix counted.
+/// Maximum number of steps in a workflow, counting each matrix combination.
 pub const STEPS_MAX: usize = 1_000;
 
-/// How much later than its own time limit a step is killed that does not keep to it, in seconds.
+/// How long after its own timeout a step that has not stopped is killed, in seconds.
 const OVERTIME_SECONDS: u64 = 300;
 
 /// The JSON schema (draft 2020-12) of the file.
 pub fn workflow_schema() -> Value {
     let mut schema = schema::of("narun workflow", "Steps that run in the cluster, in YAML or JSON.", TOP);
     schema["properties"]["steps"] = json!({
-        "type": "array", "description": "what it does", "minItems": 1, "maxItems": STEPS_MAX,
+        "type": "array", "description": "the workflow's steps", "minItems": 1, "maxItems": STEPS_MAX,
         "items": schema::of_map(&of_steps()),
     });
     schema
 }
 
 impl Workflow {
-    /// Reads and checks a workflow in YAML or JSON. Fails with every mistake that it finds, not only the first.
+    /// Parses and validates a workflow in YAML or JSON. Returns all errors, not only the first.
     pub fn parse(text: &str) -> Result<Self, Mistakes> {
         let tree =
             Node::read(text).map_err(|e| Mistake::new("", e.to_string().replace("specification", "workflow")))?;
         let Node::Map(mut top) = tree else {
-            let message = format!("found {}, wanted a map of fields, such as `name: release`", tree.described());
+            let message = format!("found {}, expected a map of fields, such as `name: release`", tree.described());
             return Err(Mistake::new("", message).into());
         };
         let mut reader = Reader { mistakes: Vec::new(), env: Vec::new(), inputs: Vec::new(), workspace: String::new() };
         in_our_spelling(TOP, &mut top);
         if tree::field(&top, "jobs").is_some() && tree::field(&top, "steps").is_none() {
-            reader.wrong("jobs", "a workflow has `steps`, each of which is a job; `needs` gives them an order");
+            reader.wrong("jobs", "a workflow has `steps`, each of which is a job; use `needs` to order them");
             Mistakes::check(reader.mistakes)?;
             return Err(Mistake::new("steps", "missing").into());
         }
@@ -67,7 +67,7 @@ impl Workflow {
     }
 }
 
-/// Gives fields their own names where they are written with other letter cases, dashes or underscores.
+/// Normalises field names that differ only in case, dashes or underscores.
 pub(super) fn in_our_spelling(table: &[Field], given: &mut Fields) {
     let names: BTreeSet<String> = given.iter().map(|(name, _)| name.clone()).collect();
     for (name, _) in given {
@@ -81,14 +81,14 @@ pub(super) fn in_our_spelling(table: &[Field], given: &mut Fields) {
 
 /// A step as it was written, with one combination of its matrix.
 struct Draft {
-    /// Its place in the file.
+    /// The step's index in the file.
     place: usize,
     step: Step,
-    /// The expressions in it, each with the field where it stands.
+    /// The step's expressions, each with the path of its field.
     expressions: Vec<(String, Expression)>,
-    /// The place of the step whose plan it applies.
+    /// The index of the step whose plan this step applies.
     applies: Option<usize>,
-    /// The places of the steps whose artifacts it is given.
+    /// The indices of the steps whose artifacts this step receives.
     takes: Vec<usize>,
 }
 
@@ -97,20 +97,20 @@ struct Reader {
     /// The variables of all steps, in the form of a specification.
     env: Vec<(String, Node)>,
     inputs: Vec<Input>,
-    /// The workspace of all steps that name none.
+    /// The default workspace of steps.
     workspace: String,
 }
 
 impl Reader {
     fn wrong(&mut self, path: impl Into<String>, message: impl Into<String>) {
         let mistake = Mistake::new(path, message);
-        // Each combination of a matrix has the same.
+        // Every combination of a matrix reports the same errors.
         if !self.mistakes.contains(&mistake) {
             self.mistakes.push(mistake);
         }
     }
 
-    /// Variables as a map or as a list, each in the form of a specification.
+    /// Reads variables from a map or a list, and converts them to the form of a specification.
     fn variables(&mut self, given: Option<&Node>, path: &str) -> Vec<(String, Node)> {
         match given {
             None => Vec::new(),
@@ -125,7 +125,7 @@ impl Reader {
                 let nothing = given.iter().filter(|(_, node)| *node == Node::Null);
                 let nothing: Vec<String> = nothing.map(|(name, _)| joined(path, &shortened(name))).collect();
                 for path in nothing {
-                    self.wrong(path, "found nothing: put the value in quotes (`\"\"` is an empty one)");
+                    self.wrong(path, "found nothing: put the value in quotes (use `\"\"` for an empty value)");
                 }
                 given.iter().filter(|(_, node)| *node != Node::Null).map(variable).collect()
             }
@@ -139,7 +139,7 @@ impl Reader {
                 list.iter().map(|node| (name_of(node), node.clone())).collect()
             }
             Some(other) => {
-                self.wrong(path, format!("found {}, wanted a map, as in `env: {{A: b}}`", other.described()));
+                self.wrong(path, format!("found {}, expected a map, as in `env: {{A: b}}`", other.described()));
                 Vec::new()
             }
         }
@@ -151,7 +151,7 @@ impl Reader {
             None => return Vec::new(),
             Some(other) => {
                 let message = format!(
-                    "found {}, wanted a list, as in `steps: [{{run: make}}]`",
+                    "found {}, expected a list, as in `steps: [{{run: make}}]`",
                     match other {
                         Node::List(_) => "an empty list".to_owned(),
                         other => other.described(),
@@ -165,7 +165,7 @@ impl Reader {
         let mut steps: Vec<Fields> = Vec::new();
         for (place, node) in list.iter().enumerate() {
             let Node::Map(given) = node else {
-                self.wrong(at(place), format!("found {}, wanted a map, as in `- run: make`", node.described()));
+                self.wrong(at(place), format!("found {}, expected a map, as in `- run: make`", node.described()));
                 continue;
             };
             let mut given = given.clone();
@@ -186,7 +186,7 @@ impl Reader {
             }
         }
         if !self.mistakes.is_empty() {
-            // What follows would tell the same once more.
+            // The remaining checks would report the same errors again.
             return Vec::new();
         }
         let names: Vec<String> = steps.iter().map(|step| text(step, "name").to_owned()).collect();
@@ -199,7 +199,7 @@ impl Reader {
         for (place, step) in steps.iter().enumerate() {
             let Some(combinations) = self.combinations(step, place) else { continue };
             if drafts.len() + combinations.len() > STEPS_MAX {
-                self.wrong("steps", format!("there are more than {STEPS_MAX}, each combination of a `matrix` counted"));
+                self.wrong("steps", format!("there are more than {STEPS_MAX} steps, counting each `matrix` combination"));
                 return Vec::new();
             }
             for matrix in combinations {
@@ -216,7 +216,7 @@ impl Reader {
         drafts.into_iter().map(|draft| draft.step).collect()
     }
 
-    /// The combinations of a step's matrix; one without values if it has none.
+    /// The combinations of a step's matrix, or one empty combination if it has no matrix.
     fn combinations(&mut self, step: &Fields, place: usize) -> Option<Vec<BTreeMap<String, String>>> {
         let mut combinations = vec![BTreeMap::new()];
         let path = joined(&at(place), "matrix");
@@ -224,7 +224,7 @@ impl Reader {
             None => return Some(combinations),
             Some(Node::Map(axes)) => axes,
             Some(other) => {
-                self.wrong(path, format!("found {}, wanted a map, as in `matrix: {{os: [a, b]}}`", other.described()));
+                self.wrong(path, format!("found {}, expected a map, as in `matrix: {{os: [a, b]}}`", other.described()));
                 return None;
             }
         };
@@ -235,10 +235,10 @@ impl Reader {
                 Node::List(list) if list.is_empty() => Some("found an empty list: the step would never run".to_owned()),
                 Node::List(list) if list.iter().all(|node| node.text().is_some()) => None,
                 _ if ["include", "exclude"].contains(&axis.as_str()) => {
-                    Some("means nothing here: write a step of its own for what is no combination".to_owned())
+                    Some("is not supported: write a separate step for each special case".to_owned())
                 }
-                Node::List(_) => Some("wanted texts and numbers in the list".to_owned()),
-                other => Some(format!("found {}, wanted a list", other.described())),
+                Node::List(_) => Some("expected a list of strings and numbers".to_owned()),
+                other => Some(format!("found {}, expected a list", other.described())),
             };
             if let Some(wrong) = wrong {
                 self.wrong(path, wrong);
@@ -246,7 +246,7 @@ impl Reader {
             }
             let values = texts(Some(values));
             if combinations.len().saturating_mul(values.len()) > STEPS_MAX {
-                self.wrong(path, format!("the combinations are more than {STEPS_MAX}"));
+                self.wrong(path, format!("there are more than {STEPS_MAX} combinations"));
                 return None;
             }
             combinations = combinations
@@ -300,7 +300,7 @@ impl Reader {
         let (run, command) = match tree::field(&step, "command") {
             Some(Node::List(_)) => (String::new(), texts(tree::field(&step, "command"))),
             Some(_) if !image.is_empty() => {
-                self.wrong(joined(&path, "command"), "wanted a list: the arguments of the stored program");
+                self.wrong(joined(&path, "command"), "expected a list: the arguments of the stored program");
                 return None;
             }
             Some(node) => (node.text().unwrap_or_default().to_owned(), Vec::new()),
@@ -319,7 +319,7 @@ impl Reader {
         };
         match asked {
             _ if !image.is_empty() && (asked[0] || asked[2]) => {
-                self.wrong(&path, "has `image`, and `run` or `approve` as well: each needs a step of its own");
+                self.wrong(&path, "combines `image` with `run` or `approve`: use a separate step for each");
                 return None;
             }
             _ if !image.is_empty() => {}
@@ -328,25 +328,25 @@ impl Reader {
                     !["name", "description", "approve", "needs", "if", "always"].contains(&name.as_str())
                 });
                 if let Some((name, _)) = others {
-                    self.wrong(joined(&path, name), "a step with `approve` only asks people, and runs nothing");
+                    self.wrong(joined(&path, name), "a step with `approve` only waits for approval, and runs nothing");
                 }
                 return Some(draft);
             }
             [true, false, false] | [false, true, false] => {}
             [false, false, false] if tree::field(&step, "checkout").is_some() => {
                 if workspace.is_empty() {
-                    let message = "a step with `checkout` also needs `run` or `command`: it has a directory of its own, unless it \
+                    let message = "a step with `checkout` also needs `run` or `command`: its files are discarded, unless it \
                                    has a `workspace`";
                     self.wrong(&path, message);
                     return None;
                 }
             }
             [false, false, false] => {
-                self.wrong(&path, "does nothing: it needs one of `run`, `command`, `image`, `approve` and `uses`");
+                self.wrong(&path, "does nothing: expected one of `run`, `command`, `image`, `approve` or `uses`");
                 return None;
             }
             _ => {
-                self.wrong(&path, "has several of `run`, `command` and `approve`: each needs a step of its own");
+                self.wrong(&path, "has more than one of `run`, `command` and `approve`: use a separate step for each");
                 return None;
             }
         }
@@ -357,7 +357,7 @@ impl Reader {
             if let Some((_, rest)) = script.split_once("${{") {
                 let inner = rest.split("}}").next().unwrap_or_default().trim();
                 let message = format!(
-                    "`${{{{ {} }}}}` is not filled into scripts, since a text from elsewhere could be run there: give it to a \
+                    "`${{{{ {} }}}}` is not expanded in scripts, because untrusted text could run as code: assign it to a \
                      variable in `env`, and use that",
                     shortened(inner)
                 );
@@ -404,7 +404,7 @@ impl Reader {
         };
         let last_scripts = u64::from(!recipe.on_cancel.is_empty()) + u64::from(!recipe.cleanup.is_empty());
         let mut spec: Fields = step.iter().filter(|(name, _)| is_shared(name)).cloned().collect();
-        // These are in the recipe. An unknown signal stays, so that it is refused.
+        // These fields are in the recipe. An unknown signal is kept so that it is rejected.
         spec.retain(|(name, _)| name != "stopGraceSeconds" && (name != "stopSignal" || stop_signal.is_none()));
         let whole = |number: u64| Node::Whole(i128::from(number), None);
         let word = |text: &str| Node::Text(text.to_owned());
@@ -428,18 +428,18 @@ impl Reader {
         Some(draft)
     }
 
-    /// A step that stands for another workflow.
+    /// Reads a step that uses another workflow.
     fn uses(&mut self, step: &Fields, path: &str, mut draft: Draft) -> Option<Draft> {
         const TAKEN: [&str; 8] = ["name", "description", "uses", "with", "needs", "always", "if", "matrix"];
         if let Some((name, _)) = step.iter().find(|(name, _)| !TAKEN.contains(&name.as_str())) {
-            self.wrong(joined(path, name), "does not go with `uses`: it belongs to the steps of that workflow");
+            self.wrong(joined(path, name), "cannot be combined with `uses`: set it on the steps of that workflow");
         }
         let mut given = BTreeMap::new();
         match tree::field(step, "with") {
             Some(Node::Map(fields)) => {
                 for (name, node) in fields {
                     let Some(value) = node.text() else {
-                        self.wrong(joined(&joined(path, "with"), &shortened(name)), "wanted a text");
+                        self.wrong(joined(&joined(path, "with"), &shortened(name)), "expected text");
                         continue;
                     };
                     self.note(&mut draft, joined(&joined(path, "with"), &shortened(name)), expression::in_text(value));
@@ -447,13 +447,13 @@ impl Reader {
                 }
             }
             None => {}
-            Some(other) => self.wrong(joined(path, "with"), format!("found {}, wanted a map", other.described())),
+            Some(other) => self.wrong(joined(path, "with"), format!("found {}, expected a map", other.described())),
         }
         draft.step.work = Work::Uses { workflow: text(step, "uses").to_owned(), given };
         Some(draft)
     }
 
-    /// Notes the expressions of a field, or what is wrong with them.
+    /// Records the expressions of a field, or their error.
     fn note(&mut self, draft: &mut Draft, path: String, found: Result<Vec<Expression>, String>) {
         match found {
             Ok(found) => draft.expressions.extend(found.into_iter().map(|one| (path.clone(), one))),
@@ -461,7 +461,8 @@ impl Reader {
         }
     }
 
-    /// The variables of a step in the form of a specification, the names of those with expressions, and those that hold secrets.
+    /// Returns a step's variables in the form of a specification, the names of the variables with expressions, and the
+    /// variables that hold secrets.
     fn environment(
         &mut self,
         step: &Fields,
@@ -475,7 +476,7 @@ impl Reader {
             None => Vec::new(),
             Some(other) => {
                 let message =
-                    format!("found {}, wanted a map, as in `secrets: {{PASSWORD: db-password}}`", other.described());
+                    format!("found {}, expected a map, as in `secrets: {{PASSWORD: db-password}}`", other.described());
                 self.wrong(path_of_secrets, message);
                 Vec::new()
             }
@@ -504,23 +505,23 @@ impl Reader {
     }
 }
 
-/// What people write who know other tools, with what it is here.
+/// Detects the idioms of other CI tools. Returns the field and a hint.
 fn foreign(step: &Fields) -> Option<(&'static str, &'static str)> {
     if text(step, "uses").contains(['/', '@']) {
         return Some((
             "uses",
-            "names another workflow of this cluster, and no action: `checkout` fetches a repository, `run` runs a script",
+            "must name another workflow in this cluster, not an action: use `checkout` to fetch a repository, or `run` to run a script",
         ));
     }
     let directory = text(step, "workingDirectory");
     let is_relative = !directory.is_empty() && !directory.starts_with('/');
     is_relative.then_some((
         "workingDirectory",
-        "wanted an absolute path of the host: `cd` in the script enters a folder of its own",
+        "expected an absolute path on the host: use `cd` in the script to enter a subfolder",
     ))
 }
 
-/// Turns plain names of nodes into what a specification has: `[n1]` into `[{name: n1}]`.
+/// Converts plain node names to the form of a specification: `[n1]` becomes `[{name: n1}]`.
 fn with_names(nodes: &mut Node) {
     let named = |node: &Node| match node.text() {
         Some(name) => Node::Map(vec![("name".to_owned(), Node::Text(name.to_owned()))]),
@@ -550,7 +551,7 @@ pub(super) fn texts(node: Option<&Node>) -> Vec<String> {
     }
 }
 
-/// Puts the values of a matrix in the place of `${{ matrix.NAME }}`: they are known, and the author's own.
+/// Substitutes matrix values for `${{ matrix.NAME }}`. They are known statically and come from the workflow's author.
 fn fill_in(node: &mut Node, matrix: &BTreeMap<String, String>) {
     match node {
         Node::Text(text) if text.contains("${{") => {
@@ -566,7 +567,7 @@ fn fill_in(node: &mut Node, matrix: &BTreeMap<String, String>) {
     }
 }
 
-/// A name as a part of a variable's: `node-version` becomes `NODE_VERSION`.
+/// Converts a name for use in an environment variable: `node-version` becomes `NODE_VERSION`.
 pub fn variable(name: &str) -> String {
     name.chars().map(|c| if c.is_ascii_alphanumeric() { c.to_ascii_uppercase() } else { '_' }).collect()
 }

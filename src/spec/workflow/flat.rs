@@ -1,6 +1,6 @@
-//! A workflow with those that it uses, as one list of steps. Pure.
+//! Flattens a workflow and the workflows that it uses into one list of steps. Pure.
 //!
-//! The steps of a used workflow see what they were given, and each other. From outside they look like one step.
+//! The steps of a used workflow see only their inputs and each other. From outside they look like one step.
 
 use std::collections::BTreeMap;
 
@@ -9,29 +9,29 @@ use super::file::STEPS_MAX;
 use super::recipe::{Context, Names};
 use super::{Step, Work, Workflow};
 
-/// How deep workflows may use others.
+/// Maximum nesting depth of `uses`.
 const DEPTH_MAX: usize = 8;
 
-/// What parts the name of a step from that of the step in whose place it stands.
+/// Separates the name of a `uses` step from the names of its inner steps.
 const SEPARATOR: char = '/';
 
-/// Steps that were brought along by another one.
+/// The inner steps of one `uses` step.
 #[derive(Clone, PartialEq, Eq, Debug, Default, minicbor::Encode, minicbor::Decode)]
 #[cbor(map)]
 pub struct Scope {
-    /// How their names begin.
+    /// The prefix of the inner steps' names.
     #[n(0)]
     pub prefix: String,
-    /// The number of the scope of the step that has brought them, from 1; 0: the workflow itself.
+    /// The scope of the `uses` step, numbered from 1; 0 is the top-level workflow.
     #[n(1)]
     pub parent: u32,
-    /// Their inputs, which may have expressions with what the other step can see.
+    /// The inputs, whose expressions are evaluated in the scope of the `uses` step.
     #[n(2)]
     pub given: BTreeMap<String, String>,
-    /// The expression that has to be true for any of them to run; empty: there is none.
+    /// The expression that must be true for any inner step to run, or empty.
     #[cbor(n(3), default)]
     pub condition: String,
-    /// The values of the other step's matrix, for its condition.
+    /// The matrix values of the `uses` step, for its condition.
     #[cbor(n(4), default)]
     pub matrix: BTreeMap<String, String>,
 }
@@ -41,18 +41,18 @@ pub struct Scope {
 pub struct Flat {
     /// The steps, with the numbers of their scopes.
     pub steps: Vec<(Step, u32)>,
-    /// The scopes, from 1.
+    /// The scopes, numbered from 1.
     pub scopes: Vec<Scope>,
 }
 
-/// All steps of a workflow, with those of the workflows that it uses, which `known` finds. Fails with the reason, for people.
+/// Flattens a workflow. `known` looks up the workflows that it uses. The error is human-readable.
 pub fn flat(workflow: &Workflow, known: &dyn Fn(&str) -> Result<Workflow, String>) -> Result<Flat, String> {
     let mut flat = Flat::default();
     add(&mut flat, workflow, 0, &mut vec![workflow.name.to_string()], known)?;
     Ok(flat)
 }
 
-/// Adds the steps of a workflow. Gives the numbers that they have now, for each of its own.
+/// Appends the steps of a workflow. Returns the flattened indices of each of its steps.
 fn add(
     flat: &mut Flat,
     workflow: &Workflow,
@@ -61,7 +61,7 @@ fn add(
     known: &dyn Fn(&str) -> Result<Workflow, String>,
 ) -> Result<Vec<Vec<u32>>, String> {
     let prefix = scope.checked_sub(1).map(|at| flat.scopes[at as usize].prefix.clone()).unwrap_or_default();
-    // A step may stand before those that it needs: places are given first.
+    // A step may precede the steps that it needs, so indices are assigned first.
     let mut places: Vec<Vec<u32>> = vec![Vec::new(); workflow.steps.len()];
     let mut own = Vec::new();
     for (number, step) in workflow.steps.iter().enumerate() {
@@ -73,7 +73,7 @@ fn add(
             continue;
         };
         if above.contains(name) || above.len() >= DEPTH_MAX {
-            return Err(format!("the step `{prefix}{}` uses `{name}`, which is on its way already", step.name));
+            return Err(format!("the step `{prefix}{}` uses `{name}` recursively or too deeply", step.name));
         }
         let used = known(name).map_err(|error| format!("the step `{prefix}{}`: {error}", step.name))?;
         let inputs = used.inputs_given(given).map_err(|wrong| format!("the step `{prefix}{}`: {wrong}", step.name))?;
@@ -92,13 +92,13 @@ fn add(
         own.extend((first..flat.steps.len()).map(|place| (place, number)));
     }
     if flat.steps.len() > STEPS_MAX {
-        return Err(format!("there are more than {STEPS_MAX} steps, with those of the workflows that it uses"));
+        return Err(format!("there are more than {STEPS_MAX} steps, including those of the workflows in `uses`"));
     }
     for (place, number) in own {
         let of = &workflow.steps[number].link;
         let is_inner = flat.steps[place].1 != scope;
         let link = &mut flat.steps[place].0.link;
-        // Inner steps that wait for nothing wait for what the step waits for that has brought them.
+        // Inner steps without dependencies inherit those of the `uses` step.
         if !is_inner || link.needs.is_empty() {
             link.needs = of.needs.iter().flat_map(|need| places[*need as usize].clone()).collect();
         }
@@ -118,26 +118,26 @@ fn add(
     Ok(places)
 }
 
-/// The inputs of a scope, and the names of its steps as its own steps know them.
+/// The context that the steps of a scope see: its inputs, and its steps by their local names.
 pub fn seen_from(scopes: &[Scope], scope: u32, whole: &dyn Fn(&str) -> Context) -> Context {
     let Some(of) = scope.checked_sub(1).and_then(|at| scopes.get(at as usize)) else { return whole("") };
     let parent = seen_from(scopes, of.parent, whole);
     let names = Names { context: &parent, matrix: &of.matrix };
-    // They were checked when the file was.
+    // The expressions were validated with the file.
     let inputs = of.given.iter().map(|(name, text)| (name.clone(), filled(text, &names).unwrap_or_default()));
     let inputs = inputs.collect();
-    // It was checked as well.
+    // So was the condition.
     let condition = Expression::parse(&of.condition).ok().filter(|_| !of.condition.is_empty());
     let is_true = condition.is_none_or(|condition| condition.is_true(&names));
     Context { inputs, is_off: parent.is_off || !is_true, ..whole(&of.prefix) }
 }
 
-/// The name of a step as those of a scope know it, if they do: all of another scope look like one.
+/// The name of a step within the scope `prefix`, if it is visible there. All steps of a nested scope have one name.
 pub fn name_in<'a>(name: &'a str, prefix: &str) -> Option<&'a str> {
     name.strip_prefix(prefix)?.split([SEPARATOR, ' ']).next()
 }
 
-/// The name of a step that brings others along, with the values of its matrix: each variant has steps of its own.
+/// The name of a `uses` step with its matrix values. Each combination has its own inner steps.
 fn variant(step: &Step) -> String {
     step.title().replace(SEPARATOR, "-")
 }
@@ -196,7 +196,7 @@ mod tests {
 
         let wrong = |text: &str| flat(&Workflow::parse(text).unwrap(), &known).unwrap_err();
         assert!(wrong("name: w\nsteps: [{uses: nothing}]").contains("no workflow `nothing`"));
-        assert!(wrong("name: outer\nsteps: [{uses: outer}]").contains("on its way already"));
-        assert!(wrong("name: w\nsteps: [{uses: inner}]").contains("has to be given the input `x`"));
+        assert!(wrong("name: outer\nsteps: [{uses: outer}]").contains("uses `outer` recursively"));
+        assert!(wrong("name: w\nsteps: [{uses: inner}]").contains("requires the input `x`"));
     }
 }

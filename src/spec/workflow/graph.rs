@@ -1,65 +1,61 @@
-//! Which steps of a run are next. Pure.
+//! Decides which steps of a workflow run are next. Pure.
 //!
-//! What is to be done follows from what is known of all steps, so that it does not matter who looks, or how often.
+//! The result depends only on the state of all steps, so it does not matter which node computes it, or how often.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::expression::Expression;
 use super::recipe::{Context, Names};
 
-/// What a step waits for.
+/// A step's dependencies and conditions.
 #[derive(Clone, PartialEq, Eq, Debug, Default, minicbor::Encode, minicbor::Decode)]
 #[cbor(map)]
 pub struct Link {
-    /// The numbers of the steps that have to be over before.
+    /// The indices of the steps that must finish first.
     #[n(0)]
     pub needs: Vec<u32>,
-    /// The expression that has to be true; empty: there is none.
+    /// The expression that must be true, or empty.
     #[n(1)]
     pub condition: String,
-    /// Whether it also runs after a failure or when the run was cancelled.
+    /// Whether the step also runs after a failure or a cancellation.
     #[n(2)]
     pub is_always: bool,
-    /// The values of its matrix, for its condition.
+    /// The step's matrix values, for its condition.
     #[n(3)]
     pub matrix: BTreeMap<String, String>,
-    /// The workspace that it shares with others, which run one after another; empty: it shares none.
+    /// The shared workspace, or empty. Steps that share a workspace run one at a time.
     #[cbor(n(4), default)]
     pub workspace: String,
-    /// Whether it was brought along by a step with a condition, which has to be true as well ([`Context::is_off`]).
+    /// Whether the step is inside a `uses` step whose condition must also be true ([`Context::is_off`]).
     #[cbor(n(5), default)]
     pub is_conditional: bool,
 }
 
-/// How a step or a run is over.
+/// The outcome of a step or a workflow run.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, minicbor::Encode, minicbor::Decode)]
 #[cbor(index_only)]
 pub enum Outcome {
-    /// It did what it should.
     #[n(0)]
     Succeeded,
-    /// It did not.
     #[n(1)]
     Failed,
-    /// It took too long.
     #[n(2)]
     TimedOut,
-    /// A user has ended it.
+    /// Cancelled by a user.
     #[n(3)]
     Cancelled,
-    /// Its node was lost.
+    /// The step's node was lost.
     #[n(4)]
     Lost,
-    /// It was not run, because another one had failed, or its condition was false.
+    /// Not run, because another step failed or the condition was false.
     #[n(5)]
     Skipped,
-    /// Somebody has decided against it.
+    /// A user rejected the approval.
     #[n(6)]
     Rejected,
 }
 
 impl Outcome {
-    /// All of them.
     pub const ALL: [Self; 7] =
         [Self::Succeeded, Self::Failed, Self::TimedOut, Self::Cancelled, Self::Lost, Self::Skipped, Self::Rejected];
 
@@ -76,35 +72,35 @@ impl Outcome {
         }
     }
 
-    /// Whether the run has failed with it.
+    /// Whether this outcome fails the workflow run.
     pub fn is_failure(self) -> bool {
         !matches!(self, Self::Succeeded | Self::Skipped)
     }
 }
 
-/// What a step is doing.
+/// The state of a step.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Now {
-    /// It was not begun.
+    /// Not started.
     Waiting,
-    /// It was begun and is not over.
+    /// Started and not finished.
     Open,
-    /// It is over.
+    /// Finished.
     Over(Outcome),
 }
 
-/// What is to be done next.
+/// What to do next.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Moves {
-    /// Steps to begin.
+    /// Steps to start.
     pub starts: Vec<u32>,
-    /// Steps that are not run.
+    /// Steps to skip.
     pub skips: Vec<u32>,
-    /// How the run is over, if it is.
+    /// The outcome of the workflow run, if it has finished.
     pub end: Option<Outcome>,
 }
 
-/// What is next in a run. `context` tells what a step can see.
+/// Computes the next moves of a workflow run. `context` returns what a step can see.
 pub fn next(links: &[&Link], now: &[Now], is_cancelled: bool, context: &dyn Fn(u32) -> Context) -> Moves {
     let mut now = now.to_vec();
     let mut moves = Moves::default();
@@ -117,7 +113,7 @@ pub fn next(links: &[&Link], now: &[Now], is_cancelled: bool, context: &dyn Fn(u
         waiting.retain(|step| {
             let (link, number) = (links[*step], *step as u32);
             let is_over = |need: &u32| matches!(now.get(*need as usize), Some(Now::Over(_)));
-            // After a failure, steps are skipped before those that they need are over.
+            // After a failure, steps are skipped before their dependencies finish, so check transitively.
             let is_ready = || match has_failed {
                 true => steps_before(links, number).iter().all(is_over),
                 false => link.needs.iter().all(is_over),
@@ -138,7 +134,7 @@ pub fn next(links: &[&Link], now: &[Now], is_cancelled: bool, context: &dyn Fn(u
             }
             false
         });
-        // A step that is not run may have been the last that another one waited for.
+        // A skipped step may have been another step's last dependency.
         if waiting.len() == before {
             break;
         }
@@ -167,12 +163,12 @@ fn is_wanted(link: &Link, step: u32, context: &dyn Fn(u32) -> Context) -> bool {
     if context.is_off || link.condition.is_empty() {
         return !context.is_off;
     }
-    // It was checked when the file was.
+    // The condition was validated with the file.
     let condition = Expression::parse(&link.condition).unwrap_or(Expression::Text(String::new()));
     condition.is_true(&Names { context: &context, matrix: &link.matrix })
 }
 
-/// The steps that are over before this one can begin.
+/// The transitive dependencies of the step `of`.
 pub fn steps_before(links: &[&Link], of: u32) -> Vec<u32> {
     let mut found = vec![false; links.len()];
     let mut open: Vec<u32> = vec![of];

@@ -1,7 +1,7 @@
-//! Workflows: a file with steps, checked in full before anything runs. Pure.
+//! Workflows: files of steps that are fully validated before anything runs. Pure.
 //!
-//! Each step becomes the specification of a job that runs narun itself, which is told by a [`Recipe`] what to do. `file` reads
-//! what users write, `expression` what stands in `if` and `${{ }}`, and `graph` says which steps are next.
+//! Each step becomes the specification of a job that runs narun itself with a [`Recipe`]. `file` parses the workflow
+//! file, `expression` handles `if` and `${{ }}`, and `graph` decides which steps are next.
 
 pub mod expression;
 pub mod flat;
@@ -29,43 +29,37 @@ use super::mistake::{Mistake, Mistakes};
 use super::tree::shortened;
 use crate::ids::ServiceName;
 
-/// The program that runs a step: narun itself, whichever version the node's keeper is.
+/// The program that runs a step: narun itself, in the version of the node's keeper.
 pub const STEP_PROGRAM: &str = "/proc/self/exe";
 
-/// Most bytes of all inputs of a run.
+/// Maximum total size of a workflow run's inputs, in bytes.
 pub const INPUTS_LEN_MAX: usize = 32 << 10;
 
-/// A workflow that was checked in full.
+/// A fully validated workflow.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Workflow {
-    /// The name that the cluster knows it by.
+    /// Unique in the cluster.
     pub name: ServiceName,
-    /// What it is for.
     pub description: String,
-    /// What a run can be given.
     pub inputs: Vec<Input>,
-    /// What begins it, beside people.
     pub triggers: Triggers,
-    /// What it does. A step with a matrix is here once for each combination.
+    /// A step with a matrix appears once for each combination.
     pub steps: Vec<Step>,
 }
 
-/// Something that a run can be given.
+/// An input of a workflow run.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Input {
-    /// Its name.
     pub name: String,
-    /// What it takes.
     pub kind: Kind,
-    /// Its value if none is given; none: it has to be given.
+    /// Without a default, the input is required.
     pub default: Option<String>,
-    /// The only values that it takes; empty: any.
+    /// The allowed values. Empty allows any value.
     pub options: Vec<String>,
-    /// What it is for.
     pub description: String,
 }
 
-/// What an input takes.
+/// The type of an input.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Kind {
     /// Any text.
@@ -87,65 +81,60 @@ impl Kind {
     }
 }
 
-/// A step.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Step {
-    /// Its name; all combinations of a matrix share it.
+    /// Shared by all combinations of a matrix.
     pub name: String,
-    /// What it waits for.
     pub link: Link,
-    /// The number of the step whose plan it applies.
+    /// The index of the step whose plan this step applies.
     pub applies: Option<u32>,
-    /// The numbers of the steps whose artifacts it is given.
+    /// The indices of the steps whose artifacts this step receives.
     pub takes: Vec<u32>,
-    /// What it does.
     pub work: Work,
 }
 
 /// What a step does.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Work {
-    /// It is a job.
+    /// Runs a job.
     Job {
-        /// Which one.
         spec: Box<ServiceSpec>,
-        /// What the job's program is told.
+        /// The instructions for the job's program.
         recipe: Box<Recipe>,
     },
-    /// It asks people this question.
+    /// Waits for a user's approval, with this prompt.
     Approval(String),
-    /// It stands for the steps of another workflow.
+    /// Runs the steps of another workflow.
     Uses {
-        /// Which one.
         workflow: String,
-        /// Its inputs, which may have expressions.
+        /// The inputs, which may contain expressions.
         given: BTreeMap<String, String>,
     },
 }
 
 impl Step {
-    /// Its name with the values of its matrix, for people.
+    /// The display name: the step's name with its matrix values.
     pub fn title(&self) -> String {
         title(&self.name, &self.link.matrix)
     }
 }
 
-/// The name of a step with the values of its matrix, for people.
+/// The display name of a step: its name with its matrix values.
 pub fn title(name: &str, matrix: &BTreeMap<String, String>) -> String {
     let values: Vec<&str> = matrix.values().map(String::as_str).collect();
     if values.is_empty() { name.to_owned() } else { format!("{name} ({})", values.join(", ")) }
 }
 
 impl Workflow {
-    /// The inputs that another workflow gives, with the defaults of the others. Their values are known later.
+    /// Checks the inputs that a `uses` step passes, and adds the defaults. Expressions are evaluated later.
     pub fn inputs_given(&self, given: &BTreeMap<String, String>) -> Result<BTreeMap<String, String>, String> {
         if let Some(name) = given.keys().find(|name| self.inputs.iter().all(|input| input.name != **name)) {
             return Err(format!("`{}` has no input `{}`", self.name, shortened(name)));
         }
         let value = |input: &Input| {
-            let missing = || format!("`{}` has to be given the input `{}`", self.name, input.name);
+            let missing = || format!("`{}` requires the input `{}`", self.name, input.name);
             let value = given.get(&input.name).or(input.default.as_ref()).ok_or_else(missing)?;
-            // Others are known when its steps begin.
+            // A value with expressions is not known until the steps start.
             let is_known = !value.contains("${{");
             let checked = if is_known { input.read(value) } else { Ok(value.clone()) };
             let checked = checked.map_err(|wrong| format!("the input `{}` of `{}`: {wrong}", input.name, self.name))?;
@@ -154,15 +143,15 @@ impl Workflow {
         self.inputs.iter().map(value).collect()
     }
 
-    /// The inputs of a run that was given these.
+    /// Validates the inputs of a workflow run, and adds the defaults.
     pub fn inputs_of(&self, given: &BTreeMap<String, String>) -> Result<BTreeMap<String, String>, Mistakes> {
         let mut mistakes = Vec::new();
         for name in given.keys().filter(|name| self.inputs.iter().all(|input| input.name != **name)) {
             let known: Vec<&str> = self.inputs.iter().map(|input| input.name.as_str()).collect();
             let hint = match (nearest(name, known.iter().copied()), &known[..]) {
                 (Some(near), _) => format!("; did you mean `{near}`?"),
-                (None, []) => "; it has none".to_owned(),
-                (None, known) => format!("; it has `{}`", known.join("`, `")),
+                (None, []) => "; the workflow has no inputs".to_owned(),
+                (None, known) => format!("; the workflow's inputs are `{}`", known.join("`, `")),
             };
             mistakes.push(Mistake::new(format!("inputs.{}", shortened(name)), format!("unknown input{hint}")));
         }
@@ -170,7 +159,7 @@ impl Workflow {
         for input in &self.inputs {
             let value = given.get(&input.name).or(input.default.as_ref());
             let checked =
-                value.ok_or_else(|| "missing: it has no default".to_owned()).and_then(|value| input.read(value));
+                value.ok_or_else(|| "missing: the input has no default".to_owned()).and_then(|value| input.read(value));
             match checked {
                 Ok(value) => drop(inputs.insert(input.name.clone(), value)),
                 Err(message) => mistakes.push(Mistake::new(format!("inputs.{}", input.name), message)),
@@ -179,7 +168,7 @@ impl Workflow {
         let len: usize = inputs.iter().map(|(name, value)| name.len() + value.len()).sum();
         if len > INPUTS_LEN_MAX {
             let text =
-                format!("they take {len} bytes, at most {INPUTS_LEN_MAX} are taken; longer texts belong in a file");
+                format!("the inputs total {len} bytes; the limit is {INPUTS_LEN_MAX}, so use a file for more");
             mistakes.push(Mistake::new("inputs", text));
         }
         Mistakes::check(mistakes).map(|()| inputs)
@@ -187,31 +176,31 @@ impl Workflow {
 }
 
 impl Input {
-    /// A value as steps are given it.
+    /// Validates a value, and normalises it to the form that steps receive.
     fn read(&self, value: &str) -> Result<String, String> {
         let value = match self.kind {
             Kind::Text => value.to_owned(),
             Kind::Number => match value.trim().parse::<f64>() {
                 Ok(number) if number.is_finite() => value.trim().to_owned(),
-                _ => return Err(format!("`{}` is no number", shortened(value))),
+                _ => return Err(format!("`{}` is not a number", shortened(value))),
             },
             Kind::Flag => match value.trim().to_ascii_lowercase().as_str() {
                 "true" | "yes" | "on" | "1" => "true".to_owned(),
                 "false" | "no" | "off" | "0" | "" => "false".to_owned(),
-                _ => return Err(format!("found `{}`, wanted `true` or `false`", shortened(value))),
+                _ => return Err(format!("found `{}`, expected `true` or `false`", shortened(value))),
             },
         };
         if value.contains('\0') {
-            return Err("holds a NUL character, which no program can be given".to_owned());
+            return Err("contains a NUL character, which cannot be passed to a program".to_owned());
         }
         if !self.options.is_empty() && !self.options.contains(&value) {
-            return Err(format!("`{}` is none of `{}`", shortened(&value), self.options.join("`, `")));
+            return Err(format!("`{}` is not one of `{}`", shortened(&value), self.options.join("`, `")));
         }
         Ok(value)
     }
 }
 
-/// The name nearest to a misspelt one, if one is near.
+/// The known name closest to a misspelt one, if any is close.
 fn nearest<'a>(name: &str, known: impl Iterator<Item = &'a str>) -> Option<&'a str> {
     let meant = super::check::plain(name);
     let distance = |known: &str| strsim::osa_distance(&super::check::plain(known), &meant);

@@ -1,4 +1,4 @@
-//! What a step hands on: lines of `name=value`, or a JSON object. Pure.
+//! Parses a step's outputs: lines of `name=value`, or a JSON object. Pure.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +8,7 @@ use super::recipe::{OUTPUTS_LEN_MAX, OUTPUTS_MAX};
 use crate::spec::encoding;
 use crate::spec::tree::shortened;
 
-/// Reads the file of a step's outputs. Fails with the reason, for people.
+/// Parses a step's output file. The error is human-readable.
 pub fn read(bytes: &[u8]) -> Result<BTreeMap<String, String>, String> {
     let text = encoding::decode(bytes).map_err(|error| error.to_string())?;
     let trimmed = text.trim();
@@ -16,26 +16,26 @@ pub fn read(bytes: &[u8]) -> Result<BTreeMap<String, String>, String> {
         None => BTreeMap::new(),
         Some('{') => of_json(trimmed)?,
         Some('[') if serde_json::from_str::<Value>(trimmed).is_ok() => {
-            return Err("it holds a JSON array; wanted an object, or lines of `name=value`".to_owned());
+            return Err("found a JSON array; expected an object, or lines of `name=value`".to_owned());
         }
         Some(_) => of_lines(&text)?,
     };
     if outputs.len() > OUTPUTS_MAX {
-        return Err(format!("it holds {} outputs, at most {OUTPUTS_MAX} are taken", outputs.len()));
+        return Err(format!("found {} outputs; the limit is {OUTPUTS_MAX}", outputs.len()));
     }
     if let Some((name, _)) = outputs.iter().find(|(_, value)| value.contains('\0')) {
-        return Err(format!("`{name}` holds a NUL character, which no later program can be given"));
+        return Err(format!("`{name}` contains a NUL character, which cannot be passed to a later step"));
     }
     let len: usize = outputs.iter().map(|(name, value)| name.len() + value.len()).sum();
     if len > OUTPUTS_LEN_MAX {
-        return Err(format!("its outputs take {len} bytes, at most {OUTPUTS_LEN_MAX} are taken"));
+        return Err(format!("the outputs total {len} bytes; the limit is {OUTPUTS_LEN_MAX}"));
     }
     Ok(outputs)
 }
 
 fn of_json(text: &str) -> Result<BTreeMap<String, String>, String> {
     let fields: Map<String, Value> =
-        serde_json::from_str(text).map_err(|error| format!("its JSON is broken: {error}"))?;
+        serde_json::from_str(text).map_err(|error| format!("invalid JSON: {error}"))?;
     let output = |(name, value): (String, Value)| {
         check_name(&name)?;
         let value = match value {
@@ -48,17 +48,17 @@ fn of_json(text: &str) -> Result<BTreeMap<String, String>, String> {
     fields.into_iter().map(output).collect()
 }
 
-/// A value of several lines stands between `name<<WORD` and `WORD`.
+/// A multi-line value is enclosed in `name<<WORD` and `WORD`.
 fn of_lines(text: &str) -> Result<BTreeMap<String, String>, String> {
     let mut outputs = BTreeMap::new();
     let mut lines = text.lines().enumerate();
     while let Some((number, line)) = lines.next() {
-        // No name begins with it.
+        // No name starts with `#`.
         if line.trim().is_empty() || line.trim_start().starts_with('#') {
             continue;
         }
         let wrong = |what: &str| format!("line {}: {what}", number + 1);
-        let place = line.find(['=', '<']).ok_or_else(|| wrong("wanted `name=value`"))?;
+        let place = line.find(['=', '<']).ok_or_else(|| wrong("expected `name=value`"))?;
         let (name, rest) = line.split_at(place);
         let name = name.trim();
         check_name(name).map_err(|message| wrong(&message))?;
@@ -70,11 +70,11 @@ fn of_lines(text: &str) -> Result<BTreeMap<String, String>, String> {
                     match lines.next() {
                         Some((_, line)) if line.trim_end() == word.trim() => break value.join("\n"),
                         Some((_, line)) => value.push(line),
-                        None => return Err(wrong(&format!("there is no line `{}` behind it", shortened(word.trim())))),
+                        None => return Err(wrong(&format!("missing closing line `{}`", shortened(word.trim())))),
                     }
                 }
             }
-            (None, None) => return Err(wrong("wanted `name=value`")),
+            (None, None) => return Err(wrong("expected `name=value`")),
         };
         outputs.insert(name.to_owned(), value);
     }
@@ -86,7 +86,7 @@ fn check_name(name: &str) -> Result<(), String> {
         && name.len() <= 64
         && name.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '_' | '-'));
     let message =
-        || format!("`{}` is no name of an output: one has up to 64 letters, digits, `_` and `-`", shortened(name));
+        || format!("invalid output name `{}`: expected at most 64 letters, digits, `_` and `-`", shortened(name));
     if is_good { Ok(()) } else { Err(message()) }
 }
 
@@ -122,17 +122,17 @@ mod tests {
     fn what_are_no_outputs_is_refused_with_its_reason() {
         for (text, reason) in [
             (&b"[1, 2]"[..], "array"),
-            (b"a=1\nsome words\n", "line 2: wanted `name=value`"),
-            (b"1a=2", "`1a` is no name"),
-            (b"a<<END\nx", "no line `END`"),
-            (b"{\"a\": ", "broken"),
+            (b"a=1\nsome words\n", "line 2: expected `name=value`"),
+            (b"1a=2", "invalid output name `1a`"),
+            (b"a<<END\nx", "missing closing line `END`"),
+            (b"{\"a\": ", "invalid JSON"),
             (b"a=\xff\xff", "not UTF-8"),
-            (b"a=1\x002", "`a` holds a NUL character"),
+            (b"a=1\x002", "`a` contains a NUL character"),
         ] {
             let told = read(text).unwrap_err();
             assert!(told.contains(reason), "{}: {told}", String::from_utf8_lossy(text));
         }
         let long = format!("a={}", "x".repeat(OUTPUTS_LEN_MAX));
-        assert!(read(long.as_bytes()).unwrap_err().contains("at most"));
+        assert!(read(long.as_bytes()).unwrap_err().contains("the limit is"));
     }
 }

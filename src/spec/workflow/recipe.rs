@@ -1,4 +1,4 @@
-//! What the program that runs a step is told, and what it reports. Pure.
+//! The instructions for the program that runs a step, and its report. Pure.
 
 use std::collections::BTreeMap;
 
@@ -8,19 +8,19 @@ use super::expression::Scope;
 use super::graph::Outcome;
 use crate::ids::{BlobHash, NodeKey};
 
-/// Most bytes of the outputs of one step, with their names: a few kilobytes are facts, more is a file.
+/// Maximum size of one step's outputs in bytes, including their names. Larger data belongs in a file.
 pub const OUTPUTS_LEN_MAX: usize = 16 << 10;
 
-/// Most outputs of one step.
+/// Maximum number of outputs of one step.
 pub const OUTPUTS_MAX: usize = 256;
 
 /// The exit code of a step whose work was interrupted by a request to stop.
 pub const STOPPED: u8 = 143;
 
-/// How long `on-cancel` may take, and `cleanup` after it, in seconds.
+/// The time limit of `on-cancel`, and of `cleanup` after it, in seconds.
 pub const LAST_SCRIPT_SECONDS: u64 = 60;
 
-/// How one step is run. It crosses as JSON, as an argument of the program.
+/// How one step is run. Passed to the program as a JSON argument.
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug, Default)]
 #[serde(default)]
 pub struct Recipe {
@@ -28,132 +28,130 @@ pub struct Recipe {
     pub workflow: String,
     /// The step's name.
     pub step: String,
-    /// The script to run; empty: `command` is run.
+    /// The script to run. If empty, `command` is run.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub run: String,
-    /// A program with its arguments, which may have expressions.
+    /// A program and its arguments, which may contain expressions.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub command: Vec<String>,
-    /// Variables whose values have expressions.
+    /// The variables whose values contain expressions.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub templates: Vec<String>,
-    /// Variables that hold secrets, with the names of these.
+    /// Maps variables to the names of their secrets.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub secrets: BTreeMap<String, String>,
-    /// What this variant of the step has of its `matrix`.
+    /// The `matrix` values of this combination.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub matrix: BTreeMap<String, String>,
-    /// The source code to fetch before.
+    /// The source code to fetch first.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub checkout: Option<Checkout>,
-    /// After how many seconds it is ended; 0: never.
+    /// The time limit; 0 for none.
     #[serde(skip_serializing_if = "is_zero")]
     pub timeout_seconds: u64,
-    /// How long it has to end in when it is asked to, in seconds.
+    /// How long the step may take to exit after the stop signal.
     pub grace_seconds: u64,
-    /// The signal that asks its program to stop, if that is not SIGTERM. The step itself always gets SIGTERM.
+    /// The signal that stops the step's program, if not SIGTERM. The step itself always gets SIGTERM.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub stop_signal: Option<i32>,
-    /// The script to run when it was cancelled.
+    /// The script to run when the step is cancelled.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub on_cancel: String,
-    /// The script to run at the end, however that came.
+    /// The script to run at the end, regardless of the outcome.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub cleanup: String,
-    /// What it leaves for a later step.
+    /// The plan that the step produces.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub plan: Option<PlanFile>,
-    /// Where it is given what an earlier step has left.
+    /// The path at which the step receives an earlier step's plan.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub given: Option<String>,
-    /// Files and folders that it leaves for later steps, which may be patterns.
+    /// Files and folders to save for later steps. They may be glob patterns.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub artifacts: Vec<String>,
-    /// The stored program that it runs, by its name or digest; `command` has the arguments.
+    /// The name or digest of a stored program to run. `command` holds its arguments.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub image: String,
 }
 
-/// A plan that a step leaves for a later one.
+/// The files of a plan that a step produces for a later step.
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug, Default)]
 #[serde(default)]
 pub struct PlanFile {
-    /// The file.
     pub file: String,
-    /// A text about it, for people; empty: there is none.
+    /// A file with a human-readable form of the plan, or empty.
     pub text: String,
 }
 
-/// Largest plan, in bytes: the ledger has it until its run is forgotten.
+/// Maximum size of a plan in bytes. The ledger stores it until its workflow run is pruned.
 pub const PLAN_LEN_MAX: usize = 96 << 10;
 
-/// How much of the text about a plan is kept, in bytes: a report has room for it beside the plan and the outputs.
+/// How many bytes of a plan's text are kept, so that the text fits in a report with the plan and the outputs.
 pub const PLAN_TEXT_LEN_MAX: usize = 48 << 10;
 
-/// A plan on its way from one step to another.
+/// A plan in transit from one step to another.
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug, Default, minicbor::Encode, minicbor::Decode)]
 #[serde(default)]
 #[cbor(map)]
 pub struct Plan {
-    /// BLAKE3 of its bytes, hexadecimal: what people approve.
+    /// The BLAKE3 hash of the plan, in hexadecimal. This is what users approve.
     #[n(0)]
     pub hash: String,
-    /// The text about it.
+    /// The human-readable form.
     #[n(1)]
     pub text: String,
-    /// Its bytes in base 64, encrypted like a secret.
+    /// The plan in base64, encrypted like a secret.
     #[n(2)]
     pub sealed: String,
-    /// The name under which it was encrypted, which begins with [`PLAN_PREFIX`].
+    /// The name under which the plan was encrypted. It starts with [`PLAN_PREFIX`].
     #[n(3)]
     pub name: String,
 }
 
-/// How the names of plans begin.
+/// The prefix of plan names.
 pub const PLAN_PREFIX: &str = "plan-";
 
-/// What a step has in the directory that is made for it. Its scripts begin in one of these folders, so that they do not come across the
-/// others, whatever they clean up.
+/// The layout of a step's directory. Scripts start in one subfolder, so that their cleanups cannot touch the others.
 pub mod places {
-    /// Where scripts begin, unless the step names another place.
+    /// The default working directory of scripts.
     pub const WORK: &str = "work";
     /// The archives of earlier steps, in the order of their names.
     pub const ARCHIVES: &str = ".narun-archives";
     /// The stored program.
     pub const PROGRAM: &str = ".narun-program";
-    /// What earlier checkouts have fetched of the same repository.
+    /// The cache of earlier checkouts of the same repository.
     pub const REPOSITORY: &str = ".narun-repository";
-    /// The archive that it leaves.
+    /// The archive that the step produces.
     pub const ARCHIVE: &str = ".narun-step/archive";
 
-    /// Where something is placed that the step names by a path: relative ones begin where its scripts do.
+    /// Resolves a path that the step names. Relative paths are under the scripts' working directory.
     pub fn placed(path: &str) -> String {
         if path.starts_with('/') || path.starts_with(".narun-") { path.to_owned() } else { format!("{WORK}/{path}") }
     }
 }
 
-/// An archive that a step leaves for later ones.
+/// An archive that a step produces for later steps.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, minicbor::Encode, minicbor::Decode)]
 #[cbor(map)]
 pub struct Archive {
-    /// Its blob.
     #[n(0)]
     pub hash: BlobHash,
     /// In bytes.
     #[n(1)]
     pub size: u64,
-    /// The node that has stored it.
+    /// The node that stored the archive.
     #[n(2)]
     pub author: NodeKey,
 }
 
 impl Recipe {
-    /// Whether it runs anything: a step may only fetch files into its workspace.
+    /// Whether the step runs anything. A step may only check out files into its workspace.
     pub fn does_something(&self) -> bool {
         !self.run.is_empty() || !self.command.is_empty() || !self.image.is_empty()
     }
 
-    /// The programs that begin it: what its scripts start is theirs. A name with expressions is not known yet.
+    /// The programs that the step starts directly, as opposed to those that its scripts start. Omits names with
+    /// expressions, which are not known yet.
     pub fn programs(&self) -> Vec<String> {
         let mut programs = Vec::new();
         for script in [&self.run, &self.on_cancel, &self.cleanup].into_iter().filter(|script| !script.is_empty()) {
@@ -168,7 +166,8 @@ impl Recipe {
     }
 }
 
-/// What the first line of a script names: a program, and the rest, which the kernel, too, takes for one argument.
+/// Parses a script's `#!` line into the interpreter and its argument. As in the kernel, the rest of the line is one
+/// argument.
 pub fn interpreter(script: &str) -> Option<(&str, Option<&str>)> {
     let line = script.strip_prefix("#!")?.lines().next()?.trim();
     let (program, argument) = line.split_once([' ', '\t']).unwrap_or((line, ""));
@@ -184,58 +183,56 @@ fn is_zero(number: &u64) -> bool {
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug, Default)]
 #[serde(default)]
 pub struct Checkout {
-    /// Its address; it may have expressions, as `reference` may.
+    /// The URL. Like `reference`, it may contain expressions.
     pub repository: String,
-    /// A branch, tag or commit; empty: the default branch.
+    /// A branch, tag or commit. Empty means the default branch.
     pub reference: String,
-    /// The folder for it, under the working directory.
+    /// The folder to check out into, under the working directory.
     pub path: String,
     /// How many commits are fetched; 0: all.
     pub depth: u64,
-    /// Whether its submodules are fetched as well.
     pub submodules: bool,
 }
 
 impl Checkout {
-    /// What stands for a repository and a reference, as they are with their expressions filled in.
+    /// The key of a repository and reference, after their expressions are evaluated.
     pub fn key(repository: &str, reference: &str) -> String {
         BlobHash::of(format!("{repository}\n{reference}").as_bytes()).short()
     }
 }
 
-/// The identifier of a run without a cluster.
+/// The ID of a workflow run without a cluster.
 pub const LOCAL_RUN: &str = "local";
 
-/// What is known when a step begins. It crosses as JSON, in a variable of the program.
+/// The values known when a step starts. Passed to the program as JSON in an environment variable.
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug, Default)]
 #[serde(default)]
 pub struct Context {
-    /// The identifier of the run of the workflow.
+    /// The ID of the workflow run.
     pub run: String,
     /// The inputs of the run.
     pub inputs: BTreeMap<String, String>,
-    /// The steps that were over before, by name.
+    /// The steps that finished earlier, by name.
     pub steps: BTreeMap<String, Seen>,
-    /// The commits that earlier steps of the run have checked out, by [`Checkout::key`]: later ones get the same.
+    /// The commits that earlier steps checked out, by [`Checkout::key`], so that later steps get the same commits.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub commits: BTreeMap<String, String>,
-    /// The condition of a step that has brought this one along is not true.
+    /// Whether the condition of an enclosing `uses` step is false.
     #[serde(skip)]
     pub is_off: bool,
 }
 
-/// What other steps see of one that is over.
+/// What other steps see of a finished step.
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug, Default)]
 #[serde(default)]
 pub struct Seen {
-    /// How it ended, as in `workflow info`.
+    /// The outcome, as in `workflow info`.
     pub state: String,
-    /// Its outputs.
     pub outputs: BTreeMap<String, String>,
 }
 
 impl Seen {
-    /// Adds one that is over. Of several with a matrix, a failure is the one that counts.
+    /// Adds a finished step. Among the combinations of a matrix, a failure takes precedence.
     pub fn add(&mut self, outcome: Outcome, outputs: &BTreeMap<String, String>) {
         if self.state.is_empty() || outcome.is_failure() {
             outcome.word().clone_into(&mut self.state);
@@ -268,39 +265,38 @@ impl Scope for Names<'_> {
     }
 }
 
-/// What the program reports that has run a step. It crosses as JSON, in a file.
+/// The report of the program that ran a step. Passed as JSON in a file.
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug, Default, minicbor::Encode, minicbor::Decode)]
 #[serde(default)]
 #[cbor(map)]
 pub struct Report {
-    /// Whether it took too long.
     #[n(0)]
     pub is_timed_out: bool,
-    /// What it went through, in order.
+    /// The phases that the step went through, in order.
     #[n(1)]
     pub phases: Vec<Phase>,
-    /// What it hands on to later steps.
+    /// The outputs for later steps.
     #[n(2)]
     pub outputs: BTreeMap<String, String>,
-    /// Why it failed, where its exit code does not say it.
+    /// Why the step failed, if its exit code does not explain that.
     #[n(3)]
     pub error: Option<String>,
-    /// What it leaves for a later step.
+    /// The plan that the step produced.
     #[n(4)]
     pub plan: Option<Plan>,
-    /// Whether it leaves an archive ([`places::ARCHIVE`]), which its node has to store.
+    /// Whether the step produced an archive ([`places::ARCHIVE`]), which its node must store.
     #[cbor(n(5), default)]
     pub has_archive: bool,
-    /// That archive, once it was stored. The program does not say it.
+    /// The archive, once it is stored. Set by the node, not by the program.
     #[serde(skip)]
     #[n(6)]
     pub archive: Option<Archive>,
-    /// The commit that it has checked out, by [`Checkout::key`].
+    /// The commit that the step checked out, by [`Checkout::key`].
     #[cbor(n(7), default)]
     pub commits: BTreeMap<String, String>,
 }
 
-/// A part of the life of a step.
+/// One phase of a step's execution.
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug, Default, minicbor::Encode, minicbor::Decode)]
 #[serde(default)]
 #[cbor(map)]
@@ -308,18 +304,18 @@ pub struct Phase {
     /// `fetch`, `validate`, `prepare`, `execute`, `outputs`, `cancel` or `cleanup`.
     #[n(0)]
     pub name: String,
-    /// Whether it succeeded.
+    /// Whether the phase succeeded.
     #[n(1)]
     pub is_done: bool,
-    /// How long it took, in milliseconds.
+    /// The duration.
     #[n(2)]
     pub millis: u64,
 }
 
-/// Most phases that a report may have.
+/// Maximum number of phases in a report.
 const PHASES_MAX: usize = 16;
 
-/// Longest text of a report that is no output.
+/// Maximum length of a report's strings, other than outputs.
 const TEXT_LEN_MAX: usize = 256;
 
 impl Report {
@@ -335,7 +331,8 @@ impl Report {
         }
     }
 
-    /// Reads a report, which any program in the place of the step may have written. None if it is none, or beyond its limits.
+    /// Parses a report, which is untrusted: any program in the step may have written it. Returns `None` if it is
+    /// malformed or exceeds its limits.
     pub fn read(text: &str) -> Option<Self> {
         let mut report: Self = serde_json::from_str(text).ok()?;
         let is_short = |text: &str| text.len() <= TEXT_LEN_MAX;

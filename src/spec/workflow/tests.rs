@@ -1,4 +1,4 @@
-//! Tests of the file: what is taken, and what is refused in which words.
+//! Tests of the workflow file: what is accepted, and what is rejected with which message.
 
 use std::collections::BTreeMap;
 
@@ -20,7 +20,7 @@ fn refused(text: &str) -> String {
 fn recipe(step: &Step) -> &super::recipe::Recipe {
     match &step.work {
         Work::Job { recipe, .. } => recipe,
-        other => panic!("it is no job: {other:?}"),
+        other => panic!("not a job: {other:?}"),
     }
 }
 
@@ -117,19 +117,19 @@ fn mistakes_are_told_with_their_places() {
         ("name: w\nsteps: []", "`steps`: found an empty list"),
         ("name: w\njobs: {build: {steps: []}}", "`jobs`: a workflow has `steps`"),
         ("name: w\nsteps:\n  - {name: a}", "`steps[0]`: does nothing"),
-        ("name: w\nsteps:\n  - {run: a, approve: b}", "several of"),
+        ("name: w\nsteps:\n  - {run: a, approve: b}", "more than one of"),
         ("name: w\nsteps:\n  - {runs: a}", "`steps[0].runs`: unknown field; did you mean `run`?"),
         ("name: w\nsteps:\n  - {run: a, user: 'a b'}", "`steps[0].user`"),
         ("name: w\nsteps:\n  - {name: a, run: a}\n  - {name: a, run: b}", "also the name of `steps[0]`"),
         ("name: w\nsteps:\n  - {name: build, run: a}\n  - {run: b, needs: biuld}", "did you mean `build`?"),
         ("name: w\nsteps:\n  - {name: a, run: a, needs: b}\n  - {name: b, run: b}", "`a` needs `b` needs `a`"),
         ("name: w\nsteps:\n  - {run: a, needs: step-1}", "this step itself"),
-        ("name: w\nsteps:\n  - {run: 'echo ${{ inputs.x }}'}", "not filled into scripts"),
+        ("name: w\nsteps:\n  - {run: 'echo ${{ inputs.x }}'}", "not expanded in scripts"),
         ("name: w\nsteps:\n  - {run: a, env: {A: '${{ inputs.x }}'}}", "no such input"),
         ("name: w\nsteps:\n  - {run: a, if: 'steps.b.state'}", "there is no step `b`"),
         (
             "name: w\nsteps:\n  - {name: a, run: a}\n  - {run: b, needs: [], if: steps.a.state}",
-            "does not wait for `a`: name it in `needs`",
+            "does not wait for `a`: add it to `needs`",
         ),
         ("name: w\nsteps:\n  - {run: a, if: 'a = b'}", "`==`"),
         ("name: w\nsteps:\n  - {run: a, env: {A: }}", "found nothing"),
@@ -139,7 +139,7 @@ fn mistakes_are_told_with_their_places() {
         ("name: w\nsteps:\n  - {run: a, checkout: --upload-pack=x}", "begins with a dash"),
         ("name: w\nsteps:\n  - {checkout: https://host/a}", "also needs `run`"),
         ("name: w\ninputs: {a-b: 1, A_B: 2}\nsteps: [{run: a}]", "given twice"),
-        ("name: w\ninputs: {a: {type: number, default: x}}\nsteps: [{run: a}]", "`x` is no number"),
+        ("name: w\ninputs: {a: {type: number, default: x}}\nsteps: [{run: a}]", "`x` is not a number"),
     ] {
         let mistakes = refused(text);
         assert!(mistakes.contains(told), "{text}\n--- told:\n{mistakes}\n--- wanted:\n{told}");
@@ -161,8 +161,8 @@ fn inputs_are_checked() {
     for (pairs, told) in [
         (&[][..], "`inputs.version`: missing"),
         (&[("version", "1"), ("verson", "1")][..], "did you mean `version`?"),
-        (&[("version", "1"), ("count", "many")][..], "no number"),
-        (&[("version", "1"), ("env", "live")][..], "none of `test`, `prod`"),
+        (&[("version", "1"), ("count", "many")][..], "not a number"),
+        (&[("version", "1"), ("env", "live")][..], "not one of `test`, `prod`"),
     ] {
         let mistakes = given(pairs).unwrap_err();
         assert!(mistakes.contains(told), "{mistakes}");
@@ -173,7 +173,7 @@ fn inputs_are_checked() {
 fn the_schema_takes_what_the_reader_takes() {
     let schema = jsonschema::validator_for(&workflow_schema()).unwrap();
     let value = serde_json::Value::Object(crate::spec::object(RELEASE).unwrap());
-    // Another spelling of `on-cancel` is taken, and not suggested.
+    // The other spelling of `on-cancel` is accepted, but is not in the schema.
     let value: serde_json::Value = serde_json::from_str(&value.to_string().replace("onCancel", "on-cancel")).unwrap();
     let errors: Vec<String> = schema.iter_errors(&value).map(|error| error.to_string()).collect();
     assert!(errors.is_empty(), "{errors:?}");
@@ -201,9 +201,9 @@ fn steps_follow_from_what_is_over() {
     let told = |starts: &[u32], skips: &[u32], end| Moves { starts: starts.to_vec(), skips: skips.to_vec(), end };
     assert_eq!(moves(&[waiting; 4], false), told(&[0], &[], None));
     assert_eq!(moves(&[open, waiting, waiting, waiting], false), told(&[], &[], None));
-    // A condition that is false holds nobody up.
+    // A false condition does not block later steps.
     assert_eq!(moves(&[done, waiting, waiting, waiting], false), told(&[2], &[1], None));
-    // After a failure only what always runs is begun, once it can.
+    // After a failure only steps with `always` start, once they are ready.
     assert_eq!(moves(&[failed, waiting, waiting, waiting], false), told(&[3], &[1, 2], None));
     assert_eq!(moves(&[open, waiting, waiting, waiting], true), told(&[], &[1, 2], None));
     assert_eq!(moves(&[done, skipped, done, done], false), told(&[], &[], Some(Outcome::Succeeded)));
@@ -235,18 +235,18 @@ fn files_and_workspaces_are_checked() {
     for (steps, told) in [
         ("[{run: a, artifacts: /etc}]", "`/etc` is not under the working directory"),
         ("[{run: a, artifacts: ['a/../../b']}]", "is not under"),
-        ("[{run: a, artifacts: ['[']}]", "is no pattern"),
-        ("[{run: a, artifacts: {}}]", "wanted files and folders"),
-        ("[{name: a, run: a}, {run: b, artifacts-from: a}]", "the step `a` leaves no `artifacts`"),
+        ("[{run: a, artifacts: ['[']}]", "invalid pattern"),
+        ("[{run: a, artifacts: {}}]", "expected files and folders"),
+        ("[{name: a, run: a}, {run: b, artifacts-from: a}]", "the step `a` produces no `artifacts`"),
         ("[{name: build, run: a, artifacts: a}, {run: b, artifacts-from: biuld}]", "did you mean `build`?"),
         ("[{name: a, run: a, artifacts: a}, {run: b, artifacts-from: a, needs: []}]", "does not wait for `a`"),
         ("[{run: a, workspace: w}, {run: b, workspace: w, user: nobody}]", "which runs as another user"),
         ("[{run: a, workspace: w}, {run: b, workspace: w, nodes: n2}]", "can run on other nodes"),
-        ("[{uses: actions/checkout@v4}]", "names another workflow of this cluster, and no action"),
+        ("[{uses: actions/checkout@v4}]", "must name another workflow in this cluster, not an action"),
         ("[{run: a, working-directory: web}]", "`cd` in the script"),
-        ("[{run: a, workspace: 'a b'}]", "is no name of a workspace"),
-        ("[{run: a, image: b}]", "has `image`, and `run`"),
-        ("[{image: b, command: 'c d'}]", "wanted a list"),
+        ("[{run: a, workspace: 'a b'}]", "invalid workspace name"),
+        ("[{run: a, image: b}]", "combines `image` with `run`"),
+        ("[{image: b, command: 'c d'}]", "expected a list"),
         ("[{checkout: b}]", "unless it has a `workspace`"),
     ] {
         let message = refused(&format!("name: w\nsteps: {steps}\n"));
@@ -255,7 +255,7 @@ fn files_and_workspaces_are_checked() {
 }
 
 proptest::proptest! {
-    /// Whatever depends on what, and whatever fails: every run ends, no step begins twice or before those that it needs.
+    /// For any dependencies and failures, every run finishes, and no step starts twice or before its dependencies.
     #[test]
     fn every_run_ends(
         needs in proptest::collection::vec(proptest::collection::vec(0_u32..12, 0..4), 1..12),

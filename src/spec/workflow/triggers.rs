@@ -1,4 +1,4 @@
-//! What begins a workflow beside people: `on` of its file. Pure.
+//! A workflow's triggers: the `on` field of its file. Pure.
 
 use std::collections::BTreeMap;
 
@@ -14,32 +14,32 @@ use crate::spec::mistake::Mistake;
 use crate::spec::tree::{self, Fields, Node, shortened};
 use crate::spec::{CronSpec, RunMode, ServiceSpec};
 
-/// What begins a workflow beside people.
+/// What starts a workflow automatically.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Triggers {
-    /// Due times, with the policies of cron specs.
+    /// A schedule, with the policies of cron specs.
     pub cron: Option<CronSpec>,
-    /// Types of events, or their beginnings; empty: none.
+    /// Event types or their prefixes.
     pub events: Vec<String>,
-    /// The inputs of a run that an event begins.
+    /// The inputs of a run that an event starts.
     pub of_events: Given,
-    /// The inputs of a run that another program asks for; none: none may.
+    /// The inputs of a run that a webhook starts. `None` disables the webhook.
     pub webhook: Option<Given>,
 }
 
 impl Triggers {
-    /// Whether an event of this type begins it.
+    /// Whether an event of this type triggers the workflow.
     pub fn wants(&self, kind: &str) -> bool {
         self.events.iter().any(|wanted| kind.starts_with(wanted.trim_end_matches('*')))
     }
 }
 
-/// Inputs with their values, which may have expressions.
+/// Input values, which may contain expressions.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Given(BTreeMap<String, String>);
 
 impl Given {
-    /// The inputs where the value with this name is known.
+    /// Evaluates the inputs, with `name` bound to `value`.
     pub fn filled(&self, name: &str, value: &Value) -> Result<BTreeMap<String, String>, String> {
         let scope = Json { name, value };
         let filled = |(input, text): (&String, &String)| Ok((input.clone(), expression::filled(text, &scope)?));
@@ -47,7 +47,7 @@ impl Given {
     }
 }
 
-/// A name that stands for something in JSON.
+/// A scope that binds one name to a JSON value.
 struct Json<'a> {
     name: &'a str,
     value: &'a Value,
@@ -81,7 +81,7 @@ pub(super) fn read(
         Some(Node::Map(fields)) => fields.clone(),
         Some(node) if node.text() == Some("manual") => return triggers,
         Some(other) => {
-            let message = format!("found {}, wanted a map, as in `on: {{cron: 0 3 * * *}}`", other.described());
+            let message = format!("found {}, expected a map, as in `on: {{cron: 0 3 * * *}}`", other.described());
             mistakes.push(Mistake::new("on", message));
             return triggers;
         }
@@ -110,11 +110,11 @@ pub(super) fn read(
         }
         None | Some(Node::Flag(false, _)) => {}
         Some(other) => {
-            let message = format!("found {}, wanted `true` or a map with `inputs`", other.described());
+            let message = format!("found {}, expected `true` or a map with `inputs`", other.described());
             mistakes.push(Mistake::new("on.webhook", message));
         }
     }
-    // Nobody is there to give them.
+    // A triggered run has no user to supply missing inputs.
     let is_alone = |given: &Given, input: &&Input| input.default.is_none() && !given.0.contains_key(&input.name);
     let by_itself = [
         ("on.cron", triggers.cron.is_some(), &Given::default()),
@@ -123,7 +123,7 @@ pub(super) fn read(
     ]
     .map(|(path, is_set, given)| {
         let missing = inputs.iter().find(|input| is_set && is_alone(given, input));
-        missing.map(|input| Mistake::new(path, format!("nobody gives the input `{}`: it needs a default", input.name)))
+        missing.map(|input| Mistake::new(path, format!("this trigger does not set the input `{}`: add a default", input.name)))
     });
     mistakes.extend(by_itself.into_iter().flatten());
     triggers
@@ -136,7 +136,7 @@ fn types(node: Option<&Node>, mistakes: &mut Vec<Mistake>) -> Vec<String> {
         None => Vec::new(),
     };
     if types.is_empty() || types.iter().any(|kind| kind.trim().is_empty()) {
-        mistakes.push(Mistake::new("on.events", "names no type of events; `narun events --help` shows them"));
+        mistakes.push(Mistake::new("on.events", "must name an event type; `narun events --help` lists them"));
     }
     types
 }
@@ -147,7 +147,7 @@ fn cron(workflow: Option<&ServiceName>, node: &Node, mistakes: &mut Vec<Mistake>
         node => match node.text() {
             Some(text) => vec![("cronSchedule".to_owned(), Node::Text(text.to_owned()))],
             None => {
-                let message = format!("found {}, wanted an expression, as `0 3 * * *`", node.described());
+                let message = format!("found {}, expected an expression such as `0 3 * * *`", node.described());
                 mistakes.push(Mistake::new("on.cron", message));
                 return None;
             }
@@ -168,7 +168,7 @@ fn cron(workflow: Option<&ServiceName>, node: &Node, mistakes: &mut Vec<Mistake>
     }
     let word = |text: &str| Node::Text(text.to_owned());
     let name = workflow.map_or("workflow", ServiceName::as_str);
-    // The rest of a specification, so that all rules for schedules hold here as well.
+    // Complete the specification, so that all rules for schedules apply here too.
     let rest = [("name", name), ("tag", "workflow"), ("runMode", "cron"), ("command", STEP_PROGRAM)];
     given.extend(rest.map(|(name, text)| (name.to_owned(), word(text))));
     match ServiceSpec::from_written(Node::Map(given)) {
@@ -187,7 +187,7 @@ fn inputs_of(given: &Fields, path: &str, (name, known): (&str, &[Input]), mistak
         Some(Node::Map(inputs)) => inputs,
         None => return Given::default(),
         Some(other) => {
-            mistakes.push(Mistake::new(path, format!("found {}, wanted a map of inputs", other.described())));
+            mistakes.push(Mistake::new(path, format!("found {}, expected a map of inputs", other.described())));
             return Given::default();
         }
     };
@@ -195,7 +195,7 @@ fn inputs_of(given: &Fields, path: &str, (name, known): (&str, &[Input]), mistak
     for (input, node) in inputs {
         let path = joined(path, &shortened(input));
         let Some(text) = node.text() else {
-            mistakes.push(Mistake::new(path, format!("found {}, wanted text", node.described())));
+            mistakes.push(Mistake::new(path, format!("found {}, expected text", node.described())));
             continue;
         };
         if !known.iter().any(|known| known.name == *input) {
@@ -207,7 +207,7 @@ fn inputs_of(given: &Fields, path: &str, (name, known): (&str, &[Input]), mistak
             Ok(found) => {
                 let mut names = found.iter().flat_map(expression::Expression::names);
                 let wrong = names.find(|names| names.first().is_none_or(|first| first != name));
-                wrong.map(|names| format!("`{}`: there is only `{name}`", names.join(".")))
+                wrong.map(|names| format!("`{}`: only `{name}` is available here", names.join(".")))
             }
             Err(message) => Some(message),
         };
@@ -245,14 +245,14 @@ mod tests {
             ("{cron: 61 * * * *}", "`on.cron`"),
             ("{cron: {schedule: 0 3 * * *, when: later}}", "`on.cron.when`: unknown field"),
             ("{webhook: {inputs: {rev: a}}}", "did you mean `ref`?"),
-            ("{webhook: {inputs: {ref: '${{ event.a }}'}}}", "there is only `body`"),
+            ("{webhook: {inputs: {ref: '${{ event.a }}'}}}", "only `body` is available here"),
             ("{push: main}", "`on.push`: unknown field"),
-            ("[cron]", "wanted a map"),
+            ("[cron]", "expected a map"),
         ] {
             let mistakes = parsed(on).unwrap_err();
             assert!(mistakes.contains(told), "{on}: {mistakes}");
         }
         let text = "name: w\ninputs: {ref: {}}\non: {cron: 0 3 * * *}\nsteps: [{run: a}]\n";
-        assert!(Workflow::parse(text).unwrap_err().to_string().contains("nobody gives the input `ref`"));
+        assert!(Workflow::parse(text).unwrap_err().to_string().contains("this trigger does not set the input `ref`"));
     }
 }

@@ -1,7 +1,9 @@
-//! Every zone of the database, round every change of its clock from 2000 to 2037 and through a whole year, against the oracle.
+//! Compares every zone of the database with the oracle, around every clock change from 2000 to 2037 and over a whole
+//! year.
 //!
-//! The ordinary run looks at every change of every zone with a part of the 96 daily schedules, chosen by the zone and the change, so
-//! that all of them meet all kinds of changes; `NARUN_CALENDARS=all` takes all 96, there and through the year, on all processors.
+//! By default, every change of every zone is tested with a sample of the 96 daily schedules. The sample depends on the
+//! zone and the change, so each schedule meets all kinds of changes. `NARUN_CALENDARS=all` tests all 96 in both cases,
+//! on all CPUs.
 
 use std::ops::Range;
 use std::time::Instant;
@@ -16,10 +18,10 @@ use crate::spec::schedule::zone::OFFSET_MAX;
 /// 2000-01-01 and 2038-01-01.
 const SPAN: Range<i64> = 946_684_800..2_145_916_800;
 
-/// The year 2011, at whose end Samoa and Tokelau left out a day, and in which more zones than ever moved.
+/// The year 2011, in which more zones changed than ever before, and at whose end Samoa and Tokelau skipped a day.
 const YEAR: Range<i64> = 1_293_840_000..1_325_376_000;
 
-/// How many of the daily schedules an ordinary run holds against one change.
+/// How many of the daily schedules a default run tests per change.
 const SAMPLED: usize = 4;
 
 fn everything() -> bool {
@@ -30,7 +32,7 @@ fn every_quarter() -> Vec<Plain> {
     (0..24).flat_map(|hour| [0, 15, 30, 45].map(|minute| Plain::daily(hour, minute))).collect()
 }
 
-/// Looks at every zone, and adds up what is found; on all processors if everything is asked for.
+/// Runs `look` for every zone and sums the results. Uses all CPUs in a full run.
 fn in_every_zone<const N: usize>(look: impl Fn(usize, Zone) -> [usize; N] + Sync) -> [usize; N] {
     let workers = if everything() { std::thread::available_parallelism().map_or(1, usize::from) } else { 1 };
     let add = |sum: [usize; N], found: [usize; N]| std::array::from_fn(|at| sum[at] + found[at]);
@@ -46,7 +48,8 @@ fn in_every_zone<const N: usize>(look: impl Fn(usize, Zone) -> [usize; N] + Sync
     })
 }
 
-/// What the oracle says of these quarters: it looks some of them up one by one, and walks through the whole time for all.
+/// The oracle's slots for the chosen quarters. A sample is looked up one by one; for all quarters it scans the whole
+/// span.
 fn expected(zone: &TimeZone, changes: &[i64], chosen: &[usize], quarters: &[Plain], span: Range<i64>) -> Vec<Vec<i64>> {
     if chosen.len() < quarters.len() {
         return chosen.iter().map(|index| quarters[*index].slots(zone, span.start, span.end)).collect();
@@ -70,13 +73,13 @@ fn ours(schedule: &Schedule, from: i64, until: i64) -> Vec<i64> {
 
 #[test]
 fn the_database_is_current_and_whole() {
-    // The releases of a year count from `a`; a build with an older one than this has lost a correction of today's clocks.
+    // A year's releases are lettered from `a`. An older release lacks a correction that affects current times.
     assert!(Zone::database_release() >= "2026f", "{}", Zone::database_release());
     assert!(Zone::all().count() > 590);
 }
 
-/// What `zone` builds on. The oracle's changes have to be ours, too. Beyond 2037 both go by rules, and ours alone are looked at,
-/// hour by hour, if everything is asked for.
+/// Checks the bounds that `zone` relies on, and that the oracle's changes are ours too. After 2037 both follow rules; a
+/// full run checks only ours there, hour by hour.
 #[test]
 fn no_clock_changes_twice_in_a_short_time_or_is_far_from_utc() {
     in_every_zone(|_, zone| {
@@ -85,7 +88,7 @@ fn no_clock_changes_twice_in_a_short_time_or_is_far_from_utc() {
             assert!(zone.offset(change - 1) != zone.offset(*change), "{zone}: no change at {change}");
         }
         if everything() {
-            // The rules of the database are spelt out to the year 2100.
+            // Expand the database's rules up to the year 2100.
             let (mut instant, mut offset) = (SPAN.end, zone.offset(SPAN.end - 3_600));
             while instant < 4_102_444_800 {
                 let before = std::mem::replace(&mut offset, zone.offset(instant));
@@ -120,7 +123,7 @@ fn a_daily_schedule_fires_once_a_day_round_every_change() {
         for (turn, change) in of_span.enumerate() {
             windows += 1;
             let (from, until) = (change - 2 * DAY, change + 2 * DAY);
-            // Ninety-six has no divisor in common with seven: in two dozen changes every quarter has had its turn.
+            // 96 and 7 are coprime, so 24 changes cover every quarter.
             let chosen = (0..SAMPLED).map(|step| (number + 7 * (turn * SAMPLED + step)) % quarters.len());
             let chosen: Vec<usize> = if everything { (0..quarters.len()).collect() } else { chosen.collect() };
             let expected = expected(&oracle, &changes, &chosen, &quarters, from..until);
@@ -136,7 +139,7 @@ fn a_daily_schedule_fires_once_a_day_round_every_change() {
     eprintln!("{zones} zones, {windows} changes, {slots} slots in {:?}", start.elapsed());
 }
 
-/// Steps of a quarter of an hour, and hours that are a range, meet every change as the oracle says.
+/// Quarter-hour steps and hour ranges match the oracle at every change.
 #[test]
 fn what_follows_elapsed_time_does_so_round_every_change() {
     let plain = |text: &str, hours: std::ops::RangeInclusive<i8>| Plain {
@@ -146,7 +149,7 @@ fn what_follows_elapsed_time_does_so_round_every_change() {
         weekdays: (0..7).collect(),
         is_fixed: false,
     };
-    // The changes of a year that has the rules of today, and of 2011, when more zones than ever moved.
+    // The changes of a year with the current rules, and of 2011, in which more zones changed than ever before.
     for year in [YEAR, 1_767_225_600..1_798_761_600] {
         for zone in Zone::all() {
             let oracle = theirs(zone);
@@ -178,7 +181,7 @@ fn a_daily_schedule_fires_once_each_day_of_a_year() {
             let text = &quarters[*index].text;
             let schedule = Schedule::parse(text, zone, "job").unwrap();
             assert_eq!(ours(&schedule, YEAR.start, YEAR.end), expected, "`{text}` in {zone}");
-            // Whatever the oracle makes of days: from one to the next is about a day, where one was left out, too.
+            // Independently of the oracle's logic, consecutive slots are about a day apart, even across a skipped day.
             let is_a_day = |pair: &[i64]| (20 * 3_600..=28 * 3_600).contains(&(pair[1] - pair[0]));
             assert!(expected.windows(2).all(is_a_day), "`{text}` in {zone}: {expected:?}");
             assert!((364..=366).contains(&expected.len()), "`{text}` in {zone}");
@@ -189,7 +192,7 @@ fn a_daily_schedule_fires_once_each_day_of_a_year() {
     eprintln!("{slots} slots of {} daily schedules in {:?}", chosen.len(), start.elapsed());
 }
 
-/// The days that there are, and that the two ways of the oracle are one.
+/// Checks which days exist, and that the oracle's two methods agree.
 #[test]
 fn the_oracle_leaves_out_what_was_left_out_and_nothing_else() {
     let quarters = every_quarter();
@@ -207,7 +210,8 @@ fn the_oracle_leaves_out_what_was_left_out_and_nothing_else() {
     }
 }
 
-/// Prints what schedules cost; asserts nothing about time. `cargo test --release --lib what_schedules_cost -- --ignored --nocapture`
+/// Prints what schedules cost; asserts nothing about time.
+/// `cargo test --release --lib what_schedules_cost -- --ignored --nocapture`
 #[test]
 #[ignore = "a measurement: run it optimised, by name"]
 fn what_schedules_cost() {

@@ -1,4 +1,4 @@
-//! What becomes of slots when clocks change: the cases that people ask about, one by one.
+//! Slots when clocks change: the common cases, one by one.
 
 use super::*;
 
@@ -47,7 +47,7 @@ fn wildcards_ranges_and_steps_follow_elapsed_time() {
     assert_eq!(autumn("@every 1h"), ["10-25 00:00", "10-25 01:00", "10-25 02:00", "10-25 03:00"]);
 }
 
-/// Whoever looks while an hour passes for the second time finds what has fired in its first pass behind, and not ahead.
+/// During the second pass of a repeated hour, the slots of its first pass are in the past.
 #[test]
 fn the_second_pass_of_an_hour_has_no_fixed_slots() {
     let schedule = Schedule::parse("0,30,59 2 * * *", zone("Europe/Berlin"), "job").unwrap();
@@ -74,7 +74,7 @@ fn the_seconds_on_both_sides_of_a_change_count() {
     }
 }
 
-/// `H` by itself is a number; with a step it is one.
+/// `H` alone counts as a number; with a step it counts as a step.
 #[test]
 fn hashed_values_are_fixed_times() {
     let autumn = |text| between(text, "Europe/Berlin", "2026-10-24T12:00:00Z", "2026-10-25T12:00:00Z").len();
@@ -119,7 +119,7 @@ fn a_day_that_was_left_out_has_no_slots() {
     assert_eq!(schedule.local_time(next), "2012-12-30T12:00:00+14:00");
 }
 
-/// Lord Howe Island puts its clocks forward by half an hour.
+/// Lord Howe Island moves its clocks forward by half an hour.
 #[test]
 fn half_an_hour_is_a_change_too() {
     let slots = |text| between(text, "Australia/Lord_Howe", "2026-10-03T00:00:00Z", "2026-10-04T00:00:00Z");
@@ -127,7 +127,7 @@ fn half_an_hour_is_a_change_too() {
     assert_eq!(slots("45 2 * * *"), ["10-03 15:45"]);
 }
 
-/// Laws of 2026: these places stay on the time that they had in summer, or went back to it.
+/// Changes of 2026: these places stay on their summer time, or have returned to it.
 #[test]
 fn the_clocks_of_today_are_known() {
     for (name, noon) in [

@@ -1,4 +1,4 @@
-//! What holds for every schedule in every zone at every time.
+//! Properties that hold for every schedule in every zone at every time.
 
 use super::oracle::{Plain, at, changes};
 use super::*;
@@ -12,7 +12,7 @@ fn any_zone() -> impl Strategy<Value = Zone> {
     prop::sample::select(Zone::all().collect::<Vec<_>>())
 }
 
-/// A zone and a time; half of the times are near a change of its clock, many of those very near.
+/// A zone and a time. Half of the times are near a clock change, and many of those very near.
 fn zone_and_time() -> impl Strategy<Value = (Zone, i64)> {
     let off = prop_oneof![-WINDOW..WINDOW, -7_200..7_200_i64];
     (any_zone(), SPAN, any::<prop::sample::Index>(), off, any::<bool>()).prop_map(
@@ -27,7 +27,7 @@ fn zone_and_time() -> impl Strategy<Value = (Zone, i64)> {
     )
 }
 
-/// A field of hours or quarters: its text, what it holds, and whether it consists of numbers.
+/// A field of hours or quarters: its text, its values, and whether it consists only of numbers.
 fn field(values: Vec<i8>) -> impl Strategy<Value = (String, Vec<i8>, bool)> {
     let (first, last) = (values[0], values[values.len() - 1]);
     let all = values.clone();
@@ -39,7 +39,7 @@ fn field(values: Vec<i8>) -> impl Strategy<Value = (String, Vec<i8>, bool)> {
         }),
         2 => (prop::sample::select(values.clone()), prop::sample::select(values)).prop_map(move |(a, b)| {
             let (from, to) = (a.min(b), a.max(b));
-            // Over minutes, a range would hold more than quarters.
+            // A range of minutes needs a step to contain only quarters.
             let step = if last == 45 { "/15" } else { "" };
             (format!("{from}-{to}{step}"), range(from, to), false)
         }),
@@ -47,7 +47,7 @@ fn field(values: Vec<i8>) -> impl Strategy<Value = (String, Vec<i8>, bool)> {
     ]
 }
 
-/// All of a field in one word.
+/// The entry that covers a whole field.
 fn whole(first: i8, last: i8) -> String {
     match last {
         45 => "*/15".to_owned(),
@@ -73,7 +73,7 @@ fn plain() -> impl Strategy<Value = Plain> {
     })
 }
 
-/// Any expression, those that fire every second and every twelfth year included.
+/// Any expression, from those that fire every second to those that fire every twelfth year.
 fn any_expression() -> impl Strategy<Value = String> {
     prop_oneof![
         3 => expression(),
@@ -96,7 +96,7 @@ fn wall_at(instant: i64) -> Wall {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(1_000))]
 
-    /// A week round any time, the slots are what somebody else's calendar says.
+    /// For a week around any time, the slots match an independent calendar.
     #[test]
     fn agrees_with_the_oracle(plain in plain(), (zone, time) in zone_and_time()) {
         let schedule = Schedule::parse(&plain.text, zone, "job").unwrap();
@@ -105,7 +105,7 @@ proptest! {
         prop_assert_eq!(ours.map(seconds).collect::<Vec<_>>(), theirs, "`{}` in {}", &plain.text, zone);
     }
 
-    /// The next slot is later, whole, the first one, and the same from wherever one looks.
+    /// The next slot is a later whole second, is the first such slot, and is consistent with the last slot.
     #[test]
     fn next_and_last_are_two_ways_to_say_one_thing(text in any_expression(), (zone, time) in zone_and_time(), ms in 0..1_000_u64) {
         let schedule = Schedule::parse(&text, zone, "job").unwrap();
@@ -123,7 +123,7 @@ proptest! {
         prop_assert_eq!(before_next, schedule.last_at_or_before(now), "`{}` in {}", &text, zone);
     }
 
-    /// What lies between two times is each next slot, up to the limit.
+    /// `slots_between` equals repeated calls of `next_after`, up to the limit.
     #[test]
     fn slots_between_are_those_that_come_next(text in any_expression(), (zone, time) in zone_and_time(), max in 0..40_usize) {
         let schedule = Schedule::parse(&text, zone, "job").unwrap();
@@ -146,7 +146,7 @@ proptest! {
         prop_assert!(schedule.last_at_or_before(wall_at(time)) <= schedule.last_at_or_before(wall_at(time + later)));
     }
 
-    /// Texts of the right characters, which get further than any text.
+    /// Texts made of valid characters, which reach more code than arbitrary text.
     #[test]
     fn what_is_taken_always_has_later_slots(
         text in "[@*0-9,/#LWHh?A-Z-]{1,6}( [*0-9,/#LWH?A-Z()-]{1,4}){4,5}",

@@ -1,4 +1,5 @@
-//! What expressions mean, which are refused, and what holds for every schedule. `calendars` holds them against the zones.
+//! The meaning of expressions, the errors for invalid ones, and general properties. `calendars` tests them in every
+//! zone.
 
 mod calendars;
 mod clocks;
@@ -48,11 +49,11 @@ fn expressions_fire_when_they_say() {
         ("0 0 * * FRI-SUN", ["2026-11-22T00:00:00", "2026-11-27T00:00:00"]),
         ("0 0 * * SUN-SUN", ["2026-11-22T00:00:00", "2026-11-29T00:00:00"]),
         ("0 0 1 jan *", ["2027-01-01T00:00:00", "2028-01-01T00:00:00"]),
-        // Either day field is enough where both restrict, crontab(5).
+        // If both day fields are restricted, either may match (crontab(5)).
         ("0 0 25 * MON", ["2026-11-23T00:00:00", "2026-11-25T00:00:00"]),
         ("0 0 L * MON", ["2026-11-23T00:00:00", "2026-11-30T00:00:00"]),
         ("0 0 1W,15 * SUN#1", ["2026-12-01T00:00:00", "2026-12-06T00:00:00"]),
-        // One that begins with `*` does not restrict: both have to match.
+        // If one starts with `*`, both must match.
         ("0 0 */2 * MON", ["2026-11-23T00:00:00", "2026-12-07T00:00:00"]),
         ("0 0 20-26 * */7", ["2026-11-22T00:00:00", "2026-12-20T00:00:00"]),
         ("0 0 *,5 * MON", ["2026-11-23T00:00:00", "2026-11-30T00:00:00"]),
@@ -104,7 +105,7 @@ fn what_is_no_expression_is_refused_with_its_reason() {
     for (text, reason) in [
         ("", "empty schedule"),
         ("   ", "empty schedule"),
-        ("* * * *", "has 4 fields, wanted 5"),
+        ("* * * *", "has 4 fields, expected 5"),
         ("0 0 * * * * 2027", "has 7 fields"),
         ("every day", "has 2 fields"),
         ("60 * * * *", "minute `60`: `60` is not a number from 0 to 59"),
@@ -121,52 +122,52 @@ fn what_is_no_expression_is_refused_with_its_reason() {
         ("-5 * * * *", "minute `-5`"),
         ("+5 * * * *", "minute `+5`"),
         ("* * * * +MON", "weekday `+MON`"),
-        ("30-10 * * * *", "the range runs backwards; write it as two, `30-59,0-10`"),
-        ("0 0 * * FRI-MON", "write it as two, `FRI-6,0-MON`"),
-        ("0 22-6/2 * * *", "write it as two, `22-23/2,0-6/2`"),
+        ("30-10 * * * *", "the range runs backwards; split it into two, `30-59,0-10`"),
+        ("0 0 * * FRI-MON", "split it into two, `FRI-6,0-MON`"),
+        ("0 22-6/2 * * *", "split it into two, `22-23/2,0-6/2`"),
         ("0 0 * * 7-1", "write `0-1`"),
-        ("*/0 * * * *", "a step is a number from 1 to 59"),
-        ("*/90 * * * *", "a step is a number from 1 to 59"),
+        ("*/0 * * * *", "a step must be a number from 1 to 59"),
+        ("*/90 * * * *", "a step must be a number from 1 to 59"),
         ("5/10 * * * *", "a step needs a range"),
         ("/10 * * * *", "a step needs a range"),
-        ("1,,2 * * * *", "holds an empty entry"),
-        ("1, * * * *", "holds an empty entry"),
+        ("1,,2 * * * *", "contains an empty entry"),
+        ("1, * * * *", "contains an empty entry"),
         ("? * * * *", "minute `?`"),
         ("L * * * *", "minute `L`"),
-        ("* * LW * *", "`LW` is not known"),
+        ("* * LW * *", "`LW` is not supported"),
         ("* * 40W * *", "day `40W`"),
-        ("* * * * MON#6", "behind `#`"),
-        ("* * * * 5#", "behind `#`"),
+        ("* * * * MON#6", "after `#`"),
+        ("* * * * 5#", "after `#`"),
         ("* * * * L", "weekday `L`"),
         ("0 0 31 2 *", "never fires"),
         ("0 0 30 2 *", "never fires"),
         ("0 0 31 4,6,9,11 *", "never fires"),
-        ("H() * * * *", "minute `H()`: `H` is written as `H`, `H(0-29)`, `H/15` or `H(0-29)/10`"),
-        ("H(5) * * * *", "`H` is written as"),
-        ("H5 * * * *", "`H` is written as"),
-        ("H-5 * * * *", "`H` is written as"),
+        ("H() * * * *", "minute `H()`: `H` must be written as `H`, `H(0-29)`, `H/15` or `H(0-29)/10`"),
+        ("H(5) * * * *", "`H` must be written as"),
+        ("H5 * * * *", "`H` must be written as"),
+        ("H-5 * * * *", "`H` must be written as"),
         ("H(0-60) * * * *", "minute `H(0-60)`: `60` is not a number from 0 to 59"),
         ("H(20-10) * * * *", "the range runs backwards"),
-        ("H/0 * * * *", "a step is a number from 1 to 59"),
-        ("H/60 * * * *", "a step is a number from 1 to 59"),
+        ("H/0 * * * *", "a step must be a number from 1 to 59"),
+        ("H/60 * * * *", "a step must be a number from 1 to 59"),
         ("* * H(0-5) * *", "`0` is not a number from 1 to 31"),
-        ("* * HW * *", "`H` is written as"),
+        ("* * HW * *", "`H` must be written as"),
         ("TZ=Europe/Berlin 0 2 * * *", "`timezone`"),
         ("CRON_TZ=UTC 0 2 * * *", "`timezone`"),
         ("@reboot", "is a service"),
         ("@daily 5", "is unknown"),
         ("@", "is unknown"),
-        ("@every", "no period"),
-        ("@every 0s", "no period"),
-        ("@every 500ms", "no period"),
-        ("@every 5", "no period"),
-        ("@every -5m", "no period"),
-        ("@every 1.5h", "no period"),
-        ("@every 30m1h", "no period"),
-        ("@every 1h1h", "no period"),
-        ("@every 367d", "no period"),
-        ("@every 99999999999999999999s", "no period"),
-        ("@every 999999999999999999d", "no period"),
+        ("@every", "not a valid period"),
+        ("@every 0s", "not a valid period"),
+        ("@every 500ms", "not a valid period"),
+        ("@every 5", "not a valid period"),
+        ("@every -5m", "not a valid period"),
+        ("@every 1.5h", "not a valid period"),
+        ("@every 30m1h", "not a valid period"),
+        ("@every 1h1h", "not a valid period"),
+        ("@every 367d", "not a valid period"),
+        ("@every 99999999999999999999s", "not a valid period"),
+        ("@every 999999999999999999d", "not a valid period"),
     ] {
         let error =
             Schedule::parse(text, Zone::UTC, "job").err().unwrap_or_else(|| panic!("`{text}` was taken")).to_string();
@@ -210,7 +211,7 @@ fn slots_between_two_times_are_in_order_and_limited() {
     assert_eq!(utc("* * * * *").slots_between(later, noon, 10).count(), 0);
 }
 
-/// These never change: a spec that is spread to 02:37 stays there, whatever the version.
+/// These values must never change: a spec that is hashed to 02:37 stays there in every version.
 #[test]
 fn hashed_values_stay_for_ever() {
     let at = |text: &str, name: &str| {
@@ -248,7 +249,7 @@ fn hashed_values_are_spread_over_their_range() {
     }
     // A hundred each is expected; five standard deviations are fifty.
     assert!(minutes.iter().all(|count| (50..150).contains(count)), "{minutes:?}");
-    // Fields are drawn for themselves: what shares a minute does not share the hour.
+    // Fields are hashed independently: specs with the same minute do not have the same hour.
     let alike = (0..1_000).filter(|number| {
         let name = format!("job-{number}");
         hashed::draw(&name, "minute") % 24 == hashed::draw(&name, "hour") % 24
@@ -262,15 +263,15 @@ fn unknown_zones_are_refused_with_what_was_meant() {
         ("Europe/Berln", "did you mean `Europe/Berlin`?"),
         ("Berlin", "did you mean `Europe/Berlin`?"),
         ("New York", "did you mean `America/New_York`?"),
-        ("Mars/Olympus", "one is written as `Europe/Berlin`"),
-        ("", "one is written as"),
-        ("+01:00", "did you mean `Etc/GMT-1`? Its sign is the other way round"),
+        ("Mars/Olympus", "expected a name such as `Europe/Berlin`"),
+        ("", "expected a name such as"),
+        ("+01:00", "did you mean `Etc/GMT-1`? Its sign is inverted"),
         ("GMT+2", "did you mean `Etc/GMT-2`?"),
         ("utc-05:00", "did you mean `Etc/GMT+5`?"),
-        ("UTC+0530", "one is written as"),
+        ("UTC+0530", "expected a name such as"),
         ("AEST", "did you mean `Australia/Sydney`?"),
         ("CEST", "did you mean `Europe/Berlin`?"),
-        ("XST", "one is written as"),
+        ("XST", "expected a name such as"),
         ("Asia/Beijing", "did you mean `Asia/Shanghai`?"),
         ("W. Europe Standard Time", "did you mean `Europe/Berlin`?"),
     ] {
@@ -283,11 +284,11 @@ fn unknown_zones_are_refused_with_what_was_meant() {
     assert_eq!(zone("utc"), Zone::UTC);
 }
 
-/// What other programs write is refused with what means the same here, and that is taken.
+/// Other programs' syntax is rejected with a suggestion, and the suggestion is valid.
 #[test]
 fn foreign_schedules_are_refused_with_the_form_that_works() {
     for (text, form) in [
-        // Entries of a field; the form stands in their place.
+        // The suggestion replaces one entry of a field.
         ("5/15 * * * *", "5-59/15"),
         ("/10 * * * *", "*/10"),
         ("0 0 * * 7/2", "0-6/2"),
@@ -302,7 +303,7 @@ fn foreign_schedules_are_refused_with_the_form_that_works() {
         ("0 0 * * MONDAY", "MON"),
         ("0 0 1 SEPT *", "SEP"),
         ("0 24 * * *", "0"),
-        // The whole schedule.
+        // The suggestion replaces the whole schedule.
         ("*/90 * * * *", "@every 1h30m"),
         ("cron(0 10 * * ? *)", "0 10 * * *"),
         ("cron(0 18 ? * 2-6 *)", "0 18 * * MON-FRI"),
@@ -349,7 +350,7 @@ fn every_zone_that_a_name_stands_for_is_there() {
     }
 }
 
-/// A list of entries as both this module and the `cron` crate read them alike: numbers, ranges, ranges with a step.
+/// A list of entries that this module and the `cron` crate interpret alike: numbers, ranges, and ranges with a step.
 fn list(first: u32, last: u32) -> impl Strategy<Value = String> {
     let span = move || (first..=last, first..=last).prop_map(|(a, b)| (a.min(b), a.max(b)));
     let entry = prop_oneof![
@@ -364,8 +365,9 @@ fn list(first: u32, last: u32) -> impl Strategy<Value = String> {
     ]
 }
 
-/// The day and the weekday field, one of them free: the `cron` crate wants both to match, crontab(5) one of the two. Weekdays
-/// by name: the `cron` crate counts them from Sunday as 1. No day above 28, so that every month has it.
+/// The day and weekday fields. One is unrestricted, because the `cron` crate requires both to match and crontab(5)
+/// either. Weekdays are names, because the `cron` crate counts Sunday as 1. Days are at most 28, so that every month
+/// has them.
 fn days() -> impl Strategy<Value = (String, String)> {
     let weekdays = prop::sample::subsequence(WEEKDAYS.to_vec(), 1..7).prop_map(|days| days.join(","));
     prop_oneof![
@@ -420,8 +422,8 @@ fn steady_zone() -> impl Strategy<Value = (Zone, chrono::FixedOffset)> {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(400))]
 
-    /// The `cron` crate is somebody else's reading of the same expressions: where both mean alike, the slots are the same, and the
-    /// way back is the way there.
+    /// The `cron` crate is an independent implementation. Where the semantics agree the slots are equal, and searching
+    /// backwards finds the same slots.
     #[test]
     fn agrees_with_another_implementation(
         expression in expression(),
@@ -445,7 +447,7 @@ proptest! {
         }
     }
 
-    /// `croner`'s own search, of which only the judgement on `L`, `W` and `#` is used, finds the same slots in UTC, with both day fields.
+    /// narun uses `croner` only for `L`, `W` and `#`. Its own search finds the same slots in UTC, with both day fields.
     #[test]
     fn agrees_with_the_search_of_the_library(
         times in (list(0, 59), list(0, 59), list(0, 23)),
@@ -457,7 +459,7 @@ proptest! {
         let (second, minute, hour) = times;
         let text = format!("{second} {minute} {hour} {day} {month} {weekday}");
         let parser = CronParser::builder().seconds(Seconds::Required).year(Year::Disallowed);
-        // What that library has as a setting follows from the fields here.
+        // In `croner` this is a setting; in narun it follows from the fields.
         let both = [&day, &weekday].iter().any(|field| field.starts_with('*') && field.len() > 1);
         let theirs = parser.dom_and_dow(both).build().parse(&text).unwrap();
         let ours = match Schedule::parse(&text, Zone::UTC, "job") {
@@ -465,7 +467,7 @@ proptest! {
             Err(error) => {
                 let start = DateTime::<Utc>::from_timestamp(0, 0).unwrap();
                 let never = theirs.find_next_occurrence(&start, false).is_err();
-                // Else a step that is too wide for its field, which that library takes.
+                // Otherwise the step is too large for its field, which `croner` accepts.
                 prop_assert!(never || matches!(error, ScheduleError::Field { .. }), "`{}` fires: {}", &text, error);
                 return Ok(());
             }

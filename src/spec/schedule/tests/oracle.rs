@@ -1,6 +1,7 @@
-//! Somebody else's calendar: `jiff` for the zones, and fields matched as plainly as can be. No `croner`, no `chrono`, nothing of ours.
+//! An independent calendar: `jiff` for the zones, and the simplest possible field matching. It uses no `croner`,
+//! `chrono` or narun code.
 //!
-//! It knows quarters of an hour, which every offset since 2000 is a multiple of, and looks at each of them.
+//! It examines every quarter of an hour. All offsets since 2000 are multiples of that.
 
 use std::collections::BTreeSet;
 
@@ -11,10 +12,10 @@ use jiff::{Timestamp, ToSpan, ZonedDateTime};
 const DAY: i64 = 86_400;
 const QUARTER: i64 = 900;
 
-/// What fires when, by plain sets.
+/// A schedule as plain sets.
 #[derive(Clone, Debug)]
 pub(super) struct Plain {
-    /// The expression that says the same.
+    /// The equivalent expression.
     pub(super) text: String,
     /// Quarters: 0, 15, 30, 45.
     pub(super) minutes: BTreeSet<i8>,
@@ -37,7 +38,7 @@ impl Plain {
         }
     }
 
-    /// Its slots from `from` on and before `until`, in seconds since 1970.
+    /// The slots in `from..until`, in seconds since 1970.
     pub(super) fn slots(&self, zone: &TimeZone, from: i64, until: i64) -> Vec<i64> {
         let slots = if self.is_fixed { self.fixed(zone, from, until) } else { self.elapsing(zone, from, until) };
         slots.into_iter().filter(|slot| (from..until).contains(slot)).collect()
@@ -55,7 +56,7 @@ impl Plain {
         (first..until).step_by(900).filter(matches).collect()
     }
 
-    /// Each local time of each day that exists, at its first instant or at the end of the gap that swallowed it.
+    /// Each local time of each existing day, at its first instant or at the end of the gap that skips it.
     fn fixed(&self, zone: &TimeZone, from: i64, until: i64) -> BTreeSet<i64> {
         let mut slots = BTreeSet::new();
         let last = at(until, zone).date().saturating_add(2.days());
@@ -79,7 +80,7 @@ fn first_shown(zone: &TimeZone, date: Date, hour: i8, minute: i8) -> Option<i64>
             Some(asked.earlier().unwrap().as_second())
         }
         AmbiguousOffset::Gap { .. } => {
-            // In a gap the earlier of the two readings lies before it.
+            // In a gap, the earlier interpretation is before the change.
             let change = zone.following(asked.earlier().unwrap()).next().unwrap().timestamp().as_second();
             exists(zone, date).then_some(change)
         }
@@ -92,19 +93,19 @@ fn exists(zone: &TimeZone, date: Date) -> bool {
     (midnight - 86_400..midnight + 2 * 86_400).step_by(900).any(|instant| at(instant, zone).date() == date)
 }
 
-/// What the clocks of a zone show, quarter of an hour by quarter, and so when each of the 96 daily schedules is due: one moment for each day that
-/// exists. As [`Plain`] has it, and cheaper where all of them are wanted.
+/// The slots of all 96 daily schedules, one per existing day, from a scan of a zone's quarter hours. Equivalent to
+/// [`Plain`], and cheaper when all schedules are needed.
 pub(super) struct Days {
-    /// The first one of which anything was looked at, counted from 1970-01-01.
+    /// The first day examined, counted from 1970-01-01.
     first: i64,
-    /// Whether clocks have shown anything of a day, and when its quarters are due.
+    /// For each day, whether it exists and when each of its quarters is due.
     days: Vec<(bool, [Option<i64>; 96])>,
 }
 
 impl Days {
-    /// Those of which clocks show anything from `from` on and before `until`, and the quarters that are due then. `changes` are the zone's, in order.
+    /// Scans `from..until`. `changes` are the zone's clock changes, in order.
     pub(super) fn shown(zone: &TimeZone, changes: &[i64], from: i64, until: i64) -> Self {
-        // A time that comes twice comes within a day.
+        // A repeated time recurs within a day.
         let (from, until) = ((from - DAY) / QUARTER * QUARTER, until + DAY);
         let first = from.div_euclid(DAY) - 1;
         let count = usize::try_from(until.div_euclid(DAY) + 2 - first).unwrap();
@@ -139,13 +140,13 @@ impl Days {
         (exists, &mut due[usize::try_from(time / QUARTER).unwrap()])
     }
 
-    /// When the schedule of that quarter is due, from `from` on and before `until`.
+    /// The slots of that quarter's schedule in `from..until`.
     pub(super) fn due(&self, quarter: usize, from: i64, until: i64) -> Vec<i64> {
         let due = self.days.iter().filter_map(|(_, due)| due[quarter]);
         due.filter(|slot| (from..until).contains(slot)).collect()
     }
 
-    /// The days between the first and the last one that exist, that do not exist themselves, counted from 1970-01-01.
+    /// The skipped days between the first and the last existing day, counted from 1970-01-01.
     pub(super) fn left_out(&self) -> Vec<i64> {
         let numbered = || (self.first..).zip(&self.days);
         let first = numbered().find(|(_, (exists, _))| *exists).map_or(self.first, |(day, _)| day);
@@ -162,7 +163,7 @@ pub(super) fn at(instant: i64, zone: &TimeZone) -> ZonedDateTime {
     Timestamp::from_second(instant).unwrap().to_zoned_datetime(zone.clone())
 }
 
-/// The instants from `from` on and before `until` at which the zone's offset changes.
+/// The instants in `from..until` at which the zone's offset changes.
 pub(super) fn changes(zone: &TimeZone, from: i64, until: i64) -> Vec<i64> {
     let following = zone.following(Timestamp::from_second(from - 1).unwrap());
     let instants = following.map(|change| change.timestamp().as_second()).take_while(|instant| *instant < until);

@@ -1,4 +1,4 @@
-//! What steps are given and hand on: source code, plans, artifacts, workspaces. Pure.
+//! The files that steps receive and pass on: source code, plans, artifacts and workspaces. Pure.
 
 use super::{Draft, Reader, in_our_spelling, text, texts};
 use crate::ids::ServiceName;
@@ -38,16 +38,16 @@ impl Reader {
             node => match node.text() {
                 Some(repository) => Checkout { repository: repository.to_owned(), depth: 1, ..Checkout::default() },
                 None => {
-                    self.wrong(path, format!("found {}, wanted the address of a repository", node.described()));
+                    self.wrong(path, format!("found {}, expected the URL of a repository", node.described()));
                     return None;
                 }
             },
         };
         if checkout.path.starts_with('/') || checkout.path.split('/').any(|part| part == "..") {
-            self.wrong(joined(path, "path"), "wanted a folder under the working directory, as in `path: src`");
+            self.wrong(joined(path, "path"), "expected a folder under the working directory, as in `path: src`");
         }
         for (name, text) in [("repository", &checkout.repository), ("ref", &checkout.reference)] {
-            // git would take it for an option.
+            // git would parse it as an option.
             if text.starts_with('-') {
                 self.wrong(joined(path, name), format!("`{}` begins with a dash", shortened(text)));
             }
@@ -56,7 +56,7 @@ impl Reader {
         Some(checkout)
     }
 
-    /// The plan that a step leaves behind.
+    /// Reads the plan that a step produces.
     pub(super) fn plan(&mut self, given: Option<&Node>, path: &str) -> Option<PlanFile> {
         let plan = match given? {
             Node::Map(given) => {
@@ -66,36 +66,36 @@ impl Reader {
             node => PlanFile { file: node.text().unwrap_or_default().to_owned(), text: String::new() },
         };
         if plan.file.is_empty() || plan.file.starts_with('/') {
-            self.wrong(path, "wanted a file under the working directory, as in `plan: tfplan`");
+            self.wrong(path, "expected a file under the working directory, as in `plan: tfplan`");
         }
         Some(plan)
     }
 
-    /// The name of a workspace; empty: none.
+    /// Reads the name of a workspace; empty for none.
     pub(super) fn workspace(&mut self, given: Option<&Node>, path: &str) -> String {
-        /// That of steps that only say that they share one.
+        /// The name used for `workspace: true`.
         const USUAL: &str = "workspace";
         match given {
             None | Some(Node::Flag(false, _)) => String::new(),
             Some(Node::Flag(true, _)) => USUAL.to_owned(),
-            // YAML 1.1 has more words for them.
+            // YAML 1.1 has more spellings of booleans.
             Some(Node::Text(text)) if ["yes", "on"].contains(&text.to_lowercase().as_str()) => USUAL.to_owned(),
             Some(Node::Text(text)) if ["no", "off"].contains(&text.to_lowercase().as_str()) => String::new(),
             Some(node) => match node.text().map(ServiceName::new) {
                 Some(Ok(name)) => name.to_string(),
                 Some(Err(error)) => {
-                    self.wrong(path, format!("is no name of a workspace: {error}"));
+                    self.wrong(path, format!("invalid workspace name: {error}"));
                     String::new()
                 }
                 None => {
-                    self.wrong(path, format!("found {}, wanted `true` or a name", node.described()));
+                    self.wrong(path, format!("found {}, expected `true` or a name", node.described()));
                     String::new()
                 }
             },
         }
     }
 
-    /// What a step leaves for later ones.
+    /// Reads the artifacts that a step produces.
     pub(super) fn artifacts(&mut self, given: Option<&Node>, path: &str, draft: &mut Draft) -> Vec<String> {
         let artifacts = match given {
             None => return Vec::new(),
@@ -105,7 +105,7 @@ impl Reader {
                 let found = other.described();
                 self.wrong(
                     path,
-                    format!("found {found}, wanted files and folders, as in `artifacts: [dist, report.txt]`"),
+                    format!("found {found}, expected files and folders, as in `artifacts: [dist, report.txt]`"),
                 );
                 return Vec::new();
             }
@@ -116,21 +116,21 @@ impl Reader {
                 self.wrong(path, format!("`{}` is not under the working directory", shortened(artifact)));
             }
             if let Err(error) = glob::Pattern::new(artifact) {
-                self.wrong(path, format!("`{}` is no pattern: {}", shortened(artifact), error.msg));
+                self.wrong(path, format!("invalid pattern `{}`: {}", shortened(artifact), error.msg));
             }
             self.note(draft, path.to_owned(), expression::in_text(artifact));
         }
         artifacts
     }
 
-    /// The steps whose artifacts a step is given.
+    /// Reads the steps whose artifacts a step receives.
     pub(super) fn takes(&mut self, steps: &[Fields], given: Option<&Node>, path: &str) -> Vec<usize> {
         let wanted = match given {
             None => return Vec::new(),
             Some(Node::List(list)) if list.iter().all(|node| node.text().is_some()) => texts(given),
             Some(node) if node.text().is_some() => vec![node.text().unwrap_or_default().to_owned()],
             Some(other) => {
-                self.wrong(path, format!("found {}, wanted steps, as in `artifacts-from: [build]`", other.described()));
+                self.wrong(path, format!("found {}, expected steps, as in `artifacts-from: [build]`", other.described()));
                 return Vec::new();
             }
         };
@@ -139,14 +139,14 @@ impl Reader {
             let Some(place) = self.step_named(steps, &name, path) else { continue };
             let leaves_some = ["artifacts", "uses"].iter().any(|field| tree::field(&steps[place], field).is_some());
             if !leaves_some {
-                self.wrong(path, format!("the step `{name}` leaves no `artifacts`"));
+                self.wrong(path, format!("the step `{name}` produces no `artifacts`"));
             }
             places.push(place);
         }
         places
     }
 
-    /// The place of a step.
+    /// The index of the step called `name`.
     fn step_named(&mut self, steps: &[Fields], name: &str, path: &str) -> Option<usize> {
         let place = steps.iter().position(|step| text(step, "name") == name);
         if place.is_none() {
@@ -157,7 +157,7 @@ impl Reader {
         place
     }
 
-    /// Where a step is given the plan of another one.
+    /// Reads `apply`. Returns the path at which the step receives the other step's plan.
     pub(super) fn applied(&mut self, steps: &[Fields], name: &str, path: &str, draft: &mut Draft) -> Option<String> {
         if name.is_empty() {
             return None;
@@ -168,12 +168,12 @@ impl Reader {
             Some(Node::Map(given)) => text(given, "file").to_owned(),
             Some(node) => node.text().unwrap_or_default().to_owned(),
             None => {
-                self.wrong(path, format!("the step `{name}` leaves no `plan`"));
+                self.wrong(path, format!("the step `{name}` produces no `plan`"));
                 return None;
             }
         };
         if tree::field(&steps[place], "matrix").is_some() {
-            self.wrong(path, format!("the step `{name}` has a `matrix`, and so several plans"));
+            self.wrong(path, format!("the step `{name}` has a `matrix`, so it produces several plans"));
         }
         Some(file)
     }

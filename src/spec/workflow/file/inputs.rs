@@ -1,4 +1,4 @@
-//! The inputs of a workflow's file. Pure.
+//! The inputs of a workflow file. Pure.
 
 use super::{Reader, in_our_spelling, texts, variable};
 use crate::spec::check::{self, joined};
@@ -14,7 +14,7 @@ impl Reader {
             Some(other) => {
                 self.wrong(
                     "inputs",
-                    format!("found {}, wanted a map, as in `inputs: {{version: v1}}`", other.described()),
+                    format!("found {}, expected a map, as in `inputs: {{version: v1}}`", other.described()),
                 );
                 return Vec::new();
             }
@@ -25,7 +25,7 @@ impl Reader {
             if let Err(message) = variable_name(name) {
                 self.wrong(&path, message);
             } else if inputs.iter().any(|input| variable(&input.name) == variable(name)) {
-                self.wrong(&path, "given twice; letter case and dashes make no difference to variables");
+                self.wrong(&path, "given twice; variable names ignore letter case and dashes");
             }
             let mut input = Input {
                 name: name.clone(),
@@ -51,7 +51,7 @@ impl Reader {
                             *node = Node::Text((*ours).to_owned());
                         }
                     }
-                    // Those that have to be given need no default, and others have one.
+                    // `required` is redundant: an input is required exactly if it has no default.
                     fields.retain(|(name, node)| !(name == "required" && matches!(node, Node::Flag(..))));
                     check::fields(INPUT, &fields, &path, &mut self.mistakes);
                     let text = |name: &str| tree::field(&fields, name).and_then(Node::text).map(str::to_owned);
@@ -65,14 +65,14 @@ impl Reader {
                     input.options = texts(tree::field(&fields, "options"));
                 }
                 Node::Null => {}
-                Node::List(_) => self.wrong(&path, "found a list, wanted a default or a map with `type` and `default`"),
+                Node::List(_) => self.wrong(&path, "found a list, expected a default or a map with `type` and `default`"),
                 Node::Flag(..) => (input.kind, input.default) = (Kind::Flag, node.text().map(str::to_owned)),
                 Node::Whole(..) | Node::Fraction(..) => {
                     (input.kind, input.default) = (Kind::Number, node.text().map(str::to_owned));
                 }
                 Node::Text(text) if ["yes", "no", "on", "off"].contains(&text.to_lowercase().as_str()) => {
                     let message =
-                        format!("`{text}` is a text, and true: write `true`, `false` or `{{default: {text}}}`");
+                        format!("`{text}` is a string, which counts as true: write `true`, `false` or `{{default: {text}}}`");
                     self.wrong(&path, message);
                 }
                 Node::Text(text) => input.default = Some(text.clone()),
@@ -86,14 +86,14 @@ impl Reader {
     }
 }
 
-/// Checks the name of something that programs see as a variable.
+/// Validates a name that programs see as an environment variable.
 pub(super) fn variable_name(name: &str) -> Result<(), String> {
     let is_good = name.starts_with(|c: char| c.is_ascii_alphabetic() || c == '_')
         && name.len() <= 64
         && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_' || c == '-');
     let message = || {
         format!(
-            "`{}` is no name: one begins with a letter, and has up to 64 letters, digits, `_` and `-`",
+            "invalid name `{}`: expected a letter first, and at most 64 letters, digits, `_` and `-`",
             shortened(name)
         )
     };

@@ -1,4 +1,4 @@
-//! What steps wait for, and whether what they name of others is there by then. Pure.
+//! Resolves the dependencies between steps, and checks that a step refers only to steps that finish before it. Pure.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,7 +10,7 @@ use crate::spec::workflow::graph::{Link, Outcome, steps_before};
 use crate::spec::workflow::{Work, nearest};
 
 impl Reader {
-    /// Works out what each step waits for.
+    /// Resolves each step's dependencies.
     pub(super) fn link(&mut self, steps: &[Fields], names: &[String], drafts: &mut [Draft]) {
         let all_of = |place: usize, drafts: &[Draft]| {
             let numbers = drafts.iter().enumerate().filter(|(_, draft)| draft.place == place);
@@ -31,7 +31,7 @@ impl Reader {
                 Some(node) => {
                     self.wrong(
                         &path,
-                        format!("found {}, wanted a list of steps, as in `needs: [build]`", node.described()),
+                        format!("found {}, expected a list of steps, as in `needs: [build]`", node.described()),
                     );
                     Vec::new()
                 }
@@ -52,7 +52,7 @@ impl Reader {
         }
         if let Some(circle) = circle(&needs_of) {
             let names: Vec<&str> = circle.iter().map(|place| names[*place].as_str()).collect();
-            self.wrong("steps", format!("these wait for each other for ever: `{}`", names.join("` needs `")));
+            self.wrong("steps", format!("dependency cycle: `{}`", names.join("` needs `")));
         }
         let places: Vec<Vec<u32>> = (0..steps.len()).map(|place| all_of(place, drafts)).collect();
         for draft in drafts {
@@ -65,13 +65,13 @@ impl Reader {
         }
     }
 
-    /// Refuses expressions with names that never have a value.
+    /// Rejects expressions with names that can never have a value.
     pub(super) fn check_names(&mut self, drafts: &[Draft], names: &[String]) {
         let links: Vec<&Link> = drafts.iter().map(|draft| &draft.step.link).collect();
         for (number, draft) in drafts.iter().enumerate() {
             if let Some(plan) = draft.step.applies.filter(|plan| !steps_before(&links, number as u32).contains(plan)) {
                 let name = &drafts[plan as usize].step.name;
-                let message = format!("the step does not wait for `{name}`: name it in `needs`");
+                let message = format!("the step does not wait for `{name}`: add it to `needs`");
                 self.wrong(joined(&at(draft.place), "apply"), message);
             }
             let before = || steps_before(&links, number as u32);
@@ -79,7 +79,7 @@ impl Reader {
                 && let Some(from) = draft.step.takes.iter().find(|from| !before().contains(from))
             {
                 let name = &drafts[*from as usize].step.name;
-                let message = format!("the step does not wait for `{name}`: name it in `needs`");
+                let message = format!("the step does not wait for `{name}`: add it to `needs`");
                 self.wrong(joined(&at(draft.place), "artifacts-from"), message);
             }
         }
@@ -92,7 +92,7 @@ impl Reader {
                     let is_known = Outcome::ALL.iter().any(|outcome| outcome.word() == state);
                     if !is_known {
                         let states = Outcome::ALL.map(Outcome::word).join("`, `");
-                        self.wrong(path, format!("`{}` is no state of a step: there are `{states}`", shortened(state)));
+                        self.wrong(path, format!("unknown step state `{}`: expected one of `{states}`", shortened(state)));
                     }
                 }
                 for name in expression.names() {
@@ -107,7 +107,7 @@ impl Reader {
         }
     }
 
-    /// Refuses steps that could not use the files of others in their workspace.
+    /// Rejects steps that could not use the files of the other steps in their workspace.
     fn check_workspaces(&mut self, drafts: &[Draft]) {
         let mut known: BTreeMap<&str, (&str, Option<&str>, String)> = BTreeMap::new();
         for draft in drafts.iter().filter(|draft| !draft.step.link.workspace.is_empty()) {
@@ -150,14 +150,14 @@ impl Reader {
                 Some(format!("there is no step `{step}`{}", meant(nearest(step, steps.iter().map(String::as_str)))))
             }
             ["steps", step, ..] if !before.contains(step) => {
-                Some(format!("the step does not wait for `{step}`: name it in `needs`"))
+                Some(format!("the step does not wait for `{step}`: add it to `needs`"))
             }
             ["steps", _, "state"] | ["steps", _, "outputs", _] => None,
             ["steps", step, ..] => Some(format!("a step has `steps.{step}.state` and `steps.{step}.outputs.NAME`")),
             ["needs", step, ..] => Some(format!("write it as `steps.{step}`")),
-            ["secrets", ..] => Some("secrets are given to variables: `secrets: {VARIABLE: NAME}`".to_owned()),
+            ["secrets", ..] => Some("secrets are available only as variables: `secrets: {VARIABLE: NAME}`".to_owned()),
             _ => Some(
-                "there are `inputs.NAME`, `matrix.NAME`, `steps.NAME.outputs.NAME`, `steps.NAME.state` and `run.id`"
+                "expected `inputs.NAME`, `matrix.NAME`, `steps.NAME.outputs.NAME`, `steps.NAME.state` or `run.id`"
                     .to_owned(),
             ),
         }
@@ -169,9 +169,9 @@ fn is_state(name: &[String]) -> bool {
     matches!(name, [steps, _, state] if steps == "steps" && state == "state")
 }
 
-/// Steps that wait for each other, the first one once more at the end.
+/// Finds a dependency cycle. The first step is repeated at the end.
 fn circle(needs: &[Vec<usize>]) -> Option<Vec<usize>> {
-    // Steps that can begin are taken away until none is left, or only those that never can.
+    // Remove steps that can start until only those remain that never can.
     let mut open: Vec<usize> = needs.iter().map(Vec::len).collect();
     let mut wanted_by = vec![Vec::new(); needs.len()];
     for (step, needs) in needs.iter().enumerate() {
