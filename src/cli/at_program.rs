@@ -1,4 +1,4 @@
-//! At a program on some node: shows what it writes, and gives it what is typed here. A shell.
+//! Attaches to a program on any node: prints its output and forwards local input to it. Shell.
 
 use std::cell::{Cell, RefCell};
 use std::io::{self, IsTerminal, Write};
@@ -17,52 +17,52 @@ use super::output::{note, plain};
 use super::own_terminal::{self, Leaving, Raw};
 use super::screen_state::ScreenState;
 
-/// What a shell returns for a command that a signal has ended is this and the signal's number.
+/// A shell reports a command that was killed by a signal as this value plus the signal number.
 const SIGNAL_BASE: i32 = 128;
 
-/// That key, as a terminal gives it that hands over all keys.
+/// The byte that Ctrl-C produces in raw mode.
 const CTRL_C: u8 = 0x03;
 
-/// How much may wait to be told to the program's node beside what is typed.
+/// Capacity of the queue of control messages for the program's node. Keyboard input does not use this queue.
 const TOLD_MAX: usize = 4;
 
-/// How to be at a program.
+/// Options for attaching to a program.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Manner {
-    /// Whether it has a terminal, and so has this command.
+    /// The program has a terminal, and so does this command.
     pub(super) has_terminal: bool,
-    /// Whether it is given this command's input.
+    /// Forward this command's input to the program.
     pub(super) takes_input: bool,
-    /// Whether it goes on without this command, so that one may leave it.
+    /// The program keeps running without this command, so the user may detach.
     pub(super) may_leave: bool,
-    /// Whether its standard output goes to standard error here, as beside JSON.
+    /// Print the program's standard output to standard error, for example to keep JSON output clean.
     pub(super) all_to_stderr: bool,
-    /// Whether what comes first was written long ago.
+    /// The stream starts with a replay of old output.
     pub(super) begins_old: bool,
-    /// Whether its end is awaited even if nobody reads its output here.
+    /// Wait for the program to exit even if the local output has no reader.
     pub(super) awaits_end: bool,
 }
 
-/// How it came to an end.
+/// Why the session ended.
 pub(super) enum End {
-    /// A command has ended.
+    /// The command exited, with its exit code or signal.
     Command(Option<i32>, Option<i32>),
-    /// How a job stands when nothing more is to come from it.
+    /// The job's state at the end of its output.
     Job(Box<Job>),
-    /// The user has left it to itself.
+    /// The user detached.
     Left,
-    /// The user has pressed Ctrl-C before there was a program to take it.
+    /// The user pressed Ctrl-C before the program started.
     Interrupted,
 }
 
-/// What those who show and those who type know of one another.
+/// State shared between the output loop and the input loop.
 struct Between {
     screen: RefCell<ScreenState>,
     has_begun: Cell<bool>,
     tell: mpsc::Sender<Told>,
 }
 
-/// Is at a program until it ends, or the user leaves.
+/// Stays attached until the program exits or the user detaches.
 pub(super) async fn stay(line: Line, manner: Manner) -> Result<End, Failure> {
     let Line { from, mut to } = line;
     let raw = if manner.has_terminal { Raw::begin() } else { None };
@@ -78,7 +78,7 @@ pub(super) async fn stay(line: Line, manner: Manner) -> Result<End, Failure> {
     };
     let undone = between.screen.borrow_mut().undone();
     if !undone.is_empty() {
-        // Who reads it may have gone.
+        // The reader may have exited.
         let _ = write(&undone, true);
     }
     drop(raw);
@@ -88,7 +88,7 @@ pub(super) async fn stay(line: Line, manner: Manner) -> Result<End, Failure> {
     ended
 }
 
-/// The terminal has to be set back before this command ends.
+/// Waits for SIGTERM or SIGHUP, so that the terminal can be restored before this command exits.
 async fn told_to_end() {
     let (Ok(mut term), Ok(mut hangup)) = (signal(SignalKind::terminate()), signal(SignalKind::hangup())) else {
         return std::future::pending().await;
@@ -99,10 +99,10 @@ async fn told_to_end() {
     }
 }
 
-/// Shows what comes.
+/// Prints the program's output and handles its events.
 async fn show(mut from: FromProgram, manner: Manner, is_raw: bool, between: &Between) -> Result<End, Failure> {
     let say = |text: String| match is_raw {
-        // There, a new line does not begin at the left by itself.
+        // In raw mode, a line feed does not return the cursor to the first column.
         true => drop(write(format!("\r\nnarun: {}\r\n", plain(&text)).as_bytes(), false)),
         false => note(format!("narun: {text}")),
     };
@@ -114,7 +114,7 @@ async fn show(mut from: FromProgram, manner: Manner, is_raw: bool, between: &Bet
         let come = match from.next().await {
             Ok(Some(come)) => come,
             Ok(None) => break,
-            // All was told.
+            // The final event was already received.
             Err(_) if last.is_some() => break,
             Err(broken) => return Err(broken.into()),
         };
@@ -130,7 +130,7 @@ async fn show(mut from: FromProgram, manner: Manner, is_raw: bool, between: &Bet
                 match write(&bytes, stream == 1 && !manner.all_to_stderr) {
                     Err(Failure::NoReader) if manner.awaits_end => {
                         *reader = false;
-                        // Its end is told by its output.
+                        // The output stream reports the program's exit.
                         let _ = between.tell.try_send(Told::NoReader { stream });
                     }
                     written => written?,
@@ -141,10 +141,10 @@ async fn show(mut from: FromProgram, manner: Manner, is_raw: bool, between: &Bet
                 JobEvent::Job { job } if has_gap && manner.awaits_end && job.state == "succeeded" => {
                     return Err(Failure::Said {
                         code: EXIT_NARUN_FAILED,
-                        message: "the job has succeeded, but its output is not whole here: nobody read it fast enough"
+                        message: "the job succeeded, but the output shown is incomplete: it was not read fast enough"
                             .to_owned(),
                         hint: Some(
-                            "write large output to a file; with `narun exec`, a program waits for its reader"
+                            "write large output to a file, or use `narun exec`, which blocks until the output is read"
                                 .to_owned(),
                         ),
                     });
@@ -153,7 +153,7 @@ async fn show(mut from: FromProgram, manner: Manner, is_raw: bool, between: &Bet
                 JobEvent::Live => {
                     is_old = false;
                     if let Some(size) = own_terminal::size().filter(|_| manner.begins_old && manner.has_terminal) {
-                        // Programs that fill the screen draw it anew when its size changes.
+                        // Full-screen programs redraw when the terminal size changes.
                         for rows in [size.rows.saturating_sub(1).max(1), size.rows] {
                             let _ = between.tell.try_send(Told::Resize { columns: size.columns, rows });
                         }
@@ -162,7 +162,7 @@ async fn show(mut from: FromProgram, manner: Manner, is_raw: bool, between: &Bet
                 JobEvent::Notice { message } => say(message),
                 JobEvent::Missed { events, .. } => {
                     has_gap = true;
-                    say(format!("a part of its output is missing here ({events} events): the log was full"));
+                    say(format!("some output was lost ({events} events): the log was full"));
                 }
                 JobEvent::Refused { message, hint } => {
                     return Err(Failure::Said { code: 1, message, hint });
@@ -172,7 +172,7 @@ async fn show(mut from: FromProgram, manner: Manner, is_raw: bool, between: &Bet
             },
         }
     }
-    last.ok_or_else(|| Failure::failed("the node went away"))
+    last.ok_or_else(|| Failure::failed("lost the connection to the node"))
 }
 
 pub(super) fn write(bytes: &[u8], is_stdout: bool) -> Result<(), Failure> {
@@ -189,7 +189,7 @@ pub(super) fn write(bytes: &[u8], is_stdout: bool) -> Result<(), Failure> {
     })
 }
 
-/// Gives the program what is typed, until the user leaves it.
+/// Forwards input to the program until the user detaches.
 async fn type_in(
     to: &mut ToProgram,
     manner: Manner,
@@ -198,7 +198,7 @@ async fn type_in(
 ) -> Result<End, Failure> {
     let mut resized = signal(SignalKind::window_change()).ok().filter(|_| manner.has_terminal);
     if manner.has_terminal {
-        // It may have been started with another one.
+        // The program may have been started with a different size.
         resize(to, own_terminal::size()).await;
     }
     let mut keys = manner.takes_input.then(own_terminal::input);
@@ -225,7 +225,7 @@ async fn type_in(
                     if manner.has_terminal && manner.awaits_end && !between.has_begun.get() && typed.contains(&CTRL_C) {
                         return Ok(End::Interrupted);
                     }
-                    // Its end is told by its output.
+                    // The output stream reports the program's exit.
                     if to.write(typed).await.is_err() {
                         std::future::pending::<()>().await;
                     }
@@ -243,12 +243,12 @@ async fn type_in(
 
 async fn resize(to: &mut ToProgram, size: Option<Size>) {
     if let Some(Size { columns, rows }) = size {
-        // Its end is told by its output.
+        // The output stream reports the program's exit.
         let _ = to.tell(&Told::Resize { columns, rows }).await;
     }
 }
 
-/// The exit code of a program, as a shell has it.
+/// The exit code of a program, by shell convention.
 pub(super) fn exit_code(code: Option<i32>, signal: Option<i32>) -> u8 {
     let code = signal.map_or(code.unwrap_or(1), |signal| SIGNAL_BASE + signal);
     u8::try_from(code).unwrap_or(u8::MAX)

@@ -1,4 +1,4 @@
-//! `narun audit`: who has changed what. Wiring, and the pure text of its table.
+//! `narun audit`: the audit log. Wiring, plus pure table formatting.
 
 use chrono::{DateTime, Utc};
 use clap::Args;
@@ -11,17 +11,17 @@ use super::reach::Reach;
 use super::table::table;
 use super::words;
 
-/// Show who has changed what, on any node
+/// Show the cluster's audit log
 ///
-/// Every node keeps the whole log, up to 64 MiB of it. Jobs are not listed here when they are submitted: `narun job list`
-/// shows their owners. Columns and JSON keys: timestamp, node, who, from, action, subject; JSON also has number.
+/// Every node stores the whole log, up to 64 MiB. Job submissions are not logged; `narun job list` shows the owner of
+/// each job. Columns and JSON keys: timestamp, node, who, from, action, subject; JSON also has number.
 #[derive(Args, Debug)]
 #[command(after_long_help = "Examples:\n  narun audit\n  narun audit --since 24h -o json")]
 pub(crate) struct Audit {
-    /// Only what was changed since then: a time such as 2026-11-21T10:30:00Z, or `15m` for the last 15 minutes
+    /// Show only changes since this time, such as 2026-11-21T10:30:00Z, or `15m` for the last 15 minutes
     #[arg(long, value_name = "TIME")]
     since: Option<String>,
-    /// Only the last so many changes
+    /// Show only the last N changes
     #[arg(long, value_name = "N", default_value_t = 1_000)]
     limit: usize,
 }
@@ -31,13 +31,13 @@ impl Audit {
         let since_ms = self.since.as_deref().map(|text| since(text, Utc::now())).transpose()?;
         let deeds = reach.client()?.audit(&access::Audit { since_ms, limit: Some(self.limit) }).await?;
         if deeds.is_empty() {
-            note("nobody has changed anything");
+            note("no changes found");
         }
         output.answer(&deeds, || text(&deeds))
     }
 }
 
-/// A moment in milliseconds since 1970.
+/// Parses `--since` into milliseconds since the Unix epoch.
 pub(super) fn since(text: &str, now: DateTime<Utc>) -> Result<u64, Failure> {
     let moment = words::moment(text, now).map_err(|wrong| Failure::usage(format!("`--since`: {wrong}")))?;
     Ok(u64::try_from(moment.timestamp_millis()).unwrap_or_default())

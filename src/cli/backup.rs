@@ -1,4 +1,4 @@
-//! `narun backup` and `narun restore`: copies of this host's node. Wiring.
+//! `narun backup` and `narun restore` for the local node. Wiring.
 
 use std::path::PathBuf;
 
@@ -13,29 +13,31 @@ use super::failure::Failure;
 use super::output::{Output, note};
 use super::reach::Reach;
 
-/// Copy this host's node to a directory
+/// Back up this host's node to a directory
 ///
-/// The node may run or be stopped. The copy has the node's key, what it knows of the cluster and of cron runs, and its
-/// binaries, but no working directories and logs. Whoever can read it can act as this node. JSON keys: to, binaries.
+/// The node may be running or stopped. The backup contains the node's key, its cluster state, its cron history and its
+/// binaries, but no working directories or logs. Anyone who can read the backup can act as this node. JSON keys: to,
+/// binaries.
 ///
-/// Every member has a copy of what the cluster knows, so this is for a cluster of one, or for the loss of all hosts.
+/// Every member has a copy of the cluster state, so you need a backup only for a single-node cluster or to survive the
+/// loss of all hosts.
 #[derive(Args, Debug)]
 #[command(after_long_help = "Example:\n  narun backup /mnt/backup/narun-monday")]
 pub(crate) struct Backup {
-    /// A directory that is empty, or not there yet
+    /// Destination directory; must be empty or not exist
     #[arg(value_name = "DIR")]
     to: PathBuf,
 }
 
-/// Restore this host's node from a copy
+/// Restore this host's node from a backup
 ///
-/// Needs a data directory that holds no node. Then start it with `narun start`. The node knows that it is a copy: it
-/// learns from the other members what it has missed, and runs no cron slot a second time. The original node must not
-/// run any more. JSON keys: restored, data_dir.
+/// The data directory must not contain a node. After restoring, start the node with `narun start`. It catches up with
+/// the other members and never runs a cron slot twice. The original node must not run again. JSON keys: restored,
+/// data_dir.
 #[derive(Args, Debug)]
 #[command(after_long_help = "Example:\n  narun restore /mnt/backup/narun-monday\n  narun start")]
 pub(crate) struct Restore {
-    /// The directory that `narun backup` has written
+    /// Directory created by `narun backup`
     #[arg(value_name = "DIR")]
     from: PathBuf,
 }
@@ -48,7 +50,7 @@ impl Backup {
                 let dir = reach.data_dir()?;
                 let binaries = copy_stopped(&dir, &to).await.map_err(Failure::failed)?;
                 if let Some(gone) = ended_membership(&dir) {
-                    note(format!("warning: {gone}: a node restored from this copy cannot rejoin"));
+                    note(format!("warning: {gone}: a node restored from this backup cannot rejoin"));
                 }
                 wire::BackedUp { to, binaries }
             }
@@ -71,7 +73,7 @@ impl Backup {
                 1 => "1 binary".to_owned(),
                 count => format!("{count} binaries"),
             };
-            format!("copied this node and {binaries} to {}\n", answer.to.display())
+            format!("backed up this node and {binaries} to {}\n", answer.to.display())
         })
     }
 }
@@ -83,13 +85,13 @@ impl Restore {
         let gone = ended_membership(&dir);
         match &gone {
             Some(gone) => note(format!(
-                "warning: {gone}: `narun start` refuses to run it; `narun join` with a new ticket makes this host a member again"
+                "warning: {gone}: `narun start` will refuse to start this node; run `narun join` with a new ticket to rejoin the cluster"
             )),
-            None => note("the node that was copied must not run any more: there is one node for each key"),
+            None => note("the original node must not run again: two nodes cannot share a key"),
         }
         output.answer(&json!({ "restored": true, "data_dir": dir }), || match gone {
             Some(_) => format!("restored to {}\n", dir.display()),
-            None => format!("restored to {}; `narun start` runs it\n", dir.display()),
+            None => format!("restored to {}; start the node with `narun start`\n", dir.display()),
         })
     }
 }

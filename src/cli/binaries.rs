@@ -1,4 +1,4 @@
-//! The files of a deploy: what they are, before anything is sent. A shell that reads files.
+//! Inspects the binaries of a deploy before they are uploaded. Shell.
 
 use std::fs::File;
 use std::io::{self, Read};
@@ -11,13 +11,13 @@ use crate::spec::platform::{HEAD_LEN, PlatformError, detect};
 use super::failure::Failure;
 use super::upload::Content;
 
-/// A program, looked at.
+/// An inspected binary.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Binary {
     pub(super) path: PathBuf,
-    /// Without its folder.
+    /// The file name without its directory.
     pub(super) file_name: String,
-    /// What it runs on: several for a fat Mach-O file.
+    /// The platforms that the binary runs on. A fat Mach-O file has several.
     pub(super) platforms: Vec<Platform>,
     pub(super) hash: BlobHash,
     pub(super) size: u64,
@@ -26,7 +26,7 @@ pub(super) struct Binary {
 }
 
 impl Binary {
-    /// The same as content to be uploaded.
+    /// Describes the binary for upload.
     pub(super) fn content(&self) -> Content {
         Content {
             path: self.path.clone(),
@@ -39,9 +39,9 @@ impl Binary {
     }
 }
 
-/// Looks at every file: each must be a program for platforms that no other one is for. Reads each of them to its end, so that
-/// an unreadable one is found before the first upload. All that is wrong is told at once. What an interpreter is named for (`has_interpreter`) may be
-/// any file.
+/// Checks that every file is a program and that no two files target the same platform. Reads each file completely, so
+/// that an unreadable file is found before the first upload. Reports all errors at once. With `has_interpreter`, any
+/// file is accepted.
 pub(super) fn look_at(paths: &[PathBuf], has_interpreter: bool) -> Result<Vec<Binary>, Failure> {
     let mut binaries: Vec<Binary> = Vec::new();
     let mut wrong = Vec::new();
@@ -66,20 +66,20 @@ fn clash(others: &[Binary], binary: &Binary) -> Option<String> {
         others.iter().find(|other| other.platforms.iter().any(|platform| binary.platforms.contains(platform)))?;
     let platform = other.platforms.iter().find(|platform| binary.platforms.contains(platform))?;
     let (first, second) = (other.path.display(), binary.path.display());
-    Some(format!("{first} and {second} are both for {platform}: one binary for each platform"))
+    Some(format!("{first} and {second} are both for {platform}: only one binary per platform is allowed"))
 }
 
 fn look(path: &Path, has_interpreter: bool) -> Result<Binary, String> {
     let told = |error: io::Error| match error.kind() {
-        io::ErrorKind::NotFound => "there is no such file".to_owned(),
+        io::ErrorKind::NotFound => "no such file".to_owned(),
         _ => error.to_string(),
     };
     let found = std::fs::metadata(path).map_err(told)?;
     if found.is_dir() {
-        return Err("it is a directory; name the program in it".to_owned());
+        return Err("it is a directory; specify the program's file".to_owned());
     }
     if !found.is_file() {
-        return Err("it is no regular file".to_owned());
+        return Err("it is not a regular file".to_owned());
     }
     let mut file = File::open(path).map_err(told)?;
     let mut head = Vec::with_capacity(HEAD_LEN);
@@ -116,7 +116,7 @@ mod tests {
         path
     }
 
-    /// The smallest thin Mach-O head of that processor.
+    /// A minimal thin Mach-O header for the given CPU type.
     fn mach_o(cpu: u32) -> Vec<u8> {
         let words = [0xfeed_facf_u32, cpu, 0, 2, 0, 0, 0, 0];
         words.iter().flat_map(|word| word.to_le_bytes()).collect()
@@ -146,8 +146,8 @@ mod tests {
         let text = file(dir.path(), "notes.txt", b"hello");
         assert!(told(&[dir.path().into()]).contains("it is a directory"));
         assert!(told(std::slice::from_ref(&empty)).contains("it is empty"));
-        assert!(told(&[dir.path().join("nothing")]).contains("there is no such file"));
-        assert!(told(&["/dev/null".into()]).contains("no regular file"));
+        assert!(told(&[dir.path().join("nothing")]).contains("no such file"));
+        assert!(told(&["/dev/null".into()]).contains("not a regular file"));
         let all = told(&[empty, text]);
         assert!(all.contains("/empty: it is empty") && all.contains("/notes.txt: it is"), "{all}");
     }

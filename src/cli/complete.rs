@@ -1,4 +1,4 @@
-//! Candidates for a word that is being typed. Pure, but for the live names, which a node is asked for.
+//! Shell completion candidates. Pure, except for the names that are fetched from a node.
 
 use std::time::Duration;
 
@@ -11,18 +11,18 @@ use super::failure::Failure;
 use super::output::Output;
 use super::reach::Reach;
 
-/// A person waits with the finger on the key: a node that is slower is not asked.
+/// Completion is interactive, so a slower node is ignored.
 const NAMES_WITHIN: Duration = Duration::from_millis(500);
 
-/// Asked by the scripts of `narun completion`.
+/// Print completion candidates (called by the `narun completion` scripts)
 #[derive(Args, Debug)]
 pub(crate) struct Complete {
-    /// The words after `narun`, the last one unfinished
+    /// The words after `narun`; the last word is incomplete
     #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
     words: Vec<String>,
 }
 
-/// Names that only a node knows.
+/// Kinds of names that must be fetched from a node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Names {
     Services,
@@ -38,7 +38,7 @@ enum Names {
     Things,
 }
 
-/// What may stand in a word's place.
+/// The candidates for one word.
 #[derive(PartialEq, Eq, Debug, Default)]
 struct Candidates {
     words: Vec<String>,
@@ -53,7 +53,7 @@ impl Complete {
         let Candidates { mut words, names } = candidates(&command, &self.words);
         if let Some(names) = names {
             let client = reach.client()?.within(NAMES_WITHIN);
-            // Without a node there are no names, and nothing to complain about while somebody types.
+            // Ignore errors: completion must stay silent when no node is reachable.
             words.extend(ask(&client, names).await.unwrap_or_default());
         }
         words.retain(|word| word.starts_with(last));
@@ -92,7 +92,7 @@ async fn ask(client: &Client, names: Names) -> Result<Vec<String>, Failure> {
     })
 }
 
-/// What may stand in place of the last of `words`; it need not yet fit what was typed of it.
+/// Returns the candidates for the last of `words`, not yet filtered by the typed prefix.
 fn candidates(root: &Command, words: &[String]) -> Candidates {
     let Some((last, before)) = words.split_last() else { return candidates(root, &[String::new()]) };
     let mut command = root;
@@ -129,13 +129,13 @@ fn candidates(root: &Command, words: &[String]) -> Candidates {
     positional.map(|arg| values(command, arg)).unwrap_or_default()
 }
 
-/// The long option of that name, in any spelling that is taken.
+/// Finds a long option by its name or an alias.
 pub(super) fn long<'a>(command: &'a Command, name: &str) -> Option<&'a Arg> {
     let is_alias = |arg: &Arg| arg.get_all_aliases().is_some_and(|aliases| aliases.contains(&name));
     command.get_arguments().find(|arg| arg.get_long() == Some(name) || is_alias(arg))
 }
 
-/// The option that a word with dashes names.
+/// Finds the option that a word with leading dashes refers to.
 pub(super) fn option<'a>(command: &'a Command, word: &str) -> Option<&'a Arg> {
     let name = word.split('=').next().unwrap_or(word);
     match name.strip_prefix("--") {
@@ -148,7 +148,7 @@ pub(super) fn takes_value(arg: &Arg) -> bool {
     matches!(arg.get_action(), ArgAction::Set | ArgAction::Append)
 }
 
-/// What an option or a positional takes, as far as that can be known.
+/// The known values of an option or a positional argument.
 fn values(command: &Command, arg: &Arg) -> Candidates {
     let words: Vec<_> = arg.get_possible_values().iter().map(|value| value.get_name().to_owned()).collect();
     let names = match (command.get_name(), arg.get_id().as_str()) {

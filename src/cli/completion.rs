@@ -1,7 +1,7 @@
-//! `narun completion`: what a shell needs to complete narun's words. Pure.
+//! `narun completion`: shell completion scripts. Pure.
 //!
-//! The scripts are short: they ask `narun complete`, which knows the commands of this very binary and the names of the running
-//! cluster. So one script serves every version.
+//! The scripts only call `narun complete`, which knows the commands of the installed binary and the names in the
+//! running cluster. The same script therefore works for every version.
 
 use clap::{Args, ValueEnum};
 
@@ -17,7 +17,7 @@ Examples:
   narun completion fish > ~/.config/fish/completions/narun.fish
   narun completion powershell >> $PROFILE")]
 pub(crate) struct Completion {
-    /// The shell
+    /// Shell to print the script for
     shell: Shell,
 }
 
@@ -46,7 +46,7 @@ impl Shell {
     }
 }
 
-/// Without a candidate, bash completes file names by itself (`-o default`).
+/// With `-o default`, bash completes file names when there is no candidate.
 const BASH: &str = r#"_narun() {
     local IFS=$'\n'
     COMPREPLY=($(narun complete -- "${COMP_WORDS[@]:1:COMP_CWORD}" 2>/dev/null))

@@ -1,11 +1,11 @@
-//! Asking before something is lost. A shell over the terminal.
+//! Confirmation prompts for destructive commands. Shell.
 
 use std::io::{self, BufRead, IsTerminal, Write};
 
 use super::failure::Failure;
 
-/// Asks `question` and wants the word `yes`; `given` is `-y`. False: the user thought better of it. Refused where nobody can be
-/// asked.
+/// Asks `question` and returns true if the user types `yes`, or if `given` (`-y`) is set. Fails if standard input is
+/// not a terminal.
 pub(crate) fn confirmed(question: &str, given: bool) -> Result<bool, Failure> {
     if given {
         return Ok(true);
@@ -13,17 +13,17 @@ pub(crate) fn confirmed(question: &str, given: bool) -> Result<bool, Failure> {
     let stdin = io::stdin();
     if !stdin.is_terminal() {
         return Err(Failure::failed(format!(
-            "nothing was done, since nobody can be asked: standard input is no terminal. {question}"
+            "nothing was done: confirmation is required, but standard input is not a terminal. {question}"
         ))
-        .hint("-y goes on without asking"));
+        .hint("use -y to skip the confirmation"));
     }
-    let answer = ask(&mut stdin.lock(), &mut io::stderr(), &format!("{question} Type `yes` to go on: "))?;
+    let answer = ask(&mut stdin.lock(), &mut io::stderr(), &format!("{question} Type `yes` to continue: "))?;
     Ok(answer == "yes")
 }
 
-/// Asks for a line.
+/// Prints a prompt and reads one line.
 pub(crate) fn ask(input: &mut impl BufRead, output: &mut impl Write, question: &str) -> Result<String, Failure> {
-    let failed = |error: io::Error| Failure::failed(format!("cannot ask: {error}"));
+    let failed = |error: io::Error| Failure::failed(format!("cannot prompt for input: {error}"));
     output.write_all(question.as_bytes()).map_err(failed)?;
     output.flush().map_err(failed)?;
     let mut answer = String::new();

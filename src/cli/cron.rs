@@ -1,4 +1,4 @@
-//! `narun cron`: due times, runs, and what became of them. Wiring; what is shown of slots is made by pure functions here, of runs in
+//! `narun cron`: due times, runs and their results. Wiring. Slots are formatted by pure functions here, runs by
 //! `cron_text`.
 
 use std::time::Duration;
@@ -22,13 +22,13 @@ use super::reach::Reach;
 use super::table::table;
 use super::words;
 
-/// How many slots are shown where nobody says how many.
+/// The number of slots shown by default.
 pub(super) const NEXT: usize = 5;
 
-/// How long the ledger may be without a leader before a deploy tells of it: a node that has just started, and an election, take less.
+/// How long the ledger may lack a leader before a deploy warns about it. Node startup and elections take less time.
 const SETTLED_WITHIN: Duration = Duration::from_secs(2);
 
-/// How often it is looked at until then.
+/// The polling interval during that wait.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 
 #[derive(Subcommand, Debug)]
@@ -47,41 +47,43 @@ pub(crate) enum Cron {
 #[derive(Args, Debug)]
 #[command(after_long_help = "Example:\n  narun cron next nightly\n  narun cron next nightly -n 20 -o json")]
 pub(crate) struct Next {
-    /// The cron spec's name
+    /// Name of the cron spec
     #[arg(value_name = "NAME")]
     cron: String,
-    /// How many slots
+    /// Number of due times to show
     #[arg(short = 'n', long, value_name = "N", default_value_t = NEXT as u64, value_parser = clap::value_parser!(u64).range(1..=SLOTS_MAX as u64))]
     count: u64,
 }
 
 /// List cron specs with their next due times and last runs
 ///
-/// Columns: SERVICE CRON_SCHEDULE TIMEZONE NEXT LAST STATUS. JSON keys: service, cron_schedule, timezone, suspended, next
-/// (the next due times), rows (the last run, with the keys of `narun cron history`; null if the ledger does not answer).
+/// Columns: SERVICE CRON_SCHEDULE TIMEZONE NEXT LAST STATUS. JSON keys: service, cron_schedule, timezone, suspended,
+/// next (the next due times), rows (the last run, with the keys of `narun cron history`; null if the ledger is
+/// unavailable).
 #[derive(Args, Debug)]
 #[command(after_long_help = "Example:\n  narun cron list")]
 pub(crate) struct List {}
 
 /// Pause a cron spec
 ///
-/// Stores a revision with `suspend: true`. Runs in progress continue. Slots that pass meanwhile are recorded as
-/// `suspended` and are not caught up. `narun cron run` still works. JSON keys: service, revision, changed.
+/// Stores a revision with `suspend: true`. Runs in progress continue. Slots that become due while the cron spec is
+/// paused are recorded as `suspended` and are not caught up. `narun cron run` still works. JSON keys: service,
+/// revision, changed.
 #[derive(Args, Debug)]
 #[command(after_long_help = "Example:\n  narun cron pause nightly")]
 pub(crate) struct Pause {
-    /// The cron spec's name
+    /// Name of the cron spec
     #[arg(value_name = "NAME")]
     cron: String,
 }
 
-/// Fire the slots of a cron spec again
+/// Resume a paused or stopped cron spec
 ///
 /// Undoes `narun cron pause` and `narun service stop`. JSON keys: service, revision, changed.
 #[derive(Args, Debug)]
 #[command(after_long_help = "Example:\n  narun cron resume nightly")]
 pub(crate) struct Resume {
-    /// The cron spec's name
+    /// Name of the cron spec
     #[arg(value_name = "NAME")]
     cron: String,
 }
@@ -90,22 +92,23 @@ pub(crate) struct Resume {
 ///
 /// Columns: RUN_ID SCHEDULED_AT STARTED_AT ENDED_AT STATUS EXIT_CODE ATTEMPTS ERROR.
 ///
-/// Statuses of runs: pending (claimed), running, retrying (before its next attempt), success, failure, timeout,
-/// failure-to-start, replaced, aborted, lost (with its node). Statuses of slots without a run, in one line if several
-/// follow each other: skipped (an earlier run was in progress), missed, suspended, caught-up (a later slot ran
-/// instead).
+/// Run statuses: pending (claimed), running, retrying (waiting for the next attempt), success, failure, timeout,
+/// failure-to-start, replaced, aborted, lost (its node was lost). Statuses of slots without a run: skipped (an earlier
+/// run was in progress), missed, suspended, caught-up (a later slot ran instead). Consecutive slots without a run share
+/// one line.
 ///
-/// JSON keys: the columns in lower case, and state (the status in the words of `narun job`), attempts_max, node, trigger (slot or asked), count, last_scheduled_at,
-/// revision, request.
+/// JSON keys: the columns in lower case, and state (the status as `narun job` names it), attempts_max, node, trigger
+/// (slot or asked), count, last_scheduled_at, revision, request.
 ///
-/// The ledger's voters answer. If none of them can be reached, the node shows the runs that it knows, and says so.
+/// The history comes from the ledger's voters. If no voter is reachable, the node shows only its own runs and prints a
+/// warning.
 #[derive(Args, Debug)]
 #[command(after_long_help = "Example:\n  narun cron history nightly\n  narun cron history nightly -n 5 -o json")]
 pub(crate) struct History {
-    /// The cron spec's name
+    /// Name of the cron spec
     #[arg(value_name = "NAME")]
     cron: String,
-    /// With `cronScope: node`: only runs on this node
+    /// Show only runs on this node (for `cronScope: node`)
     #[arg(long, value_name = "NAME")]
     node: Option<String>,
     /// Maximum number of lines
@@ -124,7 +127,7 @@ impl Cron {
             Self::Run(run) => run.run(reach, output).await,
             Self::Pause(Pause { cron }) => {
                 let revised = reach.client()?.cron_pause(&cron).await?;
-                output.answer(&revised, || told(&revised, "paused: no slot is fired until `narun cron resume`"))
+                output.answer(&revised, || told(&revised, "paused until `narun cron resume`"))
             }
             Self::Resume(Resume { cron }) => {
                 let revised = reach.client()?.cron_resume(&cron).await?;
@@ -151,33 +154,34 @@ impl History {
         note_clocks(&history);
         if history.rows.is_empty() {
             note(match &history.only_node {
-                None => format!("no slot of `{}` was decided yet", self.cron),
-                Some(node) => format!("node {node} knows of no run of `{}` of its own", self.cron),
+                None => format!("`{}` has no history yet", self.cron),
+                Some(node) => format!("node {node} has no local runs of `{}`", self.cron),
             });
         }
         output.answer(&history.rows, || cron_text::history(&history))
     }
 }
 
-/// Says so where a node cannot fire a spec for its clock: the history alone would not show why slots are missing.
+/// Warns about nodes whose clock prevents them from firing the spec. The history alone would not explain the missing
+/// slots.
 fn note_clocks(history: &CronHistory) {
     for barred in history.barred.iter().filter(|barred| barred.reason.starts_with("its clock")) {
-        note(format!("node {} does not fire it: {}", barred.node, barred.reason));
+        note(format!("node {} cannot run this cron spec: {}", barred.node, barred.reason));
     }
 }
 
-/// Says so where a history may be old, or is not the ledger's.
+/// Warns if the history may be stale or does not come from the ledger.
 pub(super) fn note_source(history: &CronHistory) {
     if let Some(node) = &history.only_node {
         note(only(node));
     }
     if let Some(as_of) = history.jobs.iter().filter_map(|job| job.as_of.as_deref()).min() {
         let as_of = words::seconds(as_of);
-        note(format!("no voter in reach leads the ledger: this is what one of them knew at {as_of}"));
+        note(format!("the ledger has no reachable leader: showing a voter's data as of {as_of}"));
     }
 }
 
-/// Tells whoever deploys a cron spec what is easily overlooked: that it was paused and will not be any more, and that nothing is fired.
+/// Warns on deploy if the deploy resumes a paused cron spec, or if the ledger currently cannot fire any slots.
 pub(super) async fn note_firing(client: &Client, name: &str, suspend: bool) -> Result<(), Failure> {
     let was_paused = match client.service(name).await {
         Ok(service) => service.revision.suspended,
@@ -185,12 +189,12 @@ pub(super) async fn note_firing(client: &Client, name: &str, suspend: bool) -> R
         Err(error) => return Err(error.into()),
     };
     if was_paused && !suspend {
-        note(format!("`{name}` is paused, and a deploy without `suspend: true` resumes it"));
+        note(format!("`{name}` is paused; a deploy without `suspend: true` resumes it"));
     }
     let deadline = Instant::now() + SETTLED_WITHIN;
     while let Some(why) = client.ledger().await?.why {
         if Instant::now() >= deadline {
-            note(format!("no slot of any cron spec is fired at this moment: {why}"));
+            note(format!("cron scheduling is currently unavailable: {why}"));
             break;
         }
         tokio::time::sleep(LOOK_EVERY).await;
@@ -206,18 +210,18 @@ impl Next {
             return Err(Failure::failed(format!("`{}` is a service; only cron specs have due times", self.cron)));
         }
         if service.revision.suspended {
-            note(format!("`{0}` is paused: none of these is fired until `narun cron resume {0}`", self.cron));
+            note(format!("`{0}` is paused: these slots will not run until `narun cron resume {0}`", self.cron));
         }
         let slots = slots(&spec, now(), usize::try_from(self.count).unwrap_or(SLOTS_MAX)).map_err(Failure::failed)?;
         output.answer(&slots, || text(&slots))
     }
 }
 
-/// The specification of a service, as this narun reads it.
+/// Parses a service's specification with this version of narun.
 pub(super) fn spec_of(service: &Service) -> Result<ServiceSpec, Failure> {
     ServiceSpec::from_yaml(&service.revision.spec).map_err(|mistakes| {
         let name = &service.service;
-        Failure::failed(format!("this narun does not understand the specification of `{name}`:\n{mistakes}"))
+        Failure::failed(format!("this version of narun cannot parse the specification of `{name}`:\n{mistakes}"))
             .hint("it may have been written by a newer version")
     })
 }
@@ -235,7 +239,7 @@ mod tests {
 
     fn shown(lines: &str, count: usize) -> Vec<Slot> {
         let spec = ServiceSpec::parse(&format!("name: nightly\ntag: v1\n{lines}")).unwrap();
-        // 2026-10-24T12:00:00Z, the day before clocks are put back in Berlin.
+        // 2026-10-24T12:00:00Z, the day before daylight saving time ends in Berlin.
         slots(&spec, Wall(1_792_843_200_000), count).unwrap()
     }
 

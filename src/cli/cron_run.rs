@@ -1,4 +1,4 @@
-//! `narun cron run`: a run out of turn, and what comes of it. Wiring.
+//! `narun cron run`: starts an unscheduled run and waits for its result. Wiring.
 
 use std::time::Duration;
 
@@ -15,24 +15,25 @@ use super::output::{Output, note};
 use super::reach::Reach;
 use super::words;
 
-/// How often the history is looked at: a person takes less for at once, and it costs a voter nothing.
+/// The polling interval for the history: short enough to feel immediate, and cheap for a voter.
 const LOOK_EVERY: Duration = Duration::from_millis(250);
 
 /// Run a cron spec now
 ///
-/// The node that holds its lease starts it within moments. While an earlier run is in progress, `concurrencyPolicy`
-/// decides. A paused cron spec runs too. With --wait, follows the run to its end (or --timeout) and exits with 0 for
-/// success, else 1. JSON keys: service, node, request, run (a row of `narun cron history`; null without --wait).
+/// The node that holds the lease starts the run immediately. If an earlier run is in progress, `concurrencyPolicy`
+/// applies. This also works for a paused cron spec. With --wait, the command waits until the run finishes (or --timeout
+/// expires) and exits with 0 on success, otherwise 1. JSON keys: service, node, request, run (a row of `narun cron
+/// history`; null without --wait).
 #[derive(Args, Debug)]
 #[command(after_long_help = "Example:\n  narun cron run nightly\n  narun cron run nightly --wait --timeout 10m")]
 pub(crate) struct Run {
-    /// The cron spec's name
+    /// Name of the cron spec
     #[arg(value_name = "NAME")]
     cron: String,
-    /// On which node; needed with `cronScope: node`, and only there
+    /// Node to run on; required with `cronScope: node`, not allowed otherwise
     #[arg(long, value_name = "NAME")]
     node: Option<String>,
-    /// Wait for the end of the run, and exit with its result
+    /// Wait for the run to finish and exit with its result
     #[arg(long)]
     wait: bool,
 }
@@ -45,7 +46,7 @@ impl Run {
         if !self.wait {
             let value = json!({ "service": service, "node": node, "request": request, "run": null });
             return output.answer(&value, || {
-                format!("a run of `{service}` was asked for; `narun cron history {service}` shows what becomes of it\n")
+                format!("requested a run of `{service}`; see `narun cron history {service}` for the result\n")
             });
         }
         let row = followed(reach, &client, &asked).await?;
@@ -61,15 +62,15 @@ impl Run {
     }
 }
 
-/// Waits until the run that answers a request has ended.
+/// Waits until the requested run has finished.
 async fn followed(reach: &Reach, client: &Client, asked: &RunAsked) -> Result<CronRow, Failure> {
     let deadline = reach.timeout().map(|within| (within, Instant::now() + within));
     let wanted = HistoryWanted { node: asked.node.clone(), limit: None };
     let mut said = String::new();
     loop {
         let stands = match client.cron_history(&asked.service, &wanted).await {
-            // How it ended is the ledger's to say.
-            Ok(CronHistory { only_node: Some(node), .. }) => format!("node {node} reaches no voter of the ledger"),
+            // Only the ledger's result is authoritative.
+            Ok(CronHistory { only_node: Some(node), .. }) => format!("node {node} cannot reach any ledger voter"),
             Ok(history) => match run_of(&history, &asked.request) {
                 Some(row) if row.ended_at.is_some() => return Ok(row.clone()),
                 Some(row) => {
@@ -78,19 +79,19 @@ async fn followed(reach: &Reach, client: &Client, asked: &RunAsked) -> Result<Cr
                     format!("run {id}{on} is {}", outcome(row))
                 }
                 None if is_gone(client, &asked.service).await? => {
-                    return Err(Failure::failed(format!("`{}` was deleted before its run began", asked.service)));
+                    return Err(Failure::failed(format!("`{}` was deleted before its run started", asked.service)));
                 }
                 None => waits(&history),
             },
-            // The ledger elects a leader, or this node looks for a voter: the run goes on.
+            // The ledger is electing a leader, or the node is looking for a voter. The run is not affected.
             Err(ClientError::Refused(words)) if words.code == "unavailable" => words.message,
             Err(error) => return Err(error.into()),
         };
         if let Some((within, _)) = deadline.filter(|(_, deadline)| *deadline <= Instant::now()) {
             let within = words::span(within);
             let failure =
-                Failure::failed(format!("the run of `{}` has not ended after {within}: {stands}", asked.service));
-            return Err(failure.hint(format!("it goes on; `narun cron history {}` shows it", asked.service)));
+                Failure::failed(format!("the run of `{}` has not finished after {within}: {stands}", asked.service));
+            return Err(failure.hint(format!("the run continues; see `narun cron history {}`", asked.service)));
         }
         if said != stands {
             note(format!("waiting for `{}`: {stands}", asked.service));
@@ -101,7 +102,7 @@ async fn followed(reach: &Reach, client: &Client, asked: &RunAsked) -> Result<Cr
     }
 }
 
-/// Whether a cron spec was deleted: its pending requests are never run.
+/// Returns true if the cron spec was deleted, in which case its pending requests never run.
 async fn is_gone(client: &Client, cron: &str) -> Result<bool, Failure> {
     match client.service(cron).await {
         Ok(_) => Ok(false),
@@ -114,16 +115,16 @@ fn run_of<'a>(history: &'a CronHistory, request: &str) -> Option<&'a CronRow> {
     history.rows.iter().find(|row| row.request.as_deref() == Some(request))
 }
 
-/// What a request waits for that nobody has taken.
+/// Explains what an unclaimed request is waiting for.
 fn waits(history: &CronHistory) -> String {
     let is_open = |row: &&CronRow| row.run_id.is_some() && row.ended_at.is_none();
     if let Some(open) = history.rows.iter().find(is_open) {
         let id = open.run_id.as_deref().map(words::short).unwrap_or_default();
-        return format!("run {id} is open, which may have to end first");
+        return format!("run {id} is in progress and may have to finish first");
     }
     match history.jobs.iter().find_map(|job| job.holder.as_ref()) {
-        Some(holder) => format!("node {holder}, which holds the lease, is to take it"),
-        None => format!("no node holds the lease; `narun why {}` says why", history.service),
+        Some(holder) => format!("node {holder} holds the lease and has not started the run yet"),
+        None => format!("no node holds the lease; see `narun why {}`", history.service),
     }
 }
 
@@ -134,11 +135,11 @@ mod tests {
 
     #[test]
     fn what_a_request_waits_for_is_told() {
-        assert_eq!(waits(&nightly(vec![run("success", 1)])), "node n1, which holds the lease, is to take it");
+        assert_eq!(waits(&nightly(vec![run("success", 1)])), "node n1 holds the lease and has not started the run yet");
         let open = CronRow { ended_at: None, ..run("running", 1) };
-        assert_eq!(waits(&nightly(vec![open])), "run ababababab is open, which may have to end first");
+        assert_eq!(waits(&nightly(vec![open])), "run ababababab is in progress and may have to finish first");
         let mut idle = nightly(Vec::new());
         idle.jobs[0].holder = None;
-        assert_eq!(waits(&idle), "no node holds the lease; `narun why nightly` says why");
+        assert_eq!(waits(&idle), "no node holds the lease; see `narun why nightly`");
     }
 }

@@ -1,4 +1,4 @@
-//! Cron's commands as users meet them, against an API whose ledger is a stand-in.
+//! Tests of the cron commands against an API with a fake ledger.
 
 use std::sync::Arc;
 
@@ -14,7 +14,7 @@ use crate::node::engine::input::Request;
 use crate::node::engine::view::View;
 use crate::time::Wall;
 
-/// Runs a command line against a node with that view and that ledger.
+/// Runs a command line against a node with the given view and ledger.
 async fn told_by(view: View, ledger: Arc<FakeLedger>, line: &str) -> (Result<(), Failure>, String) {
     let answer: Answer = |request| match request {
         Request::OwnRuns { .. } => own(request),
@@ -76,7 +76,7 @@ async fn without_a_voter_in_reach_the_history_is_the_node_s_own() {
 async fn a_run_hands_on_its_result() {
     let (done, text) = against(held(), "cron run nightly").await;
     done.unwrap();
-    assert!(text.contains("a run of `nightly` was asked for"), "{text}");
+    assert!(text.contains("requested a run of `nightly`"), "{text}");
 
     let outcome = |status, code| Held { outcome: Some(ended(status, code)), ..held() };
     let (done, text) = against(outcome(RunStatus::Success, Some(0)), "cron run nightly --wait").await;
@@ -100,14 +100,14 @@ async fn a_run_that_nobody_takes_is_waited_for_as_long_as_was_said() {
     let failure = done.unwrap_err();
     assert_eq!((failure.code(), text.as_str()), (1, ""));
     let told = failure.text();
-    assert!(told.contains("after 300ms: node n1, which holds the lease, is to take it"), "{told}");
+    assert!(told.contains("after 300ms: node n1 holds the lease and has not started the run yet"), "{told}");
 }
 
 #[tokio::test]
 async fn pause_and_resume_tell_what_was_done() {
     let (done, text) = against(held(), "cron pause nightly").await;
     done.unwrap();
-    assert_eq!(text, "cron spec `nightly` paused: no slot is fired until `narun cron resume`: revision 2\n");
+    assert_eq!(text, "cron spec `nightly` paused until `narun cron resume`: revision 2\n");
     let (done, text) = against(held(), "cron resume nightly -o json").await;
     done.unwrap();
     assert_eq!(json(&text), serde_json::json!({ "service": "nightly", "revision": 2, "changed": true }));
@@ -128,7 +128,7 @@ async fn info_tells_all_that_is_known() {
     let nobody = Arc::new(FakeLedger(None.into()));
     let (done, text) = told_by(with_cron(""), nobody, "service info nightly").await;
     done.unwrap();
-    assert!(text.contains("Next Due\n") && text.contains("Last Runs (those of node n1 alone)"), "{text}");
+    assert!(text.contains("Next Due\n") && text.contains("Last Runs (node n1 only)"), "{text}");
 }
 
 #[tokio::test]
@@ -151,7 +151,7 @@ async fn why_says_what_stands_in_the_way() {
 async fn status_and_lists_know_cron() {
     let (done, text) = against(held(), "status").await;
     done.unwrap();
-    assert!(text.contains("Ledger   voters n1 (leads); quorum 1 of 1, 1 in reach; cron specs are fired\n"), "{text}");
+    assert!(text.contains("Ledger   voters n1 (leader); quorum 1 of 1, 1 reachable; cron scheduling is active\n"), "{text}");
     let (_, text) = told_by(with_cron("suspend: true"), FakeLedger::holding(held()), "service list").await;
     assert!(text.lines().any(|line| line.starts_with("nightly") && line.contains("N/A (paused)")), "{text}");
 }
@@ -166,7 +166,7 @@ async fn deleting_says_what_becomes_of_open_runs() {
     assert_eq!(deleted(held()).await, "cron spec `nightly` deleted\n");
     let mut open = held();
     open.accounts.get_mut(&job(None)).unwrap().runs = vec![Run { is_started: true, ..a_run(300) }, a_run(360)];
-    assert_eq!(deleted(open).await, "cron spec `nightly` deleted; its 2 open runs run to their end\n");
+    assert_eq!(deleted(open).await, "cron spec `nightly` deleted; 2 runs in progress will continue\n");
     let mut unknown = held();
     unknown.accounts.clear();
     assert_eq!(deleted(unknown).await, "cron spec `nightly` deleted\n");

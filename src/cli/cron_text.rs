@@ -1,4 +1,4 @@
-//! What became of cron specs, as tables and as JSON. Pure.
+//! Formats cron specs and their history as tables and JSON. Pure.
 
 use serde::Serialize;
 
@@ -15,11 +15,11 @@ use super::words;
 pub(super) struct Info<'a> {
     /// The next due times.
     pub(super) next: &'a [Slot],
-    /// What became of its slots; null where the ledger does not answer.
+    /// The history of slots and runs; null if the ledger is unavailable.
     pub(super) history: Option<&'a CronHistory>,
 }
 
-/// How many rows `service info` shows: the last of them; `cron history` has them all.
+/// The number of recent rows that `service info` shows. `cron history` shows all rows.
 pub(super) const ROWS_SHOWN: usize = 10;
 
 /// The table of `cron list`.
@@ -29,7 +29,7 @@ pub(super) fn list(crons: &[Cron]) -> String {
         let next = if cron.suspended { "paused".to_owned() } else { cron.next.first().cloned().unwrap_or_default() };
         let status = match last {
             Some(row) => row.map(|row| row.status.clone()).unwrap_or_default(),
-            None => "not known".to_owned(),
+            None => "unknown".to_owned(),
         };
         let at = last.flatten().map(|row| words::seconds(&row.scheduled_at)).unwrap_or_default();
         [cron.service.clone(), cron.cron_schedule.clone(), cron.timezone.clone(), next, at, status]
@@ -37,14 +37,14 @@ pub(super) fn list(crons: &[Cron]) -> String {
     table(["SERVICE", "CRON_SCHEDULE", "TIMEZONE", "NEXT", "LAST", "STATUS"], crons.iter().map(row))
 }
 
-/// The table of `cron history`; for a spec with a series of slots on each node, one for each.
+/// The table of `cron history`. With `cronScope: node`, there is one table per node.
 pub(super) fn history(history: &CronHistory) -> String {
     match history.jobs.as_slice() {
         [] | [_] => rows(&history.rows),
         jobs => {
             let nodes = jobs.iter().filter_map(|job| job.node.as_ref());
             let tables = nodes.filter_map(|node| {
-                // A run names the node that it ran on, which is that of its series.
+                // A run belongs to the cron job of the node that it ran on.
                 let own: Vec<_> = history.rows.iter().filter(|row| row.node.as_ref() == Some(node)).cloned().collect();
                 (!own.is_empty()).then(|| format!("Node {node}\n{}", rows(&own)))
             });
@@ -65,7 +65,7 @@ fn rows(rows: &[CronRow]) -> String {
             row.status.clone(),
             row.exit_code.map(|code| code.to_string()).unwrap_or_default(),
             attempts(row),
-            // An error may be a program's or a kernel's words: one row stays one line.
+            // Errors from a program or the kernel may contain line breaks. Keep each row on one line.
             row.error.as_deref().unwrap_or_default().replace(char::is_control, " "),
         ]
     };
@@ -86,12 +86,12 @@ fn attempts(row: &CronRow) -> String {
 /// The text of `service info` below a cron spec's binaries.
 pub(super) fn info(cron: &CronSpec, suspended: bool, info: &Info<'_>) -> String {
     let scope = match cron.scope {
-        CronScope::Cluster => "one run a slot in the cluster",
-        CronScope::Node => "one run a slot on each node",
+        CronScope::Cluster => "one run per slot in the cluster",
+        CronScope::Node => "one run per slot on each node",
     };
     let mut out = format!("\nSchedule\n  {} in {}, {scope}\n", cron.schedule, cron.timezone.name());
     if suspended {
-        out += "  paused: no slot is fired\n";
+        out += "  paused: no slots are run\n";
     }
     out += "\nPolicy\n";
     for (field, value) in policy(cron) {
@@ -101,10 +101,10 @@ pub(super) fn info(cron: &CronSpec, suspended: bool, info: &Info<'_>) -> String 
     let Some(history) = info.history else { return out };
     out += "\nLease\n";
     if history.only_node.is_some() {
-        out += "  not known: no voter of the ledger could be reached\n";
+        out += "  unknown: no ledger voter is reachable\n";
     }
     for job in &history.jobs {
-        let holder = job.holder.as_deref().unwrap_or("nobody");
+        let holder = job.holder.as_deref().unwrap_or("no node");
         let until = job.decided_until.as_deref().map(words::seconds);
         let until = until.map(|until| format!(", slots are decided up to {until}")).unwrap_or_default();
         out += &match &job.node {
@@ -113,16 +113,16 @@ pub(super) fn info(cron: &CronSpec, suspended: bool, info: &Info<'_>) -> String 
         };
     }
     for barred in &history.barred {
-        out += &format!("  {} cannot fire it: {}\n", barred.node, barred.reason);
+        out += &format!("  {} is not eligible: {}\n", barred.node, barred.reason);
     }
     out += "\nLast Success\n";
     out += &last_success(history);
     out += &match &history.only_node {
         None => "\nLast Runs\n".to_owned(),
-        Some(node) => format!("\nLast Runs (those of node {node} alone)\n"),
+        Some(node) => format!("\nLast Runs (node {node} only)\n"),
     };
     if history.rows.is_empty() {
-        return out + if history.only_node.is_some() { "  (none)\n" } else { "  (No slot was decided yet)\n" };
+        return out + if history.only_node.is_some() { "  (none)\n" } else { "  (no history yet)\n" };
     }
     let shown = &history.rows[..history.rows.len().min(ROWS_SHOWN)];
     let table = self::history(&CronHistory { rows: shown.to_vec(), ..history.clone() });
@@ -147,7 +147,7 @@ fn last_success(history: &CronHistory) -> String {
         let row = history.rows.iter().find(|row| row.run_id.as_ref() == Some(run));
         let at = match row.and_then(|row| row.ended_at.as_deref()) {
             Some(at) => format!("ended at {}", words::seconds(at)),
-            None => "longer ago than the history goes back".to_owned(),
+            None => "older than the retained history".to_owned(),
         };
         let node = job.node.as_ref().map(|node| format!("{node}: ")).unwrap_or_default();
         out += &format!("  {node}run {}, {at}\n", words::short(run));
@@ -155,7 +155,7 @@ fn last_success(history: &CronHistory) -> String {
     if out.is_empty() { "  (none)\n".to_owned() } else { out }
 }
 
-/// What becomes of runs that overlap, fail or are missed: fields of the specification, those not given included.
+/// The specification fields for overlapping, failed and missed runs, including defaults.
 fn policy(cron: &CronSpec) -> Vec<(&'static str, String)> {
     let policy = &cron.policy;
     let never = |seconds: u64| if seconds == 0 { "0 (never)".to_owned() } else { seconds.to_string() };
@@ -167,7 +167,7 @@ fn policy(cron: &CronSpec) -> Vec<(&'static str, String)> {
     let catch_up = match policy.catch_up {
         CatchUp::Latest => "latest".to_owned(),
         CatchUp::None => "none".to_owned(),
-        CatchUp::All { window_seconds } => format!("all, of the last {window_seconds} s"),
+        CatchUp::All { window_seconds } => format!("all within the last {window_seconds} s"),
     };
     let loss = match policy.on_node_loss {
         OnNodeLoss::Fail => "fail",
@@ -285,15 +285,15 @@ ababababab  2026-11-21T10:28:00Z  2026-11-21T10:28:00Z  2026-11-21T10:28:07Z  su
         let own = |rows| CronHistory { jobs: Vec::new(), only_node: Some("n3".into()), ..nightly(rows) };
         let text = info(cron, false, &Info { next: &[], history: Some(&own(vec![recalled, run("success", 28)])) });
         for part in [
-            "Lease\n  not known: no voter",
+            "Lease\n  unknown: no ledger voter",
             "Last Success\n  run ababababab, ended at 2026-11-21T10:28:07Z",
-            "Last Runs (those of node n3 alone)\n  RUN_ID",
+            "Last Runs (node n3 only)\n  RUN_ID",
             "running  0          1         -",
         ] {
             assert!(text.contains(part), "`{part}` is not in: {text}");
         }
         let text = info(cron, false, &Info { next: &[], history: Some(&own(Vec::new())) });
-        assert!(text.ends_with("Last Success\n  (none)\n\nLast Runs (those of node n3 alone)\n  (none)\n"), "{text}");
+        assert!(text.ends_with("Last Success\n  (none)\n\nLast Runs (node n3 only)\n  (none)\n"), "{text}");
     }
 
     #[test]
@@ -318,8 +318,8 @@ ababababab  2026-11-21T10:28:00Z  2026-11-21T10:28:00Z  2026-11-21T10:28:07Z  su
             info(cron, true, &Info { next: &next, history: Some(&history) }),
             "
 Schedule
-  30 2 * * * in Europe/Berlin, one run a slot in the cluster
-  paused: no slot is fired
+  30 2 * * * in Europe/Berlin, one run per slot in the cluster
+  paused: no slots are run
 
 Policy
   concurrencyPolicy: skip
@@ -336,7 +336,7 @@ Next Due
 
 Lease
   held by n1, slots are decided up to 2026-11-21T10:30:00Z
-  n2 cannot fire it: it is drained
+  n2 is not eligible: it is drained
 
 Last Success
   run ababababab, ended at 2026-11-21T10:28:07Z

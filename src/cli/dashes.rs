@@ -1,4 +1,4 @@
-//! Options with one dash, `-config web.yaml`, as the first predecessor had them. Pure.
+//! Long options with a single dash (`-config web.yaml`), as in the earlier narun. Pure.
 
 use std::ffi::OsString;
 
@@ -6,7 +6,7 @@ use clap::{Arg, Command};
 
 use super::complete::{long, option, takes_value};
 
-/// The same words with two dashes before each long option that has one; none where there is none.
+/// Adds a second dash to each single-dash long option. Returns `None` if nothing changed.
 pub(super) fn doubled(root: &Command, words: &[OsString]) -> Option<Vec<OsString>> {
     let (program, given) = words.split_first()?;
     let mut command = root;

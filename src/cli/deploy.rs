@@ -1,8 +1,8 @@
-//! `narun deploy`: a specification and its binaries become a revision. Wiring; `binaries` reads the files.
+//! `narun deploy`: creates a revision from a specification and its binaries. Wiring; `binaries` reads the files.
 //!
-//! Everything is checked before anything is sent: the specification and the files here, the whole of it by the node in a dry
-//! run. Then what the node lacks is uploaded, and one request makes the revision. A deploy that fails anywhere before that
-//! request leaves the service as it was.
+//! Validation comes first: the CLI checks the specification and the files, and the node checks the whole deploy in a
+//! dry run. The CLI then uploads the blobs that the node lacks and creates the revision with one request. A deploy that
+//! fails before that request leaves the service unchanged.
 
 use std::path::{Path, PathBuf};
 
@@ -30,13 +30,13 @@ use super::wait::WaitArgs;
 
 /// Deploy a service or a cron spec
 ///
-/// The specification comes from a file (--config) or from the options below. Give one binary for each platform; the
-/// platform is read from the binary. Nothing changes unless everything is valid.
+/// The specification comes from a file (--config) or from the options below. Pass one binary per platform; narun
+/// detects the platform from the binary. Nothing changes unless everything is valid.
 ///
-/// If the new revision cannot start on a node, the reason is printed and the instance that runs there is kept; --wait
-/// and --dry-run then fail. For a cron spec, the next due times are printed. JSON keys: service, revision, changed,
-/// dry_run, images, desired, ready, next (as from `narun cron next`), obstacles (node and reason); of a dry run also
-/// changes (field, before, after) and replaces (whether running instances would be replaced).
+/// If the new revision cannot start on a node, narun prints the reason and keeps the instance that is running there;
+/// --wait and --dry-run then fail. For a cron spec, the next due times are printed. JSON keys: service, revision,
+/// changed, dry_run, images, desired, ready, next (as in `narun cron next`), obstacles (node and reason). A dry run
+/// adds changes (field, before, after) and replaces (whether running instances would be replaced).
 #[derive(Args, Debug)]
 #[command(after_long_help = "\
 Examples:
@@ -46,41 +46,42 @@ Examples:
   narun deploy --name web --tag v1 --file ./web.conf --arg --config=web.conf ./web
   narun deploy --name nightly --tag v1 --run-mode cron --cron-schedule '0 2 * * *' ./backup.sh
 
-Scripts that begin with `#!` run on every platform. `--node` is `local` (the node that takes the deploy), `any`, `all` or a
-node's name.")]
+Scripts that start with `#!` run on every platform. `--node` is `local` (the node that receives the deploy), `any`, `all` or a
+node name.")]
 pub(crate) struct Deploy {
-    /// The programs: one for each platform; none where `command` in FILE is the path of a program that the hosts have
+    /// Programs to deploy, one per platform; omit if `command` in FILE is the path of a program installed on the hosts
     #[arg(required_unless_present = "config", value_name = "BINARY")]
     binaries: Vec<PathBuf>,
-    /// The specification, YAML or JSON; `-` is standard input
+    /// Specification file, in YAML or JSON; `-` is standard input
     #[arg(long, value_name = "FILE")]
     #[arg(conflicts_with_all = ["name", "tag", "node", "replicas", "run_mode", "cron_schedule", "timezone", "job_max_retries", "job_timeout_seconds", "user", "arg", "env"])]
     config: Option<PathBuf>,
-    /// The service's name
+    /// Name of the service
     #[arg(long, required_unless_present = "config", help_heading = "Specification")]
     name: Option<String>,
-    /// The version label of the binaries
+    /// Version label of the binaries
     #[arg(long, required_unless_present = "config", help_heading = "Specification")]
     tag: Option<String>,
-    /// Where it runs: `local`, `any`, `all` or a node's name [default: where the service runs, a new one local; for a cron spec any]
+    /// Where to run: `local`, `any`, `all` or a node name [default: unchanged; local for a new service, any for a cron
+    /// spec]
     #[arg(long, help_heading = "Specification")]
     node: Option<String>,
-    /// How many instances [default: as many as the service has, a new one 1]
+    /// Number of instances [default: unchanged; 1 for a new service]
     #[arg(long, value_name = "N", help_heading = "Specification", allow_hyphen_values = true)]
     replicas: Option<String>,
     /// `service` (kept running) or `cron` (run at due times) [default: service]
     #[arg(long, alias = "runMode", value_name = "MODE", help_heading = "Specification")]
     run_mode: Option<String>,
-    /// When a cron spec is due, such as `0 2 * * *` or `@every 5m`
+    /// Schedule of a cron spec, such as `0 2 * * *` or `@every 5m`
     #[arg(long, alias = "cronSchedule", value_name = "EXPRESSION", help_heading = "Specification")]
     cron_schedule: Option<String>,
-    /// The zone that the schedule is read in, such as `Europe/Berlin` [default: UTC]
+    /// Time zone of the schedule, such as `Europe/Berlin` [default: UTC]
     #[arg(long, value_name = "ZONE", help_heading = "Specification")]
     timezone: Option<String>,
-    /// How often a failed cron run is tried again [default: 0]
+    /// Number of retries for a failed cron run [default: 0]
     #[arg(long, alias = "jobMaxRetries", value_name = "N", help_heading = "Specification", allow_hyphen_values = true)]
     job_max_retries: Option<String>,
-    /// After how many seconds a cron run is ended [default: 0, never]
+    /// Stop a cron run after this many seconds [default: 0, never]
     #[arg(
         long,
         alias = "jobTimeoutSeconds",
@@ -89,31 +90,31 @@ pub(crate) struct Deploy {
         allow_hyphen_values = true
     )]
     job_timeout_seconds: Option<String>,
-    /// The user to run as [default: narun's own]
+    /// User to run as [default: the node's user]
     #[arg(long, help_heading = "Specification")]
     user: Option<String>,
-    /// An argument for the program; can be repeated
+    /// Argument for the program; can be repeated
     #[arg(long, value_name = "ARG", action = ArgAction::Append, help_heading = "Specification", allow_hyphen_values = true)]
     arg: Vec<String>,
-    /// An environment variable for the program; can be repeated
+    /// Environment variable for the program; can be repeated
     #[arg(long, value_name = "NAME=VALUE", action = ArgAction::Append, help_heading = "Specification")]
     env: Vec<String>,
-    /// A file or folder to place in its working directory, or at TARGET; can be repeated
+    /// File or directory to place in the working directory, or at TARGET; can be repeated
     #[arg(long, value_name = "PATH[:TARGET]", action = ArgAction::Append)]
     file: Vec<String>,
     #[command(flatten)]
     wait: WaitArgs,
-    /// Check everything, show what would change, and change nothing
+    /// Validate and show what would change, without deploying
     #[arg(long, alias = "dryRun", visible_alias = "diff")]
     dry_run: bool,
-    /// On how many nodes the revision must be on disk before the command returns
+    /// Number of nodes that must have stored the revision before the command returns
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..))]
     acks: u32,
 }
 
 impl Deploy {
     pub(crate) async fn run(self, reach: &Reach, output: &mut Output) -> Result<(), Failure> {
-        // Read once: it may come through a pipe.
+        // Read the file only once, because it may be a pipe.
         let text = self.config.as_deref().map(text_of).transpose()?;
         let mut spec = self.spec(text.as_deref())?;
         self.no_arguments()?;
@@ -121,7 +122,7 @@ impl Deploy {
         let client = reach.client()?;
         let history = match client.history(spec.name.as_str()).await {
             Ok(history) => history,
-            // It is new.
+            // A new service has no history.
             Err(ClientError::Refused(_)) => Vec::new(),
             Err(error) => return Err(error.into()),
         };
@@ -131,9 +132,9 @@ impl Deploy {
             let text = format!("no binary was given for `{}`", spec.name);
             let hint = match spec.command.as_deref().is_some_and(|command| command.contains(' ')) {
                 true => {
-                    "`command` is one program by its whole path, such as `/usr/bin/python3`; its arguments stand in `args`"
+                    "`command` must be the absolute path of a program, such as `/usr/bin/python3`; put its arguments in `args`"
                 }
-                false => "name its file; or run what the hosts have, by its whole path: `command: /usr/bin/...`",
+                false => "pass a binary, or give the absolute path of a program on the hosts: `command: /usr/bin/...`",
             };
             return Err(Failure::usage(text).hint(hint));
         }
@@ -169,7 +170,7 @@ impl Deploy {
                 let text =
                     format!("service `{}` could not start; nothing was changed:{}", checked.service, listed(obstacles));
                 return Err(
-                    Failure::failed(text).hint("a deploy would store it, and keep what runs until it can start")
+                    Failure::failed(text).hint("a deploy would store the revision and keep the current instances until it can start")
                 );
             }
             let mut value = answer(&checked, &request, None, &next);
@@ -192,15 +193,15 @@ impl Deploy {
         let confinement = &spec.confinement;
         if revised.changed && revised.revision == 1 && confinement.user.is_none() && confinement.landlock.is_none() {
             note(format!(
-                "note: `{}` runs as the node's own user: it can use the network, and read and change that user's files; `user` or \
-                 `mode: landlock` in a specification restricts it",
+                "note: `{}` runs as the node's user, with network access and read and write access to that user's files; set `user` or \
+                 `mode: landlock` in the specification to restrict it",
                 revised.service
             ));
         }
         let is_bound = self.config.is_none() && self.node.is_none() && matches!(spec.mode, RunMode::Service);
         if revised.changed && revised.revision == 1 && is_bound {
             note(format!(
-                "note: `{}` runs on this node only; with `--node any` it moves to another one when this one is lost",
+                "note: `{}` runs on this node only; use `--node any` to let it fail over to another node",
                 revised.service
             ));
         }
@@ -220,7 +221,7 @@ impl Deploy {
         })
     }
 
-    /// Which places and numbers the user has given.
+    /// Reports whether the user specified the placement, the replica count and the run mode.
     fn given(&self, text: Option<&str>) -> Given {
         let Some(text) = text else {
             let mode = self.run_mode.is_some() || self.cron_schedule.is_some();
@@ -230,16 +231,16 @@ impl Deploy {
         Given { place, replicas: place || ServiceSpec::mentions(text, "replicas"), mode: true, by_file: true }
     }
 
-    /// Refuses what stands among the binaries and was meant as arguments of the program, as behind a `--`.
+    /// Rejects program arguments that were passed as binaries, for example after `--`.
     fn no_arguments(&self) -> Result<(), Failure> {
         let is_argument = |path: &PathBuf| path.as_os_str().as_encoded_bytes().starts_with(b"-") && !path.exists();
         let Some(first) = self.binaries.iter().position(is_argument) else { return Ok(()) };
         let args: Vec<_> = self.binaries[first..].iter().map(|path| format!("--arg {}", path.display())).collect();
-        Err(Failure::usage(format!("`{}` is no binary", self.binaries[first].display()))
-            .hint(format!("arguments of the program are given with `--arg`: `{}`", args.join(" "))))
+        Err(Failure::usage(format!("`{}` is not a binary", self.binaries[first].display()))
+            .hint(format!("pass arguments to the program with `--arg`: `{}`", args.join(" "))))
     }
 
-    /// The specification, checked: that of the file, or that of the options.
+    /// Builds and validates the specification from the file or from the options.
     fn spec(&self, text: Option<&str>) -> Result<ServiceSpec, Failure> {
         if let (Some(text), Some(file)) = (text, &self.config) {
             return parsed(text, file);
@@ -259,12 +260,12 @@ impl Deploy {
             env: self.env.clone(),
         };
         ServiceSpec::from_flags(&flags).map_err(|mistakes| {
-            Failure::usage(format!("the options make no good specification:\n{}", indented(&mistakes)))
+            Failure::usage(format!("invalid specification options:\n{}", indented(&mistakes)))
         })
     }
 }
 
-/// The files of `--file`, each with the name that it is stored under, and mounted in the specification.
+/// Inspects each `--file`, chooses the name to store it under, and adds its mount to the specification.
 pub(super) fn given_files(all: &[String], spec: &mut ServiceSpec) -> Result<Vec<(FileName, Content)>, Failure> {
     let mut files = Vec::new();
     for given in all {
@@ -272,17 +273,17 @@ pub(super) fn given_files(all: &[String], spec: &mut ServiceSpec) -> Result<Vec<
         let content = Content::look_at(Path::new(path))?;
         let wrong = |why: &dyn std::fmt::Display| Failure::usage(format!("`--file {given}`: {why}"));
         let target = match target {
-            // As `cp` has it.
+            // A trailing slash means a directory, as in `cp`.
             Some(folder) if folder.ends_with('/') => format!("{folder}{}", content.file_name),
             Some(target) => target.to_owned(),
             None => content.file_name.clone(),
         };
-        // Several may have the same name, but not the same place.
+        // Files may share a name but not a target, so derive the stored name from the target.
         let place = target.trim_matches('/').replace('/', ".");
         let name = FileName::new(&format!("{}.{place}", spec.name)).map_err(|error| wrong(&error))?;
         spec.mount(&target, name.clone()).map_err(|error| wrong(&error))?;
         if files.iter().any(|(other, _)| *other == name) {
-            return Err(wrong(&"another `--file` has nearly the same place")
+            return Err(wrong(&"its target conflicts with that of another `--file`")
                 .hint("store them with `narun files add` and mount them"));
         }
         files.push((name, content));
@@ -290,7 +291,7 @@ pub(super) fn given_files(all: &[String], spec: &mut ServiceSpec) -> Result<Vec<
     Ok(files)
 }
 
-/// What stands before and behind the `:`. A path that is there as a whole has no target.
+/// Splits `PATH:TARGET`. If the whole string is an existing path, there is no target.
 fn path_and_target(given: &str) -> (&str, Option<&str>) {
     match given.rsplit_once(':') {
         Some((path, target)) if !target.is_empty() && !Path::new(given).exists() => (path, Some(target)),
@@ -328,7 +329,7 @@ fn answer(
     })
 }
 
-/// Why nodes could not start it, a line each.
+/// Lists why nodes cannot start the revision, one line per node.
 fn listed(obstacles: &[wire::Obstacle]) -> String {
     let line = |wire::Obstacle { node, reason }: &wire::Obstacle| {
         format!("\n  on node `{node}`: {}", reason.replace('\n', "\n    "))
@@ -336,7 +337,7 @@ fn listed(obstacles: &[wire::Obstacle]) -> String {
     obstacles.iter().map(line).collect()
 }
 
-/// The lines below what was deployed: when it is due.
+/// The next due times, printed after the deploy result.
 fn due(next: &[Slot]) -> String {
     if next.is_empty() { String::new() } else { format!("\nNext due\n{}", cron::text(next)) }
 }

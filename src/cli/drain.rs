@@ -1,4 +1,4 @@
-//! `narun node drain`: asks for it, and waits until the node is empty. Wiring, and the pure text of what is left.
+//! `narun node drain`: requests a drain and waits until the node is empty. Wiring, plus pure formatting.
 
 use std::time::Duration;
 
@@ -17,50 +17,51 @@ use super::output::{Output, note};
 use super::reach::Reach;
 use super::words;
 
-/// How long to wait when nothing is said: binaries that other nodes have to fetch first take minutes on a slow link.
+/// The default timeout. Other nodes may have to fetch binaries first, which takes minutes on a slow link.
 const DRAINED_WITHIN: Duration = Duration::from_secs(600);
 
-/// How long one request waits; then what is left is told, and the next one waits.
+/// The duration of one long poll. Progress is printed between polls.
 const ASK_FOR: Duration = Duration::from_secs(5);
 
-/// Move instances away from a member
+/// Move instances off a node
 ///
-/// Instances that narun places start on other nodes first, then stop here. Those bound to the node, by its name or by
-/// their volumes, stop once the others have moved, and come back with `node uncordon`; -y stops them without asking. The node gets no new
-/// instances, remains a member and answers commands.
+/// Instances that narun places start on other nodes before they stop on this one. Instances bound to the node, by its
+/// name or by their volumes, stop after the others have moved and return with `node uncordon`; -y stops them without
+/// confirmation. The node gets no new instances, but remains a member and serves requests.
 ///
-/// Waits until the node is empty. If --timeout (10m) passes first, or no other node can take an instance, prints what
-/// is left and why, and exits with 1; the node stays drained. JSON keys: node, changed, state, left, bound.
+/// The command waits until the node is empty. If --timeout (10m) expires first, or no other node can run an instance,
+/// it prints the remaining instances with the reasons and exits with 1; the node stays drained. JSON keys: node,
+/// changed, state, left, bound.
 #[derive(Args, Debug)]
 #[command(
     after_long_help = "Example:\n  narun node drain n1\n  narun node drain n1 -y --timeout 2m\n  narun node drain n1 --no-wait"
 )]
 pub(crate) struct Drain {
-    /// The node's name
+    /// Name of the node
     node: String,
     /// Do not wait until the node is empty
     #[arg(long)]
     no_wait: bool,
-    /// Do not ask
+    /// Do not ask for confirmation
     #[arg(short, long)]
     yes: bool,
 }
 
-/// What came of it, as JSON.
+/// The JSON output.
 #[derive(Serialize, Debug)]
 struct Answer<'a> {
     node: &'a str,
     changed: bool,
     state: &'a str,
     left: &'a [wire::Left],
-    /// Instances that were stopped, since they are bound to the node.
+    /// Instances that were stopped because they are bound to the node.
     bound: &'a [String],
 }
 
 impl Drain {
     pub(crate) async fn run(self, reach: &Reach, output: &mut Output) -> Result<(), Failure> {
         let client = reach.client()?;
-        // Looked at first, so that nobody is asked about what is not there.
+        // Look up the node first, so that the user is not prompted about an unknown node.
         let name = client.node(&self.node).await?.name;
         let bound = bound_to(&client.services().await?, &name);
         if !bound.is_empty() && !confirmed(&question(&name, &bound), self.yes)? {
@@ -76,10 +77,10 @@ impl Drain {
     }
 }
 
-/// The instances on a node that no other node can run in its place, as far as they have a process.
+/// The starting or running instances on a node that cannot move to another node.
 pub(super) fn bound_to(services: &[wire::Service], node: &str) -> Vec<String> {
     let is_bound = |service: &&wire::Service| {
-        // What this program cannot read it had better ask about.
+        // Treat an unparsable specification as bound, so that the user is asked.
         let spec = ServiceSpec::from_yaml(&service.revision.spec);
         !spec.is_ok_and(|spec| matches!(spec.placement, Placement::Cluster { .. }) && !spec.has_volumes())
     };
@@ -92,7 +93,7 @@ fn question(node: &str, bound: &[String]) -> String {
     format!("Drain node `{node}`? These instances are bound to it and will be stopped: {}.", bound.join(", "))
 }
 
-/// Waits until nothing is left on the node. Fails with what is left.
+/// Waits until the node is empty. On timeout, the error lists the remaining instances.
 pub(super) async fn emptied(reach: &Reach, client: &Client, node: &str) -> Result<wire::Drain, Failure> {
     let within = reach.timeout().unwrap_or(DRAINED_WITHIN);
     let deadline = Instant::now() + within;
@@ -107,7 +108,7 @@ pub(super) async fn emptied(reach: &Reach, client: &Client, node: &str) -> Resul
         }
         if left <= ASK_FOR {
             return Err(Failure::failed(late(node, within, &drain.left)).hint(format!(
-                "it stays drained and narun goes on; `narun node info {node}` shows what is left, `narun node uncordon {node}` undoes it"
+                "the drain continues; `narun node info {node}` shows the remaining instances, `narun node uncordon {node}` cancels it"
             )));
         }
         if said != drain.left {
@@ -118,7 +119,7 @@ pub(super) async fn emptied(reach: &Reach, client: &Client, node: &str) -> Resul
 }
 
 fn uncordoned(node: &str) -> Failure {
-    Failure::failed(format!("node `{node}` was brought back while it was drained"))
+    Failure::failed(format!("node `{node}` was uncordoned during the drain"))
 }
 
 fn late(node: &str, within: Duration, left: &[wire::Left]) -> String {

@@ -1,4 +1,4 @@
-//! `narun events`: what happens in the cluster. Wiring.
+//! `narun events`: the cluster's event stream. Wiring.
 
 use chrono::Utc;
 use clap::Args;
@@ -12,13 +12,14 @@ use super::output::{Output, note, plain};
 use super::reach::Reach;
 use super::words;
 
-/// Show what happens in the cluster
+/// Show cluster events
 ///
-/// Nodes that come and go, revisions from their acceptance to the moment when all their instances run, starts and ends of
-/// instances, slots, runs and jobs, and changes of secrets, files, tokens and tickets. Any node tells of all. Every node
-/// keeps up to 64 MiB; of slots, runs and jobs the last 10,000 are kept.
+/// Events cover node membership and health, revision rollouts, instance starts and exits, slots, runs, jobs, and
+/// changes to secrets, files, tokens and tickets. Any node reports the events of the whole cluster. Each node stores up
+/// to 64 MiB of events, and the last 10,000 events of slots, runs and jobs.
 ///
-/// With `-o json` each event is a line. `--after` with its `id` goes on from there, and says so if events are gone.
+/// With `-o json`, each event is one line. Pass an event's `id` to `--after` to resume from there; narun warns if
+/// events have been discarded.
 #[derive(Args, Debug)]
 #[command(after_long_help = "\
 Examples:
@@ -31,19 +32,19 @@ revision-rolled-back, service-deleted, instance-started, instance-exited, instan
 slot-claimed, slot-skipped, slot-missed, run-ended, job-ended; and for each of secret, file, token and ticket
 secret-changed and secret-deleted.")]
 pub(crate) struct Events {
-    /// Go on with what happens from now on
+    /// Keep printing new events
     #[arg(short, long)]
     follow: bool,
-    /// Begin with that time: 2026-11-21T10:30:00Z, or `15m` for 15 minutes ago
+    /// Start at this time, such as 2026-11-21T10:30:00Z, or `15m` for 15 minutes ago
     #[arg(long, value_name = "TIME", default_value = "1h")]
     since: String,
-    /// Begin after the event with this `id`
+    /// Start after the event with this `id`
     #[arg(long, value_name = "ID", conflicts_with = "since")]
     after: Option<String>,
-    /// Only these types, or all types that begin so; separated by commas
+    /// Show only these types or type prefixes, separated by commas
     #[arg(long = "type", value_name = "TYPE")]
     kind: Option<String>,
-    /// Of what has happened before, only the last N
+    /// Show only the last N past events
     #[arg(short = 'n', long, value_name = "N")]
     last: Option<u64>,
 }
@@ -60,7 +61,7 @@ impl Events {
         let mut last = None;
         while let Some(line) = lines.next().await {
             let goes_on = |failure: Failure| match &last {
-                Some(id) => failure.hint(format!("`narun events -f --after {id}` goes on from here")),
+                Some(id) => failure.hint(format!("resume with `narun events -f --after {id}`")),
                 None => failure,
             };
             match line.map_err(|error| goes_on(error.into()))? {
@@ -71,9 +72,9 @@ impl Events {
                     }
                     last = Some(event.id);
                 }
-                EventLine::Missed { events: Some(events) } => note(format!("{events} events are gone")),
+                EventLine::Missed { events: Some(events) } => note(format!("{events} events have been discarded")),
                 EventLine::Missed { events: None } => {
-                    note("here the node was down: other nodes may know of more events");
+                    note("the node was down at this point: other nodes may have more events");
                 }
                 EventLine::Notice { message } => note(message),
                 EventLine::Live | EventLine::End => {}

@@ -1,17 +1,17 @@
-//! What `narun export` writes and `narun import` reads: a tar archive.
+//! The format of `narun export` and `narun import`: a tar archive.
 //!
-//! | entry | what |
+//! | entry | content |
 //! |---|---|
-//! | `catalog.json` | services, workflows, shared files and secrets without values: a [`Catalog`] |
-//! | `catalog.b3` | the BLAKE3 hash of that; whoever changes the catalog by hand leaves it out |
-//! | `secrets.age` | the values, encrypted by `age`: a JSON array of names and values in base64 |
-//! | `blobs/HASH` | binaries and shared files by their BLAKE3 hash; folders as tar archives |
+//! | `catalog.json` | a [`Catalog`]: services, workflows, shared files, and secrets without their values |
+//! | `catalog.b3` | the BLAKE3 hash of `catalog.json`; remove it after editing the catalog by hand |
+//! | `secrets.age` | the secret values, encrypted with `age`: a JSON array of names and base64 values |
+//! | `blobs/HASH` | binaries and shared files by BLAKE3 hash; directories as tar archives |
 
 use serde::{Deserialize, Serialize};
 
 use crate::api::wire::{ImageRef, Secret, Service, SharedFile};
 
-/// The version of this form. Later versions add keys; it is raised when one changes its meaning.
+/// The format version. Adding a key does not change it; changing the meaning of a key does.
 pub(super) const FORMAT: u32 = 1;
 
 pub(super) const CATALOG: &str = "catalog.json";
@@ -19,20 +19,20 @@ pub(super) const DIGEST: &str = "catalog.b3";
 pub(super) const SECRETS: &str = "secrets.age";
 pub(super) const BLOBS: &str = "blobs/";
 
-/// Largest `catalog.json`, in bytes: ten thousand services of usual size, and more.
+/// The size limit of `catalog.json`, in bytes: enough for more than ten thousand typical services.
 pub(super) const CATALOG_LEN_MAX: u64 = 512 << 20;
 
-/// What users have asked for in a cluster.
+/// The desired state of a cluster.
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
 pub(super) struct Catalog {
     pub(super) format: u32,
-    /// The version of narun that wrote it.
+    /// The version of narun that wrote the export.
     pub(super) narun: String,
     pub(super) at: String,
     pub(super) services: Vec<ExportedService>,
     pub(super) files: Vec<ExportedFile>,
     pub(super) secrets: Vec<ExportedSecret>,
-    /// Versions before 0.11 have none, and pass over them.
+    /// Absent in exports from versions without workflows, which also ignore this key.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) workflows: Vec<ExportedWorkflow>,
 }
@@ -40,7 +40,7 @@ pub(super) struct Catalog {
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
 pub(super) struct ExportedWorkflow {
     pub(super) name: String,
-    /// The file.
+    /// The text of the workflow file.
     pub(super) spec: String,
     #[serde(default)]
     pub(super) paused: bool,
@@ -63,9 +63,9 @@ pub(super) struct ExportedFile {
     pub(super) directory: bool,
     pub(super) executable: bool,
     pub(super) original_filename: String,
-    /// The service that it goes with.
+    /// The service that the file was deployed with.
     pub(super) service: Option<String>,
-    /// The services that may mount it; empty: all.
+    /// The services that may mount the file; empty means all.
     #[serde(default)]
     pub(super) services: Vec<String>,
 }

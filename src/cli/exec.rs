@@ -9,43 +9,44 @@ use super::failure::Failure;
 use super::own_terminal;
 use super::reach::Reach;
 
-/// The exit code where narun has failed, and not the program.
+/// The exit code for a failure of narun, as opposed to a failure of the program.
 const EXIT_NARUN_FAILED: u8 = 125;
 
-/// Run a command beside an instance or a job
+/// Run a command in the environment of an instance or a job
 ///
-/// It runs on the node of the instance, in its directory, with its variables, user, limits and sandbox. On a terminal it gets one too,
-/// so that a shell or an editor works; otherwise this command's input and output go through pipes. It ends when this command does: what is to
-/// outlive it is a job (`narun job run --tty`).
+/// The command runs on the instance's node, with the instance's working directory, environment, user, limits and
+/// sandbox. If you are on a terminal, the command gets one too, so shells and editors work; otherwise input and output
+/// are piped. The command stops when you disconnect. Use a job (`narun job run --tty`) for work that must keep running.
 ///
-/// Exits with the command's own code; with 128 and the signal's number if a signal ended it; with 125 if it could not be run.
+/// Exits with the command's exit code, with 128 plus the signal number if a signal killed it, or with 125 if it could
+/// not be run.
 #[derive(Args, Debug)]
 #[command(after_long_help = "\
 Examples:
   narun exec web-0 -- sh
   narun exec db-0 -- pg_dump shop > shop.sql
   tar c site | narun exec web-1 -- tar x -C public
-  narun exec 3fa9c1 -- ps aux                      beside a job that runs")]
+  narun exec 3fa9c1 -- ps aux                      in a running job")]
 pub(crate) struct Exec {
-    /// The instance, such as `web-0`; or a job, by the first digits of its identifier
+    /// Instance name, such as `web-0`, or a job ID or prefix
     #[arg(value_name = "INSTANCE")]
     instance: String,
-    /// The command and its arguments
+    /// Command and its arguments
     #[arg(value_name = "COMMAND", required = true, trailing_var_arg = true, allow_hyphen_values = true)]
     command: Vec<String>,
-    /// The instance on this node, where several nodes have one of that name
+    /// Node of the instance, if several nodes have an instance with that name
     #[arg(long, value_name = "NAME")]
     node: Option<String>,
-    /// An environment variable; can be repeated
+    /// Environment variable; can be repeated
     #[arg(short, long, value_name = "NAME=VALUE", action = ArgAction::Append)]
     env: Vec<String>,
-    /// Give it no terminal, even if this command has one
+    /// Do not allocate a terminal, even if this command has one
     #[arg(short = 'T', long, conflicts_with = "tty")]
     no_tty: bool,
-    /// Give it a terminal, even if this command has none
+    /// Allocate a terminal, even if this command has none
     #[arg(short, long, visible_alias = "terminal")]
     tty: bool,
-    /// Known from other tools: input is always passed on.
+    /// Accepted for compatibility with other tools; input is always forwarded
     #[arg(short, long, hide = true)]
     interactive: bool,
 }
@@ -57,7 +58,7 @@ impl Exec {
             let (name, value) = text
                 .split_once('=')
                 .filter(|(name, _)| !name.is_empty())
-                .ok_or_else(|| Failure::usage(format!("`--env`: `{text}` has to be NAME=VALUE")))?;
+                .ok_or_else(|| Failure::usage(format!("`--env`: `{text}` must be NAME=VALUE")))?;
             new.env.insert(name.to_owned(), value.to_owned());
         }
         let has_terminal = self.tty || (!self.no_tty && own_terminal::is_there());
@@ -76,7 +77,7 @@ impl Exec {
             Ok(End::Command(Some(0), None)) | Ok(End::Left | End::Job(_)) => Ok(()),
             Ok(End::Interrupted) => Err(Failure::Ended(at_program::exit_code(None, Some(libc::SIGINT)))),
             Ok(End::Command(code, signal)) => Err(Failure::Ended(at_program::exit_code(code, signal))),
-            // What the command returns must not be mistaken for this.
+            // Keep narun's own failures distinct from the command's exit codes.
             Err(Failure::Said { code: 1, message, hint }) => {
                 Err(Failure::Said { code: EXIT_NARUN_FAILED, message, hint })
             }

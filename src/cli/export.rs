@@ -26,34 +26,35 @@ use super::reach::Reach;
 use super::target::Target;
 use super::words;
 
-/// Write everything that users have asked for to one file
+/// Export the cluster's configuration to a file
 ///
-/// Services and cron specs, their binaries, workflows, shared files, and secrets. `narun import` brings it into another cluster. Data of instances is not
-/// in it, nor are logs and the history of runs. Secrets are encrypted with a passphrase, which is asked for, or for public keys of age. JSON keys:
-/// to, services, files, secrets, workflows, size.
+/// The export contains services and cron specs with their binaries, workflows, shared files and secrets. It does not
+/// contain instance data, logs or run history. Use `narun import` to load it into another cluster. Secrets are
+/// encrypted with a passphrase, which narun prompts for, or to age public keys. JSON keys: to, services, files,
+/// secrets, workflows, size.
 #[derive(Args, Debug)]
 #[command(after_long_help = "\
 Examples:
-  narun export cluster.tar                                          asks for a passphrase
+  narun export cluster.tar                                          prompts for a passphrase
   narun export cluster.tar --recipient age1...
   narun export - --passphrase-file /root/backup.key | ssh backup 'cat >cluster.tar'")]
 pub(crate) struct Export {
-    /// The file to write; `-` is standard output
+    /// File to write; `-` is standard output
     #[arg(value_name = "FILE")]
     to: PathBuf,
-    /// Encrypt secrets for this public key of age; can be repeated
+    /// Encrypt secrets to this age public key; can be repeated
     #[arg(short, long, value_name = "KEY", conflicts_with_all = ["passphrase_file", "no_secrets"])]
     recipient: Vec<String>,
     /// Encrypt secrets with the passphrase in this file
     #[arg(long, value_name = "PATH", conflicts_with = "no_secrets")]
     passphrase_file: Option<PathBuf>,
-    /// Leave this secret out, as one that this node may not read; can be repeated
+    /// Omit this secret, for example if this node may not read it; can be repeated
     #[arg(long, value_name = "NAME", conflicts_with = "no_secrets")]
     without_secret: Vec<String>,
-    /// Leave the values of all secrets out
+    /// Omit the values of all secrets
     #[arg(long)]
     no_secrets: bool,
-    /// Replace the file that is there
+    /// Overwrite an existing file
     #[arg(short, long)]
     force: bool,
 }
@@ -63,10 +64,10 @@ impl Export {
         let client = reach.client()?;
         let to_output = self.to.as_os_str() == "-";
         if !to_output && self.to.exists() && !self.force {
-            return Err(Failure::failed(format!("`{}` exists already", self.to.display())).hint("--force replaces it"));
+            return Err(Failure::failed(format!("`{}` already exists", self.to.display())).hint("use --force to overwrite it"));
         }
         if to_output && io::stdout().is_terminal() {
-            return Err(Failure::usage("an export is no text for a terminal").hint("name a file"));
+            return Err(Failure::usage("refusing to write an archive to a terminal").hint("specify a file, or redirect the output"));
         }
         let catalog = Catalog {
             format: FORMAT,
@@ -88,7 +89,7 @@ impl Export {
             let size = write(&client, &catalog, sealed.as_deref(), |bytes| output.bytes(bytes)).await;
             size.and_then(|size| output.flush().map(|()| size)).map_err(whole)?
         } else {
-            // For its owner alone: specifications may hold passwords.
+            // Readable only by the owner, because specifications may contain passwords.
             let mut file = Target::open(&self.to, 0o600).map_err(failed)?;
             let size = write(&client, &catalog, sealed.as_deref(), |bytes| file.write_all(bytes).map_err(failed));
             let size = size.await?;
@@ -128,7 +129,7 @@ impl Export {
         Ok(secrets)
     }
 
-    /// How secrets are to be encrypted.
+    /// Chooses how to encrypt the secrets.
     fn lock(&self) -> Result<SecretsExport, Failure> {
         let without = self.without_secret.clone();
         if !self.recipient.is_empty() {
@@ -148,44 +149,44 @@ async fn workflows(client: &Client) -> Result<Vec<ExportedWorkflow>, Failure> {
     Ok(workflows)
 }
 
-/// The passphrase of a file, or from the terminal; a new one is asked for twice.
+/// Reads the passphrase from a file or the terminal. A new passphrase must be typed twice.
 pub(super) fn passphrase(file: Option<&Path>, is_new: bool) -> Result<Zeroizing<String>, Failure> {
     if let Some(path) = file {
         let text = std::fs::read_to_string(path).map(Zeroizing::new);
         let text = text.map_err(|error| Failure::failed(format!("cannot read `{}`: {error}", path.display())))?;
         let line = text.trim_start_matches('\u{feff}').lines().next().unwrap_or_default();
         return match line.is_empty() {
-            true => Err(Failure::failed(format!("`{}` holds no passphrase", path.display()))),
+            true => Err(Failure::failed(format!("`{}` contains no passphrase", path.display()))),
             false => Ok(line.to_owned().into()),
         };
     }
     if !io::stdin().is_terminal() {
-        return Err(Failure::failed("a passphrase for the secrets is needed, and nobody can be asked")
-            .hint("--passphrase-file names a file with it"));
+        return Err(Failure::failed("the secrets require a passphrase, but standard input is not a terminal")
+            .hint("use --passphrase-file to read it from a file"));
     }
     let ask = |question: &str| {
         let typed = rpassword::prompt_password(question).map(Zeroizing::new);
-        typed.map_err(|error| Failure::failed(format!("cannot ask for the passphrase: {error}")))
+        typed.map_err(|error| Failure::failed(format!("cannot prompt for the passphrase: {error}")))
     };
     let typed = ask("Passphrase for the secrets (not shown): ")?;
     if typed.is_empty() {
-        return Err(Failure::failed("no passphrase was entered").hint("--no-secrets leaves the secrets out"));
+        return Err(Failure::failed("no passphrase was entered").hint("use --no-secrets to omit the secrets"));
     }
     if is_new && *ask("Repeat the passphrase: ")? != *typed {
-        return Err(Failure::failed("the passphrases differ; nothing was written"));
+        return Err(Failure::failed("the passphrases do not match; nothing was written"));
     }
     Ok(typed)
 }
 
-/// A reader that went away has only a part of the export.
+/// Turns a broken pipe into an error, because the reader has an incomplete export.
 fn whole(failure: Failure) -> Failure {
     match failure {
-        Failure::NoReader => Failure::failed("the reader of standard output is gone: it has only a part of the export"),
+        Failure::NoReader => Failure::failed("standard output was closed: the export is incomplete"),
         failure => failure,
     }
 }
 
-/// Writes the archive piece by piece. Gives its size.
+/// Streams the archive to `sink` and returns its size.
 async fn write(
     client: &Client,
     catalog: &Catalog,
@@ -205,7 +206,7 @@ async fn write(
         put(content)?;
         put(padding(content.len() as u64))?;
     }
-    // Each once, whoever uses it: binaries by their hash, files by their name.
+    // Write each blob once. Binaries are fetched by hash, shared files by name.
     let images = catalog.services.iter().flat_map(|service| &service.images);
     let mut blobs: BTreeMap<&str, (u64, Option<&str>)> =
         images.map(|image| (image.hash.as_str(), (image.size, None))).collect();
@@ -232,23 +233,23 @@ async fn write(
         }
         progress.done();
         if hasher.count() != len || hasher.finalize().to_string() != hash {
-            return Err(Failure::failed(format!("the blob {hash} changed while it was read")).hint("do it again"));
+            return Err(Failure::failed(format!("the blob {hash} changed while it was being read")).hint("try again"));
         }
         put(padding(len))?;
     }
-    // Two empty blocks are the end.
+    // Two zero blocks end a tar archive.
     put(&[0; 2 * BLOCK])?;
     Ok(size)
 }
 
-/// The services that have a binary.
+/// The names of the services that use a binary.
 fn users(catalog: &Catalog, hash: &str) -> String {
     let uses = |service: &&ExportedService| service.images.iter().any(|image| image.hash == hash);
     let names = catalog.services.iter().filter(uses).map(|service| format!("`{}`", service.name));
     names.collect::<Vec<_>>().join(", ")
 }
 
-/// The unit of tar archives.
+/// The tar block size.
 const BLOCK: usize = 512;
 
 fn header(name: &str, len: u64) -> Result<[u8; BLOCK], Failure> {

@@ -1,4 +1,4 @@
-//! How a command ends when it does not end well. Pure, but for the report itself.
+//! Command failures and their exit codes. Pure, except for `report`.
 
 use std::fmt::Display;
 use std::io::{IsTerminal, Write};
@@ -8,45 +8,42 @@ use crate::api::client::ClientError;
 
 use super::output::plain;
 
-/// Refused, or failed.
+/// The request was refused or failed.
 const EXIT_FAILED: u8 = 1;
-/// The command line is wrong.
+/// The command line is invalid.
 const EXIT_USAGE: u8 = 2;
-/// No node was reached.
+/// No node was reachable.
 const EXIT_NO_NODE: u8 = 3;
 
-/// Why a command did not do what it was asked.
+/// Why a command did not succeed.
 #[derive(Debug)]
 pub(crate) enum Failure {
-    /// What clap says: wrong words, and also help and versions that were asked for.
+    /// A usage error from clap, or requested help or version output.
     Clap(clap::Error),
-    /// A text with the exit code that belongs to it.
+    /// An error message with its exit code.
     Said {
-        /// One of the codes above.
         code: u8,
-        /// What went wrong.
         message: String,
-        /// What to do about it.
         hint: Option<String>,
     },
-    /// A program that was run for the user has ended with this code. It has said itself what is wrong.
+    /// The user's program exited with this code. It has printed its own errors.
     Ended(u8),
-    /// Nobody reads standard output any more, as with `| head`: no reason to complain.
+    /// Standard output was closed, as with `| head`. This is not an error.
     NoReader,
 }
 
 impl Failure {
-    /// Refused, or failed.
+    /// The request was refused or failed.
     pub(crate) fn failed(message: impl Display) -> Self {
         Self::Said { code: EXIT_FAILED, message: message.to_string(), hint: None }
     }
 
-    /// The command line is wrong.
+    /// The command line is invalid.
     pub(crate) fn usage(message: impl Display) -> Self {
         Self::Said { code: EXIT_USAGE, message: message.to_string(), hint: None }
     }
 
-    /// The same with a hint.
+    /// Adds a hint.
     pub(crate) fn hint(mut self, text: impl Display) -> Self {
         if let Self::Said { hint, .. } = &mut self {
             *hint = Some(text.to_string());
@@ -54,7 +51,6 @@ impl Failure {
         self
     }
 
-    /// The exit code.
     pub(crate) fn code(&self) -> u8 {
         match self {
             Self::Clap(error) if error.use_stderr() => EXIT_USAGE,
@@ -63,12 +59,12 @@ impl Failure {
         }
     }
 
-    /// Whether no node was reached.
+    /// Whether no node was reachable.
     pub(crate) fn is_out_of_reach(&self) -> bool {
         self.code() == EXIT_NO_NODE
     }
 
-    /// What went wrong, without a hint.
+    /// The error message without the hint.
     pub(crate) fn message(&self) -> String {
         match self {
             Self::Said { message, .. } => message.clone(),
@@ -76,7 +72,7 @@ impl Failure {
         }
     }
 
-    /// What is said on standard error; nothing where clap speaks for itself.
+    /// The text for standard error. Empty for clap errors, which clap prints.
     pub(crate) fn text(&self) -> String {
         match self {
             Self::Clap(_) | Self::NoReader | Self::Ended(_) => String::new(),
@@ -85,7 +81,7 @@ impl Failure {
         }
     }
 
-    /// Says what is to be said and gives the exit code. What cannot be said is lost: there is no other place to say it.
+    /// Prints the failure and returns the exit code. Write errors are ignored, because there is nowhere to report them.
     pub(crate) fn report(&self) -> ExitCode {
         if let Self::Clap(error) = self {
             let _ = error.print();
@@ -101,7 +97,7 @@ impl Failure {
     }
 }
 
-/// Whether to use colour: on a terminal, unless NO_COLOR says no (https://no-color.org).
+/// Whether to use colour: only on a terminal, and only if `NO_COLOR` is unset or empty (https://no-color.org).
 fn coloured(is_terminal: bool) -> bool {
     is_terminal && std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty())
 }
@@ -111,32 +107,32 @@ impl From<ClientError> for Failure {
         let message = error.to_string();
         match error {
             ClientError::Untrusted { .. } => Self::failed(message).hint(
-                "was the token made in that cluster? a proxy needs a certificate that this host trusts (SSL_CERT_FILE names others)",
+                "was the token created in that cluster? a proxy needs a certificate that this host trusts (set SSL_CERT_FILE to trust others)",
             ),
             ClientError::NoNode { place, cause } if place.contains("://") => {
                 let hint = match cause.kind() {
-                    std::io::ErrorKind::InvalidData => "does it speak HTTPS there?",
-                    _ => "`narun start --http 0.0.0.0:7471` on that host lets others reach its API",
+                    std::io::ErrorKind::InvalidData => "does that address serve HTTPS?",
+                    _ => "run `narun start --http 0.0.0.0:7471` on that host to expose its API",
                 };
                 Self::Said { code: EXIT_NO_NODE, message, hint: Some(hint.to_owned()) }
             }
             ClientError::NoNode { cause, .. } => {
                 let hint = match cause.kind() {
                     _ if std::env::var_os("NARUN_INSTANCE_ID").is_some() => {
-                        "this is an instance of narun, and instances cannot reach its nodes: run the command outside"
+                        "programs that narun runs cannot connect to a node: run the command outside the instance"
                             .to_owned()
                     }
-                    std::io::ErrorKind::TimedOut => "the node is overloaded or hangs; its log may say why".to_owned(),
+                    std::io::ErrorKind::TimedOut => "the node is overloaded or unresponsive; check its log".to_owned(),
                     std::io::ErrorKind::PermissionDenied => {
-                        "the node belongs to another user; use that user, or sudo".to_owned()
+                        "the node belongs to another user; run as that user, or use sudo".to_owned()
                     }
-                    _ => "is it running? `narun start` runs this host's node; --data-dir or --api name another one"
+                    _ => "is it running? start this host's node with `narun start`, or select another with --data-dir or --api"
                         .to_owned(),
                 };
                 Self::Said { code: EXIT_NO_NODE, message, hint: Some(hint) }
             }
             ClientError::Refused(words) => Self::Said { code: EXIT_FAILED, message, hint: words.hint },
-            ClientError::TimedOut(_) => Self::failed(message).hint("--timeout gives it more time"),
+            ClientError::TimedOut(_) => Self::failed(message).hint("use --timeout to wait longer"),
             ClientError::Broken(_) => Self::failed(message),
         }
     }

@@ -1,4 +1,4 @@
-//! `narun files`. Wiring, and the pure text of its table.
+//! `narun files`. Wiring, plus pure table formatting.
 
 use std::io::{self, Write};
 use std::os::unix::fs::FileTypeExt;
@@ -34,10 +34,10 @@ pub(crate) enum Files {
     Delete(Delete),
 }
 
-/// Store a file or folder, or new content for one
+/// Add or update a shared file or directory
 ///
-/// Services get it by `mounts` in their specification. They get new content with their next deploy, or at once with `onChange:
-/// restart`. Links are followed.
+/// Services use shared files through `mounts` in their specification. They get new content on their next deploy, or
+/// immediately with `onChange: restart`. Symbolic links are followed.
 #[derive(Args, Debug)]
 #[command(after_long_help = "\
 Examples:
@@ -45,9 +45,9 @@ Examples:
   narun files add site ./public
   generate-config | narun files add app.yaml -")]
 pub(crate) struct Add {
-    /// The name of the shared file
+    /// Name of the shared file
     name: String,
-    /// The file or folder; `-` is standard input
+    /// File or directory to upload; `-` is standard input
     path: PathBuf,
     /// Services that may mount it, separated by commas; `''` for all
     #[arg(long = "for", value_name = "SERVICE", value_delimiter = ',')]
@@ -56,43 +56,44 @@ pub(crate) struct Add {
 
 /// List shared files
 ///
-/// Columns and JSON keys: NAME SIZE MODIFIED ORIGINAL_FILENAME DIGEST USED_BY. The table shows the first digits of digests, JSON
-/// all of them. JSON also has directory, executable, nodes and services, which are those that may mount it.
+/// Columns and JSON keys: NAME SIZE MODIFIED ORIGINAL_FILENAME DIGEST USED_BY. The table abbreviates digests; JSON has
+/// them in full. JSON also has directory, executable, nodes and services (the services that may mount the file).
 #[derive(Args, Debug)]
 #[command(after_long_help = "Example:\n  narun files list")]
 pub(crate) struct List {}
 
-/// Read a shared file or folder
+/// Download a shared file or directory
 #[derive(Args, Debug)]
 #[command(after_long_help = "\
 Examples:
-  narun files get app.yaml                         into a file of its original name
+  narun files get app.yaml                         saves it under its original name
   narun files get app.yaml - | less
   narun files get site /srv/site")]
 pub(crate) struct Get {
-    /// The file's name
+    /// Name of the shared file
     #[arg(value_name = "NAME")]
     file: String,
-    /// Where to write it; `-` is standard output (of a folder its tar archive) [default: its original name, here]
+    /// Destination; `-` is standard output (a tar archive for a directory) [default: the original name, in the current
+    /// directory]
     path: Option<PathBuf>,
-    /// Replace the file that is there
+    /// Overwrite an existing file
     #[arg(short, long)]
     force: bool,
 }
 
 /// Delete a shared file
 ///
-/// Succeeds if there is none. Services that mount it keep its content.
+/// Succeeds if the file does not exist. Services that mount it keep its content.
 #[derive(Args, Debug)]
 #[command(after_long_help = "Example:\n  narun files delete app.yaml -y")]
 pub(crate) struct Delete {
-    /// The file's name
+    /// Name of the shared file
     #[arg(value_name = "NAME")]
     file: String,
-    /// Do not ask
+    /// Do not ask for confirmation
     #[arg(short, long)]
     yes: bool,
-    /// Delete it even if services mount it
+    /// Delete the file even if services mount it
     #[arg(short, long)]
     force: bool,
 }
@@ -105,7 +106,7 @@ impl Files {
             Self::List(List {}) => {
                 let files = client.files().await?;
                 if files.is_empty() {
-                    note("no shared files: `narun files add NAME PATH` stores one");
+                    note("no shared files: add one with `narun files add NAME PATH`");
                 }
                 output.answer(&files, || text(&files))
             }
@@ -155,10 +156,10 @@ impl Add {
 }
 
 fn unreadable(error: io::Error) -> Failure {
-    Failure::failed(format!("cannot read it: {error}"))
+    Failure::failed(format!("cannot read the input: {error}"))
 }
 
-/// Content with a name, for the API.
+/// Builds the API request that stores `content` under `name`.
 pub(super) fn named(name: String, content: &Content) -> NewFile {
     NewFile {
         name,
@@ -183,8 +184,8 @@ impl Get {
         }
         let path = place_of(&file, self.path);
         if path.exists() && !self.force {
-            return Err(Failure::failed(format!("`{}` exists already", path.display()))
-                .hint("--force overwrites it; in a folder, other files stay"));
+            return Err(Failure::failed(format!("`{}` already exists", path.display()))
+                .hint("use --force to overwrite it; other files in a directory are kept"));
         }
         let failed = |error: io::Error| Failure::failed(format!("cannot write `{}`: {error}", path.display()));
         let answer = json!({ "name": file.name, "path": path });
@@ -201,18 +202,18 @@ impl Get {
             unpack(&file, &unfinished, &path).map_err(failed)
         };
         let done = done.await;
-        // It is there no more where it was renamed.
+        // Ignore errors: the file may not exist.
         let _ = std::fs::remove_file(&unfinished);
         done?;
         output.answer(&answer, || format!("{}\n", path.display()))
     }
 }
 
-/// The target path. Like `cp`, uses the original name in an existing folder.
+/// The target path. Like `cp`, appends the original name to an existing directory.
 fn place_of(file: &SharedFile, given: Option<PathBuf>) -> PathBuf {
     let original = match file.original_filename.as_str() {
         "" | "-" | "." | ".." => &file.name,
-        // Another client may have said anything.
+        // The name comes from another client and cannot be trusted.
         name => name.rsplit('/').next().unwrap_or(&file.name),
     };
     match given {
@@ -222,7 +223,7 @@ fn place_of(file: &SharedFile, given: Option<PathBuf>) -> PathBuf {
     }
 }
 
-/// Unpacks a downloaded folder.
+/// Unpacks a downloaded directory.
 fn unpack(file: &SharedFile, from: &Path, to: &Path) -> io::Result<()> {
     let modes = (0o644, 0o755);
     let at = file.modified.parse::<Wall>().unwrap_or_default();
@@ -232,7 +233,7 @@ fn unpack(file: &SharedFile, from: &Path, to: &Path) -> io::Result<()> {
         std::fs::create_dir_all(to)?;
         return archive::unpack(archive, &Folder::open(to)?, &marks);
     }
-    // Into a folder that is there, as `cp -r` does: what is not in the archive stays.
+    // Merge into the existing directory like `cp -r`, keeping files that are not in the archive.
     let folder = Folder::open(to)?;
     archive::read(archive, |item, content| {
         let (above, name) = folder.descend(&item.path, None)?;
@@ -243,7 +244,7 @@ fn unpack(file: &SharedFile, from: &Path, to: &Path) -> io::Result<()> {
     })
 }
 
-/// Passes the content on in pieces, and verifies its digest.
+/// Streams the content to `take` and verifies its digest.
 async fn download(
     client: &Client,
     file: &SharedFile,
@@ -262,7 +263,7 @@ async fn download(
     progress.done();
     match format!("blake3:{}", hasher.finalize()) == file.digest {
         true => Ok(()),
-        false => Err(broken("what came is not what its digest says".to_owned()).hint("do it again")),
+        false => Err(broken("the content does not match its digest".to_owned()).hint("try again")),
     }
 }
 

@@ -1,16 +1,16 @@
-//! `~` in paths that no shell has expanded: those in files, in variables of units, and behind a `=`.
+//! Expands `~` in paths that a shell has not expanded: in files, in unit variables, and after `=`.
 
 use std::path::PathBuf;
 
-/// The path with this user's home directory in the place of a leading `~`. A folder that is called so and is there is meant itself: earlier
-/// versions created data directories in such.
+/// Replaces a leading `~` with the user's home directory. A literal path that exists is left unchanged, because earlier
+/// versions created data directories under a directory named `~`.
 pub(super) fn expanded(path: PathBuf) -> PathBuf {
     let Ok(rest) = path.strip_prefix("~") else { return path };
     if path.exists() {
         return path;
     }
     let named = || std::env::var_os("HOME").map(PathBuf::from).filter(|home| home.is_absolute());
-    // Units of systemd have no HOME.
+    // systemd units have no `HOME`.
     let known = || nix::unistd::User::from_uid(nix::unistd::geteuid()).ok().flatten().map(|user| user.dir);
     match named().or_else(known) {
         Some(home) => home.join(rest),

@@ -1,4 +1,4 @@
-//! `narun image` and `narun list-images`: what nodes store, and its removal. Wiring, and the pure text of its tables.
+//! `narun image` and `narun list-images`: lists and removes stored blobs. Wiring, plus pure table formatting.
 
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
@@ -19,38 +19,39 @@ use super::words;
 pub(crate) enum Image {
     #[command(alias = "ls")]
     List(List),
-    /// Show why an image is kept, on which nodes, and how far others have fetched it
+    /// Show why an image is kept, which nodes store it, and the progress of transfers
     #[command(alias = "inspect", after_long_help = "Examples:\n  narun image info web:v1\n  narun image info 3f9a1c")]
     Info {
         #[command(flatten)]
         name: Name,
     },
-    /// Show how much each node stores, and what it has sent and received
+    /// Show storage use and transfer totals for each node
     ///
-    /// Columns and JSON keys: NODE BLOBS SIZE LIMIT PARTIAL RECLAIMABLE SENT RECEIVED. SIZE counts a binary twice where
-    /// it is ready to run. PARTIAL are unfinished transfers. SENT and RECEIVED count from the start of the node.
+    /// Columns and JSON keys: NODE BLOBS SIZE LIMIT PARTIAL RECLAIMABLE SENT RECEIVED. SIZE counts a binary twice if it
+    /// also has an executable copy. PARTIAL is the size of unfinished transfers. SENT and RECEIVED are totals since the
+    /// node started.
     #[command(alias = "df", after_long_help = "Example:\n  narun image usage")]
     Usage,
     /// Remove an image from all nodes
     ///
-    /// Refused if a current revision, a running instance, a shared file or a job needs it.
+    /// Fails if a current revision, a running instance, a shared file or a job needs the image.
     #[command(alias = "rm", after_long_help = "Example:\n  narun image delete web:v1 --force")]
     Delete {
         #[command(flatten)]
         name: Name,
-        /// Also if it is kept for a rollback or a restore, which is then impossible
+        /// Remove the image even if it is kept for a rollback or a restore, which then becomes impossible
         #[arg(short, long)]
         force: bool,
         #[command(flatten)]
         care: Care,
     },
-    /// Free room on all nodes
+    /// Free disk space on all nodes
     ///
-    /// Removes what nothing refers to, copies beyond the three that the cluster keeps, and transfers that broke off.
-    /// Without --keep, every rollback stays possible.
+    /// Removes unreferenced blobs, copies beyond the three that the cluster keeps, and interrupted transfers. Without
+    /// --keep, all rollbacks remain possible.
     #[command(alias = "prune", after_long_help = "Examples:\n  narun image gc\n  narun image gc --keep 3 --dry-run")]
     Gc {
-        /// Also give up all but N earlier versions of each service
+        /// Also discard all but N earlier versions of each service
         #[arg(long, value_name = "N")]
         keep: Option<u32>,
         #[command(flatten)]
@@ -60,7 +61,7 @@ pub(crate) enum Image {
 
 #[derive(Args, Debug)]
 pub(crate) struct Name {
-    /// A name or digest of `narun image list --all`, SERVICE:TAG, or a service for all its images and files
+    /// Name or digest from `narun image list --all`, SERVICE:TAG, or a service name for all its images and files
     #[arg(value_parser = NonEmptyStringValueParser::new())]
     image: String,
 }
@@ -70,19 +71,19 @@ pub(crate) struct Care {
     /// Only show what would happen
     #[arg(long)]
     dry_run: bool,
-    /// Do not ask before a rollback or a restore becomes impossible
+    /// Do not ask for confirmation when a rollback or a restore would become impossible
     #[arg(short, long)]
     yes: bool,
 }
 
-/// List the binaries of all kept revisions
+/// List the binaries of all retained revisions
 ///
 /// Columns and JSON keys: OBJECT_NAME SIZE MODIFIED TAG OS ARCH DIGEST NODES USED_BY; with --all: DIGEST SIZE NAMES
-/// KEPT_FOR NODES. The table shows the first digits of digests, JSON all of them; sizes are bytes in JSON.
+/// KEPT_FOR NODES. The table abbreviates digests. JSON has full digests, and sizes in bytes.
 #[derive(Args, Debug)]
 #[command(after_long_help = "Example:\n  narun list-images\n  narun image list --all -o json")]
 pub(crate) struct List {
-    /// List all that is stored and why: also files, programs of jobs, artifacts, and what nothing refers to
+    /// List all stored blobs and why they are kept, including files, job programs, artifacts and unreferenced blobs
     #[arg(short, long)]
     all: bool,
 }
@@ -96,8 +97,8 @@ impl Image {
             && matches!(failure, Failure::Said { code: 1, .. })
             && client.stores().await.is_err_and(|error| error.is_not_found())
         {
-            return Err(Failure::failed("this needs narun 0.12 on the node that is asked")
-                .hint("upgrade it, or ask another one"));
+            return Err(Failure::failed("this command requires narun 0.12 on the node")
+                .hint("upgrade the node, or connect to another one"));
         }
         Err(failure)
     }
@@ -127,7 +128,7 @@ impl Image {
 }
 
 impl Care {
-    /// Asks first if something would be lost. `clean` is told whether it is a dry run.
+    /// Asks for confirmation if anything would be lost. The argument of `clean` selects a dry run.
     async fn clean(
         self,
         may_release: bool,
@@ -136,7 +137,7 @@ impl Care {
     ) -> Result<(), Failure> {
         if may_release && !self.dry_run && !self.yes {
             let lost: Vec<String> = clean(true).await?.released.into_iter().map(|one| one.text).collect();
-            if !confirmed(&format!("This gives up {}.", lost.join(", ")), lost.is_empty())? {
+            if !confirmed(&format!("This discards {}.", lost.join(", ")), lost.is_empty())? {
                 return Err(Failure::failed("nothing was deleted"));
             }
         }
@@ -188,7 +189,7 @@ fn info_text(blob: &StoredBlob) -> String {
         format!("{label:<10}{}\n", if values.is_empty() { none.to_owned() } else { values.join("\n          ") })
     };
     let unreferenced =
-        if blob.nodes.iter().any(is_unknown) { "not known at the moment" } else { "nothing: it is removed soon" };
+        if blob.nodes.iter().any(is_unknown) { "currently unknown" } else { "nothing: it will be removed soon" };
     let holders = blob.nodes.iter().map(|copy| format!("{} ({})", copy.node, copy.state));
     let fetching = blob.fetching.iter().map(|fetch| format!("{} (fetching, {} %)", fetch.node, fetch.percent));
     [
@@ -213,8 +214,8 @@ fn usage_text(stores: &[Store]) -> String {
 }
 
 fn cleaned_text(cleaned: &Cleaned, dry_run: bool) -> String {
-    let (gave, freed) = if dry_run { ("would give", "would free") } else { ("gave", "freed") };
-    let released = cleaned.released.iter().map(|one| format!("{gave} up {}\n", one.text));
+    let (gave, freed) = if dry_run { ("would discard", "would free") } else { ("discarded", "freed") };
+    let released = cleaned.released.iter().map(|one| format!("{gave} {}\n", one.text));
     let nodes = cleaned.nodes.iter().filter(|store| store.freed > 0);
     let text: String = released
         .chain(nodes.map(|store| format!("{freed} {} on `{}`\n", words::size(store.freed), store.node)))

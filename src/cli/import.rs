@@ -1,4 +1,4 @@
-//! `narun import`. Wiring; `exchange` has the form of the file.
+//! `narun import`. Wiring; `export_format` defines the file format.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
@@ -31,11 +31,13 @@ use super::send::{Sending, Source};
 use super::table::table;
 use super::upload::copy;
 
-/// Bring the services, workflows, files and secrets of an export into this cluster
+/// Import services, workflows, files and secrets from an export
 ///
-/// Says first what it would change. What the cluster has beside that stays. Services that cannot be deployed are listed in the end, and the
-/// others are imported. A service that names nodes needs such nodes here: `--node OLD=NEW` puts it on others. JSON: an array with the keys
-/// kind, name, change (`new`, `changed`, `unchanged`; `unknown`: the value of a secret is compared by the import itself), note and error.
+/// Shows the planned changes first. Objects that are not in the export are left alone. Services that cannot be deployed
+/// are listed at the end; the others are imported. If a service names nodes, this cluster must have nodes with those
+/// names; use `--node OLD=NEW` to map them. JSON is an array of objects with the keys kind, name, change, note and
+/// error. The change is `new`, `changed`, `unchanged`, or `unknown` for a secret whose value is compared only during
+/// the import.
 #[derive(Args, Debug)]
 #[command(after_long_help = "\
 Examples:
@@ -44,19 +46,19 @@ Examples:
   narun import cluster.tar --stopped                start nothing yet, to copy data first
   narun import cluster.tar --identity key.txt -y")]
 pub(crate) struct Import {
-    /// The file that `narun export` has written; `-` is standard input
+    /// File created by `narun export`; `-` is standard input
     #[arg(value_name = "FILE")]
     from: PathBuf,
-    /// Say what would change, and change nothing
+    /// Show what would change, without importing
     #[arg(long, alias = "dryRun")]
     dry_run: bool,
-    /// Do not ask
+    /// Do not ask for confirmation
     #[arg(short, long)]
     yes: bool,
-    /// Run what was bound to the node OLD on NEW, or on `any`; can be repeated
+    /// Move everything bound to node OLD to node NEW, or to `any`; can be repeated
     #[arg(long = "node", value_name = "OLD=NEW")]
     nodes: Vec<String>,
-    /// Start no new services and pause new workflows; `service start` and `workflow resume` put them into effect
+    /// Import new services stopped and new workflows paused; activate them with `service start` and `workflow resume`
     #[arg(long)]
     stopped: bool,
     /// Decrypt secrets with the age key in this file
@@ -65,27 +67,26 @@ pub(crate) struct Import {
     /// Decrypt secrets with the passphrase in this file
     #[arg(long, value_name = "PATH", conflicts_with = "no_secrets")]
     passphrase_file: Option<PathBuf>,
-    /// Leave the secrets out
+    /// Do not import secrets
     #[arg(long)]
     no_secrets: bool,
 }
 
-/// An export, looked at.
+/// An opened and indexed export.
 struct Package {
     file: File,
     catalog: Catalog,
     secrets: Option<Vec<u8>>,
-    /// Where blobs begin in the file, with their sizes.
+    /// The offset and size of each blob in the file.
     blobs: BTreeMap<String, (u64, u64)>,
 }
 
-/// What happens to one thing.
+/// The planned or applied change to one object.
 #[derive(Serialize, Clone, PartialEq, Eq, Debug)]
 struct Change {
     kind: &'static str,
     name: String,
     change: &'static str,
-    /// What is worth knowing about that.
     #[serde(skip_serializing_if = "Option::is_none")]
     note: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -103,7 +104,7 @@ impl Import {
         nodes.apply(&mut package.catalog)?;
         let mut changes = self.changes(&client, &package.catalog).await?;
         if self.dry_run {
-            // Without a key, secrets cannot be looked at.
+            // Secrets can be checked only with a key.
             if self.identity.is_some() || self.passphrase_file.is_some() || package.secrets.is_none() {
                 self.values(&package)?;
             }
@@ -112,7 +113,7 @@ impl Import {
         }
         let counted = changes.iter().filter(|change| change.change != "unchanged").count();
         if counted == 0 {
-            note("the cluster has all of it already");
+            note("nothing to import: the cluster is up to date");
             return output.answer(&changes, || text(&changes));
         }
         if !self.yes {
@@ -128,7 +129,7 @@ impl Import {
         failed(&changes, "could not be imported")
     }
 
-    /// What the import would do.
+    /// Computes the changes that the import would make.
     async fn changes(&self, client: &Client, catalog: &Catalog) -> Result<Vec<Change>, Failure> {
         let (services, files, secrets) = (client.services().await?, client.files().await?, client.secrets().await?);
         let members: Vec<String> = client.nodes().await?.into_iter().map(|node| node.name).collect();
@@ -148,7 +149,7 @@ impl Import {
             let there = secrets.iter().find(|there| there.name == secret.name).map(ExportedSecret::from);
             let change = of("secret", &secret.name, there.is_some(), false);
             match there {
-                // Nobody can compare its value before it is decrypted.
+                // The value cannot be compared until it is decrypted.
                 Some(there) if there == *secret => Change { change: "unknown", ..change },
                 Some(there) => Change { note: limits(&there, secret), ..change },
                 None => change,
@@ -166,7 +167,7 @@ impl Import {
         };
         let mut there = BTreeMap::new();
         for one in &catalog.workflows {
-            // One that is not there is new.
+            // A workflow that is not found is new.
             if let Ok(workflow) = client.workflow(&one.name).await {
                 there.insert(&one.name, workflow.spec);
             }
@@ -176,25 +177,25 @@ impl Import {
             let is_same = there.is_some_and(|there| there.as_ref() == Some(&one.spec));
             let change = of("workflow", &one.name, there.is_some(), is_same);
             let is_paused = (self.stopped || one.paused) && there.is_none();
-            Change { note: is_paused.then(|| "`narun workflow resume` puts its `on` into effect".to_owned()), ..change }
+            Change { note: is_paused.then(|| "enable its triggers with `narun workflow resume`".to_owned()), ..change }
         };
         let files = catalog.files.iter().map(file);
         let others = files.chain(catalog.secrets.iter().map(secret)).chain(catalog.services.iter().map(service));
         Ok(others.chain(catalog.workflows.iter().map(workflow)).collect())
     }
 
-    /// The values of the secrets.
+    /// Decrypts the secret values.
     fn values(&self, package: &Package) -> Result<Vec<PlainSecret>, Failure> {
         if package.catalog.secrets.is_empty() {
             return Ok(Vec::new());
         }
         if package.secrets.as_ref().is_some_and(|sealed| self.identity.is_none() && !wants_passphrase(sealed)) {
-            return Err(Failure::failed("the secrets are encrypted for age keys")
-                .hint("`--identity PATH` names the file with such a key; `--no-secrets` imports the rest"));
+            return Err(Failure::failed("the secrets are encrypted to age keys")
+                .hint("pass a key file with `--identity PATH`, or skip the secrets with `--no-secrets`"));
         }
         let Some(sealed) = &package.secrets else {
-            return Err(Failure::failed("the export has the names of secrets only, and no values")
-                .hint("--no-secrets imports the rest; `narun secret set` stores them"));
+            return Err(Failure::failed("the export contains secret names but no values")
+                .hint("import the rest with --no-secrets, and store the secrets with `narun secret set`"));
         };
         let key = match &self.identity {
             Some(path) => {
@@ -205,7 +206,7 @@ impl Import {
         };
         let plain = unlock(sealed, &key);
         let plain = plain.map_err(|error| Failure::failed(format!("cannot decrypt the secrets: {error}")))?;
-        serde_json::from_slice(&plain).map_err(|error| Failure::failed(format!("the secrets are damaged: {error}")))
+        serde_json::from_slice(&plain).map_err(|error| Failure::failed(format!("the secrets are corrupt: {error}")))
     }
 
     async fn carry_out(
@@ -225,7 +226,7 @@ impl Import {
                 "file" => {
                     let file = catalog.files.iter().find(|file| file.name == change.name).expect("it was listed");
                     match &file.service {
-                        // It is stored with its service.
+                        // The file is stored when its service is deployed.
                         Some(_) => package.upload(client, &file.hash).await,
                         None => store(client, package, file).await,
                     }
@@ -240,7 +241,7 @@ impl Import {
                 }
                 "workflow" => {
                     let workflow = catalog.workflows.iter().find(|one| one.name == change.name).expect("it was listed");
-                    // Whether one that is there already is paused is up to its users here.
+                    // An existing workflow keeps its paused state.
                     let paused = (change.change == "new").then_some(self.stopped || workflow.paused);
                     let new = NewWorkflow { spec: workflow.spec.clone(), dry_run: false, paused };
                     client.deploy_workflow(&new).await.map(drop).map_err(Failure::from)
@@ -256,7 +257,7 @@ impl Import {
                         dry_run: false,
                         first_lines: BTreeMap::new(),
                         files: files.map(new_file).collect(),
-                        // Whether it runs here is up to its users here.
+                        // An existing service keeps its stopped state.
                         stopped: there
                             .iter()
                             .find(|there| there.service == service.name)
@@ -267,7 +268,7 @@ impl Import {
             };
             change.error = match done {
                 Ok(()) => None,
-                // Without a node nothing else will go better.
+                // If the node is unreachable, the remaining changes would fail too.
                 Err(failure) if failure.is_out_of_reach() => return Err(failure),
                 Err(failure) => Some(failure.message()),
             };
@@ -282,11 +283,11 @@ async fn store(client: &Client, package: &mut Package, file: &ExportedFile) -> R
     Ok(())
 }
 
-/// Stores a secret. Tells whether its value is a new one.
+/// Stores a secret. Returns true if its value changed.
 async fn set(client: &Client, secret: &ExportedSecret, values: &[PlainSecret]) -> Result<bool, Failure> {
     let ExportedSecret { name, description, services, nodes } = secret.clone();
     let value = values.iter().find(|value| value.name == name);
-    let value = value.ok_or_else(|| Failure::failed("the export has no value of it"))?;
+    let value = value.ok_or_else(|| Failure::failed("the export has no value for this secret"))?;
     let new = NewSecret {
         name,
         value: None,
@@ -326,7 +327,7 @@ fn is_same_service(service: &ExportedService, there: &Service) -> bool {
     service.spec == there.spec && hashes(service) == hashes(&there)
 }
 
-/// What is different about who may have a secret.
+/// Describes how a secret's allowed services and nodes would change.
 fn limits(there: &ExportedSecret, new: &ExportedSecret) -> Option<String> {
     let names = |names: &[String]| if names.is_empty() { "all".to_owned() } else { names.join(", ") };
     let differs = |what, there: &[String], new: &[String]| {
@@ -337,20 +338,20 @@ fn limits(there: &ExportedSecret, new: &ExportedSecret) -> Option<String> {
     (!all.is_empty()).then(|| all.join("; "))
 }
 
-/// Why a service cannot run where its specification says.
+/// Returns an error message if the specification names a node that is not a member.
 fn missing_node(service: &ExportedService, members: &[String]) -> Option<String> {
     let spec = ServiceSpec::from_yaml(&service.spec).ok()?;
     let missing = spec.named_nodes().find(|name| !members.iter().any(|member| member == name.as_str()))?;
-    Some(format!("there is no node `{missing}` in this cluster; `--node {missing}=NEW` puts it on another"))
+    Some(format!("there is no node `{missing}` in this cluster; use `--node {missing}=NEW` to choose another"))
 }
 
-/// Which nodes take the place of others; none: any.
+/// Maps old node names to new ones. `None` means any node.
 struct Nodes(Vec<(NodeName, Option<NodeName>)>);
 
 impl Nodes {
     fn read(given: &[String]) -> Result<Self, Failure> {
         let one = |given: &String| {
-            let wrong = || Failure::usage(format!("`--node {given}`: wanted two names, as `--node old=new`"));
+            let wrong = || Failure::usage(format!("`--node {given}`: expected two names, as in `--node old=new`"));
             let (old, new) = given.split_once('=').ok_or_else(wrong)?;
             let name = |name: &str| NodeName::new(name).map_err(|_| wrong());
             Ok((name(old)?, if new == "any" { None } else { Some(name(new)?) }))
@@ -386,7 +387,7 @@ impl Package {
         };
         let len = file.metadata().map_err(failed)?.len();
         let cut_off = || {
-            Failure::failed(format!("`{}` is cut off: nothing was imported", path.display()))
+            Failure::failed(format!("`{}` is truncated: nothing was imported", path.display()))
                 .hint("copy the whole file, or export again")
         };
         let (mut catalog, mut digest, mut secrets, mut blobs) = (None, None, None, BTreeMap::new());
@@ -394,12 +395,12 @@ impl Package {
         for entry in archive.entries_with_seek().map_err(failed)? {
             let mut entry = entry.map_err(|_| match catalog {
                 Some(_) => cut_off(),
-                None => Failure::failed(format!("`{}` is no export of narun, or is cut off", path.display())),
+                None => Failure::failed(format!("`{}` is not a narun export, or is truncated", path.display())),
             })?;
             let name = entry.path().map_err(failed)?.to_string_lossy().into_owned();
-            // People pack it anew with `tar cf x.tar .`.
+            // Users repack the archive with `tar cf x.tar .`.
             let name = name.trim_start_matches("./");
-            // What follows an entry that is cut off is none.
+            // The entry extends past the end of the file.
             if entry.raw_file_position() + entry.size() > len {
                 return Err(cut_off());
             }
@@ -421,20 +422,20 @@ impl Package {
             }
         }
         let catalog = catalog.ok_or_else(|| {
-            Failure::failed(format!("`{}` is no export of narun: it has no `{CATALOG}`", path.display()))
+            Failure::failed(format!("`{}` is not a narun export: it has no `{CATALOG}`", path.display()))
         })?;
         if digest.is_some_and(|digest| digest.trim_ascii_end() != blake3::hash(&catalog).to_string().as_bytes()) {
-            let text = format!("`{CATALOG}` in `{}` was changed or damaged since it was exported", path.display());
+            let text = format!("`{CATALOG}` in `{}` was modified or corrupted after it was exported", path.display());
             return Err(
-                Failure::failed(text).hint(format!("whoever has changed it removes `{DIGEST}` from the archive"))
+                Failure::failed(text).hint(format!("if you edited it, remove `{DIGEST}` from the archive"))
             );
         }
-        let damaged = |error| Failure::failed(format!("`{CATALOG}` in `{}` is damaged: {error}", path.display()));
+        let damaged = |error| Failure::failed(format!("`{CATALOG}` in `{}` is corrupt: {error}", path.display()));
         let catalog: serde_json::Value = serde_json::from_slice(&catalog).map_err(damaged)?;
         if catalog["format"].as_u64().is_some_and(|format| format > u64::from(FORMAT)) {
             let version = catalog["narun"].as_str().unwrap_or("a later version");
             return Err(Failure::failed(format!(
-                "the export was written by narun {version}, which this one cannot read"
+                "the export was written by narun {version}, and this version cannot read it"
             ))
             .hint("upgrade narun"));
         }
@@ -448,29 +449,29 @@ impl Package {
         Ok(Self { file, catalog, secrets, blobs })
     }
 
-    /// Uploads a blob, unless the node has it.
+    /// Uploads a blob unless the node already has it.
     async fn upload(&mut self, client: &Client, hash: &str) -> Result<(), Failure> {
         let key: BlobHash = hash.parse().map_err(Failure::failed)?;
         if client.blob(key).await?.is_some() {
             return Ok(());
         }
-        let missing = || Failure::failed(format!("the export lacks the blob {hash}: it is cut off"));
+        let missing = || Failure::failed(format!("the export is truncated: the blob {hash} is missing"));
         let (at, len) = *self.blobs.get(hash).ok_or_else(missing)?;
         let file = Mutex::new(self.file.try_clone().map_err(Failure::failed)?);
         let source: Source = Arc::new(move |sink| {
-            // A try that has broken off may still be reading.
+            // An interrupted attempt may still be reading.
             let mut file = file.lock().unwrap_or_else(PoisonError::into_inner);
             file.seek(SeekFrom::Start(at))?;
             copy(Read::take(&*file, len), sink)
         });
         match (Sending { name: &key.short(), hash: key, size: len, source }).send(client).await? {
             true => Ok(()),
-            false => Err(Failure::failed(format!("the blob {hash} is damaged in the export"))),
+            false => Err(Failure::failed(format!("the blob {hash} in the export is corrupt"))),
         }
     }
 }
 
-/// What comes through a pipe, in a file without a name.
+/// Copies piped input to an unlinked temporary file.
 fn spooled(mut from: impl Read) -> io::Result<File> {
     let path = std::env::temp_dir().join(format!(".narun-import-{}", std::process::id()));
     let mut file = File::options().read(true).write(true).create_new(true).open(&path)?;
@@ -480,14 +481,14 @@ fn spooled(mut from: impl Read) -> io::Result<File> {
     Ok(file)
 }
 
-/// Fails if something did.
+/// Returns an error if any change failed.
 fn failed(changes: &[Change], what: &str) -> Result<(), Failure> {
     let failure = |change: &Change| Some(format!("\n  {} `{}`: {}", change.kind, change.name, change.error.as_ref()?));
     let failures: Vec<String> = changes.iter().filter_map(failure).collect();
     match failures.len() {
         0 => Ok(()),
-        count => Err(Failure::failed(format!("{count} of them {what}:{}", failures.concat()))
-            .hint("mend the cause, and import the file again: what is there already stays as it is")),
+        count => Err(Failure::failed(format!("{count} of the items {what}:{}", failures.concat()))
+            .hint("fix the errors and import the file again; items already imported are left unchanged")),
     }
 }
 

@@ -1,5 +1,5 @@
-//! `narun job`. Wiring, and the pure text of its tables; `job_options` makes a specification of what was typed, and `job_run`
-//! follows a job to its end.
+//! `narun job`. Wiring, plus pure table formatting. `job_options` builds a specification from the command line, and
+//! `job_run` follows a job until it finishes.
 
 use std::time::Duration;
 
@@ -37,9 +37,9 @@ pub(crate) enum Job {
     Create(Create),
 }
 
-/// Run something once, on any node, and do not wait for it
+/// Submit a one-off job without waiting for it
 ///
-/// Prints the job's identifier. JSON key: job_id.
+/// Prints the job ID. JSON key: job_id.
 #[derive(Args, Debug)]
 #[command(after_long_help = "\
 Examples:
@@ -51,7 +51,7 @@ pub(crate) struct Submit {
     options: Options,
 }
 
-/// List jobs, the newest first
+/// List jobs, newest first
 ///
 /// Columns: JOB STATE QUEUE NODE SUBMITTED TOOK COMMAND. JSON is an array of objects with the keys of `narun job info`.
 #[derive(Args, Debug)]
@@ -62,69 +62,69 @@ Examples:
   narun job list --before 4711                    the next page
   narun job list --queue builds --watch")]
 pub(crate) struct List {
-    /// Only jobs in these states, such as `failed,lost`
+    /// Show only jobs in these states, such as `failed,lost`
     #[arg(long, value_name = "STATES")]
     state: Option<String>,
-    /// Only this queue
+    /// Show only jobs in this queue
     #[arg(long, value_name = "NAME")]
     queue: Option<String>,
-    /// Only jobs of this owner
+    /// Show only jobs with this owner
     #[arg(long, value_name = "NAME")]
     owner: Option<String>,
-    /// Only jobs with this metadata; commas separate several
+    /// Show only jobs with this metadata; separate several pairs with commas
     #[arg(long, value_name = "KEY=VALUE")]
     metadata: Option<String>,
-    /// How many at most
+    /// Maximum number of jobs to show
     #[arg(long, value_name = "N", default_value_t = 50, value_parser = clap::value_parser!(u32).range(1..=200))]
     limit: u32,
-    /// Only jobs that were submitted before the one with this number
+    /// Show only jobs submitted before the job with this number
     #[arg(long, value_name = "NUMBER")]
     before: Option<u64>,
-    /// Go on with every job that changes, as soon as it does. JSON is then an object a line
+    /// Keep printing jobs as they change; JSON output is one object per line
     #[arg(short, long, conflicts_with = "before")]
     watch: bool,
 }
 
-/// Show what became of a job
+/// Show a job's state and result
 ///
-/// JSON keys: job_id, name, state, cancelled, queue, priority, command, owner, metadata, node, attempt, attempts_max, exit_code,
-/// signal, error, waits_for, submitted_at, started_at, ended_at, retry_of, terminal, number, changed.
+/// JSON keys: job_id, name, state, cancelled, queue, priority, command, owner, metadata, node, attempt, attempts_max,
+/// exit_code, signal, error, waits_for, submitted_at, started_at, ended_at, retry_of, terminal, number, changed.
 #[derive(Args, Debug)]
 #[command(after_long_help = "Example:\n  narun job info 3fa9c1")]
 pub(crate) struct Info {
-    /// The job, by the first digits of its identifier
+    /// Job ID or a unique prefix
     #[arg(value_name = "JOB")]
     job: String,
 }
 
-/// End jobs, whether they wait or run
+/// Cancel queued or running jobs
 ///
-/// A job that runs is asked to stop by SIGTERM, and after `stopGraceSeconds` all of its processes are killed. Does not wait for
-/// that. Succeeds if a job has ended.
+/// A running job receives SIGTERM. After `stopGraceSeconds`, all its processes are killed. The command does not wait
+/// for the job to stop, and succeeds if the job has already finished.
 #[derive(Args, Debug)]
 #[command(after_long_help = "Example:\n  narun job cancel 3fa9c1 77b2")]
 pub(crate) struct Cancel {
-    /// The jobs, by the first digits of their identifiers
+    /// Job IDs or unique prefixes
     #[arg(value_name = "JOB", required = true)]
     jobs: Vec<String>,
 }
 
-/// Submit a job once more
+/// Submit a job again
 ///
-/// The new job has another identifier and names the old one. JSON key: job_id.
+/// The new job has its own ID and refers to the original job. JSON key: job_id.
 #[derive(Args, Debug)]
 #[command(after_long_help = "Example:\n  narun job retry 3fa9c1")]
 pub(crate) struct Retry {
-    /// The job, by the first digits of its identifier
+    /// Job ID or a unique prefix
     #[arg(value_name = "JOB")]
     job: String,
 }
 
-/// Forget jobs that have ended, with their output
+/// Delete finished jobs and their output
 #[derive(Args, Debug)]
 #[command(after_long_help = "Example:\n  narun job delete 3fa9c1")]
 pub(crate) struct Delete {
-    /// The jobs, by the first digits of their identifiers
+    /// Job IDs or unique prefixes
     #[arg(value_name = "JOB", required = true)]
     jobs: Vec<String>,
 }
@@ -154,7 +154,7 @@ impl Job {
                 for job in &jobs {
                     match client.cancel_job(job).await {
                         Ok(job) => cancelled.push(job),
-                        // The others are cancelled all the same.
+                        // Continue with the remaining jobs.
                         Err(error) if jobs.len() > 1 => {
                             let failure = Failure::from(error);
                             note(format!("error: {}", failure.message()));
@@ -169,7 +169,7 @@ impl Job {
                 };
                 output.answer(&cancelled, || cancelled.iter().map(said).collect())?;
                 match failed {
-                    Some(_) => Err(Failure::failed("not all of these jobs were cancelled")),
+                    Some(_) => Err(Failure::failed("some jobs could not be cancelled")),
                     None => Ok(()),
                 }
             }
@@ -192,10 +192,10 @@ impl Job {
     }
 }
 
-/// How long one question for changes waits.
+/// The duration of one long poll for changes.
 const HELD_MS: u64 = 15_000;
 
-/// The shortest pause between two such questions, so that a busy queue is shown in steps.
+/// The minimum pause between polls, which batches the updates of a busy queue.
 const STEP: Duration = Duration::from_millis(200);
 
 impl List {
@@ -204,7 +204,7 @@ impl List {
         let wanted = Jobs { state, queue, owner, metadata, limit: Some(limit), before, ..Jobs::default() };
         let Page { jobs, has_more, mut changed } = client.jobs(&wanted).await?;
         if jobs.is_empty() && !watch {
-            note("no such jobs: `narun job submit` makes some");
+            note("no jobs found: create one with `narun job submit`");
         }
         match watch && output.json {
             true => jobs.iter().rev().try_for_each(|job| output.line(job))?,
@@ -212,7 +212,7 @@ impl List {
         }
         if let Some(last) = jobs.last().filter(|_| has_more && !watch) {
             output.flush()?;
-            note(format!("there are more: `--before {}` shows them", last.number));
+            note(format!("more jobs are available: use `--before {}`", last.number));
         }
         if !watch {
             return Ok(());
@@ -236,7 +236,7 @@ impl List {
                 tokio::time::sleep(STEP).await;
                 continue;
             }
-            // Below the columns that are there.
+            // Align the new rows with the columns already printed.
             output.answer(&news.jobs, || {
                 let all = text(jobs.iter().chain(&news.jobs));
                 all.lines().skip(1 + jobs.len()).map(|line| format!("{line}\n")).collect()
@@ -263,7 +263,7 @@ fn text<'a>(jobs: impl IntoIterator<Item = &'a Row>) -> String {
     table(["JOB", "STATE", "QUEUE", "NODE", "SUBMITTED", "TOOK", "COMMAND"], jobs.into_iter().map(row))
 }
 
-/// How long it has run.
+/// The job's run time so far.
 fn took(job: &Row, now: chrono::DateTime<Utc>) -> String {
     let parsed = |text: &str| chrono::DateTime::parse_from_rfc3339(text).ok().map(|at| at.with_timezone(&Utc));
     let end = job.ended_at.as_deref().map_or(Some(now), parsed);
@@ -301,10 +301,10 @@ fn info(job: &Row) -> String {
     text
 }
 
-/// How a job stands, with the reason.
+/// The job's state, with the reason.
 pub(super) fn outcome(job: &Row) -> String {
     let state = match job.state.as_str() {
-        "running" if job.cancelled => "running, and is being stopped".to_owned(),
+        "running" if job.cancelled => "running (stopping)".to_owned(),
         state => state.to_owned(),
     };
     let code = job.exit_code.filter(|code| *code != 0).map(|code| format!("exit code {code}"));

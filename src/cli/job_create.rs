@@ -1,4 +1,4 @@
-//! `narun job create`: the three kinds of jobs of a small job server, as what they are here. Wiring.
+//! `narun job create`: maps the three job types of k1s to a job, a cron spec or a service. Wiring.
 
 use clap::{ArgAction, Args, ValueEnum};
 use serde_json::{Map, json};
@@ -11,10 +11,10 @@ use super::failure::Failure;
 use super::job_options::Options;
 use super::output::{Output, note};
 
-/// Make a one-time, periodic or continuous job
+/// Create a one-time, periodic or continuous job
 ///
-/// A one-time job is a job; its identifier is printed. A periodic one becomes a cron spec, a continuous one a service that any node runs: `narun cron`
-/// and `narun service` show and change them.
+/// A one-time job is an ordinary job, and its ID is printed. A periodic job becomes a cron spec, and a continuous job
+/// becomes a service that can run on any node; manage them with `narun cron` and `narun service`.
 #[derive(Args, Debug)]
 #[command(after_long_help = "\
 Examples:
@@ -22,32 +22,32 @@ Examples:
   narun job create periodic -r 60 -i sync -- /usr/bin/rsync -a /srv/a/ /srv/b/
   narun job create continuous -i worker -e QUEUE=mail -- ./worker")]
 pub(crate) struct Create {
-    /// What kind of job it is
+    /// Type of job
     #[arg(value_name = "TYPE")]
     kind: Kind,
-    /// How often a periodic job runs, in seconds
+    /// Interval between runs of a periodic job, in seconds
     #[arg(short = 'r', long, value_name = "SECONDS", required_if_eq("kind", "periodic"))]
     #[arg(value_parser = clap::value_parser!(u64).range(1..))]
     period: Option<u64>,
-    /// How often to try again if it fails; a continuous job is started again for as long as there is need
+    /// Number of retries after a failure; a continuous job is always restarted
     #[arg(short = 'm', long, value_name = "N", alias = "max-retry", allow_hyphen_values = true)]
     retries: Option<i64>,
-    /// Its name [default: that of the program]
+    /// Name of the job [default: the program's name]
     #[arg(short = 'i', long, visible_alias = "name", value_name = "NAME")]
     id: Option<String>,
-    /// An environment variable; can be repeated
+    /// Environment variable; can be repeated
     #[arg(short = 'e', long, visible_alias = "env", value_name = "NAME=VALUE", action = ArgAction::Append)]
     environment: Vec<String>,
-    /// Where it begins
+    /// Working directory
     #[arg(short = 'w', long, alias = "workingDirectory", value_name = "PATH")]
     working_directory: Option<String>,
-    /// The program, where it does not stand behind `--`
+    /// Program to run, as an alternative to COMMAND
     #[arg(short = 'x', long, value_name = "PATH", conflicts_with = "command")]
     executable: Option<String>,
-    /// Its arguments in one text, with spaces between them
+    /// Arguments for the program, as one space-separated string
     #[arg(short = 'a', long, value_name = "TEXT", requires = "executable", allow_hyphen_values = true)]
     arguments: Option<String>,
-    /// The program and its arguments
+    /// Program and its arguments
     #[arg(value_name = "COMMAND", trailing_var_arg = true, allow_hyphen_values = true)]
     #[arg(required_unless_present = "executable")]
     command: Vec<String>,
@@ -58,10 +58,10 @@ enum Kind {
     /// Runs once
     #[value(alias = "one-off", alias = "onetime")]
     OneTime,
-    /// Runs again and again, with a fixed time between the starts
+    /// Runs repeatedly, with a fixed interval between starts
     #[value(alias = "cron")]
     Periodic,
-    /// Is kept running
+    /// Runs continuously and is restarted when it exits
     Continuous,
 }
 
@@ -73,7 +73,7 @@ impl Create {
             None => self.command,
         };
         let options = Options::of_command(command, self.environment, self.working_directory).named(self.id);
-        // For ever: the greatest number that is taken.
+        // A negative count means unlimited, so use the maximum.
         let retries = self.retries.map(|retries| u64::try_from(retries).unwrap_or(crate::spec::RETRIES_MAX));
         let mut fields = Map::new();
         if let Some(retries) = retries.filter(|_| self.kind != Kind::Continuous) {
@@ -93,7 +93,7 @@ impl Create {
             Kind::Continuous => {
                 if self.retries.is_some_and(|retries| retries >= 0) {
                     note(
-                        "note: `-m` is ignored: a service is started again for as long as there is need, with growing pauses",
+                        "note: `-m` is ignored: a service is always restarted, with backoff",
                     );
                 }
             }
@@ -113,7 +113,7 @@ impl Create {
         let revised = client.deploy(&deploy).await?;
         output.answer(&revised, || {
             let (noun, service) = (if self.kind == Kind::Periodic { "cron" } else { "service" }, &revised.service);
-            format!("`{service}` is deployed; `narun {noun} info {service}` shows it\n")
+            format!("`{service}` is deployed; see `narun {noun} info {service}`\n")
         })
     }
 }

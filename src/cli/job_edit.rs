@@ -1,4 +1,4 @@
-//! `narun job edit`: another job, with changes. Wiring.
+//! `narun job edit`: resubmits a job with changes. Wiring.
 
 use std::io::Write;
 use std::path::Path;
@@ -14,17 +14,17 @@ use super::output::Output;
 use super::own_terminal;
 use super::words;
 
-/// Submit a job once more, with changes
+/// Submit a job again with changes
 ///
-/// Options replace what the job had; without any, its specification opens in `$VISUAL` or `$EDITOR`. The new job has another identifier and names the
-/// old one. Programs and files of the old one are not uploaded again. JSON key: job_id.
+/// Options override the job's settings. Without options, the job's specification opens in `$VISUAL` or `$EDITOR`. The
+/// new job has its own ID and refers to the original job. Programs and files are not uploaded again. JSON key: job_id.
 #[derive(Args, Debug)]
 #[command(after_long_help = "\
 Examples:
   narun job edit 3fa9c1                            in an editor
   narun job edit 3fa9c1 --env LEVEL=debug --timeout-seconds 900")]
 pub(crate) struct Edit {
-    /// The job, by the first digits of its identifier
+    /// Job ID or a unique prefix
     #[arg(value_name = "JOB")]
     job: String,
     #[command(flatten)]
@@ -42,42 +42,42 @@ impl Edit {
     }
 }
 
-/// What the user makes of a text. The file stays where it cannot be used, so that nothing that was typed is lost.
+/// Opens `text` in an editor and returns the result. On failure the file is kept, so that no edits are lost.
 fn edited(text: &str, job: &str) -> Result<String, Failure> {
     if !own_terminal::is_there() {
-        return Err(Failure::usage("there is no terminal for an editor")
-            .hint("say with options what is to be different, such as `--env NAME=VALUE`"));
+        return Err(Failure::usage("cannot open an editor without a terminal")
+            .hint("specify the changes as options, such as `--env NAME=VALUE`"));
     }
     let failed = |what: &str, error: &dyn std::fmt::Display| Failure::failed(format!("cannot {what}: {error}"));
     let path = std::env::temp_dir().join(format!("narun-job-{}-{}.yaml", words::short(job), std::process::id()));
-    let mut file = private_file(&path).map_err(|error| failed("make a file for the editor", &error))?;
+    let mut file = private_file(&path).map_err(|error| failed("create a file for the editor", &error))?;
     file.write_all(text.as_bytes()).map_err(|error| failed("write the file for the editor", &error))?;
     drop(file);
     let editor = ["VISUAL", "EDITOR"].into_iter().filter_map(|name| std::env::var(name).ok());
     let editor = editor.into_iter().find(|editor| !editor.trim().is_empty()).unwrap_or_else(|| "vi".to_owned());
-    // It may have arguments, and a path with spaces in quotes: as git does, a shell reads it.
+    // Like git, run the editor through a shell, because the variable may contain arguments and quoted paths.
     let ran = Command::new("sh").arg("-c").arg(format!("{editor} \"$1\"")).arg("sh").arg(&path).status();
     let ended = ran.map_err(|error| failed("run the editor", &error))?;
-    let new = std::fs::read_to_string(&path).map_err(|error| failed("read what was edited", &error))?;
+    let new = std::fs::read_to_string(&path).map_err(|error| failed("read the edited file", &error))?;
     if !ended.success() {
-        return Err(Failure::failed(format!("`{editor}` has failed; no job was submitted"))
-            .hint(format!("what was written is in `{}`", path.display())));
+        return Err(Failure::failed(format!("`{editor}` failed; no job was submitted"))
+            .hint(format!("your edits are saved in `{}`", path.display())));
     }
     if let Err(mistakes) = crate::spec::ServiceSpec::parse(&new) {
         let mistakes = super::spec::indented(&mistakes);
-        return Err(Failure::usage(format!("this describes no good job:\n{mistakes}"))
-            .hint(format!("what was written is in `{}`; `narun job submit --config` reads it", path.display())));
+        return Err(Failure::usage(format!("invalid job specification:\n{mistakes}"))
+            .hint(format!("your edits are saved in `{}`; submit them with `narun job submit --config`", path.display())));
     }
-    // It may have been moved.
+    // Ignore errors: the file may have been moved.
     let _ = std::fs::remove_file(&path);
     if new == text {
         return Err(Failure::failed("nothing was changed, so no job was submitted")
-            .hint(format!("`narun job retry {}` submits it as it is", words::short(job))));
+            .hint(format!("use `narun job retry {}` to submit it unchanged", words::short(job))));
     }
     Ok(new)
 }
 
-/// It may hold passwords.
+/// Creates a file that only the owner can read, because a specification may contain passwords.
 fn private_file(path: &Path) -> std::io::Result<std::fs::File> {
     use std::os::unix::fs::OpenOptionsExt;
     std::fs::File::options().write(true).create_new(true).mode(0o600).open(path)

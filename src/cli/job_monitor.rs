@@ -1,4 +1,4 @@
-//! `narun job monitor`: the events of a job, as they come or played again. Wiring.
+//! `narun job monitor`: prints a job's events, live or replayed. Wiring.
 
 use std::io::IsTerminal;
 use std::time::Duration;
@@ -19,41 +19,42 @@ use super::reach::Reach;
 use super::screen_state::ScreenState;
 use super::words;
 
-/// What a whole number of more digits than this counts: milliseconds since 1970, and no seconds ago.
+/// Integers from this value up are milliseconds since the Unix epoch. Smaller integers are seconds ago.
 const MILLIS_FROM: u64 = 100_000_000_000;
 
-/// Show what happens to a job: its start, its output, its end
+/// Show a job's events: start, output and exit
 ///
-/// Follows the job to its end. Events are numbered from 1 in each attempt. Output is printed as it was written, everything else on standard error.
-/// With -o json, each event is a JSON object in a line, with the keys kind (start, output, resize, end, missed, notice, job), attempt,
-/// number, timestamp and those of its kind; the last one is the job itself.
+/// Follows the job until it finishes. Events are numbered from 1 in each attempt. Output is printed unchanged; other
+/// events go to standard error. With -o json, each event is a JSON object on one line, with the keys kind (start,
+/// output, resize, end, missed, notice, job), attempt, number, timestamp, and the keys specific to its kind. The last
+/// event is the job itself.
 #[derive(Args, Debug)]
 #[command(after_long_help = "\
 Examples:
   narun job monitor 3fa9c1
-  narun job monitor 3fa9c1 --from 200              from the 200th event on
-  narun job monitor 3fa9c1 --speed 1               played again, as fast as it was
+  narun job monitor 3fa9c1 --from 200              start at event 200
+  narun job monitor 3fa9c1 --speed 1               replay at the original speed
   narun job monitor 3fa9c1 --type start,end -o json")]
 pub(crate) struct Monitor {
-    /// The job, by the first digits of its identifier
+    /// Job ID or a unique prefix
     #[arg(value_name = "JOB")]
     job: String,
-    /// Begin with the event of this number
+    /// Start at the event with this number
     #[arg(long, value_name = "N", alias = "from-sequence")]
     from: Option<u64>,
-    /// Only events that are not older, such as `15m` or `2026-12-24T10:30:00Z`
+    /// Show only events since this time, such as `15m` or `2026-12-24T10:30:00Z`
     #[arg(long, value_name = "TIME", alias = "from-timestamp")]
     since: Option<String>,
-    /// Only these kinds, such as `start,end`
+    /// Show only these kinds of events, such as `start,end`
     #[arg(long = "type", value_name = "KINDS", alias = "event-filter", value_delimiter = ',')]
     kinds: Vec<String>,
-    /// Only this attempt, from 1
+    /// Show only this attempt, counting from 1
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     attempt: Option<u32>,
-    /// Play what has happened again: 1 is as fast as it was, 10 is ten times as fast
+    /// Replay past events at this speed: 1 is the original speed, 10 is ten times as fast
     #[arg(long, value_name = "FACTOR")]
     speed: Option<f64>,
-    /// Known from an earlier tool: `--speed 1`
+    /// Same as `--speed 1`, for compatibility with airunner
     #[arg(long, hide = true, conflicts_with = "speed")]
     playback: bool,
 }
@@ -65,7 +66,7 @@ impl Monitor {
         let kinds = self.kinds.iter().map(|kind| known_kind(kind)).collect::<Result<Vec<_>, _>>()?;
         let speed = self.speed.or(self.playback.then_some(1.0));
         if speed.is_some_and(|speed| !speed.is_finite() || speed <= 0.0) {
-            return Err(Failure::usage("`--speed` has to be greater than 0"));
+            return Err(Failure::usage("`--speed` must be greater than 0"));
         }
         let wanted = JobEvents {
             attempt: self.attempt,
@@ -86,7 +87,7 @@ impl Monitor {
                     play.wait_for(at).await;
                 }
                 let kind = kind_of(&event);
-                // People are told how it ended in any case.
+                // Text output always includes the job's result.
                 if !(kinds.is_empty() || kinds.contains(&kind) || kind == "job" && !output.json) {
                     continue;
                 }
@@ -105,13 +106,13 @@ impl Monitor {
         match reach.timeout() {
             None => monitor.await,
             Some(longest) => tokio::time::timeout(longest, monitor).await.unwrap_or_else(|_| {
-                Err(Failure::failed(format!("the job has not ended within {}", words::span(longest))))
+                Err(Failure::failed(format!("the job did not finish within {}", words::span(longest))))
             }),
         }
     }
 }
 
-/// Waits between events as long as they were apart.
+/// Reproduces the original delays between events.
 struct Play {
     speed: Option<f64>,
     last: Option<DateTime<Utc>>,
@@ -122,7 +123,7 @@ impl Play {
         let (Some(speed), Ok(moment)) = (self.speed, DateTime::parse_from_rfc3339(&at.timestamp)) else { return };
         let moment = moment.to_utc();
         let apart = self.last.replace(moment).and_then(|last| (moment - last).to_std().ok()).unwrap_or_default();
-        // What happens just now has waited already.
+        // Do not delay live events.
         let age = (Utc::now() - moment).to_std().unwrap_or_default();
         let pause = apart.div_f64(speed).min(age);
         if pause > Duration::ZERO {
@@ -158,14 +159,14 @@ fn kind_of(event: &JobEvent) -> &'static str {
     }
 }
 
-/// A kind as people write it, or as earlier tools did: `PROCESS_START`.
+/// Parses an event kind. Also accepts airunner's names, such as `PROCESS_START`.
 fn known_kind(text: &str) -> Result<&'static str, Failure> {
     let word = text.trim().to_ascii_lowercase();
     let word = word.trim_start_matches("event_type_").trim_start_matches("process_").trim_start_matches("terminal_");
     let word = if word == "error" { "notice" } else { word };
     KINDS.into_iter().find(|kind| *kind == word).ok_or_else(|| {
         let all: Vec<String> = KINDS.iter().map(|kind| format!("`{kind}`")).collect();
-        Failure::usage(format!("`--type`: `{text}` is no kind of event: there are {}", all.join(", ")))
+        Failure::usage(format!("`--type`: invalid event kind `{text}`: expected one of {}", all.join(", ")))
     })
 }
 
@@ -181,12 +182,12 @@ fn since(text: &str, now: DateTime<Utc>) -> Result<u64, Failure> {
     }
 }
 
-/// Shows an event to people.
+/// Prints an event as text.
 fn show(event: &JobEvent, started: &mut Option<String>, screen: &mut Option<ScreenState>) -> Result<(), Failure> {
     match event {
         JobEvent::Start { at, pid } => {
             *started = Some(at.timestamp.clone());
-            note(format!("{}  attempt {} has started: process {pid}", words::seconds(&at.timestamp), at.attempt));
+            note(format!("{}  attempt {} started: process {pid}", words::seconds(&at.timestamp), at.attempt));
         }
         JobEvent::Output { stream, data, .. } if stream == "narun" => note(format!("narun: {}", data.trim_end())),
         JobEvent::Output { stream, data, data_base64, .. } => {
@@ -196,7 +197,7 @@ fn show(event: &JobEvent, started: &mut Option<String>, screen: &mut Option<Scre
             write(&shown.unwrap_or(bytes), stream == "stdout")?;
         }
         JobEvent::Resize { at, columns, rows } => {
-            note(format!("{}  its terminal has {columns} columns and {rows} rows", words::seconds(&at.timestamp)));
+            note(format!("{}  terminal resized to {columns} columns and {rows} rows", words::seconds(&at.timestamp)));
         }
         JobEvent::End { at, exit_code, signal } => {
             let how = match (exit_code, signal) {
@@ -208,11 +209,11 @@ fn show(event: &JobEvent, started: &mut Option<String>, screen: &mut Option<Scre
                 Some(format!(" after {}", words::span(words::since(&from, end.to_utc()))))
             });
             let took = took.unwrap_or_default();
-            note(format!("{}  attempt {} has ended: {how}{took}", words::seconds(&at.timestamp), at.attempt));
+            note(format!("{}  attempt {} ended: {how}{took}", words::seconds(&at.timestamp), at.attempt));
         }
-        JobEvent::Missed { events, .. } => note(format!("narun: {events} events are gone: the log was full")),
+        JobEvent::Missed { events, .. } => note(format!("narun: {events} events were lost: the log was full")),
         JobEvent::Notice { message } | JobEvent::Refused { message, .. } => note(format!("narun: {message}")),
-        // Pictures are for those who ask for them.
+        // Screen snapshots are sent only on request.
         JobEvent::Live | JobEvent::Screen { .. } => {}
         JobEvent::Job { job } => note(format!("job {} {}", words::short(&job.job_id), outcome(job))),
     }

@@ -1,5 +1,5 @@
-//! The options of `narun job run` and `submit`, and the job that they describe. Wiring, and pure functions from words to a
-//! specification.
+//! The options of `narun job run` and `narun job submit`. Wiring, plus pure functions that build a specification from
+//! them.
 
 use std::io::Read;
 use std::path::{Path, PathBuf};
@@ -25,92 +25,92 @@ use super::output::note;
 use super::own_terminal;
 use super::spec::{indented, text_of};
 
-/// Longest script that is read from standard input, in bytes. Longer programs are files.
+/// The size limit of a script on standard input, in bytes. Larger programs must be files.
 const SCRIPT_LEN_MAX: u64 = 16 << 20;
 
-/// What to run, and how.
+/// The options that describe a job.
 #[derive(Args, Clone, PartialEq, Debug, Default)]
 pub(super) struct Options {
-    /// The program and its arguments: a file of this directory such as `./report`, which is uploaded, or a program that the
-    /// nodes have, by its name or path
+    /// Program and its arguments. A relative path such as `./report` is uploaded; a name or an absolute path refers to
+    /// a program installed on the nodes
     #[arg(value_name = "COMMAND", trailing_var_arg = true, allow_hyphen_values = true)]
     command: Vec<String>,
     /// Run this script, with COMMAND as its arguments; `-` is standard input
     #[arg(long, value_name = "FILE")]
     script: Option<PathBuf>,
-    /// Run the stored program of a service or cron spec, with COMMAND as its arguments: by the service's name, or by a name or digest
-    /// of `narun list-images`
+    /// Run the stored program of a service or cron spec, with COMMAND as its arguments; NAME is the service's name, or
+    /// a name or digest from `narun list-images`
     #[arg(long, value_name = "NAME", conflicts_with = "script")]
     image: Option<String>,
-    /// A file that describes the job, YAML or JSON; other options win over it
+    /// Job specification file, in YAML or JSON; other options override it
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
-    /// The job's name, which need not be its own [default: that of the program]
+    /// Name of the job; need not be unique [default: the program's name]
     #[arg(long)]
     name: Option<String>,
-    /// The queue to wait in [default: default]
+    /// Queue to submit the job to [default: default]
     #[arg(long, value_name = "NAME")]
     queue: Option<String>,
-    /// Jobs with a greater one go first, up to 1000 [default: 0]
+    /// Priority, up to 1000; jobs with a higher priority start first [default: 0]
     #[arg(long, value_name = "N")]
     priority: Option<u32>,
-    /// An environment variable; can be repeated
+    /// Environment variable; can be repeated
     #[arg(short, long, value_name = "NAME=VALUE", action = ArgAction::Append)]
     env: Vec<String>,
-    /// An environment variable that holds a secret; can be repeated
+    /// Environment variable set from a secret; can be repeated
     #[arg(long, value_name = "NAME=SECRET", action = ArgAction::Append)]
     secret: Vec<String>,
-    /// A file or folder to place in its working directory, or at TARGET; can be repeated
+    /// File or directory to place in the working directory, or at TARGET; can be repeated
     #[arg(long, value_name = "PATH[:TARGET]", action = ArgAction::Append)]
     file: Vec<String>,
-    /// Where it begins [default: a new directory, which is removed when it has ended]
+    /// Working directory [default: a new directory, removed when the job finishes]
     #[arg(long, value_name = "PATH")]
     working_directory: Option<String>,
-    /// The user to run as [default: narun's own]
+    /// User to run as [default: the node's user]
     #[arg(long)]
     user: Option<String>,
-    /// Give it a terminal, for shells, editors and progress bars; `narun job attach` types into it
+    /// Allocate a terminal, for shells, editors and progress bars; connect to it with `narun job attach`
     #[arg(short, long)]
     pub(super) tty: bool,
-    /// Known from other tools: a terminal always takes input.
+    /// Accepted for compatibility with other tools; a terminal always accepts input
     #[arg(short, long, hide = true, requires = "tty")]
     interactive: bool,
-    /// `landlock` for a sandbox
+    /// Execution mode; use `landlock` for a sandbox
     #[arg(long, value_name = "MODE")]
     mode: Option<String>,
-    /// The most memory that it may use, in MiB
+    /// Memory limit, in MiB
     #[arg(long, value_name = "N")]
     memory_mb: Option<u64>,
-    /// The most processors that it may use, such as 0.5
+    /// CPU limit, in cores, such as 0.5
     #[arg(long, value_name = "N")]
     cpu_cores: Option<f64>,
-    /// Only on this node; can be repeated
+    /// Run only on this node; can be repeated
     #[arg(long, value_name = "NAME", action = ArgAction::Append)]
     node: Vec<String>,
-    /// Only on nodes with this label; can be repeated
+    /// Run only on nodes with this label; can be repeated
     #[arg(long, value_name = "KEY=VALUE", action = ArgAction::Append)]
     label: Vec<String>,
-    /// End an attempt after so many seconds; 0: never
+    /// Stop an attempt after this many seconds; 0 means no timeout
     #[arg(long, value_name = "N")]
     timeout_seconds: Option<u64>,
-    /// How often to try again if it fails
+    /// Number of retries after a failure
     #[arg(long, value_name = "N")]
     retries: Option<u32>,
-    /// If its node is lost: `fail`, or `rerun` it on another one, where the two may overlap
+    /// What to do if the job's node is lost: `fail`, or `rerun` on another node (the two attempts may overlap)
     #[arg(long, value_name = "WORD")]
     on_node_loss: Option<String>,
-    /// Who submits it
+    /// Owner of the job
     #[arg(long, value_name = "NAME")]
     owner: Option<String>,
-    /// Anything that is worth knowing about it; can be repeated
+    /// Arbitrary metadata to attach to the job; can be repeated
     #[arg(long, value_name = "KEY=VALUE", action = ArgAction::Append)]
     metadata: Vec<String>,
-    /// If a job was submitted with this text before, take that one, and submit no other
+    /// Idempotency key: if a job was already submitted with this key, use that job instead of submitting another
     #[arg(long, value_name = "TEXT")]
     request_id: Option<String>,
 }
 
-/// A program that is sent along.
+/// A program to upload with the job.
 enum Program {
     File(Binary),
     /// A script from standard input.
@@ -139,12 +139,11 @@ impl Program {
 }
 
 impl Options {
-    /// A command with its variables, and nothing else.
+    /// Options with only a command, its environment and its working directory.
     pub(super) fn of_command(command: Vec<String>, env: Vec<String>, working_directory: Option<String>) -> Self {
         Self { command, env, working_directory, ..Self::default() }
     }
 
-    /// The same with a name.
     pub(super) fn named(self, name: Option<String>) -> Self {
         Self { name, ..self }
     }
@@ -157,7 +156,7 @@ impl Options {
         self.submit_over(client, fields, new).await
     }
 
-    /// Submits another job with what these options change.
+    /// Resubmits `old` with these options applied.
     pub(super) async fn submit_like(self, client: &Client, old: NewJob) -> Result<Submitted, Failure> {
         let (fields, _) = described(&old.spec)?;
         self.submit_over(client, fields, old).await
@@ -174,14 +173,14 @@ impl Options {
         Ok(client.submit_job(&new).await?)
     }
 
-    /// Makes a whole description of these options over what is known already, and uploads what it needs.
+    /// Applies these options to `fields` and `new`, uploads the required blobs, and returns the complete job.
     pub(super) async fn draft(
         self,
         client: &Client,
         mut fields: Map<String, Value>,
         mut new: NewJob,
     ) -> Result<NewJob, Failure> {
-        // An earlier job's program is here already.
+        // A resubmitted job's program is already stored.
         let is_same =
             self.command.is_empty() && self.script.is_none() && self.image.is_none() && !new.images.is_empty();
         let program = if is_same {
@@ -200,7 +199,7 @@ impl Options {
         self.put(&mut fields)?;
         let text = Value::Object(fields).to_string();
         let mut spec = ServiceSpec::parse(&text).map_err(|mistakes| {
-            Failure::usage(format!("the options describe no good job:\n{}", indented(&mistakes)))
+            Failure::usage(format!("invalid job options:\n{}", indented(&mistakes)))
         })?;
         let given = given_files(&self.file, &mut spec)?;
         if let Some(program) = &program {
@@ -220,14 +219,14 @@ impl Options {
         Ok(new)
     }
 
-    /// The words of the command, where the program is known otherwise.
+    /// Uses all of COMMAND as arguments, for a program given by `--script` or `--image`.
     fn put_args(&self, fields: &mut Map<String, Value>) {
         if !self.command.is_empty() {
             fields.insert("args".to_owned(), json!(self.command));
         }
     }
 
-    /// Finds out what the words of the command mean.
+    /// Resolves COMMAND into a program and its arguments.
     fn program(&self, fields: &mut Map<String, Value>) -> Result<Option<Program>, Failure> {
         if let Some(script) = &self.script {
             self.put_args(fields);
@@ -240,17 +239,17 @@ impl Options {
         }
         let in_file = fields.get("command").and_then(Value::as_str).map(str::to_owned);
         if let Some(option) = self.command.first().filter(|word| word.starts_with('-')) {
-            return Err(Failure::usage(format!("there is no option `{option}`"))
-                .hint("`--help` lists them; a program whose name begins with `-` is given by its path"));
+            return Err(Failure::usage(format!("unknown option `{option}`"))
+                .hint("see `--help`; to run a program whose name starts with `-`, use its path"));
         }
         let in_file_is_program = in_file.is_some();
         let (word, args) = match (self.command.split_first(), in_file) {
-            // Those of the file stay if the words have none.
+            // Keep the file's arguments if the command line has none.
             (Some((word, args)), _) => (word.clone(), Some(args).filter(|args| !args.is_empty() || in_file_is_program)),
             (None, Some(word)) => (word, None),
             (None, None) => {
-                return Err(Failure::usage("nothing to run was given")
-                    .hint("name a command, as in `narun job run -- uname -a`, or a `--script`"));
+                return Err(Failure::usage("no command was given")
+                    .hint("specify a command, as in `narun job run -- uname -a`, or a `--script`"));
             }
         };
         if let Some(args) = args {
@@ -259,7 +258,7 @@ impl Options {
         name_after(fields, &word);
         if word.contains('/') && !word.starts_with('/') {
             if self.command.is_empty() {
-                // It is the program itself; otherwise it is what runs the program.
+                // The file's `command` is the uploaded program itself, not its interpreter.
                 fields.remove("command");
             }
             let binary = binaries::look_at(&[PathBuf::from(&word)], false)?.remove(0);
@@ -269,7 +268,7 @@ impl Options {
         Ok(None)
     }
 
-    /// The fields that the options ask for.
+    /// Sets the specification fields that the options correspond to.
     fn put(&self, fields: &mut Map<String, Value>) -> Result<(), Failure> {
         let mut put = |name: &str, value: Option<Value>| {
             if let Some(value) = value {
@@ -287,7 +286,7 @@ impl Options {
         put("mode", self.mode.as_ref().map(|mode| json!(mode)));
         put("memoryMaxMB", self.memory_mb.map(|limit| json!(limit)));
         if self.cpu_cores.is_some_and(|cores| !cores.is_finite()) {
-            return Err(Failure::usage("`--cpu-cores` has to be a number, such as 0.5"));
+            return Err(Failure::usage("`--cpu-cores` must be a number, such as 0.5"));
         }
         put("cpuCores", self.cpu_cores.map(|limit| json!(limit)));
         put("jobTimeoutSeconds", self.timeout_seconds.map(|seconds| json!(seconds)));
@@ -328,7 +327,7 @@ impl Options {
 fn pair(option: &str, text: &str) -> Result<(String, String), Failure> {
     match text.split_once('=') {
         Some((key, value)) if !key.is_empty() => Ok((key.to_owned(), value.to_owned())),
-        _ => Err(Failure::usage(format!("`{option}`: `{text}` has to be KEY=VALUE"))),
+        _ => Err(Failure::usage(format!("`{option}`: `{text}` must be KEY=VALUE"))),
     }
 }
 
@@ -344,7 +343,7 @@ fn name_after(fields: &mut Map<String, Value>, program: &str) {
     fields.insert("name".to_owned(), json!(if name.is_empty() { "job" } else { name }));
 }
 
-/// The path of a program that the nodes have: a name is looked up here.
+/// Resolves a program name to an absolute path, using this host's `PATH`.
 fn on_path(word: &str) -> Result<String, Failure> {
     if word.starts_with('/') {
         return Ok(word.to_owned());
@@ -353,10 +352,10 @@ fn on_path(word: &str) -> Result<String, Failure> {
     let found = std::env::split_paths(&path).map(|folder| folder.join(word)).find(|path| is_program(path));
     let found = found.and_then(|path| Some(std::path::absolute(path).ok()?.to_str()?.to_owned()));
     found.ok_or_else(|| {
-        let failure = Failure::usage(format!("there is no program `{word}` in the PATH of this host"));
+        let failure = Failure::usage(format!("program `{word}` was not found in this host's PATH"));
         match Path::new(word).exists() {
-            true => failure.hint(format!("`./{word}` is the file of this directory")),
-            false => failure.hint("give its whole path on the nodes, such as `/usr/bin/...`"),
+            true => failure.hint(format!("use `./{word}` for the file in the current directory")),
+            false => failure.hint("give its absolute path on the nodes, such as `/usr/bin/...`"),
         }
     })
 }
@@ -377,7 +376,7 @@ fn script_at(path: &Path) -> Result<Program, Failure> {
         return Err(Failure::usage("the script on standard input is empty"));
     }
     if text.len() as u64 > SCRIPT_LEN_MAX {
-        return Err(Failure::usage("the script on standard input is longer than 16 MiB").hint("put it into a file"));
+        return Err(Failure::usage("the script on standard input is longer than 16 MiB").hint("save it to a file"));
     }
     let line = text.split(|byte| *byte == b'\n').next().filter(|line| line.starts_with(b"#!"));
     let binary = Binary {
@@ -391,10 +390,10 @@ fn script_at(path: &Path) -> Result<Program, Failure> {
     Ok(Program::Text(binary, Bytes::from(text)))
 }
 
-/// Names and values, as a map or as a list of `NAME=VALUE`.
+/// Parses a map, or a list of `NAME=VALUE` strings.
 fn pairs_of(field: &str, value: Value) -> Result<Vec<(String, String)>, Failure> {
     let wrong =
-        || Failure::usage(format!("`{field}` in the description of the job has to be a map of names and values"));
+        || Failure::usage(format!("`{field}` in the job specification must be a map of names to values"));
     match value {
         Value::Null => Ok(Vec::new()),
         Value::Object(map) => {
@@ -410,9 +409,9 @@ fn pairs_of(field: &str, value: Value) -> Result<Vec<(String, String)>, Failure>
     }
 }
 
-/// Reads the description of a job: a specification, or the keys of older job files.
+/// Parses a job file: a specification, or a file with airunner's keys.
 fn described(text: &str) -> Result<(Map<String, Value>, NewJob), Failure> {
-    let wrong = |why: String| Failure::usage(format!("the description of the job cannot be read: {why}"));
+    let wrong = |why: String| Failure::usage(format!("cannot parse the job specification: {why}"));
     let mut fields = crate::spec::object(text).map_err(wrong)?;
     let mut new = NewJob::default();
     let text_of = |value: Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
@@ -442,7 +441,7 @@ fn described(text: &str) -> Result<(Map<String, Value>, NewJob), Failure> {
     if fields.remove("processType").is_some_and(|kind| kind == "pty") {
         fields.insert("terminal".to_owned(), json!(Size::default().to_string()));
     }
-    // The job itself fetches code.
+    // A job must fetch its own source code.
     for name in ["repository", "commit", "branch"] {
         if let Some(value) = fields.remove(name).filter(|value| value.as_str() != Some("")) {
             note(format!("note: `{name}: {}` is ignored", text_of(value)));

@@ -1,4 +1,4 @@
-//! `narun job run`, `attach` and `logs`: the output of a job as it comes, and how it ended. Wiring.
+//! `narun job run`, `attach` and `logs`: stream a job's output and report its result. Wiring.
 
 use clap::Args;
 
@@ -14,26 +14,26 @@ use super::output::{Output, note};
 use super::own_terminal;
 use super::words;
 
-/// How much of what a terminal has shown is shown again to those who come to it, in bytes: some screens.
+/// How much earlier terminal output is replayed on attach, in bytes: a few screens.
 const TERMINAL_TAIL: u64 = 32 << 10;
 
-/// The exit code for a job that took too long, as of timeout(1).
+/// The exit code for a job that timed out, as in timeout(1).
 const EXIT_TIMED_OUT: u8 = 124;
 
-/// The exit code where narun has failed, and not the program.
+/// The exit code for a failure of narun, as opposed to a failure of the program.
 pub(super) const EXIT_NARUN_FAILED: u8 = 125;
 
-/// Run something once, on any node, and show its output
+/// Run a one-off job and show its output
 ///
-/// Exits with the program's own code; with 128 and the signal's number if a signal ended it; with 124 if it took too long; with
-/// 125 if it could not be run. Ctrl-C cancels the job; a second one leaves it to itself. With --tty, the program has a terminal, and all
-/// keys go to it; Ctrl-] three times leaves it to itself. With -o json, the output goes to standard error, and the job to standard output,
-/// with the keys of `narun job info`.
+/// Exits with the program's exit code, with 128 plus the signal number if a signal killed it, with 124 if it timed out,
+/// or with 125 if it could not be run. Ctrl-C cancels the job; a second Ctrl-C detaches without waiting. With --tty,
+/// the program gets a terminal and receives all keys; press Ctrl-] three times to detach. With -o json, the program's
+/// output goes to standard error and the job goes to standard output, with the keys of `narun job info`.
 #[derive(Args, Debug)]
 #[command(after_long_help = "\
 Examples:
-  narun job run -- uname -a                        a command that the nodes have
-  narun job run ./report --month 11                a file of this directory, which is uploaded
+  narun job run -- uname -a                        run a program installed on the nodes
+  narun job run ./report --month 11                upload and run a local file
   narun job run --script backup.sh --node n2
   narun job run --tty --node n2 -- top             with a terminal
   echo 'df -h | sort' | narun job run --script -")]
@@ -44,29 +44,31 @@ pub(crate) struct Run {
 
 /// Show the output of a job
 ///
-/// Prints standard output and standard error of all attempts, as they were written. -f follows to the end of the job.
+/// Prints the standard output and standard error of all attempts, unchanged. With -f, follows the output until the job
+/// finishes.
 #[derive(Args, Debug)]
 #[command(after_long_help = "Examples:\n  narun job logs 3fa9c1\n  narun job logs 3fa9c1 -f")]
 pub(crate) struct Logs {
-    /// The job, by the first digits of its identifier
+    /// Job ID or a unique prefix
     #[arg(value_name = "JOB")]
     job: String,
-    /// Follow the output to the end of the job
+    /// Follow the output until the job finishes
     #[arg(short, long)]
     follow: bool,
-    /// Only this attempt, from 1
+    /// Show only this attempt, counting from 1
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     attempt: Option<u32>,
 }
 
-/// Come to a job that runs: see its output, and type into its terminal
+/// Attach to the output and terminal of a running job
 ///
-/// Several can do so at once, from any node. The program has a terminal if the job was submitted with --tty; otherwise its output
-/// is shown. Ctrl-] three times leaves it to itself, as does closing the window. If the job ends, this exits as `narun job run` does.
+/// Several clients can attach at the same time, from any node. If the job was submitted with --tty, you can type into
+/// its terminal; otherwise only its output is shown. To detach, press Ctrl-] three times or close the window; the job
+/// keeps running. If the job finishes, the exit code is the same as for `narun job run`.
 #[derive(Args, Debug)]
 #[command(after_long_help = "Example:\n  narun job attach 3fa9c1")]
 pub(crate) struct Attach {
-    /// The job, by the first digits of its identifier
+    /// Job ID or a unique prefix
     #[arg(value_name = "JOB")]
     job: String,
 }
@@ -96,7 +98,7 @@ impl Run {
                         return Err(left(&job_id, ""));
                     }
                     is_cancelled = true;
-                    note(format!("narun: cancelling job {}; Ctrl-C leaves it to itself", words::short(&job_id)));
+                    note(format!("narun: cancelling job {}; press Ctrl-C again to detach", words::short(&job_id)));
                     client.cancel_job(&job_id).await?;
                 }
             }
@@ -113,7 +115,7 @@ impl Run {
                 client.cancel_job(&job_id).await?;
                 result(&client.job(&job_id).await?)
             }
-            // The job is not kept any more.
+            // The job's record has already been removed.
             Ok(End::Command(code, signal)) => of_program(code, signal),
             Ok(End::Left) => {
                 has_left(&job_id);
@@ -154,7 +156,7 @@ impl Logs {
     }
 }
 
-/// What the program returns must not be mistaken for a failure of narun.
+/// Keeps narun's own failures distinct from the program's exit codes.
 fn own_failure(failure: Failure) -> Failure {
     match failure {
         Failure::Said { code: 1, message, hint } => Failure::Said { code: EXIT_NARUN_FAILED, message, hint },
@@ -164,7 +166,7 @@ fn own_failure(failure: Failure) -> Failure {
 
 fn has_left(job: &str) {
     let id = words::short(job);
-    note(format!("narun: job {id} goes on; `narun job attach {id}` comes back to it"));
+    note(format!("narun: job {id} keeps running; reattach with `narun job attach {id}`"));
 }
 
 fn left(job: &str, why: &str) -> Failure {
@@ -172,8 +174,8 @@ fn left(job: &str, why: &str) -> Failure {
     let why = if why.is_empty() { String::new() } else { format!(": {why}") };
     Failure::Said {
         code: EXIT_NARUN_FAILED,
-        message: format!("job {id} was left to itself{why}"),
-        hint: Some(format!("`narun job info {id}` shows what becomes of it, `narun job attach {id}` comes back to it")),
+        message: format!("detached from job {id}{why}"),
+        hint: Some(format!("it may still be running; check with `narun job info {id}`, or reattach with `narun job attach {id}`")),
     }
 }
 
@@ -184,7 +186,7 @@ fn of_program(code: Option<i32>, signal: Option<i32>) -> Result<(), Failure> {
     }
 }
 
-/// What a job's end means for whoever has run it.
+/// Maps a finished job to this command's result and exit code.
 fn result(job: &Job) -> Result<(), Failure> {
     let code = match (job.state.as_str(), job.exit_code, job.signal) {
         ("succeeded", ..) => return Ok(()),

@@ -1,4 +1,4 @@
-//! `narun keeper`: the process that owns a node's instances. Started by the node, never by people.
+//! `narun keeper`: the process that owns a node's instances. Only the node starts it.
 
 use std::time::Duration;
 
@@ -10,22 +10,23 @@ use crate::node::layout::Layout;
 use super::failure::Failure;
 use super::reach::Reach;
 
-/// Own processes for the node of `--data-dir`.
+/// Run the keeper for the node in `--data-dir`
 #[derive(Args, Debug)]
 pub(crate) struct Keeper {
-    /// How long instances that other nodes take over go on without their node
+    /// How long instances that other nodes can take over keep running without their node
     #[arg(long, value_name = "MILLISECONDS")]
     orphan_grace_ms: Option<u64>,
-    /// Behave like a keeper that knows no later version of the protocol
+    /// Limit the keeper protocol to this version
     #[arg(long, value_name = "VERSION", hide = true)]
     speak_at_most: Option<u32>,
-    /// How much to tell in its log
+    /// Log level
     #[arg(long, value_name = "LEVEL", default_value = "info", hide = true)]
     log: tracing::Level,
 }
 
 impl Keeper {
-    /// Runs until its node ends it. Called before any thread or runtime exists: the keeper forks.
+    /// Runs until the node stops the keeper. Must be called before any thread or runtime exists, because the keeper
+    /// forks.
     pub(crate) fn run(self, reach: &Reach) -> Result<(), Failure> {
         let mut options = Options::default();
         if let Some(millis) = self.orphan_grace_ms {
@@ -36,7 +37,7 @@ impl Keeper {
         }
         let data_dir = reach.data_dir()?;
         let log = KeeperLog::new(&Layout::new(&data_dir).keeper_log());
-        // Nobody else speaks in this process.
+        // No other subscriber is installed in this process.
         let _ = tracing_subscriber::fmt().with_max_level(self.log).with_writer(log).with_ansi(false).try_init();
         keeper::run(&data_dir, options).map_err(Failure::failed)
     }

@@ -1,24 +1,27 @@
-//! What people gave a service since its last deploy (`service scale`), or by an earlier one (`--node`), and a new deploy says nothing of: it stays. Pure.
+//! Settings that a deploy inherits when it does not specify them: those set by `service scale`, or by an earlier
+//! deploy's options such as `--node`. Pure.
 
 use std::collections::BTreeSet;
 
 use crate::api::wire::Revision;
 use crate::spec::{Placement, RunMode, ServiceSpec};
 
-/// What a deploy says of places.
+/// Which settings a deploy specifies explicitly.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Given {
-    /// Where: `--node`, or `nodes` in a file.
+    /// The placement: `--node`, or `nodes` in a file.
     pub(super) place: bool,
-    /// How many: `--replicas`, or `replicas` or `nodes` in a file.
+    /// The replica count: `--replicas`, or `replicas` or `nodes` in a file.
     pub(super) replicas: bool,
-    /// When: `--run-mode` or `--cron-schedule`.
+    /// The run mode: `--run-mode` or `--cron-schedule`.
     pub(super) mode: bool,
-    /// Whether it comes from a file, which stands for itself: what it leaves out is the default, unless somebody has scaled since.
+    /// The specification comes from a file. A file is complete: omitted fields take their defaults, unless the service
+    /// has been scaled.
     pub(super) by_file: bool,
 }
 
-/// Gives the specification what it leaves out and the service has. Tells what is kept, or undone, where that is not what the deploy alone would lead to.
+/// Fills in the settings that `spec` inherits from the current revision. Returns notes on inherited or overridden
+/// settings that the user might not expect.
 pub(super) fn keep(spec: &mut ServiceSpec, given: Given, history: &[Revision]) -> Vec<String> {
     let Some(current) = history.iter().find(|revision| revision.status == "current") else { return Vec::new() };
     let Ok(before) = ServiceSpec::from_yaml(&current.spec) else { return Vec::new() };
@@ -31,7 +34,7 @@ pub(super) fn keep(spec: &mut ServiceSpec, given: Given, history: &[Revision]) -
     notes
 }
 
-/// A job that becomes a service runs at once, and again and again: that has to be said in so many words.
+/// A cron spec that becomes a service starts immediately and restarts forever, so that change must be explicit.
 fn keep_schedule(spec: &mut ServiceSpec, given: Given, before: &ServiceSpec) -> Option<String> {
     if given.mode || !matches!((&before.mode, &spec.mode), (RunMode::Cron(_), RunMode::Service)) {
         return None;
@@ -40,10 +43,10 @@ fn keep_schedule(spec: &mut ServiceSpec, given: Given, before: &ServiceSpec) -> 
     if !given.place && !given.replicas {
         spec.placement = before.placement.clone();
     }
-    Some(format!("`{}` keeps its schedule; `--run-mode service` makes it a service that is kept running", spec.name))
+    Some(format!("`{}` keeps its schedule; use `--run-mode service` to turn it into a long-running service", spec.name))
 }
 
-/// What a deploy by options leaves out of the specification that is there.
+/// Warns about the fields of the current specification that a deploy from options drops.
 fn dropped(spec: &ServiceSpec, before: &ServiceSpec, revision: u32) -> Option<String> {
     let still: BTreeSet<String> = spec.given_fields().chain(PLACES.map(str::to_owned)).collect();
     let gone: Vec<String> =
@@ -57,7 +60,7 @@ fn dropped(spec: &ServiceSpec, before: &ServiceSpec, revision: u32) -> Option<St
     })
 }
 
-/// Fields that [`keep_places`] sees to.
+/// The fields that [`keep_places`] handles.
 const PLACES: [&str; 2] = ["nodes", "replicas"];
 
 fn keep_places(
@@ -73,7 +76,7 @@ fn keep_places(
     }
     let mut notes = Vec::new();
     if current.stopped {
-        notes.push(format!("`{}` was stopped, and is started by this deploy", spec.name));
+        notes.push(format!("`{}` was stopped; this deploy starts it", spec.name));
     }
     let is_scaled = was_scaled(current, history);
     let (is, was) = (count(&spec.placement), count(&before.placement));
@@ -89,14 +92,14 @@ fn keep_places(
     let name = &spec.name;
     if spec.placement != asked && is_scaled && count(&spec.placement) == was {
         notes
-            .push(format!("`{name}` keeps {was} instances, as `narun service scale` has set; `replicas` changes that"));
+            .push(format!("`{name}` keeps {was} instances, as set by `narun service scale`; set `replicas` to override"));
     } else if is_scaled && is != was {
-        notes.push(format!("`{name}` had {was} instances by `narun service scale`, and has {is} by this deploy"));
+        notes.push(format!("`{name}` was scaled to {was} instances by `narun service scale`; this deploy sets {is}"));
     }
     notes
 }
 
-/// Whether the number of instances is the one that somebody has set by `service scale`. Deploys that kept it change nothing about that.
+/// Whether the current replica count was set by `service scale`, even if later deploys inherited it.
 fn was_scaled(current: &Revision, history: &[Revision]) -> bool {
     let counted = |one: &Revision| ServiceSpec::from_yaml(&one.spec).ok().map(|spec| count(&spec.placement));
     let is = counted(current);
@@ -105,7 +108,7 @@ fn was_scaled(current: &Revision, history: &[Revision]) -> bool {
     since.iter().take_while(|one| counted(one) == is).any(|one| one.cause == "scale")
 }
 
-/// How many instances are asked for, on one node where they are on each.
+/// The number of desired instances. For `EachNode`, the number per node.
 fn count(placement: &Placement) -> u32 {
     match placement {
         Placement::Named(places) => places.iter().map(|place| place.replicas).sum(),
@@ -171,13 +174,13 @@ mod tests {
             vec![revision(1, "deploy", "{name: a, tag: v1}"), revision(2, "scale", "{name: a, tag: v1, replicas: 3}")]
         };
         assert_eq!(after(scaled(), "{name: a, tag: v2}", FILE), (Placement::Cluster { replicas: 3 }, 1));
-        // And after the deploy that kept it.
+        // The count also survives a second deploy.
         let mut kept = scaled();
         kept.push(revision(3, "deploy", "{name: a, tag: v2, replicas: 3}"));
         assert_eq!(after(kept, "{name: a, tag: v2}", FILE), (Placement::Cluster { replicas: 3 }, 1));
         let given = Given { replicas: true, ..FILE };
         assert_eq!(after(scaled(), "{name: a, tag: v2, replicas: 2}", given), (Placement::Cluster { replicas: 2 }, 1));
-        // What an earlier file said counts for nothing: the file is what is wanted.
+        // An earlier file's count is not inherited: the new file is the desired state.
         let deployed = vec![revision(1, "deploy", "{name: a, tag: v1, replicas: 3}")];
         assert_eq!(after(deployed, "{name: a, tag: v2}", FILE), (Placement::Cluster { replicas: 1 }, 0));
     }

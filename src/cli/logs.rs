@@ -1,4 +1,4 @@
-//! `narun logs`: the output of instances, from all nodes. Wiring; the form of a line is pure.
+//! `narun logs`: the output of instances on all nodes. Wiring; line formatting is pure.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -16,15 +16,15 @@ use super::output::{Output, note};
 use super::reach::Reach;
 use super::words;
 
-/// After this long without a line, the user is told what the command waits for, and a closed pipe is detected.
+/// After this long without a line, the command reports what it is waiting for and checks for a closed pipe.
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 
 /// Show the output of instances, from all nodes
 ///
-/// Prints what is kept, in order of time, and ends; -f follows. All given filters must match. A line is `[time]
-/// [instance] [stdout|stderr] message`. With --raw or -o json, each line is a JSON object with the keys timestamp,
-/// app_name, instance_id, node_id, run_id, stream, seq, message, and if they apply message_base64 (the bytes, if they
-/// are not UTF-8) and cut (the line was too long and goes on in the next one).
+/// Prints the stored lines in time order and exits; use -f to follow. A line must match all given filters. The format
+/// is `[time] [instance] [stdout|stderr] message`. With --raw or -o json, each line is a JSON object with the keys
+/// timestamp, app_name, instance_id, node_id, run_id, stream, seq and message. Where they apply, it also has
+/// message_base64 (the bytes, if they are not UTF-8) and cut (the line was too long and continues in the next one).
 #[derive(Args, Debug)]
 #[command(after_long_help = "\
 Examples:
@@ -33,40 +33,40 @@ Examples:
   narun logs --run 3fa9c1d2e0
   narun logs --node n2 --raw | jq -r .message")]
 pub(crate) struct Logs {
-    /// Only this service
+    /// Show only this service
     #[arg(conflicts_with = "app")]
     service: Option<String>,
-    /// Only this service, too
+    /// Same as the SERVICE argument
     #[arg(long, value_name = "SERVICE")]
     app: Option<String>,
-    /// Only this node
+    /// Show only this node
     #[arg(long, value_name = "NAME")]
     node: Option<String>,
-    /// Only this instance, such as `web-0`
+    /// Show only this instance, such as `web-0`
     #[arg(long, value_name = "INSTANCE")]
     instance: Option<String>,
-    /// Of one start of an instance, or of all attempts of one cron run, by the first digits of its identifier
+    /// Show only one start of an instance, or all attempts of one cron run, by run ID or prefix
     #[arg(long, value_name = "RUN")]
     run: Option<String>,
-    /// Only this stream: stdout, stderr, or narun for narun's own remarks
+    /// Show only this stream: stdout, stderr, or narun for narun's own messages
     #[arg(long, value_name = "STREAM", value_parser = ["stdout", "stderr", "narun"])]
     stream: Option<String>,
-    /// From this time on: RFC 3339, or an age such as `10m`
+    /// Show lines since this time: RFC 3339, or an age such as `10m`
     #[arg(long, value_name = "WHEN")]
     since: Option<String>,
-    /// Up to this time: RFC 3339, or an age such as `10m`
+    /// Show lines until this time: RFC 3339, or an age such as `10m`
     #[arg(long, value_name = "WHEN", conflicts_with = "follow")]
     until: Option<String>,
-    /// The last N matching lines of each instance
+    /// Show only the last N matching lines of each instance
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(0..=TAIL_MAX))]
     tail: Option<u64>,
-    /// Only lines that contain this text
+    /// Show only lines that contain this text
     #[arg(long, value_name = "TEXT", allow_hyphen_values = true)]
     grep: Option<String>,
     /// Follow the output
     #[arg(short, long)]
     follow: bool,
-    /// Print JSON, one object a line
+    /// Print JSON, one object per line
     #[arg(long)]
     raw: bool,
 }
@@ -81,10 +81,10 @@ impl Logs {
         };
         let mut events = reach.client()?.logs(&query).await?;
         let mut open = OpenLines::default();
-        // Lines are sorted by time, so the first one needs an answer from every node.
+        // Lines are sorted by time, so the first line requires a response from every node.
         let mut owes_history = true;
         loop {
-            // What is there is written in one go; before a pause all of it is brought to the reader.
+            // Buffer the lines that are ready, and flush before waiting for more.
             let next = match events.next().now_or_never() {
                 Some(next) => next,
                 None => {
@@ -92,10 +92,10 @@ impl Logs {
                     loop {
                         match tokio::time::timeout(PAUSE_MAX, events.next()).await {
                             Ok(next) => break next,
-                            // As with `| grep -m1`: without further lines no write would fail.
+                            // Detect a closed pipe, as with `| grep -m1`. Without more lines, no write would fail.
                             Err(_) if output.has_lost_reader() => return Err(Failure::NoReader),
                             Err(_) if std::mem::take(&mut owes_history) => {
-                                note("narun: waiting for the lines of all nodes");
+                                note("narun: waiting for logs from all nodes");
                             }
                             Err(_) => {}
                         }
@@ -108,7 +108,7 @@ impl Logs {
                 Some(Ok(LogEvent::Missed { node_id, instance_id, lines })) => {
                     let lost = words::count(usize::try_from(lines).unwrap_or(usize::MAX), "line");
                     note(format!(
-                        "narun: {lost} of `{instance_id}` on node `{node_id}` are gone: they were rotated away"
+                        "narun: {lost} of `{instance_id}` on node `{node_id}` lost to log rotation"
                     ));
                 }
                 Some(Ok(LogEvent::Notice { message })) => note(format!("narun: {message}")),
@@ -124,7 +124,7 @@ impl Logs {
             let Some(text) = text else { return Ok(None) };
             let moment = words::moment(text, now).map_err(|wrong| Failure::usage(format!("`{option}`: {wrong}")))?;
             let nanos = moment.timestamp_nanos_opt().and_then(|nanos| u64::try_from(nanos).ok());
-            nanos.map(Some).ok_or_else(|| Failure::usage(format!("`{option}`: `{text}` lies outside of all logs")))
+            nanos.map(Some).ok_or_else(|| Failure::usage(format!("`{option}`: `{text}` is out of range")))
         };
         Ok(wire::Logs {
             app: self.service.as_ref().or(self.app.as_ref()).cloned(),
@@ -141,12 +141,12 @@ impl Logs {
     }
 }
 
-/// Lines that were printed in part, by instance, node, run and stream.
+/// Partially printed lines, by instance, node, run and stream.
 #[derive(Default, Debug)]
 struct OpenLines(BTreeSet<[String; 4]>);
 
 impl OpenLines {
-    /// Records a line; returns whether it only ends one that was printed already.
+    /// Records a line. Returns true if it only terminates a line that was already printed.
     fn is_only_end(&mut self, line: &LogLine) -> bool {
         if self.0.is_empty() && !line.cut {
             return false;
@@ -160,12 +160,12 @@ impl OpenLines {
     }
 }
 
-/// How a line is written.
+/// The output format of a line.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Form {
-    /// As it is.
+    /// Unchanged.
     Plain,
-    /// So that it cannot move the cursor, clear the screen or write over other lines.
+    /// Escaped, so that the line cannot move the cursor, clear the screen or overwrite other lines.
     Terminal,
     /// As JSON.
     Raw,
@@ -192,8 +192,8 @@ impl Form {
     }
 }
 
-/// A message whose control characters are shown instead of obeyed: all but tabs and the sequences for colours (ESC [ … m, ECMA-48
-/// 8.3.117), after which the colour is put back.
+/// Escapes the control characters in a message, except tabs and colour sequences (ESC [ … m, ECMA-48 8.3.117). Resets
+/// the colour at the end.
 fn terminal_view(message: &str) -> String {
     let mut out = String::with_capacity(message.len());
     let mut rest = message;
@@ -218,7 +218,7 @@ fn terminal_view(message: &str) -> String {
     out
 }
 
-/// The colour sequence that a text begins with.
+/// The colour sequence at the start of `text`, if any.
 fn colour(text: &str) -> Option<&str> {
     let digits = text.strip_prefix("\x1b[")?;
     let end = digits.find(|c: char| !c.is_ascii_digit() && c != ';' && c != ':')?;

@@ -1,4 +1,4 @@
-//! `narun man`: the manual, made from the same words as `--help`. Wiring.
+//! `narun man`: manual pages generated from the `--help` texts. Wiring.
 
 use std::path::PathBuf;
 
@@ -9,7 +9,7 @@ use super::Cli;
 use super::failure::Failure;
 use super::output::Output;
 
-/// Print a manual page, or write all pages to a folder
+/// Print a manual page, or write all pages to a directory
 #[derive(Args, Debug)]
 #[command(after_long_help = "\
 Examples:
@@ -17,10 +17,10 @@ Examples:
   narun man service list | man -l -
   narun man --dir /usr/local/share/man/man1")]
 pub(crate) struct Man {
-    /// The command, such as `service list`; without one: narun itself
+    /// Command to print the page for, such as `service list`; omit for narun itself
     #[arg(value_name = "COMMAND")]
     words: Vec<String>,
-    /// Write the pages of all commands into this folder
+    /// Write the pages of all commands to this directory
     #[arg(long, value_name = "DIR", conflicts_with = "words")]
     dir: Option<PathBuf>,
 }
@@ -37,14 +37,14 @@ impl Man {
         let mut command = &root;
         for word in &self.words {
             command = command.find_subcommand(word).ok_or_else(|| {
-                Failure::usage(format!("no command `{}`", self.words.join(" ")))
+                Failure::usage(format!("unknown command `{}`", self.words.join(" ")))
                     .hint("`narun --help` lists all commands")
             })?;
         }
         let mut page = Vec::new();
         Page::new(command.clone())
             .render(&mut page)
-            .map_err(|error| Failure::failed(format!("cannot make the manual page: {error}")))?;
+            .map_err(|error| Failure::failed(format!("cannot generate the manual page: {error}")))?;
         output.bytes(page)
     }
 }

@@ -1,4 +1,4 @@
-//! What was meant by a command line that cannot be read. Pure.
+//! Suggestions for command lines that fail to parse. Pure.
 
 use std::ffi::OsString;
 
@@ -9,10 +9,10 @@ use crate::spec::ServiceSpec;
 
 use super::failure::Failure;
 
-/// Options that other tools have for a specification's file.
+/// Options that other tools use for a specification file.
 const FILE_OPTIONS: [&str; 3] = ["-f", "--file", "--filename"];
 
-/// Commands of other tools, and what does the same here.
+/// Commands of other tools and their narun equivalents.
 const OTHER_WORDS: [(&[&str], &str); 14] = [
     (&["ps", "ls", "list", "get", "services", "top"], "service list"),
     (&["rm", "delete", "purge"], "service delete NAME"),
@@ -30,10 +30,10 @@ const OTHER_WORDS: [(&[&str], &str); 14] = [
     (&["version"], "--version"),
 ];
 
-/// Endings of specification files.
+/// Extensions of specification files.
 const SPEC_ENDINGS: [&str; 3] = [".yaml", ".yml", ".json"];
 
-/// What is wrong with `words`, of which clap says `error`.
+/// Replaces clap's `error` for `words` with a more helpful message, where there is one.
 pub(super) fn explained(root: &Command, error: clap::Error, words: &[OsString]) -> Failure {
     let is_deploy = words.iter().any(|word| word == "deploy");
     let text = |kind| match error.get(kind) {
@@ -53,35 +53,37 @@ pub(super) fn explained(root: &Command, error: clap::Error, words: &[OsString]) 
     said.unwrap_or(Failure::Clap(error))
 }
 
-/// An option that `deploy` has not. clap would suggest `--` before what is meant for the program: that makes it another binary.
+/// Explains an unknown option of `deploy`. clap would suggest a preceding `--`, which would turn a program argument
+/// into another binary.
 fn option_of_deploy(option: &str, meant: Option<&str>) -> Failure {
     let is_field = ServiceSpec::has_field(option.trim_start_matches('-'));
     let hint = match meant {
-        _ if FILE_OPTIONS.contains(&option) => "the file of a specification is given with `--config`".to_owned(),
-        _ if option == "-e" => "variables are given with `--env NAME=VALUE`".to_owned(),
+        _ if FILE_OPTIONS.contains(&option) => "pass a specification file with `--config`".to_owned(),
+        _ if option == "-e" => "set environment variables with `--env NAME=VALUE`".to_owned(),
         _ if is_field => {
-            format!("that is a field of specification files (`--config`); `--arg {option}` gives it to the program")
+            format!("that is a field of specification files (`--config`); `--arg {option}` passes it to the program")
         }
-        Some(meant) => format!("did you mean `{meant}`? `--arg {option}` gives it to the program"),
-        None => format!("an argument of the program is given with `--arg`: `--arg {option}`"),
+        Some(meant) => format!("did you mean `{meant}`? `--arg {option}` passes it to the program"),
+        None => format!("pass arguments to the program with `--arg`: `--arg {option}`"),
     };
     Failure::usage(format!("unknown option `{option}`")).hint(hint)
 }
 
-/// A specification where a program belongs.
+/// Detects a specification file that was passed as a binary.
 fn specification_among(words: &[OsString]) -> Option<Failure> {
     let is_spec = |word: &&str| !word.starts_with('-') && SPEC_ENDINGS.iter().any(|ending| word.ends_with(ending));
     let file = words.iter().filter_map(|word| word.to_str()).find(is_spec)?;
-    let hint = format!("the file of a specification is given with `--config`: `narun deploy --config {file} BINARY`");
-    Some(Failure::usage(format!("`{file}` is no program")).hint(hint))
+    let hint = format!("pass a specification file with `--config`: `narun deploy --config {file} BINARY`");
+    Some(Failure::usage(format!("`{file}` is not a program")).hint(hint))
 }
 
-/// Whether this word stands where a command does, and not below one as in `service nonsense`.
+/// Whether `word` is in the position of a top-level command, not of a subcommand as in `service nonsense`.
 fn is_first(root: &Command, words: &[OsString], word: &str) -> bool {
     words.iter().skip(1).take_while(|one| *one != word).all(|one| root.find_subcommand(one).is_none())
 }
 
-/// `restart`, where `service restart` was meant, or `ps`. What clap finds alike may be far from it: `stop` for `top`.
+/// Suggests a command for an unknown word such as `restart` or `ps`. clap's suggestions can be dangerous: `stop` for
+/// `top`.
 fn another_command(root: &Command, word: &str) -> Failure {
     let other = OTHER_WORDS.iter().find(|(words, _)| words.contains(&word));
     let has = |group: &&Command| !group.is_hide_set() && group.find_subcommand(word).is_some();
@@ -100,7 +102,7 @@ fn another_command(root: &Command, word: &str) -> Failure {
         [] => "`narun help` lists the commands".to_owned(),
         meant => format!("did you mean {}?", meant.join(" or ")),
     };
-    Failure::usage(format!("there is no command `{word}`")).hint(hint)
+    Failure::usage(format!("unknown command `{word}`")).hint(hint)
 }
 
 #[cfg(test)]

@@ -1,10 +1,11 @@
-//! The user's hand: words, tables, exit codes. Wiring; the pure parts stand in files of their own.
+//! The command-line interface: arguments, tables and exit codes. Wiring; the pure parts are in separate files.
 //!
-//! One file a noun: it builds a request, asks a node, and prints the answer. Words are checked before any node is asked. Only
-//! results go to standard output, everything else to standard error. What tables and JSON look like is made by pure functions
-//! over the API's wire types, and is a contract: columns and keys are added, never renamed.
+//! There is one file per noun. Each command builds a request, sends it to a node and prints the response. Arguments are
+//! validated before any node is contacted. Only results go to standard output; everything else goes to standard error.
+//! Pure functions format tables and JSON from the API's wire types. That output is a contract: columns and keys may be
+//! added, but never renamed.
 //!
-//! Exit codes: 0 done, 1 refused or failed, 2 usage, 3 no node reached.
+//! Exit codes: 0 success, 1 refused or failed, 2 usage error, 3 no node reachable.
 
 mod at_program;
 mod audit;
@@ -96,24 +97,24 @@ const ABOUT: &str = "Run services and scheduled jobs on your own machines, witho
 
 const AFTER_LONG_HELP: &str = "\
 Exit codes:
-  0  done
-  1  refused, or failed
-  2  the command line is wrong
-  3  no node was reached
+  0  success
+  1  the request was refused or failed
+  2  invalid command line
+  3  no node is reachable
 
 Environment:
-  NARUN_API       the node to ask, as --api
-  NARUN_TOKEN     the token for that node, as --token
-  NARUN_DATA_DIR  the data directory, as --data-dir
-  NARUN_LOG       what `start` and `join` tell on standard error: error, warn, info (default), debug, trace
-  NO_COLOR        no colour, also on a terminal
+  NARUN_API       the node to connect to (same as --api)
+  NARUN_TOKEN     the token for that node (same as --token)
+  NARUN_DATA_DIR  the data directory (same as --data-dir)
+  NARUN_LOG       the log level of `start` and `join`: error, warn, info (default), debug, trace
+  NO_COLOR        disables coloured output
 
 Examples:
-  narun start                                      begin a cluster of one on this host
-  narun join narun1abc...                          make another host a member
+  narun start                                      start a single-node cluster on this host
+  narun join narun1abc...                          join the cluster from another host
   narun deploy --name web --tag v1 ./web           run a program
-  narun service list                               what runs where
-  narun logs web -f                                its output, from all nodes";
+  narun service list                               list services and where they run
+  narun logs web -f                                follow a service's output from all nodes";
 
 /// The whole command line.
 #[derive(Parser, Debug)]
@@ -136,13 +137,13 @@ enum Command {
     Restore(backup::Restore),
     Export(export::Export),
     Import(import::Import),
-    /// Tickets, which let new members join
+    /// Manage tickets, which let new nodes join
     #[command(subcommand)]
     Ticket(ticket::Ticket),
-    /// Tokens, with which the cluster is used from other hosts
+    /// Manage API tokens for remote access
     #[command(subcommand, alias = "tokens")]
     Token(token::Token),
-    /// The members of the cluster
+    /// Manage the nodes of the cluster
     #[command(subcommand)]
     Node(node::Node),
     Ui(ui::Ui),
@@ -152,33 +153,33 @@ enum Command {
     /// List, inspect, scale, restart and delete services
     #[command(subcommand)]
     Service(service::Service),
-    /// Cron specs: due times, runs, history
+    /// Manage cron specs: due times, runs and history
     #[command(subcommand)]
     Cron(cron::Cron),
-    /// Jobs: something that runs once, on any node
+    /// Run and manage one-off jobs
     #[command(subcommand, alias = "jobs")]
     Job(job::Job),
-    /// Queues, in which jobs wait
+    /// Manage job queues
     #[command(subcommand, alias = "queues")]
     Queue(queue::Queue),
-    /// Workflows: steps that run in order, and ask people
+    /// Manage workflows: multi-step pipelines with approvals
     #[command(subcommand, alias = "workflows")]
     Workflow(Box<workflow::Workflow>),
-    /// The ledger, in which nodes agree on cron runs and jobs
+    /// Recover the ledger, the consensus log of cron runs and jobs
     #[command(subcommand)]
     Ledger(ledger::Ledger),
     #[command(name = "list-images")]
     ListImages(image::List),
-    /// Stored binaries: what is kept, where and why
+    /// Inspect and clean up stored binaries
     #[command(subcommand, alias = "images")]
     Image(image::Image),
-    /// Files and folders that programs are given
+    /// Manage shared files and directories for programs
     #[command(subcommand, alias = "file")]
     Files(files::Files),
-    /// Passwords, keys and certificates that programs are given
+    /// Manage secrets, such as passwords, keys and certificates
     #[command(subcommand, alias = "secrets")]
     Secret(secret::Secret),
-    /// Folders for data that stays
+    /// Manage volumes, the persistent directories of instances
     #[command(subcommand, alias = "volumes")]
     Volume(volume::Volume),
     Logs(Box<logs::Logs>),
@@ -191,10 +192,10 @@ enum Command {
     Spec(spec::Spec),
     Completion(completion::Completion),
     Man(man::Man),
-    /// Candidates for shell completion
+    /// Print shell completion candidates
     #[command(hide = true)]
     Complete(complete::Complete),
-    /// Own processes for a node
+    /// Run a node's keeper
     #[command(hide = true)]
     Keeper(keeper::Keeper),
 }
@@ -202,7 +203,7 @@ enum Command {
 /// Runs the command line of this process.
 pub fn main() -> ExitCode {
     let words: Vec<std::ffi::OsString> = std::env::args_os().collect();
-    // A program that people wait for at every step: what follows is read by nobody else.
+    // This runs for every workflow step, so skip clap to start faster. Only `run_step` parses the remaining arguments.
     if words.get(1).is_some_and(|word| word == STEP_COMMAND) {
         return ExitCode::from(run_step(&words[2..]));
     }
@@ -221,7 +222,7 @@ pub fn main() -> ExitCode {
     }
 }
 
-/// Reads a command line. Help and versions come back as failures that are none.
+/// Parses a command line. Help and version output are returned as failures with exit code 0.
 fn parse(words: impl IntoIterator<Item = impl Into<std::ffi::OsString> + Clone>) -> Result<Cli, Failure> {
     let mut words: Vec<std::ffi::OsString> = words.into_iter().map(Into::into).collect();
     let mut matches = Cli::command().try_get_matches_from(&words);
@@ -242,7 +243,8 @@ fn parse(words: impl IntoIterator<Item = impl Into<std::ffi::OsString> + Clone>)
 
 impl Cli {
     fn run(self, output: &mut Output) -> Result<(), Failure> {
-        // These need no asynchronous runtime of the client's kind: the keeper must have one thread, a node has its own.
+        // These commands do not use the client's async runtime. The keeper must be single-threaded, and a node creates
+        // its own runtime.
         match self.command {
             Command::Keeper(keeper) => return keeper.run(&self.reach),
             Command::Start(start) => return start.run(&self.reach),
@@ -262,7 +264,7 @@ impl Cli {
         runtime.block_on(self.ask(output))
     }
 
-    /// Runs a command that asks a node.
+    /// Runs a command that talks to a node.
     async fn ask(self, output: &mut Output) -> Result<(), Failure> {
         let reach = &self.reach;
         match self.command {
@@ -300,7 +302,7 @@ impl Cli {
             | Command::Man(_)
             | Command::Ledger(_)
             | Command::Restore(_)
-            | Command::Spec(_) => unreachable!("these were run before"),
+            | Command::Spec(_) => unreachable!("handled in `run`"),
         }
     }
 }

@@ -1,5 +1,5 @@
-//! `narun node`: the members, their labels and addresses, and bringing them back from a drain. Wiring; its texts are in `node_text`, draining is
-//! in `drain`.
+//! `narun node`: members, their labels and addresses, and uncordoning. Wiring; `node_text` formats the output, and
+//! `drain` implements draining.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -28,55 +28,56 @@ pub(crate) enum Node {
 
 /// List the members of the cluster
 ///
-/// Columns: NAME STATUS PLATFORM VERSION INSTANCES LABELS AGE. Statuses, as the answering node sees them: alive,
-/// suspect (did not answer a probe), down, unknown (not heard of since the answering node started); draining and
-/// drained are added. JSON keys: those, with age in seconds, and key, is_me, addresses, since, joined_at, started_at,
-/// role, capacity (cores, memory_bytes, kernel, landlock_abi, cgroup, cgroup_controllers, is_root), drain (state,
-/// since, asked_at, left), set_addresses.
+/// Columns: NAME STATUS PLATFORM VERSION INSTANCES LABELS AGE. Statuses, as seen by the responding node: alive, suspect
+/// (did not answer a probe), down, unknown (not seen since the responding node started). A status may be followed by
+/// draining or drained. JSON keys: the columns, with age in seconds, and key, is_me, addresses, since, joined_at,
+/// started_at, role, capacity (cores, memory_bytes, kernel, landlock_abi, cgroup, cgroup_controllers, is_root), drain
+/// (state, since, asked_at, left), set_addresses.
 #[derive(Args, Debug)]
 #[command(
     after_long_help = "Example:\n  narun node list\n  narun node list -o json | jq '.[] | select(.capacity.cores >= 8)'"
 )]
 pub(crate) struct List {}
 
-/// Show a member and its host
+/// Show details of a node and its host
 ///
-/// JSON keys: those of `node list`.
+/// JSON keys: the same as for `node list`.
 #[derive(Args, Debug)]
 #[command(after_long_help = "Example:\n  narun node info n1")]
 pub(crate) struct Info {
-    /// The node's name
+    /// Name of the node
     node: String,
 }
 
-/// Set and remove labels of a member
+/// Set or remove labels of a node
 ///
-/// They override those of --label at its start, and are printed. Works from any node, also for a member that is down.
-/// Services whose `constraints` name labels move accordingly. JSON keys: node, labels, changed.
+/// These labels override those given with --label when the node started. The command prints the resulting labels. It
+/// works from any node, even if the labelled node is down. Services with label `constraints` move accordingly. JSON
+/// keys: node, labels, changed.
 #[derive(Args, Debug)]
 #[command(after_long_help = "Example:\n  narun node label n1 zone=a disk=ssd\n  narun node label n1 disk-")]
 pub(crate) struct Label {
-    /// The node's name
+    /// Name of the node
     node: String,
     /// `KEY=VALUE` sets a label, `KEY-` removes it
     #[arg(required = true, value_name = "KEY=VALUE|KEY-")]
     labels: Vec<String>,
 }
 
-/// Set addresses at which a member can be reached
+/// Set the addresses at which a node can be reached
 ///
-/// For members that have lost each other, for example after all hosts got new addresses, and for members behind a
-/// forwarded port. They are used beside the addresses that the member reports, and replace those set before. All nodes
-/// connected to the answering node learn them. JSON keys: node, changed.
+/// Use this when nodes have lost contact, for example after all hosts changed addresses, or for a node behind a
+/// forwarded port. The addresses are used in addition to those that the node reports, and replace any that were set
+/// earlier. All nodes connected to the responding node learn them. JSON keys: node, changed.
 #[derive(Args, Debug)]
 #[command(after_long_help = "\
 Examples:
   narun node address n2 10.8.0.2:7470
   narun node address n2 --clear")]
 pub(crate) struct Address {
-    /// The node's name
+    /// Name of the node
     node: String,
-    /// Where it can be reached, best first
+    /// Addresses, in order of preference
     #[arg(required_unless_present = "clear", value_name = "HOST:PORT")]
     addresses: Vec<String>,
     /// Remove the addresses that were set
@@ -84,13 +85,14 @@ pub(crate) struct Address {
     clear: bool,
 }
 
-/// Bring a drained member back: it gets instances again, and starts what is bound to it
+/// Return a drained node to service
 ///
-/// What was moved away stays where it is. JSON keys: node, changed.
+/// The node accepts instances again and starts those that are bound to it. Instances that were moved away do not move
+/// back. JSON keys: node, changed.
 #[derive(Args, Debug)]
 #[command(after_long_help = "Example:\n  narun node uncordon n1")]
 pub(crate) struct Uncordon {
-    /// The node's name
+    /// Name of the node
     node: String,
 }
 
@@ -112,15 +114,15 @@ impl Node {
             Self::Address(Address { node, addresses, clear: _ }) => {
                 let set = reach.client()?.address_node(&node, &SetAddresses { addresses }).await?;
                 output.answer(&set, || match set.changed {
-                    true => format!("the addresses of node `{node}` are changed\n"),
-                    false => format!("the addresses of node `{node}` were so already\n"),
+                    true => format!("the addresses of node `{node}` were updated\n"),
+                    false => format!("the addresses of node `{node}` are unchanged\n"),
                 })
             }
             Self::Drain(drain) => drain.run(reach, output).await,
             Self::Uncordon(Uncordon { node }) => {
                 let set = reach.client()?.uncordon_node(&node).await?;
                 output.answer(&set, || match set.changed {
-                    true => format!("node `{node}` is back\n"),
+                    true => format!("node `{node}` is uncordoned\n"),
                     false => format!("node `{node}` was not drained\n"),
                 })
             }
@@ -145,7 +147,7 @@ fn label_request(words: &[String]) -> Result<LabelRequest, Failure> {
             (Some((key, value)), _) if !key.is_empty() => (key, set.insert(key.to_owned(), value.to_owned()).is_some()),
             (None, Some(key)) if !key.is_empty() => (key, !remove.insert(key.to_owned())),
             _ => {
-                let message = format!("`{word}` is no label; write KEY=VALUE to set one, KEY- to remove it");
+                let message = format!("invalid label `{word}`: expected KEY=VALUE to set a label, or KEY- to remove it");
                 return Err(Failure::usage(message));
             }
         };

@@ -1,4 +1,4 @@
-//! Members as tables and JSON. Pure.
+//! Formats nodes as tables and JSON. Pure.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +10,7 @@ use crate::api::wire;
 use super::table::table;
 use super::words;
 
-/// One row of `node list`, and the answer of `node info`, as JSON.
+/// The JSON form of a `node list` row, and of `node info`.
 #[derive(Serialize)]
 pub(super) struct Row<'a> {
     name: &'a str,
@@ -60,12 +60,12 @@ fn platform(node: &wire::Node) -> Option<String> {
     Some(format!("{}/{}", node.os.as_ref()?, node.arch.as_ref()?))
 }
 
-/// Labels as they are given.
+/// Formats labels as `key=value`, separated by commas.
 pub(super) fn labels(labels: &BTreeMap<String, String>) -> String {
     labels.iter().map(|(key, value)| format!("{key}={value}")).collect::<Vec<_>>().join(",")
 }
 
-/// What is thought of a member, and whether it is drained: `alive, draining`.
+/// A node's health and drain state, such as `alive, draining`.
 pub(super) fn status(node: &wire::Node) -> String {
     match &node.drain {
         Some(drain) => format!("{}, {}", node.status, drain.state),
@@ -88,16 +88,16 @@ pub(super) fn list_text(nodes: &[wire::Node], now: DateTime<Utc>) -> String {
     table(["NAME", "STATUS", "PLATFORM", "VERSION", "INSTANCES", "LABELS", "AGE"], nodes.iter().map(row))
 }
 
-/// All that is known of one member.
+/// The text of `node info`.
 pub(super) fn info_text(node: &wire::Node, now: DateTime<Utc>) -> String {
     let ago = |moment: &str| format!("{} ({} ago)", words::seconds(moment), words::age(words::since(moment, now)));
     let mut lines = vec![
-        ("Name", format!("{}{}", node.name, if node.is_me { " (the node that answered)" } else { "" })),
+        ("Name", format!("{}{}", node.name, if node.is_me { " (the responding node)" } else { "" })),
         ("Status", format!("{} since {}", node.status, words::seconds(&node.since))),
     ];
     if let Some(drain) = &node.drain {
         let since = words::seconds(&drain.since);
-        lines.push(("Drain", format!("{}, asked for at {} on {since}", drain.state, drain.asked_at)));
+        lines.push(("Drain", format!("{}, requested on {} at {since}", drain.state, drain.asked_at)));
         lines.extend(drain.left.iter().map(|left| ("", left_text(left))));
     }
     lines.extend([
@@ -120,7 +120,7 @@ pub(super) fn info_text(node: &wire::Node, now: DateTime<Utc>) -> String {
     lines.iter().map(|(name, value)| format!("{name:<10} {}\n", if value.is_empty() { "-" } else { value })).collect()
 }
 
-/// An instance that is left on a drained node, and why.
+/// An instance that remains on a drained node, with the reason.
 pub(super) fn left_text(left: &wire::Left) -> String {
     format!("{}: {}", left.instance, left.reason)
 }
@@ -131,7 +131,7 @@ fn capacity(capacity: &wire::Capacity) -> [(&'static str, String); 6] {
         version => format!("version {version}"),
     };
     let cgroups = match &capacity.cgroup_controllers[..] {
-        [] => format!("{}, without a controller that the node can use", capacity.cgroup),
+        [] => format!("{}; no usable controllers", capacity.cgroup),
         usable => format!("{}; the node can use {}", capacity.cgroup, usable.join(", ")),
     };
     [
@@ -213,14 +213,14 @@ n2    unknown  -            -        3          -                1d0h
             "{list}"
         );
         let info = info_text(&draining, now());
-        let told = "Drain      draining, asked for at n2 on 2026-11-21T10:20:00Z\n           web-0: no other node can take it\n";
+        let told = "Drain      draining, requested on n2 at 2026-11-21T10:20:00Z\n           web-0: no other node can take it\n";
         assert!(info.contains(told), "{info}");
     }
 
     #[test]
     fn one_member_is_shown_in_full() {
         let text = info_text(&node("n1", "alive"), now());
-        assert!(text.contains("Name       n1 (the node that answered)\n"), "{text}");
+        assert!(text.contains("Name       n1 (the responding node)\n"), "{text}");
         assert!(text.contains("Started    2026-11-21T10:29:00Z (1m ago)\n"), "{text}");
         assert!(text.contains("Memory     8.0 GiB\n") && text.contains("Landlock   version 6\n"), "{text}");
         assert!(text.contains("Cgroups    hybrid; the node can use cpu, memory\n"), "{text}");

@@ -1,7 +1,7 @@
-//! Standard output, and what is said beside it. A shell.
+//! Results on standard output, and notes on standard error. Shell.
 //!
-//! Names, errors and messages come from programs, specifications and other members. They stay text: what a terminal would obey is shown instead
-//! ([`plain`]). Logs that are read by another program are the exception: they are the programs' own bytes.
+//! Names, errors and messages come from programs, specifications and other members, so control characters in them are
+//! escaped ([`plain`]). The exception is logs that are piped to another program, which keep their original bytes.
 
 use std::borrow::Cow;
 use std::io::{self, BufWriter, Write};
@@ -12,10 +12,10 @@ use serde::Serialize;
 
 use super::failure::Failure;
 
-/// Where results go.
+/// The destination of results.
 pub(crate) struct Output {
     sink: BufWriter<Box<dyn Write>>,
-    /// Whether that is this process's standard output.
+    /// Whether `sink` is this process's standard output.
     is_standard: bool,
     /// Whether the user wants JSON.
     pub(crate) json: bool,
@@ -27,12 +27,12 @@ impl Output {
         Self { is_standard: true, ..Self::to(Box::new(io::stdout())) }
     }
 
-    /// Results for somebody else.
+    /// Writes results to `sink` instead of standard output.
     pub(super) fn to(sink: Box<dyn Write>) -> Self {
         Self { sink: BufWriter::new(sink), is_standard: false, json: false }
     }
 
-    /// Writes bytes as they are.
+    /// Writes bytes unchanged.
     pub(crate) fn bytes(&mut self, text: impl AsRef<[u8]>) -> Result<(), Failure> {
         self.sink.write_all(text.as_ref()).map_err(|error| cannot_write(&error))
     }
@@ -41,13 +41,13 @@ impl Output {
     pub(crate) fn value(&mut self, value: &impl Serialize) -> Result<(), Failure> {
         let json = serde_json::to_string_pretty(value)
             .map_err(|error| Failure::failed(format!("cannot write JSON: {error}")))?;
-        // In JSON only the first 32 have to be escaped.
+        // JSON escapes only the first 32 control characters, so escape the others here.
         let json = shown(&json, |control| format!("\\u{:04x}", u32::from(control)));
         self.bytes(json.as_bytes())?;
         self.bytes("\n")
     }
 
-    /// Writes JSON in one line.
+    /// Writes a value as one line of JSON.
     pub(crate) fn line(&mut self, value: &impl Serialize) -> Result<(), Failure> {
         let json =
             serde_json::to_string(value).map_err(|error| Failure::failed(format!("cannot write JSON: {error}")))?;
@@ -55,12 +55,12 @@ impl Output {
         self.bytes("\n")
     }
 
-    /// Writes an answer: its JSON or its text for people, as the user wishes.
+    /// Writes a result as JSON or as text, depending on `--output`.
     pub(crate) fn answer(&mut self, value: &impl Serialize, text: impl FnOnce() -> String) -> Result<(), Failure> {
         if self.json { self.value(value) } else { self.bytes(plain(&text()).as_bytes()) }
     }
 
-    /// Whether the reader of standard output has closed the pipe. poll(2) tells without a write.
+    /// Whether the reader has closed standard output. poll(2) detects this without a write.
     pub(crate) fn has_lost_reader(&self) -> bool {
         let stdout = io::stdout();
         let mut watched = [PollFd::new(stdout.as_fd(), PollFlags::empty())];
@@ -69,7 +69,6 @@ impl Output {
         is_ready && watched[0].revents().is_some_and(|events| events.intersects(gone))
     }
 
-    /// Brings everything to the reader.
     pub(crate) fn flush(&mut self) -> Result<(), Failure> {
         self.sink.flush().map_err(|error| cannot_write(&error))
     }
@@ -82,19 +81,19 @@ fn cannot_write(error: &io::Error) -> Failure {
     }
 }
 
-/// Says something to the user that is no result.
+/// Prints a message to standard error.
 pub(crate) fn note(text: impl std::fmt::Display) {
-    // Standard error may be closed; the command goes on all the same.
+    // The command continues even if standard error is closed.
     let _ = writeln!(io::stderr().lock(), "{}", plain(&text.to_string()));
 }
 
-/// A text in which nothing is left for a terminal to obey.
+/// Escapes everything in `text` that a terminal would interpret.
 pub(super) fn plain(text: &str) -> Cow<'_, str> {
     shown(text, |control| control.escape_default().to_string())
 }
 
-/// A text in which control characters are written in another way, but for the ends of lines and tabs; and those that turn the direction of what follows
-/// (Unicode Standard Annex 9).
+/// Replaces control characters, except line feeds and tabs, and bidirectional formatting characters (Unicode Standard
+/// Annex 9) with the result of `write`.
 fn shown(text: &str, write: impl Fn(char) -> String) -> Cow<'_, str> {
     let is_obeyed = |c: char| {
         (c.is_control() && !matches!(c, '\n' | '\t')) || matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')

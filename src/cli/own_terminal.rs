@@ -1,4 +1,4 @@
-//! This command's own terminal: its keys as they are typed, and its size. A shell.
+//! The local terminal: raw input and window size. Shell.
 
 use std::io::{IsTerminal, Read};
 use std::os::fd::AsRawFd;
@@ -10,23 +10,23 @@ use tokio::sync::mpsc;
 
 use crate::exec::terminal::Size;
 
-/// How much is read of standard input at once.
+/// The size of one read from standard input.
 const READ_LEN: usize = 16 * 1024;
 
-/// How many such pieces may wait for the program.
+/// How many reads may be queued for the program.
 const PIECES_MAX: usize = 4;
 
-/// Whether this command has a terminal at both ends: a program on another node can have one then.
+/// Whether both standard input and standard output are terminals, so that a remote program can get a terminal too.
 pub(super) fn is_there() -> bool {
     std::io::stdin().is_terminal() && std::io::stdout().is_terminal()
 }
 
 /// The size of the terminal, if it is known.
 pub(super) fn size() -> Option<Size> {
-    // One or the other may be a pipe.
+    // Any of the three streams may be a pipe.
     let ends = [std::io::stdout().as_raw_fd(), std::io::stdin().as_raw_fd(), std::io::stderr().as_raw_fd()];
     let window = ends.into_iter().find_map(|end| {
-        // SAFETY: plain data, for which zeros are valid, and which the call fills in.
+        // SAFETY: `winsize` is plain data for which all zeros are valid, and the ioctl only writes to it.
         unsafe {
             let mut window = std::mem::zeroed::<libc::winsize>();
             Errno::result(libc::ioctl(end, libc::TIOCGWINSZ, &raw mut window)).ok()?;
@@ -36,11 +36,11 @@ pub(super) fn size() -> Option<Size> {
     Some(Size { columns: window.ws_col, rows: window.ws_row }).filter(|size| size.columns > 0 && size.rows > 0)
 }
 
-/// Hands over every key as it is typed, Ctrl-C among them, until it is dropped.
+/// Keeps the terminal in raw mode until dropped, so that every key, including Ctrl-C, is delivered immediately.
 pub(super) struct Raw(Termios);
 
 impl Raw {
-    /// None where standard input is no terminal.
+    /// Returns `None` if standard input is not a terminal.
     pub(super) fn begin() -> Option<Self> {
         let before = tcgetattr(std::io::stdin()).ok()?;
         let mut raw = before.clone();
@@ -57,10 +57,10 @@ impl Drop for Raw {
     }
 }
 
-/// What is typed, or comes through a pipe. Ends with standard input.
+/// Streams standard input. The channel closes at end of file.
 pub(super) fn input() -> mpsc::Receiver<Vec<u8>> {
     let (typed, keys) = mpsc::channel(PIECES_MAX);
-    // A read cannot be given up: the thread ends with this process.
+    // A blocking read cannot be cancelled, so the thread lives until the process exits.
     std::thread::spawn(move || {
         let mut buffer = vec![0; READ_LEN];
         loop {
@@ -75,17 +75,17 @@ pub(super) fn input() -> mpsc::Receiver<Vec<u8>> {
     keys
 }
 
-/// The key that leaves a program to itself when it is pressed three times within a second: Ctrl-].
+/// The detach key, Ctrl-]. It must be pressed three times within a second.
 const LEAVE_KEY: u8 = 0x1d;
 const LEAVE_PRESSES: usize = 3;
 const LEAVE_WITHIN: Duration = Duration::from_secs(1);
 
-/// Looks for that key. Nothing is held back meanwhile, so that programs which know it see it at once.
+/// Detects the detach sequence. No input is held back, so programs that use the key receive it immediately.
 #[derive(Debug, Default)]
 pub(super) struct Leaving(Vec<Instant>);
 
 impl Leaving {
-    /// Whether what was typed now asks to leave.
+    /// Returns true if `keys` completes the detach sequence.
     pub(super) fn is_asked(&mut self, keys: &[u8], now: Instant) -> bool {
         for key in keys {
             if *key != LEAVE_KEY {

@@ -1,4 +1,4 @@
-//! What a deploy would change: the specification field by field, binaries and files by their content. Pure.
+//! The diff of a deploy: the specification by field, and binaries and files by content. Pure.
 
 use serde_json::{Value, json};
 
@@ -8,7 +8,7 @@ use crate::spec::{Change, ServiceSpec};
 
 /// What a deploy would change.
 pub(super) struct Plan {
-    /// By field, then binaries and files; of a new service none.
+    /// Changed fields, then binaries and files. Empty for a new service.
     pub(super) changes: Vec<Change>,
     /// Whether running instances would be replaced.
     pub(super) replaces: bool,
@@ -18,7 +18,7 @@ pub(super) struct Plan {
 }
 
 impl Plan {
-    /// `changed`: what the node says to it, which knows the files too.
+    /// `changed` is the result of the node's dry run, which also compares the files.
     pub(super) fn of(spec: &ServiceSpec, deploy: &Deploy, history: &[Revision], changed: bool) -> Self {
         let current = history.iter().find(|revision| revision.status == "current");
         let before = current.and_then(|current| Some((current, ServiceSpec::from_yaml(&current.spec).ok()?)));
@@ -30,7 +30,7 @@ impl Plan {
         let binaries = binaries(&current.images, &deploy.images);
         let replaces = !current.stopped && (spec.replaces(&before) || !binaries.is_empty());
         changes.extend(binaries);
-        // A stopped service is started.
+        // Starting a stopped service also sets `changed`.
         let has_other_files = changed && changes.is_empty() && !current.stopped;
         if has_other_files {
             changes.push(Change { field: "files".to_owned(), before: None, after: Some(json!("new content")) });
@@ -40,7 +40,7 @@ impl Plan {
 
     pub(super) fn text(&self) -> String {
         if self.is_new {
-            return "  it is new\n".to_owned();
+            return "  the service is new\n".to_owned();
         }
         let value = |value: &Option<Value>| match value {
             Some(Value::String(text)) if !text.is_empty() => text.escape_debug().to_string(),
@@ -53,14 +53,14 @@ impl Plan {
         lines
             + &match (self.changes.is_empty(), self.replaces, self.at_once) {
                 (true, ..) => "  nothing would change\n".to_owned(),
-                (_, true, 1) => "  running instances would be replaced, one after the other\n".to_owned(),
+                (_, true, 1) => "  running instances would be replaced, one at a time\n".to_owned(),
                 (_, true, count) => format!("  running instances would be replaced, {count} at a time\n"),
-                (_, false, _) => "  running instances would stay as they are\n".to_owned(),
+                (_, false, _) => "  running instances would not be replaced\n".to_owned(),
             }
     }
 }
 
-/// The platforms whose binary is another one.
+/// The platforms whose binary changed.
 fn binaries(before: &[ImageRef], after: &[ImageRef]) -> Vec<Change> {
     let platform = |image: &ImageRef| format!("binary[{}/{}]", image.os, image.arch);
     let digest = |images: &[ImageRef], name: &str| {
@@ -98,19 +98,19 @@ mod tests {
         };
         assert_eq!(
             plan("{name: web, tag: v1}", "ab", true),
-            "  files: - -> new content\n  running instances would be replaced, one after the other\n"
+            "  files: - -> new content\n  running instances would be replaced, one at a time\n"
         );
         assert_eq!(plan("{name: web, tag: v1}", "ab", false), "  nothing would change\n");
         assert_eq!(
             plan("{name: web, tag: v1, replicas: 3}", "ab", true),
-            "  replicas: 1 -> 3\n  running instances would stay as they are\n"
+            "  replicas: 1 -> 3\n  running instances would not be replaced\n"
         );
         assert_eq!(
             plan("{name: web, tag: v2}", "cd", true),
             "  tag: v1 -> v2\n  binary[linux/amd64]: blake3:ababababab -> blake3:cdcdcdcdcd\n  \
-             running instances would be replaced, one after the other\n"
+             running instances would be replaced, one at a time\n"
         );
         let new = Plan { changes: Vec::new(), replaces: false, is_new: true, at_once: 1 };
-        assert_eq!(new.text(), "  it is new\n");
+        assert_eq!(new.text(), "  the service is new\n");
     }
 }

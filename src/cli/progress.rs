@@ -1,11 +1,11 @@
-//! A bar for what takes longer than a second, on a terminal only. A shell.
+//! A progress bar for transfers that take longer than a second, shown only on a terminal. Shell.
 
 use std::io::{self, IsTerminal};
 use std::time::Duration;
 
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 
-/// What is done sooner needs no bar.
+/// Faster transfers show no bar.
 const SHOW_AFTER: Duration = Duration::from_secs(1);
 
 /// How often the bar is drawn.
@@ -18,7 +18,7 @@ pub(crate) struct Progress {
 }
 
 impl Progress {
-    /// An upload of `len` bytes that is known to the user as `name`.
+    /// Tracks an upload of `len` bytes, labelled `name`.
     pub(crate) fn new(name: &str, len: u64) -> Self {
         let bar = ProgressBar::with_draw_target(Some(len), ProgressDrawTarget::hidden());
         let form = "{msg} [{wide_bar}] {binary_bytes}/{binary_total_bytes} {binary_bytes_per_sec}, {eta} left";
@@ -29,7 +29,7 @@ impl Progress {
         Self { bar }
     }
 
-    /// So many bytes more were sent.
+    /// Advances the bar by `bytes`.
     pub(crate) fn sent(&self, bytes: usize) {
         if self.bar.is_hidden() && self.bar.elapsed() > SHOW_AFTER && io::stderr().is_terminal() {
             self.bar.set_draw_target(ProgressDrawTarget::stderr_with_hz(DRAWS_PER_SECOND));
@@ -37,14 +37,13 @@ impl Progress {
         self.bar.inc(bytes as u64);
     }
 
-    /// Returns once nothing was sent for this long.
+    /// Returns once no bytes have been sent for `span`.
     pub(crate) async fn stalls_for(&self, span: Duration) {
-        /// How often that is looked at.
         const LOOK_EVERY: Duration = Duration::from_secs(1);
         let (mut seen, mut still) = (self.bar.position(), Duration::ZERO);
         while still < span {
             tokio::time::sleep(LOOK_EVERY).await;
-            // The rate and the time left change also while nothing is sent.
+            // Redraw: the rate and the remaining time change even while nothing is sent.
             self.sent(0);
             self.bar.tick();
             let before = std::mem::replace(&mut seen, self.bar.position());
@@ -52,7 +51,7 @@ impl Progress {
         }
     }
 
-    /// Takes the bar away.
+    /// Clears the bar.
     pub(crate) fn done(&self) {
         self.bar.finish_and_clear();
     }

@@ -1,4 +1,4 @@
-//! `narun queue`. Wiring, and the pure text of its table.
+//! `narun queue`. Wiring, plus pure table formatting.
 
 use clap::{Args, Subcommand};
 
@@ -18,33 +18,34 @@ pub(crate) enum Queue {
     Set(Set),
 }
 
-/// List queues, with the numbers of their jobs
+/// List queues and their job counts
 ///
-/// Columns and JSON keys: QUEUE STATE QUEUED RUNNING ENDED KEEP. JSON has paused instead of the state, and keep_seconds.
+/// Columns and JSON keys: QUEUE STATE QUEUED RUNNING ENDED KEEP. JSON has paused instead of the state, and also
+/// keep_seconds.
 #[derive(Args, Debug)]
 #[command(after_long_help = "Example:\n  narun queue list")]
 pub(crate) struct List {}
 
-/// Start no more jobs of a queue, or start them again
+/// Pause or resume a queue
 ///
-/// Jobs that run go on. A queue need not have jobs yet.
+/// A paused queue starts no new jobs; running jobs continue. The queue does not need to have any jobs yet.
 #[derive(Args, Debug)]
 #[command(after_long_help = "Examples:\n  narun queue pause builds\n  narun queue resume builds")]
 pub(crate) struct Named {
-    /// The queue
+    /// Name of the queue
     queue: String,
 }
 
-/// Say how long ended jobs of a queue are kept
+/// Set how long a queue keeps finished jobs
 #[derive(Args, Debug)]
 #[command(after_long_help = "Example:\n  narun queue set builds --keep 500 --keep-for 30d")]
 pub(crate) struct Set {
-    /// The queue
+    /// Name of the queue
     queue: String,
-    /// How many, with their output
+    /// Number of finished jobs to keep, with their output
     #[arg(long, value_name = "N", required_unless_present = "keep_for")]
     keep: Option<u32>,
-    /// For how long, such as `12h` or `30d`
+    /// How long to keep finished jobs, such as `12h` or `30d`
     #[arg(long, value_name = "TIME", value_parser = words::duration)]
     keep_for: Option<std::time::Duration>,
 }
@@ -56,7 +57,7 @@ impl Queue {
             Self::List(List {}) => {
                 let queues = client.queues().await?;
                 if queues.is_empty() {
-                    note("no queues: `narun job submit` makes them");
+                    note("no queues: `narun job submit` creates them");
                 }
                 return output.answer(&queues, || text(&queues));
             }

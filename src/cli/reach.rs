@@ -1,4 +1,4 @@
-//! Which node a command speaks to, and how. Words are read here; nothing is connected.
+//! The options that select a node and how to connect to it. This module opens no connections.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -13,54 +13,56 @@ use super::home;
 use super::output::note;
 use super::words;
 
-/// How long a node may take to answer when nothing is said: a busy node on a slow disk answers in a second.
+/// The default request timeout. Even a busy node on a slow disk responds within about a second.
 pub(crate) const TIMEOUT_DEFAULT: Duration = Duration::from_secs(15);
 
-/// The form of results.
+/// The output format.
 #[derive(ValueEnum, Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) enum Form {
-    /// For people
+    /// Human-readable text
     #[default]
     Table,
-    /// For programs
+    /// Machine-readable JSON
     Json,
 }
 
-/// Options that every command knows.
+/// Options common to all commands.
 #[derive(Args, Clone, Debug, Default)]
 pub(crate) struct Reach {
-    /// The node to ask: `https://HOST:PORT` or `unix:PATH` [env: NARUN_API]
+    /// Node to connect to: `https://HOST:PORT` or `unix:PATH` [env: NARUN_API]
     ///
-    /// Without it, this host's node is reached at `narun.sock` in the data directory.
+    /// By default, narun connects to this host's node through `narun.sock` in the data directory.
     #[arg(long, global = true, value_name = "URL", help_heading = "Common options")]
     api: Option<String>,
-    /// The token for a node that is asked by HTTPS; `narun token create` makes one [env: NARUN_TOKEN]
+    /// API token for an HTTPS connection; create one with `narun token create` [env: NARUN_TOKEN]
     ///
-    /// Every user of this host can read it in the list of processes. The environment is closed to others.
+    /// Other users of this host can see this option in the process list. Prefer the environment variable, which they
+    /// cannot read.
     #[arg(long, global = true, value_name = "TOKEN", help_heading = "Common options")]
     token: Option<String>,
-    /// The data directory of this host's node
+    /// Data directory of this host's node
     ///
-    /// Without it: `/var/lib/narun` for root, `$XDG_DATA_HOME/narun` (or `~/.local/share/narun`) for everybody else.
+    /// The default is `/var/lib/narun` for root, and `$XDG_DATA_HOME/narun` (or `~/.local/share/narun`) for other
+    /// users.
     #[arg(long, global = true, alias = "dataDir", value_name = "DIR", env = "NARUN_DATA_DIR", hide_env_values = true)]
     #[arg(help_heading = "Common options")]
     data_dir: Option<PathBuf>,
-    /// The format of results
+    /// Output format
     #[arg(short, long, global = true, value_name = "FORM", default_value = "table", help_heading = "Common options")]
     output: Form,
-    /// How long to wait for an answer, such as `15s` or `2m`
+    /// How long to wait for a response, such as `15s` or `2m`
     #[arg(long, global = true, value_name = "TIME", value_parser = words::duration, help_heading = "Common options")]
     timeout: Option<Duration>,
-    /// The broker of the first predecessor, and the key for it.
+    /// Ignored; the broker address and key file of the earlier narun
     #[arg(long, global = true, hide = true, alias = "nkey-file", num_args = 0..=1, default_missing_value = "")]
     nats: Vec<String>,
 }
 
 impl Reach {
-    /// Tells those who name a broker that there is none. Their command lines work all the same.
+    /// Warns that `--nats` is ignored. It is accepted so that old command lines keep working.
     pub(crate) fn ignore_broker(&self) {
         if !self.nats.is_empty() {
-            note("note: `--nats` is ignored: narun has no broker, and asks this host's node");
+            note("note: `--nats` is ignored: narun has no broker and connects to this host's node");
         }
     }
 
@@ -68,12 +70,12 @@ impl Reach {
         self.output == Form::Json
     }
 
-    /// How long the user wants to wait, if that was said.
+    /// The value of `--timeout`, if given.
     pub(crate) fn timeout(&self) -> Option<Duration> {
         self.timeout
     }
 
-    /// The client of the node that is meant.
+    /// A client for the selected node.
     pub(crate) fn client(&self) -> Result<Client, Failure> {
         let (api, timeout) =
             (self.api.clone().or_else(|| from_env("NARUN_API")), self.timeout.unwrap_or(TIMEOUT_DEFAULT));
@@ -89,15 +91,15 @@ impl Reach {
 
     fn remote(&self, url: &str) -> Result<Remote, Failure> {
         let token = self.token.clone().or_else(|| from_env("NARUN_TOKEN")).ok_or_else(|| {
-            Failure::usage(format!("`{url}` needs a token: give it with NARUN_TOKEN or `--token`"))
-                .hint("`narun token create` makes one on any node")
+            Failure::usage(format!("`{url}` requires a token: set NARUN_TOKEN or pass `--token`"))
+                .hint("run `narun token create` on any node to create one")
         })?;
         let token = token.parse().map_err(Failure::usage)?;
         Remote::new(url, token).map_err(Failure::usage)
     }
 
-    /// Where the node's own socket should be, if the command line says so. The environment is not asked: it names the node that
-    /// commands speak to, and a node that takes another's socket would take its users.
+    /// The socket for a starting node to listen on, if `--api` gives one. `NARUN_API` is ignored here: it selects the
+    /// node that commands connect to, and a new node on that socket would take over the other node's clients.
     pub(crate) fn own_socket(&self) -> Result<Option<PathBuf>, Failure> {
         self.api.as_deref().map(socket_of).transpose()
     }
@@ -107,7 +109,6 @@ impl Reach {
         self.data_dir.as_ref().is_some_and(|dir| !dir.as_os_str().is_empty())
     }
 
-    /// The data directory.
     pub(crate) fn data_dir(&self) -> Result<PathBuf, Failure> {
         if let Some(dir) = self.data_dir.clone().filter(|dir| !dir.as_os_str().is_empty()) {
             return Ok(home::expanded(dir));
@@ -119,7 +120,7 @@ impl Reach {
         let data = absolute("XDG_DATA_HOME").or_else(|| Some(absolute("HOME")?.join(".local/share")));
         data.map(|data| data.join("narun")).ok_or_else(|| {
             Failure::usage("no data directory: neither XDG_DATA_HOME nor HOME is set")
-                .hint("name one with `--data-dir`")
+                .hint("specify one with `--data-dir`")
         })
     }
 }
@@ -130,14 +131,14 @@ fn from_env(name: &str) -> Option<String> {
 
 /// The socket that `--api` names.
 fn socket_of(text: &str) -> Result<PathBuf, Failure> {
-    let wrong = |message: String| Err(Failure::usage(message).hint("write it as `https://HOST:PORT` or `unix:PATH`"));
+    let wrong = |message: String| Err(Failure::usage(message).hint("expected `https://HOST:PORT` or `unix:PATH`"));
     match text.split_once(':') {
-        Some(("unix", "")) => wrong("`--api unix:` names no socket".to_owned()),
+        Some(("unix", "")) => wrong("`--api unix:` is missing the socket path".to_owned()),
         Some(("unix", path)) => Ok(home::expanded(path.strip_prefix("//").unwrap_or(path).into())),
         Some(("https" | "http", _)) => {
-            wrong(format!("`--api {text}`: this is for a node that runs here, which has a socket"))
+            wrong(format!("`--api {text}`: a node that runs here needs a socket, not a URL"))
         }
-        _ => wrong(format!("`--api {text}` names no node")),
+        _ => wrong(format!("`--api {text}` is not a valid node address")),
     }
 }
 
@@ -152,9 +153,9 @@ mod tests {
         assert_eq!(socket_of("unix:n.sock").unwrap(), PathBuf::from("n.sock"));
         for (wrong, told) in [
             ("https://host:1", "runs here"),
-            ("unix:", "names no socket"),
-            ("/run/n.sock", "names no node"),
-            ("", "names no node"),
+            ("unix:", "is missing the socket path"),
+            ("/run/n.sock", "is not a valid node address"),
+            ("", "is not a valid node address"),
         ] {
             let failure = socket_of(wrong).unwrap_err();
             assert_eq!(failure.code(), 2, "{wrong}");

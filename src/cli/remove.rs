@@ -1,4 +1,4 @@
-//! `narun node remove` and `narun leave`: ending a membership. Wiring.
+//! `narun node remove` and `narun leave`: remove a node from the cluster. Wiring.
 
 use clap::Args;
 use serde_json::json;
@@ -13,24 +13,24 @@ use super::output::{Output, note};
 use super::reach::Reach;
 use super::stop::{END_WITHIN, gone};
 
-/// Remove a member from the cluster
+/// Remove a node from the cluster
 ///
-/// For a host that is lost for good; on a host that runs, use `narun leave`. Every member cuts the node off as soon as
-/// it hears of the removal. If the node is alive, it stops its instances and ends. To come back, its host joins with a
-/// new ticket.
+/// Use this for a host that is permanently lost; on a running host, use `narun leave`. Each member disconnects the node
+/// as soon as it learns of the removal. If the node is alive, it stops its instances and exits. To rejoin, the host
+/// needs a new ticket.
 ///
-/// If the node votes in the ledger, its vote is handed on first, which takes a second or two. If no other node can take
-/// it, or no majority of the voters is reachable, the node stays a member, because no cron slot could fire without its
-/// vote. JSON keys: node, removed.
+/// If the node is a ledger voter, its vote is transferred first, which takes a second or two. If no other node can take
+/// the vote, or a majority of the voters is unreachable, the node stays a member, because no cron slot could run
+/// without its vote. JSON keys: node, removed.
 #[derive(Args, Debug)]
 #[command(after_long_help = "Example:\n  narun node remove n3\n  narun node remove n3 -y")]
 pub(crate) struct Remove {
-    /// The node's name
+    /// Name of the node
     node: String,
-    /// Do not ask
+    /// Do not ask for confirmation
     #[arg(short, long)]
     yes: bool,
-    /// Remove it even if the ledger may be lost with its vote
+    /// Remove the node even if the ledger may become unavailable without its vote
     #[arg(long)]
     force: bool,
 }
@@ -40,39 +40,40 @@ impl Remove {
         let Self { node, yes, force } = self;
         let client = reach.client()?;
         let question = format!(
-            "This ends the membership of `{node}` for good, and all instances there.{}",
+            "This permanently removes `{node}` from the cluster and stops all its instances.{}",
             given_up(&volumes_on(&client, &node).await?)
         );
         if !confirmed(&question, yes)? {
-            return Err(Failure::failed(format!("`{node}` stays a member")));
+            return Err(Failure::failed(format!("`{node}` was not removed")));
         }
         let readable = readable_by(&client, &node).await?;
         let removed = client.remove_node(&node, force).await?;
         tell_of_secrets(&node, &readable);
         output.answer(&removed, || match removed.removed {
-            true => format!("node `{node}` is no member any more; who hears of it cuts it off\n"),
-            false => format!("node `{node}` was no member any more\n"),
+            true => format!("node `{node}` removed; members disconnect it when they learn of the removal\n"),
+            false => format!("node `{node}` was already removed\n"),
         })
     }
 }
 
 /// Remove this host's node from its cluster
 ///
-/// Moves its instances to other nodes first, like `node drain`; those bound to it by name stop. If some cannot move
-/// within --timeout (10m), the node stays a member, drained. To come back, join with a new ticket.
+/// First moves the node's instances to other nodes, like `node drain`; instances bound to the node by name are stopped.
+/// If some instances cannot move within --timeout (10m), the node stays a member and remains drained. To rejoin, use a
+/// new ticket.
 ///
-/// If the node votes in the ledger, it hands its vote on first. If no other node can take the vote, it stays a member;
-/// see `narun node remove --help`. JSON keys: left.
+/// If the node is a ledger voter, it transfers its vote first. If no other node can take the vote, the node stays a
+/// member; see `narun node remove --help`. JSON keys: left.
 #[derive(Args, Debug)]
 #[command(after_long_help = "Example:\n  narun leave\n  narun leave -y --now --data-dir /srv/narun")]
 pub(crate) struct Leave {
-    /// Do not ask
+    /// Do not ask for confirmation
     #[arg(short, long)]
     yes: bool,
-    /// Do not move instances first: they start elsewhere once this node has gone
+    /// Do not move instances first; they start elsewhere after this node has left
     #[arg(long)]
     now: bool,
-    /// Leave even if the ledger may be lost with this node's vote
+    /// Leave even if the ledger may become unavailable without this node's vote
     #[arg(long)]
     force: bool,
 }
@@ -81,13 +82,13 @@ impl Leave {
     pub(crate) async fn run(self, reach: &Reach, output: &mut Output) -> Result<(), Failure> {
         let client = reach.client()?;
         let status = client.status().await?;
-        let name = status.node.ok_or_else(|| Failure::failed("this node is no member of a cluster"))?;
+        let name = status.node.ok_or_else(|| Failure::failed("this node is not a member of a cluster"))?;
         let bound = bound_to(&client.services().await?, &name);
         let volumes = volumes_on(&client, &name).await?;
         if !confirmed(&(question(&name, &bound) + &given_up(&volumes)), self.yes)? {
-            return Err(Failure::failed(format!("`{name}` stays a member")));
+            return Err(Failure::failed(format!("`{name}` is still a member")));
         }
-        // Alone there is nobody to hand over to: then the node says so itself.
+        // Skip the drain for the only node: it has nowhere to move instances, and the node reports that itself.
         let drained = !self.now && status.nodes.len() > 1 && {
             let changed = client.drain_node(&name).await?.changed;
             emptied(reach, &client, &name).await?;
@@ -95,7 +96,7 @@ impl Leave {
         };
         let readable = readable_by(&client, &name).await?;
         if let Err(error) = client.leave(self.force).await {
-            // It stays a member, and runs again what it has run.
+            // The node stays a member, so undo the drain.
             if drained && matches!(error, ClientError::Refused(_)) {
                 client.uncordon_node(&name).await?;
             }
@@ -103,11 +104,11 @@ impl Leave {
         }
         tell_of_secrets(&name, &readable);
         gone(&client, Instant::now() + END_WITHIN).await?;
-        output.answer(&json!({ "left": true }), || format!("`{name}` has left the cluster, and has stopped\n"))
+        output.answer(&json!({ "left": true }), || format!("`{name}` has left the cluster and stopped\n"))
     }
 }
 
-/// The volumes that services have on a node. One older than 0.7.0 has none, and refuses the question.
+/// The volumes that services have on a node. A 0.4.0 node has no volumes and refuses the request.
 async fn volumes_on(client: &Client, node: &str) -> Result<Vec<String>, Failure> {
     let volumes = match client.volumes().await {
         Err(ClientError::Refused(_)) => return Ok(Vec::new()),
@@ -121,13 +122,13 @@ fn given_up(volumes: &[String]) -> String {
     match volumes {
         [] => String::new(),
         some => format!(
-            " Its volumes stay on its disk, and the services start elsewhere with empty ones: {}.",
+            " Its volumes stay on its disk, and the services start elsewhere with empty volumes: {}.",
             some.join(", ")
         ),
     }
 }
 
-/// Secrets whose present value a node could decrypt. A node older than 0.6.0 has none, and refuses the question.
+/// The secrets whose current value a node could decrypt. A 0.4.0 node has no secrets and refuses the request.
 async fn readable_by(client: &Client, node: &str) -> Result<Vec<String>, Failure> {
     let secrets = match client.secrets().await {
         Err(ClientError::Refused(_)) => return Ok(Vec::new()),
@@ -137,7 +138,7 @@ async fn readable_by(client: &Client, node: &str) -> Result<Vec<String>, Failure
     Ok(readable.map(|secret| format!("`{}`", secret.name)).collect())
 }
 
-/// A removed node may still know these values.
+/// Warns that a removed node may still know these values.
 fn tell_of_secrets(node: &str, readable: &[String]) {
     if !readable.is_empty() {
         note(format!(
@@ -153,5 +154,5 @@ fn question(name: &str, bound: &[String]) -> String {
         [] => String::new(),
         some => format!(" These instances are bound to it and will be stopped: {}.", some.join(", ")),
     };
-    format!("This takes `{name}` out of its cluster for good.{stopped}")
+    format!("This permanently removes `{name}` from its cluster.{stopped}")
 }

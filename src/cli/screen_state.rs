@@ -1,35 +1,35 @@
-//! What a program has changed about the terminal that shows it, and what it has asked of it. Pure.
+//! Tracks the terminal modes that a program changes, and filters its terminal queries. Pure.
 //!
-//! Escape sequences are those of ECMA-48 and of xterm ("XTerm Control Sequences").
+//! The escape sequences are those of ECMA-48 and xterm ("XTerm Control Sequences").
 
 use std::collections::BTreeMap;
 
-/// Longest sequence that is looked at. Only those that carry data, such as images, are longer.
+/// The longest sequence that is parsed. Only sequences that carry data, such as images, are longer.
 const SEQUENCE_MAX: usize = 4_096;
 
 const ESCAPE: u8 = 0x1b;
 const BELL: u8 = 0x07;
 
-/// Private modes that a terminal has on by itself: the line wrap, and the cursor.
+/// Private modes that are enabled by default: line wrap and cursor visibility.
 const ON_AT_FIRST: [u16; 2] = [7, 25];
 
-/// Another screen, which hides that of the shell.
+/// Modes that switch to the alternate screen.
 const OTHER_SCREENS: [u16; 3] = [47, 1047, 1049];
 
-/// Follows the output of a program.
+/// The terminal state, as derived from a program's output.
 #[derive(Debug, Default)]
 pub(super) struct ScreenState {
-    /// A sequence that has not come to its end yet.
+    /// The current incomplete sequence.
     sequence: Vec<u8>,
-    /// Private modes that were set, and how.
+    /// The private modes that the program set or reset.
     modes: BTreeMap<u16, bool>,
-    /// What has to be written to undo the rest, by what it is about.
+    /// The sequences that undo the other changes, by setting.
     undo: BTreeMap<&'static str, &'static [u8]>,
 }
 
 impl ScreenState {
-    /// Takes note of output, and gives what is to be shown of it. What is old has had its answers: shown again, it must not ask the terminal
-    /// anything, or the answer would be typed into whatever reads there now.
+    /// Records the output's effect on the terminal and returns the bytes to print. Queries are removed from replayed
+    /// output (`is_old`), because the terminal's responses would become input to whichever program reads it now.
     pub(super) fn pass(&mut self, bytes: &[u8], is_old: bool) -> Vec<u8> {
         let mut shown = Vec::with_capacity(bytes.len());
         for byte in bytes {
@@ -49,13 +49,13 @@ impl ScreenState {
         shown
     }
 
-    /// What gives the terminal back as it was.
+    /// Returns the sequences that restore the terminal.
     pub(super) fn undone(&mut self) -> Vec<u8> {
         self.sequence.clear();
         let mut text: Vec<u8> = std::mem::take(&mut self.undo).into_values().flatten().copied().collect();
         let modes = std::mem::take(&mut self.modes);
         let changed = modes.into_iter().filter(|(mode, is_on)| ON_AT_FIRST.contains(mode) != *is_on);
-        // The other screen last: the shell's has to be left as it is.
+        // Leave the alternate screen last, so that the shell's screen is not affected.
         let (last, first): (Vec<_>, Vec<_>) = changed.partition(|(mode, _)| OTHER_SCREENS.contains(mode));
         for (mode, is_on) in first.into_iter().chain(last) {
             text.extend(format!("\x1b[?{mode}{}", if is_on { 'l' } else { 'h' }).bytes());
@@ -81,7 +81,7 @@ impl ScreenState {
                     self.modes.insert(mode, *how == b'h');
                 }
             }
-            // Setting it moves the cursor.
+            // Setting the scroll region moves the cursor, so save and restore the cursor.
             [ESCAPE, b'[', region @ .., b'r'] if region.iter().all(|byte| byte.is_ascii_digit() || *byte == b';') => {
                 put("region", Some(&b"\x1b7\x1b[r\x1b8"[..]).filter(|_| !region.is_empty()));
             }
@@ -96,13 +96,13 @@ impl ScreenState {
     }
 }
 
-/// Whether a sequence has come to its end.
+/// Whether a sequence is complete.
 fn is_whole(sequence: &[u8]) -> bool {
     match sequence {
         [ESCAPE] => false,
         [ESCAPE, b'['] => false,
         [ESCAPE, b'[', .., last] => (0x40..=0x7e).contains(last),
-        // Texts for the terminal.
+        // Control strings: OSC, DCS, SOS, PM and APC.
         [ESCAPE, b']' | b'P' | b'X' | b'^' | b'_', rest @ ..] => {
             rest.ends_with(&[BELL]) || rest.ends_with(&[ESCAPE, b'\\'])
         }
@@ -111,7 +111,7 @@ fn is_whole(sequence: &[u8]) -> bool {
     }
 }
 
-/// Whether a terminal answers a sequence.
+/// Whether a terminal responds to the sequence.
 fn is_question(sequence: &[u8]) -> bool {
     match sequence {
         [ESCAPE, b'Z'] => true,

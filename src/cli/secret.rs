@@ -1,4 +1,4 @@
-//! `narun secret`. Wiring, and the pure text of its table.
+//! `narun secret`. Wiring, plus pure table formatting.
 
 use std::io::{self, IsTerminal, Read};
 use std::path::{Path, PathBuf};
@@ -21,9 +21,9 @@ use super::reach::Reach;
 use super::table::table;
 use super::words;
 
-/// How long to wait for new encryptions.
+/// How long to wait for secrets to be re-encrypted.
 const SEALED_WITHIN: Duration = Duration::from_secs(15);
-/// Polling interval for them.
+/// The polling interval during that wait.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 
 #[derive(Subcommand, Debug)]
@@ -34,77 +34,78 @@ pub(crate) enum Secret {
     Rotate(Rotate),
 }
 
-/// Store a secret, or change it
+/// Create or update a secret
 ///
-/// Reads the value from standard input, or asks for it on a terminal. The line end after a single line is dropped. Services get the
-/// secret by `valueFromSecret` or `mounts` in their specification. They get a new value when they restart, or at once with `onChange:
-/// restart`. Options that are left out keep their settings. For an existing secret, the value may be left out too. JSON keys: name,
-/// version, changed, until_restart.
+/// Reads the value from standard input, or prompts for it on a terminal. The trailing newline of a single-line value is
+/// removed. Services use the secret through `valueFromSecret` or `mounts` in their specification. They get a new value
+/// when they restart, or immediately with `onChange: restart`. Omitted options keep their current settings. For an
+/// existing secret, the value may be omitted too. JSON keys: name, version, changed, until_restart.
 #[derive(Args, Debug)]
 #[command(after_long_help = "\
 Examples:
-  narun secret set db-password                          asks for the value
+  narun secret set db-password                          prompts for the value
   openssl rand -hex 24 | narun secret set db-password
   narun secret set tls-key --from-file key.pem --for web
   narun secret set api-key --description 'for the shop'")]
 pub(crate) struct Set {
-    /// The name of the secret
+    /// Name of the secret
     name: String,
-    /// The value. Not recommended: it shows in the list of processes and stays in the shell's history
+    /// Value of the secret. Not recommended: it is visible in the process list and stays in the shell history
     value: Option<String>,
     /// Read the value from this file
     #[arg(long, alias = "file", value_name = "PATH", conflicts_with = "value")]
     from_file: Option<PathBuf>,
-    /// A description
+    /// Description of the secret
     #[arg(long, alias = "desc", value_name = "TEXT")]
     description: Option<String>,
     /// Services that may use it, separated by commas; `''` for all
     #[arg(long = "for", value_name = "SERVICE", value_delimiter = ',')]
     services: Option<Vec<String>>,
-    /// Nodes that may decrypt it, separated by commas; `''` for those that need it
+    /// Nodes that may decrypt it, separated by commas; `''` for any node that needs it
     #[arg(long, value_name = "NODE", value_delimiter = ',')]
     nodes: Option<Vec<String>>,
-    /// The key of the first predecessor.
+    /// Ignored; the master key of the earlier narun
     #[arg(long, hide = true, alias = "master-key-path", value_name = "KEY")]
     master_key: Option<String>,
 }
 
 /// List secrets, without their values
 ///
-/// Columns and JSON keys: NAME DESCRIPTION CREATED UPDATED VERSION USED_BY. JSON also has services and nodes (the limits), readable_by
-/// (the nodes that can decrypt it), known_to (the nodes that could decrypt this version at some time) and sealing.
+/// Columns and JSON keys: NAME DESCRIPTION CREATED UPDATED VERSION USED_BY. JSON also has services and nodes (the
+/// access restrictions), readable_by (the nodes that can decrypt the secret), known_to (the nodes that could ever
+/// decrypt this version) and sealing.
 #[derive(Args, Debug)]
 #[command(after_long_help = "Example:\n  narun secret list")]
 pub(crate) struct List {}
 
 /// Delete a secret
 ///
-/// Succeeds if there is none.
+/// Succeeds if the secret does not exist.
 #[derive(Args, Debug)]
 #[command(after_long_help = "Example:\n  narun secret delete db-password -y")]
 pub(crate) struct Delete {
-    /// The secret's name
+    /// Name of the secret
     #[arg(value_name = "NAME")]
     secret: String,
-    /// Do not ask
+    /// Do not ask for confirmation
     #[arg(short, long)]
     yes: bool,
-    /// Delete it even if services use it
+    /// Delete the secret even if services use it
     #[arg(short, long)]
     force: bool,
 }
 
-/// Encrypt secrets again, with new keys
+/// Re-encrypt secrets with new keys
 ///
-/// The values stay the same. Only nodes that need a secret now can decrypt the result. This does not help against a node that has read
-/// the value already: set a new value for that. JSON keys: name, sealing.
+/// The values do not change. Only nodes that currently need a secret can decrypt the result. This does not protect
+/// against a node that has already read the value; set a new value in that case. JSON keys: name, sealing.
 #[derive(Args, Debug)]
 #[command(after_long_help = "Examples:\n  narun secret rotate db-password\n  narun secret rotate --all")]
 pub(crate) struct Rotate {
-    /// The secrets' names
+    /// Names of the secrets
     #[arg(value_name = "NAME", required_unless_present = "all")]
     secret: Vec<String>,
-    /// All secrets
+    /// Rotate all secrets
     #[arg(long, conflicts_with = "secret")]
     all: bool,
 }
@@ -117,7 +118,7 @@ impl Secret {
             Self::List(List {}) => {
                 let secrets = client.secrets().await?;
                 if secrets.is_empty() {
-                    note("no secrets: `narun secret set NAME` stores one");
+                    note("no secrets: add one with `narun secret set NAME`");
                 }
                 output.answer(&secrets, || text(&secrets))
             }
@@ -130,16 +131,16 @@ impl Secret {
 impl Set {
     async fn run(mut self, client: &Client, output: &mut Output) -> Result<(), Failure> {
         if self.master_key.is_some() {
-            note("note: `--master-key` is ignored: each node has a key of its own");
+            note("note: `--master-key` is ignored: each node has its own key");
         }
         if let Some(value) = &self.value {
             let known = client.secrets().await?;
             let is_known = |name: &String| known.iter().any(|secret| secret.name == *name);
             if is_known(value) && !is_known(&self.name) {
                 return Err(Failure::usage(format!(
-                    "`{value}` is the name of a secret, and stands where its value belongs"
+                    "`{value}` is the name of a secret, but was given as the value"
                 ))
-                .hint("the name comes first; leave the value out to be asked for it"));
+                .hint("the name comes first; omit the value to be prompted for it"));
             }
         }
         let has_settings = self.description.is_some() || self.services.is_some() || self.nodes.is_some();
@@ -162,7 +163,7 @@ impl Set {
         if !stored.until_restart.is_empty() {
             let services: Vec<String> = stored.until_restart.iter().map(|name| format!("`{name}`")).collect();
             note(format!(
-                "note: the new value reaches {} with the next restart (`narun service restart`)",
+                "note: the new value reaches {} at the next restart (`narun service restart`)",
                 services.join(", ")
             ));
         }
@@ -171,16 +172,16 @@ impl Set {
             match (stored.changed, has_value) {
                 (true, _) => format!("secret `{name}` stored: version {version}\n"),
                 (false, true) => format!("secret `{name}` is unchanged: version {version}\n"),
-                (false, false) => format!("secret `{name}` changed; its value stays: version {version}\n"),
+                (false, false) => format!("secret `{name}` updated; its value is unchanged: version {version}\n"),
             }
         })
     }
 
-    /// Reads the value. None if there is none and the present one `may_stay`.
+    /// Reads the value. Returns `None` if no value is given and `may_stay` allows keeping the current one.
     fn read(&mut self, may_stay: bool) -> Result<Option<Zeroizing<Vec<u8>>>, Failure> {
         if let Some(value) = self.value.take().filter(|value| value != "-") {
             note(
-                "warning: a value on the command line shows in the list of processes and stays in the shell's history\nhint: leave it out to be asked for it",
+                "warning: a value on the command line is visible in the process list and stays in the shell history\nhint: omit it to be prompted for it",
             );
             return Ok(Some(value.into_bytes().into()));
         }
@@ -202,14 +203,14 @@ impl Set {
             0 => Err(Failure::failed(format!("the value of `{}` is empty", self.name))),
             len if len > VALUE_LEN_MAX => {
                 let text = format!("the value of `{}` is longer than {}", self.name, words::size(VALUE_LEN_MAX as u64));
-                Err(Failure::failed(text).hint("`narun files add` stores what is long and not secret"))
+                Err(Failure::failed(text).hint("use `narun files add` for large files that are not secret"))
             }
             _ => Ok(Some(value)),
         }
     }
 }
 
-/// Names without empty ones, as from `--for ''`.
+/// Trims the names and drops empty ones, such as the one from `--for ''`.
 fn given(names: Vec<String>) -> Vec<String> {
     names.into_iter().map(|name| name.trim().to_owned()).filter(|name| !name.is_empty()).collect()
 }
@@ -218,16 +219,17 @@ fn unreadable(path: &Path, error: &io::Error) -> Failure {
     Failure::failed(format!("cannot read `{}`: {error}", path.display()))
 }
 
-/// Reads up to a little more than the limit.
+/// Reads slightly more than the limit, so that an oversized value can be detected.
 fn limited(from: impl Read) -> io::Result<Zeroizing<Vec<u8>>> {
-    // Large enough from the start: a vector that grows leaves copies behind.
+    // Allocate the full size up front: a growing vector leaves copies of the secret in memory.
     let mut value = Zeroizing::new(Vec::with_capacity(VALUE_LEN_MAX + 64));
     from.take(VALUE_LEN_MAX as u64 + 3).read_to_end(&mut value)?;
     Ok(value)
 }
 
-/// Removes what editors and `echo` add to a text of one line: line ends and a byte order mark. Texts of several lines, such as keys, stay as they
-/// are, except for the last line end of standard input (`came_in`). Binary values stay as they are.
+/// Strips the line endings and byte order mark that editors and `echo` add to single-line text. Multi-line text, such
+/// as a key, loses only its final newline, and only if it came from standard input (`came_in`). Binary values are
+/// unchanged.
 fn cleaned(value: Zeroizing<Vec<u8>>, came_in: bool) -> Zeroizing<Vec<u8>> {
     let is_line_end = |c: char| matches!(c, '\n' | '\r');
     let is_odd = |c: char| c.is_control() && c != '\t' && !is_line_end(c);
@@ -240,32 +242,32 @@ fn cleaned(value: Zeroizing<Vec<u8>>, came_in: bool) -> Zeroizing<Vec<u8>> {
     }
 }
 
-/// Asks on the terminal without echo.
+/// Prompts on the terminal without echo.
 fn asked_for(name: &str) -> Result<Zeroizing<Vec<u8>>, Failure> {
     let ask = |question: String| {
         let value = rpassword::prompt_password(question);
-        value.map(Zeroizing::new).map_err(|error| Failure::failed(format!("cannot ask for the value: {error}")))
+        value.map(Zeroizing::new).map_err(|error| Failure::failed(format!("cannot prompt for the value: {error}")))
     };
     let value = ask(format!("Value of `{name}` (not shown): "))?;
     if value.is_empty() {
         return Err(Failure::failed("no value was entered; nothing was stored"));
     }
     if *ask("Repeat the value: ".to_owned())? != *value {
-        // A pasted key has more lines, which the shell would execute.
+        // The shell would execute the remaining lines of a pasted key.
         discard_typed();
-        return Err(Failure::failed("the values differ; nothing was stored")
-            .hint("use `--from-file PATH` for a value of several lines"));
+        return Err(Failure::failed("the values do not match; nothing was stored")
+            .hint("use `--from-file PATH` for a multi-line value"));
     }
     Ok(value.as_bytes().to_vec().into())
 }
 
 /// Discards pending terminal input.
 fn discard_typed() {
-    /// Long pasted texts arrive in pieces.
+    /// A long paste arrives in several pieces.
     const PASTED_WITHIN: Duration = Duration::from_millis(200);
     let Ok(terminal) = std::fs::File::open("/dev/tty") else { return };
     std::thread::sleep(PASTED_WITHIN);
-    // SAFETY: plain call with a valid descriptor. Nothing depends on its success.
+    // SAFETY: the file descriptor is valid, and the call takes no pointers. A failure is harmless.
     unsafe { libc::tcflush(std::os::fd::AsRawFd::as_raw_fd(&terminal), libc::TCIFLUSH) };
 }
 
@@ -273,7 +275,7 @@ impl Delete {
     async fn run(self, client: &Client, output: &mut Output) -> Result<(), Failure> {
         let name = &self.secret;
         let is_there = client.secrets().await?.iter().any(|secret| secret.name == *name);
-        if is_there && !confirmed(&format!("Delete the secret `{name}`? Its value is lost."), self.yes)? {
+        if is_there && !confirmed(&format!("Delete the secret `{name}`? Its value will be lost."), self.yes)? {
             note("nothing was deleted");
             return output.answer(&json!({ "name": name, "existed": true, "deleted": false }), String::new);
         }
@@ -307,8 +309,8 @@ impl Rotate {
             let Some(open) = asked.iter().find(|one| !is_done(one)) else { break };
             if Instant::now() >= until {
                 let text =
-                    format!("`{}` is not encrypted again yet: no node that can decrypt it is reachable", open.name);
-                return Err(Failure::failed(text).hint("this is done as soon as one is reachable"));
+                    format!("`{}` is not re-encrypted yet: no node that can decrypt it is reachable", open.name);
+                return Err(Failure::failed(text).hint("narun re-encrypts it as soon as such a node is reachable"));
             }
             tokio::time::sleep(LOOK_EVERY).await;
         }

@@ -1,4 +1,4 @@
-//! Sends a node what it lacks of some content, and goes on where a connection broke. A shell.
+//! Uploads the parts of a blob that a node lacks, and resumes after a broken connection. Shell.
 
 use std::collections::VecDeque;
 use std::io::{self, Write};
@@ -21,25 +21,25 @@ use crate::blobs::pipe::written_by;
 use crate::blobs::swarm::Portion;
 use crate::ids::BlobHash;
 
-/// For how long after its last progress a broken upload is tried again, and how often: a node restarts sooner.
+/// How long after its last progress a failed upload is retried, and at what interval. A node restart takes less time.
 const RETRY_FOR: Duration = Duration::from_secs(30);
 const RETRY_EVERY: Duration = Duration::from_secs(1);
 
-/// How long a connection may take no bytes before it counts as broken.
+/// How long a connection may accept no bytes before it counts as broken.
 const STALL_MAX: Duration = Duration::from_secs(60);
 
-/// What the node's disk is expected to do at least while the client waits for it, in bytes a second.
+/// The minimum throughput assumed for the node's disk while the client waits, in bytes per second.
 const DISK_RATE_MIN: u64 = 10 << 20;
 
-/// From this size on, users are told what was saved.
+/// From this size up, the CLI reports how much of the upload it skipped.
 const NOTED_LEN_MIN: u64 = 1 << 20;
 
-/// Writes content from its beginning. It may be called several times.
+/// Writes the content from the start. May be called several times.
 pub(super) type Source = Arc<dyn Fn(&mut dyn Write) -> io::Result<()> + Send + Sync>;
 
-/// Content on its way.
+/// A blob to upload.
 pub(super) struct Sending<'a> {
-    /// For people.
+    /// The name shown to the user.
     pub(super) name: &'a str,
     pub(super) hash: BlobHash,
     pub(super) size: u64,
@@ -47,11 +47,11 @@ pub(super) struct Sending<'a> {
 }
 
 impl Sending<'_> {
-    /// Uploads it. False if the source gives something else than its hash says.
+    /// Uploads the blob. Returns false if the source does not match the hash.
     pub(super) async fn send(&self, client: &Client) -> Result<bool, Failure> {
         if self.size > BLOB_LEN_MAX {
             let (size, most) = (words::size(self.size), words::size(BLOB_LEN_MAX));
-            return Err(Failure::failed(format!("it has {size}: at most {most} can be stored")));
+            return Err(Failure::failed(format!("its size is {size}; the limit is {most}")));
         }
         let manifest = self.manifest().await.map_err(Failure::failed)?;
         if manifest.hash() != self.hash {
@@ -62,20 +62,20 @@ impl Sending<'_> {
             let before = least_missing;
             let error = match self.try_once(client, &manifest, &mut least_missing).await {
                 Ok(true) => return Ok(true),
-                // A node before 0.12, or pieces that could not be put together from what the node has.
+                // A 0.4.0 node, or the node could not assemble the pieces from its existing data.
                 Ok(false) => return self.send_whole(client).await,
                 Err(error @ (ClientError::Refused(_) | ClientError::Untrusted { .. })) => return Err(error.into()),
                 Err(error) => error,
             };
             if least_missing < before {
-                note(format!("the upload of `{}` broke off, trying again: {error}", self.name));
+                note(format!("the upload of `{}` was interrupted, retrying: {error}", self.name));
                 retry_until = Instant::now() + RETRY_FOR;
             }
             if Instant::now() >= retry_until {
                 let has_begun = least_missing != u64::MAX;
                 let failure = Failure::from(error);
                 return Err(if has_begun {
-                    failure.hint("the same command goes on where it stopped")
+                    failure.hint("run the same command again to resume the upload")
                 } else {
                     failure
                 });
@@ -94,7 +94,7 @@ impl Sending<'_> {
         Ok(builder.finish())
     }
 
-    /// True if the blob is whole afterwards.
+    /// Returns true if the node has the complete blob afterwards.
     async fn try_once(
         &self,
         client: &Client,
@@ -126,7 +126,7 @@ impl Sending<'_> {
         };
         progress.done();
         match sent {
-            // The node was restarted between the requests, or a proxy has chosen another one.
+            // The node restarted between the requests, or a proxy chose a different node.
             Err(error) if error.is_not_found() => Ok(false),
             sent => Ok(sent?.missing.is_empty()),
         }
@@ -148,11 +148,11 @@ fn counted(content: Content, progress: &Progress) -> Content {
     content.inspect_ok(move |bytes| progress.sent(bytes.len())).boxed()
 }
 
-/// Takes all of the content, and passes on the wanted portions, each behind its frame.
+/// A writer that receives the whole content and forwards only the requested portions, each preceded by its frame.
 struct Selection<'a> {
     sink: &'a mut dyn Write,
     portions: VecDeque<Portion>,
-    /// Of the first portion.
+    /// The number of ranges of the first portion that have been sent.
     sent_ranges: usize,
     /// The offset of the next byte.
     at: u64,

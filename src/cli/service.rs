@@ -1,4 +1,4 @@
-//! `narun service`: what runs where, and changing it. Wiring; its texts are in `service_text`.
+//! `narun service`: inspects and changes services. Wiring; `service_text` formats the output.
 
 use clap::{Args, Subcommand};
 use serde_json::json;
@@ -39,9 +39,10 @@ pub(crate) enum Service {
 
 /// List services and where they run
 ///
-/// Columns and JSON keys: SERVICE TAG MODE CRON_SCHEDULE NODE NODE_STATUS NODE_PLATFORM DESIRED RUNNING INSTANCE_IDS;
-/// one row for each service and node. `0 (not in spec)`: instances run on a node that the specification does not name.
-/// `offline/unknown`: the specification names a node that is no member. JSON also has in_spec and stopped.
+/// Columns and JSON keys: SERVICE TAG MODE CRON_SCHEDULE NODE NODE_STATUS NODE_PLATFORM DESIRED RUNNING INSTANCE_IDS.
+/// There is one row per service and node. `0 (not in spec)` means that instances run on a node that the specification
+/// does not name. `offline/unknown` means that the specification names a node that is not a member. JSON also has
+/// in_spec and stopped.
 #[derive(Args, Debug)]
 #[command(
     after_long_help = "Example:\n  narun service list\n  narun service list -o json | jq '.[] | select(.running < .desired)'"
@@ -50,92 +51,94 @@ pub(crate) struct List {}
 
 /// Show a service: specification, instances, errors, resource usage
 ///
-/// `Usage` covers an instance with all its descendants, now. For a cron spec: its schedule, policy, next due times, the
-/// node that holds its lease, and its last runs. JSON keys: service, revision, placements, instances, usage, and for a
-/// cron spec cron (next, history).
+/// `Usage` is the current resource usage of each instance, including its descendant processes. For a cron spec, the
+/// output shows the schedule, policy, next due times, lease holder and last runs. JSON keys: service, revision,
+/// placements, instances, usage, and for a cron spec also cron (next, history).
 #[derive(Args, Debug)]
 #[command(after_long_help = "Example:\n  narun service info web")]
 pub(crate) struct Info {
-    /// The service's name
+    /// Name of the service
     service: String,
 }
 
 /// List the revisions of a service, newest first
 ///
-/// Columns and JSON keys: REVISION STATUS CAUSE TAG AT AUTHOR IMAGES. `superseded`: another revision was made at the
-/// same time on the other side of a network partition, and won. JSON also has the specification, and of a rollback
-/// `like` (the revision that it goes back to) and `reason`.
+/// Columns and JSON keys: REVISION STATUS CAUSE TAG AT AUTHOR IMAGES. `superseded` means that a concurrent revision
+/// from the other side of a network partition won. JSON also has the specification, and for a rollback `like` (the
+/// revision that it restores) and `reason`.
 #[derive(Args, Debug)]
 #[command(after_long_help = "Example:\n  narun service history web")]
 pub(crate) struct History {
-    /// The service's name
+    /// Name of the service
     service: String,
 }
 
-/// List where the ready instances of a service can be reached
+/// List the endpoints of a service's ready instances
 ///
-/// For `ports` and `metrics` in its specification. Columns and JSON keys: NAME ADDRESS INSTANCE NODE; JSON also has path.
+/// Endpoints come from `ports` and `metrics` in the specification. Columns and JSON keys: NAME ADDRESS INSTANCE NODE.
+/// JSON also has path.
 #[derive(Args, Debug)]
 #[command(after_long_help = "Example:\n  narun service endpoints web")]
 pub(crate) struct Endpoints {
-    /// The service's name
+    /// Name of the service
     service: String,
 }
 
-/// Forget a service and stop its instances
+/// Delete a service and stop its instances
 ///
-/// A service that is not there is no failure. Runs of a cron spec that are open run to their end.
-/// Its binaries, working directories, volumes and logs are removed a day later: `narun service restore` brings it back until then.
+/// Succeeds if the service does not exist. Cron runs in progress continue until they finish. The service's binaries,
+/// working directories, volumes and logs are removed after one day; until then, `narun service restore` undoes the
+/// deletion.
 #[derive(Args, Debug)]
 #[command(after_long_help = "Example:\n  narun service delete web\n  narun service delete web -y")]
 pub(crate) struct Delete {
-    /// The service's name
+    /// Name of the service
     service: String,
-    /// Do not ask
+    /// Do not ask for confirmation
     #[arg(short, long)]
     yes: bool,
-    /// Keep working directories, volumes and logs for good, for the next service of that name
+    /// Keep working directories, volumes and logs permanently, for the next service with this name
     #[arg(long, alias = "keepData")]
     keep_data: bool,
 }
 
-/// Bring back a service that was deleted less than a day ago
+/// Restore a service that was deleted less than a day ago
 ///
-/// With its working directories, volumes and logs. Fails if there is another service of that name: delete it first. Each of them keeps its
-/// own data.
+/// Also restores its working directories, volumes and logs. Fails if another service has the same name; delete that
+/// service first. Each of the two services keeps its own data.
 #[derive(Args, Debug)]
 #[command(after_long_help = "Example:\n  narun service restore web --wait")]
 pub(crate) struct Restore {
-    /// The service's name
+    /// Name of the service
     #[arg(value_name = "SERVICE")]
     name: String,
-    /// The revision to bring back [default: the last one]
+    /// Revision to restore [default: the last one]
     #[arg(long, value_name = "N")]
     revision: Option<u32>,
     #[command(flatten)]
     wait: WaitArgs,
 }
 
-/// Go back to an earlier revision of a service
+/// Roll a service back to an earlier revision
 ///
-/// Its specification, binaries and files become a new revision. Secrets and shared folders keep their present content, and a stopped service
-/// stays stopped.
+/// Creates a new revision with the earlier specification, binaries and files. Secrets and shared directories keep their
+/// current content, and a stopped service stays stopped.
 #[derive(Args, Debug)]
 #[command(after_long_help = "Example:\n  narun service rollback web --wait\n  narun service rollback web 4")]
 pub(crate) struct RollBack {
-    /// The service's name
+    /// Name of the service
     service: String,
-    /// The revision to go back to, as in `narun service history` [default: the newest one that ran something else]
+    /// Revision to roll back to, from `narun service history` [default: the newest one that ran something different]
     revision: Option<u32>,
     #[command(flatten)]
     wait: WaitArgs,
 }
 
-/// Start a service that was stopped, and try at once what has failed
+/// Start a stopped service, and retry failed instances immediately
 #[derive(Args, Debug)]
 #[command(after_long_help = "Example:\n  narun service start web --wait")]
 pub(crate) struct Start {
-    /// The service's name
+    /// Name of the service
     service: String,
     #[command(flatten)]
     wait: WaitArgs,
@@ -143,20 +146,20 @@ pub(crate) struct Start {
 
 /// Stop a service and keep its specification
 ///
-/// A cron spec fires no slots until `narun service start` or `narun cron resume`. Runs in progress continue.
+/// A stopped cron spec runs no slots until `narun service start` or `narun cron resume`. Runs in progress continue.
 #[derive(Args, Debug)]
 #[command(after_long_help = "Example:\n  narun service stop web --wait")]
 pub(crate) struct Stop {
-    /// The service's name
+    /// Name of the service
     service: String,
     #[command(flatten)]
     wait: WaitArgs,
 }
 
-/// Restart the instances of a service, one after the other
+/// Restart the instances of a service, one at a time
 ///
-/// Those that --instance names, or all with --at-once, start anew immediately; the answer does not wait for them. Their
-/// JSON: a list with the keys instance and node.
+/// With --instance or --at-once, the instances restart immediately and the command does not wait for them. JSON output
+/// is then an array of objects with the keys instance and node.
 #[derive(Args, Debug)]
 #[command(after_long_help = "\
 Examples:
@@ -164,25 +167,26 @@ Examples:
   narun service restart web --instance web-0
   narun service restart web --at-once")]
 pub(crate) struct Restart {
-    /// The service's name
+    /// Name of the service
     service: String,
-    /// Only this instance, such as `web-0`; can be repeated
+    /// Restart only this instance, such as `web-0`; can be repeated
     #[arg(long, value_name = "INSTANCE", conflicts_with_all = ["at_once", "wait"])]
     instance: Vec<String>,
-    /// All instances at the same time
+    /// Restart all instances at the same time
     #[arg(long, conflicts_with = "wait")]
     at_once: bool,
     #[command(flatten)]
     wait: WaitArgs,
 }
 
-/// Tell the instances of a service to read their files again, one after the other
+/// Signal the instances of a service to reload their files, one at a time
 ///
-/// By the signal that `onChange` in its specification names, as in `onChange: signal:HUP`. The command does not wait for them.
+/// Sends the signal given by `onChange` in the specification, such as `onChange: signal:HUP`. The command does not wait
+/// for the instances.
 #[derive(Args, Debug)]
 #[command(after_long_help = "Example:\n  narun service reload web")]
 pub(crate) struct Reload {
-    /// The service's name
+    /// Name of the service
     service: String,
 }
 
@@ -192,12 +196,12 @@ pub(crate) struct Reload {
 #[derive(Args, Debug)]
 #[command(after_long_help = "Example:\n  narun service scale web 5\n  narun service scale web 2 --node n1 --wait")]
 pub(crate) struct Scale {
-    /// The service's name
+    /// Name of the service
     service: String,
-    /// How many instances
+    /// Number of instances
     #[arg(value_name = "N")]
     replicas: u32,
-    /// On which node; needed if the specification names several
+    /// Node to scale on; required if the specification names several nodes
     #[arg(long, value_name = "NAME")]
     node: Option<String>,
     #[command(flatten)]
@@ -229,7 +233,7 @@ impl Service {
             Self::Endpoints(Endpoints { service }) => {
                 let endpoints = client.endpoints(&service).await?;
                 if endpoints.is_empty() {
-                    note("no ready instance has a port: `ports` in a specification asks for them");
+                    note("no ready instance has a port: declare ports with `ports` in the specification");
                 }
                 output.answer(&endpoints, || text::endpoints(&endpoints))
             }
@@ -245,7 +249,7 @@ impl Service {
             Self::Start(Start { service, wait }) => {
                 let revised = client.start_service(&service).await?;
                 if client.service(&service).await?.revision.suspended {
-                    note(format!("`{service}` is still paused: `narun cron resume {service}` ends that"));
+                    note(format!("`{service}` is still paused: resume it with `narun cron resume {service}`"));
                 }
                 finish(reach, &client, output, &revised, wait, "started").await
             }
@@ -262,7 +266,7 @@ impl Service {
             }
             Self::Reload(Reload { service }) => {
                 let revised = client.reload_service(&service).await?;
-                finish(reach, &client, output, &revised, WaitArgs::default(), "reloads").await
+                finish(reach, &client, output, &revised, WaitArgs::default(), "is reloading").await
             }
             Self::Scale(Scale { service, replicas, node, wait }) => {
                 let revised = client.scale(&service, &ScaleRequest { replicas, node }).await?;
@@ -274,31 +278,31 @@ impl Service {
 }
 
 impl Restart {
-    /// Has instances start anew without waiting for one another.
+    /// Restarts instances concurrently.
     async fn now(self, client: &Client, output: &mut Output) -> Result<(), Failure> {
         let Self { service, instance: named, .. } = self;
         let found = client.service(&service).await?.instances;
         if let Some(unknown) = named.iter().find(|name| !found.iter().any(|one| one.instance == **name)) {
             return Err(Failure::failed(format!("`{service}` has no instance `{unknown}`"))
-                .hint(format!("`narun service info {service}` shows them")));
+                .hint(format!("`narun service info {service}` lists its instances")));
         }
         let meant =
             found.iter().filter(|one| if named.is_empty() { one.wanted } else { named.contains(&one.instance) });
         let asked = meant.map(|one| client.restart_instance(&one.instance, Some(one.node.clone())));
         let restarted = futures::future::try_join_all(asked).await?;
         output.answer(&restarted, || {
-            restarted.iter().map(|one| format!("{} on {} restarts\n", one.instance, one.node)).collect()
+            restarted.iter().map(|one| format!("{} on {} is restarting\n", one.instance, one.node)).collect()
         })
     }
 }
 
-/// A cron spec: what the catalog says of it, and what the ledger does, as far as that answers.
+/// `service info` for a cron spec: the catalog's data, plus the ledger's if it is available.
 async fn cron_info(client: &Client, service: &ServiceForm, output: &mut Output) -> Result<(), Failure> {
     let spec = cron::spec_of(service)?;
     let history = match client.cron_history(&service.service, &HistoryWanted::default()).await {
         Ok(history) => Some(history),
         Err(ClientError::Refused(words)) => {
-            note(format!("{}; the rest is what the catalog says", words.message));
+            note(format!("{}; showing only the catalog's data", words.message));
             None
         }
         Err(error) => return Err(error.into()),
@@ -316,7 +320,7 @@ async fn cron_info(client: &Client, service: &ServiceForm, output: &mut Output) 
     })
 }
 
-/// Waits if that is wanted, and says what was done.
+/// Waits if `--wait` was given, then prints the result.
 async fn finish(
     reach: &Reach,
     client: &Client,
@@ -346,7 +350,7 @@ async fn finish(
 impl Delete {
     async fn run(self, client: &Client, output: &mut Output) -> Result<(), Failure> {
         let service = &self.service;
-        // Looked at first, so that nobody is asked about what is not there.
+        // Look up the service first, so that the user is not prompted about an unknown service.
         let there = match client.service(service).await {
             Ok(there) => Some(there),
             Err(error) if error.is_not_found() => None,
@@ -354,7 +358,7 @@ impl Delete {
         };
         let is_cron = there.as_ref().is_some_and(|there| there.revision.mode == "cron");
         let question = match is_cron {
-            true => format!("Delete cron spec `{service}`? Its open runs run to their end."),
+            true => format!("Delete cron spec `{service}`? Runs in progress will continue."),
             false => format!("Delete service `{service}` and stop its instances?"),
         };
         if there.is_some() && !confirmed(&question, self.yes)? {
@@ -364,7 +368,7 @@ impl Delete {
         let open = if is_cron { open_runs(client, service).await } else { None };
         let existed = client.delete(service, self.keep_data).await?.existed;
         match existed {
-            true => note(format!("`narun service restore {service}` brings it back within a day")),
+            true => note(format!("`narun service restore {service}` can restore it within a day")),
             false => note(format!("no service `{service}`: nothing to delete")),
         }
         let value = json!({ "service": service, "existed": existed, "deleted": existed });
@@ -376,20 +380,20 @@ impl Delete {
     }
 }
 
-/// How many runs of a cron spec are open; none: the ledger does not say.
+/// The number of unfinished runs of a cron spec, or `None` if the ledger is unavailable.
 async fn open_runs(client: &Client, cron: &str) -> Option<usize> {
     let history = client.cron_history(cron, &HistoryWanted::default()).await.ok()?;
-    // One node's own are not all.
+    // A single node's local history is incomplete.
     let history = Some(history).filter(|history| history.only_node.is_none())?;
     Some(history.rows.iter().filter(|row| row.run_id.is_some() && row.ended_at.is_none()).count())
 }
 
-/// What becomes of the open runs of a cron spec that is deleted.
+/// Describes the unfinished runs of a deleted cron spec.
 fn left_open(open: Option<usize>) -> String {
     match open {
-        None => "; runs that are open run to their end".to_owned(),
+        None => "; any runs in progress will continue".to_owned(),
         Some(0) => String::new(),
-        Some(1) => "; its open run runs to its end".to_owned(),
-        Some(open) => format!("; its {open} open runs run to their end"),
+        Some(1) => "; 1 run in progress will continue".to_owned(),
+        Some(open) => format!("; {open} runs in progress will continue"),
     }
 }

@@ -1,4 +1,4 @@
-//! Tells the service manager that started this process that it serves: `Type=notify` of systemd (sd_notify(3)). Shell.
+//! Notifies the service manager that the node is ready, for systemd's `Type=notify` (sd_notify(3)). Shell.
 
 use std::ffi::OsString;
 use std::io;
@@ -6,14 +6,14 @@ use std::os::linux::net::SocketAddrExt;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 
-/// Names the socket: a path, or `@` and an abstract name.
+/// The variable that names the socket: a path, or `@` followed by an abstract name.
 const SOCKET_VARIABLE: &str = "NOTIFY_SOCKET";
 
-/// Says that the node serves, where somebody waits for that.
+/// Sends `READY=1` if a service manager is listening.
 pub(super) fn tell_ready() {
     let Some(name) = std::env::var_os(SOCKET_VARIABLE) else { return };
     if let Err(error) = send(&name, b"READY=1") {
-        tracing::warn!(%error, socket = %name.display(), "cannot tell the service manager that the node serves");
+        tracing::warn!(%error, socket = %name.display(), "cannot notify the service manager of readiness");
     }
 }
 
@@ -23,7 +23,7 @@ fn send(name: &OsString, message: &[u8]) -> io::Result<()> {
         _ => SocketAddr::from_pathname(name)?,
     };
     let socket = UnixDatagram::unbound()?;
-    // Nobody who does not read holds up the node.
+    // A manager that does not read must not block the node.
     socket.set_nonblocking(true)?;
     socket.send_to_addr(message, &address).map(drop)
 }

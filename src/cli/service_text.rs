@@ -1,4 +1,4 @@
-//! What services look like, as tables and as JSON. Pure.
+//! Formats services as tables and JSON. Pure.
 
 use serde::Serialize;
 
@@ -8,7 +8,7 @@ use crate::api::wire::{Endpoint, Instance, Placement, Revision, Service};
 use super::table::table;
 use super::words;
 
-/// One row of `service list`, as JSON: the table's columns, and what the table says in words.
+/// The JSON form of a `service list` row: the table's columns, plus fields for the table's annotations.
 #[derive(Serialize, PartialEq, Debug)]
 pub(super) struct Row<'a> {
     service: &'a str,
@@ -23,11 +23,11 @@ pub(super) struct Row<'a> {
     instance_ids: &'a [String],
     in_spec: bool,
     stopped: bool,
-    /// The tags of the instances that run there.
+    /// The tags of the instances running on the node.
     running_tags: Vec<&'a str>,
 }
 
-/// The rows of `service list`: one for each service and node, one for a cron spec, one for a service that is nowhere.
+/// The rows of `service list`: one per service and node, one per cron spec, and one per service without any placement.
 pub(super) fn rows(services: &[Service]) -> Vec<Row<'_>> {
     let mut rows = Vec::new();
     for service in services {
@@ -82,8 +82,8 @@ fn tag(row: &Row<'_>) -> String {
     let others: Vec<&str> = row.running_tags.iter().copied().filter(|tag| *tag != row.tag).collect();
     match (others.as_slice(), row.running_tags.len() - others.len()) {
         ([], _) => row.tag.to_owned(),
-        (others, 0) => format!("{} ({} runs)", row.tag, others.join(", ")),
-        (others, _) => format!("{} ({} runs, too)", row.tag, others.join(", ")),
+        (others, 0) => format!("{} ({} running)", row.tag, others.join(", ")),
+        (others, _) => format!("{} ({} also running)", row.tag, others.join(", ")),
     }
 }
 
@@ -246,10 +246,10 @@ fn instances(instances: &[&Instance]) -> String {
             tell(&words::pending(pending));
         }
         if let Some(at) = &instance.retry_at {
-            tell(&format!("tried again at {}", words::seconds(at)));
+            tell(&format!("next retry at {}", words::seconds(at)));
         }
         if let Some(abi) = instance.enforced.landlock_abi {
-            tell(&format!("held by Landlock, version {abi} of its interface"));
+            tell(&format!("confined by Landlock, ABI version {abi}"));
         }
         for missing in &instance.enforced.missing {
             tell(&format!("not enforced: {missing}"));
@@ -269,7 +269,7 @@ pub(super) fn history(revisions: &[Revision]) -> String {
             revision.tag.clone(),
             words::seconds(&revision.at),
             revision.author.clone(),
-            if revision.released { "given up".to_owned() } else { images.collect::<Vec<_>>().join(",") },
+            if revision.released { "discarded".to_owned() } else { images.collect::<Vec<_>>().join(",") },
         ]
     };
     let table = table(["REVISION", "STATUS", "CAUSE", "TAG", "AT", "AUTHOR", "IMAGES"], revisions.iter().map(row));
@@ -285,11 +285,11 @@ pub(super) fn endpoints(endpoints: &[Endpoint]) -> String {
     table(["NAME", "ADDRESS", "INSTANCE", "NODE"], endpoints.iter().map(row))
 }
 
-/// What a revision goes back to, and why.
+/// For a rollback, describes the target revision and the reason.
 fn rollback(revision: &Revision) -> Option<String> {
-    let text = format!("Revision {} is like revision {}", revision.revision, revision.like?);
+    let text = format!("Revision {} is a rollback to revision {}", revision.revision, revision.like?);
     Some(match &revision.reason {
-        Some(reason) => format!("{text}, since the update had failed: {reason}"),
+        Some(reason) => format!("{text} because the update failed: {reason}"),
         None => text,
     })
 }
@@ -438,10 +438,10 @@ web      v1   service  -              -     no eligible node  -              2  
         web.revision.tag = "v2".into();
         web.placements.truncate(1);
         let tags = |web: &Service| -> Vec<String> { rows(std::slice::from_ref(web)).iter().map(tag).collect() };
-        assert_eq!(tags(&web), ["v2 (v1 runs)"]);
+        assert_eq!(tags(&web), ["v2 (v1 running)"]);
         web.placements[0].instance_ids.push("web-1".into());
         web.instances[1].tag = Some("v2".into());
-        assert_eq!(tags(&web), ["v2 (v1 runs, too)"]);
+        assert_eq!(tags(&web), ["v2 (v1 also running)"]);
         web.instances[0].tag = Some("v2".into());
         assert_eq!(tags(&web), ["v2"]);
         web.placements[0].instance_ids.clear();
@@ -488,12 +488,12 @@ Instances
   web-0     n1    running  yes    2         77   2026-11-21T10:30:00Z  1         signal 9                  cdcdcdcdcd
   web-1     n1    backoff  no     1 (old)   -    2026-11-21T10:30:00Z  1         signal 9 (out of memory)  cdcdcdcdcd
   web-1 on n1: exit code 1
-  web-1 on n1: tried again at 2026-11-21T10:31:00Z
+  web-1 on n1: next retry at 2026-11-21T10:31:00Z
 
 Orphaned Instances
   INSTANCE  NODE  STATE    READY  REVISION  PID  STARTED               RESTARTS  LAST_EXIT  RUN
   web-5     n2    running  yes    2         77   2026-11-21T10:30:00Z  1         signal 9   cdcdcdcdcd
-  web-5 on n2: held by Landlock, version 4 of its interface
+  web-5 on n2: confined by Landlock, ABI version 4
   web-5 on n2: not enforced: scopes need version 6
 "
         );

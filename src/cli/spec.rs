@@ -1,4 +1,4 @@
-//! `narun spec`: checking specification files without a node. Wiring.
+//! `narun spec`: checks specification files without a node. Wiring.
 
 use std::path::{Path, PathBuf};
 
@@ -11,8 +11,8 @@ use super::failure::Failure;
 use super::output::Output;
 use super::written_file::{self, shown};
 
-/// Longest specification that is read from a file: more is a mistake, such as the binary's name in its place. The
-/// specification's own limit is smaller and says so by itself.
+/// The read limit for a specification file. A larger file is a mistake, such as a binary passed in its place. The
+/// parser enforces its own, smaller limit.
 const FILE_LEN_MAX: u64 = 16 * 1024 * 1024;
 
 #[derive(Subcommand, Debug)]
@@ -21,14 +21,13 @@ pub(crate) enum Spec {
     Schema(Schema),
 }
 
-/// Check a specification file, without asking a node
+/// Check a specification file without contacting a node
 ///
-/// Prints all mistakes at once. What depends on the cluster, such as the names of nodes, is checked by `narun deploy
-/// --dry-run`.
+/// Prints all errors at once. To check what depends on the cluster, such as node names, use `narun deploy --dry-run`.
 #[derive(Args, Debug)]
 #[command(after_long_help = "Example:\n  narun spec check web.yaml")]
 pub(crate) struct Check {
-    /// The file, YAML or JSON; `-` is standard input
+    /// Specification file, in YAML or JSON; `-` is standard input
     file: PathBuf,
 }
 
@@ -49,27 +48,27 @@ impl Spec {
                 };
                 let value = json!({ "file": file.display().to_string(), "service": spec.name.as_str(), "mode": mode, "tag": spec.tag });
                 output
-                    .answer(&value, || format!("{} is a good specification of {kind} `{}`\n", shown(&file), spec.name))
+                    .answer(&value, || format!("{} is a valid specification of {kind} `{}`\n", shown(&file), spec.name))
             }
             Self::Schema(Schema {}) => output.value(&crate::spec::json_schema()),
         }
     }
 }
 
-/// The specification in the text of a file.
+/// Parses a specification. `file` is used only in the error message.
 pub(super) fn parsed(text: &str, file: &Path) -> Result<ServiceSpec, Failure> {
     ServiceSpec::parse(text).map_err(|mistakes| {
-        Failure::failed(format!("{} is no good specification:\n{}", shown(file), indented(&mistakes)))
+        Failure::failed(format!("invalid specification {}:\n{}", shown(file), indented(&mistakes)))
     })
 }
 
-/// The text of a specification's file.
+/// Reads a specification file.
 pub(super) fn text_of(file: &Path) -> Result<String, Failure> {
     written_file::read(file, FILE_LEN_MAX)
         .map_err(|cause| Failure::failed(format!("cannot read specification {}: {cause}", shown(file))))
 }
 
-/// Mistakes, one a line, below a line that names what they are in.
+/// Formats errors as indented lines, to follow a line that names their source.
 pub(super) fn indented(mistakes: &crate::spec::Mistakes) -> String {
     mistakes.iter().map(|mistake| format!("  {mistake}")).collect::<Vec<_>>().join("\n")
 }

@@ -1,4 +1,4 @@
-//! `narun start` and `narun join`: running this host's node. Wiring.
+//! `narun start` and `narun join`: run this host's node. Wiring.
 
 use std::collections::BTreeMap;
 use std::io::{self, IsTerminal};
@@ -31,21 +31,21 @@ use super::service_manager;
 use super::spec::indented;
 use super::written_file::{self, shown};
 
-/// Longest configuration file: some labels and addresses.
+/// The size limit of a configuration file, which holds only a few labels and addresses.
 const CONFIG_LEN_MAX: u64 = 64 * 1024;
 
-/// What a node logs where `NARUN_LOG` does not say. Raft speaks of each vote, and warns ten times a second of a voter that is away: what
-/// matters of that the ledger says itself.
+/// The log filter when `NARUN_LOG` is not set. openraft logs every vote and warns ten times per second about an
+/// unreachable voter; the ledger logs the important events itself.
 const LOG_DEFAULT: &str = "info,openraft=error";
 
 /// Run this host's node
 ///
-/// In an empty data directory, starts a new cluster and prints the command that lets another host join. Otherwise
-/// resumes as a member of its cluster. Runs until `narun stop` or Ctrl-C, which also end its instances, or SIGTERM,
-/// which leaves them running.
+/// With an empty data directory, creates a new cluster and prints the command for other hosts to join it. Otherwise,
+/// the node resumes as a member of its cluster. `narun stop` and Ctrl-C stop the node and its instances; SIGTERM stops
+/// the node and leaves the instances running.
 ///
-/// If a node has lived in this directory and it is empty now, its disk is probably not mounted, and the start is
-/// refused. To notice that, a node leaves the file `.NAME.narun` beside its data directory.
+/// If the data directory is empty but previously held a node, its disk is probably not mounted, and narun refuses to
+/// start. To detect this, a node creates the marker file `.NAME.narun` next to its data directory.
 #[derive(Args, Debug)]
 #[command(after_long_help = "\
 Examples:
@@ -53,10 +53,10 @@ Examples:
   narun start --name n1 --listen 10.0.0.1:7470 --label zone=a --label disk=ssd
   narun start --config /etc/narun/node.yaml
 
-The file of --config has the keys name, listen, advertise (a list), labels (a map), dns, slots, http, http_plain, http_certificate, http_key,
-http_proxies (a list), store_limit, upload_limit, repair_limit and data_dir; options win over it.")]
+The --config file accepts the keys name, listen, advertise (a list), labels (a map), dns, slots, http, http_plain,
+http_certificate, http_key, http_proxies (a list), store_limit, upload_limit, repair_limit and data_dir. Options override it.")]
 pub(crate) struct Start {
-    /// Start a new cluster although a node has lived here
+    /// Create a new cluster even if this data directory previously held a node
     #[arg(long)]
     new_cluster: bool,
     #[command(flatten)]
@@ -65,8 +65,9 @@ pub(crate) struct Start {
 
 /// Join a cluster and run this host's node
 ///
-/// Takes the ticket that `narun start` or `narun ticket create` printed on a member. Or takes that member's address,
-/// with the ticket in --token or NARUN_TOKEN, or typed in. Afterwards plain `narun start` runs the node.
+/// Pass the ticket that `narun start` or `narun ticket create` printed on a member. Alternatively, pass that member's
+/// address, and provide the ticket with --token, in NARUN_TOKEN, or at the prompt. After joining, use plain `narun
+/// start` to run the node.
 #[derive(Args, Debug)]
 #[command(after_long_help = "\
 Examples:
@@ -75,65 +76,73 @@ Examples:
   narun join narun1abc... --no-start && systemctl enable --now narun
   NARUN_TOKEN=narun1abc... narun join 10.0.0.1:7470 --name n2")]
 pub(crate) struct Join {
-    /// The ticket, or the address of the member that made it
+    /// Ticket, or the address of the member that created it
     #[arg(value_name = "TICKET | PEER")]
     target: String,
-    /// The ticket, if TARGET is an address
+    /// Ticket to use when the argument is an address
     #[arg(long, value_name = "TICKET", env = "NARUN_TOKEN", hide_env_values = true)]
     token: Option<String>,
-    /// Exit once this host is a member: `narun start` or its service runs the node
+    /// Exit after joining; run the node later with `narun start` or a service manager
     #[arg(long)]
     no_start: bool,
     #[command(flatten)]
     host: Host,
 }
 
-/// What is said about this host's node.
+/// Options for this host's node.
 #[derive(Args, Debug, Default)]
 struct Host {
-    /// The node's name [default: this host's name]
+    /// Name of the node [default: the host name]
     #[arg(long)]
     name: Option<String>,
-    /// Where to listen for other nodes, HOST:PORT [default: as before, at first [::]:7470]
+    /// Address to listen on for other nodes, as HOST:PORT [default: the previous value, initially [::]:7470]
     #[arg(long, value_name = "ADDR")]
     listen: Option<String>,
-    /// Where others reach this node, HOST:PORT; can be repeated [default: detected]
+    /// Address at which other nodes reach this node, as HOST:PORT; can be repeated [default: detected]
     #[arg(long, value_name = "ADDR")]
     advertise: Vec<String>,
-    /// Answer DNS for `SERVICE.narun` here, such as 127.0.0.1:5300; `off` ends that [default: as before, at first off]
+    /// Address to serve DNS for `SERVICE.narun` on, such as 127.0.0.1:5300, or `off` [default: the previous value,
+    /// initially off]
     #[arg(long, value_name = "ADDR")]
     dns: Option<String>,
-    /// How many jobs to run at the same time; 0 takes none [default: as before, at first one for each processor, at least 4]
+    /// Maximum number of concurrent jobs; 0 accepts no jobs [default: the previous value, initially one per CPU and at
+    /// least 4]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(0..=SLOTS_MAX as i64))]
     slots: Option<u32>,
-    /// How much room binaries and files may take, such as 20GiB, or `off` [default: as before, at first off]
+    /// Disk space limit for binaries and files, such as 20GiB, or `off` [default: the previous value, initially off]
     #[arg(long, value_name = "SIZE")]
     store_limit: Option<String>,
-    /// How fast to send them to other nodes, such as 100Mbit/s, or `off` [default: as before, at first off]
+    /// Rate limit for sending binaries and files to other nodes, such as 100Mbit/s, or `off` [default: the previous
+    /// value, initially off]
     #[arg(long, value_name = "RATE")]
     upload_limit: Option<String>,
-    /// How fast to replace copies that were lost with another node, or `off` [default: as before, at first 10MiB/s]
+    /// Rate limit for replacing copies that were lost with another node, or `off` [default: the previous value,
+    /// initially 10MiB/s]
     #[arg(long, value_name = "RATE")]
     repair_limit: Option<String>,
-    /// Where to answer the API by HTTPS, such as 0.0.0.0:7471; `off` ends that [default: as before, at first 127.0.0.1:7471]
+    /// Address to serve the HTTPS API on, such as 0.0.0.0:7471, or `off` [default: the previous value, initially
+    /// 127.0.0.1:7471]
     #[arg(long, value_name = "ADDR")]
     http: Option<String>,
-    /// Answer other hosts by plain HTTP, too: everybody on the way can read tokens then [default: as before, at first false]
+    /// Also accept plain HTTP from other hosts, which exposes tokens to anyone on the network path [default: the
+    /// previous value, initially false]
     #[arg(long, value_name = "true|false", num_args = 0..=1, default_missing_value = "true")]
     http_plain: Option<bool>,
-    /// The certificate for HTTPS with those that vouch for it, PEM; '' is the node's own [default: as before, at first the node's own]
+    /// HTTPS certificate chain, in PEM; '' selects the node's own certificate [default: the previous value, initially
+    /// the node's own]
     #[arg(long, value_name = "FILE")]
     http_certificate: Option<PathBuf>,
-    /// The key of that certificate, if it stands in a file of its own
+    /// Private key of the certificate, if it is in a separate file
     #[arg(long, value_name = "FILE", requires = "http_certificate")]
     http_key: Option<PathBuf>,
-    /// A proxy, or a network of them, that says who has asked it: X-Forwarded-For; can be repeated [default: as before, at first none]
+    /// Address or network of a proxy whose X-Forwarded-For header is trusted; can be repeated [default: the previous
+    /// value, initially none]
     #[arg(long, value_name = "ADDR")]
     http_proxy: Vec<String>,
-    /// A label of this node, for placement; can be repeated
+    /// Label for this node, used for placement; can be repeated
     #[arg(long, value_name = "KEY=VALUE")]
     label: Vec<String>,
-    /// A file with these settings, YAML or JSON; `-` is standard input
+    /// Configuration file with these settings, in YAML or JSON; `-` is standard input
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
 }
@@ -152,7 +161,7 @@ impl Join {
         if self.no_start {
             start.announce = Box::new(|ready| {
                 announce(ready);
-                // Its keeper ends too: the next one belongs to the service.
+                // SIGINT also stops the keeper, so that the next keeper runs under the service manager.
                 let _ = nix::sys::signal::raise(nix::sys::signal::Signal::SIGINT);
             });
         }
@@ -162,22 +171,22 @@ impl Join {
     fn ticket(&self) -> Result<Ticket, Failure> {
         if !self.target.contains(':') {
             return self.target.parse().map_err(|error| {
-                Failure::usage(error).hint("give a ticket, or a member's address as HOST:PORT with `--token TICKET`")
+                Failure::usage(error).hint("pass a ticket, or a member's address as HOST:PORT with `--token TICKET`")
             });
         }
         let peer = address("join", &self.target)?;
         let token = match &self.token {
             Some(token) => token.clone(),
             None if io::stdin().is_terminal() => {
-                ask(&mut io::stdin().lock(), &mut io::stderr(), &format!("The ticket of {peer}: "))?
+                ask(&mut io::stdin().lock(), &mut io::stderr(), &format!("Ticket from {peer}: "))?
             }
             None => {
-                return Err(Failure::usage(format!("`narun join {peer}` needs the ticket of that member"))
-                    .hint("`narun ticket create` makes one there; give it with --token or NARUN_TOKEN"));
+                return Err(Failure::usage(format!("`narun join {peer}` requires a ticket from that member"))
+                    .hint("run `narun ticket create` there, and pass the ticket with --token or NARUN_TOKEN"));
             }
         };
         let mut ticket: Ticket = token.parse().map_err(Failure::usage)?;
-        // What the user says is tried first: the ticket may name addresses that cannot be reached from here.
+        // Try the given address first: the ticket's addresses may be unreachable from this host.
         ticket.addresses.retain(|known| *known != peer);
         ticket.addresses.insert(0, peer);
         Ok(ticket)
@@ -188,11 +197,11 @@ impl Host {
     fn options(self, reach: &Reach) -> Result<StartOptions, Failure> {
         if reach.timeout().is_some() {
             return Err(Failure::usage(
-                "`--timeout` is for commands that wait for an answer; a node runs until it is stopped",
+                "`--timeout` does not apply here: a node runs until it is stopped",
             ));
         }
         if reach.wants_json() {
-            return Err(Failure::usage("`--output json` is for commands that print results; a node writes a log"));
+            return Err(Failure::usage("`--output json` does not apply here: a node prints a log, not results"));
         }
         let file = self.config.as_deref().map(read_config).transpose()?.unwrap_or_default();
         let name = match self.name.or(file.name) {
@@ -204,7 +213,7 @@ impl Host {
         let mut labels = file.labels;
         for (key, value) in &labels {
             check_label(key, value)
-                .map_err(|wrong| Failure::usage(format!("`labels` of the configuration: {wrong}")))?;
+                .map_err(|wrong| Failure::usage(format!("`labels` in the configuration: {wrong}")))?;
         }
         let mut given = BTreeMap::new();
         for text in &self.label {
@@ -230,7 +239,7 @@ impl Host {
             proxies,
         };
         Ok(StartOptions {
-            // A file that one names speaks louder than the default, and lower than the command line and the environment.
+            // The command line and the environment override the configuration file, which overrides the default.
             data_dir: match file.data_dir {
                 Some(dir) if !reach.names_data_dir() => home::expanded(dir.into()),
                 _ => reach.data_dir()?,
@@ -250,7 +259,7 @@ impl Host {
             },
             begins_cluster: false,
             api_socket: reach.own_socket()?,
-            // In a thread: a terminal that was stopped (Ctrl-S) holds up whoever writes to it.
+            // Print from a thread, because a suspended terminal (Ctrl-S) blocks writers.
             announce: Box::new(|ready| {
                 service_manager::tell_ready();
                 let ready = ready.clone();
@@ -261,10 +270,10 @@ impl Host {
     }
 }
 
-/// `HOST:PORT`, checked as far as can be without looking a name up.
+/// Validates `HOST:PORT` without resolving the name.
 fn address(option: &str, text: &str) -> Result<String, Failure> {
     let wrong = || {
-        Failure::usage(format!("`{option}`: `{text}` is no address; write it as HOST:PORT, such as `10.0.0.1:7470`"))
+        Failure::usage(format!("`{option}`: invalid address `{text}`: expected HOST:PORT, such as `10.0.0.1:7470`"))
     };
     if is_address(text) { Ok(text.to_owned()) } else { Err(wrong()) }
 }
@@ -276,7 +285,7 @@ fn limit(
     parse: fn(&str) -> Result<Limit, String>,
 ) -> Result<Option<Limit>, Failure> {
     let place =
-        if given.is_some() { format!("`--{name}-limit`") } else { format!("`{name}_limit` of the configuration") };
+        if given.is_some() { format!("`--{name}-limit`") } else { format!("`{name}_limit` in the configuration") };
     given.or(configured).as_deref().map(parse).transpose().map_err(|wrong| Failure::usage(format!("{place}: {wrong}")))
 }
 
@@ -286,12 +295,12 @@ fn answer_at(option: &str, text: &str) -> Result<Dns, Failure> {
     }
     text.parse().map(Dns::At).map_err(|_| {
         Failure::usage(format!(
-            "`{option}`: `{text}` is no address with a port; give one such as `127.0.0.1:5300`, or `off`"
+            "`{option}`: invalid address `{text}`: expected an IP address and port, such as `127.0.0.1:5300`, or `off`"
         ))
     })
 }
 
-/// The node remembers it, and may be started elsewhere.
+/// Makes a path absolute, because the node stores it and may later start in another directory.
 fn absolute(path: PathBuf) -> Result<PathBuf, Failure> {
     if path.as_os_str().is_empty() {
         return Ok(path);
@@ -302,7 +311,7 @@ fn absolute(path: PathBuf) -> Result<PathBuf, Failure> {
 
 fn label(text: &str) -> Result<(String, String), Failure> {
     let Some((key, value)) = text.split_once('=') else {
-        return Err(Failure::usage(format!("`--label`: `{text}` is no label; write it as KEY=VALUE")));
+        return Err(Failure::usage(format!("`--label`: invalid label `{text}`: expected KEY=VALUE")));
     };
     check_label(key, value).map_err(|wrong| Failure::usage(format!("`--label`: {wrong}")))?;
     Ok((key.to_owned(), value.to_owned()))
@@ -317,11 +326,12 @@ fn read_config(file: &Path) -> Result<NodeFile, Failure> {
     })
 }
 
-/// This host's name, made a node's name: what stands before the first dot, in small letters, `-` for all that a name cannot hold.
+/// Derives a node name from the host name: the part before the first dot, in lower case, with `-` for invalid
+/// characters.
 fn host_name() -> Result<NodeName, Failure> {
     let host = nix::unistd::gethostname().ok().and_then(|name| name.into_string().ok()).unwrap_or_default();
     name_of_host(&host).ok_or_else(|| {
-        Failure::usage(format!("this host's name, `{host}`, cannot name a node")).hint("give one with `--name`")
+        Failure::usage(format!("the host name `{host}` is not a valid node name")).hint("choose a name with `--name`")
     })
 }
 
@@ -332,19 +342,19 @@ fn name_of_host(host: &str) -> Option<NodeName> {
     NodeName::new(name.trim_matches(['-', '_'])).ok()
 }
 
-/// Says that the node serves: the join line is a result, the rest is for the eye.
+/// Reports that the node is ready. The join command goes to standard output, the rest to standard error.
 fn announce(ready: &Ready) {
     let Ready { name, listen, api_socket, http, origin } = ready;
-    let and = http.map(|address| format!(" and at https://{address}")).unwrap_or_default();
-    note(format!("node `{name}` listens at {listen}; its API answers at {}{and}", api_socket.display()));
+    let and = http.map(|address| format!(" and https://{address}")).unwrap_or_default();
+    note(format!("node `{name}` is listening on {listen}; API at {}{and}", api_socket.display()));
     match origin {
         Origin::Founded(ticket) => {
-            note("a new cluster begins here; on another host, join it with:");
+            note("created a new cluster; to join it from another host, run:");
             let mut output = super::output::Output::standard();
-            // Nobody need read it: `narun ticket create` makes another.
+            // Ignore write errors: `narun ticket create` can make another ticket.
             let _ = output.bytes(format!("narun join {ticket}\n")).and_then(|()| output.flush());
         }
-        Origin::Joined => note("this node is a member of the cluster now; from here on, plain `narun start` runs it"),
+        Origin::Joined => note("joined the cluster; from now on, run this node with plain `narun start`"),
         Origin::Resumed => {}
     }
 }
@@ -372,13 +382,13 @@ fn run_node(node: Node) -> Result<(), Failure> {
     };
     let ansi = io::stderr().is_terminal() && std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty());
     let log = node.log().clone();
-    // A second subscriber can only be there in tests.
+    // Initialization fails only in tests, where a subscriber may already be installed.
     let _ = registry().with(fmt::layer().with_writer(log.clone()).with_ansi(ansi).with_filter(shown)).try_init();
     if let Err(wrong) = filter {
-        tracing::warn!("NARUN_LOG: {wrong}; the log shows what it does without it");
+        tracing::warn!("NARUN_LOG: {wrong}; using the default log level");
     }
     if let Err(error) = host::prepare_process() {
-        tracing::warn!(%error, "cannot set up the process: the limit of open files may be low");
+        tracing::warn!(%error, "cannot set up the process: the open file limit may be low");
     }
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .enable_all()
@@ -389,12 +399,12 @@ fn run_node(node: Node) -> Result<(), Failure> {
     ended
 }
 
-/// What `NARUN_LOG` says: a level, or levels of parts of the program (`info,openraft=debug`).
+/// Parses `NARUN_LOG`: a level, or per-module levels such as `info,openraft=debug`.
 fn log_filter(text: &str) -> Result<Targets, String> {
     for word in text.split(',').map(str::trim).filter(|word| !word.is_empty() && !word.contains('=')) {
-        // A level that nobody knows would be taken for a part of the program.
+        // An unknown level would otherwise be parsed as a module name.
         if word.parse::<LevelFilter>().is_err() {
-            return Err(format!("`{word}` is no level; it is error, warn, info, debug or trace"));
+            return Err(format!("invalid log level `{word}`: expected error, warn, info, debug or trace"));
         }
     }
     text.parse().map_err(|error| format!("`{text}`: {error}"))

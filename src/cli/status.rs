@@ -1,4 +1,4 @@
-//! `narun status`: the cluster on one screen. Wiring, and its pure text.
+//! `narun status`: a one-screen summary of the cluster. Wiring, plus pure formatting.
 
 use clap::Args;
 
@@ -14,9 +14,9 @@ use super::words;
 
 /// Show members, ledger, services and problems
 ///
-/// Cron slots fire while a majority of the ledger's voters is reachable and one of them leads; otherwise the reason is
-/// shown. JSON keys: node, key, cluster, boot, version, nodes, services, problems, cron_fires, network, ledger (voters,
-/// learners, leader, quorum, in_reach, fires, why).
+/// Cron scheduling is active while the ledger has a leader and a majority of its voters is reachable; otherwise the
+/// reason is shown. JSON keys: node, key, cluster, boot, version, nodes, services, problems, cron_fires, network,
+/// ledger (voters, learners, leader, quorum, in_reach, fires, why).
 #[derive(Args, Debug)]
 #[command(after_long_help = "Examples:\n  narun status\n  narun status --check >/dev/null || alert")]
 pub(crate) struct Status {
@@ -81,7 +81,7 @@ fn text(status: &wire::Status) -> String {
     out.push('\n');
 
     if status.problems.is_empty() {
-        out += "Nothing is wrong\n";
+        out += "No problems\n";
     } else {
         out += "Problems\n";
         for problem in &status.problems {
@@ -92,7 +92,7 @@ fn text(status: &wire::Status) -> String {
         }
     }
     if !status.network.is_empty() {
-        out += "\nRefused, dropped or lost on this node's network since its start\n";
+        out += "\nNetwork errors since this node started\n";
         for (name, count) in &status.network {
             out += &format!("  {name}: {count}\n");
         }
@@ -100,22 +100,22 @@ fn text(status: &wire::Status) -> String {
     out
 }
 
-/// Who votes, whether enough of them are in reach, and whether slots are fired.
+/// Summarizes the voters, the quorum, and whether cron scheduling is active.
 fn ledger(ledger: &Ledger) -> String {
     let fires = match &ledger.why {
-        None => "cron specs are fired".to_owned(),
-        Some(why) => format!("cron specs are not fired: {why}"),
+        None => "cron scheduling is active".to_owned(),
+        Some(why) => format!("cron scheduling is unavailable: {why}"),
     };
     if ledger.voters.is_empty() {
         return fires;
     }
     let voter = |voter: &Voter| match voter.status.as_str() {
-        "alive" if ledger.leader.as_ref() == Some(&voter.node) => format!("{} (leads)", voter.node),
+        "alive" if ledger.leader.as_ref() == Some(&voter.node) => format!("{} (leader)", voter.node),
         "alive" => voter.node.clone(),
         status => format!("{} ({status})", voter.node),
     };
     let voters: Vec<_> = ledger.voters.iter().map(voter).collect();
-    let quorum = format!("quorum {} of {}, {} in reach", ledger.quorum, ledger.voters.len(), ledger.in_reach);
+    let quorum = format!("quorum {} of {}, {} reachable", ledger.quorum, ledger.voters.len(), ledger.in_reach);
     format!("voters {}; {quorum}; {fires}", voters.join(", "))
 }
 
@@ -168,10 +168,10 @@ mod tests {
     fn the_ledger_says_whether_slots_are_fired() {
         assert_eq!(
             ledger(&majority(false)),
-            "voters n1, n2 (down), n3 (suspect); quorum 2 of 3, 2 in reach; cron specs are not fired: no voter leads"
+            "voters n1, n2 (down), n3 (suspect); quorum 2 of 3, 2 reachable; cron scheduling is unavailable: no voter leads"
         );
         let alone = Ledger { why: Some("nobody answers".into()), ..Ledger::default() };
-        assert_eq!(ledger(&alone), "cron specs are not fired: nobody answers");
+        assert_eq!(ledger(&alone), "cron scheduling is unavailable: nobody answers");
     }
 
     #[test]
@@ -201,7 +201,7 @@ mod tests {
             "\
 Cluster  ababababab, 2 members, 1 alive
 Node     n1, narun 0.1.0, started once
-Ledger   voters n1 (leads), n2 (down), n3; quorum 2 of 3, 2 in reach; cron specs are fired
+Ledger   voters n1 (leader), n2 (down), n3; quorum 2 of 3, 2 reachable; cron scheduling is active
 
 NODE  STATUS  SINCE                 INSTANCES  ADDRESS
 n1    alive   2026-11-21T10:00:00Z  3          10.0.0.1:7470
@@ -217,11 +217,11 @@ Problems
   node n2: is down since 2026-11-21T10:00:00Z
     start it again there with `narun start`
 
-Refused, dropped or lost on this node's network since its start
+Network errors since this node started
   handshakes_failed: 7
 "
         );
         let quiet = wire::Status { services: vec![], problems: vec![], network: [].into(), ..status };
-        assert!(text(&quiet).ends_with("No services\n\nNothing is wrong\n"));
+        assert!(text(&quiet).ends_with("No services\n\nNo problems\n"));
     }
 }

@@ -1,15 +1,15 @@
-//! Tables for people. Pure.
+//! Text tables. Pure.
 
 use comfy_table::Table;
 use comfy_table::presets::NOTHING;
 
-/// A table without borders: headings, then rows, columns two spaces apart, nothing at the ends of lines.
+/// Formats a borderless table with two spaces between columns and no trailing whitespace.
 pub(crate) fn table<const N: usize>(headings: [&str; N], rows: impl IntoIterator<Item = [String; N]>) -> String {
     let mut table = Table::new();
     table.load_style(NOTHING);
     table.set_header(headings);
     for row in rows {
-        // An empty cell cannot be seen, and counts for nothing in `awk`.
+        // An empty cell is invisible and would shift the fields in `awk`.
         table.add_row(row.map(|cell| if cell.is_empty() { "-".to_owned() } else { cell }));
     }
     for column in table.column_iter_mut() {

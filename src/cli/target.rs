@@ -1,7 +1,7 @@
-//! Files that commands write for people. Shell.
+//! Output files that commands write. Shell.
 //!
-//! A regular file is written beside its place and renamed, so that it is whole or not there. Whatever else is at the place stays: links are
-//! followed, devices and pipes are written to.
+//! A regular file is written under a temporary name and then renamed, so it is either complete or absent. Other file
+//! types are never replaced: symbolic links are followed, and devices and pipes are written to.
 
 use std::fs::{self, File, OpenOptions, Permissions};
 use std::io::{self, Write};
@@ -11,20 +11,20 @@ use std::path::{Path, PathBuf};
 /// A file that is being written.
 pub(super) struct Target {
     file: File,
-    /// For a regular file: where it is written, where it belongs, and its permissions.
+    /// For a regular file: the temporary path, the final path and the permissions.
     renamed: Option<(PathBuf, PathBuf, u32)>,
 }
 
 impl Target {
-    /// `mode`: the permissions of a regular file.
+    /// `mode` sets the permissions of a regular file.
     pub(super) fn open(path: &Path, mode: u32) -> io::Result<Self> {
         let place = match fs::canonicalize(path) {
             Ok(place) if !fs::metadata(&place)?.is_file() => {
-                // A directory is refused by this.
+                // Opening a directory for writing fails here.
                 return Ok(Self { file: OpenOptions::new().write(true).open(place)?, renamed: None });
             }
             Ok(place) => place,
-            // A link to a file that is not there yet.
+            // A dangling symbolic link.
             Err(_) if fs::symlink_metadata(path).is_ok_and(|found| found.is_symlink()) => {
                 let file = OpenOptions::new().write(true).create(true).truncate(true).mode(mode).open(path)?;
                 return Ok(Self { file, renamed: None });
@@ -32,12 +32,12 @@ impl Target {
             Err(_) => path.to_owned(),
         };
         let unfinished = place.with_file_name(format!(".narun-{}", std::process::id()));
-        // For its owner alone until it is whole.
+        // Only the owner can read the file until it is complete.
         let file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&unfinished)?;
         Ok(Self { file, renamed: Some((unfinished, place, mode)) })
     }
 
-    /// Puts the file in its place.
+    /// Moves the file to its final path.
     pub(super) fn finish(mut self) -> io::Result<()> {
         let Some((unfinished, place, mode)) = &self.renamed else { return self.file.flush() };
         self.file.set_permissions(Permissions::from_mode(*mode))?;

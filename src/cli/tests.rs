@@ -1,4 +1,4 @@
-//! The command line as users meet it: its words, and whole commands against an API with a stand-in for the engine.
+//! CLI tests: argument parsing, and whole commands against an API with a fake engine.
 
 use std::io::{self, Write};
 use std::sync::{Arc, Mutex};
@@ -30,7 +30,7 @@ impl Write for Written {
     }
 }
 
-/// Runs a command line, its words separated by spaces.
+/// Runs a command line whose arguments are separated by spaces.
 pub(super) async fn run(line: &str) -> (Result<(), Failure>, String) {
     let words: Vec<_> = ["narun"].into_iter().chain(line.split(' ')).collect();
     run_words(&words).await
@@ -51,7 +51,7 @@ async fn run_words(words: &[&str]) -> (Result<(), Failure>, String) {
     (done, text)
 }
 
-/// Runs a command line against a node with that view.
+/// Runs a command line against a node with the given view.
 async fn against(view: View, answer: Answer, line: &str) -> (Result<(), Failure>, String) {
     let api = Api::start(view, answer).await;
     run(&format!("--api unix:{} {line}", api.client.socket().unwrap().display())).await
@@ -187,7 +187,7 @@ async fn without_a_node_the_exit_code_is_three() {
 
     let failure = run("status --api https://host:1").await.0.unwrap_err();
     assert_eq!(failure.code(), 2);
-    assert!(failure.text().contains("needs a token"), "{}", failure.text());
+    assert!(failure.text().contains("requires a token"), "{}", failure.text());
 }
 
 #[tokio::test]
@@ -246,7 +246,7 @@ async fn deleting_asks_and_tells() {
     assert!(text.contains("\"existed\": false"), "{text}");
 }
 
-/// A view in which `n1` is drained, with this left on it.
+/// A view in which `n1` is drained and has one remaining instance for each reason in `left`.
 fn drained(left: &[&str]) -> View {
     let mut view = settled();
     let left =
@@ -274,15 +274,15 @@ async fn a_drain_asks_waits_and_tells() {
     let keys: Vec<_> = value.as_object().unwrap().keys().map(String::as_str).collect();
     assert_eq!(keys, ["node", "changed", "state", "left", "bound"]);
 
-    // `web` names its nodes: somebody has to agree, and nobody can be asked here.
+    // `web` is bound to its nodes, so the drain needs confirmation, and the test has no terminal.
     let (done, _) = against(drained(&[]), |_| panic!("nobody has agreed"), "node drain n1").await;
     let failure = done.unwrap_err();
     assert!(failure.text().contains("web-0, web-1") && failure.text().contains("-y"), "{}", failure.text());
     let (done, _) = against(settled(), set, "node drain n1 -y").await;
-    assert!(done.unwrap_err().text().contains("was brought back"), "somebody undid it meanwhile");
+    assert!(done.unwrap_err().text().contains("was uncordoned"), "somebody undid it meanwhile");
     let (done, text) = against(settled(), set, "node uncordon n1").await;
     done.unwrap();
-    assert_eq!(text, "node `n1` is back\n");
+    assert_eq!(text, "node `n1` is uncordoned\n");
     let (done, _) = against(settled(), set, "node drain n3 -y").await;
     assert!(done.unwrap_err().text().contains("no node `n3`"));
 }
@@ -337,7 +337,7 @@ async fn stopping_waits_for_the_end() {
 async fn lines_are_printed_and_the_rest_is_told_elsewhere() {
     let (done, text) = against(view(), revised, "logs --app web").await;
     done.unwrap();
-    // The second line's bytes are no UTF-8, and pass as they are.
+    // The second line is not UTF-8 and is printed unchanged.
     assert!(text.starts_with("[2023-11-14T22:13:20.123456789Z] [web-0] [stdout] hello\n"), "{text}");
     assert_eq!(against(view(), revised, "logs web").await.1, text, "the option is not needed");
 }
@@ -353,7 +353,7 @@ mod deploying {
         path
     }
 
-    /// Deploys `words` and a script; gives back what the engine was asked.
+    /// Deploys a script with the arguments `words`. Also returns the requests that the engine received.
     async fn deploy(view: View, answer: Answer, words: &[&str]) -> (Result<(), Failure>, String, Vec<Request>) {
         let dir = tempfile::tempdir().unwrap();
         let script = script(dir.path(), "web.sh");

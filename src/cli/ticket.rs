@@ -1,4 +1,4 @@
-//! `narun ticket`: what lets new members in. Wiring, and the pure text of its tables.
+//! `narun ticket`: join tickets. Wiring, plus pure table formatting.
 
 use std::time::Duration;
 
@@ -20,38 +20,38 @@ pub(crate) enum Ticket {
     Revoke(Revoke),
 }
 
-/// Create a ticket, with which hosts join
+/// Create a ticket that lets hosts join the cluster
 ///
-/// Whoever has the ticket can join, and it is shown only once. It is redeemed at this node, which must be reachable
-/// from the joining host. JSON keys: ticket, id, expires, uses.
+/// Anyone who has the ticket can join. The ticket is shown only once. It is redeemed at this node, which must be
+/// reachable from the joining host. JSON keys: ticket, id, expires, uses.
 #[derive(Args, Debug)]
 #[command(
     after_long_help = "Example:\n  narun ticket create --ttl 10m --uses 3\n  narun join \"$(narun ticket create)\""
 )]
 pub(crate) struct Create {
-    /// How long it is valid
+    /// How long the ticket is valid
     #[arg(long, value_name = "TIME", default_value = "1h", value_parser = words::duration)]
     ttl: Duration,
-    /// How many hosts can join with it
+    /// Number of hosts that can join with the ticket
     #[arg(long, value_name = "N", default_value_t = 1)]
     uses: u32,
-    /// The role of the new members: an operator-only node answers commands, but runs and stores nothing
+    /// Role of the new members; an operator-only node serves requests but runs and stores nothing
     #[arg(long, value_name = "ROLE", default_value = "member", value_parser = ["member", "operator-only"])]
     role: String,
 }
 
-/// List the good tickets that the answering node made
+/// List the valid tickets created by this node
 ///
 /// Columns and JSON keys: id, expires, uses_left, role.
 #[derive(Args, Debug)]
 #[command(after_long_help = "Example:\n  narun ticket list")]
 pub(crate) struct List {}
 
-/// Make a ticket worthless, at the node that made it
+/// Revoke a ticket, on the node that created it
 #[derive(Args, Debug)]
 #[command(after_long_help = "Example:\n  narun ticket revoke 3f2a9c1b04de")]
 pub(crate) struct Revoke {
-    /// The ticket's identifier, as `narun ticket list` shows it
+    /// Ticket ID, from `narun ticket list`
     id: String,
 }
 
@@ -59,7 +59,7 @@ impl Ticket {
     pub(crate) async fn run(self, reach: &Reach, output: &mut Output) -> Result<(), Failure> {
         match self {
             Self::Create(create) => {
-                // Whole seconds, and never fewer than asked for.
+                // Round up to whole seconds.
                 let ttl_seconds = create.ttl.as_secs() + u64::from(create.ttl.subsec_nanos() > 0);
                 let made = reach
                     .client()?
@@ -74,14 +74,14 @@ impl Ticket {
             Self::Revoke(Revoke { id }) => {
                 reach.client()?.revoke_ticket(&id).await?;
                 output.answer(&json!({ "id": id, "revoked": true }), || {
-                    format!("ticket `{id}` lets nobody in any more\n")
+                    format!("ticket `{id}` revoked\n")
                 })
             }
         }
     }
 }
 
-/// The ticket alone: it is made to be handed on by `$(…)`.
+/// Prints only the ticket, for use in `$(…)`.
 fn made_text(made: &MadeTicket) -> String {
     format!("{}\n", made.ticket)
 }

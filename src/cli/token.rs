@@ -1,4 +1,4 @@
-//! `narun token`: who may use the API from other hosts. Wiring, and the pure text of its table.
+//! `narun token`: API tokens for remote access. Wiring, plus pure table formatting.
 
 use std::time::Duration;
 
@@ -20,14 +20,15 @@ pub(crate) enum Token {
     Revoke(Revoke),
 }
 
-/// Create a token, with which the cluster is used from other hosts
+/// Create an API token for remote access
 ///
-/// Whoever has the token can do what its role says, on every node, and it is shown only once. Programs send it as
-/// `Authorization: Bearer TOKEN`; `narun` takes it from --token or NARUN_TOKEN.
+/// Anyone who has the token has its role's permissions on every node. The token is shown only once. Programs send it as
+/// `Authorization: Bearer TOKEN`; `narun` reads it from --token or NARUN_TOKEN.
 ///
-/// Roles: `read` sees everything but the content of files, binaries and secrets. `operate` also deploys, runs, stops and
-/// changes what runs; programs run as one of the users that --run-as names. Who may deploy a service can read its
-/// secrets. `approve` also approves workflows. `admin` can do everything. JSON keys: token, id, expires.
+/// Roles: `read` can view everything except the content of files, binaries and secrets. `operate` can also deploy, run,
+/// stop and change workloads; its programs run as one of the --run-as users. Anyone who can deploy a service can read
+/// its secrets. `approve` can read and also approve workflow runs. `admin` can do everything. JSON keys: token, id,
+/// expires.
 #[derive(Args, Debug)]
 #[command(after_long_help = "\
 Examples:
@@ -35,16 +36,16 @@ Examples:
   narun token create --for ci --role operate --run-as app
   NARUN_TOKEN=$(narun token create --for me --role admin) narun --api https://n1.example:7471 status")]
 pub(crate) struct Create {
-    /// Whom it is for, for the list and the audit log
+    /// Holder of the token, shown in the token list and the audit log
     #[arg(long = "for", value_name = "NAME")]
     holder: String,
-    /// What its holder may do: read, operate, approve or admin
+    /// Role of the token: read, operate, approve or admin
     #[arg(long, value_name = "ROLE", default_value = "read", ignore_case = true, value_parser = ["read", "operate", "approve", "admin"])]
     role: String,
-    /// A user as whom its holder may run programs, with `operate`; can be repeated
+    /// User that an `operate` token may run programs as; can be repeated
     #[arg(long, value_name = "USER")]
     run_as: Vec<String>,
-    /// How long it is good for
+    /// How long the token is valid
     #[arg(long, value_name = "TIME", default_value = "30d", value_parser = words::duration)]
     ttl: Duration,
 }
@@ -56,11 +57,11 @@ pub(crate) struct Create {
 #[command(after_long_help = "Example:\n  narun token list")]
 pub(crate) struct List {}
 
-/// Make a token worthless, on all nodes
+/// Revoke a token on all nodes
 #[derive(Args, Debug)]
 #[command(after_long_help = "Example:\n  narun token revoke 3f2a9c1b04de")]
 pub(crate) struct Revoke {
-    /// The token's identifier, as `narun token list` shows it, or the token itself
+    /// Token ID from `narun token list`, or the token itself
     id: String,
 }
 
@@ -69,7 +70,7 @@ impl Token {
         let client = reach.client()?;
         match self {
             Self::Create(Create { holder, role, run_as, ttl }) => {
-                // Whole seconds, and never fewer than asked for.
+                // Round up to whole seconds.
                 let ttl_seconds = ttl.as_secs() + u64::from(ttl.subsec_nanos() > 0);
                 let made = client.create_token(&NewToken { holder, role, run_as, ttl_seconds }).await?;
                 output.answer(&made, || made_text(&made))
@@ -81,14 +82,14 @@ impl Token {
             Self::Revoke(Revoke { id }) => {
                 client.revoke_token(&id).await?;
                 output.answer(&json!({ "id": id, "revoked": true }), || {
-                    "the token is good for nothing any more\n".to_owned()
+                    "token revoked\n".to_owned()
                 })
             }
         }
     }
 }
 
-/// The token alone: it is made to be handed on by `$(…)`.
+/// Prints only the token, for use in `$(…)`.
 fn made_text(made: &MadeToken) -> String {
     format!("{}\n", made.token)
 }

@@ -1,4 +1,4 @@
-//! `narun ui`: the page of the cluster, in a browser. Wiring.
+//! `narun ui`: opens the web UI in a browser. Wiring.
 
 use std::fs::OpenOptions;
 use std::io::Write;
@@ -21,32 +21,33 @@ use super::output::{Output, note};
 use super::reach::Reach;
 use super::words;
 
-/// How long a session lasts if nothing is said: a day of work.
+/// The default session lifetime: a working day.
 const TTL_DEFAULT: Duration = Duration::from_secs(12 * 3600);
 
-/// Open the cluster in a browser
+/// Open the web UI in a browser
 ///
-/// Prints a link that signs a browser in. It works once, within a minute. On a desktop, it is opened at once.
+/// Prints a sign-in link that can be used once, within one minute. On a desktop, the link opens automatically.
 ///
-/// The page shows the whole cluster, live, and does what the commands do. It can do what --role says. With NARUN_TOKEN,
-/// and without these options, it can do what that token can. JSON keys: url, good_for_seconds.
+/// The web UI shows the whole cluster live and offers the same operations as the commands. --role sets its permissions.
+/// If NARUN_TOKEN is set and none of --role, --run-as and --ttl is given, the session has that token's permissions.
+/// JSON keys: url, good_for_seconds.
 #[derive(Args, Debug)]
 #[command(after_long_help = "\
 Examples:
   narun ui
-  narun ui --role read --ttl 30d       for a screen on the wall
-  ssh -L 7471:127.0.0.1:7471 n1        makes the link of n1 work on your own host")]
+  narun ui --role read --ttl 30d       for a wall display
+  ssh -L 7471:127.0.0.1:7471 n1        makes n1's link work on your own host")]
 pub(crate) struct Ui {
-    /// What the page may do: read, operate, approve or admin [default: admin]
+    /// Role of the session: read, operate, approve or admin [default: admin]
     #[arg(long, value_name = "ROLE", ignore_case = true, value_parser = ["read", "operate", "approve", "admin"])]
     role: Option<String>,
-    /// A user as whom the page may run programs, with `operate`; can be repeated
+    /// User that an `operate` session may run programs as; can be repeated
     #[arg(long, value_name = "USER")]
     run_as: Vec<String>,
-    /// How long the page stays signed in [default: 12h]
+    /// How long the session stays signed in [default: 12h]
     #[arg(long, value_name = "TIME", value_parser = words::duration)]
     ttl: Option<Duration>,
-    /// Only print the link
+    /// Print the link without opening a browser
     #[arg(long)]
     no_open: bool,
 }
@@ -57,8 +58,8 @@ impl Ui {
         let no_open = self.no_open || reach.wants_json();
         let link = client.create_link(&self.token(&client).await?).await?;
         let url = client.page().or_else(|| link.url.as_ref().map(ToString::to_string)).ok_or_else(|| {
-            Failure::failed("this node shows its page nowhere: it does not answer by HTTP")
-                .hint("`narun start --http 127.0.0.1:7471` lets it, also while the usual port is taken")
+            Failure::failed("the web UI is unavailable: this node has no HTTP listener")
+                .hint("enable it with `narun start --http 127.0.0.1:7471`; choose another port if that one is in use")
         })?;
         let url = format!("{url}#code={}", link.code);
         output.answer(&json!({ "url": url, "good_for_seconds": link.good_for_seconds }), || format!("{url}\n"))?;
@@ -68,7 +69,7 @@ impl Ui {
         Ok(())
     }
 
-    /// The token that the browser is given: that of whoever asks, or one for this alone.
+    /// The token for the browser: the caller's token, or a new one for this session only.
     async fn token(self, client: &Client) -> Result<NewLink, Failure> {
         let is_plain = self.role.is_none() && self.run_as.is_empty() && self.ttl.is_none();
         if let Some(token) = client.token().filter(|_| is_plain) {
@@ -86,10 +87,10 @@ impl Ui {
     }
 }
 
-/// Opens a browser, where there is a desktop. Gives what is worth telling.
+/// Opens a browser if there is a desktop session. Returns a message if that fails.
 ///
-/// Every user of the host can read the words of a command, and the link signs in whoever comes first. So the browser is given a file that
-/// only its user can read, which leads on.
+/// Every user of the host can read command-line arguments, and the link signs in its first visitor. The browser
+/// therefore gets a private file that redirects to the link.
 fn open(url: &str) -> Option<String> {
     let has = |name: &str| std::env::var_os(name).is_some_and(|value| !value.is_empty());
     let folder = PathBuf::from(std::env::var_os("XDG_RUNTIME_DIR")?);
@@ -99,13 +100,13 @@ fn open(url: &str) -> Option<String> {
     let path = folder.join("narun-ui.html");
     let page =
         format!("<!doctype html><meta http-equiv=\"refresh\" content=\"0;url={url}\"><a href=\"{url}\">narun</a>\n");
-    // An earlier one may have other permissions.
+    // An existing file may have different permissions.
     drop(std::fs::remove_file(&path));
     let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&path);
     if let Err(error) = file.and_then(|mut file| file.write_all(page.as_bytes())) {
-        return Some(format!("no browser was opened: {}: {error}", path.display()));
+        return Some(format!("cannot open a browser: {}: {error}", path.display()));
     }
     let opened =
         Command::new("xdg-open").arg(&path).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).spawn();
-    opened.err().map(|error| format!("no browser was opened: `xdg-open`: {error}"))
+    opened.err().map(|error| format!("cannot open a browser: `xdg-open`: {error}"))
 }

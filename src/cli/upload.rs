@@ -1,4 +1,4 @@
-//! Files and folders on their way to a node. A shell.
+//! Uploads files and directories to a node. Shell.
 
 use std::io::{self, Read, Write};
 use std::os::unix::fs::MetadataExt;
@@ -17,40 +17,40 @@ use crate::ids::BlobHash;
 use super::failure::Failure;
 use super::send::{Sending, Source};
 
-/// How much of a file is read at once.
+/// The size of one read from a file.
 const PIECE_LEN: usize = 256 * 1024;
 
-/// A file or folder, looked at.
+/// An inspected file or directory.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Content {
     pub(super) path: PathBuf,
-    /// Without its folder.
+    /// The file name without its directory.
     pub(super) file_name: String,
     pub(super) is_folder: bool,
     pub(super) is_executable: bool,
     pub(super) hash: BlobHash,
-    /// In bytes; of a folder that of its archive.
+    /// In bytes. For a directory, the size of its archive.
     pub(super) size: u64,
 }
 
 impl Content {
-    /// Reads all of it, so that what cannot be read is found before anything is sent.
+    /// Reads and hashes all the content, so that read errors are found before anything is sent.
     pub(super) fn look_at(path: &Path) -> Result<Self, Failure> {
         let failed = |error: io::Error| match error.kind() {
-            io::ErrorKind::NotFound => Failure::failed(format!("there is no `{}`", path.display())),
+            io::ErrorKind::NotFound => Failure::failed(format!("`{}` does not exist", path.display())),
             _ => Failure::failed(format!("cannot read `{}`: {error}", path.display())),
         };
         let found = std::fs::metadata(path).map_err(failed)?;
         let mut hasher = blake3::Hasher::new();
         if found.is_dir() {
             archive::pack(path, &mut hasher)
-                .map_err(|error| Failure::failed(format!("cannot store the folder: {error}")))?;
+                .map_err(|error| Failure::failed(format!("cannot archive the directory: {error}")))?;
         } else if found.is_file() {
             hasher.update_reader(std::fs::File::open(path).map_err(failed)?).map_err(failed)?;
         } else {
-            return Err(Failure::failed(format!("`{}` is neither a file nor a folder", path.display())));
+            return Err(Failure::failed(format!("`{}` is neither a file nor a directory", path.display())));
         }
-        // `.` and `..` have no name until it is known where they lead.
+        // `.` and `..` have no file name until they are resolved.
         let named = path.file_name().map(ToOwned::to_owned);
         let named = named.or_else(|| std::fs::canonicalize(path).ok()?.file_name().map(ToOwned::to_owned));
         Ok(Self {
@@ -63,7 +63,7 @@ impl Content {
         })
     }
 
-    /// Uploads what the node lacks of it.
+    /// Uploads the parts that the node lacks.
     pub(super) async fn upload(&self, client: &Client) -> Result<(), Failure> {
         let (shown, path) = (self.path.display(), self.path.clone());
         let source: Source = match self.is_folder {
@@ -74,7 +74,7 @@ impl Content {
             Ok(true) => Ok(()),
             Ok(false) => {
                 Err(Failure::failed(format!("{shown} changed while it was being uploaded; nothing was deployed"))
-                    .hint("do it again when it is finished"))
+                    .hint("try again once it has stopped changing"))
             }
             Err(Failure::Said { code, message, hint }) => {
                 Err(Failure::Said { code, message: format!("cannot upload {shown}: {message}"), hint })
@@ -84,12 +84,12 @@ impl Content {
     }
 }
 
-/// Writes all that a reader gives.
+/// Copies all of `reader` to `sink`.
 pub(super) fn copy(reader: impl Read, sink: &mut dyn Write) -> io::Result<()> {
     io::copy(&mut io::BufReader::with_capacity(PIECE_LEN, reader), sink).map(drop)
 }
 
-/// What a reader gives, piece by piece.
+/// Turns a reader into a stream of chunks.
 pub(super) fn pieces(reader: impl AsyncRead + Send + Unpin + 'static) -> BoxStream<'static, io::Result<Bytes>> {
     futures::stream::try_unfold(reader, async |mut reader| {
         let mut piece = bytes::BytesMut::with_capacity(PIECE_LEN);

@@ -1,4 +1,4 @@
-//! What instances use, as a table. Pure.
+//! Formats the resource usage of instances as a table. Pure.
 
 use std::time::Duration;
 
@@ -10,19 +10,19 @@ use super::cron_text::Info;
 use super::table::table;
 use super::words;
 
-/// `service info` as JSON: the service, and what its instances use.
+/// The JSON form of `service info`: the service and its resource usage.
 #[derive(Serialize)]
 pub(super) struct Answer<'a> {
     #[serde(flatten)]
     pub(super) service: &'a Service,
-    /// None where nothing of it runs by its nature, as with a cron spec.
+    /// `None` for a cron spec, which has no instances.
     pub(super) usage: Option<&'a ServiceUsage>,
-    /// What only a cron spec has.
+    /// Present only for a cron spec.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) cron: Option<&'a Info<'a>>,
 }
 
-/// The part of `service info` on usage; nothing where nothing runs.
+/// The usage section of `service info`. Empty if nothing is running.
 pub(super) fn usage(usage: &ServiceUsage) -> String {
     if usage.instances.is_empty() && usage.silent.is_empty() {
         return String::new();
@@ -33,10 +33,10 @@ pub(super) fn usage(usage: &ServiceUsage) -> String {
         usage.instances.iter().map(row),
     );
     if usage.instances.iter().any(|one| one.memory_is_summed) {
-        out += "  ~ the sum over its processes: without a limit of memory, nothing else counts it on that node\n";
+        out += "  ~ the sum over its processes: that node has no exact figure without a memory limit\n";
     }
     for silent in &usage.silent {
-        out += &format!("  node {} is missing: {}\n", silent.node, silent.reason);
+        out += &format!("  no data from node {}: {}\n", silent.node, silent.reason);
     }
     out
 }
@@ -63,7 +63,7 @@ fn row(one: &InstanceUsage) -> [String; 9] {
     ]
 }
 
-/// Processor time: exact where it is little, since then the question is whether it has done anything.
+/// Formats CPU time. Small values get more precision, to show whether the program has done any work at all.
 fn time(micros: u64) -> String {
     let time = Duration::from_micros(micros);
     match time.as_secs() {
@@ -124,7 +124,7 @@ mod tests {
         assert_eq!(words(lines[3]), format!("web-0 n1 {now} / {max} {peak} 1.23s 15.0s 3 / 4096 1 {}", size(5 << 20)));
         assert_eq!(words(lines[4]), format!("web-1 n1 ~{now} - 1.23s - - - -"));
         assert!(lines[5].starts_with("  ~ the sum over its processes"), "{text}");
-        assert_eq!(lines[6], "  node n2 is missing: it is down");
+        assert_eq!(lines[6], "  no data from node n2: it is down");
         assert_eq!(usage(&ServiceUsage::default()), "");
     }
 }

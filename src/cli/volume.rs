@@ -1,4 +1,4 @@
-//! `narun volume`. Wiring, and the pure text of its table.
+//! `narun volume`. Wiring, plus pure table formatting.
 
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ use super::words;
 
 /// How long to wait until reachable nodes have deleted their volumes.
 const DELETED_WITHIN: Duration = Duration::from_secs(15);
-/// Polling interval for that.
+/// The polling interval during that wait.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 
 #[derive(Subcommand, Debug)]
@@ -28,38 +28,40 @@ pub(crate) enum Volume {
 
 /// List volumes, with their sizes and limits
 ///
-/// Columns and JSON keys: VOLUME INSTANCE NODE SIZE LIMIT SINCE STATE FOLDER, which is in the data directory of the node. States: `used`; `idle`: the instance does not run; `unused`: the
-/// service does not want it there; `orphaned`: the service was deleted, and the volume is deleted a day later; `deleting`. JSON also has
+/// Columns and JSON keys: VOLUME INSTANCE NODE SIZE LIMIT SINCE STATE FOLDER. FOLDER is relative to the node's data
+/// directory. States: `used`, `idle` (the instance is not running), `unused` (the service does not need the volume on
+/// that node), `orphaned` (the service was deleted; the volume is deleted one day later), `deleting`. JSON also has
 /// service, node_status and origin.
 #[derive(Args, Debug)]
 #[command(after_long_help = "Examples:\n  narun volume list\n  narun volume list db")]
 pub(crate) struct List {
-    /// Only the volumes of this service
+    /// Show only the volumes of this service
     service: Option<String>,
 }
 
-/// Delete volumes, and the data in them
+/// Delete volumes and their data
 ///
-/// The instances that use them must be stopped. Another node can take them then, and they start with empty volumes. This also works while the
-/// node with the volumes is down: it deletes them when it is back. Succeeds if there are none.
+/// The instances that use the volumes must be stopped. Those instances can then run on another node, and start with
+/// empty volumes. This also works while the volumes' node is down; the node deletes them when it returns. Succeeds if
+/// there are no matching volumes.
 #[derive(Args, Debug)]
 #[command(after_long_help = "\
 Examples:
   narun volume delete db                         all volumes of the service db
-  narun volume delete db-0 --node n1             those of one instance on one node
+  narun volume delete db-0 --node n1             the volumes of one instance on one node
   narun volume delete db-0/data
-  narun volume delete db --unused                those of a deleted `db`, and not of the present one")]
+  narun volume delete db --unused                the volumes of a deleted `db`, not of the current one")]
 pub(crate) struct Delete {
     /// A service, an instance, or a volume of an instance
     #[arg(value_name = "SERVICE|INSTANCE[/VOLUME]")]
     instance: String,
-    /// Only on this node
+    /// Delete only volumes on this node
     #[arg(long, value_name = "NAME")]
     node: Option<String>,
-    /// Only those that are `unused` or `orphaned`
+    /// Delete only volumes that are `unused` or `orphaned`
     #[arg(long)]
     unused: bool,
-    /// Do not ask
+    /// Do not ask for confirmation
     #[arg(short, long)]
     yes: bool,
 }
@@ -73,8 +75,8 @@ impl Volume {
                 volumes.retain(|row| service.as_ref().is_none_or(|service| *service == row.service));
                 match service {
                     _ if !volumes.is_empty() => {}
-                    Some(service) => note(format!("no volumes of a service `{service}`")),
-                    None => note("no volumes: `volumes` in a specification asks for them"),
+                    Some(service) => note(format!("no volumes for service `{service}`")),
+                    None => note("no volumes: declare them with `volumes` in a specification"),
                 }
                 output.answer(&volumes, || text(&volumes))
             }
@@ -103,7 +105,7 @@ impl Delete {
         };
         let meant: Vec<&Row> = volumes.iter().filter(is_meant).collect();
         let Some(first) = meant.first() else {
-            note(format!("no volumes of `{instance}`: nothing to delete"));
+            note(format!("no volumes for `{instance}`: nothing to delete"));
             return output.answer(&VolumesDeleted { deleted: Vec::new() }, String::new);
         };
         let index = (first.service != owner).then(|| index_of(&first.instance)).flatten();
@@ -134,7 +136,7 @@ impl Delete {
     }
 }
 
-/// Waits until reachable nodes have deleted their volumes. Gives those that are left.
+/// Waits until reachable nodes have deleted their volumes. Returns the volumes that remain.
 async fn wait_for(client: &Client, deleted: &[DeletedVolume]) -> Result<Vec<DeletedVolume>, Failure> {
     let until = Instant::now() + DELETED_WITHIN;
     loop {

@@ -1,4 +1,4 @@
-//! `--wait`: until what was asked for is so. Wiring.
+//! `--wait`: waits until a revision is rolled out. Wiring.
 
 use std::time::Duration;
 
@@ -14,24 +14,23 @@ use super::output::note;
 use super::reach::Reach;
 use super::words;
 
-/// How long to wait when nothing is said: a binary that is fetched, started, and up for long enough takes seconds.
+/// The default timeout. Fetching and starting a binary and waiting for readiness takes seconds.
 const WAIT_DEFAULT: Duration = Duration::from_secs(60);
 
-/// How long one request waits; then the next one does.
+/// The duration of one long poll.
 const ASK_FOR: Duration = Duration::from_secs(20);
 
-/// Waiting for what was asked for.
+/// The `--wait` option.
 #[derive(Args, Clone, Copy, Debug, Default)]
 pub(crate) struct WaitArgs {
-    /// Wait until every wanted instance is ready and the binaries stand on as many nodes as they should; fail with the
-    /// instances' errors when one cannot start or fails again and again, or when --timeout (60s) is over. With
-    /// `restart: never`: until all instances have ended, however long they run; fail when one of them has not ended
-    /// with code 0
+    /// Wait until all desired instances are ready and the binaries are fully replicated. Fails with the instances'
+    /// errors if an instance cannot start or keeps failing, or if --timeout (60s) expires. With `restart: never`, waits
+    /// until all instances have exited, however long that takes, and fails unless all exit with code 0
     #[arg(long)]
     wait: bool,
 }
 
-/// What came of the wait, as JSON.
+/// The result of the wait, as JSON.
 #[derive(Serialize, Clone, Debug)]
 pub(crate) struct Arrived {
     pub(crate) desired: u32,
@@ -39,7 +38,7 @@ pub(crate) struct Arrived {
 }
 
 impl WaitArgs {
-    /// Waits for `revision` if that is wanted. Fails with what is missing or what failed.
+    /// Waits for `revision` if `--wait` was given. The error describes what is missing or what failed.
     pub(crate) async fn arrived(
         self,
         reach: &Reach,
@@ -86,9 +85,9 @@ fn late(service: &str, revision: u32, within: Duration, waited: &Waited) -> Stri
     let Waited { desired, ready, reasons, running, .. } = waited;
     let (within, reasons) = (words::span(within), listed(reasons));
     match running {
-        Some(_) => format!("revision {revision} of `{service}` has not ended after {within}:{reasons}"),
+        Some(_) => format!("revision {revision} of `{service}` has not finished after {within}:{reasons}"),
         None => format!(
-            "revision {revision} of `{service}` is not ready after {within}, {ready} of {desired} instances are:{reasons}"
+            "revision {revision} of `{service}` is not ready after {within}, {ready} of {desired} instances ready:{reasons}"
         ),
     }
 }
@@ -100,10 +99,10 @@ fn listed(reasons: &[String]) -> String {
 fn hint(service: &str, waited: &Waited) -> String {
     let logs = format!("`narun logs {service} --tail 20` shows its output");
     match waited.running {
-        // It is not started again.
+        // The program is not restarted.
         Some(0) => logs,
-        Some(_) => format!("it runs on; {logs}"),
-        None => format!("{logs}, `narun why {service}` what becomes of it"),
+        Some(_) => format!("it is still running; {logs}"),
+        None => format!("{logs}, `narun why {service}` explains its state"),
     }
 }
 
@@ -122,13 +121,13 @@ mod tests {
         };
         assert_eq!(
             late("web", 4, Duration::from_secs(60), &waited),
-            "revision 4 of `web` is not ready after 1m, 2 of 3 instances are:\n  instance `web-2` on node `n3` is fetching"
+            "revision 4 of `web` is not ready after 1m, 2 of 3 instances ready:\n  instance `web-2` on node `n3` is fetching"
         );
         assert!(failed("web", 4, &waited).starts_with("revision 4 of `web` failed:\n  instance"));
         let once = Waited { running: Some(1), ..waited };
         assert!(
-            late("job", 1, Duration::from_secs(5), &once).starts_with("revision 1 of `job` has not ended after 5s:")
+            late("job", 1, Duration::from_secs(5), &once).starts_with("revision 1 of `job` has not finished after 5s:")
         );
-        assert!(hint("job", &once).starts_with("it runs on; `narun logs"));
+        assert!(hint("job", &once).starts_with("it is still running; `narun logs"));
     }
 }

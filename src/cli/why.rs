@@ -1,4 +1,4 @@
-//! `narun why`: what stands in the way of a service, an instance or a node, and what to do. Wiring; the words are the API's.
+//! `narun why`: diagnoses a service, an instance or a node. Wiring; the API provides the texts.
 
 use clap::Args;
 
@@ -10,10 +10,10 @@ use super::failure::Failure;
 use super::output::Output;
 use super::reach::Reach;
 
-/// Explain why something does not run as specified, and what to do
+/// Explain why something is not running as specified, and how to fix it
 ///
-/// THING is a service, a cron spec, an instance such as `web-0`, or a node. JSON: a list with the keys subject, kind
-/// (service, cron, instance or node), state, well, message, hint.
+/// THING is a service, a cron spec, an instance such as `web-0`, or a node. JSON is an array of objects with the keys
+/// subject, kind (service, cron, instance or node), state, well, message and hint.
 #[derive(Args, Debug)]
 #[command(after_long_help = "Example:\n  narun why web\n  narun why nightly\n  narun why web-0\n  narun why n1")]
 pub(crate) struct Why {
@@ -21,7 +21,7 @@ pub(crate) struct Why {
     thing: String,
 }
 
-/// From so many hexadecimal digits on, a word may well be a job's identifier.
+/// A word with at least this many hexadecimal digits may be a job ID.
 const JOB_DIGITS_MIN: usize = 6;
 
 impl Why {
@@ -41,16 +41,16 @@ impl Why {
                 (_, Some(near)) => format!("did you mean `{near}`?"),
                 (true, None) => {
                     let id = &self.thing;
-                    format!("`narun job info {id}` and `narun workflow info {id}` say what a job or a run waits for, and how it ended")
+                    format!("for a job or a workflow run, use `narun job info {id}` or `narun workflow info {id}`")
                 },
-                (false, None) => "`narun service list` and `narun node list` show what there is".to_owned(),
+                (false, None) => "see `narun service list` and `narun node list`".to_owned(),
             }));
         }
         output.answer(&findings, || text(&findings))
     }
 }
 
-/// What became of a cron spec, or what the node says to that: the rest can be told without it.
+/// A cron spec's history, or the node's refusal. The other findings do not depend on it.
 async fn history(client: &Client, cron: &str) -> Result<Result<CronHistory, String>, Failure> {
     match client.cron_history(cron, &HistoryWanted::default()).await {
         Ok(history) => Ok(Ok(history)),

@@ -1,4 +1,4 @@
-//! Words that people write and read: durations, moments, sizes, numbers of things. Pure.
+//! Parses and formats durations, times, sizes and counts. Pure.
 
 use std::time::Duration;
 
@@ -7,13 +7,13 @@ use chrono::{DateTime, Utc};
 pub(crate) use crate::api::words::{count, pending, seconds, short, size};
 pub(crate) use crate::time::{UNITS, duration};
 
-/// A moment that was written: RFC 3339, or a duration, which means that long before `now`.
+/// Parses a point in time: RFC 3339, a date, a Unix time, or a duration before `now`.
 pub(crate) fn moment(text: &str, now: DateTime<Utc>) -> Result<DateTime<Utc>, String> {
     if let Ok(moment) = DateTime::parse_from_rfc3339(text) {
         return Ok(moment.to_utc());
     }
     let day = text.parse::<chrono::NaiveDate>().ok().and_then(|day| day.and_hms_opt(0, 0, 0));
-    // A number of that size is a Unix time and no span of 30 years.
+    // A number this large is a Unix time, not a duration of 30 years.
     let unix = text.parse::<i64>().ok().filter(|seconds| *seconds >= 1_000_000_000);
     if let Some(moment) = day.map(|day| day.and_utc()).or(unix.and_then(|seconds| DateTime::from_timestamp(seconds, 0)))
     {
@@ -21,11 +21,11 @@ pub(crate) fn moment(text: &str, now: DateTime<Utc>) -> Result<DateTime<Utc>, St
     }
     let ago = duration(text).ok().and_then(|ago| chrono::TimeDelta::from_std(ago).ok());
     ago.and_then(|ago| now.checked_sub_signed(ago)).ok_or_else(|| {
-        format!("`{text}` is no moment: write it as `2026-11-21T10:30:00Z`, or as `15m` for a quarter of an hour ago")
+        format!("invalid time `{text}`: expected a time such as `2026-11-21T10:30:00Z`, or `15m` for 15 minutes ago")
     })
 }
 
-/// A digest by its first digits, as `blake3:0123456789`.
+/// Abbreviates a digest, as in `blake3:0123456789`.
 pub(crate) fn digest(digest: &str) -> String {
     match digest.split_once(':') {
         Some((kind, digits)) => format!("{kind}:{}", short(digits)),
@@ -33,7 +33,7 @@ pub(crate) fn digest(digest: &str) -> String {
     }
 }
 
-/// How long something is ago, in its one or two greatest units: `45s`, `12m`, `3h5m`, `2d4h`.
+/// Formats an age in its one or two largest units: `45s`, `12m`, `3h5m`, `2d4h`.
 pub(crate) fn age(span: Duration) -> String {
     let seconds = span.as_secs();
     let (minutes, hours, days) = (seconds / 60, seconds / 3600, seconds / 86_400);
@@ -45,7 +45,7 @@ pub(crate) fn age(span: Duration) -> String {
     }
 }
 
-/// A duration as one would write it: `15s`, `1h30m`, `250ms`.
+/// Formats a duration in the input syntax: `15s`, `1h30m`, `250ms`.
 pub(crate) fn span(span: Duration) -> String {
     let mut millis = u64::try_from(span.as_millis()).unwrap_or(u64::MAX);
     if millis == 0 {
@@ -61,7 +61,7 @@ pub(crate) fn span(span: Duration) -> String {
     text
 }
 
-/// How long a moment of the API lies before `now`; zero where it is later or none.
+/// The time from an API timestamp to `now`. Zero if the timestamp is invalid or in the future.
 pub(crate) fn since(moment: &str, now: DateTime<Utc>) -> Duration {
     let moment = DateTime::parse_from_rfc3339(moment).ok();
     moment.and_then(|moment| (now - moment.to_utc()).to_std().ok()).unwrap_or_default()

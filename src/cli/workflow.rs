@@ -1,4 +1,4 @@
-//! `narun workflow`. Wiring; `workflow_text` draws runs, and `workflow_local` runs a file without a cluster.
+//! `narun workflow`. Wiring; `workflow_text` formats workflow runs, and `workflow_local` runs a file without a cluster.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -27,16 +27,17 @@ use super::workflow_local::{Local, Trial};
 use super::workflow_text::{self, drawing, progress};
 use super::written_file::shown;
 
-/// How long one question for changes waits.
+/// The duration of one long poll for changes.
 const HELD_MS: u64 = 15_000;
 
-/// How long a step may be queued before people want to know why.
+/// How long a step may be queued before the command reports why.
 const RIDDLE_MS: u64 = 2_000;
 
-/// How long a node may be away while somebody waits for a run: it was started again, perhaps with a new version.
+/// How long to keep waiting for a workflow run while the node is unreachable, for example during a restart or an
+/// upgrade.
 const AWAY_MAX: Duration = Duration::from_secs(120);
 
-/// How soon it is asked again.
+/// The retry interval while the node is unreachable.
 const ASK_AGAIN: Duration = Duration::from_millis(500);
 
 #[derive(Subcommand, Debug)]
@@ -60,46 +61,47 @@ pub(crate) enum Workflow {
     Schema(Schema),
 }
 
-/// Store a workflow in the cluster
+/// Deploy a workflow to the cluster
 ///
-/// Checks the whole file before anything is stored. Runs that have begun go on as they were. JSON keys: workflow, revision, changed.
+/// Validates the whole file before storing it. Runs that have already started are not affected. JSON keys: workflow,
+/// revision, changed.
 #[derive(Args, Debug)]
 #[command(
     after_long_help = "Examples:\n  narun workflow deploy --config release.yaml\n  narun workflow deploy release.yaml --dry-run"
 )]
 pub(crate) struct Deploy {
-    /// The file, YAML or JSON; `-` is standard input
+    /// Workflow file, in YAML or JSON; `-` is standard input
     #[arg(value_name = "FILE", required_unless_present = "config", conflicts_with = "config")]
     file: Option<PathBuf>,
-    /// The same
+    /// Same as the FILE argument
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
-    /// Only check it, also against the cluster
+    /// Validate the workflow, including against the cluster, without deploying it
     #[arg(long)]
     dry_run: bool,
 }
 
 /// Run a workflow
 ///
-/// Prints the identifier of the run. With --wait, shows what its steps do, and exits with 0 if all went well, else with 1; Ctrl-C then leaves
-/// the run to itself. With --dry-run nothing runs: each step succeeds, unless --fail names it. JSON key: run_id; with --wait or --dry-run the
-/// keys of `narun workflow info`.
+/// Prints the run ID. With --wait, shows the progress of the steps and exits with 0 if the run succeeds, otherwise 1;
+/// Ctrl-C detaches and the run continues. With --dry-run, nothing runs: every step succeeds unless --fail names it.
+/// JSON key: run_id; with --wait or --dry-run, the keys of `narun workflow info`.
 #[derive(Args, Debug)]
 #[command(after_long_help = "\
 Examples:
   narun workflow run release --input version=1.2 --wait
   narun workflow run backup --request-id 2026-12-24")]
 pub(crate) struct Run {
-    /// The workflow
+    /// Name of the workflow
     #[arg(value_name = "WORKFLOW")]
     workflow: String,
-    /// An input; can be given several times
+    /// Input value; can be repeated
     #[arg(short, long = "input", value_name = "NAME=VALUE", value_parser = pair)]
     inputs: Vec<(String, String)>,
-    /// Wait for its end
+    /// Wait for the run to finish
     #[arg(short, long)]
     wait: bool,
-    /// Begin no second run with the same text
+    /// Idempotency key: do not start a second run with the same key
     #[arg(long, value_name = "TEXT")]
     request_id: Option<String>,
     #[command(flatten)]
@@ -108,132 +110,134 @@ pub(crate) struct Run {
 
 /// List workflows
 ///
-/// Columns: WORKFLOW REVISION STEPS DEPLOYED LAST RUN STATE. JSON keys: workflow, description, revision, deployed_at, deployed_by, inputs,
-/// steps, last_run.
+/// Columns: WORKFLOW REVISION STEPS DEPLOYED LAST RUN STATE. JSON keys: workflow, description, revision, deployed_at,
+/// deployed_by, inputs, steps, last_run.
 #[derive(Args, Debug)]
 #[command(after_long_help = "Example:\n  narun workflow list")]
 pub(crate) struct List {}
 
-/// List runs, the newest first
+/// List workflow runs, newest first
 ///
 /// Columns: RUN WORKFLOW STATE BEGUN TOOK BY. JSON is an array of objects with the keys of `narun workflow info RUN`.
 #[derive(Args, Debug)]
 #[command(after_long_help = "Examples:\n  narun workflow runs\n  narun workflow runs release --state waiting")]
 pub(crate) struct Runs {
-    /// Only of this workflow
+    /// Show only runs of this workflow
     #[arg(value_name = "WORKFLOW")]
     workflow: Option<String>,
-    /// Only in these states, such as `running,waiting`
+    /// Show only runs in these states, such as `running,waiting`
     #[arg(long, value_name = "STATES")]
     state: Option<String>,
-    /// How many at most
+    /// Maximum number of runs to show
     #[arg(long, value_name = "N", default_value_t = 50, value_parser = clap::value_parser!(u32).range(1..=200))]
     limit: u32,
 }
 
 /// Show a run with its steps, or a workflow with its file
 ///
-/// JSON keys of a run: run_id, workflow, revision, state, cancelled, inputs, owner, begun_at, ended_at, retry_of, steps, number, changed.
+/// JSON keys of a run: run_id, workflow, revision, state, cancelled, inputs, owner, begun_at, ended_at, retry_of,
+/// steps, number, changed.
 #[derive(Args, Debug)]
 #[command(after_long_help = "Examples:\n  narun workflow info 3fa9c1\n  narun workflow info release")]
 pub(crate) struct Info {
-    /// A run, by the first digits of its identifier, or the name of a workflow
+    /// Run ID or a unique prefix, or the name of a workflow
     #[arg(value_name = "RUN|WORKFLOW")]
     which: String,
 }
 
-/// Show the output of a run's steps, one after the other
+/// Show the output of a run's steps, one step at a time
 ///
-/// A step with a matrix can be named with its values, too, as `narun workflow info` shows it: 'test (debian)'.
+/// To select one combination of a matrix step, include its values as `narun workflow info` shows them: 'test (debian)'.
 #[derive(Args, Debug)]
 #[command(after_long_help = "Examples:\n  narun workflow logs 3fa9c1\n  narun workflow logs 3fa9c1 build -f")]
 pub(crate) struct Logs {
-    /// The run, by the first digits of its identifier
+    /// Run ID or a unique prefix
     #[arg(value_name = "RUN")]
     run: String,
-    /// Only this step
+    /// Show only this step
     #[arg(value_name = "STEP")]
     step: Option<String>,
-    /// Go on to the end of the run
+    /// Follow the output until the run finishes
     #[arg(short, long)]
     follow: bool,
 }
 
-/// Answer the question of a run that waits
+/// Approve or reject a run that is waiting for approval
 ///
-/// The run goes on if it is approved, and fails if it is rejected. Nobody approves a run that they have begun, unless they may do everything.
+/// An approved run continues; a rejected run fails. Only an admin can approve a run that they started themselves.
 #[derive(Args, Debug)]
 #[command(after_long_help = "Examples:\n  narun workflow approve 3fa9c1\n  narun workflow reject 3fa9c1")]
 pub(crate) struct Decide {
-    /// The run, by the first digits of its identifier
+    /// Run ID or a unique prefix
     #[arg(value_name = "RUN")]
     run: String,
-    /// The step that asks, where several do
+    /// Approval step, if several are waiting
     #[arg(long, value_name = "STEP")]
     step: Option<String>,
-    /// The first digits of the plan's hash, several separated by commas: nothing is decided if the question is about another one
+    /// Expected plan hash or prefix, several separated by commas; no decision is made if the run has a different plan
     #[arg(long, value_name = "HASH")]
     plan: Option<String>,
 }
 
-/// End a run
+/// Cancel a run
 ///
-/// Steps that run are asked to stop, others do not begin, but for those with `always`. Does not wait for that.
+/// Running steps are asked to stop. No further steps start, except those with `always`. The command does not wait for
+/// the run to finish.
 #[derive(Args, Debug)]
 #[command(after_long_help = "Example:\n  narun workflow cancel 3fa9c1")]
 pub(crate) struct Cancel {
-    /// The run, by the first digits of its identifier
+    /// Run ID or a unique prefix
     #[arg(value_name = "RUN")]
     run: String,
 }
 
-/// Run once more what has not succeeded
+/// Rerun the steps that did not succeed
 ///
-/// The new run has the inputs of the old one, and the outputs of the steps that had succeeded. JSON key: run_id.
+/// The new run reuses the original run's inputs and the outputs of its successful steps. JSON key: run_id.
 #[derive(Args, Debug)]
 #[command(after_long_help = "Example:\n  narun workflow retry 3fa9c1 --wait")]
 pub(crate) struct Retry {
-    /// The run, by the first digits of its identifier
+    /// Run ID or a unique prefix
     #[arg(value_name = "RUN")]
     run: String,
-    /// Wait for its end
+    /// Wait for the run to finish
     #[arg(short, long)]
     wait: bool,
 }
 
-/// Have only people begin runs of a workflow
+/// Disable a workflow's triggers
 ///
-/// The schedule, the events and the webhook of its `on` have no effect until `narun workflow resume`, also if it is deployed anew. JSON keys:
-/// workflow, revision, changed.
+/// The schedule, events and webhook in the workflow's `on` have no effect until `narun workflow resume`, even if the
+/// workflow is deployed again. It can still be run manually. JSON keys: workflow, revision, changed.
 #[derive(Args, Debug)]
 #[command(after_long_help = "Example:\n  narun workflow pause backup")]
 pub(crate) struct Pause {
-    /// The workflow
+    /// Name of the workflow
     #[arg(value_name = "WORKFLOW")]
     workflow: String,
 }
 
-/// Put the `on` of a paused workflow into effect again
+/// Enable a paused workflow's triggers
 ///
-/// What was missed is not caught up. JSON keys: workflow, revision, changed.
+/// Missed triggers are not caught up. JSON keys: workflow, revision, changed.
 #[derive(Args, Debug)]
 #[command(after_long_help = "Example:\n  narun workflow resume backup")]
 pub(crate) struct Resume {
-    /// The workflow
+    /// Name of the workflow
     #[arg(value_name = "WORKFLOW")]
     workflow: String,
 }
 
 /// Delete a workflow
 ///
-/// Its runs go on, and are kept.
+/// Runs in progress continue, and the run history is kept.
 #[derive(Args, Debug)]
 #[command(after_long_help = "Example:\n  narun workflow delete release")]
 pub(crate) struct Delete {
-    /// The workflow
+    /// Name of the workflow
     #[arg(value_name = "WORKFLOW")]
     workflow: String,
-    /// Do not ask
+    /// Do not ask for confirmation
     #[arg(short = 'y', long)]
     yes: bool,
 }
@@ -243,23 +247,23 @@ pub(crate) struct Delete {
 #[command(after_long_help = "Example:\n  narun workflow schema > workflow.schema.json")]
 pub(crate) struct Schema {}
 
-/// `NAME=VALUE`.
+/// Parses `NAME=VALUE`.
 pub(super) fn pair(text: &str) -> Result<(String, String), String> {
-    let (name, value) = text.split_once('=').ok_or_else(|| format!("`{text}` is no `NAME=VALUE`"))?;
+    let (name, value) = text.split_once('=').ok_or_else(|| format!("expected `NAME=VALUE`, found `{text}`"))?;
     Ok((name.trim().to_owned(), value.to_owned()))
 }
 
-/// The workflow in a file, and its text.
+/// Reads and parses a workflow file. Also returns its text.
 pub(super) fn of_file(file: &std::path::Path) -> Result<(workflow::Workflow, String), Failure> {
     let text = text_of(file)?;
     let parsed = workflow::Workflow::parse(&text).map_err(|mistakes| {
-        Failure::failed(format!("{} is no good workflow:\n{}", shown(file), indented(&mistakes)))
+        Failure::failed(format!("invalid workflow {}:\n{}", shown(file), indented(&mistakes)))
     })?;
     Ok((parsed, text))
 }
 
 impl Workflow {
-    /// Whether it needs no node.
+    /// Whether the command runs without a node.
     pub(crate) fn is_local(&self) -> bool {
         matches!(self, Self::RunLocal(_) | Self::Schema(_))
     }
@@ -298,7 +302,7 @@ impl Workflow {
             Self::Pause(Pause { workflow }) => pause(&client, &workflow, true, output).await,
             Self::Resume(Resume { workflow }) => pause(&client, &workflow, false, output).await,
             Self::Delete(Delete { workflow, yes }) => {
-                if !confirmed(&format!("The workflow `{workflow}` is deleted."), yes)? {
+                if !confirmed(&format!("Delete the workflow `{workflow}`?"), yes)? {
                     return Ok(());
                 }
                 let deleted = client.delete_workflow(&workflow).await?;
@@ -307,7 +311,7 @@ impl Workflow {
                 }
                 output.answer(&deleted, String::new)
             }
-            Self::RunLocal(_) | Self::Schema(_) => unreachable!("these were run before"),
+            Self::RunLocal(_) | Self::Schema(_) => unreachable!("handled in `run_local`"),
         }
     }
 }
@@ -318,14 +322,14 @@ impl Deploy {
         let (parsed, spec) = of_file(&file)?;
         let deployed = client.deploy_workflow(&NewWorkflow { spec, dry_run: self.dry_run, paused: None }).await?;
         if let Some(warning) = &deployed.warning {
-            note(format!("warning: as things are, it cannot be run: {warning}"));
+            note(format!("warning: the workflow cannot currently run: {warning}"));
         }
         output.answer(&deployed, || {
             let (name, revision) = (&deployed.workflow, deployed.revision);
             match (self.dry_run, deployed.changed) {
-                (true, _) => format!("{name} is a good workflow of {}\n", words::count(parsed.steps.len(), "step")),
+                (true, _) => format!("{name} is a valid workflow with {}\n", words::count(parsed.steps.len(), "step")),
                 (false, true) => format!("deployed {name}, revision {revision}\n"),
-                (false, false) => format!("{name} is the same already, revision {revision}\n"),
+                (false, false) => format!("{name} is unchanged, revision {revision}\n"),
             }
         })
     }
@@ -352,13 +356,13 @@ impl Run {
     }
 }
 
-/// Tells what the steps of a run do, to its end. Fails if it does not succeed.
+/// Prints the progress of a workflow run until it finishes. Fails unless the run succeeds.
 async fn follow(client: &Client, id: &str, output: &mut Output) -> Result<(), Failure> {
     note(format!("narun: run {}", words::short(id)));
     let (mut before, mut away): (Option<WorkflowRun>, Option<Instant>) = (None, None);
     loop {
         let since = before.as_ref().map_or(0, |run| run.changed);
-        // What a step waits for is told when nothing has changed.
+        // The node reports what a step is waiting for only when a poll times out.
         let is_unexplained = |step: &WorkflowStep| step.state == "queued" && step.waits_for.is_none();
         let is_riddle = before.as_ref().is_some_and(|run| run.steps.iter().any(is_unexplained));
         let timeout_ms = if is_riddle { RIDDLE_MS } else { HELD_MS };
@@ -369,7 +373,7 @@ async fn follow(client: &Client, id: &str, output: &mut Output) -> Result<(), Fa
                 let failure = Failure::from(error);
                 if is_refused || away.get_or_insert_with(Instant::now).elapsed() > AWAY_MAX {
                     let id = words::short(id);
-                    return Err(failure.hint(format!("the run goes on: `narun workflow info {id}` shows how")));
+                    return Err(failure.hint(format!("the run continues; see `narun workflow info {id}`")));
                 }
                 tokio::time::sleep(ASK_AGAIN).await;
                 continue;
@@ -391,7 +395,7 @@ async fn follow(client: &Client, id: &str, output: &mut Output) -> Result<(), Fa
     }
 }
 
-/// Whether a step has this name, with or without the values of its matrix.
+/// Whether a step has this name, with or without its matrix values.
 fn is_called(step: &WorkflowStep, name: &str) -> bool {
     step.step == name || workflow_text::title(step) == name
 }
@@ -401,8 +405,8 @@ async fn pause(client: &Client, name: &str, is_paused: bool, output: &mut Output
     output.answer(&changed, || {
         let already = if changed.changed { "" } else { " already" };
         match is_paused {
-            true => format!("{name} is{already} paused: only people begin its runs\n"),
-            false => format!("{name} is{already} in effect\n"),
+            true => format!("{name} is{already} paused: its triggers are disabled\n"),
+            false => format!("{name} is{already} active\n"),
         }
     })
 }
@@ -410,7 +414,7 @@ async fn pause(client: &Client, name: &str, is_paused: bool, output: &mut Output
 async fn list(client: &Client, output: &mut Output) -> Result<(), Failure> {
     let workflows = client.workflows().await?;
     if workflows.is_empty() {
-        note("no workflows: `narun workflow deploy FILE` makes one");
+        note("no workflows: add one with `narun workflow deploy FILE`");
     }
     let now = Utc::now();
     let rows = workflows.iter().map(|one| {
@@ -436,7 +440,7 @@ impl Runs {
         let wanted = WorkflowRuns { workflow: self.workflow, state: self.state, limit: Some(self.limit), before: None };
         let runs = client.workflow_runs(&wanted).await?;
         if runs.is_empty() {
-            note("no runs: `narun workflow run` makes them");
+            note("no runs: start one with `narun workflow run`");
         }
         let now = Utc::now();
         let rows = runs.iter().map(|run| {
@@ -454,7 +458,7 @@ impl Runs {
 }
 
 async fn info(client: &Client, which: &str, output: &mut Output) -> Result<(), Failure> {
-    // A name may look like an identifier: what was named by people goes first.
+    // A workflow name may look like a run ID. The name takes precedence.
     let workflow = client.workflow(which).await;
     match workflow {
         Ok(workflow) => output.answer(&workflow, || workflow_text::workflow(&workflow)),
@@ -489,7 +493,7 @@ impl Logs {
             let mut names: Vec<&str> = run.steps.iter().map(|step| step.step.as_str()).collect();
             names.dedup();
             let text = format!("the run has no step `{name}`");
-            return Err(Failure::failed(text).hint(format!("it has `{}`", names.join("`, `"))));
+            return Err(Failure::failed(text).hint(format!("its steps are `{}`", names.join("`, `"))));
         }
         let mut shown = 0;
         loop {

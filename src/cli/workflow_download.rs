@@ -1,4 +1,4 @@
-//! `narun workflow download`: the artifacts of a run, into a folder of this host. A shell.
+//! `narun workflow download`: downloads a workflow run's artifacts into a local directory. Shell.
 
 use std::fs::File;
 use std::io::{self, BufReader, Seek, Write};
@@ -18,25 +18,25 @@ use super::progress::Progress;
 use super::words;
 use super::workflow_text::title;
 
-/// Read what the steps of a run have left as artifacts
+/// Download the artifacts of a run
 ///
-/// Those of several steps come into a folder for each. JSON keys: run_id, steps, to.
+/// If several steps have artifacts, each step gets its own subdirectory. JSON keys: run_id, steps, to.
 #[derive(Args, Debug)]
 #[command(after_long_help = "\
 Examples:
   narun workflow download 3fa9c1
   narun workflow download 3fa9c1 build --to out")]
 pub(crate) struct Download {
-    /// The run, by the first digits of its identifier
+    /// Run ID or a unique prefix
     #[arg(value_name = "RUN")]
     run: String,
-    /// Only those of this step
+    /// Download only the artifacts of this step
     #[arg(value_name = "STEP")]
     step: Option<String>,
-    /// Where to put them [default: the present folder]
+    /// Destination directory [default: the current directory]
     #[arg(long, value_name = "FOLDER", default_value = ".", hide_default_value = true)]
     to: PathBuf,
-    /// Replace files that are there
+    /// Overwrite existing files
     #[arg(short, long)]
     force: bool,
 }
@@ -44,7 +44,7 @@ pub(crate) struct Download {
 impl Download {
     pub(super) async fn run(self, client: &Client, output: &mut Output) -> Result<(), Failure> {
         let run = client.workflow_run(&self.run).await?;
-        // A step that uses another workflow stands for all steps of that.
+        // The name of a `uses` step selects all steps of the workflow that it uses.
         let is_it = |step: &WorkflowStep, name: &str| {
             name == step.step
                 || name == title(step)
@@ -57,10 +57,10 @@ impl Download {
             let id = words::short(&run.run_id);
             let names: Vec<String> = all().map(title).collect();
             return Err(match (&self.step, names.is_empty()) {
-                (Some(step), false) => Failure::failed(format!("the run {id} has no artifacts of a step `{step}`"))
-                    .hint(format!("it has those of `{}`", names.join("`, `"))),
-                _ => Failure::failed(format!("the run {id} has no artifacts"))
-                    .hint("they are kept for three days after the end of a run"),
+                (Some(step), false) => Failure::failed(format!("run {id} has no artifacts for step `{step}`"))
+                    .hint(format!("steps with artifacts: `{}`", names.join("`, `"))),
+                _ => Failure::failed(format!("run {id} has no artifacts"))
+                    .hint("artifacts are kept for three days after a run finishes"),
             });
         }
         let (mut names, has_several) = (Vec::new(), steps.len() > 1);
@@ -68,13 +68,13 @@ impl Download {
             let (name, size) = (title(step), step.artifacts_size.unwrap_or_default());
             let to = if has_several { self.to.join(name.replace('/', "-")) } else { self.to.clone() };
             std::fs::create_dir_all(&to)
-                .map_err(|error| Failure::failed(format!("cannot make the folder `{}`: {error}", to.display())))?;
+                .map_err(|error| Failure::failed(format!("cannot create the directory `{}`: {error}", to.display())))?;
             let mut part = tempfile::tempfile_in(&to).map_err(|error| self.failed(&error))?;
             let progress = Progress::new(&name, size);
             let mut content = client.workflow_artifacts(&run.run_id, &name).await?;
             while let Some(piece) = content.next().await {
                 let piece =
-                    piece.map_err(|error| Failure::failed(format!("cannot read those of `{name}`: {error}")))?;
+                    piece.map_err(|error| Failure::failed(format!("cannot download the artifacts of `{name}`: {error}")))?;
                 part.write_all(&piece).map_err(|error| self.failed(&error))?;
                 progress.sent(piece.len());
             }
@@ -82,10 +82,10 @@ impl Download {
             if let Some(path) = in_the_way(&mut part, &to).map_err(|error| self.failed(&error))?.filter(|_| !self.force)
             {
                 return Err(Failure::failed(format!(
-                    "`{}` exists already, and nothing of `{name}` was written",
+                    "`{}` already exists; no artifacts of `{name}` were written",
                     path.display()
                 ))
-                .hint("--force replaces files that are there"));
+                .hint("use --force to overwrite existing files"));
             }
             unpack(part, &to).map_err(|error| self.failed(&error))?;
             note(format!("{name}: {}", words::size(size)));
@@ -95,13 +95,13 @@ impl Download {
     }
 
     fn failed(&self, error: &io::Error) -> Failure {
-        // The reason may stand behind the crate's own words.
+        // The `tar` crate wraps the underlying cause in its own message.
         let cause = std::error::Error::source(error).map(|cause| format!(": {cause}")).unwrap_or_default();
         Failure::failed(format!("cannot write to `{}`: {error}{cause}", self.to.display()))
     }
 }
 
-/// A file that would be replaced, if there is one.
+/// The first existing file that unpacking would overwrite, if any.
 fn in_the_way(archive: &mut File, to: &Path) -> io::Result<Option<PathBuf>> {
     archive.rewind()?;
     let mut archive = Archive::new(BufReader::new(archive));
@@ -115,7 +115,7 @@ fn in_the_way(archive: &mut File, to: &Path) -> io::Result<Option<PathBuf>> {
     Ok(None)
 }
 
-/// The crate writes nothing outside of the folder.
+/// The `tar` crate never writes outside the directory.
 fn unpack(mut archive: File, to: &Path) -> io::Result<()> {
     archive.rewind()?;
     Archive::new(BufReader::new(archive)).unpack(to)

@@ -1,6 +1,6 @@
-//! `narun workflow run-local`: runs a workflow's file on this host, without a cluster. A shell.
+//! `narun workflow run-local`: runs a workflow file on this host, without a cluster. Shell.
 //!
-//! The order of the steps comes from the same code as in the cluster, and each step is run by the same program.
+//! The same code orders the steps and the same program runs them as in a cluster.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io::{BufRead, BufReader, Read, Write};
@@ -29,42 +29,42 @@ use super::output::{Output, note};
 use super::workflow::{of_file, pair};
 use super::workflow_text::drawing;
 
-/// Run a workflow's file on this host, in the present folder
+/// Run a workflow file on this host, in the current directory
 ///
-/// Needs no cluster. Steps run as you, without a sandbox or limits; `checkout` is left out, since the present folder stands for it; secrets are
-/// taken from your own variables. Exits with 0 if all went well, else with 1. With --dry-run nothing runs: each step succeeds, unless --fail
-/// names it.
+/// No cluster is needed. Steps run as your user, without a sandbox or limits. `checkout` is skipped, and the current
+/// directory is used instead. Secrets are read from your environment variables. Exits with 0 if the run succeeds,
+/// otherwise 1. With --dry-run, nothing runs: every step succeeds unless --fail names it.
 #[derive(Args, Debug)]
 #[command(after_long_help = "\
 Examples:
   narun workflow run-local release.yaml --input version=1.2
   narun workflow run-local release.yaml --dry-run --fail test --step-output build.version=7")]
 pub(crate) struct Local {
-    /// The file, YAML or JSON; `-` is standard input
+    /// Workflow file, in YAML or JSON; `-` is standard input
     #[arg(value_name = "FILE")]
     file: PathBuf,
-    /// An input; can be given several times
+    /// Input value; can be repeated
     #[arg(short, long = "input", value_name = "NAME=VALUE", value_parser = pair)]
     inputs: Vec<(String, String)>,
     #[command(flatten)]
     trial: Trial,
 }
 
-/// How steps end of which none runs.
+/// The options of a dry run.
 #[derive(Args, Debug, Default)]
 pub(super) struct Trial {
-    /// Run nothing, and show what would run
+    /// Show what would run, without running anything
     #[arg(long)]
     pub(super) dry_run: bool,
-    /// A step that fails in a dry run; can be given several times
+    /// Step to simulate as failed in a dry run; can be repeated
     #[arg(long, value_name = "STEP", requires = "dry_run")]
     fail: Vec<String>,
-    /// An output of a step in a dry run; can be given several times
+    /// Simulated step output for a dry run; can be repeated
     #[arg(long = "step-output", value_name = "STEP.NAME=VALUE", requires = "dry_run", value_parser = pair)]
     outputs: Vec<(String, String)>,
 }
 
-/// What has become of a step.
+/// The result of a step.
 #[derive(Clone, Debug, Default)]
 struct Done {
     outcome: Option<Outcome>,
@@ -74,7 +74,7 @@ struct Done {
     report: Report,
 }
 
-/// The processes of steps that run, for whoever ends them.
+/// Whether the run is cancelled, and the process IDs of the running steps, by step number.
 type Running = Arc<Mutex<(bool, BTreeMap<u32, i32>)>>;
 
 impl Local {
@@ -104,7 +104,7 @@ impl Trial {
             watch_signals(running.clone());
         }
         let scratch =
-            tempfile::tempdir().map_err(|error| Failure::failed(format!("cannot make a directory: {error}")))?;
+            tempfile::tempdir().map_err(|error| Failure::failed(format!("cannot create a directory: {error}")))?;
         let (told, ended) = mpsc::channel();
         let (mut queue, mut busy) = (VecDeque::new(), 0);
         let places = std::thread::available_parallelism().map_or(1, usize::from).max(SLOTS_MIN as usize);
@@ -150,13 +150,13 @@ impl Trial {
                         done[number as usize] = approved(&step.title(), question)?;
                     }
                     Work::Uses { workflow, .. } => {
-                        let text = format!("the step `{}` uses `{workflow}`, which is in a cluster", step.name);
-                        return Err(Failure::failed(text).hint("`--dry-run` goes through the other steps"));
+                        let text = format!("the step `{}` uses `{workflow}`, which requires a cluster", step.name);
+                        return Err(Failure::failed(text).hint("use `--dry-run` to check the other steps"));
                     }
                     Work::Job { recipe, .. } if !recipe.image.is_empty() => {
                         let text =
-                            format!("the step `{}` runs `{}`, which a cluster has stored", step.name, recipe.image);
-                        return Err(Failure::failed(text).hint("`--dry-run` goes through the other steps"));
+                            format!("the step `{}` runs `{}`, which is stored in a cluster", step.name, recipe.image);
+                        return Err(Failure::failed(text).hint("use `--dry-run` to check the other steps"));
                     }
                     Work::Job { spec, recipe } => {
                         let context = context_of(&parsed.steps, &links, &done, &inputs, number);
@@ -165,7 +165,7 @@ impl Trial {
                         let (told, running) = (told.clone(), running.clone());
                         busy += 1;
                         std::thread::spawn(move || {
-                            // Whoever waits for it is this function.
+                            // The send fails only if `run` has already returned.
                             drop(told.send((number, job.run(number, &running))));
                         });
                     }
@@ -195,17 +195,17 @@ impl Trial {
             if !parsed.steps.iter().any(|step| step.name == name) {
                 let mut names: Vec<&str> = parsed.steps.iter().map(|step| step.name.as_str()).collect();
                 names.dedup();
-                let text = format!("there is no step `{name}`");
-                return Err(Failure::usage(text).hint(format!("there are `{}`", names.join("`, `"))));
+                let text = format!("unknown step `{name}`");
+                return Err(Failure::usage(text).hint(format!("the steps are `{}`", names.join("`, `"))));
             }
         }
         match self.outputs.iter().find(|(name, _)| !name.contains('.')) {
-            Some((name, _)) => Err(Failure::usage(format!("`{name}` is no output: write it as `STEP.NAME=VALUE`"))),
+            Some((name, _)) => Err(Failure::usage(format!("invalid step output `{name}`: expected `STEP.NAME=VALUE`"))),
             None => Ok(()),
         }
     }
 
-    /// How a step ends in a dry run.
+    /// The simulated result of a step in a dry run.
     fn faked(&self, step: &Step) -> Done {
         let outputs = self.outputs.iter().filter_map(|(name, value)| {
             let (of, name) = name.split_once('.')?;
@@ -225,7 +225,7 @@ impl Trial {
     }
 }
 
-/// The run as the cluster would tell of it.
+/// Converts the results to the form that the API reports.
 fn shown(
     parsed: &workflow::Workflow,
     inputs: &BTreeMap<String, String>,
@@ -291,48 +291,49 @@ fn context_of(steps: &[Step], links: &[&Link], done: &[Done], inputs: &BTreeMap<
     Context { run: LOCAL_RUN.to_owned(), inputs: inputs.clone(), steps: seen, ..Context::default() }
 }
 
-/// Asks the person at the terminal.
+/// Prompts for approval on the terminal.
 fn approved(title: &str, question: &str) -> Result<Done, Failure> {
-    let question = format!("{title}: {question} Type `yes` to go on: ");
+    let question = format!("{title}: {question} Type `yes` to continue: ");
     let answer = ask(&mut std::io::stdin().lock(), &mut std::io::stderr(), &question)?;
     let outcome = if answer == "yes" { Outcome::Succeeded } else { Outcome::Rejected };
     Ok(Done { outcome: Some(outcome), ..Done::default() })
 }
 
-/// Hands the signals that end this command on to the steps, which have last scripts to run. A second Ctrl-C ends those too.
+/// Forwards termination signals to the steps, so that they can run their cleanup scripts. A second Ctrl-C stops the
+/// cleanup too.
 fn watch_signals(running: Running) {
     let signals: SigSet = [Signal::SIGINT, Signal::SIGTERM, Signal::SIGHUP].into_iter().collect();
-    // Fails for no valid set.
+    // Blocking cannot fail for a valid signal set.
     let _ = signals.thread_block();
     std::thread::spawn(move || {
         while let Ok(received) = signals.wait() {
             let mut running = running.lock().unwrap_or_else(PoisonError::into_inner);
             let signal = match (running.0, received) {
                 (false, _) => {
-                    note("cancelling; press Ctrl-C again to end the running steps without cleanup");
+                    note("cancelling; press Ctrl-C again to stop the running steps without cleanup");
                     Signal::SIGTERM
                 }
                 (true, Signal::SIGINT) => crate::workflow::END_AT_ONCE,
-                // A terminal that is closed sends it more than once.
+                // Closing a terminal sends SIGHUP more than once.
                 (true, Signal::SIGHUP) => continue,
                 (true, _) => Signal::SIGTERM,
             };
             running.0 = true;
             for pid in running.1.values() {
-                // It may have ended.
+                // The process may have exited.
                 let _ = kill(Pid::from_raw(*pid), signal);
             }
         }
     });
 }
 
-/// A step on its way.
+/// A step that is ready to run.
 struct Job {
     title: String,
     recipe: String,
     context: String,
     env: Vec<(String, String)>,
-    /// The values of its secrets, which are not shown.
+    /// The step's secret values, which are redacted from its output.
     secrets: Option<Arc<Values>>,
     attempts: u32,
     is_always: bool,
@@ -356,7 +357,7 @@ impl Job {
             }
         }
         if recipe.checkout.is_some() {
-            note(format!("{title}: the present folder stands for what it would check out"));
+            note(format!("{title}: skipping the checkout and using the current directory"));
         }
         let recipe = Recipe { checkout: None, ..recipe.clone() };
         let secrets = recipe.secrets.iter();
@@ -395,7 +396,7 @@ impl Job {
             Done { outcome: Some(Outcome::Failed), started, ended: Some(Utc::now()), report, code: None }
         };
         if let Err(error) = std::fs::create_dir_all(&self.root) {
-            return failed(format!("cannot make a directory: {error}"));
+            return failed(format!("cannot create a directory: {error}"));
         }
         let mut command = Command::new("/proc/self/exe");
         command.args([STEP_COMMAND, &self.recipe]).envs(self.env.iter().cloned());
@@ -405,7 +406,7 @@ impl Job {
             .stdin(Stdio::null())
             .stdout(Stdio::piped())
             .stderr(Stdio::piped());
-        // Held until the process is known, so that no signal misses it.
+        // Hold the lock until the process ID is recorded, so that no signal misses the process.
         let mut known = running.lock().unwrap_or_else(PoisonError::into_inner);
         if known.0 && !self.is_always {
             return Done { outcome: Some(Outcome::Cancelled), ..Done::default() };
@@ -433,7 +434,7 @@ impl Job {
         Done { outcome: Some(outcome), started, ended: Some(Utc::now()), code, report }
     }
 
-    /// Shows the output of the step, each line with its name.
+    /// Prints the step's output, with the step's title before each line.
     fn copy(&self, from: Option<impl Read>, mut to: impl Write) {
         let Some(from) = from else { return };
         let mut from = BufReader::new(from);
@@ -446,7 +447,7 @@ impl Job {
                 line = hidden;
             }
             let text = [self.title.as_bytes(), b" | ", line.trim_ascii_end(), b"\n"].concat();
-            // Nobody may look any more.
+            // The reader may have exited.
             let _ = to.write_all(&text);
             line.clear();
         }

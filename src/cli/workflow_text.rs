@@ -1,4 +1,4 @@
-//! Runs of workflows as text. Pure.
+//! Formats workflow runs as text. Pure.
 
 use chrono::{DateTime, Utc};
 
@@ -8,7 +8,7 @@ use crate::spec::workflow;
 use super::table::table;
 use super::words;
 
-/// The state of a run, with whether it is being cancelled.
+/// The state of a workflow run, including a pending cancellation.
 pub(super) fn state(run: &WorkflowRun) -> String {
     match run.cancelled && run.ended_at.is_none() {
         true => "being cancelled".to_owned(),
@@ -16,25 +16,25 @@ pub(super) fn state(run: &WorkflowRun) -> String {
     }
 }
 
-/// The name of a step with the values of its matrix.
+/// The name of a step with its matrix values.
 pub(super) fn title(step: &WorkflowStep) -> String {
     workflow::title(&step.step, &step.matrix)
 }
 
-/// How long something took, or takes until now.
+/// The time from `from` to `to`, or to `now` if `to` is `None`.
 pub(super) fn took(from: Option<&str>, to: Option<&str>, now: DateTime<Utc>) -> String {
     let Some(from) = from else { return String::new() };
     let to = to.and_then(|to| DateTime::parse_from_rfc3339(to).ok()).map_or(now, |to| to.to_utc());
     words::age(words::since(from, to))
 }
 
-/// A run with its steps, in the order in which they can run: those that can run at the same time stand together.
+/// Draws a workflow run with its steps in dependency order. Steps that can run concurrently are grouped.
 pub(super) fn drawing(run: &WorkflowRun, now: DateTime<Utc>) -> String {
     let mut text =
         format!("{} of {}, revision {}: {}\n", words::short(&run.run_id), run.workflow, run.revision, state(run));
     let by = if run.owner.is_empty() { String::new() } else { format!(" by {}", run.owner) };
     let took = took(Some(&run.begun_at), run.ended_at.as_deref(), now);
-    text.push_str(&format!("begun {}{by}, took {took}\n", words::seconds(&run.begun_at)));
+    text.push_str(&format!("started {}{by}, took {took}\n", words::seconds(&run.begun_at)));
     for (name, value) in &run.inputs {
         text.push_str(&format!("input {name}={value}\n"));
     }
@@ -53,7 +53,7 @@ pub(super) fn drawing(run: &WorkflowRun, now: DateTime<Utc>) -> String {
     let sizes: Vec<u64> = run.steps.iter().filter_map(|step| step.artifacts_size).collect();
     if !sizes.is_empty() {
         let (size, id) = (words::size(sizes.iter().sum()), words::short(&run.run_id));
-        text.push_str(&format!("\nartifacts: {size}, `narun workflow download {id}` reads them\n"));
+        text.push_str(&format!("\nartifacts: {size}; download them with `narun workflow download {id}`\n"));
     }
     for step in &run.steps {
         if let Some(plan) = &step.plan {
@@ -89,10 +89,10 @@ fn line(step: &WorkflowStep, branch: &str, width: usize, now: DateTime<Utc>) -> 
     format!("{branch} {mark} {title}{pad}  {:<10} {took:>6}  {node:<8} {}", step.state, notes.join(", "))
 }
 
-/// How many steps have to be over, one after the other, before each can begin.
+/// The depth of each step in the dependency graph.
 fn levels(steps: &[WorkflowStep]) -> Vec<usize> {
     let mut levels = vec![0; steps.len()];
-    // Steps may stand before those that they wait for: each round settles at least one more.
+    // A step may be listed before its dependencies. Each round settles at least one more step.
     for _ in 0..steps.len() {
         let before = levels.clone();
         for (number, step) in steps.iter().enumerate() {
@@ -106,7 +106,7 @@ fn levels(steps: &[WorkflowStep]) -> Vec<usize> {
     levels
 }
 
-/// What has happened to the steps of a run since it was looked at, a line each.
+/// Describes the step changes since `before`, one line each.
 pub(super) fn progress(before: Option<&WorkflowRun>, run: &WorkflowRun) -> Vec<String> {
     let told = |(number, step): (usize, &WorkflowStep)| {
         let before = before.and_then(|before| before.steps.get(number));
@@ -120,7 +120,7 @@ pub(super) fn progress(before: Option<&WorkflowRun>, run: &WorkflowRun) -> Vec<S
         let asks = || {
             let id = words::short(&run.run_id);
             let question = step.question.as_deref().unwrap_or_default();
-            format!(": {question}\n  `narun workflow approve {id}` or `narun workflow reject {id}` answers")
+            format!(": {question}\n  answer with `narun workflow approve {id}` or `narun workflow reject {id}`")
         };
         let more = match step.state.as_str() {
             "waiting" => asks(),
@@ -143,7 +143,7 @@ pub(super) fn workflow(one: &Workflow) -> String {
     );
     if one.paused {
         text.push_str(&format!(
-            "paused: only people begin its runs; `narun workflow resume {}` ends that\n",
+            "paused: its triggers are disabled; enable them with `narun workflow resume {}`\n",
             one.workflow
         ));
     }
@@ -152,7 +152,7 @@ pub(super) fn workflow(one: &Workflow) -> String {
     }
     if let Some(run) = &one.last_run {
         text.push_str(&format!(
-            "last run {}: {}, begun {}\n",
+            "last run {}: {}, started {}\n",
             words::short(&run.run_id),
             run.state,
             words::seconds(&run.begun_at)
@@ -160,7 +160,7 @@ pub(super) fn workflow(one: &Workflow) -> String {
     }
     if !one.inputs.is_empty() {
         let rows = one.inputs.iter().map(|input| {
-            let default = input.default.clone().unwrap_or_else(|| "(has to be given)".to_owned());
+            let default = input.default.clone().unwrap_or_else(|| "(required)".to_owned());
             [input.name.clone(), input.kind.clone(), default, input.description.clone()]
         });
         text.push_str(&format!("\n{}", table(["INPUT", "TYPE", "DEFAULT", "DESCRIPTION"], rows)));

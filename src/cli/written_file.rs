@@ -1,4 +1,4 @@
-//! Files that people write, by their path or, for `-`, from standard input. A shell that reads.
+//! Reads user-written files from a path, or from standard input for `-`. Shell.
 
 use std::fs::File;
 use std::io::{self, Read};
@@ -6,15 +6,15 @@ use std::path::Path;
 
 use super::home;
 
-/// What stands for standard input.
+/// The path that means standard input.
 const STANDARD_INPUT: &str = "-";
 
-/// The file as messages name it.
+/// The name of the file for use in messages.
 pub(super) fn shown(path: &Path) -> String {
     if path.as_os_str() == STANDARD_INPUT { "standard input".to_owned() } else { path.display().to_string() }
 }
 
-/// The text of a file of at most `len_max` bytes. Reads it once and to its end, so that a pipe will do. Fails with the reason.
+/// Reads a text file of at most `len_max` bytes in a single pass, so that pipes work. The error is the reason only.
 pub(super) fn read(path: &Path, len_max: u64) -> Result<String, String> {
     let mut bytes = Vec::new();
     let source: Box<dyn Read> = if path.as_os_str() == STANDARD_INPUT {
@@ -29,7 +29,7 @@ pub(super) fn read(path: &Path, len_max: u64) -> Result<String, String> {
     };
     source.take(len_max + 1).read_to_end(&mut bytes).map_err(|error| error.to_string())?;
     if bytes.len() as u64 > len_max {
-        return Err(format!("it has more than {len_max} bytes, and is hardly what was meant"));
+        return Err(format!("it has more than {len_max} bytes and is probably the wrong file"));
     }
     crate::spec::decode(&bytes).map_err(|error| error.to_string())
 }
