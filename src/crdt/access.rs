@@ -1,7 +1,7 @@
-//! Tokens for the API: who may do what from another host. Pure.
+//! API tokens and their permissions. Pure.
 //!
-//! The document `token/<id>` holds the hash of a token's secret, so that every node can check it and none can show it. A token is never
-//! changed. To revoke it is to delete its document.
+//! The document `token/<id>` holds the hash of a token's secret, so every node can verify the token and none can reveal
+//! it. A token is immutable. Revoking a token deletes its document.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -14,10 +14,10 @@ use super::ticket::ticket_id;
 use crate::ids::{ClusterId, NodeKey};
 use crate::time::Wall;
 
-/// What the text form begins with: the kind of thing and its version.
+/// The prefix of the text form, which identifies the type and the version.
 const PREFIX: &str = "naruntoken1";
 
-/// Cluster, secret, and the first bytes of the hash of both, by which a mistyped token is told.
+/// The cluster ID, the secret, and a checksum (the first bytes of their hash) that detects typos.
 const BYTES_LEN: usize = 32 + 32 + CHECK_LEN;
 const CHECK_LEN: usize = 4;
 
@@ -25,13 +25,13 @@ const CHECK_LEN: usize = 4;
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, minicbor::Encode, minicbor::Decode)]
 #[cbor(index_only)]
 pub enum Right {
-    /// Look at everything but the content of files, binaries and secrets.
+    /// Read everything except the content of files, binaries and secrets.
     #[n(0)]
     Read,
-    /// Deploy, run, stop and change what runs.
+    /// Deploy, run, stop and change workloads.
     #[n(1)]
     Operate,
-    /// Look at everything, and approve what workflows are about to do.
+    /// Read, and approve workflow runs.
     #[n(2)]
     Approve,
     /// Everything.
@@ -40,10 +40,9 @@ pub enum Right {
 }
 
 impl Right {
-    /// All of them.
     pub const ALL: [Self; 4] = [Self::Read, Self::Operate, Self::Approve, Self::Admin];
 
-    /// The word in options, tables and JSON.
+    /// The name used in options, tables and JSON.
     pub fn word(self) -> &'static str {
         match self {
             Self::Read => "read",
@@ -53,74 +52,69 @@ impl Right {
         }
     }
 
-    /// The right of that word.
+    /// Parses a name, ignoring case.
     pub fn of_word(word: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|right| right.word().eq_ignore_ascii_case(word))
     }
 
-    /// Whether whoever has this right may do what needs `needed`.
+    /// Whether this right includes `needed`.
     pub fn covers(self, needed: Self) -> bool {
         self == Self::Admin || self == needed || needed == Self::Read
     }
 }
 
-/// A token as all nodes have it.
+/// The stored form of a token.
 #[derive(Clone, PartialEq, Eq, Debug, minicbor::Encode, minicbor::Decode)]
 #[cbor(map)]
 pub struct Token {
-    /// BLAKE3 of its secret.
+    /// The BLAKE3 hash of the secret.
     #[n(0)]
     #[cbor(with = "minicbor::bytes")]
     pub hash: [u8; 32],
-    /// What its holder may do.
     #[n(1)]
     pub right: Right,
-    /// Whom it was made for, in words.
+    /// A free-form name of the holder.
     #[n(2)]
     pub holder: String,
-    /// As which users its holder may run programs. It counts for [`Right::Operate`] alone.
+    /// The users that the holder may run programs as. Applies only to [`Right::Operate`].
     #[n(3)]
     pub run_as: BTreeSet<String>,
-    /// When it was made.
     #[n(4)]
     pub created: Wall,
-    /// Until when it is good.
     #[n(5)]
     pub expires: Wall,
-    /// The node that made it.
+    /// The node that created the token.
     #[n(6)]
     pub author: NodeKey,
 }
 
 impl Token {
-    /// Its bytes.
     pub fn encode(&self) -> Vec<u8> {
         minicbor::to_vec(self).expect("encoding into memory cannot fail")
     }
 
-    /// The token in a document; none if it was revoked, or a later version wrote it.
+    /// Decodes the token in a document. Returns `None` if it was revoked or written by a later version.
     pub fn of(document: &Content) -> Option<Self> {
         let body = document.revisions.get(&document.current?).filter(|_| document.deleted_at.is_none())?;
         minicbor::decode(body).ok()
     }
 }
 
-/// A token as its holder has it.
+/// The form of a token that its holder has.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Bearer {
-    /// The cluster that it is for: a client shows it to no other one.
+    /// The token's cluster. A client never sends the token to another cluster.
     pub cluster: ClusterId,
-    /// The credential.
     pub secret: [u8; 32],
 }
 
 impl Bearer {
-    /// Names the token without giving it away.
+    /// An identifier that does not reveal the secret.
     pub fn id(&self) -> String {
         ticket_id(&self.secret)
     }
 
-    /// What nodes know of the secret.
+    /// The hash that nodes store instead of the secret.
     pub fn hash(&self) -> [u8; 32] {
         *blake3::hash(&self.secret).as_bytes()
     }
@@ -141,17 +135,17 @@ impl fmt::Display for Bearer {
     }
 }
 
-/// A text that is no token.
+/// Why a string is not a valid token.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum TokenError {
-    /// It does not begin like one.
-    #[error("this is no token: one begins with `{PREFIX}`")]
+    /// The prefix is missing.
+    #[error("invalid token: a token starts with `{PREFIX}`")]
     Prefix,
-    /// It is what lets nodes join.
-    #[error("this is a ticket, with which a host joins the cluster, and no token")]
+    /// The string is a join ticket.
+    #[error("this is a ticket for joining the cluster, not an API token")]
     Ticket,
-    /// It was cut or mistyped.
-    #[error("this token is damaged: copy the whole of it, it is one word")]
+    /// The token is truncated or mistyped.
+    #[error("the token is truncated or mistyped: copy all of it, without spaces or line breaks")]
     Damaged,
 }
 
@@ -159,7 +153,7 @@ impl FromStr for Bearer {
     type Err = TokenError;
 
     fn from_str(text: &str) -> Result<Self, TokenError> {
-        // Quotes are often copied along.
+        // Users often copy the surrounding quotes too.
         let text = text.trim_matches(|one: char| one.is_whitespace() || matches!(one, '"' | '\''));
         let body = text.strip_prefix(PREFIX).ok_or_else(|| match text.starts_with("narun1") {
             true => TokenError::Ticket,

@@ -1,22 +1,23 @@
-//! What is said of members: who founded the cluster, who let whom in, who was removed by whom. Pure.
+//! Membership statements: the founding record, admissions and removals. Pure.
 //!
-//! There is no shared signing key. The founder signs the founding record, whose hash is the cluster's identity; every other
-//! member has an admission signed by a member. What follows from all of them is worked out by [`Trust`](super::trust::Trust).
+//! There is no shared signing key. The founder signs the founding record, whose hash is the cluster ID. Every other
+//! member has an admission signed by a member. [`Trust`](super::trust::Trust) derives the membership from these
+//! statements.
 
 use crate::ids::{ClusterId, NodeKey, NodeName};
 use crate::time::Wall;
 
-/// How many addresses a node may report for itself: more than anyone needs, few enough that a member cannot make others knock
-/// through a whole network.
+/// How many addresses a node may report for itself. The limit is generous, but keeps a member from making other nodes
+/// scan a network.
 pub const ADDRESSES_MAX: usize = 8;
 
-/// Makes signatures of this node, and checks those of others: ed25519 in the binary, keyed hashes in the simulator.
+/// Signs as this node and verifies other nodes' signatures: ed25519 in production, keyed hashes in the simulator.
 pub trait Signatures: Send + Sync {
     /// This node's public key.
     fn key(&self) -> NodeKey;
     /// This node's signature over `bytes`.
     fn sign(&self, bytes: &[u8]) -> Vec<u8>;
-    /// Whether `signature` over `bytes` was made by the node of that key.
+    /// Whether `signature` over `bytes` was made with `key`.
     fn verify(&self, key: &NodeKey, bytes: &[u8], signature: &[u8]) -> bool;
 }
 
@@ -24,33 +25,31 @@ pub trait Signatures: Send + Sync {
 #[derive(Clone, PartialEq, Eq, Debug, minicbor::Encode, minicbor::Decode)]
 #[cbor(map)]
 pub struct Founding {
-    /// The founder.
     #[n(0)]
     pub founder: NodeKey,
     /// The founder's name.
     #[n(1)]
     pub name: NodeName,
-    /// When.
     #[n(2)]
     pub at: Wall,
-    /// Tells clusters of one founder apart.
+    /// Distinguishes clusters with the same founder.
     #[n(3)]
     #[cbor(with = "minicbor::bytes")]
     pub nonce: [u8; 16],
 }
 
-/// How the nonce of a cluster begins whose instances may not signal one another unless they are told to. Versions before 0.5 drew all of
-/// it, and what they founded keeps its ways.
+/// The nonce prefix of clusters whose instances may not signal each other by default. In 0.4.0 the whole nonce was
+/// random, so clusters founded by that version keep the old default.
 const PARTED: [u8; 4] = *b"part";
 
 impl Founding {
-    /// The nonce of a new cluster, out of random bytes.
+    /// Builds the nonce of a new cluster from random bytes.
     pub fn nonce(mut random: [u8; 16]) -> [u8; 16] {
         random[..PARTED.len()].copy_from_slice(&PARTED);
         random
     }
 
-    /// Whether instances may not signal one another where their specifications say nothing of that.
+    /// Whether instances are prevented from signalling each other unless their specifications allow it.
     pub fn parts_instances(&self) -> bool {
         self.nonce.starts_with(&PARTED)
     }
@@ -62,55 +61,52 @@ impl Founding {
     }
 }
 
-/// What a member says when it lets another node in.
+/// A member's statement that admits another node.
 #[derive(Clone, PartialEq, Eq, Debug, minicbor::Encode, minicbor::Decode)]
 #[cbor(map)]
 pub struct Admission {
-    /// The cluster.
     #[n(0)]
     pub cluster: ClusterId,
-    /// Who is let in.
+    /// The admitted node.
     #[n(1)]
     pub key: NodeKey,
-    /// Under which name.
+    /// The admitted node's name.
     #[n(2)]
     pub name: NodeName,
-    /// Who lets it in.
+    /// The admitting member.
     #[n(3)]
     pub by: NodeKey,
-    /// By which ticket.
+    /// The ID of the ticket that was used.
     #[n(4)]
     pub ticket: String,
-    /// When.
     #[n(5)]
     pub at: Wall,
-    /// Where it said that it can be reached; its own roster record overrules this.
+    /// The addresses that the node gave when it joined. Its own roster record overrides them.
     #[n(6)]
     pub addresses: Vec<String>,
-    /// What it is there for.
     #[n(7)]
     pub role: Role,
 }
 
-/// What a member is there for. A number on the wire, so that later versions can add some: a role that this version does not
-/// know is treated as one that runs nothing.
+/// A member's role. It is a number on the wire so that later versions can add roles. An unknown role is treated as one
+/// that runs nothing.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, minicbor::Encode, minicbor::Decode)]
 #[cbor(transparent)]
 pub struct Role(#[n(0)] u8);
 
 impl Role {
-    /// A full member: it runs instances and keeps copies of binaries.
+    /// A full member, which runs instances and stores copies of binaries.
     pub const MEMBER: Self = Self(0);
 
-    /// A place to operate the cluster from, as a person's own machine is: it runs nothing and keeps no copies for others.
+    /// A node for operating the cluster, such as a user's laptop. It runs nothing and stores no copies for other nodes.
     pub const OPERATOR: Self = Self(1);
 
-    /// Whether instances and copies may be placed there.
+    /// Whether instances and copies may be placed on the node.
     pub fn carries_work(self) -> bool {
         self == Self::MEMBER
     }
 
-    /// The word in options, tables and JSON.
+    /// The name used in options, tables and JSON.
     pub fn word(self) -> &'static str {
         match self {
             Self::MEMBER => "member",
@@ -119,49 +115,46 @@ impl Role {
         }
     }
 
-    /// The role of that word, if it is one that can be given.
+    /// Parses the name of an assignable role.
     pub fn of_word(word: &str) -> Option<Self> {
         [Self::MEMBER, Self::OPERATOR].into_iter().find(|role| role.word() == word)
     }
 }
 
-/// What a member says when another one is no member any more, or itself: a key that was removed never comes back.
+/// A member's statement that removes another member or itself. A removed key can never rejoin.
 #[derive(Clone, PartialEq, Eq, Debug, minicbor::Encode, minicbor::Decode)]
 #[cbor(map)]
 pub struct Removal {
-    /// The cluster.
     #[n(0)]
     pub cluster: ClusterId,
-    /// Who is removed.
+    /// The removed node.
     #[n(1)]
     pub key: NodeKey,
-    /// Its name, for people.
+    /// The removed node's name, for display.
     #[n(2)]
     pub name: NodeName,
-    /// Who removes it; the key itself for a node that leaves.
+    /// The removing member. Equals `key` for a node that leaves.
     #[n(3)]
     pub by: NodeKey,
-    /// The remover's name, for people.
+    /// The removing member's name, for display.
     #[n(4)]
     pub by_name: NodeName,
-    /// When.
     #[n(5)]
     pub at: Wall,
-    /// The admissions by the removed node that stay: all that the remover knew. What the removed node signs from now on, or
-    /// has signed without being heard, admits nobody.
+    /// The removed node's admissions that remain valid: all those that the removing member knew. Any other admission
+    /// that the removed node has signed or will sign is void.
     #[n(6)]
     pub admissions: Vec<Admission>,
 }
 
-/// Bytes with a signature over them; relayed as they are.
+/// Bytes and their signature. Nodes relay both unchanged.
 #[derive(Clone, PartialEq, Eq, Debug, minicbor::Encode, minicbor::Decode)]
 #[cbor(map)]
 pub struct Signed {
-    /// What was signed.
+    /// The signed bytes.
     #[n(0)]
     #[cbor(with = "minicbor::bytes")]
     pub body: Vec<u8>,
-    /// The signature.
     #[n(1)]
     #[cbor(with = "minicbor::bytes")]
     pub signature: Vec<u8>,
@@ -175,13 +168,13 @@ impl Signed {
         Self { body, signature }
     }
 
-    /// Whether `key` signed these bytes for that purpose.
+    /// Whether `key` signed these bytes for `domain`.
     pub fn is_by(&self, signatures: &dyn Signatures, domain: &str, key: &NodeKey) -> bool {
         signatures.verify(key, &message(domain, &self.body), &self.signature)
     }
 }
 
-/// A signature made for one purpose must be worthless for another: the purpose is signed along.
+/// Prefixes the body with the domain, so that a signature for one purpose is invalid for any other.
 fn message(domain: &str, body: &[u8]) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(domain.len() + 1 + body.len());
     bytes.extend_from_slice(domain.as_bytes());
@@ -190,35 +183,35 @@ fn message(domain: &str, body: &[u8]) -> Vec<u8> {
     bytes
 }
 
-/// The purpose of admissions' signatures.
+/// The signature domain of admissions.
 pub const ADMISSION_DOMAIN: &str = "narun/admission/1";
 
-/// The purpose of removals' signatures.
+/// The signature domain of removals.
 pub const REMOVAL_DOMAIN: &str = "narun/removal/1";
 
-/// A member as the transport needs it.
+/// The information that the transport needs about a member.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, minicbor::Encode, minicbor::Decode)]
 #[cbor(map)]
 pub struct Peer {
-    /// Its key: the only proof of who it is.
+    /// The member's key, which is the only proof of its identity.
     #[n(0)]
     pub key: NodeKey,
-    /// Where to dial it, `HOST:PORT`, best first; may be empty for one that was never heard of at an address.
+    /// The `HOST:PORT` addresses to dial, in order of preference. Empty if no address is known.
     #[n(1)]
     pub addresses: Vec<String>,
 }
 
-/// What a new member is told at the door.
+/// The join server's response to a new member.
 #[derive(Clone, PartialEq, Debug, minicbor::Encode, minicbor::Decode)]
 #[cbor(map)]
 pub struct Welcome {
-    /// The cluster's founding record; its hash is what the ticket named.
+    /// The cluster's founding record. Its hash is the cluster ID in the ticket.
     #[n(0)]
     pub founding: Founding,
-    /// The joiner's own name.
+    /// The joining node's name.
     #[n(1)]
     pub name: NodeName,
-    /// All admissions, the joiner's own among them.
+    /// All admissions, including that of the joining node.
     #[n(2)]
     pub admissions: Vec<Signed>,
     /// Where members can be reached.

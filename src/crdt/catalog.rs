@@ -1,7 +1,7 @@
-//! Everything that users asked for: one [`Document`] for each named thing. Pure.
+//! The desired state of the cluster: one [`Document`] per named object. Pure.
 //!
-//! The catalog holds documents as bytes with what they say beside them; Automerge itself is loaded only while a document is
-//! read or changed. It keeps a [`HashTree`] over (key, epoch, heads) for anti-entropy.
+//! The catalog stores each document as bytes next to its decoded content. An Automerge document is loaded only to be
+//! read or changed. A [`HashTree`] over (key, epoch, heads) supports anti-entropy.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -14,17 +14,17 @@ use super::tree::{HashTree, Version};
 use crate::ids::{FileName, NodeKey, SecretName, ServiceName};
 use crate::time::Wall;
 
-/// Longest key of a document, in bytes: the longest kind, a `/` and the longest name, twice over.
+/// The maximum length of a document key, in bytes: twice the longest kind, a `/` and the longest name.
 const KEY_LEN_MAX: usize = 160;
 
-/// Of how many forgotten tombstones something is remembered: 250 bytes each, and more names than a cluster gives up in the months
-/// that a node may be away.
+/// How many forgotten tombstones are remembered, at 250 bytes each. A cluster deletes fewer names than this in the
+/// months that a node may be offline.
 pub const FORGOTTEN_MAX: usize = 10_000;
 
-/// First byte of a stored row: the version of its form.
+/// The format version of a stored row, which is its first byte.
 const ROW_VERSION: u8 = 1;
 
-/// Names a document: `<kind>/<name>`. Kinds that this version does not know are kept and passed on.
+/// A document key: `<kind>/<name>`. Documents of unknown kinds are stored and relayed.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, minicbor::Encode, minicbor::Decode)]
 #[cbor(transparent)]
 pub struct DocKey(#[n(0)] String);
@@ -45,7 +45,7 @@ impl DocKey {
         Self(format!("removal/{key}"))
     }
 
-    /// The document of what users ask of a node.
+    /// The document of a node's settings.
     pub fn node(key: &NodeKey) -> Self {
         Self(format!("node/{key}"))
     }
@@ -60,7 +60,7 @@ impl DocKey {
         Self(format!("secret/{name}"))
     }
 
-    /// The document of a token for the API, by the token's identifier.
+    /// The document of an API token.
     pub fn token(id: &str) -> Self {
         Self(format!("token/{id}"))
     }
@@ -70,53 +70,54 @@ impl DocKey {
         Self(format!("workflow/{name}"))
     }
 
-    /// The service that this is the document of, if it is one.
+    /// The service name, if this is a service key.
     pub fn as_service(&self) -> Option<ServiceName> {
         ServiceName::new(self.0.strip_prefix("service/")?).ok()
     }
 
-    /// The node that this document admits, if it is an admission.
+    /// The admitted node, if this is an admission key.
     pub fn as_admission(&self) -> Option<NodeKey> {
         self.0.strip_prefix("admission/")?.parse().ok()
     }
 
-    /// The node that this document removes, if it is a removal.
+    /// The removed node, if this is a removal key.
     pub fn as_removal(&self) -> Option<NodeKey> {
         self.0.strip_prefix("removal/")?.parse().ok()
     }
 
-    /// The node whose settings this document holds, if it is one.
+    /// The node, if this is a node settings key.
     pub fn as_node(&self) -> Option<NodeKey> {
         self.0.strip_prefix("node/")?.parse().ok()
     }
 
-    /// The shared file that this is the document of, if it is one.
+    /// The file name, if this is a shared file key.
     pub fn as_file(&self) -> Option<FileName> {
         FileName::new(self.0.strip_prefix("file/")?).ok()
     }
 
-    /// The secret that this is the document of, if it is one.
+    /// The secret name, if this is a secret key.
     pub fn as_secret(&self) -> Option<SecretName> {
         SecretName::new(self.0.strip_prefix("secret/")?).ok()
     }
 
-    /// The identifier of the token that this is the document of, if it is one.
+    /// The token ID, if this is a token key.
     pub fn as_token(&self) -> Option<&str> {
         let id = self.0.strip_prefix("token/")?;
         (!id.is_empty() && id.bytes().all(|digit| digit.is_ascii_hexdigit())).then_some(id)
     }
 
-    /// The workflow that this is the document of, if it is one.
+    /// The workflow name, if this is a workflow key.
     pub fn as_workflow(&self) -> Option<ServiceName> {
         ServiceName::new(self.0.strip_prefix("workflow/")?).ok()
     }
 
-    /// The key as bytes, as it stands in tables and trees.
+    /// The key as stored in tables and trees.
     pub fn as_bytes(&self) -> &[u8] {
         self.0.as_bytes()
     }
 
-    /// A key from outside: none when it is not `<kind>/<name>`, or too long, or a name of a known kind is no name.
+    /// Validates an untrusted key. Returns `None` if it is not `<kind>/<name>`, is too long, or has an invalid name for
+    /// a known kind.
     pub fn checked(text: &str) -> Option<Self> {
         let (kind, name) = text.split_once('/')?;
         let key = Self(text.to_owned());
@@ -134,7 +135,7 @@ impl DocKey {
         (text.len() <= KEY_LEN_MAX && well_formed).then_some(key)
     }
 
-    /// A key from outside, as bytes.
+    /// Validates an untrusted key given as bytes.
     pub fn from_bytes(bytes: &[u8]) -> Option<Self> {
         Self::checked(std::str::from_utf8(bytes).ok()?)
     }
@@ -152,40 +153,36 @@ impl fmt::Display for DocKey {
     }
 }
 
-/// News of one document, as it crosses: changes, or the whole of it.
+/// An update to one document, in wire form: either changes or the whole document.
 #[derive(Clone, PartialEq, Eq, Debug, minicbor::Encode, minicbor::Decode)]
 #[cbor(map)]
 pub struct DocDelta {
-    /// Which document.
     #[n(0)]
     pub key: DocKey,
-    /// Of which epoch.
     #[n(1)]
     pub epoch: Epoch,
-    /// Automerge's bytes.
+    /// Automerge-encoded changes.
     #[n(2)]
     #[cbor(with = "minicbor::bytes")]
     pub changes: Vec<u8>,
 }
 
-/// What a node has of a document.
+/// The state of a node's copy of a document.
 #[derive(Clone, PartialEq, Eq, Debug, minicbor::Encode, minicbor::Decode)]
 #[cbor(map)]
 pub struct DocState {
-    /// Which document.
     #[n(0)]
     pub key: DocKey,
-    /// Its epoch.
     #[n(1)]
     pub epoch: Epoch,
-    /// Its newest changes, 32 bytes each; empty for a node that has nothing of it.
+    /// The head hashes, 32 bytes each. Empty if the node does not have the document.
     #[n(2)]
     #[cbor(with = "minicbor::bytes")]
     pub heads: Vec<u8>,
 }
 
 impl DocState {
-    /// What stands for having nothing of a document.
+    /// The state of a node that does not have the document.
     pub fn nothing(key: DocKey) -> Self {
         Self { key, epoch: Epoch::default(), heads: Vec::new() }
     }
@@ -195,7 +192,7 @@ impl DocState {
     }
 }
 
-/// A document as the catalog holds it.
+/// A document as stored in the catalog.
 #[derive(Clone, Debug)]
 pub struct Entry {
     epoch: Epoch,
@@ -213,71 +210,71 @@ impl Entry {
         Document::load(self.epoch, &self.bytes).expect("the catalog holds only documents that were loaded before")
     }
 
-    /// What it says.
     pub fn content(&self) -> &Content {
         &self.content
     }
 
-    /// Its epoch.
     pub fn epoch(&self) -> Epoch {
         self.epoch
     }
 
-    /// Its version, as it stands in the tree.
+    /// The document's version in the hash tree.
     pub fn version(&self) -> Version {
         version(&self.epoch, &self.heads)
     }
 }
 
-/// What came of merging news into the catalog.
+/// The result of merging an update into the catalog.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Merged {
-    /// It was known already, or must wait for earlier changes that anti-entropy will bring.
+    /// The update was already known, or depends on earlier changes that anti-entropy will deliver.
     Nothing,
     /// The document changed and must be stored.
     Changed,
-    /// It changed, and something had to be added to what others know: revisions of a losing epoch, or that a deletion does not
-    /// count. This must be spread; whoever merges the same makes the same of it.
+    /// The document changed, and the merge produced a further change: it re-added revisions of a losing epoch, or undid
+    /// a deletion. That change must be gossiped. Every node that merges the same update produces the same change.
     Resubmitted(DocDelta),
-    /// It changed, and its history was ended, since it was too long. Whoever merges the same does the same; versions before 0.5 have to
-    /// be told.
+    /// The document changed and was compacted because it was too long. Every node that merges the same update compacts
+    /// it identically, except 0.4.0 nodes, which must be sent the result.
     Shortened,
-    /// The news is about an older epoch than ours: its sender lacks what we have.
+    /// The update belongs to an older epoch, so its sender is behind.
     Outdated,
-    /// It is about what was deleted and forgotten here, and says nothing that was not known then: its sender has not heard of it.
+    /// The update is for a document that was deleted and forgotten here, and contains nothing new. Its sender has not
+    /// seen the deletion.
     Forgotten,
 }
 
-/// What is remembered of a tombstone that every member held, so that nobody who slept through all of that brings it back.
+/// The record of a tombstone that every member had. It keeps a node that missed the deletion from resurrecting the
+/// document.
 #[derive(Clone, PartialEq, Eq, Debug, minicbor::Encode, minicbor::Decode)]
 #[cbor(map)]
 pub struct Forgotten {
-    /// In which version it was forgotten.
+    /// The document's version when it was forgotten.
     #[n(0)]
     #[cbor(with = "minicbor::bytes")]
     pub version: Version,
-    /// The revisions that it had kept, in order.
+    /// The document's retained revisions, sorted.
     #[n(1)]
     pub revisions: Vec<RevisionId>,
-    /// When it was forgotten here.
+    /// When this node forgot the document.
     #[n(2)]
     pub at: Wall,
-    /// Of which epoch it was; versions before 0.5 do not say.
+    /// The document's epoch. 0.4.0 does not record it.
     #[n(3)]
     #[cbor(default)]
     pub epoch: Epoch,
 }
 
 impl Forgotten {
-    /// Whether a document of these contents was known whole when it was forgotten. Numbers alone tell nothing: whoever has never
-    /// heard of the thing counts from one again.
+    /// True if every revision in `content` was known when the document was forgotten. Revision numbers alone are not
+    /// enough, because a node that never saw the document starts again from 1.
     fn has_seen(&self, content: &Content) -> bool {
         let is_kept = |id: &RevisionId| self.revisions.binary_search(id).is_ok();
         !content.revisions.is_empty() && content.revisions.keys().all(is_kept)
     }
 
-    /// The same in the eyes of one who was away for long, and has nothing that is newer than what is gone: what is lower than all
-    /// that was kept had been dropped before.
+    /// True if a long-absent node holds nothing newer than the forgotten document. A revision below all retained ones
+    /// counts as seen, because it had been dropped earlier.
     fn has_outlived(&self, content: &Content) -> bool {
         let lowest = self.revisions.first();
         let seen =
@@ -287,14 +284,14 @@ impl Forgotten {
 
     fn of_row(row: &[u8]) -> Option<Self> {
         if let Ok(version) = Version::try_from(row) {
-            // As it was written before revisions were remembered.
+            // The old row format, which has no revisions.
             return Some(Self { version, revisions: Vec::new(), at: Wall(0), epoch: Epoch::default() });
         }
         let (version, body) = row.split_first()?;
         (*version == ROW_VERSION).then(|| minicbor::decode(body).ok())?
     }
 
-    /// The row that holds it on disk.
+    /// Encodes the database row.
     pub fn row(&self) -> Vec<u8> {
         let mut row = vec![ROW_VERSION];
         minicbor::encode(self, &mut row).expect("encoding into memory cannot fail");
@@ -306,13 +303,13 @@ impl Forgotten {
 #[derive(Clone, Debug, Default)]
 pub struct Catalog {
     entries: BTreeMap<DocKey, Entry>,
-    /// Tombstones that every member held, and that need not be kept any more: they must not come back by anti-entropy.
+    /// Tombstones that were dropped after every member had them. Anti-entropy must not bring these documents back.
     forgotten: BTreeMap<DocKey, Forgotten>,
     tree: HashTree,
 }
 
 impl Catalog {
-    /// Takes in a row of the catalog's table; fails when it is damaged.
+    /// Loads a row of the catalog table. Fails if the row is corrupt.
     pub fn restore(&mut self, key: &[u8], row: &[u8]) -> Result<(), RowError> {
         let damaged = || RowError(String::from_utf8_lossy(key).into_owned());
         let key = DocKey::from_bytes(key).ok_or_else(damaged)?;
@@ -322,20 +319,20 @@ impl Catalog {
         }
         let row: Row = minicbor::decode(body).map_err(|_| damaged())?;
         let document = Document::load(row.epoch, &row.bytes).map_err(|_| damaged())?;
-        // Versions before 0.5 wrote longer ones, which no message between members can hold. The row stays until the next change: a
-        // restart makes the same of it.
+        // 0.4.0 wrote documents that are too long for a message between members. The row is not rewritten until the
+        // next change, because a restart compacts it identically.
         self.store_shortened(key, document);
         Ok(())
     }
 
-    /// Takes in a row of the table of forgotten tombstones.
+    /// Loads a row of the table of forgotten tombstones.
     pub fn restore_forgotten(&mut self, key: &[u8], row: &[u8]) {
         if let (Some(key), Some(forgotten)) = (DocKey::from_bytes(key), Forgotten::of_row(row)) {
             self.forgotten.insert(key, forgotten);
         }
     }
 
-    /// The row that holds a document on disk.
+    /// Encodes the database row of a document.
     pub fn row(&self, key: &DocKey) -> Option<Vec<u8>> {
         let entry = self.entries.get(key)?;
         let mut row = vec![ROW_VERSION];
@@ -344,12 +341,11 @@ impl Catalog {
         Some(row)
     }
 
-    /// The number of the last revision of a document that was forgotten.
+    /// The last revision number of a forgotten document.
     pub fn last_forgotten(&self, key: &DocKey) -> Option<u32> {
         self.forgotten.get(key)?.revisions.last().map(|id| id.number)
     }
 
-    /// A document.
     pub fn get(&self, key: &DocKey) -> Option<&Entry> {
         self.entries.get(key)
     }
@@ -359,12 +355,13 @@ impl Catalog {
         self.entries.iter()
     }
 
-    /// The tree over all documents.
+    /// The hash tree over all documents.
     pub fn tree(&self) -> &HashTree {
         &self.tree
     }
 
-    /// Adds a revision to a document, which is made if it is new. Gives back what to spread.
+    /// Adds a revision to a document, creating the document if necessary. Returns the revision's ID and the delta to
+    /// gossip.
     pub fn put_revision(
         &mut self,
         key: &DocKey,
@@ -376,18 +373,18 @@ impl Catalog {
         (id.expect("edit calls its argument"), delta)
     }
 
-    /// Marks a document as deleted. None when there is nothing to delete.
+    /// Marks a document as deleted. Returns `None` if there is nothing to delete.
     pub fn delete(&mut self, key: &DocKey, actor: Actor, at: Wall) -> Option<DocDelta> {
         let alive = self.entries.get(key).is_some_and(|entry| entry.content.deleted_at.is_none());
         alive.then(|| self.edit(key, |document| document.delete(actor, at)))
     }
 
-    /// Marks revisions of a document whose blobs are given up.
+    /// Marks revisions whose blobs are discarded.
     pub fn release(&mut self, key: &DocKey, actor: Actor, revisions: &[RevisionId]) -> DocDelta {
         self.edit(key, |document| document.release(actor, revisions))
     }
 
-    /// Takes in news from elsewhere.
+    /// Merges an update from another node.
     pub fn merge(&mut self, delta: &DocDelta) -> Result<Merged, DocumentError> {
         let Some(entry) = self.entries.get(&delta.key) else { return self.merge_new(delta) };
         if delta.epoch < entry.epoch {
@@ -431,7 +428,7 @@ impl Catalog {
         Ok(Merged::Changed)
     }
 
-    /// What a document would say after this news; none where the news changes nothing, or cannot be read.
+    /// The content that a document would have after this update. `None` if the update changes nothing or is unreadable.
     pub fn merged_content(&self, delta: &DocDelta) -> Option<Content> {
         let entry = self.entries.get(&delta.key);
         let epoch = entry.map_or(delta.epoch, |entry| entry.epoch);
@@ -448,13 +445,13 @@ impl Catalog {
         }
     }
 
-    /// Whether all of this news is in the catalog.
+    /// Whether the catalog already contains the whole update.
     pub fn contains(&self, delta: &DocDelta) -> bool {
         let entry = self.entries.get(&delta.key).filter(|entry| entry.epoch == delta.epoch);
         entry.is_some_and(|entry| entry.document().contains(&delta.changes))
     }
 
-    /// What this node has of a document.
+    /// The state of this node's copy of a document.
     pub fn state(&self, key: &DocKey) -> DocState {
         match self.entries.get(key) {
             Some(entry) => DocState {
@@ -466,8 +463,8 @@ impl Catalog {
         }
     }
 
-    /// What a node lacks of a document that has it in the state `theirs`: changes, or all of it when the epochs differ. None
-    /// when there is nothing that it lacks.
+    /// The delta for a node whose copy is in state `theirs`: the missing changes, or the whole document if the epochs
+    /// differ. `None` if the node lacks nothing.
     pub fn since(&self, theirs: &DocState) -> Option<DocDelta> {
         let entry = self.entries.get(&theirs.key)?;
         if theirs.epoch > entry.epoch {
@@ -482,20 +479,19 @@ impl Catalog {
         (!changes.is_empty()).then(|| DocDelta { key: theirs.key.clone(), epoch: entry.epoch, changes })
     }
 
-    /// Ends a document's history; gives back what to spread. None when that would lose something.
+    /// Compacts a document and returns the delta to gossip. `None` if compaction would lose data.
     pub fn compact(&mut self, key: &DocKey) -> Option<DocDelta> {
         let document = self.entries.get(key)?.document().compacted()?;
         self.store(key.clone(), &document);
         self.since(&DocState::nothing(key.clone()))
     }
 
-    /// How many changes a document's history holds.
+    /// The number of changes in a document's history.
     pub fn history_len(&self, key: &DocKey) -> usize {
         self.entries.get(key).map_or(0, |entry| entry.document().history_len())
     }
 
-    /// Drops a tombstone for good: it does not come back by itself. Gives back what is remembered of it, or none when the document
-    /// is no tombstone.
+    /// Drops a tombstone permanently and returns its record. `None` if the document is not a tombstone.
     pub fn forget(&mut self, key: &DocKey, at: Wall) -> Option<&Forgotten> {
         let entry = self.entries.get(key).filter(|entry| entry.content.deleted_at.is_some())?;
         let revisions = entry.content.revisions.keys().copied().collect();
@@ -503,13 +499,13 @@ impl Catalog {
         Some(self.drop_entry(key, forgotten))
     }
 
-    /// Drops a document that others have deleted and forgotten, if it says nothing that they had not known. One who `was_away` for
-    /// long also drops what is older than all that they had kept. Gives back what is remembered of it.
+    /// Drops a document that other nodes have deleted and forgotten, unless it has revisions that they never saw. With
+    /// `was_away` (a long absence), revisions older than all their retained ones count as seen. Returns the record.
     pub fn forget_as(&mut self, key: &DocKey, theirs: Forgotten, was_away: bool) -> Option<&Forgotten> {
-        // Of admissions and removals nobody is rid by somebody's word.
+        // A peer's claim is never enough to drop an admission or a removal.
         let entry = self.entries.get(key).filter(|_| key.as_admission().is_none() && key.as_removal().is_none())?;
         let is_same = entry.content.deleted_at.is_some() && entry.version() == theirs.version;
-        // A version that remembers no revisions says nothing of them.
+        // Older versions record no revisions, so an empty list proves nothing.
         let tells = !theirs.revisions.is_empty();
         let content = &entry.content;
         let is_known = tells && (theirs.has_seen(content) || (was_away && theirs.has_outlived(content)));
@@ -523,12 +519,12 @@ impl Catalog {
         &self.forgotten[key]
     }
 
-    /// What is remembered of a tombstone that was forgotten.
+    /// The record of a forgotten tombstone.
     pub fn forgotten(&self, key: &DocKey) -> Option<&Forgotten> {
         self.forgotten.get(key)
     }
 
-    /// Lets go of the oldest of what is remembered of tombstones, beyond [`FORGOTTEN_MAX`]. Gives back their keys.
+    /// Drops the oldest tombstone records beyond [`FORGOTTEN_MAX`] and returns their keys.
     pub fn drop_oldest_forgotten(&mut self) -> Vec<DocKey> {
         let surplus = self.forgotten.len().saturating_sub(FORGOTTEN_MAX);
         if surplus == 0 {
@@ -560,14 +556,14 @@ impl Catalog {
         delta_of(key, &document, &before)
     }
 
-    /// A new document: one that wins over what others may still have of a thing that was forgotten here.
+    /// Creates a document. If the key was forgotten here, the new document wins over any old copies on other nodes.
     fn begin(&self, key: &DocKey) -> Document {
         let highest = |known: &Forgotten| known.revisions.last().map_or(0, |id| id.number);
         self.forgotten.get(key).map_or_else(Document::default, |known| Document::anew(known.epoch, highest(known)))
     }
 
-    /// Stores what was merged or read, without its history where it is too long with it. True if that was ended. Every node that
-    /// holds the same makes the same of it.
+    /// Stores a merged or loaded document, compacting it if it is too long. Returns true if it was compacted. The
+    /// result is the same on every node that has the same document.
     fn store_shortened(&mut self, key: DocKey, document: Document) -> bool {
         let is_too_long = self.store(key.clone(), &document).bytes.len() > DOCUMENT_LEN_MAX;
         let shortened = is_too_long.then(|| document.compacted()).flatten();
@@ -600,9 +596,9 @@ struct Row {
     bytes: Vec<u8>,
 }
 
-/// A row of the database that is no document.
+/// A database row that is not a valid document.
 #[derive(Debug, thiserror::Error)]
-#[error("the catalog's row `{0}` is damaged")]
+#[error("the catalog's row `{0}` is corrupt")]
 pub struct RowError(String);
 
 #[cfg(test)]
@@ -746,7 +742,7 @@ mod tests {
         assert_eq!(a.history_len(&key("web")), 2);
     }
 
-    /// A revision that names its author, with `len` bytes that cannot be compressed.
+    /// A revision by `node` with `len` incompressible bytes.
     fn authored(node: u8, mark: u32, len: usize) -> Vec<u8> {
         let mut ballast = vec![0; len];
         blake3::Hasher::new().update(&[node]).update(&mark.to_be_bytes()).finalize_xof().fill(&mut ballast);
@@ -775,7 +771,7 @@ mod tests {
         revision.encode()
     }
 
-    /// Each takes what it lacks of the other, until both have the same.
+    /// Exchanges deltas until both catalogs are equal.
     fn meet(a: &mut Catalog, b: &mut Catalog, name: &str) {
         let take = |to: &mut Catalog, from: &Catalog| {
             if let Some(delta) = from.since(&to.state(&key(name))) {
@@ -856,7 +852,7 @@ mod tests {
         let content = a.get(&key("web")).unwrap().content();
         assert_eq!(content.revisions.len(), REVISIONS_MAX + 1);
         assert!(content.revisions.values().any(|body| *body == authored(2, 0, 10)), "it was acknowledged: {late:?}");
-        // Once it was dropped as all others are, it does not come back.
+        // Once the revision has been dropped normally, it does not come back.
         for mark in 60..90 {
             put(&mut a, 1, "web", &authored(1, mark, 10));
         }
@@ -893,7 +889,7 @@ mod tests {
         b.delete(&key("web"), actor(2), Wall(1)).unwrap();
         b.compact(&key("web")).unwrap();
         a.delete(&key("web"), actor(1), Wall(2)).unwrap();
-        // Each learns of the other's revision before it hears of the other's deletion.
+        // Each side learns of the other's revision before it learns of the other's deletion.
         a.merge(&both.since(&a.state(&key("web"))).unwrap()).unwrap();
         both.merge(&b.since(&both.state(&key("web"))).unwrap()).unwrap();
         assert!([&a, &both].iter().all(|side| side.get(&key("web")).unwrap().content().deleted_at.is_none()));
@@ -901,13 +897,13 @@ mod tests {
         assert_eq!(a.get(&key("web")).unwrap().content().deleted_at, Some(Wall(2)));
     }
 
-    /// What somebody does with one of three copies.
+    /// An operation on one of three replicas.
     #[derive(Clone, Copy, Debug)]
     enum Step {
         Put,
         Delete,
         Compact,
-        /// It takes what it lacks of another copy.
+        /// Merges what is missing from another replica.
         Take(usize),
     }
 
@@ -922,13 +918,13 @@ mod tests {
     }
 
     proptest! {
-        /// Whatever three sides write, delete and end at the same time, and whenever they meet: they agree in the end, no revision is
-        /// lost, and what lives is what nobody deleted who had seen it.
+        /// For any concurrent writes, deletions, compactions and merges on three replicas: the replicas converge, no
+        /// revision is lost, and a revision stays live unless a replica deleted it after seeing it.
         #[test]
         fn nothing_is_lost_and_only_what_was_seen_is_deleted(steps in steps()) {
             let web = key("web");
             let mut catalogs = [Catalog::default(), Catalog::default(), Catalog::default()];
-            // Which revisions each side has heard of, and of which of them it has heard that they were deleted.
+            // The revisions that each replica has seen, and those that it knows to be deleted.
             let mut heard = [const { BTreeSet::new() }; 3];
             let mut deleted = [const { BTreeSet::new() }; 3];
             let take = |catalogs: &mut [Catalog; 3], to: usize, from: usize| {

@@ -1,27 +1,33 @@
-//! One named thing as an Automerge document. Pure.
+//! One named object as an Automerge document. Pure.
 //!
-//! ROOT keys: `r/<n>-<hash8>` holds an immutable revision as one scalar of bytes, `current` names the one that counts,
-//! `deleted_at` marks a tombstone, `released/<n>-<hash8>` a revision whose blobs were given up.
-//! Fields stand on ROOT because two nodes that create a nested map at once would lose one map
-//! whole. Two deploys on two sides of a partition both write `current`: Automerge's own order picks the same one everywhere.
+//! ROOT keys: `r/<n>-<hash8>` holds an immutable revision as a byte scalar, `current` names the current revision,
+//! `deleted_at` marks a tombstone, and `released/<n>-<hash8>` marks a revision whose blobs were discarded. All fields
+//! are on ROOT because one map would be lost if two nodes created a nested map concurrently. Deploys on both sides of a
+//! partition both write `current`; Automerge's ordering picks the same winner everywhere.
 //!
 //! # Deletions
 //!
-//! A deletion covers the revisions that its author had seen. A thing is deleted where all of its revisions are covered; one that
-//! was written at the same time elsewhere keeps it alive, whatever the clocks say ([`Document::settle`]).
+//! A deletion covers the revisions that its author had seen. An object is deleted only if all its revisions are
+//! covered. A concurrent revision keeps it alive, regardless of the clocks ([`Document::settle`]).
 //!
 //! # Size
 //!
-//! Automerge cannot drop history, so a long one is ended by *compaction*: a new document under a greater [`Epoch`], made by
-//! a rule that gives every node the same bytes. Documents of different epochs never merge; the greater one wins, and what only
-//! the loser holds is added again ([`Document::adopt`]).
+//! Automerge cannot drop history, so a long history is removed by *compaction*. Compaction creates a new document with
+//! a greater [`Epoch`], deterministically, so that every node gets the same bytes. Documents of different epochs never
+//! merge. The greater epoch wins, and data that only the loser has is added again ([`Document::adopt`]).
 //!
-//! So a document stays below [`DOCUMENT_LEN_MAX`], however often it is changed. A revision has at most [`REVISION_LEN_MAX`]
-//! bytes, which is checked before it is written. The kept ones have [`KEPT_LEN_MAX`] together, beside the newest and the current
-//! one, which are always kept: 3.7 MiB at most. The node that writes ends the history once it is longer than twice the kept
-//! revisions and [`HISTORY_LEN_MIN`], or unpacks to [`UNPACKED_FACTOR`] times as much; that sends the kept revisions once for at least as many bytes of changes, so that a change
-//! costs a few times its own size on average. Where copies meet whose changes are too long together, each node ends the history of
-//! what it has merged. Nothing is refused when it is read.
+//! A document therefore stays below [`DOCUMENT_LEN_MAX`], however often it changes:
+//!
+//! - A revision has at most [`REVISION_LEN_MAX`] bytes, which is checked before it is written.
+//! - Retained revisions total at most [`KEPT_LEN_MAX`], apart from the newest and the current revision, which are
+//!   always retained. That makes at most 3.7 MiB.
+//! - The writing node compacts a document once it is longer than twice the retained revisions plus [`HISTORY_LEN_MIN`],
+//!   or once its unpacked size exceeds [`UNPACKED_FACTOR`] times the retained revisions plus that minimum. Compaction
+//!   resends the retained revisions only after at least as many bytes of changes, so a change costs a few times its own
+//!   size on average.
+//! - If a merge produces a document that is too long, each node compacts its merged copy.
+//!
+//! No document is rejected for its size when it is read.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -35,38 +41,42 @@ use super::tree::Version;
 use crate::ids::NodeKey;
 use crate::time::Wall;
 
-/// How many revisions of a thing are kept: enough to see what was changed lately and to go back a few steps.
+/// How many revisions of an object are retained: enough to see recent changes and to roll back a few steps.
 pub const REVISIONS_MAX: usize = 20;
 
-/// Up to how many bytes the kept revisions have together, beside the newest and the current one: all 20 of a specification of
-/// 32 KiB, which few have, and three of the largest. They are sent to every node whenever a history is ended.
+/// The size limit of the retained revisions in bytes, apart from the newest and the current one. It fits all 20
+/// revisions of a 32 KiB specification, which is unusually large, or three of the largest. Every compaction sends them
+/// to every node.
 pub const KEPT_LEN_MAX: usize = 640 << 10;
 
-/// Largest revision that is written, in bytes. The arguments and the environment of a specification have 192 KiB at most, and up
-/// to six times that as JSON.
+/// The size limit of a new revision, in bytes. A specification's arguments and environment have at most 192 KiB, and up
+/// to six times as much as JSON.
 pub const REVISION_LEN_MAX: usize = 3 << 19;
 
-/// Largest document after a change, in bytes. Versions before 0.5 end above 6 MiB, and a message between members has at most 8.
+/// The size limit of a document after a change, in bytes. 0.4.0 exits above 6 MiB, and a message between members has at
+/// most 8 MiB.
 pub const DOCUMENT_LEN_MAX: usize = 4 << 20;
 
-/// Up to which length a history is left alone, in bytes: some hundred changes of a small thing. Housekeeping ends those.
+/// The history size in bytes below which a write never compacts: a few hundred changes to a small object. Housekeeping
+/// compacts such histories.
 pub(super) const HISTORY_LEN_MIN: usize = 64 << 10;
 
-/// How many times as long as its content and [`HISTORY_LEN_MIN`] a document may be in memory. Environments pack well: a thousand
-/// similar changes of 200 KB take a megabyte on disk, and each further change would unpack all of them.
+/// The limit on a document's in-memory size, as a multiple of its content plus [`HISTORY_LEN_MIN`]. Environments
+/// compress well: a thousand similar changes of 200 KB take one megabyte on disk, but each further change would unpack
+/// all of them.
 const UNPACKED_FACTOR: usize = 4;
 
-/// Where [`Past`] stands in a document.
+/// The ROOT key of [`Past`].
 const PAST: &str = "past";
 
-/// Before the name of a revision whose blobs were given up.
+/// The key prefix that marks a revision whose blobs were discarded.
 const RELEASED: &str = "released/";
 
-/// How often a document was compacted, and out of what. The greater one wins.
+/// How many times a document was compacted, and from which heads. The greater epoch wins.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, minicbor::Encode, minicbor::Decode)]
 #[cbor(map)]
 pub struct Epoch {
-    /// 0 for a document that never was compacted.
+    /// 0 for a document that was never compacted.
     #[n(0)]
     pub number: u64,
     /// The hash of the heads that were compacted.
@@ -75,13 +85,12 @@ pub struct Epoch {
     pub basis: [u8; 32],
 }
 
-/// Who writes: a node in one of its lives. Never used again after a restart, since Automerge cannot merge two histories of one
-/// actor.
+/// A writer: one boot of one node. An actor is never reused after a restart, because Automerge cannot merge two
+/// histories of one actor.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Actor {
-    /// The node.
     pub key: NodeKey,
-    /// Its boot counter, durable before the first word.
+    /// The node's boot counter, which is persisted before the first write.
     pub boot: u64,
 }
 
@@ -93,11 +102,11 @@ impl Actor {
     }
 }
 
-/// Names a revision inside of its document: number and the hash of its bytes.
+/// Identifies a revision within its document, by number and hash.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, minicbor::Encode, minicbor::Decode)]
 #[cbor(map)]
 pub struct RevisionId {
-    /// One more than the highest that its author had seen.
+    /// One more than the highest number that the revision's author had seen.
     #[n(0)]
     pub number: u32,
     /// The first four bytes of the hash of its body.
@@ -125,33 +134,31 @@ impl std::fmt::Display for RevisionId {
     }
 }
 
-/// What a document says.
+/// The decoded content of a document.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Content {
-    /// The kept revisions' bodies.
+    /// The bodies of the retained revisions.
     pub revisions: BTreeMap<RevisionId, Vec<u8>>,
-    /// The one that counts.
     pub current: Option<RevisionId>,
-    /// Since when the thing is deleted, by the clock of the node that took the deletion.
+    /// When the object was deleted, by the clock of the node that accepted the deletion.
     pub deleted_at: Option<Wall>,
-    /// A deletion that did not count, while the revision that it had not seen is the current one.
+    /// A deletion that was undone, as long as the concurrent revision that undid it is current.
     pub outlived: Option<Outlived>,
-    /// Revisions whose blobs a user has given up.
+    /// Revisions whose blobs a user has discarded.
     pub released: BTreeSet<RevisionId>,
 }
 
 impl Content {
-    /// How many bytes the kept revisions have.
+    /// The total size of the retained revisions, in bytes.
     pub fn len(&self) -> usize {
         self.revisions.values().map(Vec::len).sum()
     }
 
-    /// Whether no revision is kept.
     pub fn is_empty(&self) -> bool {
         self.revisions.is_empty()
     }
 
-    /// The oldest revisions, for which there is no room beside new ones of these lengths.
+    /// The oldest revisions that must be dropped to fit new revisions of these sizes.
     fn surplus(&self, new: &[usize]) -> Vec<RevisionId> {
         let (mut count, mut len) = (new.len(), new.iter().sum::<usize>());
         let has_room = |(id, body): &(&RevisionId, &Vec<u8>)| {
@@ -164,11 +171,11 @@ impl Content {
     }
 }
 
-/// What a later version of narun has written into a document, and this one cannot read.
+/// Keys that a later version of narun wrote and that this version does not understand.
 #[derive(Default)]
 struct Unread {
     scalars: BTreeMap<String, ScalarValue>,
-    /// Whether there is also what is no scalar, and cannot be copied as one.
+    /// Whether there are also nested objects, which cannot be copied like scalars.
     has_nested: bool,
 }
 
@@ -179,11 +186,11 @@ pub struct Document {
     doc: Automerge,
 }
 
-/// Bytes that are no document, or no change to one.
+/// Bytes that are neither a valid document nor a valid change.
 #[derive(Debug, thiserror::Error)]
 pub enum DocumentError {
-    /// Automerge could not make sense of them.
-    #[error("damaged document: {0}")]
+    /// Automerge could not decode the bytes.
+    #[error("corrupt document: {0}")]
     Damaged(#[from] automerge::AutomergeError),
 }
 
@@ -194,8 +201,8 @@ impl Default for Document {
 }
 
 impl Document {
-    /// A document for a thing that was deleted and forgotten in `epoch`: a copy that somebody still has of the old one loses
-    /// against it. Numbers go on after `highest`.
+    /// Creates a document for an object that was deleted and forgotten in `epoch`. It wins over any remaining copy of
+    /// the old document. Revision numbers continue after `highest`.
     pub fn anew(epoch: Epoch, highest: u32) -> Self {
         let basis = rule("narun/anew/1", &[&epoch.number.to_be_bytes(), &epoch.basis, &highest.to_be_bytes()]);
         let epoch = Epoch { number: epoch.number.saturating_add(1), basis };
@@ -205,50 +212,48 @@ impl Document {
         new
     }
 
-    /// The document in `bytes`, as [`Document::save`] made them, whatever their length.
+    /// Loads the output of [`Document::save`], with no size limit.
     pub fn load(epoch: Epoch, bytes: &[u8]) -> Result<Self, DocumentError> {
         let doc = Automerge::load_with_options(bytes, LoadOptions::new())?;
         Ok(Self { epoch, doc })
     }
 
-    /// The whole document.
+    /// Encodes the whole document.
     pub fn save(&self) -> Vec<u8> {
         self.doc.save()
     }
 
-    /// About how many bytes it has in memory.
+    /// The approximate size in memory, in bytes.
     pub(super) fn unpacked_len(&self) -> usize {
         self.doc.save_nocompress().len()
     }
 
-    /// The changes that a holder of `heads` lacks; all of them for one who has nothing.
+    /// Encodes the changes after `heads`, or all changes if `heads` is empty.
     pub fn save_after(&self, heads: &[ChangeHash]) -> Vec<u8> {
         self.doc.save_after(heads)
     }
 
-    /// Its epoch.
     pub fn epoch(&self) -> Epoch {
         self.epoch
     }
 
-    /// The newest changes.
+    /// The hashes of the newest changes, sorted.
     pub fn heads(&self) -> Vec<ChangeHash> {
         let mut heads = self.doc.get_heads();
         heads.sort_unstable();
         heads
     }
 
-    /// How many changes the history holds.
+    /// The number of changes in the history.
     pub fn history_len(&self) -> usize {
         self.doc.get_changes_meta(&[]).len()
     }
 
-    /// What it says.
     pub fn content(&self) -> Content {
         self.read().0
     }
 
-    /// What it says, and what this version cannot read of it: what a later one wrote beside.
+    /// Returns the content, and the keys from later versions that this version does not understand.
     fn read(&self) -> (Content, Unread) {
         let (mut content, mut unread) = (Content::default(), Unread::default());
         for key in self.doc.keys(ROOT) {
@@ -267,7 +272,7 @@ impl Document {
                 _ => drop(unread.scalars.insert(key, value.into_owned())),
             }
         }
-        // They stay among the unread keys, so that all versions copy them into the next epoch alike.
+        // These keys stay in `unread`, so that all versions copy them into the next epoch identically.
         content.released =
             unread.scalars.keys().filter_map(|key| RevisionId::parse(key.strip_prefix(RELEASED)?)).collect();
         let is_shown = |outlived: &Outlived| content.deleted_at.is_none() && content.current == Some(outlived.kept);
@@ -275,11 +280,11 @@ impl Document {
         (content, unread)
     }
 
-    /// What is remembered of revisions.
+    /// The stored record of past revisions.
     fn past(&self, content: &Content) -> Past {
         let mut past = Past::default();
         let mut is_complete = self.epoch.number == 0;
-        // Two nodes may have written it at once: both are right.
+        // Two nodes may have written the key concurrently. Both values are valid.
         for (value, _) in self.doc.get_all(ROOT, PAST).unwrap_or_default() {
             let Some(stored) = value.as_bytes().and_then(|bytes| minicbor::decode::<Past>(bytes).ok()) else {
                 continue;
@@ -288,14 +293,14 @@ impl Document {
             past.join(&stored);
         }
         if !is_complete {
-            // A version before 0.5 ended the history: what is older than all that is kept was dropped on purpose.
+            // 0.4.0 compacted this document, so revisions older than all retained ones were dropped deliberately.
             past.floor = past.floor.max(content.revisions.keys().next().map_or(0, |lowest| lowest.number));
         }
         past.epoch = self.epoch.number;
         past
     }
 
-    /// The same, with all revisions that were ever written in this epoch.
+    /// Like `past`, but includes every revision ever written in this epoch.
     fn seen(&self, content: &Content) -> Past {
         let mut past = self.past(content);
         for op in self.doc.get_changes(&[]).iter().flat_map(|change| change.decode().operations) {
@@ -308,8 +313,8 @@ impl Document {
         past
     }
 
-    /// Adds a revision, makes it the current one, revives a deleted thing, and drops the oldest revisions beyond
-    /// [`REVISIONS_MAX`] and [`KEPT_LEN_MAX`]. `body` is given the new number.
+    /// Adds a revision and makes it current. Revives a deleted object, and drops the oldest revisions beyond
+    /// [`REVISIONS_MAX`] and [`KEPT_LEN_MAX`]. `body` receives the new revision number.
     pub fn put_revision(&mut self, actor: Actor, body: impl FnOnce(u32) -> Vec<u8>) -> RevisionId {
         let content = self.content();
         let mut past = self.past(&content);
@@ -320,7 +325,7 @@ impl Document {
         let dropped = content.surplus(&[body.len()]);
         self.edit(actor, |tx| {
             if content.deleted_at.is_some() {
-                // The others stay deleted, also for whoever has not heard of that yet.
+                // The older revisions stay deleted, even for nodes that have not seen the deletion yet.
                 past.buried = content.revisions.keys().filter(|id| !dropped.contains(id)).copied().collect();
                 tx.delete(ROOT, "deleted_at")?;
                 tx.put(ROOT, PAST, ScalarValue::Bytes(past.encode()))?;
@@ -334,7 +339,7 @@ impl Document {
         id
     }
 
-    /// Marks revisions whose blobs are given up, and removes such marks of revisions that were dropped since.
+    /// Marks revisions whose blobs are discarded, and removes the marks of revisions that have been dropped.
     pub fn release(&mut self, actor: Actor, revisions: &[RevisionId]) {
         let content = self.content();
         self.edit(actor, |tx| {
@@ -345,28 +350,33 @@ impl Document {
         });
     }
 
-    /// Marks the thing as deleted.
+    /// Marks the object as deleted.
     pub fn delete(&mut self, actor: Actor, at: Wall) {
         self.edit(actor, |tx| tx.put(ROOT, "deleted_at", ScalarValue::Uint(at.0)));
     }
 
-    /// Applies changes or a whole document of the same epoch. What cannot be applied yet for want of earlier changes is kept
-    /// for later. True if anything is new.
+    /// Applies changes or a whole document of the same epoch. Changes with missing dependencies are queued. Returns
+    /// true if anything was new.
     pub fn apply(&mut self, bytes: &[u8]) -> Result<bool, DocumentError> {
         let before = self.doc.get_heads();
         self.doc.load_incremental(bytes)?;
         Ok(self.doc.get_heads() != before)
     }
 
-    /// Whether all of these changes are in it. Changes that build on what it lacks are not.
+    /// Whether the document contains all these changes. Changes with missing dependencies do not count as contained.
     pub fn contains(&self, bytes: &[u8]) -> bool {
         let mut probe = self.clone();
         matches!(probe.apply(bytes), Ok(false)) && probe.doc.get_missing_deps(&[]).is_empty()
     }
 
-    /// Puts right what merging alone leaves wrong: a deletion whose author had not seen all revisions is undone, and the thing lives on
-    /// with those; a revision that was deleted is not the current one beside others; and where all turn out to be deleted, so is the thing.
-    /// True if something was wrong. Every node that has merged the same changes makes the same change.
+    /// Repairs the document after a merge, and returns true if it changed anything:
+    ///
+    /// - A deletion whose author had not seen all revisions is undone, and the object lives on with the unseen
+    ///   revisions.
+    /// - A deleted revision cannot be current while a live revision exists.
+    /// - If all revisions turn out to be deleted, the object is deleted.
+    ///
+    /// Every node that has merged the same changes makes the same repair.
     pub fn settle(&mut self) -> bool {
         let content = self.content();
         let mut past = self.past(&content);
@@ -407,7 +417,7 @@ impl Document {
         true
     }
 
-    /// The node that took the deletion; none where the history has been ended since.
+    /// The node that accepted the deletion. `None` if the document has been compacted since.
     fn deleted_by(&self) -> Option<NodeKey> {
         let (_, op) = self.doc.get(ROOT, "deleted_at").ok()??;
         let ObjId::Id(_, actor, _) = op else { return None };
@@ -415,8 +425,8 @@ impl Document {
         Some(NodeKey(key.try_into().ok()?))
     }
 
-    /// The same content without its history, under the next epoch. Every node makes the same bytes out of the same heads. None
-    /// where a later version has written what this one would lose.
+    /// Returns the same content without history, in the next epoch. Every node produces the same bytes from the same
+    /// heads. `None` if that would lose data written by a later version.
     pub fn compacted(&self) -> Option<Document> {
         let (mut content, unread) = self.read();
         if unread.has_nested {
@@ -442,8 +452,8 @@ impl Document {
         Some(new)
     }
 
-    /// Takes over `winner`, a document of a greater epoch, and adds again what only this one holds. True if anything had to
-    /// be added. Every node that had the same document makes the same change.
+    /// Replaces this document with `winner`, which has a greater epoch, and re-adds the data that only this document
+    /// had. Returns true if anything was added. Every node that had the same document makes the same change.
     pub fn adopt(&mut self, winner: Document) -> bool {
         assert!(winner.epoch > self.epoch, "only a greater epoch is adopted");
         let ((ours, unread), theirs) = (self.read(), winner.content());
@@ -458,7 +468,7 @@ impl Document {
         let mut kept = theirs.revisions.clone();
         kept.extend(missing.iter().map(|(id, body)| (**id, (*body).clone())));
 
-        // Written on the losing side while it was cut off: it counts as if it had been written at the same time.
+        // A revision written on the losing side of a partition counts as concurrent.
         let current =
             ours.current.filter(|id| missing.contains_key(id) && Some(*id) > theirs.current).or(theirs.current);
         let covers = |side: &Content, past: &Past, id: &RevisionId, body: &[u8]| {
@@ -500,7 +510,8 @@ impl Document {
             }
             match (deleted_at, theirs.deleted_at) {
                 (Some(at), None) => tx.put(ROOT, "deleted_at", ScalarValue::Uint(at.0))?,
-                // Whoever undoes their deletion at this moment has not seen that ours covers more. Automerge leaves out what changes no value.
+                // A node that concurrently undoes their deletion has not seen that ours covers more. Delete the key
+                // first, because Automerge omits a write that changes no value.
                 (Some(at), Some(_)) if !missing.is_empty() => {
                     tx.delete(ROOT, "deleted_at")?;
                     tx.put(ROOT, "deleted_at", ScalarValue::Uint(at.0))?;
@@ -521,7 +532,8 @@ impl Document {
         self.edit_as(actor.id(), write);
     }
 
-    /// A change whose writer is a rule and not a node: so that two nodes that make it at once do not make two.
+    /// Makes a change whose actor is derived from a rule instead of a node, so that two nodes that apply the rule
+    /// concurrently produce one change, not two.
     fn edit_by_rule<E>(&mut self, rule: [u8; 32], write: E)
     where
         E: FnOnce(&mut automerge::transaction::Transaction<'_>) -> Result<(), automerge::AutomergeError>,
@@ -536,7 +548,7 @@ impl Document {
         self.doc.set_actor(actor);
         let mut tx = self.doc.transaction();
         write(&mut tx).expect("scalars can always be written to the root of a document");
-        // Time 0: the stamp of a change says nothing that a revision does not say, and no clock is read here.
+        // Use time 0: revisions have their own timestamps, and pure code reads no clock.
         tx.commit_with(CommitOptions::default().with_time(0));
     }
 }
@@ -562,7 +574,7 @@ fn parse_revision_key(key: &str) -> Option<RevisionId> {
     RevisionId::parse(key.strip_prefix("r/")?)
 }
 
-/// The revision that counts among those that are not buried: the current one, or else the newest.
+/// Selects the current revision among those that are not buried: `current` if possible, otherwise the newest.
 fn living(
     revisions: &BTreeMap<RevisionId, Vec<u8>>,
     current: Option<RevisionId>,
@@ -573,8 +585,8 @@ fn living(
     current.filter(|id| living.contains(id)).or_else(|| living.last().copied())
 }
 
-/// Names the writer of a change that follows from `basis` alone. Automerge takes two different changes of one writer for damage: a
-/// rule that writes anything else than before needs another name.
+/// Derives the actor ID for a change that depends only on `basis`. Automerge treats two different changes by one actor
+/// as corruption, so a rule must get a new name whenever its output changes.
 fn rule(name: &str, basis: &[&[u8]]) -> [u8; 32] {
     let mut hasher = blake3::Hasher::new();
     hasher.update(name.as_bytes());
@@ -584,13 +596,13 @@ fn rule(name: &str, basis: &[&[u8]]) -> [u8; 32] {
     *hasher.finalize().as_bytes()
 }
 
-/// Whether the writer of a document ends its history: `len` is its length as it is stored, `unpacked_len` that in memory.
+/// Whether the writer should compact a document. `len` is its stored size, and `unpacked_len` its size in memory.
 pub(super) fn is_long(len: usize, unpacked_len: usize, content: &Content) -> bool {
     len > DOCUMENT_LEN_MAX.min(HISTORY_LEN_MIN + 2 * content.len())
         || unpacked_len > UNPACKED_FACTOR * (HISTORY_LEN_MIN + content.len())
 }
 
-/// What two nodes must agree on of a document: its epoch and heads.
+/// Hashes the state that two nodes must agree on: a document's epoch and heads.
 pub fn version(epoch: &Epoch, heads: &[ChangeHash]) -> Version {
     let mut hasher = blake3::Hasher::new();
     hasher.update(&epoch.number.to_be_bytes());
@@ -723,7 +735,7 @@ mod tests {
         deleted.delete(actor(2, 1), Wall(9));
         let late = put(&mut deployed, 1, b"b");
         let outlived = Outlived { at: Wall(9), by: Some(NodeKey([2; 32])), kept: late };
-        // Whoever merges the two makes the same of it, and so it is after the end of a history.
+        // Both merge orders give the same result, also after a compaction.
         let mut one = deployed.clone();
         one.apply(&deleted.save()).unwrap();
         assert_eq!(one.content().deleted_at, Some(Wall(9)), "as versions before 0.5 leave it");
@@ -758,7 +770,7 @@ mod tests {
         let mut met = right.clone();
         met.apply(&left.save()).unwrap();
         assert!(met.settle());
-        // This one has not heard of the left side, and deletes all that it knows.
+        // The right side has not seen the left side, and deletes everything that it knows.
         right.delete(actor(2, 1), Wall(6));
         met.apply(&right.save()).unwrap();
         assert!(!met.settle());
@@ -774,7 +786,7 @@ mod tests {
         let mut again = cut_off.clone();
         assert!(again.adopt(other.compacted().unwrap()));
         assert_eq!(again.content().deleted_at, Some(Wall(9)));
-        // The winner knows of a deploy that who deleted had not seen.
+        // The winner has a deploy that the deleting node had not seen.
         put(&mut other, 2, b"b");
         let late = other.content().current;
         cut_off.adopt(other.compacted().unwrap());
@@ -798,7 +810,7 @@ mod tests {
     }
 
     proptest! {
-        /// Commutative, associative, idempotent: whatever the order and however often, the same content.
+        /// Merging is commutative, associative and idempotent.
         #[test]
         fn merging_in_any_order_gives_the_same(
             writes in proptest::collection::vec((0_u8..3, any::<u8>(), any::<bool>()), 1..12),

@@ -1,9 +1,11 @@
-//! What the cluster agrees on without asking.
+//! The state that the cluster replicates without consensus. Pure.
 //!
-//! Pure throughout. `catalog` holds one Automerge document for each named thing that users asked for: `revision` is what a
-//! service's says, `node_settings` what a node's says, `shared_file` what a shared file holds, `secret` what is known of a secret, `workflow_file` what a workflow does. `roster` holds signed single-writer records of what nodes report; `tree` is
-//! the hash tree by which two nodes find out cheaply what differs; `admission` is what is said of members, `trust` who follows from
-//! that to be one, `ticket` who may become one, `access` who may use the API from another host.
+//! - `catalog` holds one Automerge document per named object. `revision`, `node_settings`, `shared_file`, `secret` and
+//!   `workflow_file` define the content of those documents.
+//! - `roster` holds the signed single-writer records that nodes report.
+//! - `tree` is the hash tree that lets two nodes find their differences cheaply.
+//! - `admission` defines the membership statements, and `trust` derives the members from them.
+//! - `ticket` lets nodes join, and `access` defines the API tokens.
 
 pub mod access;
 pub mod admission;

@@ -1,8 +1,8 @@
-//! What users ask of one node: labels, to be drained, and to delete volumes. Pure.
+//! The user-defined settings of one node: labels, drain state, and volumes to delete. Pure.
 //!
-//! The document `node/<key>` holds these in whole revisions, as a service's document does: of two changes that two sides of a
-//! partition made at the same time one wins, everywhere the same one. They are held by every member, so that they can be changed
-//! while the node itself is down, and outlast every restart.
+//! The document `node/<key>` holds the settings as whole revisions, like a service's document. If both sides of a
+//! partition change them, the same change wins everywhere. Every member stores them, so they can be changed while the
+//! node is down and survive restarts.
 
 use std::collections::BTreeMap;
 
@@ -20,29 +20,28 @@ pub struct NodeSettings {
     /// Counted from 1.
     #[n(0)]
     pub number: u32,
-    /// Labels over those that the node was started with; without a value: removed, whatever the node was started with.
+    /// Overrides for the labels that the node was started with. `None` removes a label.
     #[n(1)]
     pub labels: BTreeMap<String, Option<String>>,
-    /// Since when the node is drained, if it is.
     #[n(2)]
     pub drained: Option<Drained>,
-    /// The node that took this.
+    /// The node that accepted this revision.
     #[n(3)]
     pub author: NodeKey,
-    /// When, by that node's clock.
+    /// The time of the change, by the author's clock.
     #[n(4)]
     pub at: Wall,
-    /// Where the node can be reached, `HOST:PORT`, beside the addresses that it reports itself.
+    /// `HOST:PORT` addresses of the node, in addition to those that it reports.
     #[n(5)]
     #[cbor(default)]
     pub addresses: Vec<String>,
-    /// Volumes that the node is to delete.
+    /// Volumes that the node must delete.
     #[n(6)]
     #[cbor(default)]
     pub discarded: Vec<HeldVolume>,
 }
 
-/// Whether this is `HOST:PORT`, as far as can be told without looking a name up.
+/// Whether `text` has the form `HOST:PORT`. The name is not resolved.
 pub fn is_address(text: &str) -> bool {
     let Some((host, port)) = text.rsplit_once(':') else { return false };
     let is_port = port.parse::<u16>().is_ok() && port.bytes().all(|byte| byte.is_ascii_digit());
@@ -54,20 +53,20 @@ pub fn is_address(text: &str) -> bool {
     is_port && !host.is_empty() && host.len() <= HOST_LEN_MAX && is_plain
 }
 
-/// A drain.
+/// A drain request.
 #[derive(Clone, PartialEq, Eq, Debug, minicbor::Encode, minicbor::Decode)]
 #[cbor(map)]
 pub struct Drained {
-    /// Since when, by the clock of the node that was asked.
+    /// When the drain was requested, by the clock of the node that received the request.
     #[n(0)]
     pub since: Wall,
-    /// The name of the node that was asked.
+    /// The name of the node that received the request.
     #[n(1)]
     pub asked_at: String,
 }
 
 impl NodeSettings {
-    /// `labels` with these settings over them.
+    /// Applies the label overrides to `labels`.
     pub fn over(&self, labels: &BTreeMap<String, String>) -> BTreeMap<String, String> {
         let mut labels = labels.clone();
         for (key, value) in &self.labels {
@@ -79,7 +78,6 @@ impl NodeSettings {
         labels
     }
 
-    /// Its bytes.
     pub fn encode(&self) -> Vec<u8> {
         minicbor::to_vec(self).expect("encoding into memory cannot fail")
     }

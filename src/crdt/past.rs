@@ -1,9 +1,9 @@
-//! What a document remembers of revisions beyond those that it keeps. Pure.
+//! A document's record of revisions that it does not retain. Pure.
 //!
-//! Old revisions are dropped and histories are ended, so two copies of a document may meet that share no history. Each must
-//! still tell a revision that it has dropped, which is old, from one that it has never seen, which is news. A node numbers its
-//! revisions of one document upwards, and whoever has one of them has the earlier ones as well: so the highest number of each
-//! author says which revisions were seen.
+//! Old revisions are dropped and histories are compacted, so two copies of a document may have no history in common.
+//! Each copy must still distinguish a revision that it dropped from one that it has never seen. A node numbers its
+//! revisions of a document in increasing order, and a copy that has one of them has also seen the earlier ones. The
+//! highest number per author therefore identifies the revisions that were seen.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,49 +12,49 @@ use super::node_settings::NodeSettings;
 use crate::ids::NodeKey;
 use crate::time::Wall;
 
-/// How many authors are told apart: more than a cluster has members. Beyond that, the oldest revisions count as seen,
-/// whoever wrote them.
+/// How many authors are tracked: more than a cluster has members. Beyond this limit, the oldest revisions count as seen
+/// regardless of their author.
 const AUTHORS_MAX: usize = 1_000;
 
-/// What is remembered.
+/// The record of past revisions.
 #[derive(Clone, PartialEq, Eq, Debug, Default, minicbor::Encode, minicbor::Decode)]
 #[cbor(map)]
 pub(super) struct Past {
-    /// The number of the epoch in which this was written. Versions that do not know this type copy it into later epochs, where
-    /// it is true and no longer complete.
+    /// The epoch number in which this record was written. Versions that do not know this type copy it into later
+    /// epochs, where it is still correct but incomplete.
     #[n(0)]
     pub(super) epoch: u64,
-    /// Revisions with a lower number count as seen, whoever wrote them.
+    /// Revisions with a lower number count as seen, regardless of their author.
     #[n(1)]
     pub(super) floor: u32,
-    /// The highest number that was seen of each author, by the first eight bytes of its key.
+    /// The highest revision number seen from each author, keyed by the first eight bytes of the author's key.
     #[n(2)]
     pub(super) authors: BTreeMap<u64, u32>,
-    /// Kept revisions that somebody deleted, in a document that lives because of others.
+    /// Retained revisions that were deleted, in a document that other revisions keep alive.
     #[n(3)]
     pub(super) buried: BTreeSet<RevisionId>,
-    /// The last deletion that did not count.
+    /// The last deletion that was undone.
     #[n(4)]
     pub(super) outlived: Option<Outlived>,
 }
 
-/// A deletion whose author had not seen a revision that was written elsewhere at the same time: the thing lives on.
+/// A deletion that was undone because its author had not seen a concurrent revision.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, minicbor::Encode, minicbor::Decode)]
 #[cbor(map)]
 pub struct Outlived {
-    /// When it was deleted, by the clock of the node that took the deletion.
+    /// The time of the deletion, by the clock of the node that accepted it.
     #[n(0)]
     pub at: Wall,
-    /// That node, where it is still known.
+    /// The node that accepted the deletion, if still known.
     #[n(1)]
     pub by: Option<NodeKey>,
-    /// The revision that is current because of that.
+    /// The concurrent revision, which became current.
     #[n(2)]
     pub kept: RevisionId,
 }
 
 impl Past {
-    /// Adds what another copy remembers. The order of several does not matter.
+    /// Merges another copy's record. The operation is commutative.
     pub(super) fn join(&mut self, other: &Past) {
         self.floor = self.floor.max(other.floor);
         for (author, number) in &other.authors {
@@ -65,7 +65,7 @@ impl Past {
         self.outlived = self.outlived.into_iter().chain(other.outlived).max_by_key(order);
     }
 
-    /// Notes that a revision was seen.
+    /// Records that a revision was seen.
     pub(super) fn see(&mut self, id: RevisionId, body: &[u8]) {
         if let Some(author) = author_of(body) {
             self.see_number(author, id.number);
@@ -77,13 +77,14 @@ impl Past {
         *highest = number.max(*highest);
     }
 
-    /// Whether a revision was seen. One that names no author counts as new: such documents never drop any.
+    /// Whether a revision was seen. A revision without an author counts as new, because such documents never drop
+    /// revisions.
     pub(super) fn has_seen(&self, id: RevisionId, body: &[u8]) -> bool {
         let highest = || author_of(body).and_then(|author| self.authors.get(&author).copied());
         id.number < self.floor || highest().is_some_and(|highest| id.number <= highest)
     }
 
-    /// Forgets the authors whose last revision is the oldest, beyond [`AUTHORS_MAX`].
+    /// Reduces the authors to [`AUTHORS_MAX`] by dropping those whose last revision is oldest.
     pub(super) fn shorten(&mut self) {
         let surplus = self.authors.len().saturating_sub(AUTHORS_MAX);
         if surplus > 0 {
@@ -95,7 +96,6 @@ impl Past {
         }
     }
 
-    /// Its bytes.
     pub(super) fn encode(&self) -> Vec<u8> {
         minicbor::to_vec(self).expect("encoding into memory cannot fail")
     }
@@ -109,7 +109,7 @@ struct Authored {
     author: NodeKey,
 }
 
-/// Who wrote a revision of a service or of a node's settings.
+/// The author of a service revision or a node settings revision.
 fn author_of(body: &[u8]) -> Option<u64> {
     let of_service = || minicbor::decode::<Authored>(body).ok().map(|revision| revision.author);
     let of_node = || minicbor::decode::<NodeSettings>(body).ok().map(|settings| settings.author);

@@ -1,4 +1,4 @@
-//! The body of a revision: what one deploy, scale or stop wrote, whole and never changed again. Pure.
+//! The body of a service revision: the complete, immutable result of one deploy, scale or stop. Pure.
 
 use crate::blobs::image::Image;
 use crate::ids::{BlobHash, NodeKey};
@@ -8,7 +8,7 @@ use crate::time::Wall;
 use super::document::{REVISION_LEN_MAX, RevisionId};
 use super::shared_file::Pinned;
 
-/// Most bytes of what a user gives to a deploy: what narun adds to it fits as well.
+/// The size limit of a deploy's user-provided data, in bytes. It leaves space for the fields that narun adds.
 pub const WISH_LEN_MAX: usize = REVISION_LEN_MAX - (8 << 10);
 
 /// A revision of a service.
@@ -18,8 +18,8 @@ pub struct Revision {
     /// Counted from 1.
     #[n(0)]
     pub number: u32,
-    /// The revision that was current for its author. Those on the way from the current one back are the past; others were
-    /// superseded.
+    /// The revision that was current on the author. The ancestors of the current revision are past revisions; all
+    /// others are superseded.
     #[n(1)]
     pub parent: Option<RevisionId>,
     /// The specification in its stored form.
@@ -29,64 +29,64 @@ pub struct Revision {
     /// One binary for each platform.
     #[n(3)]
     pub images: Vec<Image>,
-    /// True: the instances are to be stopped.
+    /// Whether the instances should be stopped.
     #[n(4)]
     pub stopped: bool,
-    /// Goes up with each `service restart` (and `start`), so that every instance counts as outdated.
+    /// Incremented by each `service restart` and `service start`, which makes every instance outdated.
     #[n(5)]
     pub generation: u32,
-    /// The node that took it.
+    /// The node that accepted the revision.
     #[n(6)]
     pub author: NodeKey,
-    /// That node's name then.
+    /// The author's name at that time.
     #[n(7)]
     pub author_name: String,
-    /// When, by that node's clock.
+    /// The creation time, by the author's clock.
     #[n(8)]
     pub at: Wall,
-    /// Which command made it: `deploy`, `scale`, `stop`, `start`, `restart`, `reload`, `delete`, `restore`,
-    /// `rollback`.
+    /// The command that created the revision: `deploy`, `scale`, `stop`, `start`, `restart`, `reload`, `delete`,
+    /// `restore` or `rollback`.
     #[n(9)]
     pub cause: String,
-    /// Whether working directories and logs outlive the service, should this be its last revision.
+    /// Whether working directories and logs outlive the service, if this is its last revision.
     #[n(10)]
     #[cbor(default)]
     pub keep_data: bool,
-    /// The shared files that its specification mounts, as they were then.
+    /// The shared files that the specification mounts, with their content at deploy time.
     #[n(11)]
     #[cbor(default)]
     pub files: Vec<Pinned>,
-    /// The revision that deployed the service anew after a deletion, or 0. Data of another origin is that of a deleted service.
+    /// The revision that redeployed the service after a deletion, or 0. Data with a different origin belongs to a
+    /// deleted service.
     #[n(12)]
     #[cbor(default)]
     pub origin: u32,
-    /// Why narun made it, where no user did.
+    /// Why narun created the revision, if no user did.
     #[n(13)]
     pub reason: Option<String>,
-    /// The number of the revision that it goes back to.
+    /// For a rollback, the number of the target revision.
     #[n(14)]
     pub like: Option<u32>,
-    /// Goes up with each `service reload`, so that every running instance is told again to read its files.
+    /// Incremented by each `service reload`, which signals every running instance to reload its files.
     #[n(15)]
     #[cbor(default)]
     pub reloads: u32,
 }
 
 impl Revision {
-    /// Its bytes.
     pub fn encode(&self) -> Vec<u8> {
         minicbor::to_vec(self).expect("encoding into memory cannot fail")
     }
 
-    /// How many bytes a specification, its binaries and its files take in a revision.
+    /// The encoded size of a specification, its binaries and its files, in bytes.
     pub fn wish_len(spec: &ServiceSpec, images: &[Image], files: &[Pinned]) -> usize {
         let rest = minicbor::to_vec((images, files)).expect("encoding into memory cannot fail");
         spec.to_stored().len() + rest.len()
     }
 
-    /// What a running instance depends on: an instance that was started under an equal hash satisfies this revision. Numbers
-    /// of replicas and their places are not in it, so that scaling replaces nobody. `files` are those that it is given, `secrets` the versions
-    /// of those secrets that it must be started with.
+    /// Hashes everything that a running instance depends on. An instance that was started with an equal hash satisfies
+    /// this revision. Replica counts and placement are excluded, so that scaling replaces no instance. `files` are the
+    /// instance's files, and `secrets` the secret versions that it must start with.
     pub fn launch_hash(&self, spec: &ServiceSpec, files: &[Pinned], secrets: &[u32]) -> BlobHash {
         let mut hasher = blake3::Hasher::new();
         hasher.update(&self.generation.to_be_bytes());

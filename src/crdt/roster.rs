@@ -1,8 +1,8 @@
-//! What nodes report: signed single-writer records. Pure.
+//! Node reports: signed single-writer records. Pure.
 //!
-//! Each node speaks only of itself. A record is stamped (boot counter, version) and replaced whole: the newest stamp wins, no
-//! history is kept. Records are relayed as the very bytes that were signed, so that nobody on the way can alter one and
-//! fields that this version does not know survive.
+//! Each node reports only on itself. A record has a stamp (boot counter, version) and is replaced as a whole. The
+//! newest stamp wins, and no history is kept. Records are relayed as the exact bytes that were signed, so a relay
+//! cannot alter them, and fields that this version does not know are preserved.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -17,10 +17,10 @@ use crate::ids::{BlobHash, NodeKey, RunId, ServiceName, VolumeId};
 use crate::platform::Platform;
 use crate::time::Wall;
 
-/// The purpose of these signatures.
+/// The signature domain of records.
 pub const RECORD_DOMAIN: &str = "narun/record/1";
 
-/// Largest record taken from a peer, in bytes: the report of 1,000 instances of one service with their errors fits twice.
+/// The size limit of a peer's record, in bytes: twice a report on 1,000 instances of one service with their errors.
 pub const RECORD_LEN_MAX: usize = 512 << 10;
 
 /// What a record is about.
@@ -54,7 +54,7 @@ impl Subject {
         Self("volumes".into())
     }
 
-    /// A node's [`Deeds`].
+    /// A node's recent audit entries.
     pub fn deeds() -> Self {
         Self("deeds".into())
     }
@@ -64,7 +64,7 @@ impl Subject {
         Self(format!("service/{name}"))
     }
 
-    /// The service that this is a report on, if it is one.
+    /// The service name, if this is a service subject.
     pub fn as_service(&self) -> Option<ServiceName> {
         ServiceName::new(self.0.strip_prefix("service/")?).ok()
     }
@@ -76,7 +76,7 @@ impl fmt::Debug for Subject {
     }
 }
 
-/// The newest stamp wins.
+/// Orders the records of one node and subject. The newest stamp wins.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, minicbor::Encode, minicbor::Decode)]
 #[cbor(map)]
 pub struct Stamp {
@@ -88,108 +88,104 @@ pub struct Stamp {
     pub version: u64,
 }
 
-/// A record, once its signature was checked.
+/// A record whose signature has been verified.
 #[derive(Clone, PartialEq, Eq, Debug, minicbor::Encode, minicbor::Decode)]
 #[cbor(map)]
 pub struct Record {
-    /// Who speaks, and of whom.
+    /// The node that wrote the record and that it describes.
     #[n(0)]
     pub node: NodeKey,
-    /// What about.
     #[n(1)]
     pub subject: Subject,
-    /// When, in the writer's own count.
     #[n(2)]
     pub stamp: Stamp,
-    /// What it says, encoded; empty: there is nothing to be said any more.
+    /// The encoded content. Empty if the record was withdrawn.
     #[n(3)]
     #[cbor(with = "minicbor::bytes")]
     pub content: Vec<u8>,
 }
 
-/// What a node is.
+/// A node's description of itself.
 #[derive(Clone, PartialEq, Eq, Debug, minicbor::Encode, minicbor::Decode)]
 #[cbor(map)]
 pub struct Facts {
-    /// Where it can be reached, `HOST:PORT`, best first.
+    /// The node's `HOST:PORT` addresses, in order of preference.
     #[n(0)]
     pub addresses: Vec<String>,
-    /// What its programs must be made for.
+    /// The platform that programs must be built for.
     #[n(1)]
     pub platform: Platform,
-    /// Its version of narun.
+    /// The node's version of narun.
     #[n(2)]
     pub version: String,
-    /// Its labels.
     #[n(3)]
     pub labels: BTreeMap<String, String>,
-    /// When it was started.
     #[n(4)]
     pub started_at: Wall,
-    /// What its host offers; none from a version that did not tell.
+    /// The host's resources. `None` from older versions.
     #[n(5)]
     pub capacity: Option<Capacity>,
-    /// The release of the time zone data that it computes slots with; none from a version that did not tell.
+    /// The release of the time zone database that the node computes slots with. `None` from older versions.
     #[n(6)]
     pub zones: Option<String>,
-    /// Members that it is about to take out of the cluster, itself included: they are to hand their vote in the ledger on first.
+    /// Members that this node is about to remove, possibly including itself. They must transfer their ledger votes
+    /// first.
     #[n(7)]
     #[cbor(default)]
     pub departing: Vec<NodeKey>,
-    /// By how many milliseconds its clock is ahead of the voters' median (negative: behind), while the ledger's leader gives it no
-    /// leases for that.
+    /// How far the node's clock is ahead of the voters' median, in milliseconds (negative if behind). Set only while
+    /// the ledger's leader withholds leases because of the skew.
     #[n(8)]
     pub clock_ahead_ms: Option<i64>,
-    /// What is wrong with its host.
+    /// Problems with the host.
     #[n(9)]
     #[cbor(default)]
     pub troubles: Vec<Trouble>,
-    /// Of the programs that services run in place, by their paths, whether its host has them. One that is not here was
-    /// not looked for yet.
+    /// For each host program that a service runs, by path: whether this host has it. A path that is absent has not been
+    /// checked yet.
     #[n(10)]
     #[cbor(default)]
     pub programs: BTreeMap<String, bool>,
-    /// The key to which secrets are sealed for it; none from a version that had no secrets.
+    /// The public key that secrets are encrypted to for this node. `None` from versions without secrets.
     #[n(11)]
     pub recipient: Option<String>,
-    /// It is about to stop, and others are to take over what it runs.
+    /// The node is about to stop, and other nodes should take over its instances.
     #[n(12)]
     #[cbor(default)]
     pub stopping: bool,
-    /// The port where it answers the API by HTTPS for other hosts, if it does.
+    /// The port of the HTTPS API, if other hosts can reach it.
     #[n(13)]
     pub http: Option<u16>,
 }
 
-/// Something that is wrong with a host, in words for people. It holds no figures that change by themselves: each change is told to all members.
+/// A user-facing description of a host problem. It must not contain fluctuating numbers, because every change is
+/// gossiped to all members.
 #[derive(Clone, PartialEq, Eq, Debug, minicbor::Encode, minicbor::Decode)]
 #[cbor(map)]
 pub struct Trouble {
-    /// What is wrong.
     #[n(0)]
     pub message: String,
-    /// What to do.
     #[n(1)]
     pub hint: String,
 }
 
-/// Which blobs a node holds whole.
+/// The blobs that a node stores completely.
 #[derive(Clone, PartialEq, Eq, Debug, Default, minicbor::Encode, minicbor::Decode)]
 #[cbor(map)]
 pub struct Holdings {
-    /// Their hashes, in order.
+    /// Sorted hashes.
     #[n(0)]
     pub blobs: Vec<BlobHash>,
 }
 
-/// What is wrong with a node's connections to members that are up; nothing is said where all is well.
+/// Problems with a node's connections to live members. There is no record if there are no problems.
 #[derive(Clone, PartialEq, Eq, Debug, Default, minicbor::Encode, minicbor::Decode)]
 #[cbor(map)]
 pub struct Links {
-    /// Members to which it has no connection.
+    /// Members that the node has no connection to.
     #[n(0)]
     pub missing: Vec<NodeKey>,
-    /// Members to which its connections break again and again.
+    /// Members whose connections keep breaking.
     #[n(1)]
     pub failing: Vec<NodeKey>,
 }
@@ -198,12 +194,12 @@ pub struct Links {
 #[derive(Clone, PartialEq, Eq, Debug, Default, minicbor::Encode, minicbor::Decode)]
 #[cbor(map)]
 pub struct Volumes {
-    /// By their names.
+    /// Sorted by name.
     #[n(0)]
     pub volumes: Vec<HeldVolume>,
 }
 
-/// The last changes that people made through a node.
+/// The most recent audit entries of a node.
 #[derive(Clone, PartialEq, Eq, Debug, Default, minicbor::Encode, minicbor::Decode)]
 #[cbor(map)]
 pub struct Deeds {
@@ -212,26 +208,26 @@ pub struct Deeds {
     pub deeds: Vec<Deed>,
 }
 
-/// A change that somebody made.
+/// An audit entry: one change made by a user.
 #[derive(Clone, PartialEq, Eq, Debug, minicbor::Encode, minicbor::Decode)]
 #[cbor(map)]
 pub struct Deed {
     /// Counted from 1 on its node.
     #[n(0)]
     pub number: u64,
-    /// When, by the clock of that node.
+    /// The time of the change, by the node's clock.
     #[n(1)]
     pub at: Wall,
-    /// Who: a user of the host, or the holder of a token.
+    /// A user of the host, or the holder of a token.
     #[n(2)]
     pub who: String,
-    /// From where: an address, or nothing for the node's own host.
+    /// The client's address. Empty for a local client.
     #[n(3)]
     pub from: String,
-    /// What was done, as the API names it.
+    /// The API's name for the operation.
     #[n(4)]
     pub action: String,
-    /// To what.
+    /// The object of the operation.
     #[n(5)]
     pub subject: String,
 }
@@ -240,24 +236,23 @@ pub struct Deed {
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, minicbor::Encode, minicbor::Decode)]
 #[cbor(map)]
 pub struct HeldVolume {
-    /// Which one.
     #[n(0)]
     pub id: VolumeId,
-    /// When the node found it first. Tells it from one of the same name that was deleted.
+    /// When the node first found the volume. Distinguishes it from a deleted volume with the same name.
     #[n(1)]
     pub since: Wall,
 }
 
-/// What a node holds of the catalog. When all members report the same, history and tombstones may go.
+/// The state of a node's catalog. When all members report the same state, history and tombstones can be dropped.
 #[derive(Clone, PartialEq, Eq, Debug, minicbor::Encode, minicbor::Decode)]
 #[cbor(map)]
 pub struct CatalogReport {
-    /// The root of its hash tree.
+    /// The root of the catalog's hash tree.
     #[n(0)]
     #[cbor(with = "minicbor::bytes")]
     pub root: Version,
-    /// When it was said; said anew once a day, so that everybody knows for how long a node has not been heard of. None from a
-    /// version that did not tell.
+    /// The time of the report. It is renewed daily, so that every node knows how long this node has been silent. `None`
+    /// from older versions.
     #[n(1)]
     pub at: Option<Wall>,
 }
@@ -271,32 +266,32 @@ pub struct Report {
     pub instances: Vec<InstanceReport>,
 }
 
-/// The states of an instance on its node.
+/// The state of an instance on its node.
 ///
-/// A state that came after the first six is told twice ([`State::told`]): as the nearest of those, and in a field of its own, which
-/// readers that do not know its number pass over. Any other way a node of an earlier version could not read the whole report.
+/// A state added after the first six is encoded twice ([`State::told`]): as the nearest original state, and in a
+/// separate field that readers ignore if they do not know its value. Otherwise older nodes could not decode the report
+/// at all.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, minicbor::Encode, minicbor::Decode)]
 #[cbor(index_only)]
 pub enum State {
-    /// The binary is not here yet.
+    /// The node does not have the binary yet.
     #[n(0)]
     Fetching,
-    /// The keeper was asked to start it.
+    /// The keeper was asked to start the instance.
     #[n(1)]
     Starting,
-    /// It runs.
     #[n(2)]
     Running,
-    /// It was asked to stop.
+    /// The instance was asked to stop.
     #[n(3)]
     Stopping,
-    /// It ended or could not be started; the next try is due later.
+    /// The instance exited or failed to start, and waits for the next attempt.
     #[n(4)]
     Backoff,
-    /// It fails again and again; the next try is due later. Version 0.4 had given it up.
+    /// The instance keeps failing, and waits for the next attempt. 0.4.0 does not retry in this state.
     #[n(5)]
     CrashLoop,
-    /// It ended by itself and is not to be started again.
+    /// The instance exited and will not be restarted.
     #[n(6)]
     Finished,
 }
@@ -305,11 +300,12 @@ pub enum State {
 const FINISHED: u32 = 6;
 
 impl State {
-    /// How it is told: as one of the first six, and by its own number where it is none of them. `ready` says whether an instance
-    /// in this state counts for its service.
+    /// The wire form: one of the first six states, plus the state's own number if it is a later one. `ready` is whether
+    /// the instance counts as ready for its service.
     pub fn told(self, ready: bool) -> (State, Option<u32>) {
         match self {
-            // A rollout of an earlier version goes on over the one and stops at the other, as ours does.
+            // An older version's rollout continues past `Backoff` and stops at `CrashLoop`, which matches this
+            // version's behaviour.
             State::Finished if ready => (State::Backoff, Some(FINISHED)),
             State::Finished => (State::CrashLoop, Some(FINISHED)),
             _ => (self, None),
@@ -317,97 +313,96 @@ impl State {
     }
 }
 
-/// One instance.
+/// The report on one instance.
 #[derive(Clone, PartialEq, Eq, Debug, minicbor::Encode, minicbor::Decode)]
 #[cbor(map)]
 pub struct InstanceReport {
-    /// Its index.
     #[n(0)]
     pub index: u32,
-    /// Its state, or the nearest that the first version had a word for; [`Self::state`] is the true one.
+    /// The state, or the nearest of the first six states. [`Self::state`] returns the actual state.
     #[n(1)]
     pub nearest: State,
-    /// True: it has been up for long enough, or has finished as it should.
+    /// The instance has been up long enough, or has finished successfully.
     #[n(2)]
     pub ready: bool,
-    /// The number of the revision that it was started by.
+    /// The number of the revision that started the instance.
     #[n(3)]
     pub revision: u32,
-    /// Which revisions its start satisfies.
+    /// Identifies the revisions that the instance satisfies.
     #[n(4)]
     pub launch_hash: BlobHash,
-    /// Its current or last start.
+    /// The ID of the current or last start.
     #[n(5)]
     pub run: Option<RunId>,
-    /// Its first process, while it runs.
+    /// The main process, while the instance is running.
     #[n(6)]
     pub pid: Option<u32>,
-    /// When it was started last.
+    /// The time of the last start.
     #[n(7)]
     pub started_at: Option<Wall>,
-    /// How often it was started again after it ended by itself.
+    /// How many times the instance was restarted after exiting.
     #[n(8)]
     pub restarts: u32,
-    /// How its last start ended, if one has.
+    /// The last exit, if any.
     #[n(9)]
     pub exit: Option<Ended>,
-    /// Why it does not run.
+    /// Why the instance is not running.
     #[n(10)]
     pub error: Option<String>,
-    /// What of its confinement it has, while it runs.
+    /// The confinement in effect, while the instance is running.
     #[n(11)]
     #[cbor(default)]
     pub enforced: Enforced,
-    /// The number of its state, where the first version had no word for it.
+    /// The state's number, if it is not one of the first six states.
     #[n(12)]
     pub later: Option<u32>,
-    /// When it is tried again, while it waits for that.
+    /// The time of the next attempt, during backoff.
     #[n(13)]
     pub retry_at: Option<Wall>,
-    /// The revision that is to take its place and cannot yet. None from a version that did not tell.
+    /// The revision that will replace the instance but cannot start yet. `None` from older versions.
     #[n(14)]
     pub pending: Option<PendingRevision>,
-    /// Whether any start of this launch hash was ever ready on its node. False from a version that did not tell.
+    /// Whether any start with this launch hash was ever ready on this node. False from older versions.
     #[n(15)]
     #[cbor(default)]
     pub was_ready: bool,
-    /// A hash of what it was given: contents of files and versions of secrets. None if that is nothing.
+    /// A hash of the instance's file contents and secret versions. `None` if it has neither.
     #[n(16)]
     pub given: Option<u64>,
-    /// The launch hash that was ready on its node before this one. None from a version that did not tell.
+    /// The previous launch hash that was ready on this node. `None` from older versions.
     #[n(17)]
     pub ran_before: Option<BlobHash>,
-    /// What the last probe of its health has found wrong, while it runs.
+    /// The error of the last health check, while the instance is running.
     #[n(18)]
     pub unwell: Option<String>,
-    /// Its ports, while it runs.
+    /// The assigned ports, while the instance is running.
     #[n(19)]
     #[cbor(default)]
     pub ports: Vec<GivenPort>,
 }
 
-/// A revision that is to take the place of an instance, which runs on until it can.
+/// A revision that will replace an instance. The instance keeps running until the revision can start.
 #[derive(Clone, PartialEq, Eq, Debug, minicbor::Encode, minicbor::Decode)]
 #[cbor(map)]
 pub struct PendingRevision {
-    /// Its number.
     #[n(0)]
     pub revision: u32,
-    /// True: its node has found that it cannot start. False: its binary is not there yet.
+    /// True if the node found that the revision cannot start; false if only its binary is missing.
     #[n(1)]
     pub cannot_start: bool,
-    /// Why, for people; none: the binary is on its way.
+    /// The user-facing reason. `None` while the binary is being fetched.
     #[n(2)]
     pub reason: Option<String>,
 }
 
 impl InstanceReport {
-    /// Whether it has worked as it was started: then that is worth going back to, should its successor be unable to start.
+    /// Whether the instance was ever ready with this launch hash, which makes it a rollback target if its successor
+    /// cannot start.
     pub fn has_worked(&self) -> bool {
         self.ready || self.was_ready
     }
 
-    /// Its state, as far as this version has a word for it.
+    /// The actual state, if this version knows it; otherwise the nearest known state.
     pub fn state(&self) -> State {
         match self.later {
             Some(FINISHED) => State::Finished,
@@ -416,14 +411,14 @@ impl InstanceReport {
     }
 }
 
-/// What came of taking in a record.
+/// The result of receiving a record.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Taken {
-    /// It is news.
+    /// The record is new.
     New(Record),
-    /// As new or newer was known.
+    /// An equal or newer record was already known.
     Stale,
-    /// Its signature is not that of the node it speaks of, or it is malformed: it was altered on its way.
+    /// The record is malformed or not signed by its node, so it was altered in transit.
     Forged,
 }
 
@@ -445,13 +440,13 @@ pub fn record_key(node: &NodeKey, subject: &Subject) -> Vec<u8> {
     [&node.0[..], subject.0.as_bytes()].concat()
 }
 
-/// The node and subject in a record's key.
+/// Splits a record key into its node and subject.
 pub fn parse_record_key(key: &[u8]) -> Option<(NodeKey, Subject)> {
     let (node, subject) = key.split_first_chunk::<32>()?;
     Some((NodeKey(*node), Subject(std::str::from_utf8(subject).ok()?.to_owned())))
 }
 
-/// A stamp as it stands in the tree: the stamp itself, so that two nodes see at once who has the newer record.
+/// The hash tree version of a stamp. It is the stamp itself, so that two nodes can see directly which record is newer.
 pub fn stamp_version(stamp: Stamp) -> Version {
     let mut version = [0; 32];
     version[..8].copy_from_slice(&stamp.boot.to_be_bytes());
@@ -460,7 +455,7 @@ pub fn stamp_version(stamp: Stamp) -> Version {
 }
 
 impl Roster {
-    /// Takes in a record from a peer or from the disk, if it is signed by the node that it speaks of and is news.
+    /// Stores a record from a peer or from disk, if it is new and signed by the node that it describes.
     pub fn take(&mut self, signatures: &dyn Signatures, signed: &Signed) -> Taken {
         if signed.body.len() > RECORD_LEN_MAX {
             return Taken::Forged;
@@ -482,7 +477,7 @@ impl Roster {
         outdated || (record.content.is_empty() && self.boot_of(&record.node) > record.stamp.boot)
     }
 
-    /// Writes a record of this node. None when that is what it says already.
+    /// Writes a record of this node. Returns `None` if the content is unchanged.
     pub fn write<T: minicbor::Encode<()>>(
         &mut self,
         signatures: &dyn Signatures,
@@ -518,8 +513,8 @@ impl Roster {
         }
     }
 
-    /// Once a node has spoken in a new life, what it had ceased to speak of in earlier ones need not be remembered: everybody
-    /// refuses such records from then on.
+    /// Drops the records that a node withdrew in earlier boots. Once the node has reported in a new boot, every node
+    /// rejects those records.
     fn drop_emptied(&mut self, node: &NodeKey, boot: u64) {
         let emptied = |held: &Held| held.record.content.is_empty() && held.record.stamp.boot < boot;
         let gone: Vec<Subject> =
@@ -542,7 +537,7 @@ impl Roster {
         self.held.get(&(*node, Subject::facts())).map_or(0, |held| held.record.stamp.boot)
     }
 
-    /// Forgets all that a node ever said.
+    /// Removes all records of a node.
     pub fn remove_node(&mut self, node: &NodeKey) {
         let subjects: Vec<Subject> = self.of(node).map(|held| held.record.subject.clone()).collect();
         for subject in subjects {
@@ -551,12 +546,12 @@ impl Roster {
         }
     }
 
-    /// What a node has said something about.
+    /// The subjects that a node has records for.
     pub fn subjects_of(&self, node: &NodeKey) -> impl Iterator<Item = &Subject> {
         self.of(node).map(|held| &held.record.subject)
     }
 
-    /// A record as it was signed.
+    /// A record in its signed form.
     pub fn signed(&self, node: &NodeKey, subject: &Subject) -> Option<&Signed> {
         self.held.get(&(*node, subject.clone())).map(|held| &held.signed)
     }
@@ -566,7 +561,7 @@ impl Roster {
         self.held.get(&(*node, subject.clone())).map(|held| held.record.stamp)
     }
 
-    /// What a node says about a subject; none when it says nothing, or in words of a later version.
+    /// Decodes a node's record. `None` if the record is absent, withdrawn, or in a later version's format.
     pub fn read<T: for<'b> minicbor::Decode<'b, ()>>(&self, node: &NodeKey, subject: &Subject) -> Option<T> {
         let held = self.held.get(&(*node, subject.clone()))?;
         if held.record.content.is_empty() {
@@ -575,12 +570,12 @@ impl Roster {
         minicbor::decode(&held.record.content).ok()
     }
 
-    /// Whose records there are, and about what.
+    /// The node and subject of every record.
     pub fn subjects(&self) -> impl Iterator<Item = (&NodeKey, &Subject)> {
         self.held.keys().map(|(node, subject)| (node, subject))
     }
 
-    /// The tree over all records.
+    /// The hash tree over all records.
     pub fn tree(&self) -> &HashTree {
         &self.tree
     }
@@ -592,7 +587,7 @@ pub(crate) mod tests {
 
     use super::*;
 
-    /// Signatures that need no keys: a keyed hash that every node can check, and so could forge; good enough for tests.
+    /// Test signatures without private keys: a keyed hash that every node can verify, and therefore also forge.
     pub(crate) struct HashSignatures(pub(crate) NodeKey);
 
     impl Signatures for HashSignatures {
@@ -682,7 +677,7 @@ pub(crate) mod tests {
 
     #[test]
     fn a_version_with_six_states_reads_a_report_with_the_seventh() {
-        /// As the first version had them.
+        /// The states as the first version defined them.
         #[derive(Clone, Copy, PartialEq, Eq, Debug, minicbor::Decode)]
         #[cbor(index_only)]
         enum Six {
@@ -712,7 +707,7 @@ pub(crate) mod tests {
 
     #[test]
     fn a_state_of_a_later_version_is_read_as_the_nearest_of_ours() {
-        // The report of an instance, as its fields stand in it, with `later` set to a number that nobody has given out.
+        // Encode an instance report by hand, with `later` set to an unassigned number.
         let mut bytes = Vec::new();
         let mut e = minicbor::Encoder::new(&mut bytes);
         e.map(1).unwrap().u8(0).unwrap().array(1).unwrap().map(7).unwrap();
@@ -754,7 +749,7 @@ pub(crate) mod tests {
     }
 
     proptest! {
-        /// The newest stamp wins, in whatever order and however often records come.
+        /// The newest stamp wins, regardless of order and duplicates.
         #[test]
         fn order_does_not_matter(
             records in proptest::collection::vec((0_u8..3, 0_u64..3, 0_u64..6), 1..20),
@@ -764,7 +759,7 @@ pub(crate) mod tests {
             let signed: Vec<Signed> = records
                 .iter()
                 .map(|(node, boot, version)| {
-                    // One stamp has one content: a node never says two things under one stamp.
+                    // A node never writes two different contents with the same stamp.
                     record(*node, &Subject::holdings(), stamp(*boot, *version), &[*boot as u8, *version as u8])
                 })
                 .collect();

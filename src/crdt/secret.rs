@@ -1,8 +1,9 @@
 //! Secrets in the catalog: an encrypted value with its settings. Pure.
 //!
-//! The document `secret/<name>` holds revisions of them. A new value is a revision with a new version. Encrypting the same value for other nodes is
-//! a revision with the same version. Both can happen at once on different nodes, so the newest *version* counts, not the newest revision:
-//! otherwise a new encryption could undo a new value.
+//! The document `secret/<name>` holds the revisions of a secret. A new value is a revision with a new version.
+//! Re-encrypting the value for other nodes is a revision with the same version. Both can happen concurrently on
+//! different nodes, so the newest *version* wins, not the newest revision. Otherwise a re-encryption could undo a new
+//! value.
 
 use std::collections::BTreeSet;
 
@@ -14,17 +15,16 @@ use crate::time::Wall;
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, minicbor::Encode, minicbor::Decode)]
 #[cbor(map)]
 pub struct Reader {
-    /// The node.
     #[n(0)]
     pub node: NodeKey,
-    /// First bytes of the hash of its public key, to notice when the node has a new key.
+    /// The first bytes of the hash of the node's public key, to detect a key change.
     #[n(1)]
     #[cbor(with = "minicbor::bytes")]
     pub key: [u8; 8],
 }
 
 impl Reader {
-    /// The node with its public key.
+    /// Builds a reader from a node and its public key.
     pub fn new(node: NodeKey, recipient: &str) -> Self {
         let BlobHash(hash) = BlobHash::of(recipient.as_bytes());
         Self { node, key: *hash.first_chunk().expect("a hash is longer") }
@@ -48,13 +48,12 @@ pub struct Secret {
     /// Nodes that can decrypt it.
     #[n(3)]
     pub readers: Vec<Reader>,
-    /// The requested encryption (see `sealings_asked`) that this one fulfils.
+    /// The re-encryption request (see `sealings_asked`) that this revision fulfils.
     #[n(4)]
     pub sealing: u32,
-    /// How often users have asked for a new encryption.
+    /// How many re-encryptions users have requested.
     #[n(5)]
     pub sealings_asked: u32,
-    /// Free text.
     #[n(6)]
     pub description: String,
     /// When the secret was created.
@@ -75,22 +74,21 @@ pub struct Secret {
     /// All nodes that could decrypt this version at some time.
     #[n(12)]
     pub known_to: BTreeSet<NodeKey>,
-    /// When description, services and nodes were set: they can change without the value.
+    /// When the description, services and nodes were set. They can change independently of the value.
     #[n(13)]
     pub settings_at: Wall,
-    /// Nodes that were asked for it by their users, and are to read it until the next rotation.
+    /// Nodes whose users requested the value. They remain readers until the next rotation.
     #[n(14)]
     #[cbor(default)]
     pub asked_by: BTreeSet<NodeKey>,
 }
 
 impl Secret {
-    /// Its bytes.
     pub fn encode(&self) -> Vec<u8> {
         minicbor::to_vec(self).expect("encoding into memory cannot fail")
     }
 
-    /// The secret in a document; none if it was deleted or is unreadable.
+    /// Decodes the secret in a document. `None` if it was deleted or is unreadable.
     pub fn of(document: &Content) -> Option<Self> {
         let alive = Some(document).filter(|document| document.deleted_at.is_none())?;
         let all = || alive.revisions.values().filter_map(|body| minicbor::decode::<Self>(body).ok());
@@ -103,13 +101,14 @@ impl Secret {
         Some(Self { sealings_asked, known_to, description, services, nodes, settings_at, ..newest })
     }
 
-    /// The highest version in a document, even a deleted one: a new value must exceed it.
+    /// The highest version in a document, even if the secret is deleted. A new value must have a higher version.
     pub fn last_version(document: &Content) -> u32 {
         let all = document.revisions.values().filter_map(|body| minicbor::decode::<Self>(body).ok());
         all.map(|secret| secret.version).max().unwrap_or_default()
     }
 
-    /// Newer revisions are greater; of two encryptions of one value, the one for more nodes.
+    /// The sort key of revisions. Newer ones are greater; of two encryptions of one value, the one with more readers is
+    /// greater.
     fn order(&self) -> (u32, Wall, u32, usize, u32, &[u8]) {
         (self.version, self.updated, self.sealing, self.readers.len(), self.number, &self.sealed)
     }
@@ -120,14 +119,13 @@ impl Secret {
     }
 }
 
-/// A secret to be encrypted again, for these readers.
+/// A request to re-encrypt a secret for a set of readers.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Sealing {
-    /// Its name.
     pub name: SecretName,
     /// Version of the value.
     pub version: u32,
-    /// The present encryption.
+    /// The current ciphertext.
     pub sealed: Vec<u8>,
     /// The readers with their public keys.
     pub readers: Vec<(Reader, String)>,
@@ -169,7 +167,7 @@ mod tests {
         };
         put(&mut a, 1, secret(1, 1, 0));
         let mut b = a.clone();
-        // A new value here; there two sealings of the old one, whose revisions have greater numbers.
+        // `a` stores a new value. `b` re-encrypts the old value twice, so its revisions have higher numbers.
         put(&mut a, 1, secret(2, 1, 0));
         put(&mut b, 2, secret(1, 2, 0));
         put(&mut b, 2, secret(1, 3, 1));

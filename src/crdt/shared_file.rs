@@ -1,14 +1,14 @@
 //! Shared files in the catalog. Pure.
 //!
-//! The document `file/<name>` holds revisions of them. The content is a blob, for a folder its archive. Each revision of a service records the
-//! content that it was deployed with ([`Pinned`]).
+//! The document `file/<name>` holds the revisions of a shared file. The content is a blob; for a directory, the blob is
+//! its archive. Each service revision records the content that it was deployed with ([`Pinned`]).
 
 use std::collections::BTreeSet;
 
 use crate::ids::{BlobHash, FileName, NodeKey, ServiceName};
 use crate::time::Wall;
 
-/// The content of a file or folder.
+/// The content of a file or directory.
 #[derive(Clone, PartialEq, Eq, Debug, minicbor::Encode, minicbor::Decode)]
 #[cbor(map)]
 pub struct Content {
@@ -18,7 +18,7 @@ pub struct Content {
     /// Size of the blob in bytes.
     #[n(1)]
     pub size: u64,
-    /// Whether the blob is the archive of a folder.
+    /// Whether the blob is the archive of a directory.
     #[n(2)]
     pub is_folder: bool,
     /// Whether the original file was executable.
@@ -36,16 +36,15 @@ pub struct SharedFile {
     /// Revision number, from 1.
     #[n(0)]
     pub number: u32,
-    /// Its content.
     #[n(1)]
     pub content: Content,
-    /// Original name of the file or folder.
+    /// Original name of the file or directory.
     #[n(2)]
     pub original: String,
     /// The node that stored it.
     #[n(3)]
     pub author: NodeKey,
-    /// The service that it was deployed with. It is deleted when no service mounts it any more.
+    /// The service that the file was deployed with. Such a file is deleted once no service mounts it.
     #[n(4)]
     pub service: Option<ServiceName>,
     /// The services that may mount it; empty: all.
@@ -55,7 +54,6 @@ pub struct SharedFile {
 }
 
 impl SharedFile {
-    /// Its bytes.
     pub fn encode(&self) -> Vec<u8> {
         minicbor::to_vec(self).expect("encoding into memory cannot fail")
     }
@@ -65,10 +63,8 @@ impl SharedFile {
 #[derive(Clone, PartialEq, Eq, Debug, minicbor::Encode, minicbor::Decode)]
 #[cbor(map)]
 pub struct Pinned {
-    /// Its name.
     #[n(0)]
     pub name: FileName,
-    /// The content at that time.
     #[n(1)]
     pub content: Content,
 }

@@ -1,7 +1,7 @@
-//! The ticket that lets a stranger in. Pure.
+//! Tickets, which let non-members join. Pure.
 //!
-//! It names the cluster and the node that made it, so that the joiner proves both before it shows the secret. It is
-//! redeemed at that node only, which burns a use durably before it answers.
+//! A ticket names the cluster and the issuing node, so that the joining node can authenticate both before it reveals
+//! the secret. Only the issuing node redeems a ticket, and it durably consumes one use before it responds.
 
 use std::fmt;
 use std::str::FromStr;
@@ -11,39 +11,37 @@ use data_encoding::BASE32_NOPAD;
 use crate::ids::{ClusterId, NodeKey};
 use crate::time::Wall;
 
-/// What the text form begins with: the kind of thing and its version.
+/// The prefix of the text form, which identifies the type and the version.
 const PREFIX: &str = "narun1";
 
-/// Longest text taken for a ticket: 8 addresses of 64 bytes and the fixed parts, in base 32, fit twice.
+/// The length limit of the text form: twice the base 32 size of the fixed fields and 8 addresses of 64 bytes.
 const TEXT_LEN_MAX: usize = 2048;
 
-/// A ticket, secret included: whoever holds it may become a member.
+/// A ticket, including its secret. Any node that has it can become a member.
 #[derive(Clone, PartialEq, Eq, minicbor::Encode, minicbor::Decode)]
 #[cbor(map)]
 pub struct Ticket {
-    /// The cluster that it admits to.
     #[n(0)]
     pub cluster: ClusterId,
-    /// The node that made it and that alone redeems it.
+    /// The issuing node, which is the only node that can redeem the ticket.
     #[n(1)]
     pub maker: NodeKey,
-    /// Where that node listens, `HOST:PORT`.
+    /// The issuing node's `HOST:PORT` addresses.
     #[n(2)]
     pub addresses: Vec<String>,
-    /// The credential.
     #[n(3)]
     #[cbor(with = "minicbor::bytes")]
     pub secret: [u8; 32],
-    /// Until when it is good, by the maker's clock.
+    /// The expiry time, by the issuing node's clock.
     #[n(4)]
     pub expires: Wall,
-    /// How many members it admitted when it was made.
+    /// The number of uses at creation.
     #[n(5)]
     pub uses: u32,
 }
 
 impl Ticket {
-    /// Names the ticket without giving it away: the first digits of its secret's hash.
+    /// An identifier that does not reveal the secret: the first digits of the secret's hash.
     pub fn id(&self) -> String {
         ticket_id(&self.secret)
     }
@@ -69,17 +67,17 @@ impl fmt::Display for Ticket {
     }
 }
 
-/// A text that is not a ticket.
+/// Why a string is not a valid ticket.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum TicketError {
-    /// It does not begin like one.
-    #[error("this is not a ticket: a ticket begins with `{PREFIX}`")]
+    /// The prefix is missing.
+    #[error("invalid ticket: a ticket starts with `{PREFIX}`")]
     Prefix,
-    /// It begins with another version's prefix.
-    #[error("this ticket was made by a newer version of narun")]
+    /// The prefix belongs to another version.
+    #[error("this ticket was created by a newer version of narun")]
     Newer,
-    /// It was cut or mistyped.
-    #[error("this ticket is damaged: copy the whole of it, it is one word")]
+    /// The ticket is truncated or mistyped.
+    #[error("the ticket is truncated or mistyped: copy all of it, without spaces or line breaks")]
     Damaged,
 }
 

@@ -1,23 +1,24 @@
-//! A hash tree over named items: how two nodes find out cheaply what differs. Pure.
+//! A hash tree over named items, which lets two nodes find their differences cheaply. Pure.
 //!
-//! 256 buckets by the first byte of the hash of an item's key. A bucket's hash is the sum of its items' hashes (addition in
-//! four lanes of 64 bits, so that an item is put in and taken out in one step and their order does not matter), the root is the
-//! hash of the sum of all items, so that it costs the same however many there are. Members build these for themselves: the sum is not meant to withstand someone who looks for collisions.
+//! Items are divided into 256 buckets by the first byte of their key's hash. A bucket's hash is derived from the sum of
+//! its items' hashes, added in four 64-bit lanes, so an item is added or removed in one step and order does not matter.
+//! The root is the hash of the sum of all items, so its cost is constant. Only members build these trees; the sum is
+//! not collision-resistant against an attacker.
 
 use std::collections::BTreeMap;
 
-/// How many buckets there are: with 8 bytes each they cross in 2 KiB, and ten thousand items lie 40 to a bucket.
+/// The number of buckets. Their hashes take 2 KiB on the wire, and ten thousand items give 40 per bucket.
 pub const BUCKETS: usize = 256;
 
-/// How many bytes of a bucket's hash cross the wire: enough to tell buckets apart, since the root has been compared in full.
+/// How many bytes of a bucket's hash are sent. A short hash is enough, because the root is compared in full.
 pub const BUCKET_HASH_LEN: usize = 8;
 
-/// The state of one item, as far as two nodes must agree on it.
+/// The state of an item that two nodes must agree on.
 pub type Version = [u8; 32];
 
 type Lanes = [u64; 4];
 
-/// Items by key, with hashes over them that are kept up to date.
+/// Items by key, with incrementally maintained hashes.
 #[derive(Clone, Debug)]
 pub struct HashTree {
     sum: Lanes,
@@ -47,7 +48,7 @@ impl HashTree {
         bucket.items.insert(key.to_vec(), version);
     }
 
-    /// Takes an item out; nothing happens when there is none.
+    /// Removes an item if it exists.
     pub fn remove(&mut self, key: &[u8]) {
         let bucket = &mut self.buckets[usize::from(bucket_of(key))];
         if let Some(version) = bucket.items.remove(key) {
@@ -57,17 +58,17 @@ impl HashTree {
         }
     }
 
-    /// One hash for everything: equal on two nodes that hold the same items.
+    /// The hash of all items. It is equal on two nodes that have the same items.
     pub fn root(&self) -> Version {
         *blake3::hash(&bytes(&self.sum)).as_bytes()
     }
 
-    /// [`BUCKETS`] shortened hashes, one after the other.
+    /// The concatenated short hashes of all [`BUCKETS`] buckets.
     pub fn bucket_hashes(&self) -> Vec<u8> {
         self.buckets.iter().flat_map(|bucket| bucket.short_hash()).collect()
     }
 
-    /// Which buckets differ from those of another node; every one, if its answer has not the right length.
+    /// The buckets that differ from another node's. Returns all buckets if `theirs` has the wrong length.
     pub fn differing(&self, theirs: &[u8]) -> Vec<u8> {
         let well_formed = theirs.len() == BUCKETS * BUCKET_HASH_LEN;
         let differs = |(at, bucket): &(usize, &Bucket)| {
@@ -81,12 +82,10 @@ impl HashTree {
         self.buckets[usize::from(bucket)].items.iter()
     }
 
-    /// How many items there are.
     pub fn len(&self) -> usize {
         self.buckets.iter().map(|bucket| bucket.items.len()).sum()
     }
 
-    /// Whether there is no item.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }

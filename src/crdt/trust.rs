@@ -1,18 +1,19 @@
-//! Who is a member: what follows from all admissions and removals together. Pure.
+//! Derives the cluster's membership from all admissions and removals. Pure.
 //!
-//! Statements are only ever added, and the verdict depends on the set of them, not on the order in which they came: all nodes
-//! that hold the same statements come to the same members. The rules, in the order in which they are applied:
+//! Statements are only ever added. The verdict depends on the set of statements, not on their order, so all nodes with
+//! the same statements derive the same members. These rules apply in order:
 //!
-//! 1. A statement counts if the key that it names as its author signed it.
-//! 2. Whoever was ever let in has a *rank*: how many admissions lie between it and the founder, then its key.
-//! 3. In the order of ranks: the removals that a node signed hold, unless somebody of higher rank has removed it. So two members
-//!    that remove one another do not both go, and which of them stays is the same everywhere.
-//! 4. A member is who has a chain of admissions to the founder and is not removed. Of a removed node those admissions count
-//!    that its removal names: whoever else it let in, before or after, is out.
-//! 5. Of two members with one name, let in on two sides of a partition, the one that came first stays.
+//! 1. A statement is valid if it is signed by the key that it names as its author.
+//! 2. Every node that was ever admitted has a *rank*: its distance from the founder in admissions, then its key.
+//! 3. In rank order, a node's removals take effect unless a node of higher rank has removed it. If two members remove
+//!    each other, exactly one stays, and it is the same one everywhere.
+//! 4. A node is a member if it has a chain of admissions to the founder and has not been removed. A removed node's
+//!    admissions are valid only if its removal lists them. Any other node that it admitted, before or after, is
+//!    excluded.
+//! 5. If two members with the same name were admitted on different sides of a partition, the earlier one stays.
 //!
-//! A removed key never comes back; its host joins again with a new one. The rank protects the older of two members, not the
-//! better one: who holds the key of a member can do harm until all have heard of its removal.
+//! A removed key can never rejoin; its host must join with a new key. Rank protects the older of two members, not the
+//! more trustworthy one. An attacker with a member's key can do harm until all nodes have learned of its removal.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -21,11 +22,11 @@ use super::catalog::DocKey;
 use crate::ids::{ClusterId, NodeKey, NodeName};
 use crate::time::Wall;
 
-/// Most admissions that a cluster ever makes: each costs about 400 bytes on every node for good, and a joiner is told all of them.
-/// A host that is replaced every hour takes a year to use them up.
+/// The limit on admissions over a cluster's lifetime. Each takes about 400 bytes on every node permanently, and a
+/// joining node receives all of them. Replacing a host every hour reaches the limit after a year.
 pub const ADMISSIONS_MAX: usize = 10_000;
 
-/// Names a statement: the hash of all its bytes.
+/// Identifies a statement by the hash of all its bytes.
 type StatementId = [u8; 32];
 
 #[derive(Clone, Debug)]
@@ -35,7 +36,7 @@ enum Statement {
 }
 
 impl Statement {
-    /// Whether it says something about this key.
+    /// Whether the statement is about this key.
     fn concerns(&self, key: &NodeKey) -> bool {
         match self {
             Self::Admission(admission) => admission.key == *key,
@@ -43,7 +44,7 @@ impl Statement {
         }
     }
 
-    /// Whose standing decides what it is worth.
+    /// The nodes whose membership determines whether the statement takes effect.
     fn hangs_on(&self) -> Vec<NodeKey> {
         match self {
             Self::Admission(admission) => vec![admission.by],
@@ -52,48 +53,45 @@ impl Statement {
     }
 }
 
-/// Why a key that was let in once is no member.
+/// Why a previously admitted key is not a member.
 #[derive(Clone, PartialEq, Eq, Debug, minicbor::Encode, minicbor::Decode)]
 #[cbor(map)]
 pub struct Gone {
-    /// Its name.
     #[n(0)]
     pub name: NodeName,
-    /// What happened.
     #[n(1)]
     pub cause: GoneCause,
 }
 
-/// What makes a node no member.
+/// Why a node is not a member.
 #[derive(Clone, PartialEq, Eq, Debug, minicbor::Encode, minicbor::Decode)]
 pub enum GoneCause {
-    /// It left by itself.
+    /// The node left.
     #[n(0)]
     Left(#[n(0)] Wall),
-    /// A member removed it.
+    /// A member removed the node.
     #[n(1)]
     Removed {
-        /// That member's name.
+        /// The removing member's name.
         #[n(0)]
         by: NodeName,
-        /// When.
         #[n(1)]
         at: Wall,
     },
-    /// It was let in by a member that was removed before it had told anybody.
+    /// The admitting member was removed before any other member learned of the admission.
     #[n(2)]
     Unvouched {
-        /// That member's name.
+        /// The admitting member's name.
         #[n(0)]
         by: NodeName,
     },
-    /// Another node of its name was let in before it, on the other side of a partition.
+    /// Another node with the same name was admitted earlier, on the other side of a partition.
     #[n(3)]
     NameTaken {
-        /// That node's key.
+        /// The other node's key.
         #[n(0)]
         by: NodeKey,
-        /// When that one was let in.
+        /// When the other node was admitted.
         #[n(1)]
         at: Wall,
     },
@@ -106,41 +104,40 @@ impl std::fmt::Display for Gone {
             GoneCause::Left(at) => write!(f, "`{name}` left the cluster at {at}"),
             GoneCause::Removed { by, at } => write!(f, "`{name}` was removed from the cluster by `{by}` at {at}"),
             GoneCause::Unvouched { by } => {
-                write!(f, "`{name}` was let in by `{by}`, which was removed before it had told anybody")
+                write!(f, "`{name}` was admitted by `{by}`, which was removed before other members learned of the admission")
             }
             GoneCause::NameTaken { by, at } => {
                 let other = by.short();
                 write!(
                     f,
-                    "another node named `{name}` ({other}) was let in before this one, at {at}, while they were cut off"
+                    "another node named `{name}` ({other}) was admitted before this one, at {at}, during a network partition"
                 )
             }
         }
     }
 }
 
-/// What all statements together say.
+/// The membership that follows from all statements.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Verdict {
-    /// The members.
     pub members: BTreeMap<NodeKey, Admission>,
-    /// Who was one, or was let in and never became one.
+    /// Former members, and admitted nodes that never became members.
     pub gone: BTreeMap<NodeKey, Gone>,
 }
 
-/// All statements on who is a member.
+/// All membership statements.
 #[derive(Clone, Debug)]
 pub struct Trust {
     cluster: ClusterId,
     founder: Admission,
     statements: BTreeMap<StatementId, (Statement, Signed)>,
     admissions: usize,
-    /// What follows from them; none once a statement came of which that is not plain.
+    /// The cached verdict. `None` after a statement that cannot be applied incrementally.
     verdict: Option<Verdict>,
 }
 
 impl Trust {
-    /// The cluster with its founder alone.
+    /// A cluster whose only member is its founder.
     pub fn new(founding: &Founding) -> Self {
         let founder = Admission {
             cluster: founding.cluster(),
@@ -155,7 +152,8 @@ impl Trust {
         Self { cluster: founder.cluster, founder, statements: BTreeMap::new(), admissions: 0, verdict: None }
     }
 
-    /// Takes a statement in, if its author signed it and it is of this cluster; false when not. Each is checked once.
+    /// Adds a statement. Returns false unless it is signed by its author and belongs to this cluster. Each statement is
+    /// verified only once.
     pub fn take(&mut self, signatures: &dyn Signatures, signed: &Signed) -> bool {
         let id = id_of(signed);
         if self.statements.contains_key(&id) {
@@ -171,8 +169,8 @@ impl Trust {
         true
     }
 
-    /// The verdict with one more admission, where that is plain: a wave of joins would cost the square of its size otherwise. It is
-    /// while nobody was ever removed, the admitter is a member, and neither the key nor the name was heard of before.
+    /// Updates the verdict incrementally for one admission, so that a wave of joins does not take quadratic time. That
+    /// is possible if no node was ever removed, the admitting node is a member, and both the key and the name are new.
     fn with(&self, mut verdict: Verdict, new: &Admission) -> Option<Verdict> {
         let nobody_was_removed = self.admissions == self.statements.len() && verdict.gone.is_empty();
         let is_fresh = |known: &Admission| known.key != new.key && known.by != new.key && known.name != new.name;
@@ -186,7 +184,8 @@ impl Trust {
         })
     }
 
-    /// Whether its author signed a statement of this cluster; one that is known need not be checked again.
+    /// Whether a statement belongs to this cluster and is signed by its author. Known statements are not verified
+    /// again.
     pub fn is_signed(&self, signatures: &dyn Signatures, signed: &Signed) -> bool {
         self.statements.contains_key(&id_of(signed)) || self.read(signatures, signed).is_some()
     }
@@ -203,12 +202,12 @@ impl Trust {
         good.then_some(Statement::Removal(removal))
     }
 
-    /// How many admissions were ever made.
+    /// The number of admissions ever made.
     pub fn admissions_made(&self) -> usize {
         self.admissions
     }
 
-    /// All statements as they were signed: the admissions, and the removals.
+    /// All admissions and all removals, in signed form.
     pub fn signed(&self) -> (Vec<Signed>, Vec<Signed>) {
         let of = |wanted: fn(&Statement) -> bool| {
             let all = self.statements.values().filter(move |(statement, _)| wanted(statement));
@@ -217,18 +216,18 @@ impl Trust {
         (of(|one| matches!(one, Statement::Admission(_))), of(|one| matches!(one, Statement::Removal(_))))
     }
 
-    /// The admissions that a node has made, as far as they are known: what a removal of it may name.
+    /// The known admissions by a node, which a removal of that node may list.
     pub fn admissions_by(&self, key: &NodeKey) -> Vec<Admission> {
         self.all_admissions().filter(|admission| admission.by == *key).cloned().collect()
     }
 
-    /// The removals of others that hang on the word of this node.
+    /// The removals of other nodes that this node has signed.
     pub fn removals_by(&self, key: &NodeKey) -> Vec<Removal> {
         let by = |removal: &&Removal| removal.by == *key && removal.key != *key;
         self.removals().filter(by).cloned().collect()
     }
 
-    /// The document that holds a statement which was taken in.
+    /// The key of the document that holds a known statement.
     pub fn document_of(&self, signed: &Signed) -> Option<DocKey> {
         self.statements.get(&id_of(signed)).map(|(statement, _)| match statement {
             Statement::Admission(admission) => DocKey::admission(&admission.key),
@@ -236,8 +235,8 @@ impl Trust {
         })
     }
 
-    /// The statements from which somebody who knows the founder alone can see how a key stands: those on it, on those
-    /// on whom they hang, and so on up to the founder.
+    /// The statements that prove a key's membership status to a node that knows only the founder: those about the key,
+    /// and recursively those about the nodes that they depend on.
     pub fn proof(&self, key: &NodeKey) -> Vec<Signed> {
         let mut asked = BTreeSet::from([*key]);
         if let Some(Gone { cause: GoneCause::NameTaken { by, .. }, .. }) = self.judge().gone.get(key) {
@@ -254,7 +253,7 @@ impl Trust {
         proof.into_values().cloned().collect()
     }
 
-    /// What follows from all of it.
+    /// The current verdict, recomputed if necessary.
     pub fn verdict(&mut self) -> &Verdict {
         if self.verdict.is_none() {
             self.verdict = Some(self.judge());
@@ -262,7 +261,7 @@ impl Trust {
         self.verdict.as_ref().expect("it was just made")
     }
 
-    /// The same from nothing.
+    /// Computes the verdict from scratch.
     fn judge(&self) -> Verdict {
         let removed = self.removed();
         let reached = self.reached(&removed);
@@ -293,7 +292,7 @@ impl Trust {
     }
 
     fn all_admissions(&self) -> impl Iterator<Item = &Admission> {
-        // An admission that a removal names was made by the removed node and is said again by the remover.
+        // A removal repeats the admissions by the removed node that remain valid.
         self.admissions().chain(self.removals().flat_map(|removal| &removal.admissions))
     }
 
@@ -311,7 +310,7 @@ impl Trust {
         })
     }
 
-    /// Everybody who was ever let in, the highest rank first.
+    /// Every node that was ever admitted, highest rank first.
     fn by_rank(&self) -> Vec<NodeKey> {
         let mut admitted: BTreeMap<NodeKey, BTreeSet<NodeKey>> = BTreeMap::new();
         for admission in self.admissions() {
@@ -322,7 +321,7 @@ impl Trust {
         let mut rank = known.clone();
         while !rank.is_empty() {
             let by_admission = rank.iter().flat_map(|key| admitted.get(key).into_iter().flatten());
-            // What a removal names was said by the removed node, if the remover is to be believed: so it must be known otherwise.
+            // Only the removing node vouches for the admissions in a removal, so both nodes must already be ranked.
             let believed = |removal: &&Removal| known.contains(&removal.by) && known.contains(&removal.key);
             let named = self
                 .removals()
@@ -336,7 +335,7 @@ impl Trust {
         ranked
     }
 
-    /// The removals that hold, by who is removed.
+    /// The effective removals, by removed node.
     fn removed(&self) -> BTreeMap<NodeKey, Vec<&Removal>> {
         let mut by_author: BTreeMap<NodeKey, Vec<&Removal>> = BTreeMap::new();
         for removal in self.removals() {
@@ -347,7 +346,7 @@ impl Trust {
             return removed;
         }
         for author in self.by_rank() {
-            // Who has left spoke as a member until then.
+            // A node that left voluntarily was a member until then, so its removals are valid.
             let by_another = |removals: &Vec<&Removal>| removals.iter().any(|removal| removal.by != author);
             if removed.get(&author).is_some_and(by_another) {
                 continue;
@@ -359,7 +358,7 @@ impl Trust {
         removed
     }
 
-    /// Who has a chain of admissions that count.
+    /// The nodes that have a chain of valid admissions to the founder.
     fn reached(&self, removed: &BTreeMap<NodeKey, Vec<&Removal>>) -> BTreeMap<NodeKey, Admission> {
         let mut counting: BTreeMap<NodeKey, Vec<&Admission>> = BTreeMap::new();
         for admission in self.admissions().filter(|admission| !removed.contains_key(&admission.by)) {
@@ -385,7 +384,7 @@ impl Trust {
     }
 }
 
-/// Of members with one name the first stays.
+/// Of several members with the same name, keeps the one that was admitted first.
 fn settle_names(verdict: &mut Verdict) {
     let mut first: BTreeMap<NodeName, (Wall, NodeKey)> = BTreeMap::new();
     for (key, admission) in &verdict.members {

@@ -1,7 +1,7 @@
 //! Workflows in the catalog. Pure.
 //!
-//! The document `workflow/<name>` holds revisions of the file as it was written. Each run has a copy of its own, so that a change
-//! concerns later runs only.
+//! The document `workflow/<name>` holds revisions of the file's original text. Each workflow run has its own copy, so a
+//! change affects only later runs.
 
 use super::document::Content;
 use crate::time::Wall;
@@ -19,21 +19,20 @@ pub struct WorkflowFile {
     /// When it was deployed.
     #[n(2)]
     pub at: Wall,
-    /// Who has deployed it.
+    /// The user who deployed it.
     #[n(3)]
     pub by: String,
-    /// Whether nothing but people begins its runs, whatever its `on` says.
+    /// Whether the triggers in `on` are disabled.
     #[cbor(n(4), default)]
     pub is_paused: bool,
 }
 
 impl WorkflowFile {
-    /// Its bytes.
     pub fn encode(&self) -> Vec<u8> {
         minicbor::to_vec(self).expect("encoding into memory cannot fail")
     }
 
-    /// The current one in a document; none if it was deleted, or a later version wrote it.
+    /// Decodes the current revision in a document. `None` if the workflow was deleted or written by a later version.
     pub fn of(document: &Content) -> Option<Self> {
         let body = document.revisions.get(&document.current?).filter(|_| document.deleted_at.is_none())?;
         minicbor::decode(body).ok()

@@ -28,7 +28,7 @@ fn admit(by: u8, node: u8) -> Signed {
     Signed::new(&HashSignatures(key(by)), ADMISSION_DOMAIN, &admission(by, node, name_of(node), 2))
 }
 
-/// `by` removes `node`, and names whom it knows to have been let in by it.
+/// `by` removes `node`, and lists its admissions of the nodes in `stay`.
 fn remove(by: u8, node: u8, stay: &[u8]) -> Signed {
     let removal = Removal {
         cluster: founding().cluster(),
@@ -147,7 +147,7 @@ fn a_thousand_statements_are_judged_in_the_same_way_at_once() {
 }
 
 proptest! {
-    /// The verdict hangs on the set of statements: not on their order, nor on how often they came.
+    /// The verdict depends only on the set of statements, not on their order or on duplicates.
     #[test]
     fn order_does_not_matter(
         moves in proptest::collection::vec((0..8_u8, 0..8_u8, any::<bool>(), 0..8_u8), 0..24),
@@ -166,14 +166,14 @@ proptest! {
         }
         let found = verdict(&statements);
         prop_assert_eq!(&verdict(&shuffled), &found);
-        // Nor on whether it was asked for in between.
+        // Computing the verdict between statements does not change the result.
         let mut asked_often = Trust::new(&founding());
         for signed in &shuffled {
             asked_often.take(&HashSignatures(key(0)), signed);
             asked_often.verdict();
         }
         prop_assert_eq!(asked_often.verdict(), &found);
-        // Nobody is both, and a key that a member has removed is none.
+        // No key is both a member and gone, and every gone key has a proof.
         prop_assert!(found.members.keys().all(|key| !found.gone.contains_key(key)));
         for key in found.gone.keys() {
             let convinced = verdict(&trust(&statements).proof(key));
