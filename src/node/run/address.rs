@@ -1,7 +1,8 @@
-//! Where this node listens, and what others are told of where it can be reached. Wiring round pure choices.
+//! The address that this node listens on, and the addresses that it advertises. Wiring around pure decisions.
 //!
-//! Both may change while the node runs: DHCP answers late, a cable is plugged in, a host moves. So the node looks at its host's
-//! interfaces every few seconds, reports its addresses anew when they are others, and listens as soon as its address is there.
+//! Both can change while the node runs: DHCP responds late, a cable is plugged in, or the host moves. The node
+//! therefore polls the host's interfaces every few seconds, advertises its addresses again when they change, and starts
+//! listening as soon as its address exists.
 
 use std::net::{IpAddr, SocketAddr};
 use std::time::{Duration, Instant};
@@ -18,34 +19,34 @@ use crate::node::engine::input::{Input, NetworkEvent};
 use crate::node::engine::{EngineConfig, Stored};
 use crate::node::identity::Identity;
 
-/// How often the node looks at its host's addresses: others find it this long after it moved, and a look takes well under a
-/// millisecond.
+/// The polling interval for the host's addresses. It bounds how long other nodes take to find a node that moved. One
+/// poll takes well under a millisecond.
 const LOOK_EVERY: Duration = Duration::from_secs(2);
 
-/// How long bridges must have been as they are before others are told. Container hosts make and remove them all the time, and each
-/// change of a node's addresses goes to all members.
+/// How long bridge addresses must differ before they are advertised. Container hosts create and remove bridges
+/// constantly, and every address change is gossiped to all members.
 const BRIDGES_SETTLE: Duration = Duration::from_secs(60);
 
-/// Where this node is.
+/// This node's listening and advertised addresses.
 pub(super) struct Place {
-    /// `HOST:PORT` to listen at, as the user gave it.
+    /// The `HOST:PORT` to listen on, as the user gave it.
     listen: String,
-    /// What others are to be told, if the user says so.
+    /// The addresses from `--advertise`, if any.
     advertise: Vec<String>,
-    /// Where it listens; none while its host does not have that address.
+    /// The bound address. `None` while the host does not have that address.
     bound: Option<SocketAddr>,
-    /// What others are told.
+    /// The currently advertised addresses.
     told: Addresses,
-    /// Since when the bridges differ from that.
+    /// Since when the bridge addresses have differed from the advertised ones.
     bridges_differ: Option<Instant>,
 }
 
-/// Addresses to tell others, `HOST:PORT`, best first.
+/// `HOST:PORT` addresses to advertise, in order of preference.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 struct Addresses {
-    /// Those that are told as soon as they change.
+    /// Addresses that are advertised as soon as they change.
     networks: Vec<String>,
-    /// Those of bridges.
+    /// Bridge addresses, which are advertised after a delay.
     bridges: Vec<String>,
 }
 
@@ -55,7 +56,8 @@ impl Addresses {
     }
 }
 
-/// Begins to listen. A node that has run before starts without its address too, and listens once it is there.
+/// Starts listening. A node that has run before also starts if its address is missing, and listens once the address
+/// exists.
 pub(super) async fn open(
     kept: &mut Options,
     identity: &Identity,
@@ -87,7 +89,7 @@ pub(super) async fn open(
     Ok((transport, place))
 }
 
-/// Whether waiting may help: the address is not there yet, or nobody can be asked yet what the name stands for.
+/// Whether the error may be temporary: the address does not exist yet, or the name cannot be resolved yet.
 fn may_pass(error: &RunError) -> bool {
     match error {
         RunError::Address { .. } => true,
@@ -98,7 +100,7 @@ fn may_pass(error: &RunError) -> bool {
     }
 }
 
-/// The address that `HOST:PORT` stands for: where there are several, one that others can reach.
+/// Resolves `HOST:PORT`, preferring an address that is not loopback.
 async fn resolve(listen: &str) -> Result<SocketAddr, RunError> {
     let failed = |cause: String| RunError::Address { address: listen.to_owned(), cause };
     let found = tokio::net::lookup_host(listen).await.map_err(|error| failed(error.to_string()))?;
@@ -106,18 +108,18 @@ async fn resolve(listen: &str) -> Result<SocketAddr, RunError> {
 }
 
 impl Place {
-    /// What others are told now.
+    /// The currently advertised addresses.
     pub(super) fn told(&self) -> Vec<String> {
         self.told.all()
     }
 
-    /// Looks after all of this for as long as the node runs.
+    /// Tracks address changes for as long as the node runs.
     pub(super) async fn follow(mut self, transport: Transport, inputs: mpsc::Sender<Input>) {
         loop {
             let host = interfaces::addresses();
             self.listen(&transport, &host).await;
             if self.tell(self.addresses(&host), Instant::now()) {
-                tracing::info!(addresses = ?self.told(), "this node can be reached at other addresses than before");
+                tracing::info!(addresses = ?self.told(), "this node's addresses changed");
                 if inputs.send(Input::Network(NetworkEvent::Moved(self.told()))).await.is_err() {
                     return;
                 }
@@ -126,7 +128,8 @@ impl Place {
         }
     }
 
-    /// Listens where the node does not yet, or not any more: a name may stand for another address after a move.
+    /// Binds the listener if the node is not listening yet, or if the name resolves to a different address after a
+    /// move.
     async fn listen(&mut self, transport: &Transport, host: &[Local]) {
         let is_here = |ip: IpAddr| ip.is_unspecified() || ip.is_loopback() || host.iter().any(|local| local.ip == ip);
         let is_name = self.listen.parse::<SocketAddr>().is_err();
@@ -147,7 +150,7 @@ impl Place {
         self.remark(transport);
     }
 
-    /// Tells whoever runs the node what keeps others from reaching it.
+    /// Warns the operator if other nodes cannot reach this node.
     fn remark(&self, transport: &Transport) {
         let remark = hidden(&self.listen, self.bound);
         if transport.set_remark(remark.clone())
@@ -157,12 +160,12 @@ impl Place {
         }
     }
 
-    /// What others are to be told, given the host's addresses.
+    /// The addresses to advertise, given the host's addresses.
     fn addresses(&self, host: &[Local]) -> Addresses {
         reachable_at(&self.advertise, &self.listen, self.bound, host, &self.told.all())
     }
 
-    /// Takes over what others are to be told. True if it is to be told now.
+    /// Updates the advertised addresses. Returns true if the change must be announced now.
     fn tell(&mut self, addresses: Addresses, now: Instant) -> bool {
         if self.told == addresses {
             self.bridges_differ = None;
@@ -179,10 +182,11 @@ impl Place {
     }
 }
 
-/// What others are told: what the user says, else where the node listens, else the addresses of its host.
+/// Chooses the addresses to advertise: `--advertise` if given, else the bound address, else the host's addresses.
 ///
-/// Loopback addresses mean another host there. They are told only by a node that listens on loopback alone, and by one whose host
-/// never had another address. A host that has no network now has, most likely, the same addresses again when it is back.
+/// A loopback address is useless on another host. It is advertised only if the node listens on loopback alone, or if
+/// the host never had another address. A host without a network keeps its last addresses, because it will most likely
+/// get them back.
 fn reachable_at(
     advertise: &[String],
     listen: &str,
@@ -218,23 +222,23 @@ fn reachable_at(
     Addresses { networks, bridges }
 }
 
-/// What keeps others from reaching a node that was told to listen at `listen`, and listens at `bound`.
+/// Explains why other nodes cannot reach a node that was configured with `listen` and is bound to `bound`.
 fn hidden(listen: &str, bound: Option<SocketAddr>) -> Option<Remark> {
     let Some(bound) = bound else {
         return Some(Remark {
-            message: format!("waits to listen at `{listen}`: this host does not have that address yet"),
-            hint: "other nodes cannot connect to this one until it has; `--listen` names another address".to_owned(),
+            message: format!("is waiting to listen on `{listen}`: this host does not have that address yet"),
+            hint: "other nodes cannot connect until the address exists; use `--listen` to choose another address".to_owned(),
         });
     };
     let host = listen.rsplit_once(':').map_or(listen, |(host, _)| host);
     let means_loopback = host == "localhost" || listen.parse::<SocketAddr>().is_ok();
     (bound.ip().is_loopback() && !means_loopback).then(|| Remark {
-        message: format!("listens at `{listen}`, which is {} on this host: no other host can reach it", bound.ip()),
-        hint: format!("correct `{host}` in /etc/hosts, or name an address of a network in `--listen`"),
+        message: format!("listens on `{listen}`, which resolves to {} on this host: no other host can reach it", bound.ip()),
+        hint: format!("correct `{host}` in /etc/hosts, or pass a network address to `--listen`"),
     })
 }
 
-/// The name of the user whom this process runs as.
+/// The name of the user that this process runs as.
 pub(super) fn own_user() -> String {
     let uid = Uid::effective();
     match User::from_uid(uid) {

@@ -1,4 +1,4 @@
-//! The ledger in this process: its database opened, started, founded where that is due. Wiring.
+//! Opens, starts and, if necessary, founds this node's ledger. Wiring.
 
 use std::sync::Arc;
 use std::thread::JoinHandle;
@@ -18,14 +18,14 @@ use crate::node::place::Places;
 use crate::node::shells::Clock;
 use crate::node::store::Store;
 
-/// How often the end of the writing thread is looked for: it takes a millisecond.
+/// The polling interval while waiting for the writer thread, which exits within about a millisecond.
 const LOOK_EVERY: Duration = Duration::from_millis(5);
 
-/// The row that says that this node has had a ledger's database.
+/// The row that records that this node has had a ledger database.
 const LEDGER: &[u8] = b"ledger";
 
-/// Opens the ledger's database. One that was there and is not any more is missed: without it this node would have forgotten its vote. In a directory
-/// that is a copy, that is written down before anybody can ask for a vote.
+/// Opens the ledger database. Fails if the database has disappeared, because the node would have forgotten its vote. If
+/// the data directory is a copy, the ledger is marked as rolled back before any node can request a vote.
 pub(super) fn open(layout: &Layout, store: &Store, stored: &Stored) -> Result<LedgerStore, RunError> {
     let path = layout.ledger();
     let has_had = stored.contains_key(&(Table::Meta, LEDGER.to_vec()));
@@ -37,7 +37,7 @@ pub(super) fn open(layout: &Layout, store: &Store, stored: &Stored) -> Result<Le
     let mut opened = LedgerStore::open_of(&path, origin)?;
     if let Some(file) = replaced {
         tracing::warn!(
-            "{} is a copy of the file that this node has written: this directory was restored or moved, and may have forgotten what the node did since",
+            "{} is a copy of the file that this node wrote: the data directory was restored or moved, and may lack the node's latest changes",
             layout.root().join(file).display()
         );
         opened.set_back()?;
@@ -47,7 +47,7 @@ pub(super) fn open(layout: &Layout, store: &Store, stored: &Stored) -> Result<Le
     Ok(opened)
 }
 
-/// What runs of it.
+/// The running ledger.
 pub(super) struct Agreement {
     ledger: Ledger,
     running: Running,
@@ -56,7 +56,7 @@ pub(super) struct Agreement {
 }
 
 impl Agreement {
-    /// Starts it; the founder of the cluster founds the ledger too, if it was not done yet.
+    /// Starts the ledger. The cluster's founder also founds the ledger if it does not exist yet.
     pub(super) async fn start(
         me: NodeKey,
         store: LedgerStore,
@@ -69,7 +69,7 @@ impl Agreement {
         let clock = Arc::new(|| SystemClock.now());
         let (ledger, running) = Ledger::start(settings, (log, machines), wire, clock).await?;
         if founds && let Err(cause) = ledger.found().await {
-            tracing::debug!(%cause, "the ledger stands already");
+            tracing::debug!(%cause, "the ledger is already founded");
         }
         Ok(Self { ledger, running, writer, room })
     }
@@ -78,25 +78,26 @@ impl Agreement {
         self.ledger.clone()
     }
 
-    /// Tells whether its database waits for room on the disk.
+    /// Reports whether the database is waiting for free disk space.
     pub(super) fn room(&self) -> Room {
         self.room.clone()
     }
 
-    /// Waits until it cannot go on.
+    /// Waits until the ledger fails.
     pub(super) async fn ended(&mut self) -> Stopped {
         match self.running.ended().await {
             Err(stopped) => stopped,
-            Ok(()) => Stopped("it ended without being told to".to_owned()),
+            Ok(()) => Stopped("it stopped unexpectedly".to_owned()),
         }
     }
 
-    /// Ends it. What was confirmed is on the disk.
+    /// Stops the ledger. Everything that was acknowledged is on disk.
     pub(super) async fn stop(self) {
         self.room.give_up();
         self.running.stop().await;
         drop(self.ledger);
-        // The writing thread closes the database with the last who could hand it anything: an answer that is still under way.
+        // The writer thread closes the database when its last sender is dropped, which a pending response may still
+        // hold.
         let closed = async {
             while !self.writer.is_finished() {
                 tokio::time::sleep(LOOK_EVERY).await;

@@ -1,4 +1,4 @@
-//! Ties the API to this node's blobs. Wiring.
+//! The API's backend for this node's blobs. Wiring.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -23,17 +23,18 @@ use crate::node::engine::effect::{Refusal, RefusalCode};
 use crate::node::engine::input::BlobEvent;
 use crate::node::stores::{StoreReport, Stores};
 
-/// How much of a blob is read at once.
+/// The size of one read from a blob.
 const BUFFER_LEN: usize = 256 << 10;
 
-/// Uploads up to this size are taken whatever the store's limit says, so that scripts and settings can always be changed.
+/// Uploads up to this size are accepted regardless of the store limit, so that scripts and configuration can always be
+/// changed.
 const ALWAYS_TAKEN_LEN: u64 = 1 << 20;
 
 /// Uploads and downloads.
 pub(super) struct Blobs {
     pub(super) stores: Arc<Stores>,
     pub(super) store_max: Option<u64>,
-    /// The uploads that count against that.
+    /// Uploads in progress, which count against `store_max`.
     pub(super) arriving: Mutex<BTreeMap<BlobHash, Weak<Part>>>,
 }
 
@@ -42,7 +43,7 @@ impl Blobs {
         self.stores.shell.exchange()
     }
 
-    /// The largest upload that fits the store's limit beside these others.
+    /// The largest upload that fits within the store limit, given the uploads in `arriving`.
     async fn room(&self, arriving: &BTreeMap<BlobHash, Weak<Part>>) -> Result<u64, Refusal> {
         let Some(limit) = self.store_max else { return Ok(BLOB_LEN_MAX) };
         let mut arriving: Vec<Arc<Part>> = arriving.values().filter_map(Weak::upgrade).collect();
@@ -58,12 +59,12 @@ impl Blobs {
         let (room, limit) = (words::size(*room), words::size(limit));
         Refusal::new(
             RefusalCode::Limit,
-            format!("the upload is larger than the {room} that this node has room for: its `--store-limit` is {limit}"),
+            format!("the upload is larger than the {room} available on this node: its `--store-limit` is {limit}"),
         )
         .hint("`narun image list --all` shows what is kept; raise the limit, or try `narun image gc --keep N`")
     }
 
-    /// The engine hears of a blob before anybody else does: a deploy that follows finds it.
+    /// Notifies the engine of the blob before the client gets a response, so that a following deploy finds it.
     async fn tell(&self, hash: BlobHash, size: u64) {
         self.exchange().report(BlobEvent::Uploaded(hash, size)).await;
     }
@@ -83,7 +84,7 @@ impl BlobDoor for Blobs {
     fn check_limit(&self, mut sizes: BTreeMap<BlobHash, u64>) -> BoxFuture<'_, Result<(), Refusal>> {
         Box::pin(async move {
             sizes.retain(|hash, size| *size > ALWAYS_TAKEN_LEN && !self.exchange().store().has(hash));
-            // Uploads under way may be these, or may break off.
+            // Ignore uploads in progress: they may be these same blobs, or may be interrupted.
             let room = self.room(&BTreeMap::new()).await?;
             let fits = room == BLOB_LEN_MAX || sizes.into_values().fold(0, u64::saturating_add) <= room;
             if fits { Ok(()) } else { Err(self.refusal(BlobError::TooLong(room))) }
@@ -93,7 +94,7 @@ impl BlobDoor for Blobs {
     fn open_part(&self, manifest: Manifest) -> BoxFuture<'_, Result<Option<Arc<Part>>, Refusal>> {
         Box::pin(async move {
             let (hash, store) = (manifest.hash(), self.exchange().store());
-            // People upload again to mend a damaged copy.
+            // Users upload a blob again to repair a corrupt copy.
             let is_sound = self.exchange().is_sound(hash).await;
             self.stores.shell.swept().await;
             if let Some(size) = store.size(&hash).filter(|_| is_sound) {
@@ -117,7 +118,7 @@ impl BlobDoor for Blobs {
 
     fn finish(&self, part: Arc<Part>) -> BoxFuture<'_, Result<(), Refusal>> {
         let exchange = self.exchange().clone();
-        // In a task of its own: the engine has to hear of it although the client may go away.
+        // Use a separate task, so that the engine is notified even if the client disconnects.
         let finished = tokio::spawn(async move {
             if part.finish().await.map_err(unavailable)? {
                 exchange.report(BlobEvent::Uploaded(part.manifest().hash(), part.manifest().size())).await;

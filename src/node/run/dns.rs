@@ -1,9 +1,9 @@
-//! Where the ready instances of services are, for programs that know no more than a name: a small DNS server (RFC 1035, RFC 2782). Shell.
+//! A small DNS server for service discovery (RFC 1035, RFC 2782). Shell.
 //!
 //! | name | answer |
 //! |---|---|
 //! | `web.narun` | the addresses of the nodes with ready instances of `web` |
-//! | `http.web.narun`, `_http._tcp.web.narun` | the same; for SRV, with their ports `http` |
+//! | `http.web.narun`, `_http._tcp.web.narun` | those addresses; for SRV, with the port named `http` |
 //! | `n1.node.narun` | the addresses of the node `n1` |
 
 use std::net::{IpAddr, SocketAddr};
@@ -19,20 +19,20 @@ use crate::node::handle::NodeHandle;
 /// The zone of all names.
 const ZONE: &str = "narun";
 
-/// How long an answer may be kept, in seconds: instances come and go.
+/// The TTL of answers, in seconds. It is short because instances change often.
 const TTL_SECONDS: u32 = 1;
 
-/// Longest question, in bytes.
+/// The size limit of a query, in bytes.
 const QUESTION_LEN_MAX: usize = 512;
 
-/// Longest answer, in bytes: for a client that says nothing of it, and for any (it passes every network in one piece).
+/// The size limits of a response, in bytes: without EDNS, and with EDNS (small enough to avoid fragmentation).
 const ANSWER_LEN_MAX: (usize, usize) = (512, 1232);
 
-/// Answers questions until the node ends.
+/// Serves queries until the node stops.
 pub(super) async fn serve(socket: UdpSocket, node: NodeHandle) {
     let mut buffer = [0; QUESTION_LEN_MAX];
     loop {
-        // What cannot be received or sent is asked again.
+        // Ignore receive and send errors: the client retries.
         let Ok((len, client)) = socket.recv_from(&mut buffer).await else { continue };
         if let Some(reply) = answer(&node.view(), &buffer[..len]) {
             let _ = socket.send_to(&reply, client).await;
@@ -40,7 +40,7 @@ pub(super) async fn serve(socket: UdpSocket, node: NodeHandle) {
     }
 }
 
-/// The answer to a question; none if it is not one.
+/// Builds the response to a query. `None` if the packet is not a query.
 fn answer(view: &View, question: &[u8]) -> Option<Vec<u8>> {
     let asked = Packet::parse(question).ok().filter(|packet| !packet.has_flags(PacketFlag::RESPONSE))?;
     let mut reply = Packet::new_reply(asked.id());
@@ -70,7 +70,7 @@ fn answer(view: &View, question: &[u8]) -> Option<Vec<u8>> {
         Found::Elsewhere => *reply.rcode_mut() = RCODE::Refused,
         Found::Nothing => *reply.rcode_mut() = RCODE::NameError,
         Found::Hosts(mut hosts) => {
-            // Clients take the first.
+            // Rotate the hosts, because clients use the first one.
             let first = usize::from(asked.id()) % hosts.len().max(1);
             hosts.rotate_left(first);
             records(&hosts, kind, &asked.questions[0].qname, &mut reply);
@@ -81,7 +81,7 @@ fn answer(view: &View, question: &[u8]) -> Option<Vec<u8>> {
         if bytes.len() <= len_max {
             return Some(bytes);
         }
-        // Any of them will do.
+        // Drop records until the response fits. Any host is as good as another.
         reply.additional_records.pop().or_else(|| reply.answers.pop())?;
     }
 }
@@ -90,7 +90,7 @@ fn asked_flags(asked: &Packet<'_>) -> PacketFlag {
     if asked.has_flags(PacketFlag::RECURSION_DESIRED) { PacketFlag::RECURSION_DESIRED } else { PacketFlag::empty() }
 }
 
-/// What a name stands for.
+/// The result of looking up a name.
 enum Found {
     Hosts(Vec<Host>),
     /// There is no such service or node.
@@ -125,10 +125,11 @@ fn find(view: &View, name: &str) -> Found {
     ready(view, service, Some(port)).filter(|_| !port.is_empty()).map_or(Found::Nothing, Found::Hosts)
 }
 
-/// The nodes with ready instances of a service, with their port of that name or their first one; none: there is no such service.
+/// The nodes with ready instances of a service, each with the named port or else the first port. `None` if the service
+/// does not exist.
 fn ready(view: &View, service: &str, port: Option<&str>) -> Option<Vec<Host>> {
     let service = view.services.iter().find(|known| known.name.as_str() == service)?;
-    // One without the host's network is reached by nobody else.
+    // An instance without the host's network is unreachable from outside.
     let is_open = service.current.spec.confinement.network == Network::Host;
     let instances = view.instances.iter().filter(|one| one.service == service.name && one.ready && is_open);
     let of = |instance: &InstanceView| {
@@ -145,11 +146,11 @@ fn ready(view: &View, service: &str, port: Option<&str>) -> Option<Vec<Host>> {
 }
 
 fn host(node: &NodeView, port: Option<u16>) -> Host {
-    // A set address may be a name, which is no answer.
+    // A configured address may be a host name, which cannot be returned.
     let addresses = node.set_addresses.iter().chain(&node.addresses);
     let mut addresses: Vec<IpAddr> =
         addresses.filter_map(|address| Some(address.parse::<SocketAddr>().ok()?.ip())).collect();
-    // Of several of one kind, the first is the best.
+    // Keep only the preferred address of each IP version.
     let mut kinds = Vec::new();
     addresses.retain(|address| {
         !kinds.contains(&address.is_ipv4()) && {

@@ -1,4 +1,4 @@
-//! Ties the API's and the network's doors to the node's shells. Wiring.
+//! Adapters between the API, the network and the node's shells. Wiring.
 
 use std::sync::Arc;
 
@@ -24,10 +24,10 @@ use crate::node::usage::Known;
 use crate::node::usage::UsagePeers;
 use crate::node::usage::serve::UsageServer;
 
-/// How much of a session with this node itself may wait to be read: some pieces of output.
+/// The buffer size of a session with the local node: a few chunks of output.
 const OWN_SESSION_LEN: usize = 256 << 10;
 
-/// The way to other members' logs.
+/// Opens log streams to other members.
 pub(super) struct LogStreams(pub(super) Transport);
 
 impl LogPeers for LogStreams {
@@ -39,7 +39,7 @@ impl LogPeers for LogStreams {
     }
 }
 
-/// The way to what other members' instances use.
+/// Opens resource usage streams to other members.
 pub(super) struct UsageStreams(pub(super) Transport);
 
 impl UsagePeers for UsageStreams {
@@ -51,7 +51,7 @@ impl UsagePeers for UsageStreams {
     }
 }
 
-/// The way to sessions, on this node and others.
+/// Opens sessions on this node or another member.
 pub(super) struct SessionStreams {
     pub(super) me: NodeKey,
     pub(super) server: Arc<SessionServer>,
@@ -64,21 +64,21 @@ impl SessionDoor for SessionStreams {
             if node != self.me {
                 let opened = self.transport.open(node, Protocol::Sessions).await;
                 let stream = opened.map_err(|error| match error {
-                    OpenError::Unsupported(_) => "it is just starting, or runs narun before 0.8".to_owned(),
+                    OpenError::Unsupported(_) => "it is still starting, or runs a version of narun older than 0.8".to_owned(),
                     error => error.to_string(),
                 })?;
                 return Ok(Box::new(stream) as Box<dyn Duplex>);
             }
             let (near, far) = tokio::io::duplex(OWN_SESSION_LEN);
             let server = self.server.clone();
-            // Ends when the other end is dropped.
+            // The task exits when the other end is dropped.
             tokio::spawn(async move { drop(server.serve(far).await) });
             Ok(Box::new(near) as Box<dyn Duplex>)
         })
     }
 }
 
-/// Lets other members come to what runs here, until the transport stops.
+/// Serves sessions to other members until the transport stops.
 pub(super) async fn serve_sessions(transport: Transport, server: Arc<SessionServer>) {
     let mut incoming = transport.accept(Protocol::Sessions);
     let mut sessions = JoinSet::new();
@@ -87,19 +87,19 @@ pub(super) async fn serve_sessions(transport: Transport, server: Arc<SessionServ
         let server = server.clone();
         sessions.spawn(async move {
             if let Err(error) = server.serve(stream).await {
-                tracing::debug!(peer = %peer.short(), %error, "a session has broken off");
+                tracing::debug!(peer = %peer.short(), %error, "session interrupted");
             }
         });
     }
 }
 
-/// The network as the engine has it: messages over the transport, and questions at other nodes' doors.
+/// The engine's network: messages over the transport, and requests to other nodes' join servers.
 pub(super) struct Links {
     pub(super) sender: TransportSender,
     pub(super) transport: Transport,
     pub(super) cluster: ClusterId,
     pub(super) inputs: mpsc::Sender<Input>,
-    /// The ledger's ways to members.
+    /// The ledger's streams to members.
     pub(super) streams: Arc<Streams>,
 }
 
@@ -109,25 +109,25 @@ impl Network for Links {
     }
 
     fn members(&mut self, members: Vec<Arc<Peer>>) {
-        // In the order of their keys.
+        // `members` is sorted by key.
         self.streams.keep(|node| members.binary_search_by(|member| member.key.cmp(node)).is_ok());
         self.sender.members(members.iter().map(|member| Peer::clone(member)).collect());
     }
 
     fn ask_standing(&mut self, member: NodeKey, shown: Vec<Signed>) {
         let (transport, cluster, inputs) = (self.transport.clone(), self.cluster, self.inputs.clone());
-        // It ends within the time that a join may take, and the engine asks seldom.
+        // The task is not tracked: the join timeout bounds it, and the engine rarely sends this request.
         tokio::spawn(async move {
             match join::ask_standing(&transport, cluster, member, shown).await {
                 // Fails only when the node is stopping.
                 Ok(statements) => drop(inputs.send(Input::Network(NetworkEvent::Standing(statements))).await),
-                Err(error) => tracing::debug!(peer = %member.short(), %error, "no answer on how this node stands"),
+                Err(error) => tracing::debug!(peer = %member.short(), %error, "no response to the membership proof request"),
             }
         });
     }
 }
 
-/// Lets other members read this node's logs, until the transport stops.
+/// Serves this node's logs to other members until the transport stops.
 pub(super) async fn serve_logs(transport: Transport, logs: Arc<DiskLogs>, node: NodeName) {
     let server = Arc::new(LogServer::new(logs, node));
     let mut incoming = transport.accept(Protocol::Logs);
@@ -137,13 +137,13 @@ pub(super) async fn serve_logs(transport: Transport, logs: Arc<DiskLogs>, node: 
         let server = server.clone();
         readers.spawn(async move {
             if let Err(error) = server.serve(stream).await {
-                tracing::debug!(peer = %peer.short(), %error, "reader of logs went away");
+                tracing::debug!(peer = %peer.short(), %error, "log reader disconnected");
             }
         });
     }
 }
 
-/// Tells other members what this node's instances use, until the transport stops.
+/// Serves the resource usage of this node's instances to other members until the transport stops.
 pub(super) async fn serve_usage(transport: Transport, node: NodeHandle, known: Known) {
     let server = Arc::new(UsageServer::new(node, known));
     let mut incoming = transport.accept(Protocol::Usage);
@@ -153,13 +153,13 @@ pub(super) async fn serve_usage(transport: Transport, node: NodeHandle, known: K
         let server = server.clone();
         askers.spawn(async move {
             if let Err(error) = server.serve(stream).await {
-                tracing::debug!(peer = %peer.short(), %error, "asker for usage went away");
+                tracing::debug!(peer = %peer.short(), %error, "usage client disconnected");
             }
         });
     }
 }
 
-/// Lets strangers in who hold a ticket, until the transport stops.
+/// Runs the join server for non-members until the transport stops.
 pub(super) async fn serve_joiners(transport: Transport, cluster: ClusterId, node: NodeHandle) {
     let decide = move |asked| {
         let node = node.clone();
@@ -171,7 +171,7 @@ pub(super) async fn serve_joiners(transport: Transport, cluster: ClusterId, node
             match node.request(request).await? {
                 Response::Admitted(welcome) => Ok(Answer::Welcome(welcome)),
                 Response::Standing(statements) => Ok(Answer::Standing(statements)),
-                other => unreachable!("a stranger was answered with {other:?}"),
+                other => unreachable!("unexpected response to a non-member: {other:?}"),
             }
         }
     };

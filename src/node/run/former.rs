@@ -1,7 +1,8 @@
-//! What is left in a data directory when its node is no member any more. Shell.
+//! The data directory of a node that has left or was removed. Shell.
 //!
-//! The database says so, and refuses to be started; a file beside it says the same to people. Joining again with the same
-//! directory puts key and database aside and begins with new ones: a key that was removed never comes back.
+//! The database records the removal and prevents a start. A text file next to it explains that to users. Joining again
+//! with the same directory moves the key and the database aside and creates new ones, because a removed key can never
+//! rejoin.
 
 use std::fs;
 use std::io;
@@ -10,24 +11,24 @@ use crate::crdt::trust::Gone;
 use crate::node::layout::Layout;
 use crate::time::Wall;
 
-/// What to do about it.
+/// The hint for a former member.
 pub(super) const HINT: &str =
-    "its instances were stopped; `narun join` with a new ticket makes this host a member again, under a new key";
+    "its instances were stopped; run `narun join` with a new ticket to rejoin the cluster under a new key";
 
-/// Tells people in the data directory what happened.
+/// Writes an explanation into the data directory.
 pub(super) fn explain(layout: &Layout, gone: &Gone) {
-    // The database says the same, and says it to `narun start`: this is for whoever looks around first.
+    // `narun start` reports the same from the database. This file is for users who look at the directory first.
     if let Err(error) = fs::write(layout.gone(), format!("{gone}\n{HINT}\n")) {
         tracing::warn!(%error, "cannot write {}", layout.gone().display());
     }
 }
 
-/// Moves key, database and explanation into a folder of their own.
+/// Moves the keys, the databases and the explanation into a separate directory.
 pub(super) fn put_aside(layout: &Layout, now: Wall) -> io::Result<()> {
     let folder = layout.former(now.0 / 1_000);
     fs::create_dir(&folder)?;
-    // The key first: a database that says that its node is gone, without a key, is put aside again after a crash; a key without
-    // its database would be refused.
+    // Move the key first. After a crash, a former member's database without a key is moved aside again, whereas a key
+    // without its database would be refused.
     for file in [
         layout.identity(),
         layout.secrets_key(),

@@ -1,4 +1,4 @@
-//! Opens the door of the API for other hosts. Wiring.
+//! Opens the API's HTTPS listener. Wiring.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -16,26 +16,25 @@ use crate::node::layout::Layout;
 
 use super::options::KeptHttp;
 
-/// Why the API cannot answer by HTTP.
+/// Why the HTTPS listener cannot be opened.
 #[derive(Debug, thiserror::Error)]
 pub enum HttpError {
     /// The address cannot be used.
-    #[error("cannot answer the API at {address}: {}", why(cause))]
+    #[error("cannot serve the API on {address}: {}", why(cause))]
     Bind {
-        /// Which one.
         address: SocketAddr,
-        /// What the system says.
         cause: io::Error,
     },
     /// The certificate cannot be used.
     #[error(transparent)]
     Tls(#[from] TlsError),
-    /// What was kept of a proxy is no address.
+    /// A stored proxy setting is not a valid address.
     #[error("`--http-proxy`: {0}")]
     Proxy(String),
 }
 
-/// None: it is not to answer by HTTP. An address that no user has chosen may be taken by another node of this host; then it does not, either.
+/// Returns `None` if the listener is disabled, or if the default address is unavailable, for example because another
+/// node on this host uses it.
 pub(super) async fn open(wanted: &KeptHttp, layout: &Layout, name: &NodeName) -> Result<Option<Door>, HttpError> {
     let Some(address) = wanted.address else { return Ok(None) };
     let listener = match TcpListener::bind(address).await {
@@ -43,7 +42,7 @@ pub(super) async fn open(wanted: &KeptHttp, layout: &Layout, name: &NodeName) ->
         Err(cause) if wanted.is_chosen => return Err(HttpError::Bind { address, cause }),
         Err(cause) => {
             tracing::info!(
-                "the API does not answer by HTTPS: {address}: {}; `--http` names another address",
+                "the HTTPS API is disabled: {address}: {}; use `--http` to choose another address",
                 why(&cause)
             );
             return Ok(None);
@@ -67,13 +66,13 @@ pub(super) async fn open(wanted: &KeptHttp, layout: &Layout, name: &NodeName) ->
     Ok(Some(Door { listener, tls, allows_plain: wanted.allows_plain, proxies }))
 }
 
-/// The port at which other hosts reach the door, if they do.
+/// The listener's port, if other hosts can reach it.
 pub(super) fn port_for_others(door: &Door) -> Option<u16> {
     let address = door.listener.local_addr().ok()?;
     (!address.ip().to_canonical().is_loopback()).then_some(address.port())
 }
 
-/// Where a browser on this host finds the page.
+/// The URL of the web UI for a browser on this host.
 pub(super) fn page_url(door: &Door) -> Option<Arc<str>> {
     let address = door.listener.local_addr().ok()?;
     let ip = match address.ip().to_canonical() {

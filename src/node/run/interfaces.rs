@@ -1,4 +1,4 @@
-//! The addresses of this host's interfaces, and what each is good for. Shell, with the kernel's answers read by pure functions.
+//! Lists and classifies the addresses of this host's interfaces. Shell; pure functions parse the kernel's data.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -9,17 +9,17 @@ use std::os::fd::AsRawFd;
 use nix::ifaddrs::getifaddrs;
 use nix::sys::socket::{AddressFamily, MsgFlags, NetlinkAddr, SockFlag, SockProtocol, SockType, recv, sendto, socket};
 
-/// Room for one answer of the kernel on its interfaces: it sends up to 32 KiB at once.
+/// The buffer size for one netlink response. The kernel sends up to 32 KiB at a time.
 const ANSWER_LEN_MAX: usize = 64 << 10;
 
-/// How far an address reaches, the farthest first.
+/// The scope of an address, widest first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) enum Reach {
-    /// The network that leads to everywhere else.
+    /// The network of the default route.
     DefaultRoute,
     /// Another network.
     Network,
-    /// Most likely containers or virtual machines of this host alone, which have such addresses on every host.
+    /// Most likely only this host's containers or virtual machines. Every host has the same such addresses.
     Bridge,
     /// This host.
     Loopback,
@@ -33,13 +33,13 @@ pub(super) struct Local {
     pub(super) reach: Reach,
 }
 
-/// All addresses that others may use, best first. Empty where the system does not say.
+/// All usable addresses, in order of preference. Empty if the system call fails.
 pub(super) fn addresses() -> Vec<Local> {
     let Ok(found) = getifaddrs() else { return Vec::new() };
     let read = |file| fs::read_to_string(file).unwrap_or_default();
     let passing = passing_addresses(&read("/proc/net/if_inet6"));
     let main = default_interfaces(&read("/proc/net/route"), &read("/proc/net/ipv6_route"));
-    // Without an answer all interfaces count as networks.
+    // If the query fails, treat all interfaces as networks.
     let bridges = bridges().unwrap_or_default();
     let local = |address: nix::ifaddrs::InterfaceAddress| {
         let (interface, address) = (address.interface_name, address.address?);
@@ -58,8 +58,8 @@ pub(super) fn addresses() -> Vec<Local> {
     in_order(found.filter_map(local).collect())
 }
 
-/// The farthest-reaching first. Among equals each interface's first address comes before any second one, so that a list that is cut
-/// holds as many networks as it can.
+/// Sorts by scope, widest first. Within a scope, every interface's first address precedes any second address, so that a
+/// truncated list covers as many networks as possible.
 fn in_order(found: Vec<Local>) -> Vec<Local> {
     let mut seen: BTreeMap<(String, bool), usize> = BTreeMap::new();
     let mut ranked: Vec<(Reach, usize, Local)> = Vec::with_capacity(found.len());
@@ -72,8 +72,8 @@ fn in_order(found: Vec<Local>) -> Vec<Local> {
     ranked.into_iter().map(|(_, _, local)| local).collect()
 }
 
-/// IPv6 addresses that are not to be told, out of `/proc/net/if_inet6`: temporary ones, made anew every day for privacy, and those
-/// that are given up or clash with another host's.
+/// Parses `/proc/net/if_inet6` for IPv6 addresses that must not be advertised: temporary privacy addresses, deprecated
+/// addresses, and duplicates of another host's address.
 fn passing_addresses(table: &str) -> BTreeSet<IpAddr> {
     const TEMPORARY: u8 = 0x01;
     const CLASHES: u8 = 0x08;
@@ -87,7 +87,7 @@ fn passing_addresses(table: &str) -> BTreeSet<IpAddr> {
     table.lines().filter_map(address).collect()
 }
 
-/// The interfaces of the best default routes, out of `/proc/net/route` and `/proc/net/ipv6_route`.
+/// Parses `/proc/net/route` and `/proc/net/ipv6_route` for the interfaces of the best default routes.
 fn default_interfaces(ipv4: &str, ipv6: &str) -> BTreeSet<String> {
     const REJECTS: u32 = 0x200;
     let v4 = |line: &str| {
@@ -111,7 +111,7 @@ fn bridges() -> io::Result<BTreeSet<String>> {
     const DUMP_LINKS: u16 = 18;
     const REQUEST_ALL: u16 = 0x301;
     let netlink = socket(AddressFamily::Netlink, SockType::Raw, SockFlag::SOCK_CLOEXEC, SockProtocol::NetlinkRoute)?;
-    // A header (length, kind, flags, number, sender), then an empty description of the interfaces that are meant.
+    // A netlink header (length, type, flags, sequence number, sender), followed by an empty interface filter.
     let mut request = [0; 32];
     request[..4].copy_from_slice(&32_u32.to_ne_bytes());
     request[4..6].copy_from_slice(&DUMP_LINKS.to_ne_bytes());
@@ -126,7 +126,7 @@ fn bridges() -> io::Result<BTreeSet<String>> {
     }
 }
 
-/// Adds the bridges of one answer. True when it is the last one.
+/// Adds the bridges in one netlink response. Returns true if it is the last response.
 fn read_links(mut answer: &[u8], bridges: &mut BTreeSet<String>) -> bool {
     const ERROR: u16 = 2;
     const DONE: u16 = 3;
@@ -152,7 +152,7 @@ fn read_links(mut answer: &[u8], bridges: &mut BTreeSet<String>) -> bool {
     false
 }
 
-/// Netlink's attributes by their kind: length and kind in two bytes each, then the value, filled up to four bytes.
+/// Parses netlink attributes by type. Each has a two-byte length, a two-byte type, and a value padded to four bytes.
 fn attributes(mut bytes: &[u8]) -> BTreeMap<u16, &[u8]> {
     const KIND: u16 = 0x3fff;
     let mut found = BTreeMap::new();

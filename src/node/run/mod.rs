@@ -1,11 +1,11 @@
-//! Puts a node together and runs it. Wiring.
+//! Assembles a node and runs it. Wiring.
 //!
-//! The order of a start: the data directory is locked, the identity read, the port bound, the database opened (and the door
-//! knocked at, for a joiner), the node's new life counted durably, the keeper reached, the engine restored; then the loop runs and
-//! the doors open. Whatever fails before the loop runs leaves everything as it was.
+//! Startup order: lock the data directory, read the identity, open the database, bind the port, send the join request
+//! (when joining), persist the new boot counter, restore the engine, and connect to the keeper. Then the loop runs and
+//! the listeners start serving. A failure before the loop runs leaves everything unchanged.
 //!
-//! Tasks: the engine's loop (owner of the engine), the API, the door for joiners, the provider of blobs, the providers of logs and of usage. All
-//! of them end when the node ends; the loop's end ends the node.
+//! Tasks: the engine's loop (which owns the engine), the API, the join server, and the servers for blobs, logs and
+//! usage. All tasks stop with the node, and the node stops when the loop exits.
 
 mod address;
 mod agreement;
@@ -92,124 +92,117 @@ use options::Options;
 pub(crate) use options::SLOTS_MIN;
 use signals::{Ending, Signals};
 
-/// How long the ticket is good that a new cluster's first node prints.
+/// The lifetime of the ticket that a new cluster's first node prints.
 const FIRST_TICKET_TTL: Duration = Duration::from_secs(3600);
 
 /// How many nodes that ticket admits: enough for the first handful of hosts.
 const FIRST_TICKET_USES: u32 = 10;
 
-/// How long answers under way and the database have to come to an end when the node stops.
+/// How long pending responses and the database get to finish when the node stops.
 const WIND_DOWN: Duration = Duration::from_secs(5);
 
-/// How long a node waits, before it ends, for others to take over its instances. A start takes a second where the binary is there.
+/// How long a stopping node waits for other nodes to take over its instances. A start takes a second if the binary is
+/// already present.
 const TAKEN_OVER_WITHIN: Duration = Duration::from_secs(10);
 
 /// Why a node could not start, or had to stop.
 #[derive(Debug, thiserror::Error)]
 pub enum RunError {
-    /// The data directory cannot be made or found.
+    /// The data directory cannot be created or found.
     #[error("cannot use the data directory {dir}: {cause}")]
     DataDir {
-        /// Which one.
         dir: std::path::PathBuf,
-        /// What the system says.
         cause: std::io::Error,
     },
-    /// Its memory stays open to others.
-    #[error("cannot close the node's memory to others: {0}")]
+    /// The process cannot be made non-dumpable.
+    #[error("cannot protect the node's memory from other processes: {0}")]
     Dumpable(nix::Error),
-    /// Another node has it.
+    /// Another node has locked the data directory.
     #[error(transparent)]
     Lock(#[from] LockError),
-    /// The node's key cannot be read or made.
+    /// The node's key cannot be read or created.
     #[error(transparent)]
     Identity(#[from] IdentityError),
-    /// The node's key for secrets cannot be read or made.
+    /// The node's key for secrets cannot be read or created.
     #[error(transparent)]
     Vault(#[from] VaultError),
     /// The database cannot be used.
     #[error(transparent)]
     Store(#[from] StoreError),
-    /// The database is not there, though the node has lived before.
+    /// The database is missing, although the node has run before.
     #[error(
-        "the database {0} is gone, though this node has a key\nbring the file back from a copy; or move the data directory away, \
-         and begin anew or join with a new ticket"
+        "the database {0} is missing, although this node has a key\nrestore the file from a backup, or move the data directory away \
+         and create a new cluster or join with a new ticket"
     )]
     DatabaseGone(std::path::PathBuf),
-    /// What the node had of the ledger is not there any more.
+    /// The ledger database is missing, although the node had one.
     #[error(
-        "the ledger's database {0} is gone, though this node has had one: without it, it could vote against what it has promised\n\
-         bring the file back from a copy; or `narun node remove` this node elsewhere, move the data directory away and join with a \
-         new ticket; `narun ledger recover --anew` begins an empty ledger where no other voter is left"
+        "the ledger's database {0} is missing, although this node had one: without it, the node could contradict its earlier votes\n\
+         restore the file from a backup; or run `narun node remove` for this node on another member, move the data directory away and join with a \
+         new ticket; `narun ledger recover --anew` starts an empty ledger if no other voter is left"
     )]
     LedgerGone(std::path::PathBuf),
-    /// The ledger failed: the node does not know any more what it has promised.
+    /// The ledger failed, so the node cannot know what it has acknowledged.
     #[error(transparent)]
     Ledger(#[from] Stopped),
-    /// Questions for names cannot be answered there.
-    #[error("cannot answer DNS at {address}: {}", why(cause))]
+    /// The DNS address cannot be bound.
+    #[error("cannot serve DNS on {address}: {}", why(cause))]
     Dns {
-        /// Where.
         address: SocketAddr,
-        /// What the system says.
         cause: std::io::Error,
     },
-    /// The API cannot answer by HTTP as it should.
+    /// The HTTPS listener cannot be opened.
     #[error(transparent)]
     Http(#[from] http::HttpError),
     /// The port cannot be used.
     #[error(transparent)]
     Transport(#[from] TransportError),
-    /// The address to listen at is none.
-    #[error("cannot listen at `{address}`: {cause}")]
+    /// The listen address cannot be resolved.
+    #[error("cannot listen on `{address}`: {cause}")]
     Address {
-        /// What was given.
         address: String,
-        /// What is wrong with it.
         cause: String,
     },
-    /// The door did not open.
+    /// The join request failed.
     #[error(transparent)]
     Join(#[from] JoinError),
-    /// The data directory belongs to a node already.
+    /// The data directory already belongs to a cluster member.
     #[error(
-        "the data directory {0} belongs to a member of a cluster already\n`narun start` runs it; `--data-dir` names another directory; \
-         `narun node address` says where another member is now"
+        "the data directory {0} already belongs to a member of a cluster\nrun that node with `narun start`, or choose another directory with `--data-dir`; \
+         if another member has moved, use `narun node address`"
     )]
     AlreadyMember(std::path::PathBuf),
-    /// The node is no member of its cluster any more: found at the start, or heard while it ran.
+    /// The node has left or was removed, as detected at startup or while running.
     #[error("{gone}\n{hint}", hint = former::HINT)]
     Gone {
-        /// What happened to it.
         gone: Gone,
     },
-    /// What is left of the former membership cannot be put aside.
-    #[error("cannot put aside what is left of the former membership in {dir}: {cause}")]
+    /// The files of the former membership cannot be moved aside.
+    #[error("cannot move aside the files of the former membership in {dir}: {cause}")]
     Former {
         /// The data directory.
         dir: std::path::PathBuf,
-        /// What the system says.
         cause: std::io::Error,
     },
-    /// A node has lived there, and nothing is left of it.
+    /// A marker file shows that the empty data directory previously held a node.
     #[error(
-        "a node has lived in {dir}, and {missing} is empty: its disk is not mounted, or its data was deleted\nmount the disk and start again; or begin a \
+        "{dir} previously held a node, but {missing} is empty: its disk is not mounted, or its data was deleted\nmount the disk and start again, or create a \
          new cluster here with `narun start --new-cluster`"
     )]
     Missing {
         /// The data directory.
         dir: std::path::PathBuf,
-        /// The folder that should hold it.
+        /// The directory that is unexpectedly empty.
         missing: std::path::PathBuf,
     },
-    /// Another name was asked for than the one that the node was admitted under.
+    /// The requested name differs from the name that the node was admitted under.
     #[error(
-        "this node is `{is}`, and cannot be started as `{asked}`\na node keeps the name that it was admitted under"
+        "this node is `{is}` and cannot be started as `{asked}`\na node keeps the name that it was admitted under"
     )]
     OtherName {
         /// The node's name.
         is: NodeName,
-        /// What was asked for.
+        /// The requested name.
         asked: NodeName,
     },
     /// The blob store cannot be used.
@@ -218,33 +211,33 @@ pub enum RunError {
     /// The keeper cannot be reached or started.
     #[error(transparent)]
     Keeper(#[from] ClientError),
-    /// The API's socket cannot be made.
+    /// The API socket cannot be created.
     #[error(transparent)]
     Socket(#[from] SocketError),
-    /// The node's own program cannot be found, so that no keeper can be started.
-    #[error("cannot find narun's own program: {0}")]
+    /// The node's own executable cannot be found, so the keeper cannot be started.
+    #[error("cannot find narun's own executable: {0}")]
     OwnProgram(std::io::Error),
-    /// The first ticket could not be made.
-    #[error("cannot make the first ticket: {0}")]
+    /// The first ticket cannot be created.
+    #[error("cannot create the first ticket: {0}")]
     FirstTicket(Refusal),
-    /// The database failed while the node ran: it stopped, since it could promise nothing any more.
+    /// The database failed while the node was running. The node stopped because it could not persist anything.
     #[error(transparent)]
     Disk(#[from] DiskError),
-    /// Another node has the same key, and lives: this one stopped itself.
+    /// Another live node has the same key, so this node stopped.
     #[error(
-        "another node runs with the key of {}{}: this directory is a copy\nhint: start this node with an empty data directory, and \
-         let it join with a ticket of its own: `narun join`",
+        "another node is running with the key of {}{}: this directory is a copy\nhint: start this node with an empty data directory and \
+         run `narun join` with its own ticket",
         dir.display(),
         at(&displaced.addresses)
     )]
     Copy {
         /// The data directory.
         dir: std::path::PathBuf,
-        /// Who says so, and where the other one is.
+        /// The member that reported the duplicate, and the other node's addresses.
         displaced: Displaced,
     },
-    /// The system gave no random bytes.
-    #[error("the system gives no random bytes: {0}")]
+    /// The system's random number generator failed.
+    #[error("cannot get random bytes from the system: {0}")]
     Random(getrandom::Error),
 }
 
@@ -255,7 +248,7 @@ fn at(addresses: &[String]) -> String {
     }
 }
 
-/// Runs the node of a data directory until it is told to stop. A fresh directory begins a cluster of one.
+/// Runs the node of a data directory until it is stopped. An empty directory creates a single-node cluster.
 pub async fn start(options: StartOptions) -> Result<(), RunError> {
     let is_fresh = !Layout::new(&options.data_dir).identity().exists();
     if is_fresh
@@ -282,7 +275,7 @@ pub async fn start(options: StartOptions) -> Result<(), RunError> {
     ground.run(founding, welcome, options, if fresh { Beginning::Founded } else { Beginning::Resumed }).await
 }
 
-/// Makes this host's node a member by a ticket, and runs it.
+/// Joins a cluster with a ticket, then runs the node.
 pub async fn join(options: JoinOptions) -> Result<(), RunError> {
     let JoinOptions { start: options, ticket } = options;
     let mut ground = Ground::prepare(&options).await?;
@@ -296,14 +289,14 @@ pub async fn join(options: JoinOptions) -> Result<(), RunError> {
     let (welcome, worked) = join::knock(&ground.identity, &ticket, &name, &ground.place.told()).await?;
     let founding = welcome.founding.clone();
     ground.store.write(&first_rows(&founding, Some(&welcome)))?;
-    // The maker may not know this address: it is kept like that of any member that was dialled.
+    // The issuing node may not know this address of its own, so record it like that of any dialled member.
     let reached = NetworkEvent::Reached { node: ticket.maker, addresses: worked };
-    // Fails only when the queue is full, which nobody has written to yet.
+    // This fails only if the queue is full, and the queue is still empty.
     let _ = ground.inputs.0.try_send(Input::Network(reached));
     ground.run(founding, Some(welcome), options, Beginning::Joined).await
 }
 
-/// What a node stands on before it is in any cluster.
+/// The resources that a node acquires before it belongs to a cluster.
 struct Ground {
     layout: Layout,
     lock: DataDirLock,
@@ -324,13 +317,14 @@ enum Beginning {
 
 impl Ground {
     async fn prepare(options: &StartOptions) -> Result<Self, RunError> {
-        // Closes memory, environment and descriptors to its own user, as which instances may run, and forbids core dumps.
+        // Instances may run as the node's user. Hide the node's memory, environment and file descriptors from them, and
+        // disable core dumps.
         prctl::set_dumpable(false).map_err(RunError::Dumpable)?;
         modes::make_private();
         let layout = Layout::new(prepare_data_dir(&options.data_dir)?);
         let lock = DataDirLock::take_over(&layout)?;
         modes::set(&layout).map_err(|cause| RunError::DataDir { dir: layout.root().to_owned(), cause })?;
-        // To go on without it would be to begin another cluster under the same key.
+        // Continuing without the database would found a second cluster with the same key.
         let has_database = std::fs::metadata(layout.database()).is_ok_and(|file| file.len() > 0);
         if layout.identity().exists() && !has_database {
             return Err(RunError::DatabaseGone(layout.database()));
@@ -352,7 +346,7 @@ impl Ground {
         EngineConfig::read_gone(&self.stored).map_err(|error| self.store.damaged(error).into())
     }
 
-    /// The same data directory with a new key and nothing of the former membership, which is put aside.
+    /// Moves the former membership's files aside and prepares the same data directory with a new key.
     async fn anew(self, options: &StartOptions) -> Result<Self, RunError> {
         let Self { layout, lock, store, transport, .. } = self;
         transport.stop().await;
@@ -379,7 +373,7 @@ impl Ground {
         rows.push(kept.row());
         store.write(&rows)?;
 
-        // Before anything of the cluster hears of this start, should it fail.
+        // Bind first, so that a failure happens before the cluster learns of this start.
         let questions = match kept.dns {
             Some(address) => Some(UdpSocket::bind(address).await.map_err(|cause| RunError::Dns { address, cause })?),
             None => None,
@@ -417,7 +411,7 @@ impl Ground {
         let engine = Engine::restore(&stored, config, seed, SystemClock.now())
             .map_err(|error: RestoreError| store.damaged(error))?;
         drop(stored);
-        // Members would tell it that it is a copy.
+        // In a larger cluster, the other members detect a duplicate node.
         let _held = if engine.is_alone() {
             let displaced = Displaced { by: me, addresses: Vec::new() };
             let copy = || RunError::Copy { dir: layout.root().to_owned(), displaced };
@@ -448,7 +442,7 @@ impl Ground {
         let exchange = Exchange::new(transport.clone(), blobs, kept.limits, inputs.0.clone());
         let shell = BlobShell::new(exchange.clone());
         let mut tasks = JoinSet::new();
-        // Before the engine lets members in: they would take this node for an older one.
+        // Serve blobs before the engine accepts members, or they would mistake this node for an older version.
         tasks.spawn(exchange.clone().serve());
         let world = World {
             network: doors::Links {
@@ -468,7 +462,7 @@ impl Ground {
         let doors = Doors { inputs: inputs.1, commands: commands_taken, view: show };
         let mut engine_loop = tokio::spawn(runtime::run(engine, world, doors));
         shell.report_holding().await?;
-        // Whoever asks earlier would be told that there are no nodes and no services.
+        // Wait for the first view. An earlier request would see no nodes and no services.
         node.shows().await;
 
         let logs = Arc::new(DiskLogs::new(layout.clone()));
@@ -560,7 +554,7 @@ impl Ground {
                 (Ending::Everything, None)
             }
             ending = signals.wait() => (ending, None),
-            // What it runs is run by the other one too.
+            // The duplicate node runs the same instances, so stop them here.
             displaced = transport.displaced() => (Ending::Everything, Some(displaced)),
             stopped = agreement.ended() => return Err(stopped.into()),
         };
@@ -572,15 +566,15 @@ impl Ground {
         }
         let may_be_taken_over = gone.is_none() && copy.is_none();
         if may_be_taken_over && (ending == Ending::Everything || signals::host_is_stopping().await) {
-            // What nobody has taken over by then is missed for a moment.
+            // Instances that have not been taken over by then are briefly unavailable.
             let _ = tokio::time::timeout(TAKEN_OVER_WITHIN, node.request(Request::StepAside)).await;
         }
         if ending == Ending::Everything {
-            // Fails where the engine has ended already.
+            // This fails if the engine has already stopped.
             let _ = node.request(Request::End).await;
             keeper.shutdown(SHUTDOWN_GRACE_MAX).await;
         }
-        // Ends the loop: it lives as long as somebody may ask it for something.
+        // The loop exits once all its handles are dropped.
         drop(api_ends);
         tasks.shutdown().await;
         drop(node);
@@ -597,7 +591,8 @@ impl Ground {
         transport.stop().await;
         if let Ok(Ok(result)) = ended {
             result?;
-            // The writing thread ends with the loop that owned its other end: what was handed to it is written, if there is room.
+            // The writer thread exits when the loop drops its sender. It first writes what is queued, if the disk has
+            // space.
             let _ = tokio::task::spawn_blocking(move || writer_thread.join()).await;
         }
         if let Ok(own_socket) = own_socket {
@@ -612,13 +607,14 @@ impl Ground {
     }
 }
 
-/// Why the node is no member any more; the loop ends by itself for no other reason but a failure.
+/// Returns why the node's membership ended. Apart from a failure, that is the only reason for the loop to exit by
+/// itself.
 fn loop_ended(ended: Result<Result<Option<Gone>, DiskError>, tokio::task::JoinError>) -> Result<Gone, RunError> {
     match ended {
         Ok(Ok(Some(gone))) => Ok(gone),
         Ok(Err(error)) => Err(error.into()),
-        Ok(Ok(None)) => Err(DiskError("the engine's loop ended without being told to".into()).into()),
-        // A broken promise of the code: the panic has been printed, and the node must not go on without its mind.
+        Ok(Ok(None)) => Err(DiskError("the engine's loop exited unexpectedly".into()).into()),
+        // A bug. The panic has been printed, and the node must not continue without its engine.
         Err(error) => std::panic::resume_unwind(error.into_panic()),
     }
 }
@@ -628,11 +624,11 @@ async fn first_ticket(node: &NodeHandle) -> Result<Ticket, RunError> {
     let request = Request::CreateTicket { ttl, uses, role, secret: random()? };
     match node.request(request).await.map_err(RunError::FirstTicket)? {
         Response::Ticket(ticket) => Ok(ticket),
-        other => unreachable!("a ticket was asked for, not {other:?}"),
+        other => unreachable!("expected a ticket, got {other:?}"),
     }
 }
 
-/// Makes the directory where it is missing, for its owner alone, and gives its absolute path.
+/// Creates the directory with mode 0700 if it is missing, and returns its absolute path.
 fn prepare_data_dir(dir: &Path) -> Result<std::path::PathBuf, RunError> {
     use std::os::unix::fs::DirBuilderExt;
     let failed = |cause| RunError::DataDir { dir: dir.to_owned(), cause };
@@ -640,7 +636,7 @@ fn prepare_data_dir(dir: &Path) -> Result<std::path::PathBuf, RunError> {
     std::fs::canonicalize(dir).map_err(failed)
 }
 
-/// This host's platform, in the words of images.
+/// This host's platform, with the names that images use.
 fn own_platform() -> Platform {
     let arch = match std::env::consts::ARCH {
         "x86_64" => "amd64",

@@ -1,8 +1,8 @@
-//! Who may look into the data directory. Shell.
+//! The permissions of the data directory. Shell.
 //!
-//! What is in it is its owner's alone. Where the node is root's, though, instances may run as other users, who have to get to their
-//! programs and working directories by paths that lead through it: then the directory itself, `bin` and `instances` can be passed
-//! through by those who know a name. Who could list it before, since its owner made it so, can go on to.
+//! Its contents are private to the owner. If the node runs as root, however, instances may run as other users, who must
+//! reach their programs and working directories inside it. The directory itself, `bin` and `instances` then get search
+//! permission for everyone. Read permission that the owner has granted on them is kept.
 
 use std::fs::{self, DirBuilder, Permissions};
 use std::io;
@@ -14,19 +14,20 @@ use nix::unistd;
 
 use crate::node::layout::Layout;
 
-/// The rights of all but a file's owner.
+/// The permission bits of group and others.
 const OTHERS: u32 = 0o077;
 
-/// For directories that are passed through.
+/// The mode of directories that other users must traverse.
 const PASSAGE: u32 = 0o711;
 
-/// From here on this process makes files for its owner alone, unless it says otherwise.
+/// Sets the umask so that new files are private to the owner by default.
 pub(super) fn make_private() {
     umask(Mode::from_bits_truncate(OTHERS));
 }
 
-/// Gives everything in the data directory the mode that it should have, whoever made it. What is private is closed before a way
-/// through is opened. The keys are left as they are: whoever finds one open to others refuses it, since they may have read it.
+/// Corrects the modes in the data directory. Private entries are restricted before any directory is made traversable.
+/// Key files are left unchanged: a key that others can read may be compromised, so its own check must see that and
+/// refuse it.
 pub(super) fn set(layout: &Layout) -> io::Result<()> {
     let passages = [layout.executables(), layout.instances()];
     let is_shared = unistd::geteuid().is_root();
@@ -36,7 +37,7 @@ pub(super) fn set(layout: &Layout) -> io::Result<()> {
             continue;
         }
         let metadata = path.symlink_metadata()?;
-        // A link leads to what somebody has put elsewhere, and given a mode there.
+        // Skip symbolic links: their targets and modes are the user's choice.
         let is_passage = is_shared && passages.contains(&path);
         if metadata.mode() & OTHERS != 0 && !metadata.is_symlink() && !is_passage {
             fs::set_permissions(&path, Permissions::from_mode(metadata.mode() & 0o7700))?;

@@ -1,4 +1,4 @@
-//! What the user said about this node, kept so that a plain `narun start` resumes with it. Pure.
+//! The node's start options, persisted so that a plain `narun start` reuses them. Pure.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -9,33 +9,32 @@ use crate::node::config::{Dns, HTTP_DEFAULT, Http, LISTEN_DEFAULT, StartOptions}
 use crate::node::engine::Stored;
 use crate::node::engine::effect::{Change, Table};
 
-/// The row that holds them.
+/// The database row of the options.
 const ROW: &[u8] = b"options";
 
-/// The options that outlast a start.
+/// The options that persist across restarts.
 #[derive(Clone, Debug, minicbor::Encode, minicbor::Decode)]
 #[cbor(map)]
 pub(super) struct Options {
-    /// Where to listen, `HOST:PORT`, as it was given: what a name stands for may change.
+    /// The `HOST:PORT` to listen on. It is stored unresolved, because a name's address may change.
     #[n(0)]
     pub(super) listen: String,
-    /// Where others reach it; empty: what the node finds out.
+    /// The addresses to advertise. Empty means that the node detects them.
     #[n(1)]
     pub(super) advertise: Vec<String>,
-    /// Labels by key.
     #[n(2)]
     pub(super) labels: BTreeMap<String, String>,
-    /// Where to answer questions for names of services, if anywhere.
+    /// The address of the DNS server, if it is enabled.
     #[n(3)]
     pub(super) dns: Option<SocketAddr>,
-    /// How many jobs to run at the same time; none: as many as processors, at least [`SLOTS_MIN`].
+    /// The maximum number of concurrent jobs. `None` means one per CPU, but at least [`SLOTS_MIN`].
     #[n(4)]
     slots: Option<u32>,
-    /// How the API answers by HTTP.
+    /// The settings of the HTTPS listener.
     #[n(5)]
     #[cbor(default)]
     pub(super) http: KeptHttp,
-    /// What it may use for blobs.
+    /// The disk and bandwidth limits for blobs.
     #[n(6)]
     #[cbor(default)]
     pub(super) limits: Limits,
@@ -45,10 +44,10 @@ pub(super) struct Options {
 #[derive(Clone, Debug, minicbor::Encode, minicbor::Decode)]
 #[cbor(map)]
 pub(super) struct KeptHttp {
-    /// None: nowhere.
+    /// `None` disables the listener.
     #[n(0)]
     pub(super) address: Option<SocketAddr>,
-    /// Whether a user has chosen the address. It is an error then if it cannot be used.
+    /// Whether a user chose the address, in which case a bind failure is an error.
     #[n(1)]
     pub(super) is_chosen: bool,
     #[n(2)]
@@ -94,14 +93,15 @@ impl KeptHttp {
     }
 }
 
-/// Jobs often wait, for a disk or a server, even on a host with one processor.
+/// The minimum default number of concurrent jobs. Jobs often wait for a disk or a server, so even one CPU can serve
+/// several.
 pub(crate) const SLOTS_MIN: u32 = 4;
 
 impl Options {
-    /// What is said now, and where nothing is said, what was said before. Fails with the row's name when it is damaged.
+    /// Overlays the given options on the stored ones. Fails with the row's name if the row is corrupt.
     pub(super) fn merge(stored: &Stored, said: &StartOptions) -> Result<Self, &'static str> {
         let before: Option<Self> = match stored.get(&(Table::Meta, ROW.to_vec())) {
-            Some(row) => Some(minicbor::decode(row).map_err(|_| "the row `options` is damaged")?),
+            Some(row) => Some(minicbor::decode(row).map_err(|_| "the row `options` is corrupt")?),
             None => None,
         };
         let new = || {
@@ -132,7 +132,7 @@ impl Options {
         })
     }
 
-    /// How many jobs to run at the same time on a host with so many processors.
+    /// The maximum number of concurrent jobs on a host with `cores` CPUs.
     pub(super) fn slots(&self, cores: u32) -> u32 {
         self.slots.unwrap_or(cores.max(SLOTS_MIN))
     }
@@ -142,14 +142,14 @@ impl Options {
         stored.contains_key(&(Table::Meta, ROW.to_vec()))
     }
 
-    /// Keeps the port that the system chose where it was left to it: others remember this node there.
+    /// Stores the bound port, which the system may have chosen, because other nodes remember it.
     pub(super) fn set_port(&mut self, port: u16) {
         if let Some((host, _)) = self.listen.rsplit_once(':') {
             self.listen = format!("{host}:{port}");
         }
     }
 
-    /// The row that keeps them.
+    /// Encodes the database row.
     pub(super) fn row(&self) -> Change {
         let value = minicbor::to_vec(self).expect("encoding into memory cannot fail");
         Change { table: Table::Meta, key: ROW.to_vec(), value: Some(value) }

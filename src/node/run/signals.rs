@@ -1,4 +1,4 @@
-//! How a node is told to end. Shell.
+//! The signals and requests that stop a node. Shell.
 
 use std::process::Stdio;
 use std::time::Duration;
@@ -7,17 +7,17 @@ use tokio::process::Command;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::mpsc;
 
-/// What ends.
+/// What to stop.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Ending {
-    /// The node alone: its instances stay with the keeper (SIGTERM: a restart or an upgrade).
+    /// Only the node. Its instances stay with the keeper (SIGTERM, for a restart or an upgrade).
     NodeOnly,
     /// Instances, keeper and node (Ctrl-C, `narun stop`).
     Everything,
 }
 
 impl Ending {
-    /// For the log.
+    /// The description for the log.
     pub(super) fn word(self) -> &'static str {
         match self {
             Self::NodeOnly => "node only; the keeper holds the instances",
@@ -26,7 +26,7 @@ impl Ending {
     }
 }
 
-/// What may end the node: SIGTERM, SIGINT or the word over the API. Heard from the moment it is made.
+/// The stop triggers: SIGTERM, SIGINT and the API's stop request. They are captured from the moment of creation.
 pub(super) struct Signals {
     terminate: Signal,
     interrupt: Signal,
@@ -38,7 +38,7 @@ impl Signals {
         Self { terminate: listen(SignalKind::terminate()), interrupt: listen(SignalKind::interrupt()), stop_asked }
     }
 
-    /// Waits for the first of them.
+    /// Waits for the first trigger.
     pub(super) async fn wait(mut self) -> Ending {
         tokio::select! {
             _ = self.terminate.recv() => Ending::NodeOnly,
@@ -48,15 +48,15 @@ impl Signals {
     }
 }
 
-/// How long the system's manager may take to say how it is.
+/// The timeout for `systemctl is-system-running`.
 const ANSWERS_WITHIN: Duration = Duration::from_secs(2);
 
-/// Whether the whole host is going down, as far as systemd knows.
+/// Whether the host is shutting down, according to systemd.
 pub(super) async fn host_is_stopping() -> bool {
     let asked = Command::new("systemctl").arg("is-system-running").stdin(Stdio::null()).kill_on_drop(true).output();
     match tokio::time::timeout(ANSWERS_WITHIN, asked).await {
         Ok(Ok(answer)) => answer.stdout.trim_ascii() == b"stopping",
-        // There may be another one, or none.
+        // The host may have a different service manager, or none.
         _ => false,
     }
 }

@@ -1,10 +1,12 @@
-//! Whether a node has lived in a directory that is empty now. Shell.
+//! Marker files, which show that an empty data directory previously held a node. Shell.
 //!
-//! An empty data directory is a fresh host, or one whose data disk is not mounted. The second must not begin another cluster. So a node leaves a
-//! small file outside of what may be missing: beside its data directory, and beside the root of the file system that holds it.
+//! An empty data directory means either a new host or an unmounted data disk. In the second case the node must not
+//! create a new cluster. A node therefore writes a small file outside what may go missing: next to its data directory,
+//! and next to the mount point of the file system that contains it.
 //!
-//! What this cannot know: where the folder beside cannot be written (a unit with `ProtectSystem=strict`), or may be written by anybody (`/tmp`), there is no
-//! such file, and an empty directory is a fresh host. A data directory that is not there at all was deleted on purpose, unless its disk is missing.
+//! Limits: no marker file is written if the parent directory is read-only (a unit with `ProtectSystem=strict`) or
+//! world-writable (`/tmp`), and an empty directory then counts as a new host. A data directory that does not exist at
+//! all counts as deliberately deleted, unless its disk is missing.
 
 use std::fs::{self, Metadata};
 use std::io;
@@ -12,16 +14,16 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-/// Longest file that is read: two paths and a few words.
+/// The size limit of a marker file, which holds two paths and a few words.
 const LEN_MAX: u64 = 16 << 10;
 
-/// Before the data directory's path, on a line of its own.
+/// The prefix of the line with the data directory's path.
 const DIR: &[u8] = b"data directory: ";
 
-/// The line of a file that stands beside the root of a file system.
+/// The line that identifies the marker file of a mount point.
 const MOUNTED: &[u8] = b"a file system is mounted here";
 
-/// Leaves the files for a node whose data is in `dir`, an absolute path.
+/// Writes the marker files for the data directory `dir`, which is an absolute path.
 pub(super) fn leave(dir: &Path) {
     for place in places(dir) {
         let (file, text) = (trace_of(&place), text(dir, is_root(&place)));
@@ -29,23 +31,23 @@ pub(super) fn leave(dir: &Path) {
             continue;
         }
         if let Err(error) = fs::write(&file, text) {
-            tracing::debug!(%error, "cannot write {}: a missing data disk would look like a fresh host", file.display());
+            tracing::debug!(%error, "cannot write {}: a missing data disk would look like a new host", file.display());
         }
     }
 }
 
-/// Removes them: the node is no member any more.
+/// Removes the marker files when the node's membership ends.
 pub(super) fn remove(dir: &Path) {
     for place in places(dir) {
         let file = trace_of(&place);
         if is_safe(&file) && speaks_of(&file, dir).is_some() {
-            // What stays says that a node was here, which is true.
+            // Ignore errors: a leftover marker file still states the truth, that a node was here.
             let _ = fs::remove_file(file);
         }
     }
 }
 
-/// The folder that should hold more than it does, if a node has lived in `dir`, where there is none now.
+/// If the empty directory `dir` previously held a node, returns the directory whose contents are missing.
 pub(super) fn missing(dir: &Path) -> Option<PathBuf> {
     let dir = std::path::absolute(dir).ok()?;
     let is_missing = |place: &&Path| {
@@ -60,13 +62,13 @@ pub(super) fn missing(dir: &Path) -> Option<PathBuf> {
     dir.ancestors().filter(|place| place.file_name().is_some()).find(is_missing).map(Path::to_owned)
 }
 
-/// The data directory, and the root of its file system.
+/// The data directory and the mount point of its file system.
 fn places(dir: &Path) -> Vec<PathBuf> {
     let root = dir.ancestors().find(|place| is_root(place)).filter(|root| root.file_name().is_some() && *root != dir);
     [dir].into_iter().chain(root).map(Path::to_owned).collect()
 }
 
-/// Whether a file system is mounted at a folder.
+/// Whether a directory is a mount point.
 fn is_root(place: &Path) -> bool {
     let device = |place: &Path| fs::metadata(place).map(|found| found.dev());
     let Some(parent) = place.parent() else { return true };
@@ -80,14 +82,14 @@ fn trace_of(place: &Path) -> PathBuf {
     place.with_file_name(name)
 }
 
-/// Whether nobody but the owner of the folder can put a file there, or root.
+/// Whether the file's directory is not world-writable.
 fn is_safe(file: &Path) -> bool {
     let is_closed = |folder: Metadata| folder.mode() & 0o002 == 0;
     file.parent().and_then(|folder| fs::metadata(folder).ok()).is_some_and(is_closed)
 }
 
 fn text(dir: &Path, is_root: bool) -> Vec<u8> {
-    let mut text = b"A node of narun keeps its data here. While that folder is empty, as without its disk, `narun start` begins no new cluster; see `narun start --help`.\n".to_vec();
+    let mut text = b"A narun node stores its data in the directory below. While that directory is empty, for example because its disk is not mounted, `narun start` refuses to create a new cluster; see `narun start --help`.\n".to_vec();
     text.extend([DIR, dir.as_os_str().as_bytes(), b"\n"].concat());
     if is_root {
         text.extend([MOUNTED, b"\n"].concat());
@@ -95,7 +97,7 @@ fn text(dir: &Path, is_root: bool) -> Vec<u8> {
     text
 }
 
-/// Whether a file was left for that directory, and then, whether it stands beside the root of a file system.
+/// `None` unless `file` is a marker file for `dir`; otherwise whether it marks a mount point.
 fn speaks_of(file: &Path, dir: &Path) -> Option<bool> {
     let read = || -> io::Result<Vec<u8>> {
         let found = fs::symlink_metadata(file)?;

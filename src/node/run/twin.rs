@@ -1,7 +1,7 @@
-//! Another process on this host with the same key: a copy of the data directory, or the original of this one. Shell.
+//! Detects a duplicate node on this host: another process with the same key, from a copied data directory. Shell.
 //!
-//! Members tell a node that it is a copy. The only member of a cluster has nobody who could, so that at least on one host the two find out by themselves: each
-//! locks a file that is named by the key, in the folder that a host keeps for what runs on it.
+//! Normally the other members report a duplicate. A single-node cluster has no other members, so each process locks a
+//! file named after its key in the host's runtime directory. That detects duplicates at least on the same host.
 
 use std::fs::{self, File, TryLockError};
 use std::os::unix::fs::OpenOptionsExt;
@@ -13,27 +13,28 @@ use tokio::time::{Instant, sleep};
 
 use crate::ids::NodeKey;
 
-/// How long a process with the same key may take to end: one that has let go of the data directory is about to.
+/// How long to wait for a process with the same key to exit. A process that has released the data directory is about to
+/// exit.
 const ENDS_WITHIN: Duration = Duration::from_secs(2);
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 
-/// There is another one.
+/// Another process has the same key.
 #[derive(Debug)]
 pub(super) struct Twin;
 
-/// What this process holds while it runs. Where the host has no such folder, that is nothing.
+/// The lock, held while the node runs. Empty if the host has no runtime directory.
 pub(super) struct Held(Option<(File, PathBuf)>);
 
 impl Drop for Held {
     fn drop(&mut self) {
         if let Some((_, path)) = &self.0 {
-            // One that stays is locked again by the next.
+            // Ignore errors: the next process can lock a leftover file.
             let _ = fs::remove_file(path);
         }
     }
 }
 
-/// The folder for root, or for the user who has one.
+/// The runtime directory: `/run` for root, otherwise `XDG_RUNTIME_DIR` if it is set.
 pub(super) fn folder() -> Option<PathBuf> {
     if geteuid().is_root() {
         return Some("/run".into());
@@ -41,7 +42,7 @@ pub(super) fn folder() -> Option<PathBuf> {
     std::env::var_os("XDG_RUNTIME_DIR").map(PathBuf::from).filter(|folder| folder.is_absolute())
 }
 
-/// Takes the file, or finds that another process has it.
+/// Locks the key's file. Fails if another process holds the lock.
 pub(super) async fn hold(folder: Option<&Path>, key: &NodeKey) -> Result<Held, Twin> {
     let Some(path) = folder.map(|folder| folder.join(format!("narun-{key}.lock"))) else { return Ok(Held(None)) };
     let deadline = Instant::now() + ENDS_WITHIN;
