@@ -1,7 +1,7 @@
-//! A folder as one file, a tar archive: so shared folders are stored. Shell over the `tar` crate.
+//! Packs and unpacks directories as tar archives, the stored form of shared directories. Shell over the `tar` crate.
 //!
-//! The archive says names, contents and what may be executed, and nothing else, so that equal folders have equal archives. Links are
-//! followed when it is made. Only files and folders are unpacked, so that nothing in it leads anywhere else.
+//! An archive records only names, contents and the executable bit, so equal directories give equal archives. Packing
+//! follows symbolic links. Unpacking accepts only files and directories, so no entry can point outside the destination.
 
 use std::ffi::OsString;
 use std::fs::{self, File};
@@ -14,13 +14,13 @@ use tar::{Archive, Builder, EntryType, Header};
 use super::copy::Marks;
 use super::held::Folder;
 
-/// Most files and folders in one archive: ten times a large web site, and still unpacked in seconds.
+/// The limit on entries in one archive: ten times a large web site, and still unpacked in seconds.
 const ENTRIES_MAX: usize = 100_000;
 
-/// How deep folders may be nested: deeper than people nest them. Each is held open while it is read.
+/// The nesting limit, well beyond real directory trees. Each directory is held open while it is read.
 const DEPTH_MAX: usize = 100;
 
-/// Writes a folder's archive to `sink`. Fails with the name of what cannot be stored.
+/// Writes a directory's archive to `sink`. An error names the path that could not be stored.
 pub(crate) fn pack(root: &Path, sink: impl Write) -> io::Result<()> {
     let mut packer = Packer { builder: Builder::new(sink), count: 0, above: Vec::new() };
     packer.folder(root, Path::new(""))?;
@@ -30,7 +30,7 @@ pub(crate) fn pack(root: &Path, sink: impl Write) -> io::Result<()> {
 struct Packer<W: Write> {
     builder: Builder<W>,
     count: usize,
-    /// The folders above the one that is read, by what identifies them: a link may lead back into one.
+    /// The device and inode of each ancestor directory, to detect symbolic link loops.
     above: Vec<(u64, u64)>,
 }
 
@@ -39,7 +39,7 @@ impl<W: Write> Packer<W> {
         let metadata = fs::metadata(from).map_err(|error| told(from, &error))?;
         let id = (metadata.dev(), metadata.ino());
         if self.above.contains(&id) || self.above.len() >= DEPTH_MAX {
-            return Err(wrong(from, "leads back into a folder that it stands in, or is nested too deep"));
+            return Err(wrong(from, "leads back to one of its parent directories, or is nested too deeply"));
         }
         self.above.push(id);
         let entries = fs::read_dir(from).map_err(|error| told(from, &error))?;
@@ -56,10 +56,10 @@ impl<W: Write> Packer<W> {
     fn entry(&mut self, from: &Path, to: &Path) -> io::Result<()> {
         self.count += 1;
         if self.count > ENTRIES_MAX {
-            return Err(io::Error::other(format!("it holds more than {ENTRIES_MAX} files and folders")));
+            return Err(io::Error::other(format!("it contains more than {ENTRIES_MAX} files and directories")));
         }
         let metadata = fs::metadata(from).map_err(|error| match fs::symlink_metadata(from) {
-            Ok(link) if link.is_symlink() => wrong(from, "is a link that leads nowhere"),
+            Ok(link) if link.is_symlink() => wrong(from, "is a broken symbolic link"),
             _ => told(from, &error),
         })?;
         let mut header = Header::new_gnu();
@@ -72,15 +72,15 @@ impl<W: Write> Packer<W> {
             return self.folder(from, to);
         }
         if !metadata.is_file() {
-            return Err(wrong(from, "is neither a file nor a folder"));
+            return Err(wrong(from, "is neither a file nor a directory"));
         }
         let file = File::open(from).map_err(|error| told(from, &error))?;
         header.set_mode(if metadata.mode() & 0o111 == 0 { 0o644 } else { 0o755 });
         header.set_size(metadata.len());
         let mut content = file.take(metadata.len());
         self.builder.append_data(&mut header, to, &mut content)?;
-        // The archive would be out of step with what its header says.
-        if content.limit() > 0 { Err(wrong(from, "became shorter while it was read")) } else { Ok(()) }
+        // The entry would be shorter than its header states.
+        if content.limit() > 0 { Err(wrong(from, "was truncated while it was being read")) } else { Ok(()) }
     }
 }
 
@@ -92,10 +92,10 @@ fn told(path: &Path, error: &io::Error) -> io::Error {
     io::Error::new(error.kind(), format!("cannot read `{}`: {error}", path.display()))
 }
 
-/// A file or folder in an archive.
+/// A file or directory in an archive.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Item {
-    /// Relative to the packed folder.
+    /// Relative to the packed directory.
     pub(crate) path: PathBuf,
     pub(crate) is_folder: bool,
     pub(crate) is_executable: bool,
@@ -124,19 +124,19 @@ fn item<R: Read>(entry: &tar::Entry<'_, R>) -> io::Result<Item> {
     let is_folder = match entry.header().entry_type() {
         EntryType::Directory => true,
         EntryType::Regular => false,
-        _ => return Err(wrong(&path, "is neither a file nor a folder in the archive")),
+        _ => return Err(wrong(&path, "in the archive is neither a file nor a directory")),
     };
     Ok(Item { path, is_folder, is_executable: entry.header().mode()? & 0o111 != 0, len: entry.size() })
 }
 
-/// Unpacks an archive into an empty folder.
+/// Unpacks an archive into an empty directory.
 pub(crate) fn unpack(archive: impl Read, into: &Folder, marks: &Marks) -> io::Result<()> {
     let mut archive = Archive::new(archive);
     let mut folders: Vec<PathBuf> = Vec::new();
     for (number, entry) in archive.entries()?.enumerate() {
         let mut entry = entry?;
         if number >= ENTRIES_MAX {
-            return Err(io::Error::other(format!("the archive holds more than {ENTRIES_MAX} files and folders")));
+            return Err(io::Error::other(format!("the archive contains more than {ENTRIES_MAX} files and directories")));
         }
         let path = entry.path()?.into_owned();
         let (above, name) = into.descend(&path, None)?;
@@ -151,10 +151,10 @@ pub(crate) fn unpack(archive: impl Read, into: &Folder, marks: &Marks) -> io::Re
                 io::copy(&mut entry, &mut file)?;
                 marks.put_on_file(&file, is_executable)?;
             }
-            _ => return Err(wrong(&path, "is neither a file nor a folder in the archive")),
+            _ => return Err(wrong(&path, "in the archive is neither a file nor a directory")),
         }
     }
-    // What is made in a folder changes its time: the innermost comes first.
+    // Creating an entry changes its directory's modification time, so set the metadata last, innermost first.
     for path in folders.iter().rev() {
         let (above, name) = into.descend(path, None)?;
         marks.put_on_folder(&above.path(name))?;
@@ -216,14 +216,14 @@ mod tests {
             assert!(error.contains(name), "{error}");
             error
         };
-        for (name, to, said) in [("dangling", "nowhere", "leads nowhere"), ("round", ".", "leads back")] {
+        for (name, to, said) in [("dangling", "nowhere", "broken symbolic link"), ("round", ".", "leads back")] {
             fs::create_dir(dir.path().join(name)).unwrap();
             symlink(to, dir.path().join(name).join("link")).unwrap();
             assert!(refused(name).contains(said), "{name}");
         }
         fs::create_dir(dir.path().join("device")).unwrap();
         symlink("/dev/null", dir.path().join("device/link")).unwrap();
-        assert!(refused("device").contains("neither a file nor a folder"));
+        assert!(refused("device").contains("neither a file nor a directory"));
         assert!(refused("missing").contains("cannot read"));
     }
 
@@ -235,7 +235,7 @@ mod tests {
             header.set_entry_type(kind);
             header.set_mode(0o644);
             header.set_size(1);
-            // As no library would write it.
+            // Set the name directly, because the library rejects such paths.
             header.as_old_mut().name[..path.len()].copy_from_slice(path.as_bytes());
             if let Some(link) = link {
                 header.set_link_name(link).unwrap();

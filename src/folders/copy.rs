@@ -1,7 +1,7 @@
-//! Copies stored content into the folders of programs. Shell.
+//! Copies stored content into the directories of programs. Shell.
 //!
-//! Content is verified while it is copied. The modification time identifies the content ([`Marks::time`]), so that unchanged copies are not
-//! made again at each start.
+//! Content is verified while it is copied. The modification time identifies the content ([`Marks::time`]), so unchanged
+//! files are not copied again at each start.
 
 use std::ffi::OsStr;
 use std::fs::{self, File, FileTimes, Metadata, Permissions};
@@ -64,7 +64,7 @@ impl Marks {
         found.mode() & 0o7777 == mode && self.owner.is_none_or(|owner| owner == (found.uid(), found.gid()))
     }
 
-    /// Whoever may read the files may enter the folder. The owner can always change it, or it could not be removed.
+    /// Anyone who may read the files may enter the directory. The owner always has write access, which removal needs.
     fn folder_mode(&self) -> u32 {
         let readable = (self.modes.0 | self.modes.1) & 0o444;
         0o700 | readable | readable >> 2
@@ -90,7 +90,8 @@ pub(crate) fn file(
     write(&mut checked, is_executable, to, marks)
 }
 
-/// A reader that fails at its end if the content does not match the hash, before the copy is renamed into place.
+/// A reader that fails at end of file if the content does not match the hash, so that the copy is not renamed into
+/// place.
 struct Checked<'a> {
     source: &'a mut BufReader<Hashing>,
     hash: &'a [u8; 32],
@@ -125,7 +126,7 @@ pub(crate) fn write(
     placed
 }
 
-/// Writes new content to a file that keeps its identity. Fails before that if the content does not match `hash`.
+/// Overwrites a file in place, keeping its inode. Fails without writing if the content does not match `hash`.
 pub(crate) fn overwrite(
     content: &Path,
     hash: &[u8; 32],
@@ -164,7 +165,7 @@ impl Hashing {
     fn check(&self, hash: &[u8; 32]) -> io::Result<()> {
         match self.hasher.finalize().as_bytes() == hash {
             true => Ok(()),
-            false => Err(io::Error::other("its stored content was altered: it is made anew")),
+            false => Err(io::Error::other("its stored content was altered: it will be recreated")),
         }
     }
 }

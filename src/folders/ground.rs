@@ -1,6 +1,7 @@
-//! Places files in a folder in which a program writes too. Shell.
+//! Places files in a directory that a program also writes to. Shell.
 //!
-//! A list records what was placed, so that only this is removed or overwritten later. Other files in the way are renamed, never deleted.
+//! A list records the placed paths, and only those are later removed or overwritten. Other files that are in the way
+//! are renamed, never deleted.
 
 use std::collections::BTreeSet;
 use std::ffi::OsStr;
@@ -13,14 +14,14 @@ use super::archive::{self, Item};
 use super::copy::{self, Marks};
 use super::held::{Folder, Owner, open_place, set_aside};
 
-/// The folder, and what was placed there.
+/// A directory and the paths that were placed in it.
 #[derive(Debug)]
 pub(crate) struct Ground {
     folder: Folder,
     list: PathBuf,
     /// Placed at an earlier start.
     before: BTreeSet<PathBuf>,
-    /// Wanted now.
+    /// Wanted for this start.
     now: BTreeSet<PathBuf>,
 }
 
@@ -44,22 +45,22 @@ impl Ground {
         Ok(Self { folder, list, before, now: BTreeSet::new() })
     }
 
-    /// Announces a file, or a folder with these items.
+    /// Declares a file, or a directory with these items, as wanted.
     pub(crate) fn expect(&mut self, path: &Path, items: &[Item]) {
         self.now.extend(items.iter().map(|item| path.join(&item.path)));
         self.now.insert(path.to_owned());
     }
 
-    /// Removes what was placed earlier and is not wanted any more.
+    /// Removes previously placed paths that are not wanted.
     pub(crate) fn clear(&self) -> io::Result<()> {
         // Recorded before anything is placed: a crash must not leave unrecorded files.
         self.write(self.before.union(&self.now))?;
-        // Contents first, then their folder.
+        // Remove the contents before their directory.
         for path in self.before.iter().rev().filter(|path| !self.now.contains(*path)) {
             let Some((above, name)) = self.folder.find(path)? else { continue };
             let path = above.path(name);
             match fs::symlink_metadata(&path) {
-                // Stays if the program has put files there.
+                // The directory stays if the program has put files in it.
                 Ok(found) if found.is_dir() => drop(fs::remove_dir(&path)),
                 Ok(_) => fs::remove_file(&path)?,
                 Err(_) => {}
@@ -127,7 +128,8 @@ impl Ground {
         open_place(&path)
     }
 
-    /// Opens the parent folder, creating it if necessary, and clears the way: files of the program are renamed, own ones of the wrong kind removed.
+    /// Opens the parent directory, creating it if necessary, and frees the name. The program's files are renamed, and
+    /// placed entries of the wrong type are removed.
     fn way_to<'a>(&self, path: &'a Path, to_folder: bool, marks: &Marks) -> io::Result<(Folder, &'a OsStr)> {
         let (above, name) = self.folder.descend(path, marks.owner)?;
         let place = above.path(name);
@@ -144,7 +146,7 @@ impl Ground {
         Ok((above, name))
     }
 
-    /// Creates a folder. One that the program has created keeps its permissions.
+    /// Creates a directory. A directory that the program created keeps its permissions.
     fn enter(&self, above: &Folder, name: &OsStr, path: &Path, marks: &Marks) -> io::Result<()> {
         let place = above.path(name);
         let is_new = fs::symlink_metadata(&place).is_err();
@@ -179,7 +181,7 @@ mod tests {
             fs::read_to_string(self.at(path)).unwrap_or_default()
         }
 
-        /// Places a folder of these files at `site`, and a file at `conf`, if they are given.
+        /// Places a directory with the given files at `site` and a file at `conf`, each only if given.
         fn place(&self, site: Option<&[(&str, &str)]>, conf: Option<&str>, mode: u32) {
             let folder = Folder::open(&self.dir.path().join("work")).unwrap();
             let mut ground = Ground::open(folder, self.dir.path().join("list")).unwrap();
@@ -267,7 +269,7 @@ mod tests {
     fn files_and_folders_take_each_others_place() {
         let site = Site::new();
         site.place(Some(&[("conf/x", "x")]), Some("file"), 0o444);
-        // Where the folder was is a file now, and the other way round.
+        // A file replaces a directory, both at `site` and at `site/conf`.
         fs::rename(site.at("site"), site.at("kept")).unwrap();
         fs::write(site.at("site"), "a file").unwrap();
         site.place(Some(&[("conf", "a file now")]), None, 0o444);

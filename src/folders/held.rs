@@ -1,6 +1,7 @@
-//! A folder that is held open. Shell.
+//! An open directory handle. Shell.
 //!
-//! Names are looked up in the folder itself, by its descriptor in `/proc/self/fd`, wherever it may have been moved to meanwhile.
+//! Names are resolved through the directory's file descriptor in `/proc/self/fd`, so they stay correct even if the
+//! directory is moved.
 
 use std::ffi::{OsStr, OsString};
 use std::fs::{self, DirBuilder, File};
@@ -9,28 +10,29 @@ use std::os::fd::AsRawFd;
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, lchown};
 use std::path::{Component, Path, PathBuf};
 
-/// To whom files are given: a user and a group by their numbers; none: they stay this process's.
+/// The user ID and group ID to assign to files. `None` keeps those of this process.
 pub(crate) type Owner = Option<(u32, u32)>;
 
-/// A folder that is held open.
+/// An open directory.
 #[derive(Debug)]
 pub(crate) struct Folder(File);
 
-/// Most renamed files of one name.
+/// The limit on renamed files with the same name.
 const ASIDE_MAX: usize = 100;
 
 impl Folder {
-    /// Opens a folder; a link in its place is not followed.
+    /// Opens a directory without following a symbolic link.
     pub(crate) fn open(path: &Path) -> io::Result<Self> {
         File::options().read(true).custom_flags(libc::O_DIRECTORY | libc::O_NOFOLLOW).open(path).map(Self)
     }
 
-    /// Where something stands in it. Good for as long as the folder is held.
+    /// The path of an entry in this directory. It is valid while the directory is open.
     pub(crate) fn path(&self, name: impl AsRef<Path>) -> PathBuf {
         Path::new("/proc/self/fd").join(self.0.as_raw_fd().to_string()).join(name)
     }
 
-    /// Opens a subfolder, creating it if necessary. A file or link of that name is renamed: following a link could lead out of the folder.
+    /// Opens a subdirectory, creating it if necessary. A file or symbolic link with that name is renamed, because
+    /// following a link could escape the directory.
     pub(crate) fn enter(&self, name: &OsStr, owner: Owner) -> io::Result<Self> {
         let path = self.path(name);
         if fs::symlink_metadata(&path).is_ok_and(|found| !found.is_dir()) {
@@ -46,7 +48,8 @@ impl Folder {
         }
     }
 
-    /// Like [`descend`](Self::descend), but creates nothing: none if a folder is missing or a link.
+    /// Like [`descend`](Self::descend), but creates nothing. Returns `None` if a directory is missing or is a symbolic
+    /// link.
     pub(crate) fn find<'a>(&self, path: &'a Path) -> io::Result<Option<(Self, &'a OsStr)>> {
         let Some(name) = path.file_name() else { return Ok(None) };
         let mut folder = Self(self.0.try_clone()?);
@@ -59,11 +62,12 @@ impl Folder {
         Ok(Some((folder, name)))
     }
 
-    /// Opens the folder that a path names in it, part by part, and gives the path's last part. Folders are made where they are missing.
+    /// Opens the parent of `path` one component at a time, creating missing directories. Also returns the last
+    /// component.
     pub(crate) fn descend<'a>(&self, path: &'a Path, owner: Owner) -> io::Result<(Self, &'a OsStr)> {
         let mut parts = path.components().map(|part| match part {
             Component::Normal(name) => Ok(name),
-            _ => Err(io::Error::new(io::ErrorKind::InvalidInput, "the path leads out of its folder")),
+            _ => Err(io::Error::new(io::ErrorKind::InvalidInput, "the path escapes its directory")),
         });
         let mut name = parts.next().ok_or(io::ErrorKind::InvalidInput)??;
         let mut folder = Self(self.0.try_clone()?);
@@ -75,12 +79,12 @@ impl Folder {
     }
 }
 
-/// Opens a path for mounting, without following a link.
+/// Opens a path for mounting, without following a symbolic link.
 pub(crate) fn open_place(path: &Path) -> io::Result<File> {
     File::options().read(true).custom_flags(libc::O_PATH | libc::O_NOFOLLOW).open(path)
 }
 
-/// Renames a file of the program that is in the way, and reports it on standard error, which is the program's log.
+/// Renames a program's file that is in the way, and reports that on standard error, which is the program's log.
 pub(crate) fn set_aside(folder: &Folder, name: &OsStr, path: &Path) -> io::Result<()> {
     let names = (1_u32..).map(|number| {
         let mut other = name.to_owned();
@@ -95,12 +99,12 @@ pub(crate) fn set_aside(folder: &Folder, name: &OsStr, path: &Path) -> io::Resul
     let other = other.ok_or_else(|| io::Error::new(io::ErrorKind::AlreadyExists, "another file is in its place"))?;
     fs::rename(folder.path(name), folder.path(&other))?;
     let told = path.with_file_name(other);
-    // Not `eprintln`, which panics if nobody reads the log.
+    // `eprintln` would panic if the log has no reader.
     let _ = writeln!(io::stderr(), "narun: renamed `{}` to `{}` to place a file there", path.display(), told.display());
     Ok(())
 }
 
-/// Gives a file or folder away, not what a link in its place leads to.
+/// Changes the owner of a file or directory, without following a symbolic link.
 pub(crate) fn give(path: &Path, owner: Owner) -> io::Result<()> {
     owner.map_or(Ok(()), |(uid, gid)| lchown(path, Some(uid), Some(gid)))
 }

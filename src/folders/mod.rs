@@ -1,7 +1,7 @@
-//! Safe work in folders that programs write to, and durable small files. Shell.
+//! Safe operations in directories that programs write to, and durable writes of small files. Shell.
 //!
-//! A program can put a link in the place of a folder at any time. So a folder is opened once, without following a link, and what is done in
-//! it is done through that descriptor.
+//! A program can replace a directory with a symbolic link at any time. A directory is therefore opened once, without
+//! following links, and all operations go through that file descriptor.
 
 pub(crate) mod archive;
 pub(crate) mod copy;

@@ -1,7 +1,7 @@
-//! Limits the size of folders by project quotas (quotactl(2)). Shell.
+//! Limits the size of directories with project quotas (quotactl(2)). Shell.
 //!
-//! Each folder has a project of its own, whose number is a hash of its path. Everything in the folder belongs to that project, and what is
-//! created there inherits it. Works on ext4 and XFS, mounted with `prjquota`.
+//! Each directory has its own project, whose ID is a hash of the path. Everything in the directory belongs to that
+//! project, and new files inherit it. Works on ext4 and XFS mounted with `prjquota`.
 
 use std::fs::{File, Metadata};
 use std::io;
@@ -14,7 +14,7 @@ use nix::errno::Errno;
 
 use super::walk::walk;
 
-/// Most bytes in a folder, and how many are used.
+/// A directory's usage and limit, in bytes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Quota {
     pub(crate) used: u64,
@@ -33,7 +33,7 @@ struct Attributes {
     padding: [u8; 8],
 }
 
-/// `FS_IOC_FSGETXATTR` and `FS_IOC_FSSETXATTR`, which are the same on all processors that narun runs on.
+/// `FS_IOC_FSGETXATTR` and `FS_IOC_FSSETXATTR`, which are the same on all supported CPU architectures.
 const GET_ATTRIBUTES: libc::c_ulong = 0x801c_581f;
 const SET_ATTRIBUTES: libc::c_ulong = 0x401c_5820;
 
@@ -54,12 +54,12 @@ const SIZE_LIMITS: u32 = 1;
 /// `QIF_DQBLKSIZE`, the unit of size limits.
 const UNIT: u64 = 1024;
 
-/// Whether the file system of a folder keeps project quotas.
+/// Whether a directory's file system has project quotas enabled.
 pub(crate) fn is_there(folder: &Path) -> bool {
     File::open(folder).is_ok_and(|folder| get(&folder, 0).is_ok())
 }
 
-/// Limits a folder to so many bytes; none lifts the limit.
+/// Limits a directory to `len_max` bytes. `None` removes the limit.
 pub(crate) fn limit(path: &Path, len_max: Option<u64>) -> io::Result<()> {
     let (folder, project) = (File::open(path)?, project_of(path));
     let is_limited = attributes(&folder).is_ok_and(|attributes| attributes.project == project);
@@ -67,9 +67,9 @@ pub(crate) fn limit(path: &Path, len_max: Option<u64>) -> io::Result<()> {
         return Ok(());
     }
     if !is_limited {
-        // Before anything is changed.
+        // Check for quota support before changing anything.
         get(&folder, project)?;
-        // The folder comes last: if this is interrupted, it is done again.
+        // The directory itself is assigned last, so an interrupted walk is repeated.
         walk(path, &mut |path, metadata| assign(path, metadata, project))?;
     }
     let mut quota = blank();
@@ -79,7 +79,7 @@ pub(crate) fn limit(path: &Path, len_max: Option<u64>) -> io::Result<()> {
     call(&folder, SET, project, &mut quota)
 }
 
-/// The quota of a folder, if it has one.
+/// The quota of a directory, if it has one.
 pub(crate) fn of(path: &Path) -> Option<Quota> {
     let (folder, project) = (File::open(path).ok()?, project_of(path));
     attributes(&folder).ok().filter(|attributes| attributes.project == project)?;
@@ -87,7 +87,7 @@ pub(crate) fn of(path: &Path) -> Option<Quota> {
     Some(Quota { used: quota.dqb_curspace, limit: quota.dqb_bhardlimit * UNIT })
 }
 
-/// The number of the project of a folder. The upper half of the numbers is left to others.
+/// The project ID of a directory. The upper half of the ID range is left to other software.
 fn project_of(path: &Path) -> u32 {
     const OWN: u32 = 0x4000_0000;
     let hash = blake3::hash(path.as_os_str().as_bytes());
@@ -103,7 +103,7 @@ fn attributes(file: &File) -> nix::Result<Attributes> {
 }
 
 fn assign(path: &Path, metadata: &Metadata, project: u32) -> io::Result<()> {
-    // Others take next to no room, and opening them may do something.
+    // Other file types take almost no space, and opening them may have side effects.
     if !metadata.is_dir() && !metadata.is_file() {
         return Ok(());
     }
@@ -120,7 +120,7 @@ fn assign(path: &Path, metadata: &Metadata, project: u32) -> io::Result<()> {
 }
 
 fn blank() -> libc::dqblk {
-    // SAFETY: plain numbers.
+    // SAFETY: `dqblk` contains only integers, for which zero is valid.
     unsafe { std::mem::zeroed() }
 }
 
@@ -141,7 +141,7 @@ fn call(file: &File, command: u32, project: u32, quota: &mut libc::dqblk) -> io:
 }
 
 fn no_quotas() -> io::Error {
-    io::Error::new(io::ErrorKind::Unsupported, "the file system keeps no project quotas")
+    io::Error::new(io::ErrorKind::Unsupported, "the file system does not have project quotas enabled")
 }
 
 #[cfg(test)]

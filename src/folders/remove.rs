@@ -1,8 +1,7 @@
-//! Whole directories, removed or measured without leaving them: no link is followed, and nothing that is mounted
-//! beneath is touched. Shell.
+//! Removes or measures directory trees without following symbolic links or crossing mount points. Shell.
 //!
-//! Programs write to these directories, so that anything may stand there. Each is opened from the one above it
-//! (openat2(2)), which refuses links and mounts, bind mounts too.
+//! Programs write to these directories, so they may contain anything. Each directory is opened from its parent with
+//! openat2(2), which rejects links and mounts, including bind mounts.
 
 use std::ffi::OsStr;
 use std::fs::{self, Permissions};
@@ -15,14 +14,13 @@ use nix::errno::Errno;
 use nix::fcntl::{AT_FDCWD, OFlag, OpenHow, ResolveFlag, openat2};
 use nix::unistd::{UnlinkatFlags, unlinkat};
 
-/// How deep directories may be nested: deeper than any program nests them. Each takes two descriptors while it is in
-/// use.
+/// The nesting limit, well beyond real directory trees. Each level uses two file descriptors.
 pub(super) const DEPTH_MAX: usize = 200;
 
-/// The rights that an owner needs to empty a directory.
+/// The permissions that an owner needs to empty a directory.
 const OWN: u32 = 0o700;
 
-/// Removes a directory with all that is in it. All of it is tried; gives the first error.
+/// Removes a directory recursively. Continues after errors and returns the first one.
 pub(crate) fn remove(path: &Path) -> io::Result<()> {
     let (Some(above), Some(name)) = (path.parent(), path.file_name()) else {
         return Err(io::ErrorKind::InvalidInput.into());
@@ -42,7 +40,8 @@ fn remove_from(above: &OwnedFd, name: &OsStr, depth: usize) -> nix::Result<()> {
     let directory = open(above, name)?;
     let path = path_of(&directory);
     if fs::metadata(&path).is_ok_and(|metadata| metadata.mode() & OWN != OWN) {
-        // Some programs close what they have finished, even to themselves. Where this is refused, so is what follows.
+        // Some programs remove their own access to finished directories. If this call fails, the next steps report the
+        // error.
         let _ = fs::set_permissions(&path, Permissions::from_mode(OWN));
     }
     let mut outcome = Ok(());
@@ -53,8 +52,7 @@ fn remove_from(above: &OwnedFd, name: &OsStr, depth: usize) -> nix::Result<()> {
     outcome.and(unlinkat(above, name, UnlinkatFlags::RemoveDir))
 }
 
-/// How much room a directory takes on its disk, in bytes; none where it is not there, or holds more than `entries_max`
-/// files and directories.
+/// The disk usage of a directory, in bytes. `None` if it cannot be read or has more than `entries_max` entries.
 pub(crate) fn size(path: &Path, entries_max: usize) -> Option<u64> {
     let (above, name) = (path.parent()?, path.file_name()?);
     let how = OpenHow::new().flags(OFlag::O_PATH | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC);
@@ -65,7 +63,7 @@ pub(crate) fn size(path: &Path, entries_max: usize) -> Option<u64> {
 
 fn size_of(above: &OwnedFd, name: &OsStr, depth: usize, left: &mut usize) -> Option<u64> {
     let depth = depth.checked_sub(1)?;
-    // What is mounted there, or gone by now, takes no room here.
+    // A mount point or a deleted directory uses no space here.
     let Ok(directory) = open(above, name) else { return Some(0) };
     let path = path_of(&directory);
     let mut total = room_of(&path);
@@ -88,14 +86,14 @@ fn room_of(path: &Path) -> u64 {
     fs::metadata(path).map_or(0, |metadata| metadata.blocks() * BLOCK_LEN)
 }
 
-/// Opens a folder in another one; fails on links and mounts.
+/// Opens a subdirectory. Fails on symbolic links and mount points.
 pub(super) fn open(above: &OwnedFd, name: &OsStr) -> nix::Result<OwnedFd> {
     let flags = OFlag::O_PATH | OFlag::O_DIRECTORY | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC;
     let resolve = ResolveFlag::RESOLVE_BENEATH | ResolveFlag::RESOLVE_NO_XDEV | ResolveFlag::RESOLVE_NO_SYMLINKS;
     openat2(above, name, OpenHow::new().flags(flags).resolve(resolve))
 }
 
-/// A path to what is held open, whatever its name leads to by now.
+/// A path to the open directory that is valid even if its name has been replaced.
 pub(super) fn path_of(directory: &OwnedFd) -> PathBuf {
     PathBuf::from(format!("/proc/self/fd/{}", directory.as_raw_fd()))
 }
@@ -123,7 +121,7 @@ mod tests {
         symlink(&other, own.join("a/link")).unwrap();
         assert!((100_000..1_000_000).contains(&size(&own, 10).unwrap()));
         assert_eq!(size(&own, 2), None, "too many to count");
-        // As `go mod download` leaves it.
+        // `go mod download` leaves read-only directories like these.
         fs::set_permissions(own.join("a/b"), Permissions::from_mode(0o555)).unwrap();
         fs::set_permissions(own.join("a"), Permissions::from_mode(0o000)).unwrap();
         remove(&own).unwrap();

@@ -1,4 +1,4 @@
-//! Visits everything in a folder. Shell.
+//! Walks a directory tree. Shell.
 
 use std::ffi::OsStr;
 use std::fs::{self, Metadata};
@@ -10,8 +10,8 @@ use nix::fcntl::{AT_FDCWD, OFlag, OpenHow, openat2};
 
 use super::remove::{DEPTH_MAX, open, path_of};
 
-/// Calls `visit` with a path and the metadata of each thing in a folder: contents first, the folder itself last. Follows no link, and leaves
-/// out what is mounted there.
+/// Calls `visit` with the path and metadata of each entry in a directory, contents first and the directory itself last.
+/// Follows no symbolic links and skips mount points.
 pub(crate) fn walk(folder: &Path, visit: &mut dyn FnMut(&Path, &Metadata) -> io::Result<()>) -> io::Result<()> {
     let (Some(above), Some(name)) = (folder.parent(), folder.file_name()) else {
         return Err(io::ErrorKind::InvalidInput.into());
@@ -26,7 +26,7 @@ fn walk_in(
     depth: usize,
     visit: &mut dyn FnMut(&Path, &Metadata) -> io::Result<()>,
 ) -> io::Result<()> {
-    let depth = depth.checked_sub(1).ok_or_else(|| io::Error::other("its folders are nested too deeply"))?;
+    let depth = depth.checked_sub(1).ok_or_else(|| io::Error::other("its directories are nested too deeply"))?;
     let folder = match open(above, name) {
         Ok(folder) => folder,
         // A mount.
