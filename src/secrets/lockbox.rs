@@ -1,6 +1,6 @@
-//! Encrypts secrets for people: with a passphrase, or for age keys. Shell over `age`, which draws randomness.
+//! Encrypts secrets for export, with a passphrase or to age keys. Shell over `age`, which uses randomness.
 //!
-//! The result is an age file, which the `age` command opens too.
+//! The result is an age file, which the `age` command can also decrypt.
 
 #![allow(deprecated, reason = "people have X25519 keys, beside the hybrid ones that age recommends")]
 
@@ -10,17 +10,16 @@ use age::secrecy::SecretString;
 use age::{pq, scrypt, x25519};
 use zeroize::Zeroizing;
 
-/// Who can open it.
+/// How to encrypt.
 pub enum Lock {
-    /// Whoever knows this.
+    /// With a passphrase.
     Passphrase(Zeroizing<String>),
-    /// Whoever has a key to one of these recipients, `age1…`.
+    /// To these age public keys (`age1…`).
     Recipients(Vec<String>),
 }
 
-/// What opens it.
+/// How to decrypt.
 pub enum Key {
-    /// The passphrase.
     Passphrase(Zeroizing<String>),
     /// The text of an identity file, as `age-keygen` writes it.
     Identities(Zeroizing<String>),
@@ -46,15 +45,15 @@ fn recipient(text: &str) -> Result<Box<dyn age::Recipient>, String> {
     match (text.parse::<x25519::Recipient>(), text.parse::<pq::Recipient>()) {
         (Ok(recipient), _) => Ok(Box::new(recipient)),
         (_, Ok(recipient)) => Ok(Box::new(recipient)),
-        // It is not repeated.
+        // Do not echo a private key in the error.
         _ if text.to_ascii_uppercase().starts_with("AGE-SECRET-KEY") => {
-            Err("a private key was given where a public one belongs, which begins with `age1`".to_owned())
+            Err("a private key was given, but a public key starting with `age1` is expected".to_owned())
         }
-        _ => Err(format!("`{text}` is no valid public key of age, as `age1ql3z7hjy...`")),
+        _ => Err(format!("invalid age public key `{text}`: expected a key such as `age1ql3z7hjy...`")),
     }
 }
 
-/// Whether a passphrase opens it, and no age key.
+/// Whether the file is encrypted with a passphrase instead of to age keys.
 pub fn wants_passphrase(sealed: &[u8]) -> bool {
     age::Decryptor::new_buffered(sealed).is_ok_and(|decryptor| decryptor.is_scrypt())
 }
@@ -64,7 +63,7 @@ pub fn unlock(sealed: &[u8], key: &Key) -> Result<Zeroizing<Vec<u8>>, String> {
     let decryptor = age::Decryptor::new_buffered(sealed).map_err(|error| error.to_string())?;
     let identities = match key {
         Key::Passphrase(_) if !decryptor.is_scrypt() => {
-            return Err("they are encrypted for an age key, and not with a passphrase".to_owned());
+            return Err("they are encrypted to an age key, not with a passphrase".to_owned());
         }
         Key::Identities(_) if decryptor.is_scrypt() => return Err("they are encrypted with a passphrase".to_owned()),
         Key::Passphrase(passphrase) => {
@@ -75,12 +74,12 @@ pub fn unlock(sealed: &[u8], key: &Key) -> Result<Zeroizing<Vec<u8>>, String> {
     };
     let decrypted = decryptor.decrypt(identities.iter().map(|identity| &**identity));
     let mut reader = decrypted.map_err(|error| match (error, key) {
-        (age::DecryptError::NoMatchingKeys, _) => "this key does not open them".to_owned(),
+        (age::DecryptError::NoMatchingKeys, _) => "the key does not match".to_owned(),
         (age::DecryptError::DecryptionFailed, Key::Passphrase(_)) => "the passphrase is wrong".to_owned(),
         (error, _) => error.to_string(),
     })?;
     let mut plain = Zeroizing::new(Vec::with_capacity(sealed.len()));
-    reader.read_to_end(&mut plain).map_err(|error| format!("they are damaged: {error}"))?;
+    reader.read_to_end(&mut plain).map_err(|error| format!("they are corrupt: {error}"))?;
     Ok(plain)
 }
 
@@ -89,10 +88,10 @@ fn identities(text: &str) -> Result<Vec<Box<dyn age::Identity>>, String> {
     let identity = |line: &str| match (line.parse::<x25519::Identity>(), line.parse::<pq::Identity>()) {
         (Ok(identity), _) => Ok(Box::new(identity) as Box<dyn age::Identity>),
         (_, Ok(identity)) => Ok(Box::new(identity) as Box<dyn age::Identity>),
-        (Err(_), Err(_)) => Err("the file holds something else than keys as `age-keygen` writes them".to_owned()),
+        (Err(_), Err(_)) => Err("the file is not an identity file from `age-keygen`".to_owned()),
     };
     let found: Vec<_> = lines.map(identity).collect::<Result<_, _>>()?;
-    if found.is_empty() { Err("the file holds no key".to_owned()) } else { Ok(found) }
+    if found.is_empty() { Err("the file contains no key".to_owned()) } else { Ok(found) }
 }
 
 #[cfg(test)]
@@ -113,10 +112,10 @@ mod tests {
         let sealed = lock(b"hello", &Lock::Recipients(vec![mine.to_public().to_string()])).unwrap();
         assert_eq!(&**unlock(&sealed, &Key::Identities(text(&file))).unwrap(), b"hello");
         for (key, said) in [
-            (Key::Identities(text(&other)), "does not open"),
+            (Key::Identities(text(&other)), "does not match"),
             (Key::Identities(text("")), "no key"),
-            (Key::Identities(text("hunter2")), "something else"),
-            (Key::Passphrase(text("x")), "for an age key"),
+            (Key::Identities(text("hunter2")), "not an identity file"),
+            (Key::Passphrase(text("x")), "to an age key"),
         ] {
             let error = unlock(&sealed, &key).unwrap_err();
             assert!(error.contains(said), "{error}");

@@ -1,14 +1,14 @@
-//! Replaces secrets in program output by their names. Pure.
+//! Replaces secrets in program output with their names. Pure.
 //!
-//! Besides the plain value, this finds the encodings that programs commonly print: JSON, URL, hexadecimal and base64, also when the value is only
-//! a part of what was encoded. Output arrives in arbitrary chunks, so the possible beginning of a value is held back until the next
-//! chunk. No pattern contains a line end, so complete lines are never delayed.
+//! Besides the plain value, this finds the encodings that programs commonly print: JSON, URL, hexadecimal and base64,
+//! even if the value is only part of the encoded data. Output arrives in arbitrary chunks, so a possible prefix of a
+//! value is held back until the next chunk. No pattern contains a newline, so complete lines are never delayed.
 
 use std::sync::Arc;
 
 use data_encoding::{BASE64_NOPAD, BASE64URL_NOPAD, HEXLOWER, HEXUPPER};
 
-/// Shortest pattern in bytes: shorter ones occur in ordinary words.
+/// The minimum pattern length in bytes. Shorter patterns occur in ordinary words.
 pub const LEN_MIN: usize = 6;
 
 /// The patterns of all secrets of a program.
@@ -30,17 +30,17 @@ impl std::fmt::Debug for Pattern {
     }
 }
 
-/// What the text at a position is.
+/// The result of matching at one position.
 enum Found<'a> {
     /// A secret.
     Value(&'a Pattern),
-    /// Possibly the beginning of one: the text ends too early to tell.
+    /// A prefix of a pattern: more input is needed to decide.
     Perhaps,
     Nothing,
 }
 
 impl Values {
-    /// Builds the patterns from names and values; none if there are no patterns.
+    /// Builds the patterns from names and values. `None` if there are no patterns.
     pub(crate) fn of<'a>(secrets: impl IntoIterator<Item = (&'a str, &'a [u8])>) -> Option<Arc<Self>> {
         let mut by_first: Vec<Vec<Pattern>> = std::iter::repeat_with(Vec::new).take(256).collect();
         let mut is_empty = true;
@@ -57,7 +57,7 @@ impl Values {
         (!is_empty).then(|| Arc::new(Self { by_first }.sorted()))
     }
 
-    /// The patterns of both.
+    /// The union of both pattern sets.
     pub(crate) fn and(&self, other: &Self) -> Arc<Self> {
         let mut all = self.clone();
         for (patterns, more) in all.by_first.iter_mut().zip(&other.by_first) {
@@ -98,12 +98,12 @@ impl Redactor {
         Self { values, held: Vec::new().into() }
     }
 
-    /// Looks for these values from now on.
+    /// Replaces the patterns.
     pub(crate) fn look_for(&mut self, values: Arc<Values>) {
         self.values = values;
     }
 
-    /// Takes a chunk and returns what can be written now.
+    /// Processes a chunk and returns the bytes that can be written now.
     pub(crate) fn push(&mut self, bytes: &[u8]) -> Vec<u8> {
         self.held.extend_from_slice(bytes);
         let data = std::mem::take(&mut self.held);
@@ -128,12 +128,12 @@ impl Redactor {
         shown
     }
 
-    /// Whether something is held back.
+    /// Whether any bytes are held back.
     pub(crate) fn holds(&self) -> bool {
         !self.held.is_empty()
     }
 
-    /// Returns what was held back. To be called at the end of the stream.
+    /// Returns the bytes that were held back. Call this at the end of the stream.
     pub(crate) fn finish(&mut self) -> Vec<u8> {
         std::mem::take(&mut *self.held)
     }
@@ -166,8 +166,9 @@ fn forms(value: &[u8]) -> Vec<Vec<u8>> {
     forms
 }
 
-/// Patterns of single lines. For PEM files these are all lines but the frame. For other files only what looks like a password or token:
-/// otherwise ordinary settings such as `level: info` would be replaced in logs.
+/// The single-line patterns of a value. For PEM files, these are all lines except the delimiters. For other multi-line
+/// values, they are only the parts that look like a password or token; otherwise ordinary settings such as `level:
+/// info` would be redacted.
 fn lines(value: &[u8]) -> Vec<Vec<u8>> {
     /// Words of this length are more likely tokens than settings.
     const ODD_LEN_MIN: usize = 16;
@@ -197,7 +198,7 @@ fn lines(value: &[u8]) -> Vec<Vec<u8>> {
     found
 }
 
-/// Escaped for JSON: as it is, as ASCII (Python), with escaped slashes (PHP), with escaped `&<>` (Go).
+/// JSON-escaped forms: minimal, ASCII only (Python), with escaped slashes (PHP), and with escaped `&<>` (Go).
 fn in_json(text: &str) -> [String; 4] {
     let quoted = serde_json::Value::from(text).to_string();
     let plain = quoted[1..quoted.len() - 1].to_owned();
@@ -317,7 +318,7 @@ mod tests {
     }
 
     proptest! {
-        /// However output is cut into pieces, the same is shown; and without the value nothing changes.
+        /// The output does not depend on chunk boundaries, and text without a secret is unchanged.
         #[test]
         fn pieces_do_not_matter(text in "[ab\n]{0,60}", cuts in proptest::collection::vec(0_usize..60, 0..6)) {
             let whole = all(&mut redactor(&[("x", "abbaab"), ("y", "aabbbaba")]), &text);

@@ -4,7 +4,8 @@ use std::fmt;
 
 use zeroize::Zeroizing;
 
-/// Longest value in bytes: as long as an environment variable may be (execve(2)), and enough for a Java keystore.
+/// The size limit of a value in bytes: the maximum length of an environment variable (execve(2)), and enough for a Java
+/// keystore.
 pub const VALUE_LEN_MAX: usize = 128 << 10;
 
 /// The value of a secret.

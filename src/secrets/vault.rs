@@ -1,10 +1,11 @@
-//! Encryption of secrets for nodes, and the key of a node. Shell.
+//! Encrypts secrets for nodes, and manages a node's key. Shell.
 //!
-//! An encrypted secret is an [age](https://age-encryption.org/v1) file: encrypted with a file key, which is wrapped for each reader. The plain text
-//! contains name and version beside the value, so that no secret can be passed off as another one, or an old value as the new one.
+//! An encrypted secret is an [age](https://age-encryption.org/v1) file: the content is encrypted with a file key, which
+//! is wrapped for each reader. The plaintext contains the name and version as well as the value, so one secret cannot
+//! be substituted for another, nor an old value for a new one.
 //!
-//! Nodes have X25519 keys. Hybrid post-quantum keys take 1.6 KB for each reader instead of 0.1 KB: a secret of 300 nodes would take half a
-//! megabyte in the catalog for each version. Connections between nodes use X25519 too.
+//! Nodes have X25519 keys. Hybrid post-quantum keys take 1.6 KB per reader instead of 0.1 KB, so each version of a
+//! secret for 300 nodes would take half a megabyte in the catalog. Connections between nodes also use X25519.
 
 #![allow(deprecated, reason = "age recommends hybrid keys instead; see above")]
 
@@ -33,35 +34,29 @@ pub enum VaultError {
     /// The file cannot be read.
     #[error("cannot read the node's key for secrets `{}`: {cause}", path.display())]
     Read {
-        /// The file.
         path: PathBuf,
-        /// Why.
         cause: io::Error,
     },
-    /// The file cannot be made.
+    /// The file cannot be created.
     #[error("cannot create the node's key for secrets `{}`: {cause}", path.display())]
     Create {
-        /// The file.
         path: PathBuf,
-        /// Why.
         cause: io::Error,
     },
-    /// Others than its owner may read the file.
+    /// Users other than the owner can access the file.
     #[error(
-        "the node's key for secrets `{}` has mode {mode:04o}: others can read it, and with it all secrets of this node\nhint: if nobody has, \
-         run `chmod 600 {}`; else delete it, and change the secrets of this node",
+        "the node's key for secrets `{}` has mode {mode:04o}: other users can read it and decrypt all secrets of this node\nhint: if the key has not been exposed, \
+         run `chmod 600 {}`; otherwise delete it and change the secrets of this node",
         path.display(),
         path.display()
     )]
     Open {
-        /// The file.
         path: PathBuf,
-        /// Its permission bits.
         mode: u32,
     },
-    /// The file does not hold a key.
+    /// The file does not contain a key.
     #[error(
-        "the node's key for secrets `{}` is damaged\nhint: restore it from a backup, or delete it: other nodes give this one its secrets again",
+        "the node's key for secrets `{}` is corrupt\nhint: restore it from a backup, or delete it: other nodes will re-encrypt the secrets for this node",
         .0.display()
     )]
     Damaged(PathBuf),
@@ -70,20 +65,18 @@ pub enum VaultError {
 /// Why a secret cannot be decrypted.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum OpenError {
-    /// It was encrypted for other nodes, or is damaged.
-    #[error("it is not encrypted for this node, or damaged")]
+    /// The secret was encrypted for other nodes, or is corrupt.
+    #[error("it is not encrypted for this node, or is corrupt")]
     Sealed,
-    /// The plain text belongs to another secret or version.
-    #[error("what is stored is another secret (`{name}`, version {version})")]
+    /// The plaintext belongs to another secret or version.
+    #[error("the stored value belongs to another secret (`{name}`, version {version})")]
     Other {
-        /// Its name.
         name: String,
-        /// Its version.
         version: u32,
     },
 }
 
-/// The plain text.
+/// The plaintext.
 #[derive(minicbor::Encode, minicbor::Decode)]
 #[cbor(map)]
 struct Content {
@@ -129,7 +122,7 @@ impl Vault {
         let decryptor = age::Decryptor::new_buffered(sealed).map_err(|_| OpenError::Sealed)?;
         let mut reader =
             decryptor.decrypt(std::iter::once(&self.identity as &dyn age::Identity)).map_err(|_| OpenError::Sealed)?;
-        // Large enough from the start: a vector that grows leaves copies behind.
+        // Allocate the full size up front: a growing vector leaves copies of the secret in memory.
         let mut plain = Zeroizing::new(Vec::with_capacity(sealed.len()));
         reader.read_to_end(&mut plain).map_err(|_| OpenError::Sealed)?;
         let content: Content = minicbor::decode(&plain).map_err(|_| OpenError::Sealed)?;
@@ -157,7 +150,7 @@ impl fmt::Debug for Vault {
     }
 }
 
-/// Encrypts a secret for these public keys. Fails if one is invalid, or there is none.
+/// Encrypts a secret to these public keys. Fails if a key is invalid or the list is empty.
 pub fn seal<'a>(
     name: &str,
     version: u32,
