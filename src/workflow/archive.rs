@@ -1,7 +1,7 @@
-//! The files that steps hand on to later ones, as one archive. Shell over the `tar` crate.
+//! Packs and unpacks the artifacts that steps pass to later steps. Shell over the `tar` crate.
 //!
-//! Links, modes and times are kept, so that what was built goes on working. It is unpacked as the step's user and in its sandbox, and the crate
-//! writes nothing outside of the folder.
+//! Links, modes and times are preserved, so that build outputs keep working. An archive is unpacked as the step's user
+//! and in its sandbox, and the crate writes nothing outside the directory.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -11,11 +11,11 @@ use std::path::{Component, Path, PathBuf};
 use glob::{MatchOptions, Pattern};
 use tar::{Archive, Builder};
 
-/// What matches these patterns in the present folder, and those that nothing matches.
+/// Returns the paths in the current directory that match the patterns, and the patterns without a match.
 pub(super) fn find(patterns: &[String]) -> Result<(Vec<PathBuf>, Vec<&str>), String> {
     let (mut paths, mut missing) = (Vec::new(), Vec::new());
     for pattern in patterns {
-        let found = matching(pattern).map_err(|error| format!("cannot look for `{pattern}`: {error}"))?;
+        let found = matching(pattern).map_err(|error| format!("cannot search for `{pattern}`: {error}"))?;
         if found.is_empty() {
             missing.push(pattern.as_str());
         }
@@ -26,7 +26,7 @@ pub(super) fn find(patterns: &[String]) -> Result<(Vec<PathBuf>, Vec<&str>), Str
     Ok((paths, missing))
 }
 
-/// Packs files and folders of the present one.
+/// Packs files and directories, given relative to the current directory.
 pub(super) fn pack(paths: &[PathBuf], archive: &Path) -> Result<(), String> {
     let write = || -> io::Result<()> {
         let mut builder = Builder::new(BufWriter::new(File::create(archive)?));
@@ -38,17 +38,17 @@ pub(super) fn pack(paths: &[PathBuf], archive: &Path) -> Result<(), String> {
         }
         builder.into_inner()?.flush()
     };
-    write().map_err(|error| format!("cannot keep its `artifacts`: {error}"))
+    write().map_err(|error| format!("cannot store its `artifacts`: {error}"))
 }
 
-/// The files and folders that match a pattern.
+/// The files and directories that match a pattern.
 fn matching(pattern: &str) -> io::Result<Vec<PathBuf>> {
     let parts = Path::new(pattern).components().filter(|part| *part != Component::CurDir);
     let path: PathBuf = parts.clone().collect();
     if path.as_os_str().is_empty() {
         return fs::read_dir(".")?.map(|entry| entry.map(|entry| entry.file_name().into())).collect();
     }
-    // Its name may have characters of patterns.
+    // Try the literal path first, because a file name may contain glob characters.
     if fs::symlink_metadata(&path).is_ok() {
         return Ok(vec![path]);
     }
@@ -59,13 +59,14 @@ fn matching(pattern: &str) -> io::Result<Vec<PathBuf>> {
     Ok(found)
 }
 
-/// Adds what matches in a folder. Links are not followed: they may lead back, or to what is not the step's.
+/// Adds the matches in a directory tree. Symbolic links are not followed, because they may loop or lead outside the
+/// step's files.
 fn look(folder: &Path, pattern: &Pattern, found: &mut Vec<PathBuf>) {
-    /// As in shells.
+    /// Match like a shell.
     const OPTIONS: MatchOptions =
         MatchOptions { case_sensitive: true, require_literal_separator: true, require_literal_leading_dot: true };
     let here = if folder.as_os_str().is_empty() { Path::new(".") } else { folder };
-    // What cannot be read has nothing for the step.
+    // Skip unreadable directories.
     for entry in fs::read_dir(here).into_iter().flatten().flatten() {
         let path = folder.join(entry.file_name());
         if pattern.matches_path_with(&path, OPTIONS) {
@@ -76,8 +77,8 @@ fn look(folder: &Path, pattern: &Pattern, found: &mut Vec<PathBuf>) {
     }
 }
 
-/// Unpacks all archives of a folder into the present one, in the order of their names. What is there is replaced, but not what another archive
-/// has brought: nobody would notice that it is gone.
+/// Unpacks all archives in `archives` into the current directory, in name order. Existing files are overwritten. A
+/// conflict between archives is an error, because one file would be lost silently.
 pub(super) fn unpack_all(archives: &Path) -> Result<(), String> {
     let failed = |error: &io::Error| format!("cannot unpack the artifacts of earlier steps: {error}");
     let list = || fs::read_dir(archives)?.map(|entry| entry.map(|entry| entry.path())).collect::<io::Result<Vec<_>>>();
@@ -87,19 +88,19 @@ pub(super) fn unpack_all(archives: &Path) -> Result<(), String> {
         && let Some(path) = in_several(&all).map_err(|error| failed(&error))?
     {
         return Err(format!(
-            "several of the steps in `artifacts-from` have left another `{}`: give it another name in each, as with `$NARUN_MATRIX_...`",
+            "several steps in `artifacts-from` produced different versions of `{}`: use a distinct name in each, for example with `$NARUN_MATRIX_...`",
             path.display()
         ));
     }
     let unpack = |archive: PathBuf| {
         Archive::new(BufReader::new(File::open(&archive)?)).unpack(".")?;
-        // Its files are there twice otherwise.
+        // Remove the archive so that its files do not take space twice.
         fs::remove_file(archive)
     };
     all.into_iter().try_for_each(unpack).map_err(|error| failed(&error))
 }
 
-/// A file of which several archives have different contents.
+/// Finds a file whose content differs between archives.
 fn in_several(archives: &[PathBuf]) -> io::Result<Option<PathBuf>> {
     let mut known: BTreeMap<PathBuf, blake3::Hash> = BTreeMap::new();
     for archive in archives {

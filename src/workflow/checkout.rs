@@ -1,7 +1,7 @@
-//! Fetches the source code for a step, with the host's git. Shell.
+//! Fetches a step's source code with the host's git. Shell.
 //!
-//! What is fetched runs nothing: git gets no hooks, and asks nobody for a password. Those stand in variables, and never in a
-//! command line or an address that is shown.
+//! Fetching executes nothing from the repository: hooks are disabled, and git never prompts for a password. Credentials
+//! are passed in environment variables, never in a command line or a printed URL.
 
 use std::fs::{self, File, Permissions};
 use std::os::unix::fs::PermissionsExt;
@@ -20,7 +20,7 @@ use crate::spec::workflow::expression::filled;
 use crate::spec::workflow::recipe::{Checkout, Names};
 use crate::workflow::REPOSITORY_LOCK;
 
-/// Answers git's questions for a name and a password.
+/// Answers git's prompts for a user name and a password.
 const ASKPASS: &str = "#!/bin/sh
 case \"$1\" in
 [Uu]sername*) printf '%s\\n' \"${GIT_USERNAME:-git}\" ;;
@@ -28,42 +28,43 @@ case \"$1\" in
 esac
 ";
 
-/// How long git has to end in when it is asked to.
+/// How long git gets to exit after SIGTERM.
 const GRACE: Duration = Duration::from_secs(5);
 
-/// How often it is tried to have a repository that another step is fetching.
+/// The retry interval for locking a repository that another step is fetching.
 const ASK_AGAIN: Duration = Duration::from_millis(50);
 
-/// Where a step has its own files.
+/// The directories of a step.
 #[derive(Clone, Copy)]
 pub(super) struct Own<'a> {
-    /// What is for the step alone.
+    /// The step's private directory.
     pub(super) folder: &'a Path,
-    /// What earlier checkouts have fetched of the repository; it may not be there.
+    /// The repository cache from earlier checkouts. It may not exist.
     pub(super) kept: &'a Path,
 }
 
 struct Git<'a> {
     folder: &'a Path,
     askpass: &'a Path,
-    /// From the address, if it has them.
+    /// The user name and password from the URL, if it has them.
     user: Option<(String, String)>,
     signals: &'a mut Signals,
     limit: Option<Instant>,
-    /// Whether nobody is told what goes wrong: it is tried in another way then.
+    /// Suppress git's error output, because there is a fallback.
     is_quiet: bool,
 }
 
-/// What is fetched.
+/// What to fetch.
 struct Wanted<'a> {
     address: &'a str,
-    /// A branch, tag or commit; empty: the default branch.
+    /// A branch, tag or commit. Empty means the default branch.
     reference: &'a str,
-    /// How many commits; 0: all.
+    /// The number of commits. 0 means the whole history.
     depth: u64,
 }
 
-/// Fetches a repository into the present folder, or one there. Gives the commit, with what stands for it in later steps.
+/// Checks out a repository into the current directory or a subdirectory. Returns the key under which later steps find
+/// the commit, and the commit.
 pub(super) fn fetch(
     checkout: &Checkout,
     names: &Names<'_>,
@@ -75,7 +76,7 @@ pub(super) fn fetch(
     let reference = filled(&checkout.reference, names)?;
     for text in [&address, &reference] {
         if text.starts_with('-') {
-            return Err(format!("`{text}` is no repository and no reference: it begins with a dash").into());
+            return Err(format!("invalid repository or reference `{text}`: it must not start with a dash").into());
         }
     }
     let (address, user) = without_user(&address);
@@ -87,7 +88,7 @@ pub(super) fn fetch(
     let folder = Path::new(if checkout.path.is_empty() { "." } else { &checkout.path });
     let what = if reference.is_empty() { "its default branch" } else { &reference };
     say(&format!("==> fetch {address} at {what}"));
-    // All steps that follow each other get the same, wherever the branch is by then.
+    // Dependent steps get the same commit, even if the branch has moved.
     let reference = names.context.commits.get(&key).unwrap_or(&reference);
     let wanted = Wanted { address: &address, reference, depth: checkout.depth };
     let mut git = Git { folder, askpass: &askpass, user, signals, limit, is_quiet: false };
@@ -100,7 +101,7 @@ pub(super) fn fetch(
         Some(found) => found,
         None => {
             let found = git.bring(&wanted)?;
-            // So it was the kept one that was at fault.
+            // The direct fetch succeeded, so the cached repository is broken.
             kept.as_ref().map(|kept| fs::remove_dir_all(&kept.repository));
             found
         }
@@ -120,22 +121,22 @@ pub(super) fn fetch(
     Ok((key, commit))
 }
 
-/// The name in a kept repository of what was fetched last.
+/// The reference in a cached repository that points to the last fetched commit.
 const KEPT_REFERENCE: &str = "refs/narun/last";
 
-/// A repository that is kept for later checkouts on this node. One step uses it at a time.
+/// A repository cached for later checkouts on this node. Only one step uses it at a time.
 struct Kept {
     repository: PathBuf,
     _lock: Flock<File>,
 }
 
 impl Kept {
-    /// The one for what is wanted; none if repositories cannot be kept here.
+    /// Locks the cached repository for `wanted`. `None` if caching is not possible here.
     fn find(folder: &Path, wanted: &Wanted<'_>, git: &mut Git<'_>) -> Result<Option<Self>, Failure> {
-        // Its age says when it was used last.
+        // The lock file's modification time records the last use.
         let lock = File::create(folder.join(REPOSITORY_LOCK));
         let Ok(mut lock) = lock else { return Ok(None) };
-        // Where a history is cut off is a matter of the whole repository.
+        // Shallowness applies to a whole repository, so shallow and full clones are cached separately.
         let repository = folder.join(if wanted.depth > 0 { "shallow" } else { "whole" });
         loop {
             match Flock::lock(lock, FlockArg::LockExclusiveNonblock) {
@@ -155,8 +156,8 @@ impl Kept {
 }
 
 impl Git<'_> {
-    /// Fetches what is new into a kept repository, and what is wanted from there. None if that cannot be done: then the repository's own server
-    /// is asked for all of it.
+    /// Updates a cached repository and fetches from it. Returns `None` on failure, in which case the caller fetches
+    /// directly from the server.
     fn bring_from(&mut self, Kept { repository, .. }: &Kept, wanted: &Wanted<'_>) -> Result<Option<String>, Failure> {
         let path = repository.to_string_lossy();
         let (askpass, user, limit) = (self.askpass, self.user.clone(), self.limit);
@@ -177,7 +178,7 @@ impl Git<'_> {
         }
     }
 
-    /// Whether a commit is there that an earlier step has fetched.
+    /// Whether the repository already has the commit from an earlier step.
     fn has(&mut self, wanted: &Wanted<'_>) -> bool {
         let is_whole_name = wanted.reference.len() >= 40 && is_commit(wanted.reference);
         is_whole_name
@@ -185,18 +186,18 @@ impl Git<'_> {
             && self.run(&["cat-file", "-e", &format!("{}^{{commit}}", wanted.reference)], false).is_ok()
     }
 
-    /// Fetches what is wanted. Returns what git calls it then.
+    /// Fetches `wanted` and returns the name to check out.
     fn bring(&mut self, wanted: &Wanted<'_>) -> Result<String, Failure> {
         let Wanted { address, reference, depth } = *wanted;
         let depth_option = format!("--depth={depth}");
         let reference = if reference.is_empty() { "HEAD" } else { reference };
-        // With the whole history come its tags.
+        // A full history includes the tags.
         let mut fetch = vec!["fetch", "--quiet", "--force", if depth == 0 { "--tags" } else { "--no-tags" }];
         fetch.extend((depth > 0).then_some(depth_option.as_str()));
         fetch.extend(["--", address, reference]);
         let is_commit = is_commit(reference);
         match self.run(&fetch, !is_commit) {
-            // Not every server gives out single commits: then everything is fetched.
+            // Some servers do not serve individual commits, so fetch everything.
             Err(failure) if is_commit && !failure.is_interruption() => {
                 let (branches, tags) = ("+refs/heads/*:refs/remotes/origin/*", "+refs/tags/*:refs/tags/*");
                 self.run(&["fetch", "--quiet", "--force", "--", address, branches, tags], true)?;
@@ -218,13 +219,13 @@ impl Git<'_> {
             "core.fsmonitor=false",
             "-c",
             "protocol.ext.allow=never",
-            // What it does in the background would be ended with the step.
+            // Background maintenance would be killed when the step exits.
             "-c",
             "gc.autoDetach=false",
             "-c",
             "maintenance.autoDetach=false",
         ]);
-        // What the step's own program says stands alone in its standard output.
+        // Reserve standard output for the step's own program.
         command.stdout(std::io::stderr());
         command.args(words).env("GIT_TERMINAL_PROMPT", "0").env("GIT_ASKPASS", self.askpass);
         if let Some((name, password)) = &self.user {
@@ -238,19 +239,19 @@ impl Git<'_> {
             End::Code(code) => {
                 let words: Vec<&str> = words.iter().copied().filter(|word| !word.starts_with('-')).collect();
                 let verb = words.iter().find(|word| !word.contains(['=', '/'])).copied().unwrap_or_default();
-                Err(Failure::with_code(code, Some(format!("`git {verb}` has failed"))))
+                Err(Failure::with_code(code, Some(format!("`git {verb}` failed"))))
             }
             other => other.into(),
         }
     }
 }
 
-/// Whether a text can be the name of a commit, or its beginning.
+/// Whether `reference` could be a commit hash or a prefix of one.
 fn is_commit(reference: &str) -> bool {
     (7..=64).contains(&reference.len()) && reference.bytes().all(|digit| digit.is_ascii_hexdigit())
 }
 
-/// An address without the name and password in it, and these.
+/// Splits a URL into the URL without credentials, and the user name and password.
 fn without_user(address: &str) -> (String, Option<(String, String)>) {
     let parts = address.split_once("://").filter(|(scheme, _)| scheme.starts_with("http"));
     let split = parts.and_then(|(scheme, rest)| {

@@ -1,10 +1,11 @@
 //! Runs one step of a workflow. Shell.
 //!
-//! A step is a job whose program is narun itself. It is told by a [`Recipe`] what to do, and by a [`Context`] what is known. It
-//! goes through the phases of a step, and leaves a [`Report`] in its working directory, which its node reads.
+//! A step is a job whose program is narun itself. A [`Recipe`] describes what to do, and a [`Context`] provides the
+//! inputs and the results of earlier steps. The runner executes the step's phases and writes a [`Report`] to its
+//! working directory, which the node reads.
 //!
-//! It does so as the step's user and in its sandbox, like the scripts that it starts, so that it can do no more than they can.
-//! Steps that only run a program do without it ([`plain`]).
+//! The runner runs as the step's user and in its sandbox, so it has no more privileges than the scripts that it starts.
+//! Steps that only run a program do not need the runner ([`plain`]).
 
 mod archive;
 mod checkout;
@@ -40,25 +41,25 @@ use crate::spec::workflow::recipe::{
 };
 use crate::spec::workflow::{STEP_VARIABLES, outputs};
 
-/// The file that whoever uses a kept repository locks. It is as old as its last use.
+/// The lock file of a cached repository. Its modification time records the last use.
 pub(crate) const REPOSITORY_LOCK: &str = "lock";
 
-/// How `on-cancel` and `cleanup` are stopped when their time is over.
+/// How `on-cancel` and `cleanup` are stopped when they time out.
 const LAST_SCRIPTS_STOP: Stop = Stop { signal: Signal::SIGTERM, grace: Duration::from_secs(1) };
 
-/// The exit code of a step that took too long, as timeout(1) has it.
+/// The exit code of a step that timed out, as in timeout(1).
 const TIMED_OUT: u8 = 124;
 
-/// The exit code where something else than the step's own program has failed.
+/// The exit code for a failure outside the step's own program.
 const FAILED: u8 = 125;
 
-/// Runs a step. The only one of `words` is the recipe; the rest stands in [`STEP_VARIABLES`]. Gives the exit code.
+/// Runs a step and returns its exit code. `words` holds only the recipe; the other inputs are in [`STEP_VARIABLES`].
 pub(crate) fn run_step(words: &[OsString]) -> u8 {
     let recipe = words.first().and_then(|word| serde_json::from_str::<Recipe>(word.to_str()?).ok());
     let [known, readers] = STEP_VARIABLES.map(|name| env::var(name).ok());
     let context = known.map_or(Some(Context::default()), |context| serde_json::from_str(&context).ok());
     let (Some(recipe), Some(context)) = (recipe, context) else {
-        eprintln!("error: this is started by narun for the steps of workflows, and not by people");
+        eprintln!("error: this command is internal: narun uses it to run workflow steps");
         return 2;
     };
     let root = env::var_os("NARUN_INSTANCE_ROOT").map_or_else(|| env::current_dir().unwrap_or_default(), PathBuf::from);
@@ -73,7 +74,7 @@ pub(crate) fn run_step(words: &[OsString]) -> u8 {
     let report = root.join(REPORT_FILE);
     let folder = root.join(FOLDER);
     if let Err(error) = fresh(&folder) {
-        eprintln!("error: cannot make the directory `{}`: {error}", folder.display());
+        eprintln!("error: cannot create the directory `{}`: {error}", folder.display());
         return FAILED;
     }
     let readers = readers.and_then(|readers| serde_json::from_str(&readers).ok()).unwrap_or_default();
@@ -81,13 +82,13 @@ pub(crate) fn run_step(words: &[OsString]) -> u8 {
     let code = step.run();
     let text = serde_json::to_string(&step.report).unwrap_or_default();
     if let Err(error) = fs::write(&report, text) {
-        eprintln!("error: cannot write what the step reports: {error}");
+        eprintln!("error: cannot write the step's report: {error}");
         return if code == 0 { FAILED } else { code };
     }
     code
 }
 
-/// Makes an empty folder of this user's own.
+/// Creates an empty directory with mode 0700.
 fn fresh(folder: &Path) -> io::Result<()> {
     match fs::remove_dir_all(folder) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
@@ -101,17 +102,17 @@ struct Step {
     context: Context,
     /// The public keys of nodes that may run later steps.
     readers: Vec<String>,
-    /// The directory that was made for it, with all in [`places`].
+    /// The step's root directory, which contains all of [`places`].
     root: PathBuf,
-    /// What is for the step alone: its scripts, its outputs and its report.
+    /// The step's private directory, for its scripts, outputs and report.
     folder: PathBuf,
     signals: Signals,
     report: Report,
 }
 
-/// Why a step does not go on.
+/// Why a step did not complete.
 struct Failure {
-    /// The code does not tell it: a program may exit with any.
+    /// The exit code does not determine the outcome, because a program may exit with any code.
     outcome: Outcome,
     code: u8,
     error: Option<String>,
@@ -123,7 +124,7 @@ impl Failure {
     }
 
     fn timed_out() -> Self {
-        Self { outcome: Outcome::TimedOut, code: TIMED_OUT, error: Some("it took too long".to_owned()) }
+        Self { outcome: Outcome::TimedOut, code: TIMED_OUT, error: Some("it timed out".to_owned()) }
     }
 
     fn stopped() -> Self {
@@ -169,7 +170,7 @@ impl Step {
         code
     }
 
-    /// All phases up to the outputs.
+    /// Runs all phases up to and including the outputs.
     fn work(&mut self, began: Instant) -> Result<(), Failure> {
         let variables = self.phase("prepare", |step| step.variables().map_err(Failure::from))?;
         let archives = self.root.join(places::ARCHIVES);
@@ -206,14 +207,15 @@ impl Step {
             program::run(&mut command, &mut step.signals, limit, Stop { signal, grace })?.into()
         });
         if executed.is_err() {
-            // Whoever cleans up behind it, or looks for the reason, may need them. A mistake in them is none of the reasons.
+            // Cleanup steps and debugging may need the outputs and artifacts. Errors here must not hide the original
+            // failure.
             let _ = self.read_outputs();
             let _ = self.pack();
         }
         executed
     }
 
-    /// Packs what it leaves for later steps. Fails if some of that is missing, and keeps the rest all the same.
+    /// Packs the artifacts. If some are missing, packs the rest and then fails.
     fn pack(&mut self) -> Result<(), String> {
         if self.recipe.artifacts.is_empty() {
             return Ok(());
@@ -222,18 +224,18 @@ impl Step {
         let patterns = self.recipe.artifacts.iter().map(|pattern| filled(pattern, &names));
         let patterns: Vec<String> = patterns.collect::<Result<_, _>>()?;
         let (found, missing) = archive::find(&patterns)?;
-        // Without a cluster, the files are where the next step looks for them.
+        // In a local run, the files are already where the next step expects them.
         if !found.is_empty() && self.context.run != LOCAL_RUN {
             archive::pack(&found, &self.root.join(places::ARCHIVE))?;
             self.report.has_archive = true;
         }
         match missing.is_empty() {
-            false => Err(format!("there is no `{}`, which its `artifacts` name", missing.join("` and no `"))),
+            false => Err(format!("its `artifacts` were not found: `{}`", missing.join("`, `"))),
             true => Ok(()),
         }
     }
 
-    /// Does a part of the work, and notes it.
+    /// Runs one phase and records it in the report.
     fn phase<T>(&mut self, name: &str, work: impl FnOnce(&mut Self) -> Result<T, Failure>) -> Result<T, Failure> {
         let began = Instant::now();
         let done = work(self);
@@ -242,7 +244,7 @@ impl Step {
         done
     }
 
-    /// The scripts for the end, whatever that was.
+    /// Runs the `on-cancel` and `cleanup` scripts.
     fn last_scripts(&mut self, outcome: Outcome) {
         let scripts = [("cancel", self.recipe.on_cancel.clone()), ("cleanup", self.recipe.cleanup.clone())];
         self.signals.begin_cleanup();
@@ -258,14 +260,14 @@ impl Step {
                 program::run(&mut command, &mut step.signals, Some(until), LAST_SCRIPTS_STOP)?.into()
             });
             if let Err(Failure { code, error, .. }) = done {
-                let error = error.unwrap_or_else(|| format!("it ended with the exit code {code}"));
-                say(&format!("error: `{name}` has failed: {error}"));
-                self.report.error.get_or_insert_with(|| format!("`{name}` has failed: {error}"));
+                let error = error.unwrap_or_else(|| format!("it exited with code {code}"));
+                say(&format!("error: `{name}` failed: {error}"));
+                self.report.error.get_or_insert_with(|| format!("`{name}` failed: {error}"));
             }
         }
     }
 
-    /// The program of the step, as it is called.
+    /// Builds the command for the step's program.
     fn command(&self) -> Result<Command, String> {
         if !self.recipe.run.is_empty() {
             return self.script("script", &self.recipe.run);
@@ -279,20 +281,20 @@ impl Step {
         command_of(&words)
     }
 
-    /// The stored program that it was given: the only file there.
+    /// The step's stored program, which is the only file in its directory.
     fn stored_program(&self) -> Result<PathBuf, String> {
         let found = fs::read_dir(self.root.join(places::PROGRAM)).ok().and_then(|mut found| found.next()?.ok());
-        found.map(|found| found.path()).ok_or_else(|| format!("the stored program `{}` is not here", self.recipe.image))
+        found.map(|found| found.path()).ok_or_else(|| format!("the stored program `{}` is missing", self.recipe.image))
     }
 
-    /// Writes a script to a file.
+    /// Writes a script to a file and builds the command that runs it.
     fn script(&self, name: &str, text: &str) -> Result<Command, String> {
         let (path, words) = self.setting().script(name, text);
         write(&path, text)?;
         command_of(&words)
     }
 
-    /// The variables that scripts have beside those of the job. Writes the file that one of them names.
+    /// The environment variables that scripts get in addition to the job's. Also writes the context file.
     fn variables(&self) -> Result<BTreeMap<String, String>, String> {
         write(&self.root.join(CONTEXT_FILE), &serde_json::to_string(&self.context).unwrap_or_default())?;
         self.setting().variables(|name| env::var(name).ok())
@@ -307,7 +309,7 @@ impl Step {
         let read = |path: &str| fs::read(path).map_err(|error| format!("cannot read its plan `{path}`: {error}"));
         let bytes = read(file)?;
         if bytes.len() > PLAN_LEN_MAX {
-            return Err(format!("its plan `{file}` is {} bytes long, at most {PLAN_LEN_MAX} are taken", bytes.len()));
+            return Err(format!("its plan `{file}` is {} bytes long, but the limit is {PLAN_LEN_MAX}", bytes.len()));
         }
         let mut text = match text.as_str() {
             "" => String::new(),
@@ -317,7 +319,7 @@ impl Step {
         let hash = blake3::hash(&bytes).to_hex().to_string();
         let name = format!("{PLAN_PREFIX}{}-{}", self.context.run, self.recipe.step);
         if self.readers.is_empty() {
-            // Without a cluster, the file is where the next step looks for it.
+            // In a local run, the file is already where the next step expects it.
             return Ok(Plan { hash, text, sealed: String::new(), name });
         }
         let readers = self.readers.iter().map(String::as_str);
@@ -335,7 +337,7 @@ impl Step {
         Ok(())
     }
 
-    /// A text with the names of the step's secrets in the place of their values, as in its log.
+    /// Redacts the step's secrets in `text`, as in its log.
     fn without_secrets(&self, text: String) -> String {
         let secrets = self.recipe.secrets.iter();
         let secrets = secrets.filter_map(|(variable, name)| Some((name.as_str(), env::var(variable).ok()?)));
@@ -361,7 +363,7 @@ fn write(path: &Path, text: &str) -> Result<(), String> {
     fs::write(path, text).map_err(|error| format!("cannot write `{}`: {error}", path.display()))
 }
 
-/// The outputs in a file that was read. A step need not write it.
+/// Parses the outputs file. A missing file means no outputs.
 fn parse_outputs(file: io::Result<Vec<u8>>) -> Result<BTreeMap<String, String>, String> {
     let parsed = match file {
         Ok(bytes) => outputs::read(&bytes),
@@ -371,9 +373,9 @@ fn parse_outputs(file: io::Result<Vec<u8>>) -> Result<BTreeMap<String, String>, 
     parsed.map_err(|error| format!("cannot read its outputs: {error}"))
 }
 
-/// A text of at most `len_max` bytes: of a longer one its beginning and its end, since summaries stand there.
+/// Shortens a text to at most `len_max` bytes. Keeps the start and the end, where summaries appear.
 fn middle_left_out(text: String, len_max: usize) -> String {
-    /// Room for the line that says so.
+    /// The space reserved for the omission note.
     const NOTE_LEN: usize = 80;
     if text.len() <= len_max {
         return text;
@@ -383,12 +385,12 @@ fn middle_left_out(text: String, len_max: usize) -> String {
     format!("{}\n[... {} bytes are left out here ...]\n{}", &text[..begin], end - begin, &text[end..])
 }
 
-/// When a step is to be ended.
+/// The step's deadline, if it has a timeout.
 fn limit_of(recipe: &Recipe, began: Instant) -> Option<Instant> {
     (recipe.timeout_seconds > 0).then(|| began + Duration::from_secs(recipe.timeout_seconds))
 }
 
-/// Says something in the output of the step.
+/// Writes a message to the step's log.
 fn say(text: &str) {
     eprintln!("{text}");
 }

@@ -1,4 +1,4 @@
-//! Plain steps, which need no runner beside their program. The keeper starts that itself, and makes the report. Shell.
+//! Plain steps, which need no runner. The keeper starts their program directly and creates the report. Shell.
 
 use std::collections::BTreeMap;
 use std::io::{self, Read};
@@ -12,7 +12,7 @@ use crate::exec::shortcut::{Call, Shortcut};
 use crate::spec::workflow::recipe::{Context, Phase, Recipe, Report, places};
 use crate::spec::workflow::{STEP_PROGRAM, STEP_VARIABLES};
 
-/// The longest file of outputs that the keeper reads. Outputs have far less, but a name may be set many times.
+/// The size limit of an outputs file that the keeper reads. Outputs are much smaller, but a name may be set many times.
 const OUTPUTS_FILE_LEN_MAX: u64 = 4 << 20;
 
 /// How to start a plan's program directly, if it is a plain step.
@@ -38,7 +38,7 @@ pub(crate) fn shortcut(plan: &LaunchPlan) -> Option<Shortcut> {
     Shortcut::new(Call { folder: root.join(FOLDER), files, directory: root.join(places::WORK), words, env })
 }
 
-/// Whether there is nothing to do before its program, beside it, or after it.
+/// Whether the step has nothing to do except run its program.
 fn is_plain(plan: &LaunchPlan, recipe: &Recipe) -> bool {
     let Recipe { workflow, step, run, command, templates, matrix, grace_seconds, .. } = recipe.clone();
     *recipe == Recipe { workflow, step, run, command, templates, matrix, grace_seconds, ..Recipe::default() }
@@ -50,7 +50,7 @@ fn is_plain(plan: &LaunchPlan, recipe: &Recipe) -> bool {
         && !plan.files.iter().any(|file| file.path.starts_with(places::ARCHIVES))
 }
 
-/// The end and the report of a plain step, as the runner would have given them.
+/// Builds the exit status and report of a plain step, as the runner would have.
 pub(crate) fn conclude(plan: &LaunchPlan, ended: Ended, was_stopped: bool, took: Duration) -> (Ended, Report) {
     let own = ended.code.or(ended.signal.map(|signal| 128 + signal));
     let mut code = if was_stopped { Some(STOPPED.into()) } else { own };
@@ -74,7 +74,7 @@ fn read_outputs(plan: &LaunchPlan) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     open_left(&plan.work_dir, OUTPUTS_FILE)?.take(OUTPUTS_FILE_LEN_MAX + 1).read_to_end(&mut bytes)?;
     if bytes.len() as u64 > OUTPUTS_FILE_LEN_MAX {
-        return Err(io::Error::other(format!("their file has more than {OUTPUTS_FILE_LEN_MAX} bytes")));
+        return Err(io::Error::other(format!("the file is larger than {OUTPUTS_FILE_LEN_MAX} bytes")));
     }
     Ok(bytes)
 }

@@ -1,4 +1,4 @@
-//! Programs of a step: started, waited for, and ended in time. Shell.
+//! Starts a step's programs, waits for them, and stops them on timeout. Shell.
 
 use std::io;
 use std::os::unix::process::{CommandExt, ExitStatusExt};
@@ -15,11 +15,11 @@ use crate::spec::workflow::STEP_VARIABLES;
 /// How a program ended.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum End {
-    /// With this exit code; 128 and its number after a signal, as in shells.
+    /// The exit code, or 128 plus the signal number, as in shells.
     Code(u8),
-    /// It was ended, because its time was over.
+    /// The program was stopped because it timed out.
     TimedOut,
-    /// It was ended, because the step was asked to end.
+    /// The program was stopped because the step was asked to stop.
     Stopped,
 }
 
@@ -27,54 +27,54 @@ pub(super) enum End {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Stop {
     pub(super) signal: Signal,
-    /// How long it has after the signal, before it is killed.
+    /// The grace period between the signal and SIGKILL.
     pub(super) grace: Duration,
 }
 
-/// The signal that ends a step without its grace and its last scripts.
+/// The signal that stops a step without its grace period and its cleanup scripts.
 pub(crate) const END_AT_ONCE: Signal = Signal::SIGQUIT;
 
-/// What is left of a grace after it.
+/// The maximum grace period after that signal.
 const HURRIED_GRACE: Duration = Duration::from_secs(1);
 
-/// How often a process group that stops is checked. No signal tells of processes that are not our children.
+/// The polling interval for a stopping process group. SIGCHLD does not cover processes that are not our children.
 const GROUP_CHECKED_EVERY: Duration = Duration::from_millis(20);
 
-/// The signals that ask a step to end.
+/// The signals that ask a step to stop.
 const ENDING: [Signal; 4] = [Signal::SIGTERM, Signal::SIGINT, Signal::SIGHUP, END_AT_ONCE];
 
-/// One of them that came while it was not blocked, or 0.
+/// A stop signal that arrived while signals were unblocked, or 0.
 static NOTED: AtomicI32 = AtomicI32::new(0);
 
 extern "C" fn note_signal(number: libc::c_int) {
     NOTED.store(number, Ordering::Relaxed);
 }
 
-/// The signals that this process waits for, instead of being ended by them.
+/// The signals that this process waits for instead of being killed by them.
 #[derive(Debug)]
 pub(super) struct Signals {
     blocked: SigSet,
     is_cleaning_up: bool,
-    /// Whether [`END_AT_ONCE`] has come.
+    /// Whether [`END_AT_ONCE`] was received.
     pub(super) is_hurried: bool,
 }
 
 impl Signals {
-    /// Blocks them for this process.
+    /// Installs the handlers and blocks the signals.
     pub(super) fn take() -> Self {
         let note = SigAction::new(SigHandler::Handler(note_signal), SaFlags::SA_RESTART, SigSet::empty());
         for signal in ENDING {
-            // SAFETY: the handler only stores a number. It fails for no signal that can be caught.
+            // SAFETY: the handler only stores to an atomic. The call cannot fail for a catchable signal.
             let _ = unsafe { sigaction(signal, &note) };
         }
         let signals: SigSet = ENDING.into_iter().chain([Signal::SIGCHLD]).collect();
-        // Fails for no valid set.
+        // Blocking cannot fail for a valid signal set.
         let _ = signals.thread_block();
         Self { blocked: signals, is_cleaning_up: false, is_hurried: false }
     }
 
-    /// Starts a program, which inherits the signals that are blocked: so they are not, meanwhile. It would also be possible to unblock them
-    /// between fork and exec, but then the program cannot be started in borrowed memory (posix_spawn(3)), which is faster.
+    /// Starts a program with the signals temporarily unblocked, because a child inherits the signal mask. Unblocking
+    /// between fork and exec would rule out the faster posix_spawn(3).
     fn spawn(&self, command: &mut Command) -> io::Result<Child> {
         let _ = self.blocked.thread_unblock();
         let child = command.spawn();
@@ -82,7 +82,7 @@ impl Signals {
         child
     }
 
-    /// The next signal, or none by then.
+    /// Waits for the next signal. `None` on timeout.
     fn next(&mut self, until: Option<Instant>) -> Option<Signal> {
         self.receive(until).inspect(|signal| self.is_hurried |= *signal == END_AT_ONCE)
     }
@@ -91,7 +91,7 @@ impl Signals {
         if let Ok(signal) = Signal::try_from(NOTED.swap(0, Ordering::Relaxed)) {
             return Some(signal);
         }
-        /// As good as for ever.
+        /// Effectively no timeout.
         const LONG: Duration = Duration::from_secs(3_600);
         let left = until.map_or(LONG, |until| until.saturating_duration_since(Instant::now()));
         let time = libc::timespec {
@@ -103,7 +103,7 @@ impl Signals {
         Signal::try_from(number).ok()
     }
 
-    /// Whether this process is asked to end, until then.
+    /// Waits until `until`. Returns true if a stop signal arrives first.
     pub(super) fn is_asked_to_end(&mut self, until: Instant) -> bool {
         loop {
             match self.next(Some(until)) {
@@ -119,7 +119,7 @@ impl Signals {
     }
 }
 
-/// Runs a program to its end, or until `limit`.
+/// Runs a program until it exits or `limit` is reached.
 pub(super) fn run(
     command: &mut Command,
     signals: &mut Signals,
@@ -129,7 +129,7 @@ pub(super) fn run(
     for name in STEP_VARIABLES {
         command.env_remove(name);
     }
-    // A group of its own, so that all of it can be ended.
+    // Use a separate process group, so that all the program's processes can be stopped.
     command.stdin(Stdio::null()).process_group(0);
     let mut child = signals.spawn(command).map_err(|error| not_started(command, &error))?;
     let interruption = loop {
@@ -149,7 +149,8 @@ pub(super) fn run(
     Ok(interruption)
 }
 
-/// Stops a program and its process group. All of it has the grace, since a shell ends before the programs that it runs.
+/// Stops a program and its process group. The whole group gets the grace period, because a shell exits before its
+/// children.
 fn stop_group(child: &mut Child, signals: &mut Signals, Stop { signal, grace }: Stop) -> io::Result<()> {
     let asked = Instant::now();
     signal_group(child, Some(signal));
@@ -163,7 +164,7 @@ fn stop_group(child: &mut Child, signals: &mut Signals, Stop { signal, grace }: 
     child.wait().map(drop)
 }
 
-/// Sends a signal to all of a program's group. False if nothing is left of it.
+/// Sends a signal to a program's process group. Returns false if the group has no processes left.
 fn signal_group(child: &Child, signal: Option<Signal>) -> bool {
     i32::try_from(child.id()).is_ok_and(|group| killpg(Pid::from_raw(group), signal).is_ok())
 }
@@ -176,7 +177,7 @@ fn code_of(status: ExitStatus) -> u8 {
 fn not_started(command: &Command, error: &io::Error) -> Failure {
     let name = command.get_program().to_string_lossy();
     let error = match error.kind() {
-        io::ErrorKind::NotFound => format!("`{name}` is not there: install it on the node, or name nodes that have it"),
+        io::ErrorKind::NotFound => format!("`{name}` was not found: install it on the node, or select nodes that have it"),
         _ => format!("cannot run `{name}`: {error}"),
     };
     Failure::with_code(127, Some(error))

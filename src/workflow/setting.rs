@@ -1,4 +1,4 @@
-//! How the programs of a step are called: their words and their variables. Pure.
+//! The arguments and environment of a step's programs. Pure.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -7,27 +7,26 @@ use crate::spec::workflow::expression::filled;
 use crate::spec::workflow::recipe::{Context, Names, Recipe, interpreter, places};
 use crate::spec::workflow::variable;
 
-/// What is for the step alone, under the directory that was made for it: its scripts, its outputs and its report.
+/// The step's private directory under its root, for its scripts, outputs and report.
 pub(super) const FOLDER: &str = ".narun-step";
 pub(super) const CONTEXT_FILE: &str = ".narun-step/context.json";
 pub(super) const OUTPUTS_FILE: &str = ".narun-step/outputs";
 
-/// One step in its place.
+/// A step with its context and directory.
 pub(super) struct Setting<'a> {
     pub(super) recipe: &'a Recipe,
     pub(super) context: &'a Context,
-    /// The directory that was made for it.
+    /// The step's root directory.
     pub(super) root: &'a Path,
 }
 
 impl Setting<'_> {
-    /// Its `command`, with expressions filled in.
+    /// The step's `command`, with expressions expanded.
     pub(super) fn command(&self) -> Result<Vec<String>, String> {
         self.recipe.command.iter().map(|word| filled(word, &self.names())).collect()
     }
 
-    /// The file for a script, and the words that run it: by the interpreter that its first line names, or by `sh`, which
-    /// ends at the first command that fails.
+    /// The path for a script and the command that runs it. Uses the interpreter from the shebang line, or else `sh -e`.
     pub(super) fn script(&self, name: &str, text: &str) -> (PathBuf, Vec<String>) {
         let path = self.root.join(FOLDER).join(name);
         let (program, argument) = interpreter(text).unwrap_or(("sh", Some("-e")));
@@ -36,7 +35,8 @@ impl Setting<'_> {
         (path, words)
     }
 
-    /// The variables that its programs have beside those of the job, which `of_job` looks up.
+    /// The environment variables that the step's programs get in addition to the job's. `of_job` looks up the job's
+    /// variables.
     pub(super) fn variables(
         &self,
         of_job: impl Fn(&str) -> Option<String>,
