@@ -1,42 +1,43 @@
-//! When to try again. Pure.
+//! Restart backoff. Pure.
 //!
-//! Nothing is given up: a thing that keeps failing is tried for as long as it is wanted, at most a minute apart.
+//! There is no retry limit: a failing operation is retried for as long as it is wanted, at most a minute apart.
 
 use std::time::Duration;
 
 use rand::{Rng, RngExt};
 
-/// The first delay: a service that fell over once is back before anybody notices.
+/// The first delay: short, so that a single crash goes unnoticed.
 const FIRST: Duration = Duration::from_millis(100);
 
-/// The longest delay: what keeps failing costs next to nothing, and is back within a minute of its cause going away.
+/// The longest delay: a persistent failure costs almost nothing, and recovery takes at most a minute once the cause is
+/// fixed.
 const LONGEST: Duration = Duration::from_secs(60);
 
-/// The delay after an end with exit code 0: nothing is wrong, and a program with nothing to do must not use up a processor.
+/// The delay after exit code 0. Nothing is wrong, but a program that exits immediately must not use a whole CPU.
 const AFTER_SUCCESS: Duration = Duration::from_secs(1);
 
-/// How far a delay is shortened at random, so that what fell together does not come back together.
+/// The jitter by which a delay is shortened, so that programs that failed together do not restart together.
 const SPREAD: f64 = 0.2;
 
-/// How long something must have been up for its delays to begin at the first one again: what falls over more often is in a loop.
+/// The uptime after which the backoff resets. Failures at shorter intervals count towards a crash loop.
 const HEALTHY: Duration = Duration::from_secs(300);
 
-/// How many failures in a row are a crash loop: by then it has failed for three seconds, so that chance is no explanation.
+/// The number of consecutive failures that make a crash loop. They span three seconds, which rules out chance.
 const LOOP_AFTER: u32 = 6;
 
-/// The delays of one thing that may fail again and again.
+/// The backoff state of one operation that may fail repeatedly.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Backoff {
     failures: u32,
 }
 
 impl Backoff {
-    /// The delays of something that was in a crash loop before this process knew it.
+    /// The state for a program that was already in a crash loop before this process started.
     pub fn in_loop() -> Self {
         Self { failures: LOOP_AFTER }
     }
 
-    /// It failed after having been up for `healthy`: how long to wait before the next try.
+    /// Records a failure after an uptime of `healthy`, and returns the delay before the next attempt.
     pub fn failed(&mut self, healthy: Duration, rng: &mut impl Rng) -> Duration {
         if healthy >= HEALTHY {
             self.failures = 0;
@@ -44,21 +45,21 @@ impl Backoff {
         self.next_delay(rng)
     }
 
-    /// It ended with exit code 0, and is to run again: how long to wait before the next start. One that ends before it counts as
-    /// ready (`was_ready`) is of no use as a service: that many times in a row is a loop too.
+    /// Records exit code 0 and returns the delay before the restart. A service that exits before it is ready
+    /// (`was_ready`) is useless, so such exits also count towards a crash loop.
     pub fn succeeded(&mut self, was_ready: bool) -> Duration {
         self.failures = if was_ready { 0 } else { self.failures.saturating_add(1) };
         AFTER_SUCCESS
     }
 
-    /// How long to wait after one more failure.
+    /// Records another failure and returns the delay.
     pub fn next_delay(&mut self, rng: &mut impl Rng) -> Duration {
         let doubled = FIRST.saturating_mul(2_u32.saturating_pow(self.failures)).min(LONGEST);
         self.failures = self.failures.saturating_add(1);
         doubled.mul_f64(rng.random_range(1.0 - SPREAD..=1.0))
     }
 
-    /// Whether it has failed so often in a row that only a change from outside will help.
+    /// Whether there were so many consecutive failures that only an external change will help.
     pub fn is_loop(&self) -> bool {
         self.failures >= LOOP_AFTER
     }

@@ -1,12 +1,13 @@
-//! A child that borrows its parent's memory until it becomes its program, as that of vfork(2) does. Shell.
+//! A child process that shares its parent's memory until exec, as with vfork(2). Shell.
 //!
-//! A fork copies the tables of all pages of its parent, and each page again that one of the two then writes to; a start spent more
-//! time on that than on everything it did. A child that borrows has no memory of its own to be copied or thrown away: it runs on its
-//! parent's stack and heap while the parent waits in the kernel. What it has of its own is the rest: descriptors, directory and umask,
-//! dispositions of signals, limits, credentials, namespaces, groups.
+//! A fork copies the parent's page tables, and then every page that either process writes to. That costs more than all
+//! the rest of a launch. A borrowing child has no memory to copy or discard: it runs on the parent's stack and heap
+//! while the parent waits in the kernel. Everything else is its own: file descriptors, working directory, umask, signal
+//! dispositions, limits, credentials, namespaces and cgroups.
 //!
-//! *So what it does to memory, it does to its parent's.* Its action gives back whatever it allocates before it execs, holds no lock then,
-//! unwinds into nobody, and changes nothing that the parent goes on to use. And whatever holds it up, holds up its parent.
+//! *Every memory write of the child therefore affects the parent.* Before it execs, the child's action must free all
+//! that it allocated and release all locks. It must never unwind, or change anything that the parent still uses.
+//! Whatever blocks the child also blocks the parent.
 
 use std::convert::Infallible;
 use std::ffi::c_void;
@@ -18,19 +19,19 @@ use nix::unistd::Pid;
 
 use super::clone::INTO_CGROUP;
 
-/// Whether this program knows how to make such a child on this processor.
+/// Whether borrowing children are implemented for this CPU architecture.
 pub(crate) const IS_KNOWN: bool = cfg!(any(target_arch = "x86_64", target_arch = "aarch64"));
 
-/// Makes a child, in the group of version 2 whose directory `group` is, has it do `action`, and comes back once it has become
-/// another program or has ended. All signals are blocked in the child: what interrupts it must not run in the memory of its parent,
-/// or leave it half-changed.
+/// Creates a child in the v2 cgroup whose directory is `group`, runs `action` in it, and returns once the child has
+/// called exec or exited. All signals are blocked in the child, because a handler must not run in the parent's memory
+/// and an interruption must not leave that memory inconsistent.
 ///
 /// # Safety
-/// This process must have one thread only. The action keeps to the page above: it execs or ends, and leaves the memory as it was
-/// but for what its parent expects.
+/// The process must be single-threaded. The action must follow the rules in the module documentation: it execs or
+/// exits, and changes only memory that the parent expects it to change.
 pub(crate) unsafe fn fork(group: Option<BorrowedFd<'_>>, action: &dyn Fn() -> Infallible) -> nix::Result<Pid> {
     let flags = libc::CLONE_VM | libc::CLONE_VFORK;
-    // SAFETY: `clone_args` is plain numbers, for which zero means "none".
+    // SAFETY: `clone_args` contains only integers, for which zero means "none".
     let mut args: libc::clone_args = unsafe { std::mem::zeroed() };
     args.flags = u64::from(flags.unsigned_abs());
     args.exit_signal = u64::from(libc::SIGCHLD.unsigned_abs());
@@ -40,35 +41,36 @@ pub(crate) unsafe fn fork(group: Option<BorrowedFd<'_>>, action: &dyn Fn() -> In
     }
     let mut mask = SigSet::empty();
     sigprocmask(SigmaskHow::SIG_SETMASK, Some(&SigSet::all()), Some(&mut mask))?;
-    // SAFETY: the caller vouches for the thread and for the action, which outlives the call.
+    // SAFETY: the caller guarantees a single thread and a well-behaved action, which outlives the call.
     let result = unsafe { clone_and_do(&args, (&raw const action).cast()) };
     let unblocked = sigprocmask(SigmaskHow::SIG_SETMASK, Some(&mask), None);
     let child =
         if result < 0 { Err(Errno::from_raw(-i32::try_from(result).unwrap_or(-libc::EIO))) } else { Ok(result) }?;
-    // The kernel refuses no mask (sigprocmask(2)).
-    unblocked.expect("the mask that was there before can be had again");
-    Ok(Pid::from_raw(i32::try_from(child).expect("process numbers have 22 bits")))
+    // The kernel accepts every mask (sigprocmask(2)).
+    unblocked.expect("the previous signal mask can be restored");
+    Ok(Pid::from_raw(i32::try_from(child).expect("process IDs have 22 bits")))
 }
 
-/// What the child does, from the first instruction that is its own.
+/// The child's entry point.
 extern "C" fn begin(action: *const c_void) -> ! {
-    // SAFETY: `fork` has put the action there and waits until this process is done with it.
+    // SAFETY: `fork` passed a pointer to the action, and waits until this process execs or exits.
     let action = unsafe { &*action.cast::<&dyn Fn() -> Infallible>() };
     match action() {}
 }
 
-/// clone3(2) without a stack of its own, so that the child goes on beneath the frame of its parent, which it must not return into:
-/// what it put there would be read by the parent as its own. So it calls [`begin`] right here, and never comes back.
+/// Calls clone3(2) without a new stack, so the child runs below the parent's stack frame. The child must not return
+/// into that frame, because it would overwrite the parent's data. It therefore calls [`begin`] directly and never
+/// returns.
 ///
-/// Gives the child's number, or the error's with a minus.
+/// Returns the child's PID, or a negated errno.
 ///
 /// # Safety
-/// As for [`fork`]; `action` points to one.
+/// As for [`fork`]; `action` must point to such an action.
 #[cfg(target_arch = "x86_64")]
 unsafe fn clone_and_do(args: &libc::clone_args, action: *const c_void) -> isize {
     let result;
-    // SAFETY: the kernel keeps all registers but these three. The child sees the same ones, with 0 for the number; the stack is aligned for
-    // a call, and beneath it nothing is in use.
+    // SAFETY: the kernel preserves all registers except rax, rcx and r11. The child sees the same values, with 0 as the
+    // result. The stack is aligned for a call, and nothing below it is in use.
     unsafe {
         std::arch::asm!(
             "syscall",
@@ -90,15 +92,16 @@ unsafe fn clone_and_do(args: &libc::clone_args, action: *const c_void) -> isize 
     result
 }
 
-/// See above.
+/// The AArch64 version of the function above.
 ///
 /// # Safety
-/// As above.
+/// As for [`fork`].
 #[cfg(target_arch = "aarch64")]
 unsafe fn clone_and_do(args: &libc::clone_args, action: *const c_void) -> isize {
     let result;
-    // SAFETY: the kernel keeps all registers but the first. The child sees the same ones, with 0 for the number; the stack is aligned for a
-    // call, and beneath it nothing is in use. The link register changes in the child alone, which does not return.
+    // SAFETY: the kernel preserves all registers except x0. The child sees the same values, with 0 as the result. The
+    // stack is aligned for a call, and nothing below it is in use. The link register changes only in the child, which
+    // does not return.
     unsafe {
         std::arch::asm!(
             "svc #0",
@@ -117,10 +120,10 @@ unsafe fn clone_and_do(args: &libc::clone_args, action: *const c_void) -> isize 
     result
 }
 
-/// Where nobody has written it down.
+/// The fallback for other architectures.
 ///
 /// # Safety
-/// None is needed.
+/// Always safe.
 #[cfg(not(any(target_arch = "x86_64", target_arch = "aarch64")))]
 unsafe fn clone_and_do(_: &libc::clone_args, _: *const c_void) -> isize {
     -(libc::ENOSYS as isize)
@@ -138,15 +141,15 @@ mod tests {
 
     use super::*;
 
-    /// Ends the calling process at once.
+    /// Exits the calling process immediately.
     fn end(code: i32) -> ! {
-        // SAFETY: runs no handlers, which belong to the tests' own process.
+        // SAFETY: runs no exit handlers, which belong to the test process.
         unsafe { libc::_exit(code) }
     }
 
-    /// The exit code of a forked process in which `action` gave its code: it has one thread, as a keeper has.
+    /// Runs `action` in a forked process, which is single-threaded like a keeper, and returns its exit code.
     fn alone(action: impl FnOnce() -> i32) -> i32 {
-        // SAFETY: the child allocates at most, for which the C library prepares a fork.
+        // SAFETY: the child does no more than allocate, which the C library makes safe after a fork.
         match unsafe { unistd::fork() }.unwrap() {
             ForkResult::Child => end(std::panic::catch_unwind(std::panic::AssertUnwindSafe(action)).unwrap_or(-1)),
             ForkResult::Parent { child } => match waitpid(child, None).unwrap() {
@@ -156,9 +159,9 @@ mod tests {
         }
     }
 
-    /// The exit code of a child that borrows the memory of this process, which has one thread.
+    /// Runs `action` in a borrowing child and returns its exit code. The caller must be single-threaded.
     fn borrower(action: &dyn Fn() -> Infallible) -> i32 {
-        // SAFETY: only called by processes with one thread, and the actions of these tests change cells alone.
+        // SAFETY: only single-threaded processes call this, and the actions in these tests modify only cells.
         let child = unsafe { fork(None, action) }.unwrap();
         match waitpid(child, None).unwrap() {
             WaitStatus::Exited(of, code) if of == child => code,
@@ -187,7 +190,7 @@ mod tests {
             borrower(&|| {
                 let (path, none) = (c"/bin/false", std::ptr::null());
                 let argv = [path.as_ptr(), none];
-                // SAFETY: the lists end with a null; an exec that fails comes back.
+                // SAFETY: both arrays are null-terminated; a failed exec returns.
                 unsafe { libc::execve(path.as_ptr(), argv.as_ptr(), &raw const none) };
                 end(9)
             })
@@ -205,7 +208,7 @@ mod tests {
             let ended = borrower(&|| {
                 let is_blocked = masked(Signal::SIGTERM) && masked(Signal::SIGUSR1);
                 umask(Mode::S_IRWXU);
-                // SAFETY: closes the child's own descriptor, and sets its own disposition; both are its last actions.
+                // SAFETY: changes only the child's own file descriptor and signal disposition, just before it exits.
                 unsafe {
                     libc::close(file.as_raw_fd());
                     libc::signal(libc::SIGUSR1, libc::SIG_IGN);
@@ -218,7 +221,7 @@ mod tests {
             assert!(file.metadata().is_ok() && getcwd().unwrap() == here, "the descriptor or the directory is gone");
             assert_eq!(umask(Mode::empty()), Mode::S_IRWXO);
             assert!(!prctl::get_dumpable().unwrap(), "it can be dumped");
-            // SAFETY: asks by setting what it is to be.
+            // SAFETY: reads the disposition by setting it to the expected value.
             assert_eq!(unsafe { libc::signal(libc::SIGUSR1, libc::SIG_DFL) }, libc::SIG_DFL);
             0
         });

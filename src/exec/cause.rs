@@ -1,11 +1,11 @@
-//! System errors in the words of our messages. Pure.
+//! Formats system errors for narun's messages. Pure.
 
 use std::fmt;
 use std::io;
 
 use nix::errno::Errno;
 
-/// A system error in the words of our messages: lower case, without its number.
+/// A system error in the style of narun's messages: lower case, without the error number.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Cause(pub(crate) Errno);
 
@@ -14,7 +14,7 @@ impl fmt::Display for Cause {
         let text = self.0.desc();
         let mut chars = text.chars();
         match (chars.next(), chars.clone().next()) {
-            // A word is lowered, an abbreviation is not.
+            // Lowercase a word, but not an abbreviation.
             (Some(first), Some(second)) if second.is_lowercase() => {
                 write!(f, "{}{}", first.to_ascii_lowercase(), chars.as_str())
             }
@@ -30,7 +30,7 @@ impl From<Errno> for Cause {
 }
 
 impl Cause {
-    /// The system's error behind one of the standard library; none when the library has made it up itself.
+    /// The OS error underlying `error`, if there is one.
     fn behind(error: &io::Error) -> Option<Self> {
         error.raw_os_error().map(|number| Self(Errno::from_raw(number)))
     }
@@ -42,7 +42,7 @@ impl From<io::Error> for Cause {
     }
 }
 
-/// Why a call of the standard library failed, in our words.
+/// Formats an I/O error in the style of narun's messages.
 pub(crate) fn why(error: &io::Error) -> String {
     Cause::behind(error).map_or_else(|| error.to_string(), |cause| cause.to_string())
 }

@@ -1,8 +1,9 @@
-//! A start that is only tried, so that a running instance is not stopped for a successor that cannot start. Shell.
+//! Start checks: dry runs of a start, so that a running instance is not stopped for a successor that cannot start.
+//! Shell.
 //!
-//! The keeper makes groups, limits and namespaces and forks a child, and that takes every step of the order of a start
-//! ([`launch`](super::launch)), as for any launch. Two things differ: the working directory is one of the check's own, since an instance may
-//! be using the real one; and the program is stopped before its first instruction ([`try_exec`]).
+//! As for any launch, the keeper sets up cgroups, limits and namespaces and forks a child, which performs every
+//! [`launch`](super::launch) step. There are two differences. The check has its own working directory, because an
+//! instance may be using the real one. And the program is stopped before its first instruction ([`try_exec`]).
 
 use std::fs::{self, File, Permissions};
 use std::io::{self, Read, Write};
@@ -20,7 +21,8 @@ use nix::unistd::{self, ForkResult, Pid};
 use super::launch::LaunchError;
 use super::plan::{CHECK_PREFIX, Ended, JOB_PREFIX, LaunchPlan, Memory, Probe, REPORT_FILE, REPORT_LEN_MAX, given_dir};
 
-/// Puts something in the place of a binary that is not here yet: a script's first line is enough to find its interpreter.
+/// Writes a placeholder for a binary that is not on this node yet. A script's first line is enough to find its
+/// interpreter.
 pub(crate) fn put_stand_in(plan: &LaunchPlan) -> Result<(), LaunchError> {
     let Some(line) = plan.check.as_ref().and_then(|check| check.stand_in.as_ref()) else { return Ok(()) };
     let write = || {
@@ -31,12 +33,12 @@ pub(crate) fn put_stand_in(plan: &LaunchPlan) -> Result<(), LaunchError> {
     write().map_err(|e: io::Error| LaunchError::OpenBinary { path: plan.binary.clone(), cause: e.into() })
 }
 
-/// Has a child of this process become the program by `exec`, which returns only why it could not. The child is traced: the kernel stops it
-/// before the program's first instruction (ptrace(2), "Stopped states"), and there it is killed. None: it could, or that cannot be tried
-/// here. To be called with no signal blocked, since a blocked SIGTRAP would stop nothing.
+/// Calls `exec` in a traced child, which the kernel stops before the program's first instruction (ptrace(2), "Stopped
+/// states"), and then kills the child. Returns the exec error, or `None` if exec succeeded or cannot be tested here. No
+/// signal may be blocked, because a blocked SIGTRAP would not stop the child.
 pub(crate) fn try_exec(exec: impl FnOnce() -> Errno) -> Option<Errno> {
     let own = unistd::getpid();
-    // SAFETY: this process was forked from one with one thread, so that the child may do what any program may.
+    // SAFETY: this process is single-threaded, so the child may call any function.
     match unsafe { unistd::fork() } {
         Ok(ForkResult::Child) => {
             let errno = if is_held_by(own) { exec() as i32 } else { 0 };
@@ -45,7 +47,7 @@ pub(crate) fn try_exec(exec: impl FnOnce() -> Errno) -> Option<Errno> {
         Ok(ForkResult::Parent { child }) => {
             let status = wait_for(child);
             if libc::WIFSTOPPED(status) {
-                // SAFETY: the child was not reaped, so the number is still its own.
+                // SAFETY: the child has not been reaped, so its PID cannot have been reused.
                 unsafe { libc::kill(child.as_raw(), libc::SIGKILL) };
                 wait_for(child);
                 return None;
@@ -53,19 +55,20 @@ pub(crate) fn try_exec(exec: impl FnOnce() -> Errno) -> Option<Errno> {
             let code = if libc::WIFEXITED(status) { libc::WEXITSTATUS(status) } else { 0 };
             (code != 0).then(|| Errno::from_raw(code))
         }
-        // A limit of one process, say.
+        // For example, under a limit of one process.
         Err(_) => None,
     }
 }
 
-/// Has this process stopped at its next exec, and killed should its tracer die: without either nothing may be exec'ed.
+/// Arranges for this process to stop at its next exec and to be killed if its tracer dies. It must not exec unless both
+/// succeed.
 fn is_held_by(parent: Pid) -> bool {
-    // SAFETY: asks that the parent traces this process, and touches no memory.
+    // SAFETY: PTRACE_TRACEME accesses no memory.
     let trace = || unsafe { libc::ptrace(libc::PTRACE_TRACEME, 0, ptr::null_mut::<u8>(), ptr::null_mut::<u8>()) };
     prctl::set_pdeathsig(Signal::SIGKILL).is_ok() && unistd::getppid() == parent && trace() == 0
 }
 
-/// Waits for a child of this process; gives its wait status.
+/// Waits for a child and returns its wait status.
 pub(crate) fn wait_for(child: Pid) -> i32 {
     let mut status = 0;
     // SAFETY: writes the status to a local.
@@ -73,11 +76,11 @@ pub(crate) fn wait_for(child: Pid) -> i32 {
     status
 }
 
-/// Waits for a child of this process, and ends as it does.
+/// Waits for a child, and exits with the same exit code or signal.
 pub(crate) fn end_like(child: Pid) -> ! {
     let status = wait_for(child);
     if libc::WIFSIGNALED(status) {
-        // One that is blocked would not end it.
+        // A blocked signal would not terminate this process.
         let _ = SigSet::empty().thread_set_mask();
         // SAFETY: sends a signal to this process alone.
         unsafe { libc::raise(libc::WTERMSIG(status)) };
@@ -85,50 +88,50 @@ pub(crate) fn end_like(child: Pid) -> ! {
     end(if libc::WIFEXITED(status) { libc::WEXITSTATUS(status) } else { 1 })
 }
 
-/// Ends this process, which is a copy of the keeper, at once.
+/// Exits this process, a fork of the keeper, immediately.
 pub(crate) fn end(code: i32) -> ! {
-    // SAFETY: unlike `exit` it runs no handlers, which belong to the keeper.
+    // SAFETY: unlike `exit`, this runs no exit handlers, which belong to the keeper.
     unsafe { libc::_exit(code) }
 }
 
-/// What the end of a check says against the start, where no step has failed.
+/// The error implied by a check's exit status, when no launch step has failed.
 pub(crate) fn error(ended: &Ended) -> Option<String> {
     match (ended.code, ended.signal) {
         (Some(0), _) => None,
         (_, Some(signal)) => Some(match ended.lack_of_memory() {
             Some(_) if ended.out_of_memory == Memory::Own => {
-                format!("cannot start within its limit of memory: the check of that was ended by signal {signal}")
+                format!("cannot start within its memory limit: the start check was terminated by signal {signal}")
             }
-            Some(cause) => format!("cannot check the start: it was ended by signal {signal}, since {cause}"),
-            None => format!("cannot check the start: the check was ended by signal {signal}"),
+            Some(cause) => format!("start check failed: terminated by signal {signal} because {cause}"),
+            None => format!("start check failed: terminated by signal {signal}"),
         }),
         (code, None) => {
-            Some(format!("cannot check the start: the check exited with code {}", code.unwrap_or_default()))
+            Some(format!("start check failed: exited with code {}", code.unwrap_or_default()))
         }
     }
 }
 
-/// What the end of a probe's command says against the instance, and the first line that it has `said`.
+/// Describes a failed probe command, including the first line of its output (`said`). Returns `None` on success.
 pub(crate) fn wrong(probe: &Probe, ended: &Ended, said: &str) -> Option<String> {
     let name = probe.command.first().map_or("", String::as_str);
     let wrong = match (ended.code, ended.signal) {
         (Some(0), _) => return None,
         (Some(code), _) => format!("`{name}` exited with code {code}"),
-        // So the keeper ends it when its time is over.
+        // The keeper sends SIGKILL on timeout.
         (None, Some(libc::SIGKILL)) if ended.oom_kills == 0 => {
             format!("`{name}` took longer than {} s", probe.within_ms / 1_000)
         }
-        (None, signal) => format!("`{name}` was ended by signal {}", signal.unwrap_or_default()),
+        (None, signal) => format!("`{name}` was terminated by signal {}", signal.unwrap_or_default()),
     };
     Some(match said {
-        _ if probe.is_logged => format!("{wrong}; its output is in the log of the instance"),
+        _ if probe.is_logged => format!("{wrong}; its output is in the instance's log"),
         "" => wrong,
         said => format!("{wrong}: {said}"),
     })
 }
 
-/// Opens a file that a job has left in a folder of its working directory. Its user could have put anything in their places: no link is followed,
-/// and a second name of somebody else's file is none of its own.
+/// Opens a file that a job left in its working directory or in a subdirectory. The job's user could have replaced
+/// either path component, so symlinks are not followed, and files with several hard links are rejected.
 pub(crate) fn open_left(work_dir: &Path, place: &str) -> io::Result<File> {
     let mut opened = File::options().read(true).custom_flags(libc::O_DIRECTORY | libc::O_NOFOLLOW).open(work_dir)?;
     let (folder, name) = place.split_once('/').unwrap_or((".", place));
@@ -139,11 +142,11 @@ pub(crate) fn open_left(work_dir: &Path, place: &str) -> io::Result<File> {
     let metadata = opened.metadata()?;
     match metadata.is_file() && metadata.nlink() == 1 {
         true => Ok(opened),
-        false => Err(io::Error::other(format!("`{place}` is no file of its own"))),
+        false => Err(io::Error::other(format!("`{place}` is not a regular file with a single hard link"))),
     }
 }
 
-/// The report in the working directory of a job.
+/// Reads the report from a job's working directory.
 pub(crate) fn left_behind(work_dir: &Path) -> Option<String> {
     let file = open_left(work_dir, REPORT_FILE).ok()?;
     let is_good = file.metadata().is_ok_and(|data| data.len() <= REPORT_LEN_MAX);
@@ -151,7 +154,7 @@ pub(crate) fn left_behind(work_dir: &Path) -> Option<String> {
     (is_good && file.take(REPORT_LEN_MAX).read_to_string(&mut text).is_ok()).then_some(text)
 }
 
-/// Removes the folders that a check or a job has had of its own.
+/// Removes the temporary directories of a check or job.
 pub(crate) fn clean_up(plan: &LaunchPlan) {
     let given = given_dir(&plan.work_dir);
     let given = Some(&given).filter(|given| is_temporary(&plan.work_dir) && given.exists());
@@ -159,14 +162,14 @@ pub(crate) fn clean_up(plan: &LaunchPlan) {
     for folder in own.chain(given) {
         match fs::remove_dir_all(folder) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                tracing::warn!(folder = %folder.display(), %error, "left a folder behind");
+                tracing::warn!(folder = %folder.display(), %error, "cannot remove a directory");
             }
             _ => {}
         }
     }
 }
 
-/// Whether a folder was made for a check or a job alone: no other is ever removed.
+/// Whether a directory was created just for a check or job. No other directory is ever removed.
 pub(crate) fn is_temporary(folder: &Path) -> bool {
     let name = folder.file_name().and_then(|name| name.to_str()).unwrap_or_default();
     [CHECK_PREFIX, JOB_PREFIX].iter().any(|prefix| name.starts_with(prefix))

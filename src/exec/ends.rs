@@ -1,4 +1,4 @@
-//! Ends of pipes and terminals, for tasks. Shell.
+//! Async ends of pipes and terminals, for tokio tasks. Shell.
 
 use std::fs::File;
 use std::io::{self, Read, Write};
@@ -7,23 +7,23 @@ use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
-/// One end, which never waits by itself.
+/// A non-blocking end of a pipe or terminal.
 #[derive(Debug)]
 pub(crate) struct End(AsyncFd<File>);
 
 impl End {
-    /// An end that was made so that it does not wait.
+    /// Wraps a file descriptor that is already non-blocking.
     pub(crate) fn new(end: OwnedFd) -> io::Result<Self> {
-        // SAFETY: the file owns its descriptor, and always gives the same one.
+        // SAFETY: the file owns its file descriptor and always returns the same one.
         unsafe { AsyncFd::register(File::from(end)) }.map(Self).map_err(|error| error.into_parts().1)
     }
 
-    /// Reads what is there, once there is something; 0: there will be nothing more.
+    /// Waits for data and reads it. Returns 0 at end of file.
     pub(crate) async fn read(&self, buffer: &mut [u8]) -> io::Result<usize> {
         self.0.async_io(Interest::READABLE, |mut end| end.read(buffer)).await
     }
 
-    /// Writes all of it; waits while the other side does not read.
+    /// Writes all bytes, waiting for the reader as needed.
     pub(crate) async fn write(&self, mut bytes: &[u8]) -> io::Result<()> {
         while !bytes.is_empty() {
             let written = self.0.async_io(Interest::WRITABLE, |mut end| end.write(bytes)).await?;

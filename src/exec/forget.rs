@@ -1,30 +1,30 @@
-//! Giving back the memory that a fork has copied. Shell.
+//! Releases the memory that a fork has copied. Shell.
 //!
-//! An init runs as long as its instance, and is born as a copy of the keeper. While the keeper goes on and changes its own pages, the
-//! init would keep the old ones, 200 KiB or so for each, with what stood in them: the environments of other instances among the
-//! rest. The kernel takes single pages back (MADV_DONTNEED in madvise(2)); the code is shared anyway.
+//! An init starts as a copy of the keeper and runs as long as its instance. As the keeper modifies its own pages, each
+//! init would retain the old ones: about 200 KiB, which include the environments of other instances. The init releases
+//! them with MADV_DONTNEED (madvise(2)). Code pages are shared anyway.
 
 use std::ops::Range;
 
-/// How much of the stack is left on both sides of the frame that goes on: more than that frame and the deepest call out of it take.
+/// The amount of stack kept on each side of the live frame: more than that frame and its deepest call need.
 const FRAME_LEN_MAX: usize = 16 * 1024;
 
-/// Pages have this size, or one that divides [`FRAME_LEN_MAX`] too.
+/// The page size is this, or another divisor of [`FRAME_LEN_MAX`].
 const PAGE_LEN: usize = 4096;
 
-/// Gives back the heap, and the stack but for the surroundings of `frame`, which points to a local variable of the caller. What cannot
-/// be given back stays, at no harm but its size.
+/// Releases the heap and the stack, except around `frame`, which points to a local variable of the caller. Memory that
+/// cannot be released is harmless apart from its size.
 ///
 /// # Safety
-/// The caller never returns, and uses from now on only variables of its own frame, which hold no references: no heap, and nothing of its
-/// callers. The process has one thread.
+/// The caller must never return. It may use only variables of its own frame, and they must not refer to the heap or to
+/// outer frames. The process must be single-threaded.
 pub(crate) unsafe fn all_but(frame: *const i32) {
     let maps = super::proc::read("/proc/self/maps").unwrap_or_default();
     let (heap, stack) = (named(&maps, "[heap]"), named(&maps, "[stack]"));
     drop(maps);
-    // SAFETY: only asks where it is.
+    // SAFETY: only obtains the address.
     let errno = unsafe { libc::__errno_location() } as usize;
-    // In programs without dynamic linking the variables of the thread may stand in the heap; then it stays.
+    // In statically linked programs, thread-local storage may be in the heap, which must then be kept.
     if !heap.contains(&errno) {
         give_back(heap);
     }
@@ -37,12 +37,12 @@ pub(crate) unsafe fn all_but(frame: *const i32) {
 
 fn give_back(pages: Range<usize>) {
     if !pages.is_empty() {
-        // SAFETY: these pages are this process's own, and its caller has promised that nothing in them is used again.
+        // SAFETY: the pages belong to this process, and the caller guarantees that they are never used again.
         unsafe { libc::madvise(pages.start as *mut libc::c_void, pages.len(), libc::MADV_DONTNEED) };
     }
 }
 
-/// The addresses of the mapping of this name (proc_pid_maps(5)); an empty range when there is none.
+/// The address range of the named mapping (proc_pid_maps(5)), or an empty range if there is none.
 fn named(maps: &str, name: &str) -> Range<usize> {
     let addresses = maps.lines().find(|line| line.ends_with(name)).and_then(|line| {
         let (start, end) = line.split_once(' ')?.0.split_once('-')?;

@@ -1,14 +1,14 @@
-//! The signals that this process ignores, which exec would hand on (execve(2)). Shell.
+//! The signals that this process ignores, which exec would preserve (execve(2)). Shell.
 //!
-//! Rust's runtime ignores SIGPIPE, the keeper SIGHUP, and whoever started it may have ignored more. Handlers need no care: exec does away
-//! with them.
+//! Rust's runtime ignores SIGPIPE, the keeper ignores SIGHUP, and the parent process may have ignored others. Handlers
+//! need no treatment, because exec resets them.
 
 use nix::errno::Errno;
 
-/// How long the kernel's masks of signals are, in bytes.
+/// The size of the kernel's signal mask in bytes.
 const MASK_LEN: usize = 8;
 
-/// As the kernel has it: handler, flags, restorer and mask. Zeros mean SIG_DFL.
+/// The kernel's `sigaction` layout: handler, flags, restorer and mask. All zeros means SIG_DFL.
 type Action = [u64; 4];
 
 /// A set of signals.
@@ -16,20 +16,20 @@ type Action = [u64; 4];
 pub(crate) struct Ignored(u64);
 
 impl Ignored {
-    /// Those of now.
+    /// Returns the currently ignored signals.
     pub(crate) fn read() -> Self {
         let is_ignored = |number: &i32| match action(*number, None) {
             Ok([handler, ..]) => handler == libc::SIG_IGN as u64,
-            // It is set to its default at no harm.
+            // Resetting the signal to its default is harmless.
             Err(_) => true,
         };
         Self(all().filter(is_ignored).fold(0, |set, number| set | 1 << (number - 1)))
     }
 
-    /// Ignores none of them any more.
+    /// Resets these signals to their default disposition.
     pub(crate) fn reset(self) {
         for number in all().filter(|number| self.0 & 1 << (number - 1) != 0) {
-            // Cannot fail for what could be ignored.
+            // Cannot fail for a signal that can be ignored.
             let _ = action(number, Some(&[0; 4]));
         }
     }
@@ -39,12 +39,12 @@ fn all() -> impl Iterator<Item = i32> {
     1..=libc::SIGRTMAX()
 }
 
-/// Sets the disposition of a signal, if there is one to be set; gives the one before. The C library's own call refuses the two signals
-/// that it keeps to itself, which may be ignored like any other.
+/// Sets a signal's disposition if `new` is given, and returns the previous one. This uses the raw system call because
+/// the C library refuses its two reserved signals, which can be ignored like any other.
 fn action(number: i32, new: Option<&Action>) -> nix::Result<Action> {
     let mut old = [0; 4];
     let new = new.map_or(std::ptr::null(), |new| new.as_ptr());
-    // SAFETY: reads one action and writes the other, both as the kernel has them, and installs no handler.
+    // SAFETY: both actions have the kernel's layout, and no handler is installed.
     let result = unsafe { libc::syscall(libc::SYS_rt_sigaction, number, new, old.as_mut_ptr(), MASK_LEN) };
     Errno::result(result).map(|_| old)
 }

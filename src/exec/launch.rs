@@ -1,12 +1,12 @@
-//! The order of a start: what stands between the fork and the program. Shell.
+//! The launch sequence: all steps between fork and exec. Shell.
 //!
-//! [`run_order`] runs in the keeper's child and *is* the order; nothing else prepares an instance's process. The keeper has one
-//! thread, so its child may allocate like any other program. Every step has an error of its own, which crosses to the keeper on
-//! the report socket; that the program runs shows itself by the socket being closed, since exec closes it.
+//! [`run_order`] runs in the keeper's child and defines the sequence; nothing else prepares an instance's process. The
+//! keeper is single-threaded, so its child may allocate freely. Every step has its own error, which is sent to the
+//! keeper on the report socket. Exec closes that socket, which tells the keeper that the program is running.
 //!
-//! The child has borrowed the keeper's memory where it can ([`borrow`](super::borrow)), and then the order is [tried](try_order): it waits for
-//! nothing and says nothing of what fails, since the keeper has it run anew, in a fork, whatever the matter was. For that it can be run
-//! twice, and at the exec it holds no memory that nobody would give back.
+//! Where possible, the child [borrows](super::borrow) the keeper's memory and only [tries](try_order) the sequence. It
+//! then never blocks and reports no errors, because the keeper repeats any failed attempt in a fork. The sequence must
+//! therefore be safe to run twice, and must hold no allocations at the exec, where they would leak.
 
 use std::cell::Cell;
 use std::convert::Infallible;
@@ -44,129 +44,127 @@ use super::systemd;
 use super::terminal;
 use crate::confinement::{self, Capabilities, Enforced, Landlock, Reach};
 
-/// The exit code of a child that never became its program. The keeper knows the reason from the report; the code is for those
-/// who read traces, and is the one that shells use.
+/// The exit code of a child that failed before exec, as used by shells. It only helps in traces, because the keeper
+/// gets the reason from the report.
 pub(crate) const EXIT_NOT_STARTED: i32 = 127;
 
-/// Files that an instance makes are readable by all and writable by their owner, unless the program says otherwise.
+/// By default, an instance's files are world-readable and writable by their owner.
 const UMASK: Mode = Mode::from_bits_truncate(0o022);
 
-/// On the report socket: this child (by the sender's credentials) is about to become the program.
+/// Report message: the sender, identified by its credentials, is about to exec the program.
 pub(crate) const REPORT_READY: u8 = 1;
-/// On the report socket: the start has failed, the error's text follows.
+/// Report message: the start has failed. The error text follows.
 pub(crate) const REPORT_FAILED: u8 = 2;
-/// On the report socket: what of its confinement the program has; sent only when there is something to say.
+/// Report message: the confinement in effect. Sent only if it is not empty.
 pub(crate) const REPORT_ENFORCED: u8 = 3;
-/// On the report socket: these sockets, which come along, stand in the instance's network. What comes in on them is to be carried to
-/// the host's loopback.
+/// Report message: the attached sockets are in the instance's network namespace. Their traffic must be forwarded to the
+/// host's loopback interface.
 pub(crate) const REPORT_PORTS: u8 = 4;
-/// On the report socket: on this socket, which comes along, the program says how it is.
+/// Report message: the attached socket receives the program's status notifications.
 pub(crate) const REPORT_NOTIFY: u8 = 5;
-/// Longest report, in bytes; the text is cut there. Paths are its long part, and there are two at most.
+/// The maximum report length in bytes; longer text is truncated. A report contains at most two paths, which are its
+/// longest parts.
 pub(crate) const REPORT_LEN_MAX: usize = 16 * 1024;
 
-/// All that a start needs.
+/// The inputs of a start.
 pub(crate) struct Start<'a> {
-    /// What to start.
     pub(crate) plan: &'a LaunchPlan,
-    /// How it is called.
+    /// The program's arguments and environment.
     pub(crate) invocation: &'a Invocation,
-    /// Whether a step may wait, as for a file system that is far away.
+    /// Whether a step may block, for example on a remote file system.
     pub(crate) may_wait: bool,
-    /// The control group to be in, if there is one.
+    /// The cgroup to run in, if any.
     pub(crate) group: Option<&'a Group>,
-    /// Whether the keeper's child is in the group of version 2 by its birth.
+    /// Whether the keeper's child started directly in the v2 cgroup.
     pub(crate) is_born_in_group: bool,
-    /// The namespaces that were made for it.
+    /// The namespaces created for the run.
     pub(crate) spaces: CloneFlags,
-    /// The user to map, where a user namespace is one of them.
+    /// The user to map, if there is a new user namespace.
     pub(crate) user: Option<namespaces::User>,
-    /// Whether an init above has [settled](settle) it in all of this.
+    /// Whether an init has already called [`settle`].
     pub(crate) is_settled: bool,
-    /// The process that must not be survived.
+    /// The process that the program must not outlive.
     pub(crate) parent: Pid,
-    /// Where standard input comes from; none: there is none.
+    /// Standard input. `None` means `/dev/null`.
     pub(crate) stdin: Option<&'a OwnedFd>,
-    /// Where standard output goes.
     pub(crate) stdout: &'a OwnedFd,
-    /// Where standard error goes.
     pub(crate) stderr: &'a OwnedFd,
-    /// Where the report goes.
+    /// The report socket.
     pub(crate) report: &'a OwnedFd,
-    /// The limit of open files that the keeper itself was started with; it has raised its own since.
+    /// The keeper's open file limit from before it raised the limit.
     pub(crate) open_files: (rlim_t, rlim_t),
-    /// The mount namespace for one that could leave its group, or why there is none; none where it cannot.
+    /// For a program that could leave its cgroup: the mount namespace that prevents this, or why it is unavailable.
     pub(crate) closed_groups: Option<&'a Result<BorrowedFd<'a>, CgroupfsError>>,
-    /// The binary, where the keeper has opened it.
+    /// The binary, if the keeper has already opened it.
     pub(crate) binary: Option<&'a Binary>,
-    /// The filter of calls for what is kept of the capabilities.
+    /// The seccomp filter for the retained capabilities.
     pub(crate) filter: &'a Filter,
     /// The signals that the keeper ignores.
     pub(crate) ignored: Ignored,
-    /// What the keeper itself may do: no more than that can be kept, whatever a namespace of its own makes of it.
+    /// The keeper's own capabilities. The program keeps no more than these, even if a user namespace grants more.
     pub(crate) capabilities: Capabilities,
-    /// The data directory, which is hidden from the program but for what is its own.
+    /// The data directory, which is hidden from the program except for its own files.
     pub(crate) data_dir: &'a Path,
     /// The listening sockets of the plan.
     pub(crate) sockets: &'a [BorrowedFd<'a>],
 }
 
-/// Why a program could not be started: one variant for each step of the order.
+/// Why a program could not be started, with one variant for each launch step.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum LaunchError {
     #[error(transparent)]
     EnterGroup(#[from] GroupError),
-    #[error("cannot make namespaces of its own ({names}): {cause}{hint}")]
+    #[error("cannot create namespaces ({names}): {cause}{hint}")]
     Namespaces { names: String, cause: Cause, hint: &'static str },
     #[error("cannot map the user in the user namespace (`{path}`): {cause}")]
     MapUser { path: &'static str, cause: Cause },
     #[error("cannot fork: {0}")]
     Fork(Cause),
-    #[error("cannot ask for the parent-death signal: {0}")]
+    #[error("cannot set the parent-death signal: {0}")]
     ParentDeath(Cause),
     #[error("the keeper has died")]
     ParentGone,
-    #[error("cannot begin a session: {0}")]
+    #[error("cannot create a session: {0}")]
     Session(Cause),
-    #[error("cannot make its terminal that of its session: {0}")]
+    #[error("cannot set the controlling terminal: {0}")]
     Terminal(Cause),
     #[error("cannot open the network namespace `{}`: {cause}", path.display())]
     OpenNetwork { path: PathBuf, cause: Cause },
     #[error("`{}` is not a network namespace", .0.display())]
     NoNetwork(PathBuf),
-    #[error("cannot join the network namespace `{}`: only root may, and this is user {uid}", path.display())]
+    #[error("cannot join the network namespace `{}`: this requires root, but narun runs as user {uid}", path.display())]
     NetworkOfOthers { path: PathBuf, uid: u32 },
     #[error("cannot join the network namespace `{}`: {cause}", path.display())]
     JoinNetwork { path: PathBuf, cause: Cause },
-    #[error("cannot bring up the loopback: {0}")]
+    #[error("cannot bring up the loopback interface: {0}")]
     Loopback(Cause),
-    #[error("cannot listen on {protocol} `{address}` for the host's port: {cause}")]
+    #[error("cannot listen on {protocol} `{address}` to forward the host's port: {cause}")]
     ListenFor { protocol: &'static str, address: SocketAddr, cause: Cause },
-    #[error("cannot hand the forwarded ports to the keeper: {0}")]
+    #[error("cannot pass the forwarded ports to the keeper: {0}")]
     HandOver(Cause),
-    #[error("cannot make the socket `{}` for what it says of itself: {cause}", path.display())]
+    #[error("cannot create the notification socket `{}`: {cause}", path.display())]
     NotifySocket { path: PathBuf, cause: Cause },
-    #[error("`preStart` has failed: `{name}` {how}")]
+    #[error("`preStart` failed: `{name}` {how}")]
     Before { name: String, how: String },
-    #[error("cannot enter the namespaces of the instance: {0}")]
+    #[error("cannot enter the instance's namespaces: {0}")]
     Beside(Cause),
     #[error("cannot run `{name}`: not found in PATH `{search}`")]
     NoCommand { name: String, search: String },
-    #[error("cannot part the mounts from the host's: {0}")]
+    #[error("cannot make the mounts private: {0}")]
     PrivateMounts(Cause),
-    #[error("cannot make mounts of its own, so that the node's files are in its reach: {0}")]
+    #[error("cannot create a mount namespace, so the program can access the node's files: {0}")]
     OwnMounts(Cause),
-    #[error("cannot close the mounts outside: {0}")]
+    #[error("cannot make the other mounts read-only: {0}")]
     ReadOnly(Cause),
-    #[error("cannot hide the node's files, so that they are in its reach: {0}")]
+    #[error("cannot hide the node's files, so the program can access them: {0}")]
     Hide(Cause),
     #[error("cannot mount {what} on `{}`: {cause}", at.display())]
     Mount { what: &'static str, at: PathBuf, cause: Cause },
-    #[error("cannot keep `{}` in reach beneath an empty file system: {cause}", path.display())]
+    #[error("cannot keep `{}` accessible under an empty file system: {cause}", path.display())]
     KeepInReach { path: PathBuf, cause: Cause },
-    #[error("cannot set up descriptor {number}: {cause}")]
+    #[error("cannot set up file descriptor {number}: {cause}")]
     Descriptor { number: i32, cause: Cause },
-    #[error("cannot mark descriptors to be closed: {0}")]
+    #[error("cannot mark file descriptors close-on-exec: {0}")]
     CloseOthers(Cause),
     #[error(transparent)]
     WorkDir(#[from] WorkDirError),
@@ -177,18 +175,18 @@ pub(crate) enum LaunchError {
     #[error("cannot reset the signal mask: {0}")]
     SignalMask(Cause),
     #[error(
-        "cannot set the limit of open files to {wanted}: {cause}; narun itself has {own}, which `LimitNOFILE=` of its service raises"
+        "cannot set the open file limit to {wanted}: {cause}; narun's own limit is {own}, raise it with `LimitNOFILE=` in its systemd unit"
     )]
     OpenFiles { wanted: rlim_t, own: rlim_t, cause: Cause },
-    #[error("cannot forbid core dumps: {0}")]
+    #[error("cannot disable core dumps: {0}")]
     CoreDumps(Cause),
     #[error(transparent)]
     Identity(#[from] IdentityError),
-    #[error("cannot close the memory of a starting program to others: {0}")]
+    #[error("cannot make the starting process non-dumpable: {0}")]
     Dumpable(Cause),
     #[error(transparent)]
     Capabilities(#[from] CapabilityError),
-    #[error("cannot give up new privileges: {0}")]
+    #[error("cannot set `no_new_privs`: {0}")]
     NoNewPrivileges(Cause),
     #[error(transparent)]
     Landlock(#[from] LandlockError),
@@ -196,52 +194,52 @@ pub(crate) enum LaunchError {
     OpenBinary { path: PathBuf, cause: Cause },
     #[error("the binary `{}` is not a regular file", .0.display())]
     NotRegular(PathBuf),
-    #[error("the binary `{}` is writable by others (mode {mode:o}): what was verified may have changed", path.display())]
+    #[error("the binary `{}` is writable by others (mode {mode:o}): it may have changed since it was verified", path.display())]
     WritableByOthers { path: PathBuf, mode: u32 },
     #[error("cannot run the interpreter `{}`: not found in PATH `{search}`{}", name.trim_end(), hint_on_line(name))]
     NoInterpreter { name: String, search: String },
     #[error("cannot run the interpreter `{name}`: {cause}")]
     RunInterpreter { name: String, cause: Cause },
     #[error(
-        "cannot run `{}`: its first line names the interpreter `{}`, which is not there{}",
+        "cannot run `{}`: its first line names the interpreter `{}`, which does not exist{}",
         path.display(),
         interpreter.trim_end(),
         hint_on_line(interpreter)
     )]
     NoShebang { path: PathBuf, interpreter: String },
-    #[error("cannot run `{}`: it is neither a program for this machine nor a script that begins with `#!`", .0.display())]
+    #[error("cannot run `{}`: it is neither an executable for this machine nor a script that starts with `#!`", .0.display())]
     Format(PathBuf),
     #[error("cannot run `{}`: {cause}", path.display())]
     Run { path: PathBuf, cause: Cause },
     #[error(
-        "cannot run `{}`: Landlock refuses it\nhint: a program that is not static needs the loader and the libraries of \
+        "cannot run `{}`: denied by Landlock\nhint: a dynamically linked program needs the loader and libraries allowed by \
          `landlock: {{shared: true}}`",
         path.display()
     )]
     RunRestricted { path: PathBuf },
     #[error(
-        "the secret `{name}` is too long for the variable `{variable}`\nhint: `mounts` gives it as a file: `source: {{secret: {name}}}`"
+        "the secret `{name}` is too long for the variable `{variable}`\nhint: provide it as a file in `mounts`: `source: {{secret: {name}}}`"
     )]
     LongSecret { name: String, variable: String },
-    #[error("{what} holds a zero byte, which no program can be given")]
+    #[error("{what} contains a NUL byte, which cannot be passed to a program")]
     ZeroByte { what: String },
 }
 
-/// What may be wrong with the first line of a script that names this.
+/// A hint about what may be wrong with a shebang line that names this interpreter.
 fn hint_on_line(name: &str) -> &'static str {
     match name {
         _ if name.ends_with('\r') => {
-            "\nhint: its lines end as on Windows, and the kernel takes the end for a part of the name: save it with Unix line ends"
+            "\nhint: the script has Windows line endings, so the kernel reads the carriage return as part of the name; save it with Unix line endings"
         }
         _ if name.contains(' ') => {
-            "\nhint: this is taken for one name: `env -S` takes it apart, and `command` has no arguments; those of the program are in `args`"
+            "\nhint: the whole text is treated as one name; use `env -S` to split it, and put the program's arguments in `args`, not in `command`"
         }
         _ => "",
     }
 }
 
-/// Does everything that there is to do in the child, and becomes the program. Returns only when a step has failed. The page of
-/// `sandbox` says what each step is for.
+/// Performs all launch steps in the child and execs the program. Returns only if a step fails. The documentation of
+/// `sandbox` explains the purpose of each step.
 pub(crate) fn run_order(start: &Start<'_>) -> Result<Infallible, LaunchError> {
     let (plan, confinement) = (start.plan, &start.plan.confinement);
     let mut enforced = Enforced::default();
@@ -265,7 +263,7 @@ pub(crate) fn run_order(start: &Start<'_>) -> Result<Infallible, LaunchError> {
     if let Some(user) = user {
         own_output(start, user)?;
         identity::take_on(user)?;
-        // A change of user clears both.
+        // Changing the user resets both settings.
         prctl::set_dumpable(false).map_err(|e| LaunchError::Dumpable(e.into()))?;
         die_with_parent(start)?;
         work_dir::is_within_reach(&plan.work_dir, &user.name)?;
@@ -275,7 +273,7 @@ pub(crate) fn run_order(start: &Start<'_>) -> Result<Infallible, LaunchError> {
     let plan = match plan.probe() {
         Some(probe) => {
             let mut command = program::of_command(plan, &probe.command)?;
-            // As commands of systemd know it.
+            // As systemd sets it for its commands.
             command.env.extend(main_pid.map(|pid| ("MAINPID".to_owned(), pid)));
             command
         }
@@ -291,16 +289,16 @@ pub(crate) fn run_order(start: &Start<'_>) -> Result<Infallible, LaunchError> {
     become_program(&Start { plan: &plan, invocation: &Invocation::of(&plan)?, ..*start }, place, enforced)
 }
 
-/// Where a program is about to begin.
+/// The file system view in which a program starts.
 #[derive(Clone, Copy)]
 struct Place {
-    /// Whether the binary is there by its own name.
+    /// Whether the binary is accessible under its own name.
     is_named: bool,
-    /// Whether what it may not write to is mounted read-only.
+    /// Whether paths that the program may not write to are mounted read-only.
     is_read_only: bool,
 }
 
-/// Makes the place of an instance: its network, working directory, files and mounts.
+/// Sets up an instance's network, working directory, files and mounts.
 fn prepare(start: &Start<'_>, user: Option<&Identity>, enforced: &mut Enforced) -> Result<Place, LaunchError> {
     let (plan, confinement) = (start.plan, &start.plan.confinement);
     or_left_out(start, enforced, network::network(start))?;
@@ -323,7 +321,7 @@ fn prepare(start: &Start<'_>, user: Option<&Identity>, enforced: &mut Enforced) 
     Ok(Place { is_named: hidden.is_named, is_read_only })
 }
 
-/// Goes to the place of an instance that runs.
+/// Enters the namespaces and working directory of a running instance.
 fn beside(plan: &LaunchPlan, probe: &Probe) -> Result<Place, LaunchError> {
     let pid = probe.pid.unwrap_or_default();
     let has_mounts = beside::enter(pid).map_err(|e| LaunchError::Beside(e.into()))?;
@@ -332,7 +330,7 @@ fn beside(plan: &LaunchPlan, probe: &Probe) -> Result<Place, LaunchError> {
     Ok(Place { is_named: false, is_read_only: has_mounts && plan.confinement.landlock.is_some() })
 }
 
-/// Gives up what the program may not do, and becomes it.
+/// Applies the final restrictions and execs the program.
 fn become_program(start: &Start<'_>, place: Place, mut enforced: Enforced) -> Result<Infallible, LaunchError> {
     let plan = start.plan;
     let opened;
@@ -361,7 +359,7 @@ fn become_program(start: &Start<'_>, place: Place, mut enforced: Enforced) -> Re
     program.begin(start.may_wait)
 }
 
-/// What the keeper's child does first, be it the program or its init: it goes where it belongs.
+/// The first step of the keeper's child, whether program or init: enters the cgroups and maps the user.
 pub(crate) fn settle(start: &Start<'_>) -> Result<(), LaunchError> {
     if let Some(group) = start.group {
         if !start.is_born_in_group {
@@ -372,7 +370,7 @@ pub(crate) fn settle(start: &Start<'_>) -> Result<(), LaunchError> {
     start.user.map_or(Ok(()), namespaces::User::map)
 }
 
-/// A step that failed fails the start, unless its specification would rather go without.
+/// Fails the start if `step` failed, unless the specification is best-effort.
 fn or_left_out(start: &Start<'_>, enforced: &mut Enforced, step: Result<(), LaunchError>) -> Result<(), LaunchError> {
     match step {
         Err(error) if start.plan.confinement.best_effort => {
@@ -383,56 +381,57 @@ fn or_left_out(start: &Start<'_>, enforced: &mut Enforced, step: Result<(), Laun
     }
 }
 
-/// Runs the order as the last thing that this process does: reports why it failed, if it does, and exits.
+/// Runs the launch sequence. On failure, reports the error and exits.
 pub(crate) fn run_order_or_exit(start: &Start<'_>) -> ! {
     exit_with_report(start.report, || run_order(start))
 }
 
-/// Runs the order in a child that has borrowed the keeper's memory. If a step fails, notes in `has_failed`, which the keeper reads, that it
-/// is to be run anew, and ends.
+/// Runs the launch sequence in a child that borrows the keeper's memory. On failure, sets `has_failed` so that the
+/// keeper retries with a fork, and exits.
 pub(crate) fn try_order(start: &Start<'_>, has_failed: &Cell<bool>) -> ! {
-    // Neither a panic nor an error leaves anything behind: both are dropped here, before the keeper goes on.
+    // Drop the error or panic payload here, so that nothing leaks in the keeper's memory.
     let _ = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| run_order(start).map_err(drop)));
     has_failed.set(true);
-    // SAFETY: ends this process at once; unlike `exit` it runs no handlers, which belong to the keeper.
+    // SAFETY: unlike `exit`, this runs no exit handlers, which belong to the keeper.
     unsafe { libc::_exit(EXIT_NOT_STARTED) }
 }
 
-/// Runs `action`, sends its error to the keeper, and exits. Nothing unwinds out of here: above stands the keeper's own loop, of
-/// which this process is a copy.
+/// Runs `action`, sends its error to the keeper, and exits. Nothing may unwind out of here, because the outer frames
+/// are a copy of the keeper's event loop.
 pub(crate) fn exit_with_report(report: &OwnedFd, action: impl FnOnce() -> Result<Infallible, LaunchError>) -> ! {
     let outcome = std::panic::catch_unwind(std::panic::AssertUnwindSafe(action));
     let error = match outcome {
         Ok(Ok(never)) => match never {},
         Ok(Err(error)) => error.to_string(),
-        Err(_) => "the start panicked; the keeper's log has the place".to_owned(),
+        Err(_) => "panic during start; see the keeper's log".to_owned(),
     };
     let mut packet = vec![REPORT_FAILED];
     packet.extend_from_slice(error.as_bytes());
     packet.truncate(REPORT_LEN_MAX);
-    // When the keeper is gone there is nobody to tell.
+    // Fails only if the keeper is gone.
     let _ = send(report.as_raw_fd(), &packet, MsgFlags::MSG_NOSIGNAL);
-    // SAFETY: ends this process at once; unlike `exit` it runs no handlers, which belong to the keeper.
+    // SAFETY: unlike `exit`, this runs no exit handlers, which belong to the keeper.
     unsafe { libc::_exit(EXIT_NOT_STARTED) }
 }
 
-/// Asks for SIGKILL on the death of the parent, then looks whether it had died before.
+/// Requests SIGKILL on the parent's death, then checks that the parent has not already died.
 fn die_with_parent(start: &Start<'_>) -> Result<(), LaunchError> {
     prctl::set_pdeathsig(Signal::SIGKILL).map_err(|e| LaunchError::ParentDeath(e.into()))?;
-    // A probe may have a parent in another PID namespace, and ends within seconds anyway.
+    // A probe's parent may be in another PID namespace, and a probe exits within seconds anyway.
     if unistd::getppid() != start.parent && start.plan.probe().is_none() {
         return Err(LaunchError::ParentGone);
     }
     Ok(())
 }
 
-/// The kernel adds the sender's process number to this packet, translated into the keeper's PID namespace.
+/// The kernel attaches the sender's PID to this packet, translated into the keeper's PID namespace.
 fn report_ready(start: &Start<'_>) {
-    // A keeper that is gone has been noticed a step ago, or will take this process along.
+    // If the keeper is gone, the previous step noticed it, or the parent-death signal kills this process.
     let _ = send(start.report.as_raw_fd(), &[REPORT_READY], MsgFlags::MSG_NOSIGNAL);
 }
 
-/// 0 is /dev/null, 1 and 2 are the pipes, all others close on exec. Where it has a terminal, all three are that.
+/// Sets up file descriptors 0 (`/dev/null` by default), 1 and 2 (the pipes), or a terminal for all three. All others
+/// close on exec.
 fn descriptors(start: &Start<'_>) -> Result<(), LaunchError> {
     let failed = |number| move |e: Errno| LaunchError::Descriptor { number, cause: e.into() };
     match start.stdin {
@@ -450,7 +449,8 @@ fn descriptors(start: &Start<'_>) -> Result<(), LaunchError> {
     close_others_on_exec().map_err(|e| LaunchError::CloseOthers(e.into()))
 }
 
-/// Makes its pipes, or its terminal, the user's: `/dev/stdout` and the like are opened anew by their modes, as any file is.
+/// Makes the user the owner of the pipes or the terminal. Opening `/dev/stdout` and the like checks permissions, as for
+/// any file.
 fn own_output(start: &Start<'_>, user: &Identity) -> Result<(), LaunchError> {
     let (uid, gid) = (Uid::from_raw(user.uid), Gid::from_raw(user.gid));
     let output = [(libc::STDOUT_FILENO, start.stdout), (libc::STDERR_FILENO, start.stderr)];
@@ -460,14 +460,14 @@ fn own_output(start: &Start<'_>, user: &Identity) -> Result<(), LaunchError> {
     Ok(())
 }
 
-/// All but the first three descriptors of this process close on exec.
+/// Marks all file descriptors except the first three close-on-exec.
 pub(crate) fn close_others_on_exec() -> nix::Result<()> {
-    // SAFETY: only marks descriptors close-on-exec; every one stays usable by its owner until then.
+    // SAFETY: only sets close-on-exec; every file descriptor stays usable by its owner until the exec.
     let result = unsafe { libc::syscall(libc::SYS_close_range, 3u32, u32::MAX, libc::CLOSE_RANGE_CLOEXEC) };
     Errno::result(result).map(drop)
 }
 
-/// What is kept of the keeper's capabilities.
+/// The keeper's capabilities that the program keeps.
 fn capabilities_to_keep(start: &Start<'_>, enforced: &mut Enforced) -> Result<Capabilities, CapabilityError> {
     let (kept, lacking) = capabilities_of(start.plan, start.capabilities);
     if !lacking.is_empty() {
@@ -480,12 +480,13 @@ fn capabilities_to_keep(start: &Start<'_>, enforced: &mut Enforced) -> Result<Ca
     Ok(kept)
 }
 
-/// What a plan's program keeps of the keeper's capabilities, and the names of those that are not there to be kept.
+/// The capabilities that a plan's program keeps, and the names of requested ones that the keeper lacks.
 pub(crate) fn capabilities_of(plan: &LaunchPlan, own: Capabilities) -> (Capabilities, Vec<&'static str>) {
     capabilities::to_keep(plan.confinement.capabilities, runs_as_root(plan), own)
 }
 
-/// Which calls the rules of Landlock need refused, since they do not see them. Where all of them must hold, what cannot be restricted is refused whole.
+/// The system calls that seccomp must deny because they bypass Landlock's rules. In strict mode, operations that
+/// Landlock cannot restrict are denied entirely.
 pub(crate) fn calls_beside(plan: &LaunchPlan) -> Beside {
     let Some(landlock) = &plan.confinement.landlock else { return Beside::default() };
     Beside {
@@ -500,15 +501,16 @@ fn runs_as_root(plan: &LaunchPlan) -> bool {
     plan.identity.as_ref().map_or_else(|| unistd::geteuid().is_root(), |user| user.uid == 0)
 }
 
-/// Whether a program could leave its control group: root alone could, and one that keeps SYS_ADMIN was given the host.
+/// Whether a program could leave its cgroup and should be prevented from it. Only root can leave, and a program that
+/// keeps SYS_ADMIN is trusted with the host.
 pub(crate) fn could_leave_its_group(plan: &LaunchPlan, own: Capabilities) -> bool {
     let kept = capabilities_of(plan, own).0;
     runs_as_root(plan) && !Capabilities::named("SYS_ADMIN").is_some_and(|admin| kept.has(admin))
 }
 
-/// Has one that could leave its control group see the mounts in which it cannot. To be done before the working directory is
-/// entered, since it leads to the root of those mounts. Nobody has asked for this, so that where it cannot be had the program
-/// runs all the same, and it is told.
+/// Moves a program that could leave its cgroup into a mount namespace where it cannot. This must precede entering the
+/// working directory, because it changes to the namespace's root. The user did not request this protection, so a
+/// failure is only reported.
 fn enter_closed_groups(start: &Start<'_>, enforced: &mut Enforced) {
     let entered = match start.closed_groups {
         Some(Ok(namespace)) if !has_own_mounts(start) => cgroupfs::enter(*namespace).map_err(|e| e.to_string()),
@@ -518,21 +520,22 @@ fn enter_closed_groups(start: &Start<'_>, enforced: &mut Enforced) {
     enforced.missing.extend(entered.err());
 }
 
-/// The same in mounts of its own.
+/// The equivalent of [`enter_closed_groups`] for a program with its own mount namespace.
 fn close_own_groups(start: &Start<'_>, enforced: &mut Enforced) {
     if start.closed_groups.is_some() && has_own_mounts(start) {
         enforced.missing.extend(cgroupfs::make_read_only().err().map(|error| error.to_string()));
     }
 }
 
-/// Hides the node's own files, and those of other instances, from a program that could read them whatever their modes. Nobody has asked for this, so that
-/// where it cannot be had the program runs all the same, and it is told.
+/// Hides the files of the node and of other instances from a program that could read them regardless of their modes.
+/// The user did not request this protection, so a failure is only reported.
 ///
-/// As another user than root the keeper could do so only in a user namespace, in which all of the host's files seem to belong to nobody: `ssh`, for one,
-/// refuses its configuration then. There it is done for those that have mounts of their own anyway.
+/// A non-root keeper would need a user namespace for this, in which the host's files appear to belong to `nobody`.
+/// `ssh`, for example, then rejects its configuration. A non-root keeper therefore hides files only from programs that
+/// already have a mount namespace.
 fn hide_data_dir(start: &Start<'_>, enforced: &mut Enforced) -> Result<Hidden, LaunchError> {
     let kept = capabilities_of(start.plan, start.capabilities).0;
-    // Who may mount is given the host, and what it mounts is for the host.
+    // A program that may mount is trusted with the host, and its mounts are meant to be visible there.
     let has_host = Capabilities::named("SYS_ADMIN").is_some_and(|admin| kept.has(admin));
     let is_root = start.user.is_none() && unistd::geteuid().is_root();
     let confinement = &start.plan.confinement;
@@ -542,7 +545,7 @@ fn hide_data_dir(start: &Start<'_>, enforced: &mut Enforced) -> Result<Hidden, L
     if is_root && has_host && !is_open && !can_hide {
         enforced
             .missing
-            .push("it may mount (SYS_ADMIN), and sees the files of narun and of other instances".to_owned());
+            .push("the program has SYS_ADMIN, so it can see the files of narun and of other instances".to_owned());
     }
     if !can_hide || (is_open && confinement.landlock.is_none()) {
         return Ok(nothing);
@@ -564,11 +567,11 @@ fn hide_data_dir(start: &Start<'_>, enforced: &mut Enforced) -> Result<Hidden, L
     Ok(Hidden { has_mounts: true, is_named })
 }
 
-/// What came of that.
+/// The result of [`hide_data_dir`].
 struct Hidden {
-    /// Whether this process has mounts of its own.
+    /// Whether this process has its own mount namespace.
     has_mounts: bool,
-    /// Whether the binary is there by its own name.
+    /// Whether the binary is accessible under its own name.
     is_named: bool,
 }
 
@@ -576,8 +579,9 @@ fn has_own_mounts(start: &Start<'_>) -> bool {
     start.spaces.contains(CloneFlags::CLONE_NEWNS)
 }
 
-/// The limit of open files that is asked for, or as the keeper found it. This process has copies of all descriptors of the keeper, which are closed by exec, and
-/// can open nothing more where those are as many as the limit: so this comes after all that is opened.
+/// Sets the requested open file limit, or restores the keeper's original limit. Until exec, this process has copies of
+/// all the keeper's file descriptors, which may exceed the limit. This step must therefore come after everything is
+/// opened.
 fn open_files(start: &Start<'_>) -> Result<(), LaunchError> {
     let (soft, hard) = match start.plan.confinement.limits.open_files {
         0 => start.open_files,
@@ -587,12 +591,12 @@ fn open_files(start: &Start<'_>) -> Result<(), LaunchError> {
     setrlimit(Resource::RLIMIT_NOFILE, soft, hard).map_err(failed)
 }
 
-/// What is in a program's memory, secrets too, is written nowhere.
+/// Disables core dumps, so that a program's memory, including its secrets, is never written out.
 fn no_core_dumps() -> Result<(), LaunchError> {
-    /// Less than the smallest dump, so that no file is written; and unlike 0 it keeps the kernel from handing the dump to a
-    /// program as well (core(5), "Piping core dumps to a program").
+    /// Smaller than any dump, so no file is written. Unlike 0, this value also stops the kernel from piping the dump to
+    /// a program (core(5), "Piping core dumps to a program").
     const CORE: rlim_t = 1;
-    // An ordinary user whose limit is 0 cannot raise it; whoever set it so has seen to the rest.
+    // An unprivileged user cannot raise a hard limit of 0. The administrator who set it is responsible for piped dumps.
     if getrlimit(Resource::RLIMIT_CORE).is_ok_and(|(_, hard)| hard >= CORE) {
         setrlimit(Resource::RLIMIT_CORE, CORE, CORE).map_err(|e| LaunchError::CoreDumps(e.into()))?;
     }
@@ -613,7 +617,7 @@ fn restrict(
         }
         return Ok(());
     };
-    // A step of a workflow is run by narun, which needs its libraries.
+    // A workflow step is run by narun, which needs its shared libraries.
     let with_libraries = start.plan.is_step().then(|| {
         let groups = landlock.groups.iter().copied().chain([confinement::Group::Shared]).collect();
         Landlock { groups, ..landlock.clone() }
@@ -634,14 +638,14 @@ fn restrict(
     landlock::restrict(&asked, enforced)
 }
 
-/// Nobody has asked for the filter, so that a kernel without it runs programs all the same, and it is told.
+/// Installs the seccomp filter. The user did not request it, so a kernel without seccomp is only reported.
 fn filter_calls(start: &Start<'_>, enforced: &mut Enforced) {
     if let Err(error) = start.filter.install() {
         enforced.missing.push(error.to_string());
     }
 }
 
-/// Says what of its confinement the program will have.
+/// Reports the confinement in effect.
 fn report_enforced(start: &Start<'_>, mut enforced: Enforced) {
     if enforced == Enforced::default() {
         return;
@@ -650,18 +654,18 @@ fn report_enforced(start: &Start<'_>, mut enforced: Enforced) {
         let mut packet = vec![REPORT_ENFORCED];
         minicbor::encode(&enforced, &mut packet).expect("encoding into memory does not fail");
         if packet.len() <= REPORT_LEN_MAX {
-            // A keeper that is gone takes this process along.
+            // If the keeper is gone, the parent-death signal kills this process.
             let _ = send(start.report.as_raw_fd(), &packet, MsgFlags::MSG_NOSIGNAL);
             return;
         }
-        // Dozens of lines with paths of the greatest length: the end of them is told as a number.
+        // Only dozens of maximum-length paths get here. Replace the second half with a count.
         let left_out = enforced.missing.split_off(enforced.missing.len() / 2).len();
         enforced.missing.push(format!("and {left_out} more"));
     }
 }
 
-/// Nothing stays blocked: the keeper blocks what it reads from its signalfd, and all while a child has its memory. So this comes last:
-/// a signal that ends the child ends it when it is at nothing.
+/// Unblocks all signals. The keeper blocks those of its signalfd, and all signals while a child borrows its memory.
+/// This step comes last, so that a fatal signal cannot interrupt another step.
 fn unblock_signals() -> Result<(), LaunchError> {
     SigSet::empty().thread_set_mask().map_err(|e| LaunchError::SignalMask(e.into()))
 }

@@ -1,29 +1,43 @@
-//! Processes on this host.
+//! Runs processes on this host.
 //!
-//! Pure: `plan` is the fully resolved launch plan that crosses to the keeper and knows no specification; `supervisor` is the state
-//! table of one instance; `backoff` says when to try again; `usage` is what one uses; `shebang` reads the first line of scripts; `ports` chooses their ports. Shells: `keeper` is the process that owns the
-//! others, and its client; `launch` the one function that is the order of a start, `sandbox` its steps, `program` its last one;
-//! `checks` tries a start without making one; `probe` asks a running program whether it is well; `cgroup` and `namespace` hold a whole tree of processes together, `cgroup` limits it too, with `clone`, `borrow`, `ignored`,
-//! `forget` and `pidfd` under them; `forward` carries ports of a program without network to the host's; `logs` are the files that keep output. `peer` tells
-//! instances from those who may speak to narun; `cause` words what the system says.
+//! Pure modules:
+//! - `plan`: the fully resolved launch plan that is sent to the keeper; it knows no specification
+//! - `supervisor`: the state machine of one instance
+//! - `backoff`: restart delays
+//! - `usage`: resource usage
+//! - `shebang`: parses the first line of scripts
+//! - `ports`: chooses ports
 //!
-//! The life of an instance, once:
+//! Shells:
+//! - `keeper`: the process that owns all instances, and its client
+//! - `launch`: the launch sequence, whose steps are in `sandbox` and whose last step is `program`
+//! - `checks`: dry runs of a start
+//! - `probe`: health checks of a running program
+//! - `cgroup` and `namespace`: track a whole process tree; `cgroup` also limits it
+//! - `clone`, `borrow`, `ignored`, `forget` and `pidfd`: the system calls under these
+//! - `forward`: forwards ports from a program without a network to the host
+//! - `logs`: stores output
+//! - `peer`: distinguishes instances from legitimate clients of narun
+//! - `cause`: formats system errors
+//!
+//! The lifecycle of an instance:
 //!
 //! ```text
-//!   engine        supervisor: wished, its binary is here and verified --> LaunchPlan
-//!   node          the user's name becomes numbers, a binary that has changed is hashed again (KeeperClient); the plan goes to the keeper
-//!   keeper        log opened; groups made and limited (cgroup); pipes; a child by one clone3: in borrowed memory (borrow) or a
-//!                 fork into group and namespaces (clone)
-//!     child       run_order: descriptors, session, groups, network, mounts, working directory, rlimits, user, capabilities,
-//!                 no_new_privs, Landlock, system calls, exec      (sandbox/mod.rs: the threat that each step answers)
-//!   keeper        Launched, with what is enforced; output goes to the log, ports are carried; at the end the child is reaped,
-//!                 what is left of its tree killed, the pipes drained, OOM kills counted, the groups removed --> Exited
-//!   engine        supervisor: by the restart policy started again after a backoff, or finished;
-//!                 the exit is in the roster, and only then the keeper may forget it (Acknowledge)
+//!   engine    supervisor: the instance is desired, and its binary is present and verified --> LaunchPlan
+//!   node      KeeperClient resolves the user name, rehashes a changed binary, and sends the plan to the keeper
+//!   keeper    opens the log, creates and limits cgroups (cgroup), creates pipes, and starts a child with one
+//!             clone3: in borrowed memory (borrow), or as a fork into its cgroup and namespaces (clone)
+//!     child   run_order: file descriptors, session, cgroups, network, mounts, working directory, rlimits, user,
+//!             capabilities, no_new_privs, Landlock, seccomp, exec (sandbox/mod.rs lists the threat for each step)
+//!   keeper    reports Launched with the enforced confinement, logs output, and forwards ports; on exit, reaps the
+//!             child, kills the rest of its tree, drains the pipes, counts OOM kills, removes the cgroups --> Exited
+//!   engine    supervisor: restarts after a backoff, or finishes, according to the restart policy;
+//!             the keeper may forget the exit only after it is in the roster (Acknowledge)
 //! ```
 //!
-//! Each step of a start has an error of its own, which reads in `service info` and `narun why` as it was made. The node may die anywhere
-//! in this: the keeper's table holds the rest until it is back. If the keeper dies, all of it ends with it, and is started anew.
+//! Each launch step has its own error, which `service info` and `narun why` show verbatim. The node may die at any
+//! point: the keeper's table holds the state until it is back. If the keeper dies, all instances die with it and are
+//! restarted.
 
 #[cfg_attr(not(test), deny(clippy::disallowed_methods, clippy::disallowed_types))]
 pub mod backoff;
@@ -35,7 +49,7 @@ pub mod ports;
 pub(crate) mod shebang;
 #[cfg_attr(not(test), deny(clippy::disallowed_methods, clippy::disallowed_types))]
 pub mod supervisor;
-/// What programs for systemd find.
+/// Support for programs written for systemd.
 pub mod systemd;
 pub mod terminal;
 #[cfg_attr(not(test), deny(clippy::disallowed_methods, clippy::disallowed_types))]

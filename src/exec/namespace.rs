@@ -1,10 +1,10 @@
-//! A PID namespace with one init for an instance: on its specification's word, and where no control group can be written to hold its
-//! tree together. Shell.
+//! A PID namespace with an init process for an instance. It is used if the specification requests it, or if no writable
+//! cgroup can track the process tree. Shell.
 //!
-//! When the first process of a PID namespace dies the kernel kills all the others and waits for them (pid_namespaces(7)). That
-//! process is a small init of ours, forked by the keeper, which starts the program as its only child, reaps whatever is
-//! orphaned, and hands on how the program ended. The program is not the init itself: a first process ignores every signal that it
-//! has no handler for, and programs do not expect that.
+//! When the first process of a PID namespace dies, the kernel kills and waits for all others (pid_namespaces(7)). That
+//! process is a small init forked by the keeper. It starts the program as its only child, reaps orphans, and reports
+//! the program's exit status. The program does not run as PID 1, because PID 1 ignores every signal for which it has no
+//! handler, and programs do not expect that.
 
 use std::fs;
 use std::io;
@@ -25,32 +25,33 @@ use super::pidfd::PidFd;
 use super::plan::Stop;
 use super::proc;
 
-/// The folder in the data directory where inits are written down, a file each, named by the process number.
+/// The subdirectory of the data directory that records inits, with one file per PID.
 const RECORDS_NAME: &str = "keeper.inits";
 
-/// How long a killed namespace may take to be gone. Only a process that hangs in the kernel takes longer than milliseconds.
+/// How long to wait for a killed namespace to disappear. Only a process that is stuck in the kernel takes more than
+/// milliseconds.
 const SWEEP_WAIT_MAX: Duration = Duration::from_secs(5);
 
-/// How long what outlives the program may take to end by itself, before it is asked to: what copies the last output
-/// sees the end of it a moment later.
+/// How long processes that outlive the program may take to exit on their own before they are signalled. A process that
+/// copies the program's output sees end of file a moment later.
 pub(crate) const SETTLES_WITHIN: Duration = Duration::from_millis(100);
 
-/// What the program sees as its parent.
+/// The parent PID that the program sees.
 const INIT: Pid = Pid::from_raw(1);
 
-/// What the forked init does until the end. It writes the program's wait status (wait(2)) to `status`, and ends what is
-/// left in the namespace. Where the instance was asked to stop, it hands the signal on, and waits: until it is killed
-/// itself, when the grace is over. Where not, it asks in the way of the plan, and writes how many there were. All that
-/// is left then ends with it.
+/// The main function of the forked init. It writes the program's wait status (wait(2)) to `status`, and then stops the
+/// remaining processes in the namespace. If a stop was requested, it forwards the signal and waits, until the keeper
+/// kills it at the end of the grace period. Otherwise it sends the plan's stop signal and writes the number of
+/// remaining processes. Any survivors die with the init.
 pub(crate) fn init(start: &Start<'_>, status: &OwnedFd) -> ! {
     exit_with_report(start.report, || {
         settle(start)?;
-        // After the mapping, since a change of credentials clears it.
+        // This must follow the user mapping, because a change of credentials clears it.
         prctl::set_pdeathsig(Signal::SIGKILL).map_err(|e| LaunchError::ParentDeath(e.into()))?;
         if parent_is_gone(start.report)? {
             return Err(LaunchError::ParentGone);
         }
-        // SAFETY: forked from a process with one thread, so this one has only one too.
+        // SAFETY: this process was forked from a single-threaded one, so it is single-threaded too.
         match unsafe { unistd::fork() }.map_err(|e| LaunchError::Fork(e.into()))? {
             ForkResult::Child => run_order_or_exit(&Start { parent: INIT, is_settled: true, ..*start }),
             ForkResult::Parent { child } => reap_until(child, status, start.plan.stop),
@@ -58,19 +59,20 @@ pub(crate) fn init(start: &Start<'_>, status: &OwnedFd) -> ! {
     })
 }
 
-/// Whether the keeper had died before the parent-death signal was asked for. Its number says nothing in here (it is 0), but
-/// its end of the report socket is closed then.
+/// Whether the keeper died before the parent-death signal was set. The parent's PID is always 0 in this namespace, so
+/// this checks whether the keeper's end of the report socket is closed.
 fn parent_is_gone(report: &OwnedFd) -> Result<bool, LaunchError> {
     let mut fds = [PollFd::new(report.as_fd(), PollFlags::POLLIN)];
     poll(&mut fds, PollTimeout::ZERO).map_err(|e| LaunchError::ParentDeath(e.into()))?;
     Ok(fds[0].revents().is_some_and(|events| events.contains(PollFlags::POLLHUP)))
 }
 
-/// Reaps everything until `program` ends, and hands on how. Holds no descriptor but `status`: the pipes and the report socket
-/// must close when the program's own copies do. Holds next to no memory either, and lets nobody look into it.
+/// Reaps children until `program` exits, and reports its status. Closes all file descriptors except `status`, because
+/// the pipes and the report socket must close when the program's copies do. Also releases almost all memory and becomes
+/// non-dumpable.
 #[inline(never)]
 fn reap_until(program: Pid, status: &OwnedFd, stop: Stop) -> ! {
-    // A signal to the whole session or group must not end the init before its program has ended by it.
+    // A signal to the whole session or process group must not kill the init before the program.
     let _ = sigprocmask(SigmaskHow::SIG_SETMASK, Some(&SigSet::all()), None);
     // Cannot fail (PR_SET_DUMPABLE in prctl(2)).
     let _ = prctl::set_dumpable(false);
@@ -78,7 +80,7 @@ fn reap_until(program: Pid, status: &OwnedFd, stop: Stop) -> ! {
     let (program, status) = (program.as_raw(), status.as_raw_fd());
     let Stop { signal, grace_ms } = stop;
     let mut raw = 0;
-    // SAFETY: what follows does not return and uses these numbers alone.
+    // SAFETY: the rest of this function never returns and uses only these integers.
     unsafe { forget::all_but(&raw const raw) };
     loop {
         // SAFETY: waits for any child and writes its status to a local.
@@ -87,7 +89,8 @@ fn reap_until(program: Pid, status: &OwnedFd, stop: Stop) -> ! {
             break;
         }
         if pid == -1 && Errno::last() != Errno::EINTR {
-            // Without children, though the program was never reaped: impossible, and nothing can be said about it.
+            // No children remain although the program was never reaped. This cannot happen, and there is nothing to
+            // report.
             break;
         }
     }
@@ -95,7 +98,7 @@ fn reap_until(program: Pid, status: &OwnedFd, stop: Stop) -> ! {
     let tell = |number: i32| unsafe { libc::write(status, (&raw const number).cast(), size_of_val(&number)) };
     tell(raw);
     if let Some(signal) = stop_asked() {
-        // SAFETY: signals all others in this namespace, then waits for them, whose statuses nobody wants.
+        // SAFETY: signals all other processes in this namespace and waits for them, discarding their statuses.
         unsafe {
             libc::kill(-1, signal);
             while libc::waitpid(-1, std::ptr::null_mut(), 0) > 0 || Errno::last() == Errno::EINTR {}
@@ -103,11 +106,11 @@ fn reap_until(program: Pid, status: &OwnedFd, stop: Stop) -> ! {
     } else {
         tell(end_rest(signal, grace_ms));
     }
-    // SAFETY: ends this process at once, without the keeper's exit handlers.
+    // SAFETY: exits immediately, without running the keeper's exit handlers.
     unsafe { libc::_exit(0) }
 }
 
-/// Ends what has outlived the program, which nobody had asked to stop. Gives how many processes that were.
+/// Stops the processes that outlived the program when no stop was requested. Returns their number.
 fn end_rest(signal: i32, grace_ms: u64) -> i32 {
     if reap_within(u64::try_from(SETTLES_WITHIN.as_millis()).unwrap_or(0)).1 {
         return 0;
@@ -115,18 +118,18 @@ fn end_rest(signal: i32, grace_ms: u64) -> i32 {
     if signal == libc::SIGKILL {
         return 1;
     }
-    // SAFETY: signals all others in this namespace.
+    // SAFETY: signals all other processes in this namespace.
     unsafe { libc::kill(-1, signal) };
     let (ended, are_all) = reap_within(grace_ms);
     ended + i32::from(!are_all)
 }
 
-/// Reaps children for so many milliseconds at most. Gives how many, and whether none are left.
+/// Reaps children for at most `limit_ms`. Returns the number reaped, and whether none remain.
 fn reap_within(limit_ms: u64) -> (i32, bool) {
     let until = now_ms().saturating_add(limit_ms);
     let mut reaped = 0;
     loop {
-        // SAFETY: waits for nobody, and asks for no status.
+        // SAFETY: does not block, and the status pointer may be null.
         match unsafe { libc::waitpid(-1, std::ptr::null_mut(), libc::WNOHANG) } {
             0 => {}
             -1 if Errno::last() == Errno::EINTR => continue,
@@ -140,8 +143,8 @@ fn reap_within(limit_ms: u64) -> (i32, bool) {
         if left_ms == 0 {
             return (reaped, false);
         }
-        // SAFETY: plain data, for which zeros are valid. All signals are blocked, so that the end of a child waits to
-        // be taken here.
+        // SAFETY: all zeros is a valid signal set. All signals are blocked, so SIGCHLD stays pending until it is
+        // accepted here.
         unsafe {
             let mut ends = std::mem::zeroed();
             libc::sigemptyset(&raw mut ends);
@@ -154,7 +157,7 @@ fn reap_within(limit_ms: u64) -> (i32, bool) {
 }
 
 fn now_ms() -> u64 {
-    // SAFETY: plain data, for which zeros are valid, and which the call fills in.
+    // SAFETY: all zeros is a valid `timespec`, and the call fills it in.
     unsafe {
         let mut now = std::mem::zeroed::<libc::timespec>();
         libc::clock_gettime(libc::CLOCK_MONOTONIC, &raw mut now);
@@ -162,10 +165,11 @@ fn now_ms() -> u64 {
     }
 }
 
-/// The signal by which the keeper has asked the instance to stop, if it has. The init blocks all signals, so that they wait for this. One from
-/// within the namespace does not count: its sender has a number here, and the keeper has none (pid_namespaces(7)).
+/// The stop signal from the keeper, if it sent one. The init blocks all signals, so they stay pending until this call.
+/// Signals from inside the namespace are ignored: their sender has a PID here, while the keeper has none
+/// (pid_namespaces(7)).
 fn stop_asked() -> Option<i32> {
-    // SAFETY: plain data, for which zeros are valid; the call fills in the set and the details, and does not wait.
+    // SAFETY: all zeros is valid for both structures. The calls fill them in and do not block.
     unsafe {
         let (mut all, mut details) = (std::mem::zeroed(), std::mem::zeroed::<libc::siginfo_t>());
         libc::sigfillset(&raw mut all);
@@ -184,8 +188,8 @@ fn stop_asked() -> Option<i32> {
 
 fn keep_only(status: &OwnedFd) {
     let number = status.as_raw_fd().unsigned_abs();
-    // SAFETY: this process goes on to use `status` alone; every other descriptor's owner is a copy of the keeper's memory that
-    // never runs again.
+    // SAFETY: this process uses only `status` from here on. The owners of the other file descriptors are in a copy of
+    // the keeper's memory that is never used again.
     unsafe {
         if number > 0 {
             libc::syscall(libc::SYS_close_range, 0u32, number - 1, 0u32);
@@ -194,55 +198,48 @@ fn keep_only(status: &OwnedFd) {
     }
 }
 
-/// The word on disk that an init is there. Inits die with their keeper, but a little after it; whoever comes next waits for that
-/// by these.
+/// The on-disk record of a running init. Inits die shortly after their keeper, and the next keeper uses these records
+/// to wait for them.
 #[derive(Debug)]
 pub(crate) struct Record(PathBuf);
 
 impl Record {
-    /// Writes down the init `pid`. Without the record, on a full disk, everything works but that waiting.
+    /// Records the init `pid`. If that fails, for example on a full disk, only the waiting is lost.
     pub(crate) fn write(data_dir: &Path, pid: Pid) -> Self {
         let path = data_dir.join(RECORDS_NAME).join(pid.to_string());
         let written = fs::create_dir_all(data_dir.join(RECORDS_NAME))
             .and_then(|()| fs::write(&path, started_at(pid).unwrap_or_default()));
         if let Err(error) = written {
-            tracing::warn!(path = %path.display(), %error, "cannot write down an init");
+            tracing::warn!(path = %path.display(), %error, "cannot record an init process");
         }
         Self(path)
     }
 
-    /// The init is gone.
+    /// Removes the record once the init is gone.
     pub(crate) fn remove(&self) {
         // It may never have been written.
         let _ = fs::remove_file(&self.0);
     }
 }
 
-/// Why leftovers could not be ended.
+/// Why leftover processes could not be killed.
 #[derive(Debug, thiserror::Error)]
 pub enum SweepError {
-    /// The records cannot be read.
     #[error("cannot read the records in `{path}`: {}", why(cause))]
     Records {
-        /// Which folder.
         path: PathBuf,
-        /// Why.
         cause: io::Error,
     },
-    /// An init cannot be ended.
-    #[error("cannot end the leftover process {pid}: {cause}")]
+    #[error("cannot kill the leftover process {pid}: {cause}")]
     Kill {
-        /// Which one.
         pid: i32,
-        /// Why.
         cause: Errno,
     },
-    /// An init does not end.
-    #[error("the leftover process {0} did not end within {SWEEP_WAIT_MAX:?} after it was killed")]
+    #[error("the leftover process {0} did not exit within {SWEEP_WAIT_MAX:?} of being killed")]
     Stuck(i32),
 }
 
-/// Ends the inits that an earlier keeper of `data_dir` has left, with all that runs under them, and waits until they are gone.
+/// Kills the inits left by an earlier keeper of `data_dir`, and thus their namespaces, and waits until they are gone.
 pub(crate) fn sweep(data_dir: &Path) -> Result<usize, SweepError> {
     let folder = data_dir.join(RECORDS_NAME);
     let failed = |cause| SweepError::Records { path: folder.clone(), cause };
@@ -256,7 +253,7 @@ pub(crate) fn sweep(data_dir: &Path) -> Result<usize, SweepError> {
         let number = path.file_name().and_then(|name| name.to_str()?.parse().ok());
         let Some(pid) = number.map(Pid::from_raw) else { continue };
         let recorded = fs::read_to_string(&path).map_err(failed)?;
-        // First the descriptor, then the look at who it is: what has the number and that start is the init, and stays it.
+        // Open the pidfd before checking the start time, so that the PID cannot be reused between check and kill.
         if let Ok(init) = PidFd::open(pid)
             && started_at(pid).is_some_and(|start| start == recorded)
         {
@@ -272,11 +269,11 @@ pub(crate) fn sweep(data_dir: &Path) -> Result<usize, SweepError> {
     Ok(swept)
 }
 
-/// When a process was started, in the kernel's ticks since boot, and in which boot: field 22 of /proc/PID/stat
-/// (proc_pid_stat(5)). With its number this names a process for ever.
+/// A process's start time in clock ticks since boot (field 22 of /proc/PID/stat, proc_pid_stat(5)) and the boot ID.
+/// Together with the PID, these identify a process uniquely.
 fn started_at(pid: Pid) -> Option<String> {
     let stat = proc::read(format!("/proc/{pid}/stat")).ok()?;
-    // The second field, the program's name, may hold spaces and parentheses.
+    // The second field, the program's name, may contain spaces and parentheses.
     let ticks = stat.rsplit_once(')')?.1.split_whitespace().nth(19)?.to_owned();
     let boot = fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
     Some(format!("{ticks} {}", boot.trim()))
@@ -297,7 +294,7 @@ mod tests {
         fs::write(&reused.0, "1 another boot").unwrap();
         assert_eq!(sweep(dir.path()).unwrap(), 1);
         assert!(!ours.wait().unwrap().success());
-        assert!(other.try_wait().unwrap().is_none(), "a stranger was killed");
+        assert!(other.try_wait().unwrap().is_none(), "an unrelated process was killed");
         assert_eq!(fs::read_dir(dir.path().join(RECORDS_NAME)).unwrap().count(), 0);
         other.kill().unwrap();
         other.wait().unwrap();

@@ -1,29 +1,29 @@
-//! Whether a file still stands where it was made. Shell.
+//! Detects whether a file has been replaced. Shell.
 //!
-//! A data directory can be put back from a copy while a process of it still ends. What stands under the same names is another one's then,
-//! and is not to be removed.
+//! A data directory can be restored from a copy while one of its processes is still exiting. The files at the same
+//! paths then belong to another process and must not be removed.
 
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
-/// A file that this process has made, sockets too.
+/// A file or socket that this process created.
 #[derive(Debug)]
 pub(crate) struct OwnFile {
     path: PathBuf,
-    /// Held, so that no other file gets its number.
+    /// Kept open, so that the inode number cannot be reused.
     file: File,
 }
 
 impl OwnFile {
-    /// The file that stands at `path` now.
+    /// The file that is currently at `path`.
     pub(crate) fn at(path: &Path) -> io::Result<Self> {
         let file = File::options().read(true).custom_flags(libc::O_PATH | libc::O_NOFOLLOW).open(path)?;
         Ok(Self { path: path.to_owned(), file })
     }
 
-    /// Removes it, unless another one stands in its place.
+    /// Removes the file unless it has been replaced.
     pub(crate) fn remove(self) {
         if !is_replaced(&self.file, &self.path) {
             let _ = fs::remove_file(&self.path);
@@ -31,7 +31,7 @@ impl OwnFile {
     }
 }
 
-/// Whether another file than `file` stands at `path`.
+/// Whether the file at `path` is different from `file`.
 pub(crate) fn is_replaced(file: &File, path: &Path) -> bool {
     let (Ok(own), Ok(found)) = (file.metadata(), fs::symlink_metadata(path)) else { return false };
     (own.dev(), own.ino()) != (found.dev(), found.ino())

@@ -1,11 +1,12 @@
-//! Who may speak to narun's sockets, the node's and the keeper's: not an instance. A shell that reads `/proc`.
+//! Keeps instances from using the sockets of the node and the keeper. A shell that reads `/proc`.
 //!
-//! The sockets' modes keep other users out. An instance may run as narun's own user, and is told by any of three things: it
-//! stands in an instance's control group (cgroups(7)), or in a PID namespace of its own (pid_namespaces(7)), or it descends from the
-//! keeper. The last holds for one that has left its group, too: the keeper is a subreaper (PR_SET_CHILD_SUBREAPER, prctl(2)), so
-//! that whatever is orphaned beneath it becomes its child. Who cannot be told from an instance is refused.
+//! The sockets' modes keep out other users, but an instance may run as narun's own user. A process belongs to an
+//! instance if it is in an instance's cgroup (cgroups(7)), is in another PID namespace (pid_namespaces(7)), or descends
+//! from the keeper. The last test also catches a process that has left its cgroup: the keeper is a subreaper
+//! (PR_SET_CHILD_SUBREAPER, prctl(2)), so it adopts all orphaned descendants. A process that cannot be classified is
+//! refused.
 //!
-//! Everything is read from files that stay readable where the memory of a process is closed to its user, as narun's own is.
+//! All checks use files that stay readable for non-dumpable processes, such as narun's own.
 
 use std::io;
 
@@ -13,31 +14,33 @@ use super::cause::why;
 use super::cgroup;
 use super::proc;
 
-/// How often a family tree is climbed anew when it changes meanwhile: a parent ends now and then, and hardly twice in a row.
+/// The number of attempts to walk an ancestry that changes during the walk. A parent exits occasionally, but rarely
+/// twice in a row.
 const CLIMBS_MAX: u32 = 5;
 
-/// Most ancestors that are looked at. Nobody has as many; a family tree that changes all the time might never end.
+/// The maximum number of ancestors examined. No real process has this many, but a constantly changing ancestry might
+/// never end.
 const ANCESTORS_MAX: u32 = 4096;
 
-/// Why a process may not speak.
+/// Why a peer is refused.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum PeerError {
-    /// The kernel shows no number of it: its PID namespace is not beneath ours.
-    #[error("it stands in another PID namespace")]
+    /// The peer has no PID here, because its PID namespace is not nested in ours.
+    #[error("the peer is in another PID namespace")]
     Unseen,
-    #[error("process {pid} cannot be looked at: {}", why(cause))]
+    #[error("cannot inspect process {pid}: {}", why(cause))]
     Look { pid: i32, cause: io::Error },
-    #[error("process {0} stands in another PID namespace")]
+    #[error("process {0} is in another PID namespace")]
     Namespace(i32),
-    #[error("process {0} belongs to an instance: it stands in the control group of one")]
+    #[error("process {0} belongs to an instance: it is in an instance's cgroup")]
     Group(i32),
     #[error("process {0} belongs to an instance: it descends from the keeper")]
     Descendant(i32),
-    #[error("process {0} cannot be told from an instance: its ancestors change all the time")]
+    #[error("cannot determine whether process {0} belongs to an instance: its ancestors keep changing")]
     Restless(i32),
 }
 
-/// Whether the process `pid` may use the sockets of a narun whose keeper is `keeper`, where that is known.
+/// Checks whether process `pid` may use narun's sockets. `keeper` is the keeper's PID, if known.
 pub(crate) fn check(pid: i32, keeper: Option<i32>) -> Result<(), PeerError> {
     if pid <= 0 {
         return Err(PeerError::Unseen);
@@ -58,14 +61,16 @@ pub(crate) fn check(pid: i32, keeper: Option<i32>) -> Result<(), PeerError> {
     }
 }
 
-/// Whether a process with the text `theirs` in `/proc/<pid>/cgroup` stands in an instance's group, seen from one with `ours`.
+/// Whether a process is in an instance's cgroup, given the content of `/proc/<pid>/cgroup` for it (`theirs`) and for
+/// this process (`ours`).
 fn is_instance(ours: &str, theirs: &str) -> bool {
     let path = |text| cgroup::path_in_hierarchy(text).unwrap_or("/");
     cgroup::in_instance(path(ours), path(theirs))
 }
 
-/// In how many PID namespaces a process has a number, by the text of `/proc/<pid>/status`, counted from the one that /proc is of.
-/// A process that we see has as many as we do if it stands in ours, and more if it stands beneath.
+/// The number of PID namespaces in which a process has a PID, counted from that of `/proc`, given the content of
+/// `/proc/<pid>/status`. A visible process has the same depth as this one if it shares its namespace, and a greater
+/// depth if it is nested.
 fn depth(status: &str) -> usize {
     let numbers = status.lines().find_map(|line| line.strip_prefix("NSpid:"));
     numbers.map_or(0, |numbers| numbers.split_whitespace().count())
@@ -76,7 +81,7 @@ fn descends_not(pid: i32, keeper: i32) -> Result<(), PeerError> {
         match climb(pid, keeper) {
             Ok(true) => return Err(PeerError::Descendant(pid)),
             Ok(false) => return Ok(()),
-            // Either it is gone itself, which the next climb says again, or an ancestor went while we were on the way.
+            // Either the process has exited, which the next attempt sees again, or an ancestor exited during the walk.
             Err(Changed) => {}
         }
     }
@@ -84,10 +89,10 @@ fn descends_not(pid: i32, keeper: i32) -> Result<(), PeerError> {
     Err(PeerError::Restless(pid))
 }
 
-/// The family tree changed while it was looked at.
+/// The ancestry changed during the walk.
 struct Changed;
 
-/// Whether `keeper` is among the ancestors of `pid`, or is it.
+/// Whether `pid` is `keeper` or one of its descendants.
 fn climb(pid: i32, keeper: i32) -> Result<bool, Changed> {
     let mut at = pid;
     let mut link = Link::of(at).map_err(|_| Changed)?;
@@ -95,13 +100,13 @@ fn climb(pid: i32, keeper: i32) -> Result<bool, Changed> {
         if at == keeper {
             return Ok(true);
         }
-        // The first process has no parent; a parent in another namespace has no number here.
+        // PID 1 has no parent, and a parent in another namespace has no PID here.
         if link.parent <= 0 {
             return Ok(false);
         }
         let parent = Link::of(link.parent).map_err(|_| Changed)?;
-        // Nobody is older than its parent but one that was given its number afterwards, or one that was adopted: then the
-        // adopter is older still. So a younger one has only the number.
+        // A parent, including an adoptive one, is always older than its child. A younger process has only reused the
+        // parent's PID.
         if parent.born > link.born {
             return Err(Changed);
         }
@@ -111,10 +116,10 @@ fn climb(pid: i32, keeper: i32) -> Result<bool, Changed> {
     Err(Changed)
 }
 
-/// A process in its family tree.
+/// A process's parent and start time.
 struct Link {
     parent: i32,
-    /// When it began, in the kernel's ticks.
+    /// The start time in clock ticks.
     born: u64,
 }
 
@@ -123,7 +128,7 @@ impl Link {
     fn of(pid: i32) -> io::Result<Self> {
         let stat = proc::read(format!("/proc/{pid}/stat"))?;
         let link = || {
-            // The second field, the program's name, may hold spaces and parentheses.
+            // The second field, the program's name, may contain spaces and parentheses.
             let mut fields = stat.rsplit_once(')')?.1.split_whitespace();
             Some(Self { parent: fields.nth(1)?.parse().ok()?, born: fields.nth(17)?.parse().ok()? })
         };
@@ -143,11 +148,11 @@ mod tests {
         std::process::id().try_into().unwrap()
     }
 
-    /// A process that waits until this value ends.
+    /// A process that runs until this value is dropped.
     struct Elsewhere(Child);
 
     impl Elsewhere {
-        /// Starts `command`, and gives the first line that it says, as soon as it is there.
+        /// Starts `command` and returns its first line of output.
         fn start(command: &[&str]) -> (Self, String) {
             let mut command_line = Command::new(command[0]);
             command_line.args(&command[1..]).stdin(Stdio::piped()).stdout(Stdio::piped());
@@ -164,7 +169,7 @@ mod tests {
 
     impl Drop for Elsewhere {
         fn drop(&mut self) {
-            // It waits for the end of its input.
+            // The process exits at the end of its input.
             drop(self.0.stdin.take());
             let _ = self.0.wait();
         }
@@ -220,14 +225,14 @@ mod tests {
 
     #[test]
     fn a_descendant_of_the_keeper_is_refused_however_deep() {
-        // This process in the keeper's place.
+        // This process acts as the keeper.
         let (elsewhere, grandchild) = Elsewhere::start(&["sh", "-c", "sh -c 'echo $$; read end'; true"]);
         let grandchild = grandchild.parse().unwrap();
         assert_ne!(grandchild, elsewhere.pid());
         for pid in [grandchild, elsewhere.pid(), own()] {
             assert!(matches!(check(pid, Some(own())), Err(PeerError::Descendant(of)) if of == pid));
         }
-        // Beside it, and above it.
+        // An ancestor of the keeper, and an unrelated process.
         check(own(), Some(elsewhere.pid())).unwrap();
         check(grandchild, Some(i32::MAX)).unwrap();
     }

@@ -1,4 +1,5 @@
-//! A process by descriptor (pidfd_open(2)): a signal sent to it can never reach another one that got its number. Shell.
+//! A process handle (pidfd_open(2)). A signal sent through it can never reach another process that reused the PID.
+//! Shell.
 
 use std::os::fd::{AsFd, AsRawFd, FromRawFd, OwnedFd, RawFd};
 use std::time::Duration;
@@ -7,24 +8,23 @@ use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::unistd::Pid;
 
-/// A process.
 #[derive(Debug)]
 pub(crate) struct PidFd(OwnedFd);
 
 impl PidFd {
-    /// The process that has this number now.
+    /// Opens the process that currently has this PID.
     pub(crate) fn open(pid: Pid) -> nix::Result<Self> {
-        // SAFETY: makes a new descriptor, close-on-exec by itself.
+        // SAFETY: creates a new file descriptor, which is close-on-exec by default.
         let fd = Errno::result(unsafe { libc::syscall(libc::SYS_pidfd_open, pid.as_raw(), 0u32) })?;
         let fd = RawFd::try_from(fd).expect("descriptors are small numbers");
-        // SAFETY: the kernel has just made it for us.
+        // SAFETY: the kernel has just created this file descriptor, so nothing else owns it.
         Ok(Self(unsafe { OwnedFd::from_raw_fd(fd) }))
     }
 
-    /// Sends a signal. One to a process that has ended is no error.
+    /// Sends a signal. It is not an error if the process has exited.
     pub(crate) fn signal(&self, number: i32) -> nix::Result<()> {
         let no_details = std::ptr::null::<libc::siginfo_t>();
-        // SAFETY: without details the kernel fills in what kill(2) would.
+        // SAFETY: with a null `siginfo`, the kernel fills in the same values as kill(2).
         let result =
             unsafe { libc::syscall(libc::SYS_pidfd_send_signal, self.0.as_raw_fd(), number, no_details, 0u32) };
         match Errno::result(result) {
@@ -33,7 +33,7 @@ impl PidFd {
         }
     }
 
-    /// Waits until the process has ended; whether it did so within `limit`.
+    /// Waits for the process to exit. Returns whether it did within `limit`.
     pub(crate) fn wait(&self, limit: Duration) -> nix::Result<bool> {
         let mut fds = [PollFd::new(self.0.as_fd(), PollFlags::POLLIN)];
         let timeout = PollTimeout::try_from(limit).unwrap_or(PollTimeout::MAX);

@@ -1,6 +1,7 @@
-//! The launch plan: all that is needed to start one process, fully resolved. Pure.
+//! The launch plan: everything needed to start one process, fully resolved. Pure.
 //!
-//! It crosses to the keeper as bytes and knows no specification: the keeper decides nothing and looks nothing up.
+//! The plan is serialized to the keeper and does not refer to a specification, so the keeper needs no decisions or
+//! look-ups.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -17,113 +18,114 @@ use crate::time::{Mono, Wall};
 #[derive(Clone, PartialEq, Eq, Debug, minicbor::Encode, minicbor::Decode)]
 #[cbor(map)]
 pub struct LaunchPlan {
-    /// Which instance.
     #[n(0)]
     pub instance: InstanceId,
-    /// Which start of it.
+    /// Identifies this start.
     #[n(1)]
     pub run: RunId,
-    /// Says which revisions of the specification this start satisfies; opaque to the keeper, handed back with the instance.
+    /// Identifies the specification revisions that this start satisfies. The keeper treats it as opaque and returns it
+    /// with the instance.
     #[n(2)]
     pub launch_hash: BlobHash,
-    /// The verified binary, `bin/<hash>` under the data directory; or a program of the host (see [`Self::is_of_host`]).
+    /// The verified binary, `bin/<hash>` in the data directory, or a host program (see [`Self::is_of_host`]).
     #[n(3)]
     #[cbor(with = "path")]
     pub binary: PathBuf,
-    /// The interpreter to run the binary with, as written; looked up in the PATH of `env` when it has no slash.
+    /// The interpreter for the binary, as written. A name without a slash is looked up in the PATH of `env`.
     #[n(4)]
     pub interpreter: Option<String>,
-    /// What follows the binary on the command line.
+    /// The arguments after the binary.
     #[n(5)]
     pub args: Vec<String>,
-    /// The whole environment, nothing else is passed on; names are unique.
+    /// The complete environment; nothing is inherited. Names are unique.
     #[n(6)]
     pub env: Vec<(String, String)>,
-    /// Private working directory; made (mode 0700) when it is not there.
+    /// The private working directory, created with mode 0700 if missing.
     #[n(7)]
     #[cbor(with = "path")]
     pub work_dir: PathBuf,
-    /// Folder of this instance's log segments; made when it is not there.
+    /// The directory of the instance's log segments, created if missing.
     #[n(8)]
     #[cbor(with = "path")]
     pub log_dir: PathBuf,
-    /// Whether another node takes this instance over when this one is lost: then a keeper without its node stops it.
+    /// Whether another node takes over this instance if this node is lost. If so, a keeper that loses its node stops
+    /// the instance.
     #[n(9)]
     pub replaceable: bool,
-    /// The revision number that asked for this start; for people.
+    /// The revision that requested this start, for display.
     #[n(10)]
     pub revision: u32,
-    /// What holds it.
     #[n(11)]
     #[cbor(default)]
     pub confinement: Confinement,
-    /// The user that `confinement` names, as this host knows it. Put in by the process shell: names are looked up on the host.
+    /// The user named by `confinement`, as resolved on this host. The process shell fills it in.
     #[n(12)]
     pub identity: Option<Identity>,
-    /// How it is asked to stop where no node says so.
+    /// How the keeper stops the program when no node directs the stop.
     #[n(13)]
     #[cbor(default)]
     pub stop: Stop,
-    /// Whether it is an attempt of a cron spec's run, which the ledger knows.
+    /// Whether this is an attempt of a run that the ledger tracks.
     #[n(14)]
     #[cbor(default)]
     pub is_job: bool,
-    /// When it is killed, unless that is put off: the end of the lease that it runs under, by the host's boot clock.
+    /// The end of the run's lease on the host's boot clock. The run is killed then unless the lease is extended.
     #[n(15)]
     pub lease_until: Option<Mono>,
-    /// Not to be started: only to find out whether it could be.
+    /// If set, the plan is only checked, not started.
     #[n(16)]
     pub check: Option<Check>,
-    /// The name of the file that was deployed, or the path of a program of the host, which the program is called by;
-    /// none: the service's.
+    /// The program's `argv[0]`: the name of the deployed file, or the path of a host program. `None` means the
+    /// service's name.
     #[n(17)]
     pub called: Option<String>,
-    /// What it is given beside its binary.
+    /// Files provided in addition to the binary.
     #[n(18)]
     #[cbor(default)]
     pub files: Vec<GivenFile>,
-    /// Secrets for its environment and files.
+    /// Secrets for the environment and files.
     #[n(19)]
     #[cbor(default)]
     pub secrets: Vec<GivenSecret>,
-    /// Whether secrets in its output are not replaced.
+    /// Whether redaction of secrets in the output is disabled.
     #[n(20)]
     #[cbor(default)]
     pub shows_secrets: bool,
-    /// Folders that outlive it.
+    /// Directories that outlive the run.
     #[n(21)]
     #[cbor(default)]
     pub volumes: Vec<GivenVolume>,
-    /// Its ports. Those that are to be free ones are chosen by the process shell.
+    /// The program's ports. The process shell chooses the automatic ones.
     #[n(22)]
     #[cbor(default)]
     pub ports: Vec<GivenPort>,
-    /// Where it begins; none: in its working directory.
+    /// The directory in which the program starts. `None` means `work_dir`.
     #[n(23)]
     pub directory: Option<String>,
-    /// How often instances of its service were to be told to read their files again, before it was started or refreshed.
+    /// The number of reloads requested for the service when this instance was last started or refreshed.
     #[n(24)]
     #[cbor(default)]
     pub reloads: u32,
-    /// A command that runs before it, in its place; empty: none.
+    /// A command to run before the program, in the same sandbox; empty for none.
     #[n(25)]
     #[cbor(default)]
     pub before: Vec<String>,
-    /// Listening sockets that it is handed.
+    /// Listening sockets passed to the program.
     #[n(26)]
     #[cbor(default)]
     pub sockets: Vec<GivenSocket>,
-    /// Whether it is asked to say how it is.
+    /// Enables sd_notify(3) status notifications.
     #[n(27)]
     pub notify: Option<Notify>,
-    /// A command to run instead of the program, in its place; empty: none. The working directory is removed afterwards.
+    /// A command to run instead of the program, in the same sandbox; empty for none. The working directory is removed
+    /// afterwards.
     #[n(28)]
     #[cbor(default)]
     pub instead: Vec<String>,
-    /// The size of the terminal that it has for input and output; none: it has none.
+    /// The size of the program's terminal, if it has one.
     #[n(29)]
     pub terminal: Option<Size>,
-    /// Programs that it starts itself, and that Landlock lets it execute.
+    /// Other programs that this one starts, which Landlock must allow it to execute.
     #[n(30)]
     #[cbor(default)]
     pub starts: Vec<String>,
@@ -133,22 +135,19 @@ pub struct LaunchPlan {
 #[derive(Clone, PartialEq, Eq, Debug, minicbor::Encode, minicbor::Decode)]
 #[cbor(map)]
 pub struct GivenSocket {
-    /// Its name.
     #[n(0)]
     pub name: String,
-    /// Where it listens.
     #[n(1)]
     pub address: SocketAddr,
-    /// TCP or UDP.
     #[n(2)]
     pub protocol: Protocol,
 }
 
-/// How a program is asked to say how it is.
+/// Settings for a program's sd_notify(3) notifications.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, minicbor::Encode, minicbor::Decode)]
 #[cbor(map)]
 pub struct Notify {
-    /// How often it has to say that it is well, in milliseconds; 0: never.
+    /// The watchdog interval in milliseconds; 0 disables the watchdog.
     #[n(0)]
     pub watchdog_ms: u64,
 }
@@ -157,17 +156,16 @@ pub struct Notify {
 #[derive(Clone, PartialEq, Eq, Debug, minicbor::Encode, minicbor::Decode)]
 #[cbor(map)]
 pub struct GivenVolume {
-    /// Which one.
     #[n(0)]
     pub id: VolumeId,
-    /// Where the program finds it: under the working directory, or an absolute path; without `.` and `..`.
+    /// The path seen by the program: absolute or relative to the working directory, without `.` or `..`.
     #[n(1)]
     pub path: String,
-    /// The folder; made if it is not there.
+    /// The volume's directory on the host, created if missing.
     #[n(2)]
     #[cbor(with = "path")]
     pub folder: PathBuf,
-    /// The most that it can hold, in bytes; none: no limit.
+    /// The size limit in bytes, if any.
     #[n(3)]
     pub len_max: Option<u64>,
 }
@@ -176,7 +174,6 @@ pub struct GivenVolume {
 #[derive(Clone, PartialEq, Eq, Debug, minicbor::Encode, minicbor::Decode)]
 #[cbor(map)]
 pub struct GivenSecret {
-    /// Its name.
     #[n(0)]
     pub name: SecretName,
     /// Version of the value.
@@ -186,41 +183,40 @@ pub struct GivenSecret {
     #[n(2)]
     #[cbor(with = "minicbor::bytes")]
     pub sealed: Vec<u8>,
-    /// The plain value. Set only in messages to the keeper, which drops it after the start.
+    /// The plaintext. Set only in messages to the keeper, which drops it after the start.
     #[n(3)]
     pub value: Option<SecretValue>,
-    /// Environment variables to set to it.
+    /// The environment variables that receive the value.
     #[n(4)]
     pub variables: Vec<String>,
 }
 
-/// A file or folder that a program is given.
+/// A file or directory provided to a program.
 #[derive(Clone, PartialEq, Eq, Debug, minicbor::Encode, minicbor::Decode)]
 #[cbor(map)]
 pub struct GivenFile {
-    /// Where: under the working directory, or an absolute path; without `.` and `..`.
+    /// The destination: absolute or relative to the working directory, without `.` or `..`.
     #[n(0)]
     pub path: String,
-    /// Its content, `bin/<hash>` under the data directory; of a folder the archive.
+    /// The content, `bin/<hash>` in the data directory. For a directory, this is an archive.
     #[n(1)]
     #[cbor(with = "path")]
     pub content: PathBuf,
-    /// Whether it is a folder.
     #[n(2)]
     pub is_folder: bool,
-    /// Whether it could be executed where it came from.
+    /// Whether the original file was executable.
     #[n(3)]
     pub is_executable: bool,
-    /// The permissions of its files, if they were asked for.
+    /// The requested file permissions, if any.
     #[n(4)]
     pub mode: Option<u32>,
-    /// To whom it belongs; none: the user that the program runs as.
+    /// The owner. `None` means the user that the program runs as.
     #[n(5)]
     pub owner: Option<String>,
-    /// That user and its group by their numbers, as this host knows them. Put in by the process shell.
+    /// The owner's user and group IDs on this host. The process shell fills them in.
     #[n(6)]
     pub owner_ids: Option<(u32, u32)>,
-    /// When its content was stored.
+    /// When the content was stored.
     #[n(7)]
     pub at: Wall,
     /// The secret to use as content instead.
@@ -228,46 +224,49 @@ pub struct GivenFile {
     pub secret: Option<SecretName>,
 }
 
-/// Where what an instance is given stands that is not in its working directory: beside that.
+/// The directory, next to the working directory, for an instance's files that are mounted elsewhere.
 pub fn given_dir(work_dir: &Path) -> PathBuf {
     let name = work_dir.file_name().unwrap_or_default().to_string_lossy();
     work_dir.with_file_name(format!(".given-{name}"))
 }
 
-/// How the names of folders begin that a check has for itself: no instance's name does.
+/// The name prefix of a check's temporary directories. No instance name starts with it.
 pub const CHECK_PREFIX: &str = ".check-";
 
-/// The same for the working directories of jobs, which are removed as well.
+/// The name prefix of jobs' working directories, which are also temporary.
 pub const JOB_PREFIX: &str = ".job-";
 
-/// The first argument of narun where it runs a step of a workflow.
+/// The first argument of narun when it runs a workflow step.
 pub const STEP_COMMAND: &str = "workflow-step";
 
-/// The variables that tell it what is known, and who may read its plan: all users of a host can see arguments.
+/// The variables that pass a step its context and the allowed readers of its plan. Arguments would be visible to all
+/// users of the host.
 pub const STEP_VARIABLES: [&str; 2] = ["NARUN_STEP_KNOWN", "NARUN_STEP_READERS"];
 
-/// Where a job leaves a report behind, under its working directory.
+/// Where a job writes its report, relative to its working directory.
 pub const REPORT_FILE: &str = ".narun-step/report";
 
-/// Longest report, in bytes: outputs and texts may double in JSON, and a plan takes two thirds of it.
+/// The maximum report size in bytes. Outputs and texts may double in size as JSON, and a plan takes two thirds of the
+/// limit.
 pub const REPORT_LEN_MAX: u64 = 256 << 10;
 
-/// A start that ends before the program does anything. It has a working directory of its own, which is removed afterwards.
+/// A dry run of a start, which stops before the program executes. It uses a temporary working directory.
 #[derive(Clone, PartialEq, Eq, Debug, minicbor::Encode, minicbor::Decode)]
 #[cbor(map)]
 pub struct Check {
-    /// Where the binary has not been uploaded yet, the first line of it if it is a script, else an empty text. None: it is here.
+    /// Set if the binary has not been uploaded yet: the first line of a script, or an empty string for other binaries.
     #[n(0)]
     pub stand_in: Option<String>,
-    /// What it is for instead: new files for an instance that runs. Then the directories are the instance's.
+    /// If set, updates the files of a running instance instead, using that instance's directories.
     #[n(1)]
     pub refresh: Option<Refresh>,
-    /// Or: a command that finds out whether an instance that runs is well. The directory is the instance's then.
+    /// If set, runs a health check of a running instance instead, in that instance's directory.
     #[n(2)]
     pub probe: Option<Probe>,
 }
 
-/// A command that finds out whether an instance is well; none, if it says so itself. It runs in the instance's namespaces, as its user, and with its restrictions.
+/// A health check command, which runs in the instance's namespaces, as its user and with its restrictions. With an
+/// empty command, the instance's own notifications are checked.
 #[derive(Clone, PartialEq, Eq, Debug, minicbor::Encode, minicbor::Decode)]
 #[cbor(map)]
 pub struct Probe {
@@ -277,58 +276,57 @@ pub struct Probe {
     /// The program and its arguments.
     #[n(1)]
     pub command: Vec<String>,
-    /// How long it may take, in milliseconds.
+    /// The timeout in milliseconds.
     #[n(2)]
     pub within_ms: u64,
-    /// The instance's first process. Put in by the keeper.
+    /// The instance's first process. The keeper fills it in.
     #[n(3)]
     pub pid: Option<u32>,
-    /// Without a command: for how long the instance may have said nothing of being well, in milliseconds.
+    /// Without a command: the longest allowed time between watchdog notifications, in milliseconds.
     #[n(4)]
     pub silent_max_ms: Option<u64>,
-    /// Whether its output belongs in the log of the instance: it is no question, but does something.
+    /// Whether the output goes to the instance's log, because the command is an action rather than a check.
     #[n(5)]
     #[cbor(default)]
     pub is_logged: bool,
-    /// Whether somebody has asked for it who gives it input and takes its output: the node is handed the other ends, and it may
-    /// take as long as it wants. It ends with the node.
+    /// Whether this is an interactive command. The node receives the other ends of its input and output, and it has no
+    /// timeout. It does not outlive the node.
     #[n(6)]
     #[cbor(default)]
     pub is_handed: bool,
 }
 
-/// A question to a port of a running program.
+/// A health check on a port of a running program.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct PortProbe {
-    /// Its own name, for the answer.
+    /// Identifies the probe in its result.
     pub name: RunId,
     /// The program's first process.
     pub pid: u32,
-    /// The port.
     pub port: u16,
-    /// The page that has to answer; none: taking a connection is enough.
+    /// The HTTP path to request. With `None`, accepting a connection is enough.
     pub path: Option<String>,
-    /// How long the answer may take.
+    /// The timeout.
     pub within: Duration,
 }
 
-/// New files and secrets for an instance that runs.
+/// New files and secrets for a running instance.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, minicbor::Encode, minicbor::Decode)]
 #[cbor(map)]
 pub struct Refresh {
     /// The run of the instance.
     #[n(0)]
     pub run: RunId,
-    /// The signal that tells it, signal(7).
+    /// The signal that notifies the program; see signal(7).
     #[n(1)]
     pub signal: i32,
-    /// Its first process. Put in by the keeper.
+    /// The instance's first process. The keeper fills it in.
     #[n(2)]
     pub pid: Option<u32>,
 }
 
 impl LaunchPlan {
-    /// Whether it runs a program that the host has, by its own path, and none that was deployed.
+    /// Whether the plan runs a program installed on the host rather than a deployed one.
     pub fn is_of_host(&self) -> bool {
         self.interpreter.is_none() && self.called.as_deref().is_some_and(|called| Path::new(called) == self.binary)
     }
@@ -339,43 +337,41 @@ impl LaunchPlan {
         known.and_then(|(_, run)| run.parse().ok()).unwrap_or(self.run)
     }
 
-    /// Whether it is a step of a workflow, whose report is waited for.
+    /// Whether this is a workflow step, which is expected to write a report.
     pub fn is_step(&self) -> bool {
         self.is_job && self.args.first().is_some_and(|word| word == STEP_COMMAND)
     }
 
-    /// What it refreshes, if it does.
     pub fn refresh(&self) -> Option<Refresh> {
         self.check.as_ref()?.refresh
     }
 
-    /// The command that it runs for an instance, if it does.
     pub fn probe(&self) -> Option<&Probe> {
         self.check.as_ref()?.probe.as_ref()
     }
 
-    /// Whether it is a command whose input and output are handed to the node.
+    /// Whether this is a command whose input and output are passed to the node.
     pub fn is_handed(&self) -> bool {
         self.probe().is_some_and(|probe| probe.is_handed)
     }
 
-    /// Whether it needs the plain values of secrets.
+    /// Whether the plan needs the plaintext of its secrets.
     pub fn needs_values(&self) -> bool {
         self.check.as_ref().is_none_or(|check| check.refresh.is_some() || check.probe.is_some())
     }
 
-    /// Removes the plain values of secrets.
+    /// Removes the plaintext of the secrets.
     pub fn without_values(mut self) -> Self {
         self.secrets.iter_mut().for_each(|secret| secret.value = None);
         self
     }
 
-    /// The plain value of a secret.
+    /// The plaintext of a secret.
     pub fn value_of(&self, name: &SecretName) -> Option<&SecretValue> {
         self.secrets.iter().find(|secret| secret.name == *name)?.value.as_ref()
     }
 
-    /// The users that it names and that were not looked up yet.
+    /// The users named in the plan that have not been looked up.
     pub fn unknown_users(&self) -> Vec<String> {
         let user = self.confinement.user.iter().filter(|_| self.identity.is_none());
         let owners = self.files.iter().filter(|file| file.owner_ids.is_none()).filter_map(|file| file.owner.as_ref());
@@ -385,7 +381,8 @@ impl LaunchPlan {
         users
     }
 
-    /// Says who a user that it names is on this host. Where the environment has the user as it was written, it has its name then.
+    /// Records the identity of the user named `written`. If `USER` has that value, it is replaced with the resolved
+    /// name.
     pub fn take_identity(&mut self, written: &str, identity: Identity) {
         for file in self.files.iter_mut().filter(|file| file.owner.as_deref() == Some(written)) {
             file.owner_ids = Some((identity.uid, identity.gid));
@@ -401,20 +398,18 @@ impl LaunchPlan {
     }
 }
 
-/// A user of this host, passwd(5) and group(5).
+/// A user of this host; see passwd(5) and group(5).
 #[derive(Clone, PartialEq, Eq, Debug, minicbor::Encode, minicbor::Decode)]
 #[cbor(map)]
 pub struct Identity {
-    /// Its name.
     #[n(0)]
     pub name: String,
-    /// Its number.
     #[n(1)]
     pub uid: u32,
-    /// Its primary group.
+    /// The primary group.
     #[n(2)]
     pub gid: u32,
-    /// All its groups, the primary one too.
+    /// All groups, including the primary group.
     #[n(3)]
     pub groups: Vec<u32>,
 }
@@ -423,91 +418,89 @@ pub struct Identity {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, minicbor::Encode, minicbor::Decode)]
 #[cbor(map)]
 pub struct Stop {
-    /// The signal's number, signal(7).
+    /// The signal number; see signal(7).
     #[n(0)]
     pub signal: i32,
-    /// How long it has before its whole tree is killed, in milliseconds.
+    /// The grace period before the whole process tree is killed, in milliseconds.
     #[n(1)]
     pub grace_ms: u64,
 }
 
 impl Default for Stop {
-    /// SIGTERM and ten seconds: the default of specifications, of containers and of most supervisors.
+    /// SIGTERM and ten seconds, the default of specifications, containers and most supervisors.
     fn default() -> Self {
         Self { signal: 15, grace_ms: 10_000 }
     }
 }
 
-/// An instance as the keeper holds it: what the node finds again after its own restart.
+/// An instance in the keeper's table, as the node finds it after a restart.
 #[derive(Clone, PartialEq, Eq, Debug, minicbor::Encode, minicbor::Decode)]
 #[cbor(map)]
 pub struct Kept {
-    /// The plan that it was started by.
     #[n(0)]
     pub plan: LaunchPlan,
-    /// Its first process.
+    /// The PID of the first process.
     #[n(1)]
     pub pid: u32,
-    /// When it was started.
     #[n(2)]
     pub started_at: Wall,
-    /// How and when it ended, if it has.
+    /// The exit status, if the run has finished.
     #[n(3)]
     pub ended: Option<Ended>,
-    /// What of its confinement it has.
+    /// The confinement in effect.
     #[n(4)]
     #[cbor(default)]
     pub enforced: Enforced,
-    /// What it has left behind, [`REPORT_FILE`], if it is a job that is over.
+    /// The report of a finished job, from [`REPORT_FILE`].
     #[n(5)]
     pub report: Option<String>,
 }
 
-/// How a process ended, from waitid(2).
+/// A process's exit status, from waitid(2).
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, minicbor::Encode, minicbor::Decode)]
 #[cbor(map)]
 pub struct Ended {
-    /// The exit code, when it exited by itself.
+    /// The exit code, if the process exited normally.
     #[n(0)]
     pub code: Option<i32>,
-    /// The signal, when one ended it.
+    /// The signal that terminated the process, if any.
     #[n(1)]
     pub signal: Option<i32>,
     /// When it was reaped.
     #[n(2)]
     pub at: Wall,
-    /// How many of its processes the kernel killed for lack of memory.
+    /// The number of the run's processes that were OOM-killed.
     #[n(3)]
     #[cbor(default)]
     pub oom_kills: u32,
-    /// Whose memory was used up then.
+    /// Whose memory ran out, if there were OOM kills.
     #[n(4)]
     #[cbor(default)]
     pub out_of_memory: Memory,
-    /// How many processes were still there when the first one had ended unasked: they were ended.
+    /// The number of processes that were still running when the first process exited on its own. They were stopped.
     #[n(5)]
     #[cbor(default)]
     pub left_behind: u32,
 }
 
-/// Whose memory is used up when the kernel kills.
+/// Which memory limit caused an OOM kill.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, minicbor::Encode, minicbor::Decode)]
 #[cbor(index_only)]
 pub enum Memory {
-    /// The instance's: its own limit was reached.
+    /// The instance's own limit.
     #[default]
     #[n(0)]
     Own,
-    /// That of a control group above it, whose limit was reached.
+    /// The limit of an ancestor cgroup.
     #[n(1)]
     Above,
-    /// The host's.
+    /// The host's memory.
     #[n(2)]
     Host,
 }
 
 impl Ended {
-    /// Why the kernel killed processes of it, if it did, in words that follow `ended by signal 9`.
+    /// The cause of any OOM kills, worded to follow `ended by signal 9`.
     pub fn lack_of_memory(&self) -> Option<&'static str> {
         (self.oom_kills > 0).then_some(match self.out_of_memory {
             Memory::Own => "it used up its memory",
@@ -516,7 +509,7 @@ impl Ended {
         })
     }
 
-    /// What became of the processes that it left behind, if there were any.
+    /// Describes the processes left in the background, if any.
     pub fn background(&self) -> Option<String> {
         match self.left_behind {
             0 => None,
@@ -529,54 +522,46 @@ impl Ended {
 /// What the process shell reports to the engine.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ProcessEvent {
-    /// The keeper was reached: this is all that it holds, running or ended and not yet acknowledged.
+    /// The keeper is connected. Lists all its runs: running, or finished but not yet acknowledged.
     Holding(Vec<Kept>),
-    /// A launch succeeded: the program was exec'ed.
+    /// A launch succeeded: the program was executed.
     Launched {
-        /// Of which start.
         run: RunId,
-        /// Its first process.
+        /// The PID of the first process.
         pid: u32,
-        /// When.
         at: Wall,
-        /// What of its confinement it has.
+        /// The confinement in effect.
         enforced: Enforced,
-        /// Its ports.
         ports: Vec<GivenPort>,
     },
-    /// A launch failed; nothing runs.
+    /// A launch failed, and no process remains.
     LaunchFailed {
-        /// Of which start.
         run: RunId,
-        /// The step and its cause, for people: "cannot make working directory …: permission denied".
+        /// The failed step and its cause, as a message for users.
         error: String,
     },
-    /// A program has left a report behind, [`REPORT_FILE`]. Comes before its end is told.
+    /// A program wrote a report to [`REPORT_FILE`]. This precedes its `Exited` event.
     Reported {
-        /// Of which start.
         run: RunId,
-        /// The report, as it was written.
+        /// The report, verbatim.
         text: String,
     },
-    /// The first process ended. All its output is in the log files by now, and no descendant is left.
+    /// The first process exited. All its output is in the log, and no descendant remains.
     Exited {
-        /// Of which start.
         run: RunId,
-        /// How.
         ended: Ended,
     },
-    /// A start was checked, and nothing was started.
+    /// A check has finished.
     Checked {
-        /// Of which start.
         run: RunId,
-        /// Why it would fail, for people, as in a [`LaunchFailed`](Self::LaunchFailed); none: it can be started.
+        /// Why the start would fail, as in [`LaunchFailed`](Self::LaunchFailed), or `None` if it would succeed.
         error: Option<String>,
     },
-    /// The keeper is gone and so is every instance that it held; a new one is being started.
+    /// The keeper and all its instances are gone. A new keeper is being started.
     KeeperLost,
 }
 
-/// Paths cross as bytes: a path need not be UTF-8.
+/// Encodes paths as bytes, because a path need not be UTF-8.
 mod path {
     use std::ffi::OsString;
     use std::os::unix::ffi::{OsStrExt, OsStringExt};
@@ -603,7 +588,7 @@ pub(crate) mod tests {
     use super::*;
     use crate::ids::ServiceName;
 
-    /// Starts a program without anything that holds it.
+    /// A plan that starts a program without confinement.
     pub(crate) fn plan(binary: &Path) -> LaunchPlan {
         LaunchPlan {
             instance: InstanceId { service: ServiceName::new("web").unwrap(), index: 0 },

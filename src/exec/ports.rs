@@ -1,27 +1,27 @@
-//! Ports of programs: which ones they are given, and how they learn of them. Pure.
+//! Chooses the ports of programs and passes them in arguments and environment variables. Pure.
 
 use crate::exec::plan::LaunchPlan;
 use crate::ids::InstanceId;
 
-/// Ports that narun chooses from. Below those that Linux gives to outgoing connections (ip(7), `ip_local_port_range`).
+/// The range for automatic ports. It is below Linux's ephemeral range (ip(7), `ip_local_port_range`).
 const CHOSEN: std::ops::Range<u16> = 20_000..32_000;
 
 /// A port of a program.
 #[derive(Clone, PartialEq, Eq, Debug, minicbor::Encode, minicbor::Decode)]
 #[cbor(map)]
 pub struct GivenPort {
-    /// Its name.
     #[n(0)]
     pub name: String,
-    /// The port that was asked for; none: any that is free.
+    /// The requested port. `None` means any free port.
     #[n(1)]
     pub wanted: Option<u16>,
-    /// The port that it has. None before its start.
+    /// The assigned port; `None` before the start.
     #[n(2)]
     pub port: Option<u16>,
 }
 
-/// Chooses a port for an instance: the same as long as it is free, so that clients find it again. Gives none if all are taken.
+/// Chooses a port for an instance. The choice is stable while the port is free, so that clients can find it again.
+/// Returns `None` if all ports are in use.
 pub fn choose(instance: &InstanceId, name: &str, mut is_free: impl FnMut(u16) -> bool) -> Option<u16> {
     let hash = blake3::hash(format!("{instance}/{name}").as_bytes());
     let first = u16::from_le_bytes([hash.as_bytes()[0], hash.as_bytes()[1]]) % (CHOSEN.end - CHOSEN.start);
@@ -30,7 +30,8 @@ pub fn choose(instance: &InstanceId, name: &str, mut is_free: impl FnMut(u16) ->
 }
 
 impl LaunchPlan {
-    /// Tells the program of its ports, which must be chosen: by variables, and in the place of their names in arguments and variables.
+    /// Sets a variable for each port, and substitutes references to ports in arguments and variables. The ports must
+    /// already be assigned.
     pub fn tell_ports(&mut self) {
         let variable = |port: &GivenPort| {
             (
@@ -48,7 +49,8 @@ impl LaunchPlan {
     }
 }
 
-/// Puts values in the place of `${NAME}`. `$${NAME}` stays as `${NAME}`, and so does every other name.
+/// Substitutes `${NAME}` for each known name. `$${NAME}` yields a literal `${NAME}`, and unknown names are left
+/// unchanged.
 fn filled(text: &str, known: &[(String, String)]) -> String {
     let mut out = String::with_capacity(text.len());
     let mut rest = text;

@@ -1,7 +1,7 @@
-//! Probes of running programs over their loopback. Shell.
+//! Health checks of running programs over their loopback interface. Shell.
 //!
-//! A socket belongs to the network namespace of the thread that made it (network_namespaces(7)). For a program in a network of its own, a
-//! thread enters that for a moment.
+//! A socket belongs to the network namespace of the thread that created it (network_namespaces(7)). For a program in
+//! its own network namespace, a temporary thread enters that namespace.
 
 use std::fs::{self, File};
 use std::io;
@@ -20,15 +20,15 @@ use tokio::net::{TcpSocket, TcpStream};
 use super::cause::{Cause, why};
 use super::plan::PortProbe;
 
-/// Where servers listen that are there for their host.
+/// The addresses on which local servers listen.
 const LOOPBACK: [IpAddr; 2] = [IpAddr::V4(Ipv4Addr::LOCALHOST), IpAddr::V6(Ipv6Addr::LOCALHOST)];
 
 impl PortProbe {
-    /// Asks. Gives what is wrong, if anything is.
+    /// Runs the probe, and returns the error if it fails.
     pub async fn ask(&self) -> Option<String> {
         match tokio::time::timeout(self.within, self.try_ask()).await {
             Ok(answer) => answer.err(),
-            Err(_) => Some(format!("{} did not answer within {} s", self.what(), self.within.as_secs())),
+            Err(_) => Some(format!("{} did not respond within {} s", self.what(), self.within.as_secs())),
         }
     }
 
@@ -45,7 +45,7 @@ impl PortProbe {
         let status = self.get(stream, path).await.map_err(|error| format!("{}: {error}", self.what()))?;
         match status.as_u16() {
             200..400 => Ok(()),
-            _ => Err(format!("{} answered {status}", self.what())),
+            _ => Err(format!("{} returned {status}", self.what())),
         }
     }
 
@@ -55,7 +55,7 @@ impl PortProbe {
             let socket = socket(self.pid, address).await?;
             match socket.connect(SocketAddr::new(address, self.port)).await {
                 Ok(stream) => return Ok(stream),
-                // A host may have no IPv6: then the first answer is the one to tell.
+                // The host may lack IPv6, so report the first error.
                 Err(error) => drop(refused.get_or_insert(error)),
             }
         }
@@ -73,7 +73,7 @@ impl PortProbe {
         tokio::select! {
             biased;
             answer = &mut answer => Ok(answer?.status()),
-            // It carries the bytes, and may end as soon as the answer has come.
+            // The connection future drives the I/O, and may finish as soon as the response has arrived.
             ended = connection => {
                 ended?;
                 Ok(answer.await?.status())
@@ -82,20 +82,20 @@ impl PortProbe {
     }
 }
 
-/// A path as it is written in a request.
+/// Percent-encodes a path for a request.
 fn escaped(path: &str) -> String {
     let byte = |byte: u8| if byte.is_ascii_graphic() { char::from(byte).to_string() } else { format!("%{byte:02X}") };
     path.bytes().map(byte).collect()
 }
 
-/// A socket in the network of a process.
+/// Creates a socket in the network namespace of a process.
 async fn socket(pid: u32, address: IpAddr) -> Result<TcpSocket, String> {
     let new = move || if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() };
     let network = |process: &str| fs::read_link(format!("/proc/{process}/ns/net"));
-    let failed = |error: io::Error| format!("cannot make a socket: {}", why(&error));
+    let failed = |error: io::Error| format!("cannot create a socket: {}", why(&error));
     match network(&pid.to_string()) {
         Ok(other) if network("self").is_ok_and(|own| own != other) => {}
-        // Where it is gone, its end is told soon.
+        // If the process is gone, its exit will be reported soon.
         _ => return new().map_err(failed),
     }
     let enter = move || {
@@ -103,14 +103,14 @@ async fn socket(pid: u32, address: IpAddr) -> Result<TcpSocket, String> {
         match entered.and_then(|network| Ok(setns(network, CloneFlags::CLONE_NEWNET)?)) {
             Ok(()) => new().map_err(failed),
             Err(cause) => Err(format!(
-                "cannot enter its network: {cause}; only a node that runs as root can, and `exec` probes need not"
+                "cannot enter the instance's network namespace: {cause}; run the node as root, or use an `exec` probe"
             )),
         }
     };
-    // A thread of its own: no other work may meet this network.
+    // Use a dedicated thread, so that no other work runs in this namespace.
     let (answer, answered) = tokio::sync::oneshot::channel();
     std::thread::spawn(move || drop(answer.send(enter())));
-    answered.await.unwrap_or_else(|_| Err("the thread that enters its network has failed".to_owned()))
+    answered.await.unwrap_or_else(|_| Err("the thread that enters the network namespace failed".to_owned()))
 }
 
 #[cfg(test)]
@@ -128,7 +128,7 @@ mod tests {
         PortProbe { name: RunId([1; 16]), pid, port, path: path.map(str::to_owned), within }
     }
 
-    /// A server that gives every request this answer; an empty one never comes.
+    /// A server that sends this response to every request. With an empty response it never replies.
     async fn server(answer: &'static str) -> u16 {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();
@@ -148,9 +148,9 @@ mod tests {
         for (answer, wrong) in [
             ("HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\nok", None),
             ("HTTP/1.0 302 Found\r\nlocation: /x\r\n\r\n", None),
-            ("HTTP/1.1 503 Service Unavailable\r\n\r\n", Some("answered 503 Service Unavailable")),
+            ("HTTP/1.1 503 Service Unavailable\r\n\r\n", Some("returned 503 Service Unavailable")),
             ("SSH-2.0-OpenSSH_9.2\r\n", Some("`/up?a=1` on port")),
-            ("", Some("did not answer within 0 s")),
+            ("", Some("did not respond within 0 s")),
         ] {
             let found = probe(server(answer).await, Some("/up?a=1")).ask().await;
             match (&found, wrong) {
@@ -164,7 +164,7 @@ mod tests {
     #[tokio::test]
     async fn a_port_is_well_that_takes_connections() {
         let listener = TcpListener::bind("[::1]:0").await;
-        // Where there is an IPv6.
+        // Only if IPv6 is available.
         if let Ok(listener) = listener {
             assert_eq!(probe(listener.local_addr().unwrap().port(), None).ask().await, None);
         }

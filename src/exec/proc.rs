@@ -1,5 +1,5 @@
-//! Texts of the kernel in `/proc`. Names of processes, mount points and groups stand there as bytes, which need not be UTF-8: a program's name is cut after
-//! fifteen of them, in the middle of a letter. Shell.
+//! Reads text files in `/proc`. Names of processes, mount points and cgroups are raw bytes there and need not be UTF-8;
+//! for example, a program's name is truncated to 15 bytes, possibly inside a character. Shell.
 
 use std::ffi::OsString;
 use std::fs;
@@ -7,8 +7,8 @@ use std::io;
 use std::os::unix::ffi::OsStringExt;
 use std::path::{Path, PathBuf};
 
-/// The text of a file. Where it is not UTF-8, each byte beyond ASCII is written as the kernel writes a space in the path of a mount: `\` and three octal
-/// digits.
+/// Reads a file as text. If it is not UTF-8, each non-ASCII byte is escaped as `\` and three octal digits, as the
+/// kernel escapes spaces in mount paths.
 pub(crate) fn read(path: impl AsRef<Path>) -> io::Result<String> {
     let bytes = fs::read(path)?;
     Ok(String::from_utf8(bytes).unwrap_or_else(|error| escape(error.as_bytes())))
@@ -19,7 +19,7 @@ fn escape(bytes: &[u8]) -> String {
     bytes.iter().map(escaped).collect()
 }
 
-/// The path that a field of mountinfo stands for (proc_pid_mountinfo(5)).
+/// Unescapes a path field of mountinfo (proc_pid_mountinfo(5)).
 pub(crate) fn path(field: &str) -> PathBuf {
     let (mut bytes, mut rest) = (Vec::new(), field.as_bytes());
     while let Some((first, others)) = rest.split_first() {

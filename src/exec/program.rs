@@ -1,6 +1,7 @@
 //! The program itself: the verified file, its arguments and environment, and the exec. Shell.
 //!
-//! A binary is exec'ed by the descriptor that was looked at. A script goes by its path, since its interpreter opens it again.
+//! A binary is executed through the file descriptor that was checked. A script is executed by path, because its
+//! interpreter opens it again.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -24,44 +25,44 @@ use super::plan::LaunchPlan;
 use super::shebang::{self, Command, Shebang};
 use super::shortcut::Shortcut;
 
-/// Most interpreters that are followed, each of which may be a script itself: the kernel follows five (execve(2)), and
-/// env may begin anew.
+/// The maximum number of interpreters followed, each of which may itself be a script. The kernel follows five
+/// (execve(2)), and `env` restarts that count.
 const INTERPRETERS_MAX: usize = 16;
 
-/// Longest `NAME=value` in an environment, in bytes: execve(2) takes 128 KiB for one string, its closing zero counted.
+/// The maximum length of a `NAME=value` string in bytes. execve(2) allows 128 KiB per string, including the terminating
+/// NUL.
 const VARIABLE_LEN_MAX: usize = 128 * 1024 - 1;
 
-/// How often and how soon a program's file that is busy (ETXTBSY) is tried again. Whoever wrote it has closed it, but a child that
-/// was forked meanwhile has its copy of the descriptor until it execs, which takes milliseconds.
+/// The number of attempts to execute a busy file (ETXTBSY). The writer has closed the file, but a child that it forked
+/// in the meantime holds a copy of the file descriptor until it execs, which takes milliseconds.
 const BUSY_TRIES: u32 = 100;
-/// See [`BUSY_TRIES`].
+/// The delay between those attempts.
 const BUSY_PAUSE: Duration = Duration::from_millis(5);
 
-/// How a program is called: put together before there is a child, which need not allocate for it then.
+/// A program's arguments and environment. They are built before the fork, so that the child need not allocate them.
 pub(crate) struct Invocation {
-    /// By the path where the binary is stored.
+    /// The call that uses the stored binary's path.
     stored: Call,
-    /// By the name of the file that was deployed, where the program has mounts in which it is there.
+    /// The call that uses the deployed file's name, if the program's mounts provide that name.
     named: Option<Call>,
     env: Strings,
-    /// What is tried first.
+    /// An exec to try first.
     shortcut: Option<Shortcut>,
 }
 
-/// The binary's path, and the arguments, of which it is one if there is an interpreter.
+/// The binary's path and the arguments. With an interpreter, the path is one of the arguments.
 struct Call {
     path: CString,
     argv: Strings,
 }
 
 impl Invocation {
-    /// As the plan says.
     pub(crate) fn of(plan: &LaunchPlan) -> Result<Self, LaunchError> {
         check_secrets(plan)?;
         let called = plan.called.as_deref().unwrap_or(plan.instance.service.as_str());
         let argv = |path: &[u8]| {
             let words = match &plan.interpreter {
-                // Java takes an archive for one by this word alone.
+                // Java needs `-jar` to treat the file as an archive.
                 Some(name) if is_java(name) && called.ends_with(".jar") => {
                     arguments([name.as_bytes(), b"-jar", path], plan)
                 }
@@ -84,15 +85,16 @@ impl Invocation {
         Self { shortcut, ..self }
     }
 
-    /// Where the binary is to be by its own name.
+    /// The path at which the binary should appear under its own name.
     pub(crate) fn named(&self) -> Option<&Path> {
         self.named.as_ref().map(|call| Path::new(OsStr::from_bytes(call.path.as_bytes())))
     }
 }
 
-/// Whether a program of the host can be opened without waiting for a file system that is far away.
+/// Whether a host program can be opened without blocking on a remote file system.
 pub(crate) fn is_near(program: &Path) -> bool {
-    /// Where a host has its own programs, beside the loaders and libraries that the kernel opens for all of them; and the keeper's own one.
+    /// The host's system directories, which also hold the loaders and libraries that every exec needs, and the keeper's
+    /// own executable.
     const NEAR: [&str; 4] = ["/usr", "/bin", "/sbin", "/proc/self/exe"];
     NEAR.iter().any(|place| program.starts_with(place))
 }
@@ -101,7 +103,8 @@ fn is_java(interpreter: &str) -> bool {
     Path::new(interpreter).file_name() == Some(OsStr::new("java"))
 }
 
-/// The plan for another command in the place of an instance. By the name of the file that was deployed it is the instance's own program.
+/// The plan for running another command in an instance's sandbox. The deployed file's name refers to the instance's own
+/// program.
 pub(crate) fn of_command(plan: &LaunchPlan, command: &[String]) -> Result<LaunchPlan, LaunchError> {
     let (name, args) = command.split_first().map_or(("", &[][..]), |(name, args)| (name.as_str(), args));
     let plan = LaunchPlan { args: args.to_vec(), check: None, ..plan.clone() };
@@ -116,9 +119,9 @@ pub(crate) fn of_command(plan: &LaunchPlan, command: &[String]) -> Result<Launch
     Ok(LaunchPlan { called: Some(binary.to_string_lossy().into_owned()), interpreter: None, binary, ..plan })
 }
 
-/// Texts as execve(2) takes them.
+/// An array of strings for execve(2).
 pub(super) struct Strings {
-    /// Points to the texts, and ends with a null.
+    /// Pointers into `texts`, terminated by a null pointer.
     pointers: Vec<*const c_char>,
     texts: Vec<CString>,
 }
@@ -134,14 +137,14 @@ impl Strings {
     }
 }
 
-/// They may contain secrets.
+/// The strings may contain secrets.
 impl Drop for Strings {
     fn drop(&mut self) {
         self.texts.iter_mut().for_each(|text| std::mem::take(text).into_bytes().zeroize());
     }
 }
 
-/// The verified file, opened.
+/// The opened, verified binary.
 pub(crate) struct Binary {
     file: File,
     /// Whether its first line names an interpreter.
@@ -149,7 +152,7 @@ pub(crate) struct Binary {
 }
 
 impl Binary {
-    /// That of the plan. To be called as the user that it runs as.
+    /// Opens the plan's binary. Must be called as the program's user.
     pub(crate) fn open(plan: &LaunchPlan) -> Result<Self, LaunchError> {
         let file = if plan.is_of_host() { open_of_host(&plan.binary) } else { open_binary(&plan.binary) }?;
         let mut head = [0; 2];
@@ -158,19 +161,19 @@ impl Binary {
     }
 }
 
-/// A program that is ready to be become.
+/// A program that is ready to be executed.
 pub(crate) struct Program<'a> {
     plan: &'a LaunchPlan,
     invocation: &'a Invocation,
     binary: &'a Binary,
-    /// Whether the binary is there by its own name.
+    /// Whether the binary is accessible under its own name.
     is_named: bool,
     /// The path of the plan's interpreter, if it names one.
     interpreter: Option<CString>,
 }
 
 impl<'a> Program<'a> {
-    /// Finds the interpreter of the plan. To be called as the user that it runs as.
+    /// Finds the plan's interpreter. Must be called as the program's user.
     pub(crate) fn find(
         plan: &'a LaunchPlan,
         invocation: &'a Invocation,
@@ -186,8 +189,9 @@ impl<'a> Program<'a> {
         self.binary.file.as_fd()
     }
 
-    /// What else must be executed for it to begin: the interpreter of the plan, or that of the script's first line;
-    /// where that is `env`, what it will start; and where one of them is a script, the same of that.
+    /// The other files that must be executable for the program to start: the plan's interpreter or the script's shebang
+    /// interpreter, the command that `env` would run, and recursively the interpreters of any of these that are
+    /// scripts.
     pub(crate) fn interpreters(&self) -> Vec<PathBuf> {
         let mut found = match &self.interpreter {
             Some(interpreter) => vec![path_of(interpreter.as_bytes())],
@@ -196,7 +200,7 @@ impl<'a> Program<'a> {
         };
         let mut at = 0;
         while at < found.len().min(INTERPRETERS_MAX) {
-            // What cannot be read is no script: the kernel could not read it either.
+            // An unreadable file cannot be run as a script.
             let new = open_at_once(&found[at], libc::O_NONBLOCK).map(|file| self.started_by(&file)).unwrap_or_default();
             for path in new {
                 if !found.contains(&path) {
@@ -208,19 +212,19 @@ impl<'a> Program<'a> {
         found
     }
 
-    /// The path of a program that is called by this name.
+    /// Resolves a command name to a path.
     fn found(&self, name: &str) -> Option<PathBuf> {
         find_command(&Command { name: name.into(), search: search_path(self.plan).into(), directory: None })
     }
 
-    /// What the first line of a file has started, if it is a script.
+    /// The programs that a file's shebang line starts, if it is a script.
     fn started_by(&self, file: &File) -> Vec<PathBuf> {
         let Some(shebang) = first_line(file) else { return Vec::new() };
         let command = shebang.command(&variables(self.plan)).and_then(|command| find_command(&command));
         [path_of(&shebang.interpreter)].into_iter().chain(command).collect()
     }
 
-    /// Becomes it; returns only when that has failed. A file that is busy is tried again, if it `may_wait`.
+    /// Executes the program, and returns only on failure. Retries a busy file if `may_wait` is set.
     pub(crate) fn begin(self, may_wait: bool) -> Result<Infallible, LaunchError> {
         if let Some(shortcut) = &self.invocation.shortcut {
             shortcut.take(may_wait);
@@ -229,21 +233,21 @@ impl<'a> Program<'a> {
         Err(self.explain(exec_unless_busy(tries, || self.exec())))
     }
 
-    /// Finds out whether it could be become, without doing so.
+    /// Checks whether the program could be executed, without running it.
     pub(crate) fn check(&self) -> Result<(), LaunchError> {
         if let Some(error) = self.missing_for_env() {
             return Err(error);
         }
         let stands_in = self.plan.check.as_ref().is_some_and(|check| check.stand_in.is_some());
         if stands_in && self.interpreter.is_none() && !self.binary.is_script {
-            // The program itself is not here yet.
+            // The binary is not on this node yet.
             return Ok(());
         }
         let refused = checks::try_exec(|| exec_unless_busy(BUSY_TRIES, || self.exec()));
         refused.map_or(Ok(()), |errno| Err(self.explain(errno)))
     }
 
-    /// What the `env` of a script's first line would look for in vain.
+    /// The error if the `env` in a script's shebang line would not find its command.
     fn missing_for_env(&self) -> Option<LaunchError> {
         let shebang = first_line(&self.binary.file).filter(|_| self.interpreter.is_none())?;
         let command = shebang.command(&variables(self.plan))?;
@@ -252,13 +256,13 @@ impl<'a> Program<'a> {
         find_command(&command).is_none().then(missing)
     }
 
-    /// Why the exec has failed.
+    /// Converts an exec failure into a launch error.
     fn explain(&self, errno: Errno) -> LaunchError {
         let stands_in = self.plan.check.as_ref().is_some_and(|check| check.stand_in.is_some());
         let path = match (&self.plan.called, self.plan.binary.file_name()) {
-            // People know it by this name.
+            // Users know the program by this name.
             (Some(name), _) => PathBuf::from(name),
-            // Where the stand-in was is nobody's business.
+            // The placeholder's location is irrelevant to users.
             (None, Some(name)) if stands_in => PathBuf::from(name),
             _ => self.plan.binary.clone(),
         };
@@ -274,18 +278,18 @@ impl<'a> Program<'a> {
         }
     }
 
-    /// Comes back only with the reason why it could not. Allocates nothing: what this process holds at an exec is given back by nobody
-    /// where it has borrowed its memory.
+    /// Calls exec, and returns only on failure. Must not allocate: with borrowed memory, an allocation held at the exec
+    /// would leak in the keeper.
     fn exec(&self) -> Errno {
         let Invocation { stored, named, env, .. } = self.invocation;
         let named = named.as_ref().filter(|_| self.is_named);
         let Call { path, argv } = named.unwrap_or(stored);
         let (argv, env) = (argv.as_ptr(), env.as_ptr());
         let path = self.interpreter.as_ref().unwrap_or(path);
-        // SAFETY: both lists end with a null and point to texts that end with a zero; the invocation owns all of them.
+        // SAFETY: both arrays are null-terminated and point to NUL-terminated strings, which the invocation owns.
         unsafe {
-            // By its path where that is its own: the kernel names the process by it, and the program finds its files
-            // beside it.
+            // Prefer the program's own path if it has one: the kernel names the process after it, and the program finds
+            // its files next to it.
             let by_descriptor = named.is_none() && !self.binary.is_script && !self.plan.is_of_host();
             if self.interpreter.is_none() && by_descriptor {
                 libc::fexecve(self.binary.file.as_raw_fd(), argv, env);
@@ -297,7 +301,7 @@ impl<'a> Program<'a> {
     }
 }
 
-/// Execs, and returns only why it could not.
+/// Calls `exec`, retrying while the file is busy. Returns only on failure.
 fn exec_unless_busy(tries_max: u32, exec: impl Fn() -> Errno) -> Errno {
     let mut tries = 0;
     loop {
@@ -310,7 +314,7 @@ fn exec_unless_busy(tries_max: u32, exec: impl Fn() -> Errno) -> Errno {
     }
 }
 
-/// Opens the verified binary and makes sure that it is a file which nobody else can have changed.
+/// Opens the verified binary, and checks that it is a regular file that other users cannot have modified.
 fn open_binary(path: &Path) -> Result<File, LaunchError> {
     let file = open_regular(path, libc::O_NONBLOCK)?;
     let mode = file.metadata().map_err(|e| LaunchError::OpenBinary { path: path.to_owned(), cause: e.into() })?.mode();
@@ -320,7 +324,7 @@ fn open_binary(path: &Path) -> Result<File, LaunchError> {
     }
 }
 
-/// Opens a program of the host, which may be one that its user can run and not read.
+/// Opens a host program, which may be executable but not readable for its user.
 fn open_of_host(path: &Path) -> Result<File, LaunchError> {
     match open_regular(path, libc::O_NONBLOCK) {
         Err(LaunchError::OpenBinary { cause: Cause(Errno::EACCES), .. }) => open_regular(path, libc::O_PATH),
@@ -334,12 +338,12 @@ fn open_regular(path: &Path, flags: i32) -> Result<File, LaunchError> {
     if file.metadata().map_err(failed)?.is_file() { Ok(file) } else { Err(LaunchError::NotRegular(path.to_owned())) }
 }
 
-/// Opens a file; with `O_NONBLOCK` a pipe in its place is not waited for.
+/// Opens a file. With `O_NONBLOCK`, this does not block if the path is a FIFO.
 fn open_at_once(path: &Path, flags: i32) -> io::Result<File> {
     File::options().read(true).custom_flags(flags).open(path)
 }
 
-/// The interpreter's path: as written when it has a slash, else the first program of that name in the plan's PATH.
+/// The interpreter's path: as written if it contains a slash, otherwise the first match in the plan's PATH.
 fn find_interpreter(name: &str, plan: &LaunchPlan) -> Result<CString, LaunchError> {
     let what = || "the interpreter".to_owned();
     if name.contains('/') {
@@ -351,14 +355,14 @@ fn find_interpreter(name: &str, plan: &LaunchPlan) -> Result<CString, LaunchErro
     }
 }
 
-/// The first program of that name in the folders of a PATH. Empty entries, which a shell takes for the working
-/// directory, are passed over.
+/// The first program with this name in a PATH. Empty entries, which a shell treats as the working directory, are
+/// skipped.
 fn find_in_path(name: &[u8], search: &[u8]) -> Option<PathBuf> {
     let folders = search.split(|byte| *byte == b':').filter(|folder| !folder.is_empty());
     folders.map(|folder| path_of(folder).join(path_of(name))).find(|path| is_program(path))
 }
 
-/// The program that env starts.
+/// The program that `env` starts.
 fn find_command(command: &Command) -> Option<PathBuf> {
     if !command.name.contains(&b'/') {
         return find_in_path(&command.name, &command.search);
@@ -418,7 +422,7 @@ fn text(bytes: &[u8], what: impl FnOnce() -> String) -> Result<CString, LaunchEr
     CString::new(bytes).map_err(|_| LaunchError::ZeroByte { what: what() })
 }
 
-/// The first line of a file, if it is a script. What cannot be read is none: exec will say so better.
+/// Parses a file's shebang line. Returns `None` for an unreadable file, because exec gives a better error.
 fn first_line(file: &File) -> Option<Shebang> {
     let mut head = [0; shebang::LEN_MAX];
     let len = file.read_at(&mut head, 0).ok()?;
@@ -446,7 +450,7 @@ mod tests {
             fs::set_permissions(&path, fs::Permissions::from_mode(0o755)).unwrap();
             path
         };
-        // As a version manager puts one before the real one.
+        // A shim, such as a version manager installs in front of the real interpreter.
         let (shim, real) = (file("node", "#!/usr/bin/env -S A=1 'node-22'\n"), file("node-22", "\x7fELF"));
         let script = file("app.js", "#!/usr/bin/env -S NODE_ENV=production node --no-warnings\n");
         let plan = plan(&script, dir.path());
@@ -454,7 +458,7 @@ mod tests {
         let program = Program::find(&plan, &invocation, &binary, false).unwrap();
         assert_eq!(program.interpreters(), [PathBuf::from("/usr/bin/env"), shim.clone(), real.clone()]);
         assert!(program.missing_for_env().is_none());
-        // The same where the specification names it.
+        // The same holds if the specification names the interpreter.
         let by_command = LaunchPlan { interpreter: Some("node".into()), ..plan.clone() };
         let program = Program::find(&by_command, &invocation, &binary, false).unwrap();
         assert_eq!(program.interpreters(), [shim.clone(), PathBuf::from("/usr/bin/env"), real]);

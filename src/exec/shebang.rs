@@ -1,15 +1,15 @@
-//! What the first line of a script starts, as execve(2) reads it, and what env(1) makes of that. Pure.
+//! Determines what a script's shebang line starts, as interpreted by execve(2) and env(1). Pure.
 //!
-//! The kernel hands all that follows the interpreter's path on as *one* argument. So `#!/usr/bin/env python3 -u` looks
-//! for a program of that whole name, and `-S` has env take the argument apart by rules of its own, after which it reads
-//! options, variables and the command from the pieces.
+//! The kernel passes everything after the interpreter's path as *one* argument, so `#!/usr/bin/env python3 -u` looks
+//! for a program named `python3 -u`. With `-S`, env splits the argument by its own rules, and then reads options,
+//! variables and the command from the parts.
 
 use std::collections::{BTreeMap, VecDeque};
 
-/// Longest first line: what the kernel reads.
+/// The maximum length of a shebang line that the kernel reads.
 pub(crate) const LEN_MAX: usize = 256;
 
-/// Where programs are looked for when there is no `PATH`: execvp(3) in glibc.
+/// The search path if `PATH` is unset, as in glibc's execvp(3).
 const PATH_DEFAULT: &[u8] = b"/bin:/usr/bin";
 
 /// The first line of a script.
@@ -17,12 +17,12 @@ const PATH_DEFAULT: &[u8] = b"/bin:/usr/bin";
 pub(crate) struct Shebang {
     /// The path of the interpreter.
     pub(crate) interpreter: Vec<u8>,
-    /// Its first argument; the second is the script.
+    /// The interpreter's first argument, which precedes the script's path.
     pub(crate) argument: Option<Vec<u8>>,
 }
 
 impl Shebang {
-    /// Out of the first bytes of a file; none where it is no script.
+    /// Parses the first bytes of a file. Returns `None` if it is not a script.
     pub(crate) fn parse(head: &[u8]) -> Option<Self> {
         let line = head.strip_prefix(b"#!")?;
         let line = line.split(|byte| matches!(byte, b'\n' | 0)).next().unwrap_or_default();
@@ -36,8 +36,8 @@ impl Shebang {
         })
     }
 
-    /// What env starts, where the interpreter is env and that can be told: not where its words are wrong, or name no
-    /// command.
+    /// The command that env starts. Returns `None` if the interpreter is not env, or if its arguments are invalid or
+    /// name no command.
     pub(crate) fn command(&self, environment: &BTreeMap<&[u8], &[u8]>) -> Option<Command> {
         let name = self.interpreter.rsplit(|byte| *byte == b'/').next()?;
         if name != b"env" {
@@ -53,23 +53,23 @@ fn trimmed(line: &[u8], is_blank: impl Fn(&u8) -> bool) -> &[u8] {
     &line[start..end]
 }
 
-/// What env starts.
+/// The command that env starts.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Command {
-    /// Its name, or a path.
+    /// A name or a path.
     pub(crate) name: Vec<u8>,
-    /// The `PATH` in which a name is looked for.
+    /// The `PATH` in which the name is looked up.
     pub(crate) search: Vec<u8>,
-    /// The directory that env goes to first.
+    /// The directory that env changes to first.
     pub(crate) directory: Option<Vec<u8>>,
 }
 
-/// Long options of env that take a value, and those that may have one behind a `=`.
+/// The long options of env that require a value. [`OTHERS`] take at most an optional value after `=`.
 const WITH_VALUE: [&str; 4] = ["unset", "chdir", "argv0", "split-string"];
 const OTHERS: [&str; 7] =
     ["ignore-environment", "null", "debug", "default-signal", "ignore-signal", "block-signal", "list-signal-handling"];
 
-/// env(1), as far as it matters what it starts.
+/// A model of env(1), limited to what determines the command.
 struct Env<'a> {
     environment: &'a BTreeMap<&'a [u8], &'a [u8]>,
     path: Option<Vec<u8>>,
@@ -82,7 +82,7 @@ impl<'a> Env<'a> {
         Self { environment, path, directory: None }
     }
 
-    /// Reads the one argument that the kernel hands over.
+    /// Parses the single argument that the kernel passes.
     fn read(mut self, argument: Vec<u8>) -> Option<Command> {
         let mut words = VecDeque::from([argument]);
         while let Some(word) = words.pop_front() {
@@ -111,7 +111,7 @@ impl<'a> Env<'a> {
         Some(Command { name, search, directory: self.directory })
     }
 
-    /// A word of short options; the last of them may take the rest of the word, or the next one.
+    /// Parses a group of short options. The last one may take the rest of the word, or the next word, as its value.
     fn short(&mut self, word: &[u8], words: &mut VecDeque<Vec<u8>>) -> Option<()> {
         for (at, option) in word.iter().enumerate() {
             match option {
@@ -128,7 +128,7 @@ impl<'a> Env<'a> {
         Some(())
     }
 
-    /// A long option, which may be shortened as far as it stays the only one.
+    /// Parses a long option, which may be abbreviated to any unique prefix.
     fn long(&mut self, word: &[u8], words: &mut VecDeque<Vec<u8>>) -> Option<()> {
         let mut parts = word.splitn(2, |byte| *byte == b'=');
         let (name, value) = (parts.next()?, parts.next().map(<[u8]>::to_vec));
@@ -164,11 +164,11 @@ impl<'a> Env<'a> {
     }
 }
 
-/// Takes a text apart as `env -S` does: at blanks, with quotes, escapes, variables and comments. None where env refuses
-/// it.
+/// Splits text as `env -S` does: at whitespace, with quotes, escapes, variables and comments. Returns `None` if env
+/// would reject it.
 fn split(text: &[u8], environment: &BTreeMap<&[u8], &[u8]>) -> Option<Vec<Vec<u8>>> {
     let mut words = Vec::new();
-    // None between words.
+    // `None` between words.
     let mut word: Option<Vec<u8>> = None;
     let mut quote = None;
     let mut bytes = text.iter().copied().enumerate();
@@ -182,7 +182,7 @@ fn split(text: &[u8], environment: &BTreeMap<&[u8], &[u8]>) -> Option<Vec<Vec<u8
             (b' ' | b'\t' | b'\n' | b'\r' | 0x0b | 0x0c, None) => words.extend(word.take()),
             (b'#', None) if word.is_none() => break,
             (b'\\', Some(b'\'')) => {
-                // Only these two are escaped there.
+                // Inside single quotes, only these two characters can be escaped.
                 match text.get(at + 1).copied() {
                     Some(next @ (b'\\' | b'\'')) => {
                         word.get_or_insert_default().push(next);
@@ -199,7 +199,7 @@ fn split(text: &[u8], environment: &BTreeMap<&[u8], &[u8]>) -> Option<Vec<Vec<u8
                         continue;
                     }
                     b'_' => b' ',
-                    // The rest is left out.
+                    // Ignore the rest.
                     b'c' if quote.is_none() => break,
                     b'f' => 0x0c,
                     b'n' => b'\n',
@@ -217,7 +217,7 @@ fn split(text: &[u8], environment: &BTreeMap<&[u8], &[u8]>) -> Option<Vec<Vec<u8
                 if let Some(value) = environment.get(name) {
                     word.get_or_insert_default().extend_from_slice(value);
                 }
-                // Both braces too.
+                // Skip the name and both braces.
                 bytes.nth(name.len() + 1);
             }
             _ => word.get_or_insert_default().push(byte),
@@ -266,7 +266,7 @@ mod tests {
     fn env_starts_what_its_one_argument_names() {
         for (line, name) in [
             ("#!/usr/bin/env python3", Some("python3")),
-            // One name with a blank in it.
+            // A single name that contains a space.
             ("#!/usr/bin/env python3 -u", Some("python3 -u")),
             ("#!/usr/bin/env -S python3 -u", Some("python3")),
             ("#!/usr/bin/env -S VAR=1 python3", Some("python3")),
@@ -282,7 +282,7 @@ mod tests {
             (r#"#!/usr/bin/env -S "my\_ruby" x"#, Some("my ruby")),
             (r"#!/usr/bin/env -S 'it\'s\n'", Some(r"it's\n")),
             (r"#!/usr/bin/env -S perl\c -w", Some("perl")),
-            // Wrong, or without a command: env itself has the word.
+            // Invalid, or without a command: env reports the error itself.
             ("#!/usr/bin/env -S VAR=1", None),
             ("#!/usr/bin/env -i python3", None),
             ("#!/usr/bin/env -S 'python3", None),

@@ -1,6 +1,8 @@
-//! Starts the program of a plain step in the place of narun's own runner, which takes longer to start than a whole job. Shell.
+//! Starts the program of a plain step directly, bypassing narun's step runner, whose startup takes longer than a whole
+//! job. Shell.
 //!
-//! It is tried last, as the step's user and in its sandbox. If anything fails, the runner starts after all, and reports it.
+//! This is tried last, as the step's user and in its sandbox. If anything fails, the runner starts after all and
+//! reports the error.
 
 use std::ffi::CString;
 use std::fs::{self, DirBuilder};
@@ -13,27 +15,27 @@ use super::program::{Strings, is_near};
 
 /// What the runner would do.
 pub(crate) struct Call {
-    /// A new folder of the user's own, and the files in it.
+    /// A new private directory, in which `files` are created.
     pub(crate) folder: PathBuf,
     pub(crate) files: Vec<(PathBuf, String)>,
-    /// Where the program begins.
+    /// The directory in which the program starts.
     pub(crate) directory: PathBuf,
     /// The program and its arguments.
     pub(crate) words: Vec<String>,
     pub(crate) env: std::collections::BTreeMap<String, String>,
 }
 
-/// The same, put together before there is a child, which may hold no memory of its own at the exec.
+/// A [`Call`] prepared before the fork, because the child must hold no allocations at the exec.
 pub(crate) struct Shortcut {
     call: Call,
-    /// Where the program may be, and whether that file system answers at once.
+    /// The candidate paths of the program, each with whether it can be opened without blocking.
     paths: Vec<(CString, bool)>,
     argv: Strings,
     env: Strings,
 }
 
 impl Shortcut {
-    /// None if no program can be called like that.
+    /// Returns `None` if the call cannot be expressed as an exec.
     pub(crate) fn new(call: Call) -> Option<Self> {
         let name = call.words.first()?;
         let paths: Vec<String> = match name.contains('/') {
@@ -52,13 +54,13 @@ impl Shortcut {
         Some(Self { paths: paths.collect::<Option<_>>()?, argv, env, call })
     }
 
-    /// Becomes the program. Returns if that cannot be done, or not without waiting.
+    /// Executes the program. Returns if that fails, or would have to block when `may_wait` is false.
     pub(crate) fn take(&self, may_wait: bool) {
         if self.prepare().is_err() {
             return;
         }
         for (path, _) in self.paths.iter().take_while(|(_, is_near)| may_wait || *is_near) {
-            // SAFETY: both lists end with a null and point to texts that end with a zero; `self` owns all of them.
+            // SAFETY: both arrays are null-terminated and point to NUL-terminated strings, which `self` owns.
             unsafe { libc::execve(path.as_ptr(), self.argv.as_ptr(), self.env.as_ptr()) };
             if Errno::last() != Errno::ENOENT {
                 return;

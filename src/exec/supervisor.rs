@@ -1,20 +1,21 @@
-//! The state table of one instance on its node. Pure.
+//! The state machine of one instance on its node. Pure.
 //!
-//! It is told what happened to the process and what is wished for, and says what to do next. Level-triggered: [`settle`] may be
-//! called at any time and as often as one likes; it gets from any state to what is wished.
+//! It receives process events and the desired state, and returns the next action. It is level-triggered: [`settle`] may
+//! be called at any time and any number of times, and converges from any state to the desired one.
 //!
 //! ```text
 //! Fetching --executable--> Starting --exec'ed--> Running --ended--> Over --again--> Backoff --in time--> Starting
 //!                             \--cannot be started---------------/   \--not again--> Finished
 //! ```
 //!
-//! What fails is tried again for as long as it is wanted. After some failures in a row the pause is reported as a crash loop.
+//! A failing instance is retried for as long as it is desired. After several consecutive failures, the backoff is
+//! reported as a crash loop.
 //!
-//! What ended is judged when it is settled next, by the policy of that moment, so that a change of policy holds at once: also for
-//! what has ended long ago.
+//! An exit is evaluated at the next `settle`, using the current restart policy. A policy change therefore takes effect
+//! immediately, even for an instance that exited long ago.
 //!
-//! A program with a health check is ready when it has been well once. When it is not well any more, or not in time, it is stopped, and that
-//! counts as a failure.
+//! A program with a health check becomes ready once it passes the check. If it later becomes unhealthy, or is not
+//! healthy in time, it is stopped, which counts as a failure.
 //!
 //! [`settle`]: Supervisor::settle
 
@@ -35,73 +36,72 @@ use crate::time::{Mono, Now, Wall};
 
 use checkup::Checkup;
 
-/// How long a program must have been up to have worked: most programs that cannot work say so and end within this time.
+/// The uptime after which a program counts as working. Most programs that cannot work exit within this time.
 pub const READY_AFTER: Duration = Duration::from_secs(1);
 
-/// How long something that was in a crash loop has to be up before it is not told any more.
+/// The uptime after which a previous crash loop is not reported any more.
 const FORGIVEN_AFTER: Duration = Duration::from_secs(15);
 
-/// How long a program has to run before it says more of its update that it is not well than how an earlier start has failed.
+/// The uptime after which a failed update is explained by the current health check rather than by an earlier start's
+/// failure.
 const FAILURE_KNOWN_FOR: Duration = Duration::from_secs(5);
 
-/// SIGKILL, signal(7): the end at once, also what the kernel sends to what has used up its memory.
+/// SIGKILL; see signal(7). The OOM killer also sends it.
 const SIGKILL: i32 = 9;
 
-/// What is said of a program that has ended with exit code 0.
+/// The reason reported for a program that exited with code 0.
 pub const ENDED_WELL: &str = "exited with code 0";
 
-/// What to do about a program that puts itself into the background.
+/// The hint for a program that daemonizes.
 const FOREGROUND: &str = "\nhint: an instance lasts as long as its first process; have the program stay in the foreground, by an option such as \
                           `--foreground`, `--no-daemon` or `daemon off;`";
 
-/// Which start is wished for.
+/// Identifies the desired start.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Target {
-    /// What a start must satisfy.
+    /// The launch hash that a start must have.
     pub launch_hash: BlobHash,
-    /// The revision's number, for people.
+    /// The revision number, for display.
     pub revision: u32,
 }
 
-/// What is wished for an instance that shall run here.
+/// The desired state of an instance that should run on this node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Wish {
-    /// Which start.
     pub target: Target,
-    /// Whether its executable is here and verified.
+    /// Whether the executable is present and verified.
     pub executable: bool,
     /// Whether a running process of another target may be replaced now.
     pub may_replace: bool,
-    /// When it is started again.
     pub restart: Restart,
-    /// When it is probed, if it has a health check.
+    /// The timing of the health check, if any.
     pub health: Option<Timing>,
-    /// Within how many seconds it has to say again and again that it is well, once it is ready; 0: never.
+    /// The watchdog timeout in seconds once the program is ready; 0 disables it.
     pub watchdog_seconds: u64,
-    /// How long it has to run before it counts as ready.
+    /// The uptime after which the program counts as ready.
     pub ready_after: Duration,
-    /// How long it has to run before it has worked: what fails before makes its update fail.
+    /// The uptime after which the program counts as working. An earlier failure fails its update.
     pub proven_after: Duration,
-    /// How long it may take until it is ready for the first time, if its update is undone otherwise.
+    /// The time allowed to become ready for the first time, if the update is rolled back otherwise.
     pub up_within: Option<Duration>,
 }
 
-/// What to do with a process.
+/// An action on a process.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Act {
-    /// Start the wished-for target.
+    /// Start the desired target.
     Launch(RunId),
-    /// Send a signal to the first process. For one that is unhealthy, its log is to say why.
+    /// Signal the first process. For an unhealthy instance, includes the reason for its log.
     Signal(RunId, i32, Option<String>),
-    /// Find out whether it is well. The probe has a name of its own.
+    /// Run a health check, identified by its own ID.
     Probe(RunId),
-    /// End the whole tree.
+    /// Kill the whole process tree.
     Kill(RunId),
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Phase {
-    /// Nothing runs; a start is due as soon as the executable is here.
+    /// Nothing is running. The instance starts as soon as the executable is present.
     Fetching,
     Starting,
     Running {
@@ -114,14 +114,14 @@ enum Phase {
         kill_at: Mono,
         killed: bool,
     },
-    /// It ended or could not be started, after having been up for `healthy`; not yet judged.
+    /// The program exited after an uptime of `healthy`, or failed to start. The restart policy is not yet applied.
     Over {
         at: Mono,
         healthy: Duration,
     },
     Backoff {
         until: Mono,
-        /// The same, for people.
+        /// `until` as wall-clock time, for display.
         retry_at: Wall,
     },
     Finished,
@@ -138,28 +138,28 @@ pub struct Supervisor {
     started_at: Option<Wall>,
     restarts: u32,
     exit: Option<Ended>,
-    /// Whether its last start came to an end by itself: only then its policy may forbid another one. A start that failed, or that
-    /// was lost with the keeper or the host, is always made good.
+    /// Whether the last start exited on its own. Only then may the restart policy prevent another start. A start that
+    /// failed, or was lost with the keeper or the host, is always retried.
     ended_by_itself: bool,
     error: Option<String>,
-    /// Why the last start of this target that failed did so.
+    /// The reason for this target's most recent failure.
     last_failure: Option<String>,
     enforced: Enforced,
     ports: Vec<GivenPort>,
     /// Whether a start of this target was ever ready on this node.
     was_ready: bool,
-    /// When it is probed, if it is.
+    /// The timing of the health check, if any.
     health: Option<Timing>,
-    /// See [`Wish::watchdog_seconds`].
+    /// The watchdog timeout in seconds; 0 disables it.
     watchdog_seconds: u64,
-    /// How long it has to run before it counts as ready.
+    /// The uptime after which the program counts as ready.
     ready_after: Duration,
-    /// How long it has to run before it has worked.
+    /// The uptime after which the program counts as working.
     proven_after: Duration,
     checkup: Checkup,
-    /// For how long it had been well when it was stopped for not being well any more.
+    /// If the program was stopped for being unhealthy, how long it had been healthy.
     unwell_after: Option<Duration>,
-    /// By when it has to be ready for the first time, if its update is undone otherwise.
+    /// The deadline to become ready for the first time, if the update is rolled back otherwise.
     ready_by: Option<Mono>,
     is_late: bool,
     /// The last target before this one that was ready on this node.
@@ -167,7 +167,7 @@ pub struct Supervisor {
 }
 
 impl Supervisor {
-    /// An instance that shall be started.
+    /// An instance that is to be started.
     pub fn new(target: Target) -> Self {
         Self {
             phase: Phase::Fetching,
@@ -196,9 +196,10 @@ impl Supervisor {
         }
     }
 
-    /// With what this node reported in its earlier life: the restarts, the last exit, and, if it was the same start, that it had
-    /// finished or was to be started again. That is due at once: a restart of the node or its host may have been the remedy. Version 0.4
-    /// reported as a crash loop what it had given up, which comes back to life so.
+    /// Restores what this node reported before it restarted: the restart count, the last exit and, for the same launch
+    /// hash, whether the instance had finished or was due to restart. A pending restart is due immediately, because
+    /// restarting the node or host may have fixed the cause. This also revives instances that 0.4.0 had abandoned,
+    /// which it reported as crash loops.
     #[must_use]
     pub fn remembering(mut self, before: Option<&InstanceReport>) -> Self {
         let Some(before) = before else { return self };
@@ -212,7 +213,7 @@ impl Supervisor {
         self.was_ready = before.has_worked();
         self.phase = match before.state() {
             State::Finished => Phase::Finished,
-            // Due already.
+            // Due immediately.
             State::CrashLoop | State::Backoff => Phase::Backoff { until: Mono(0), retry_at: Wall(0) },
             _ => return self,
         };
@@ -222,18 +223,18 @@ impl Supervisor {
         self.run = before.run;
         self.started_at = before.started_at;
         self.error.clone_from(&before.error);
-        // Otherwise the last start had failed, which no policy makes an end of.
+        // Otherwise the last start failed, which is retried under every policy.
         let has_exited = before.exit.is_some_and(|exit| before.error == Some(describe(&exit)));
         self.ended_by_itself = has_exited || before.state() == State::Finished;
         self
     }
 
-    /// An instance that ran well for this target on a node that is gone.
+    /// An instance that ran successfully with this target on a node that is gone.
     pub fn taking_over(target: Target) -> Self {
         Self { was_ready: true, ..Self::new(target) }
     }
 
-    /// The instance that is to take the place of this one, which goes on until then.
+    /// The instance that will replace this one, which keeps running until then.
     #[must_use]
     pub fn successor(&self, target: Target) -> Self {
         let has_worked = self.was_ready || self.is_ready();
@@ -241,7 +242,7 @@ impl Supervisor {
         Self { exit: self.exit, started_at: self.started_at, stop: self.stop, ran_before, ..Self::new(target) }
     }
 
-    /// An instance that was found running. `before` is what this node reported of it in its earlier life.
+    /// Adopts an instance that was found running. `before` is this node's report of it from before the node restarted.
     pub fn adopt(kept: &Kept, now: Mono, before: Option<&InstanceReport>) -> Self {
         let target = Target { launch_hash: kept.plan.launch_hash, revision: kept.plan.revision };
         let mut adopted = Self::new(target).remembering(before);
@@ -259,22 +260,22 @@ impl Supervisor {
         adopted
     }
 
-    /// The start that is under way or was the last one.
+    /// The current or most recent start.
     pub fn run(&self) -> Option<RunId> {
         self.run
     }
 
-    /// The program that runs has these ports.
+    /// Records the ports of the running program.
     pub fn has_ports(&mut self, ports: Vec<GivenPort>) {
         self.ports = ports;
     }
 
-    /// Its ports, as far as it runs.
+    /// The program's ports while it is running.
     pub fn ports(&self) -> &[GivenPort] {
         if self.is_running() { &self.ports } else { &[] }
     }
 
-    /// Its first process, while it runs.
+    /// The PID of the first process while it is running.
     pub fn pid(&self) -> Option<u32> {
         match self.phase {
             Phase::Running { pid, .. } => Some(pid),
@@ -282,24 +283,23 @@ impl Supervisor {
         }
     }
 
-    /// Whether it was ever ready on this node, as started for its target: then that is worth going back to.
+    /// Whether the current target was ever ready on this node, and is thus worth rolling back to.
     pub fn was_ready(&self) -> bool {
         self.was_ready
     }
 
-    /// What its start satisfies.
     pub fn target(&self) -> Target {
         self.target
     }
 
-    /// Why it was not ready in time for the first time, if it was not; and what had run here before it.
+    /// If the instance missed its deadline to become ready: the reason, and the launch hash that ran here before.
     pub fn is_late(&self) -> Option<(String, Option<BlobHash>)> {
-        // What it fails by says more than that it does not answer at this moment.
-        let why = || self.last_failure.as_deref().or(self.wrong()).unwrap_or("it does not run").to_owned();
+        // A recorded failure is more informative than the current probe result.
+        let why = || self.last_failure.as_deref().or(self.wrong()).unwrap_or("it is not running").to_owned();
         self.is_late.then(|| (why(), self.ran_before))
     }
 
-    /// Whether it fails again and again, and its update is not undone for that.
+    /// Whether the instance keeps failing and its update will not be rolled back.
     pub fn is_given_up(&self) -> bool {
         let has_failed = match self.phase {
             Phase::Finished => !self.has_ended_well(),
@@ -308,12 +308,13 @@ impl Supervisor {
         has_failed && self.ready_by.is_none()
     }
 
-    /// What is wrong with it, if anything is.
+    /// The current error or health check failure, if any.
     pub fn wrong(&self) -> Option<&str> {
         self.error.as_deref().or(self.checkup.wrong())
     }
 
-    /// A probe was answered. Gives when to settle next if that was nothing new: it was well, and is.
+    /// Records a probe result. If the instance was and still is healthy, nothing needs settling, and this returns the
+    /// next deadline.
     pub fn probed(&mut self, now: Mono, name: RunId, wrong: Option<String>) -> Option<Mono> {
         let Phase::Running { since, .. } = self.phase else { return None };
         let start = self.health.map_or(Duration::ZERO, |timing| Duration::from_secs(timing.start_seconds));
@@ -322,20 +323,20 @@ impl Supervisor {
         self.next_deadline().filter(|_| was_well && self.checkup.is_well())
     }
 
-    /// How it is asked to stop from now on; until this is said for the first time, as it was started to be.
+    /// Sets the stop signal and grace period. Until the first call, those of the launch plan apply.
     pub fn stop_by(&mut self, stop: Stop) {
         self.stop = stop;
     }
 
-    /// Does whatever brings it nearer to what is wished. `None` is wished for an instance that shall not be here; it is
-    /// [gone](Supervisor::is_idle) once nothing runs.
+    /// Takes the next step towards the desired state. `None` means that the instance should not be on this node; it is
+    /// [gone](Supervisor::is_idle) once nothing is running.
     pub fn settle(&mut self, now: Now, wish: Option<&Wish>, rng: &mut impl Rng) -> Option<Act> {
         let act = self.settle_phase(now, wish, rng);
         self.watch_time(now.mono, wish);
         act
     }
 
-    /// Notes whether it was not ready in time for the first time.
+    /// Tracks whether the instance missed its deadline to become ready for the first time.
     fn watch_time(&mut self, now: Mono, wish: Option<&Wish>) {
         let wish = wish.filter(|wish| wish.target.launch_hash == self.target.launch_hash);
         let has_ended = self.phase == Phase::Finished;
@@ -344,14 +345,15 @@ impl Supervisor {
         match up_within {
             Some(up_within) if !is_proven => {
                 let by = *self.ready_by.get_or_insert(now + up_within);
-                // What is not started again cannot become ready.
+                // An instance that is not restarted cannot become ready.
                 self.is_late |= has_ended || (by <= now && !self.is_ready() && self.has_had_its_time(now));
             }
             _ => (self.ready_by, self.is_late) = (None, false),
         }
     }
 
-    /// Whether what is known of its health is of now. A time that is over says nothing if the program could not use it.
+    /// Whether the health information is current. An expired deadline means nothing if the program had no chance to
+    /// run.
     fn has_had_its_time(&self, now: Mono) -> bool {
         let timing = self.health.filter(|_| self.is_running());
         timing.is_none_or(|timing| self.checkup.is_fresh(now, timing))
@@ -398,7 +400,7 @@ impl Supervisor {
             None => true,
         };
         if outdated {
-            // Who is ready until then has worked.
+            // An instance that is ready when it is replaced counts as having worked.
             self.was_ready |= self.is_ready();
             return self.ask_to_stop(now);
         }
@@ -410,20 +412,20 @@ impl Supervisor {
         self.probe(now, rng)
     }
 
-    /// Whether it has been ready for long enough to have worked: some programs end right after.
+    /// Whether the program has been up long enough to count as working. Some programs exit right after becoming ready.
     fn is_proven(&self, now: Mono) -> bool {
         matches!(self.phase, Phase::Running { since, ready: true, .. } if now.since(since) >= self.proven_after)
     }
 
-    /// It fails now. If it had taken the place of another one, and has not worked yet, its update has failed.
+    /// Records a failure. If the instance replaced another and has not yet counted as working, its update has failed.
     fn fails_soon(&mut self) {
         self.is_late |= self.is_ready() && !self.was_ready && self.ready_by.is_some();
     }
 
-    /// Why a running program is not well, and for how long it was; none if it is, or may yet be.
+    /// Why a running program is unhealthy, and how long it was healthy. `None` if it is healthy or may still become so.
     fn unwell(&self, now: Mono) -> Option<(String, Duration)> {
         let (Some(timing), Phase::Running { since, ready, .. }) = (self.timing(), self.phase) else { return None };
-        let wrong = self.checkup.wrong().unwrap_or("no answer");
+        let wrong = self.checkup.wrong().unwrap_or("no response");
         let up = now.since(since);
         match ready {
             true => self.checkup.has_failed(timing).then(|| (format!("its health check failed: {wrong}"), up)),
@@ -435,7 +437,7 @@ impl Supervisor {
         }
     }
 
-    /// When it is probed now. Its silence is noticed soon, and counts at once.
+    /// The current probe timing. With a watchdog, probes are more frequent and the first failure counts.
     fn timing(&self) -> Option<Timing> {
         let timing = self.health?;
         if self.watchdog_seconds == 0 || !self.is_ready() {
@@ -461,7 +463,7 @@ impl Supervisor {
             _ => None,
         };
         let Stop { signal, grace_ms } = self.stop;
-        // Who wants to be killed is not to leave descendants that were only asked.
+        // With SIGKILL as the stop signal, kill the whole tree, not only the first process.
         let killed = signal == SIGKILL;
         let why = self.error.clone().filter(|_| self.unwell_after.is_some());
         self.phase = Phase::Stopping { pid, kill_at: now + Duration::from_millis(grace_ms), killed };
@@ -495,7 +497,7 @@ impl Supervisor {
         Some(Act::Launch(run))
     }
 
-    /// Whether what is over is started again, and when.
+    /// Applies the restart policy to an instance that has exited.
     fn judge(&mut self, now: Now, restart: Restart, rng: &mut impl Rng) {
         let is_well = self.has_ended_well();
         let again = !self.ended_by_itself
@@ -515,7 +517,7 @@ impl Supervisor {
                 self.phase = Phase::Backoff { until, retry_at: now.wall.plus(until.since(now.mono)) };
             }
             Phase::Over { .. } | Phase::Backoff { .. } if !again => {
-                // That something was left in the background stays said.
+                // Keep the error about processes left in the background.
                 if is_well && self.exit.is_some_and(|exit| exit.left_behind == 0) {
                     self.error = None;
                 }
@@ -526,12 +528,12 @@ impl Supervisor {
         }
     }
 
-    /// Whether its last start has ended with exit code 0, and not because it was unhealthy.
+    /// Whether the last start exited with code 0 and was not stopped for being unhealthy.
     fn has_ended_well(&self) -> bool {
         self.unwell_after.is_none() && self.exit.is_some_and(|exit| exit.code == Some(0))
     }
 
-    /// A user wants it to start anew: now, whatever pause it has, and even where its policy wants no other start.
+    /// Restarts the instance at a user's request, ignoring any backoff and the restart policy.
     pub fn start_anew(&mut self, now: Mono) -> Option<Act> {
         match self.phase {
             Phase::Starting | Phase::Running { .. } => {
@@ -548,22 +550,22 @@ impl Supervisor {
         }
     }
 
-    /// Its node ends, and asks all that it runs to stop: what comes of that is nobody's fault.
+    /// Records that the node is shutting down and stopping all instances. The resulting exit is not a failure.
     pub fn node_ends(&mut self, now: Mono) {
         let pid = match self.phase {
             Phase::Running { pid, .. } => Some(pid),
             Phase::Starting => None,
             _ => return,
         };
-        // The keeper sees to the grace.
+        // The keeper enforces the grace period.
         self.phase = Phase::Stopping { pid, kill_at: now, killed: true };
     }
 
-    /// The keeper started it.
+    /// Records that the keeper started the program.
     pub fn launched(&mut self, now: Mono, pid: u32, at: Wall, enforced: Enforced) {
         self.started_at = Some(at);
         self.enforced = enforced;
-        // What keeps falling over is told while it is up, too.
+        // In a crash loop, the error stays visible while the program is up.
         if !self.backoff.is_loop() {
             self.error = None;
         }
@@ -574,14 +576,14 @@ impl Supervisor {
         }
     }
 
-    /// The keeper could not start it.
+    /// Records that the keeper could not start the program.
     pub fn launch_failed(&mut self, now: Mono, error: String) {
         self.last_failure = Some(error.clone());
         self.error = Some(error);
         self.ended(now);
     }
 
-    /// Its first process ended, and with it its tree.
+    /// Records that the first process and its tree have exited.
     pub fn exited(&mut self, now: Mono, exit: Ended) {
         self.exit = Some(exit);
         if matches!(self.phase, Phase::Starting | Phase::Running { .. }) {
@@ -594,7 +596,7 @@ impl Supervisor {
         self.ended(now);
     }
 
-    /// The start before this one ended so, which was not told before this one was found.
+    /// Records the exit of the previous start, which was not reported before the current one was found.
     pub fn missed(&mut self, exit: Ended, launch_hash: BlobHash) {
         self.exit = Some(exit);
         // A replacement is not a restart.
@@ -603,13 +605,13 @@ impl Supervisor {
         }
     }
 
-    /// The keeper is gone, and the process with it.
+    /// Records that the keeper died, which also killed the process.
     pub fn keeper_lost(&mut self, now: Now) {
         match self.phase {
             Phase::Starting | Phase::Running { .. } => {
-                self.error = Some("the keeper of this node's processes was lost, and they with it".into());
+                self.error = Some("this node's keeper died, which killed its instances".into());
                 self.restarts = self.restarts.saturating_add(1);
-                // Not its own fault: it is started again at once and its budget is not charged.
+                // This is not the program's fault, so it restarts immediately and the backoff does not grow.
                 self.phase = Phase::Backoff { until: now.mono, retry_at: now.wall };
             }
             Phase::Stopping { .. } => self.phase = Phase::Fetching,
@@ -631,7 +633,7 @@ impl Supervisor {
                 }
             },
             Phase::Starting => Duration::ZERO,
-            // It was never well.
+            // The program was never healthy.
             Phase::Running { ready: false, .. } if self.health.is_some() => Duration::ZERO,
             Phase::Running { since, .. } => now.since(since),
             _ => return,
@@ -639,29 +641,28 @@ impl Supervisor {
         self.phase = Phase::Over { at: now, healthy };
     }
 
-    /// Says why its executable is not here.
+    /// Records why the executable is not available.
     pub fn waits_for_binary(&mut self, why: Option<String>) {
         if self.phase == Phase::Fetching {
             self.error = why;
         }
     }
 
-    /// Whether no process of it exists, so that it may be forgotten.
+    /// Whether the instance has no process, so that it may be forgotten.
     pub fn is_idle(&self) -> bool {
         !matches!(self.phase, Phase::Starting | Phase::Running { .. } | Phase::Stopping { .. })
     }
 
-    /// Whether its program runs, and is not asked to stop.
+    /// Whether the program is running and is not being stopped.
     pub fn is_running(&self) -> bool {
         matches!(self.phase, Phase::Running { .. })
     }
 
-    /// Whether it counts as ready.
     pub fn is_ready(&self) -> bool {
         matches!(self.phase, Phase::Running { ready: true, .. })
     }
 
-    /// When [`Supervisor::settle`] has something to do without anything happening.
+    /// When [`Supervisor::settle`] must next be called if no event occurs.
     pub fn next_deadline(&self) -> Option<Mono> {
         let ready_by = self.ready_by.filter(|_| !self.is_late && !self.checkup.is_open());
         let worked = match self.phase {
@@ -686,7 +687,7 @@ impl Supervisor {
         }
     }
 
-    /// What its node says of it.
+    /// The node's report of this instance.
     pub fn report(&self, index: u32) -> InstanceReport {
         let (state, pid) = match self.phase {
             Phase::Fetching => (State::Fetching, None),
@@ -740,7 +741,7 @@ fn describe(exit: &Ended) -> String {
     };
     match (exit.lack_of_memory(), exit.background()) {
         (Some(cause), _) if exit.signal == Some(SIGKILL) => format!("{how}: {cause}"),
-        // It lived on without the process that was killed, or died of its loss.
+        // The program survived the kill of another of its processes, or exited as a result.
         (Some(cause), _) => {
             let cause = if exit.out_of_memory == Memory::Own { "it had used up its memory" } else { cause };
             format!("{how}; {cause}, for which the kernel killed {} of its processes", exit.oom_kills)

@@ -1,4 +1,5 @@
-//! What programs for systemd find: listening sockets (sd_listen_fds(3)), and a socket on which they say how they are (sd_notify(3)). Shell.
+//! Support for programs written for systemd: listening sockets (sd_listen_fds(3)) and a socket for status notifications
+//! (sd_notify(3)). Shell.
 
 use std::fs::{self, Permissions};
 use std::io::{self, IoSlice};
@@ -15,43 +16,44 @@ use super::launch::{LaunchError, REPORT_NOTIFY, Start};
 use super::plan::{GivenSocket, LaunchPlan, Notify};
 use crate::ids::RunId;
 
-/// Most listening sockets of a program. The keeper reserves so many descriptors for them.
+/// The maximum number of listening sockets per program. The keeper reserves this many file descriptors.
 pub const SOCKETS_MAX: usize = 16;
 
-/// The first descriptor that is handed over, SD_LISTEN_FDS_START.
+/// The first passed file descriptor, SD_LISTEN_FDS_START.
 const FIRST: RawFd = 3;
 
-/// The name of the socket that is a program's standard input, as programs for inetd have it, and those in Java.
+/// A socket with this name becomes standard input, as inetd-style and Java programs expect.
 const STDIN: &str = "stdin";
 
-/// Longest path of a socket, unix(7).
+/// The maximum length of a socket path; see unix(7).
 const PATH_LEN_MAX: usize = 107;
 
-/// How the names of sockets begin on which instances say how they are. They are in their working directories.
+/// The name prefix of notification sockets, which are in the instances' working directories.
 const PREFIX: &str = ".notify-";
 
-/// Whether a program is given anything of this.
+/// Whether a program uses listening sockets or notifications.
 pub(crate) fn is_asked(plan: &LaunchPlan) -> bool {
     !plan.sockets.is_empty() || plan.notify.is_some()
 }
 
-/// Takes the descriptors that programs find their sockets at, so that nothing else of this process gets them. To be called before it opens
-/// anything.
+/// Reserves the file descriptor numbers at which programs expect their sockets. Must be called before this process
+/// opens anything.
 pub(crate) fn reserve_descriptors() -> nix::Result<()> {
     let null = fs::File::open("/dev/null").map_err(|_| Errno::ENOENT)?;
     let end = FIRST + RawFd::try_from(SOCKETS_MAX).expect("there are few");
     while fcntl(&null, FcntlArg::F_DUPFD_CLOEXEC(FIRST))? < end {}
-    // It is the first of them.
+    // `null` holds the first reserved number.
     let _ = null.into_raw_fd();
     Ok(())
 }
 
-/// Where an instance says how it is.
+/// The path of an instance's notification socket.
 pub(crate) fn notify_path(work_dir: &Path, run: &RunId) -> PathBuf {
     work_dir.join(format!("{PREFIX}{}", &run.to_string()[..8]))
 }
 
-/// Gives the plan with what this process is about to have. To be called by the process that becomes the program, in its working directory.
+/// Sets up the sockets, and returns the plan with the matching environment variables. Must be called by the process
+/// that will exec the program, in its working directory.
 pub(crate) fn give(start: &Start<'_>) -> Result<LaunchPlan, LaunchError> {
     let sockets = start.sockets;
     let mut plan = start.plan.clone();
@@ -69,7 +71,7 @@ pub(crate) fn give(start: &Start<'_>) -> Result<LaunchPlan, LaunchError> {
                     FIRST - 1 + RawFd::try_from(names.len()).expect("there are few")
                 }
             };
-            // SAFETY: the keeper has reserved these numbers, so that nobody in this process uses them.
+            // SAFETY: the keeper has reserved these numbers, so nothing else in this process uses them.
             let put = Errno::result(unsafe { libc::dup2(socket.as_raw_fd(), number) });
             put.map_err(|e| LaunchError::Descriptor { number, cause: e.into() })?;
         }
@@ -92,20 +94,20 @@ pub(crate) fn give(start: &Start<'_>) -> Result<LaunchPlan, LaunchError> {
     Ok(plan)
 }
 
-/// Makes the socket, and removes those of instances that are gone.
+/// Creates the notification socket, and removes those of instances that are gone.
 fn listen(path: &Path) -> io::Result<UnixDatagram> {
     for entry in
         fs::read_dir(".")?.flatten().filter(|entry| entry.file_name().as_encoded_bytes().starts_with(PREFIX.as_bytes()))
     {
         let is_over = UnixDatagram::unbound()?.connect(entry.path());
         if is_over.is_err_and(|error| error.kind() == io::ErrorKind::ConnectionRefused) {
-            // Another start may do the same.
+            // A concurrent start may have removed it already.
             let _ = fs::remove_file(entry.path());
         }
     }
     let socket = UnixDatagram::bind(path)?;
     socket.set_nonblocking(true)?;
-    // The program may say so by another user's process.
+    // The program may send notifications from a process of another user.
     fs::set_permissions(path, Permissions::from_mode(0o777))?;
     Ok(socket)
 }

@@ -9,23 +9,21 @@ use nix::fcntl::{FcntlArg, FdFlag, OFlag, fcntl};
 use nix::pty::{OpenptyResult, Winsize, openpty};
 use nix::sys::termios::{InputFlags, SetArg, tcgetattr, tcsetattr};
 
-/// Most columns and rows of a terminal: no screen has more, and programs allocate memory for each cell.
+/// The maximum number of columns or rows. No screen has more, and programs allocate memory for each cell.
 pub const SIDE_MAX: u16 = 10_000;
 
-/// How many columns and rows a terminal has.
+/// A terminal's size.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, minicbor::Encode, minicbor::Decode)]
 #[cbor(map)]
 pub struct Size {
-    /// Characters in a row.
     #[n(0)]
     pub columns: u16,
-    /// Rows.
     #[n(1)]
     pub rows: u16,
 }
 
 impl Default for Size {
-    /// That of the classic terminals, which programs assume where nothing else is known.
+    /// The classic terminal size, which programs assume by default.
     fn default() -> Self {
         Self { columns: 80, rows: 24 }
     }
@@ -45,14 +43,14 @@ impl FromStr for Size {
         let parts = text.split_once(['x', 'X']).and_then(|(columns, rows)| Some((side(columns)?, side(rows)?)));
         let (columns, rows) = parts.ok_or_else(|| {
             format!(
-                "`{text}` is no size of a terminal: `80x24` has 80 columns and 24 rows, and {SIDE_MAX} are the most"
+                "invalid terminal size `{text}`: expected COLUMNSxROWS, such as `80x24`, each from 1 to {SIDE_MAX}"
             )
         })?;
         Ok(Self { columns, rows })
     }
 }
 
-/// Makes a terminal: the end that a program has, and the other end, which never waits.
+/// Creates a terminal. Returns the program's end and the non-blocking master side.
 pub(crate) fn open(size: Size) -> nix::Result<(OwnedFd, File)> {
     let window = Winsize { ws_row: size.rows, ws_col: size.columns, ws_xpixel: 0, ws_ypixel: 0 };
     let OpenptyResult { master, slave } = openpty(Some(&window), None)?;
@@ -67,25 +65,26 @@ pub(crate) fn open(size: Size) -> nix::Result<(OwnedFd, File)> {
     Ok((slave, File::from(master)))
 }
 
-/// Changes the size; its programs are told by SIGWINCH.
+/// Resizes the terminal. Its programs receive SIGWINCH.
 pub(crate) fn resize(terminal: impl AsFd, size: Size) -> nix::Result<()> {
     let window = Winsize { ws_row: size.rows, ws_col: size.columns, ws_xpixel: 0, ws_ypixel: 0 };
-    // SAFETY: reads a local that lives until the call is over.
+    // SAFETY: the call only reads a local that outlives it.
     let result = unsafe { libc::ioctl(terminal.as_fd().as_raw_fd(), libc::TIOCSWINSZ, &raw const window) };
     Errno::result(result).map(drop)
 }
 
-/// The present size.
+/// The current size.
 pub(crate) fn size(terminal: impl AsFd) -> nix::Result<Size> {
     let mut window = Winsize { ws_row: 0, ws_col: 0, ws_xpixel: 0, ws_ypixel: 0 };
-    // SAFETY: writes into a local that lives until the call is over.
+    // SAFETY: the call writes to a local that outlives it.
     Errno::result(unsafe { libc::ioctl(terminal.as_fd().as_raw_fd(), libc::TIOCGWINSZ, &raw mut window) })?;
     Ok(Size { columns: window.ws_col, rows: window.ws_row })
 }
 
-/// Makes the terminal at descriptor 0 that of the session which this process leads: Ctrl-C reaches its programs then.
+/// Makes the terminal on standard input the controlling terminal of this process's session, so that Ctrl-C reaches its
+/// programs.
 pub(crate) fn take_control() -> nix::Result<()> {
-    // SAFETY: changes what the kernel keeps of this process, and touches no memory.
+    // SAFETY: changes only kernel state of this process, and accesses no memory.
     Errno::result(unsafe { libc::ioctl(libc::STDIN_FILENO, libc::TIOCSCTTY, 0) }).map(drop)
 }
 
@@ -100,7 +99,7 @@ mod tests {
         }
         assert_eq!(Size::default().to_string(), "80x24");
         for wrong in ["", "80", "0x24", "80x0", "80x-1", "80x24x3", "99999x1", "axb"] {
-            assert!(wrong.parse::<Size>().unwrap_err().contains("no size of a terminal"), "{wrong}");
+            assert!(wrong.parse::<Size>().unwrap_err().contains("invalid terminal size"), "{wrong}");
         }
     }
 

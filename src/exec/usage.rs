@@ -1,92 +1,90 @@
-//! What an instance uses, with all its descendants: plain data, and the texts that the kernel tells it in. Pure.
+//! The resource usage of an instance and its descendants: plain data, and parsers for the kernel's formats. Pure.
 //!
-//! Every figure may be missing: a host has the controllers that it has, and some figures are told by version 2 of control groups
-//! alone (Documentation/admin-guide/cgroup-v2.rst).
+//! Every value is optional, because a host may lack controllers and some values exist only in cgroup v2
+//! (Documentation/admin-guide/cgroup-v2.rst).
 
 use minicbor::{Decode, Encode};
 
-/// What a tree of processes uses.
+/// The resource usage of a process tree.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Encode, Decode)]
 #[cbor(map)]
 pub struct Usage {
-    /// Memory now, in bytes.
+    /// Current memory usage in bytes.
     #[n(0)]
     pub memory: Option<u64>,
-    /// Whether that is the sum over its processes: no controller counts its memory, and what they share counts for each.
+    /// Whether `memory` is a sum over the processes because no memory controller is available. Shared memory then
+    /// counts once per process.
     #[n(1)]
     #[cbor(default)]
     pub memory_is_summed: bool,
-    /// The most memory so far, in bytes.
+    /// Peak memory usage in bytes.
     #[n(2)]
     pub memory_peak: Option<u64>,
-    /// The memory that it cannot exceed, in bytes.
+    /// The memory limit in bytes.
     #[n(3)]
     pub memory_max: Option<u64>,
-    /// Processes that were killed because it had used up its memory.
+    /// The number of OOM kills.
     #[n(4)]
     pub oom_kills: Option<u64>,
-    /// Processor time so far, in microseconds.
+    /// Total CPU time in microseconds.
     #[n(5)]
     pub cpu_us: Option<u64>,
-    /// How long it was held back because it had used up its processor time, in microseconds.
+    /// Total time throttled by the CPU limit, in microseconds.
     #[n(6)]
     pub throttled_us: Option<u64>,
-    /// In how many periods it was held back.
+    /// The number of throttled periods.
     #[n(7)]
     pub throttled_periods: Option<u64>,
-    /// Processes and threads now.
+    /// The current number of processes and threads.
     #[n(8)]
     pub pids: Option<u64>,
-    /// The most so far.
+    /// The peak number of processes and threads.
     #[n(9)]
     pub pids_peak: Option<u64>,
-    /// How many it cannot exceed.
+    /// The limit on processes and threads.
     #[n(10)]
     pub pids_max: Option<u64>,
-    /// How much it waits for processors.
     #[n(11)]
     pub cpu_pressure: Option<Pressure>,
-    /// How much it waits for memory.
     #[n(12)]
     pub memory_pressure: Option<Pressure>,
-    /// How much it waits for disks.
     #[n(13)]
     pub io_pressure: Option<Pressure>,
 }
 
-/// How much a tree waits for a resource (Documentation/accounting/psi.rst): the share of the last ten seconds, in hundredths of a
-/// per cent.
+/// The share of the last ten seconds in which a process tree stalled on a resource, in hundredths of a percent
+/// (Documentation/accounting/psi.rst).
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Encode, Decode)]
 #[cbor(map)]
 pub struct Pressure {
-    /// In which at least one of its tasks waited.
+    /// At least one task stalled.
     #[n(0)]
     pub some: u32,
-    /// In which all of them did.
+    /// All tasks stalled.
     #[n(1)]
     pub full: u32,
 }
 
 impl Pressure {
-    /// Out of a file of pressure.
+    /// Parses a `*.pressure` file.
     pub(crate) fn parse(text: &str) -> Option<Self> {
         let share = |kind: &str| {
             let mut words = text.lines().find_map(|line| line.strip_prefix(kind)?.strip_prefix(' '))?.split(' ');
             let percent: f64 = words.find_map(|word| word.strip_prefix("avg10="))?.parse().ok()?;
-            // Told with two digits after the point, and never beyond a hundred.
+            // The kernel reports two decimal places, and never more than 100.
             (0.0..=100.0).contains(&percent).then_some((percent * 100.0).round() as u32)
         };
-        // Older kernels have no second line for processors.
+        // Older kernels have no `full` line for CPU.
         Some(Self { some: share("some")?, full: share("full").unwrap_or(0) })
     }
 }
 
-/// The number behind `key` in a file of lines with a key and a number each.
+/// The value of `key` in a file of `key number` lines.
 pub(crate) fn keyed(text: &str, key: &str) -> Option<u64> {
     text.lines().find_map(|line| line.strip_prefix(key)?.strip_prefix(' ')?.trim().parse().ok())
 }
 
-/// A number by itself; none where the file says `max`: no limit.
+/// Parses a single number. Returns `None` for `max`, which means unlimited.
 pub(crate) fn number(text: &str) -> Option<u64> {
     text.trim().parse().ok()
 }

@@ -1,7 +1,7 @@
-//! Whether the bytes of a binary are still those that its name says. Shell.
+//! Verifies that a binary still matches the hash in its name. Shell.
 //!
-//! An executable was hashed when it was made, and may have been written to since by somebody with the right to. To hash it at every start would cost more
-//! than the start, so it is hashed again only when the file is another one or has changed, by what the kernel notes of each change (inode(7)).
+//! An executable is hashed when it is created, but a privileged user may have modified it since. Hashing at every start
+//! would cost more than the start itself, so a file is rehashed only if its inode or change time differs (inode(7)).
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -13,18 +13,19 @@ use std::time::{Duration, SystemTime};
 use crate::exec::cause::why;
 use crate::ids::BlobHash;
 
-/// How old the last change of a file must be to tell it from the next: the kernel's times go on in steps of ten milliseconds at most.
+/// The age at which a file's change time is sure to differ from that of a later change. The kernel's timestamps advance
+/// in steps of at most 10 ms.
 const SETTLED_AFTER: Duration = Duration::from_millis(20);
 
-/// Most files that are remembered: more than a node runs.
+/// The maximum number of files remembered: more than a node runs.
 const KNOWN_MAX: usize = 10_000;
 
-/// What changes with a file.
+/// The metadata that changes whenever a file does.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct Mark {
     file: (u64, u64),
     len: u64,
-    /// Seconds and nanoseconds of the last change, which nobody can set.
+    /// The ctime in seconds and nanoseconds, which users cannot set.
     changed: (i64, i64),
 }
 
@@ -38,7 +39,7 @@ impl Mark {
         })
     }
 
-    /// Whether the next change will show.
+    /// Whether the next change is sure to be detected.
     fn is_settled(&self) -> bool {
         let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
         let changed = Duration::new(self.changed.0.try_into().unwrap_or(0), self.changed.1.try_into().unwrap_or(0));
@@ -50,17 +51,17 @@ impl Mark {
 #[derive(Debug, Default)]
 pub(crate) struct Verified(BTreeMap<PathBuf, Mark>);
 
-/// A binary with the bytes that its name says.
+/// A binary that matches the hash in its name.
 #[derive(Debug)]
 pub(crate) struct Sound(PathBuf, Mark);
 
 impl Verified {
-    /// Whether a binary has to be hashed before it is started. One that is named by no hash was not made by narun.
+    /// Whether a binary must be hashed before it is started. A file whose name is not a hash was not created by narun.
     pub(crate) fn wants(&self, binary: &Path) -> bool {
         hash_of(binary).is_some() && !self.0.get(binary).is_some_and(|mark| Mark::of(binary).ok() == Some(*mark))
     }
 
-    /// Remembers what was found.
+    /// Remembers a verified binary.
     pub(crate) fn note(&mut self, Sound(path, mark): Sound) {
         if self.0.len() >= KNOWN_MAX {
             self.0.clear();
@@ -71,7 +72,7 @@ impl Verified {
     }
 }
 
-/// Hashes a binary: this may take a while. Gives the reason where it is not what it was.
+/// Hashes a binary, which may be slow. Returns an error if it does not match its name.
 pub(crate) fn verify(binary: &Path) -> Result<Sound, String> {
     let look = || -> io::Result<(Mark, BlobHash)> {
         let mark = Mark::of(binary)?;
@@ -81,7 +82,7 @@ pub(crate) fn verify(binary: &Path) -> Result<Sound, String> {
     };
     match look() {
         Ok((mark, found)) if hash_of(binary) == Some(found) => Ok(Sound(binary.to_owned(), mark)),
-        Ok(_) => Err(format!("the binary `{}` was altered: it is made anew", binary.display())),
+        Ok(_) => Err(format!("the binary `{}` was altered and will be restored", binary.display())),
         Err(error) => Err(format!("cannot read the binary `{}`: {}", binary.display(), why(&error))),
     }
 }

@@ -1,14 +1,15 @@
-//! The groups above those of instances, in the hierarchy of version 2: what they keep of the host's memory, and whether
-//! their limits have cost an instance its life. Shell.
+//! The ancestors of the instances' v2 cgroups: how much memory they protect, and whether their limits caused an
+//! instance to be killed. Shell.
 //!
-//! A group is kept no more memory than each group above it keeps, and what one keeps is shared among its children by
-//! what they claim (`memory.low` in Documentation/admin-guide/cgroup-v2.rst). Service managers leave it at 0 in the
-//! groups that they make. So each group on the way up is raised to the sum of its children's claims, as far as this
-//! process may write there, and never set below what it was found at. A keeper that is killed leaves them raised until
-//! its host starts anew, or its service manager sets them again.
+//! A cgroup's memory protection is capped by that of each ancestor, and a cgroup's protection is divided among its
+//! children in proportion to their claims (`memory.low` in Documentation/admin-guide/cgroup-v2.rst). Service managers
+//! leave it at 0 in the cgroups that they create. Each ancestor is therefore raised to the sum of its children's
+//! claims, where this process has write access, and is never set below its original value. If the keeper is killed, the
+//! values stay raised until the host reboots or the service manager resets them.
 //!
-//! When a limit is reached the kernel counts that in the `memory.events.local` of the very group whose limit it is
-//! (`oom`), and the victims in their own. Where no group has counted it, the host itself was short of memory.
+//! When a limit is reached, the kernel counts the event (`oom`) in `memory.events.local` of the cgroup that has the
+//! limit, and counts the victims in their own cgroups. If no cgroup counted an event, the host itself ran out of
+//! memory.
 
 use std::cell::Cell;
 use std::fs::File;
@@ -19,42 +20,43 @@ use std::rc::Rc;
 use super::files::{children, read, write};
 use crate::exec::usage::{keyed, number};
 
-/// Room for the text of `memory.events.local`: half a dozen short lines.
+/// Buffer size for `memory.events.local`, which has half a dozen short lines.
 const EVENTS_LEN_MAX: usize = 512;
 
-/// The base group of instances and all groups above it.
+/// The instances' base cgroup and all its ancestors.
 #[derive(Debug)]
 pub(super) struct Above {
-    /// The base group first.
+    /// The base cgroup first.
     levels: Vec<Level>,
-    /// What the instances have asked for together.
+    /// The total protection requested by all instances.
     claimed: Cell<u64>,
 }
 
 #[derive(Debug)]
 struct Level {
     path: PathBuf,
-    /// Held open: it is read at each start.
+    /// Kept open, because it is read at every start.
     events: Option<File>,
-    /// What it kept before this process has changed that.
+    /// The value of `memory.low` before this process changed it.
     found: Cell<Option<u64>>,
 }
 
 impl Above {
-    /// Of a new base group, as far up as `top`, beyond which nothing is seen.
+    /// Collects a new base cgroup and its ancestors up to `top`, the highest visible cgroup.
     pub(super) fn of(base: &Path, top: &Path) -> Rc<Self> {
         let level = |path: &Path| Level {
             path: path.to_owned(),
             events: File::open(path.join("memory.events.local")).ok(),
             found: Cell::new(None),
         };
-        // The root has no such file, and keeps all there is.
+        // The root cgroup has no `memory.low` and imposes no cap.
         let keeps = |path: &&Path| *path == base || path.join("memory.low").exists();
         let way = base.ancestors().take_while(|path| path.starts_with(top)).filter(keeps);
         Rc::new(Self { levels: way.map(level).collect(), claimed: Cell::new(0) })
     }
 
-    /// Keeps so much more, until the share is dropped. Says where that comes to nothing, if it does.
+    /// Protects `bytes` more memory until the share is dropped. Also returns a warning if the protection is
+    /// ineffective.
     pub(super) fn share(self: &Rc<Self>, bytes: u64) -> (Share, Option<String>) {
         self.claim(self.claimed.get().saturating_add(bytes));
         (Share { above: self.clone(), bytes }, self.gap())
@@ -67,23 +69,23 @@ impl Above {
         }
     }
 
-    /// The first group on the way up that keeps less than its children claim.
+    /// Describes the lowest ancestor that protects less memory than its children claim.
     fn gap(&self) -> Option<String> {
         let short = self.levels.iter().skip(1).find(|level| low(&level.path) < claimed_in(&level.path))?;
         Some(format!(
-            "memory is not kept for it where the rest of the host needs it: the cgroup `{}` keeps {} bytes, which narun may not change; `systemctl \
+            "memory is not reserved against the rest of the host: the cgroup `{}` reserves {} bytes, and narun cannot change that; `systemctl \
              set-property` sets `MemoryLow=` for a unit or slice",
             short.path.display(),
             low(&short.path)
         ))
     }
 
-    /// How often each of them has run out of memory.
+    /// The number of OOM events at each level.
     pub(super) fn shortages(&self) -> Vec<u64> {
         self.levels.iter().map(Level::shortages).collect()
     }
 
-    /// The lowest one that has run out of memory since its shortages were these.
+    /// The lowest cgroup that has had an OOM event since the counts in `before` were taken.
     pub(super) fn short_since(&self, before: &[u64]) -> Option<&Path> {
         let mut levels = self.levels.iter().zip(before);
         levels.find(|(level, before)| level.shortages() > **before).map(|(level, _)| &*level.path)
@@ -100,8 +102,8 @@ impl Level {
         }
         match write(&self.path.join("memory.low"), &wanted.to_string()) {
             Ok(()) => self.found.set(Some(found)),
-            // Told with the instance.
-            Err(error) => tracing::debug!(group = %self.path.display(), %error, "cannot keep memory for instances"),
+            // The warning is reported with the instance.
+            Err(error) => tracing::debug!(group = %self.path.display(), %error, "cannot reserve memory for instances"),
         }
     }
 
@@ -112,18 +114,18 @@ impl Level {
     }
 }
 
-/// What a group keeps, in bytes.
+/// A cgroup's `memory.low` in bytes.
 fn low(group: &Path) -> u64 {
     let text = read(&group.join("memory.low")).unwrap_or_default();
     if text.trim() == "max" { u64::MAX } else { number(&text).unwrap_or(0) }
 }
 
-/// What the groups right beneath one claim together.
+/// The total protection claimed by a cgroup's direct children.
 fn claimed_in(group: &Path) -> u64 {
     children(group).unwrap_or_default().iter().map(|child| low(child)).fold(0, u64::saturating_add)
 }
 
-/// One instance's part of what is kept.
+/// One instance's share of the protected memory.
 #[derive(Debug)]
 pub(super) struct Share {
     above: Rc<Above>,
@@ -142,8 +144,8 @@ mod tests {
 
     use super::*;
 
-    /// `top/system.slice/narun.service/base`, where the root has no file of its own. The kernel's files are there from
-    /// the beginning, and each write replaces all.
+    /// Creates `top/system.slice/narun.service/base`, with no files in the root. As in cgroupfs, the control files
+    /// exist from the start.
     fn groups(slice_low: &str) -> (tempfile::TempDir, [PathBuf; 3]) {
         let dir = tempfile::tempdir().unwrap();
         let slice = dir.path().join("system.slice");
@@ -157,7 +159,7 @@ mod tests {
         (dir, groups)
     }
 
-    /// Files keep what is longer than what is written over it; the kernel's do not.
+    /// Unlike cgroup files, regular files keep trailing bytes when overwritten with a shorter value.
     fn kept(groups: &[PathBuf; 3]) -> [u64; 3] {
         groups.each_ref().map(|group| low(group))
     }
@@ -182,12 +184,12 @@ mod tests {
     #[test]
     fn a_group_that_keeps_nothing_and_cannot_be_changed_is_told() {
         let (dir, groups) = groups("0");
-        // A file that cannot be opened for writing, whoever tries.
+        // A directory cannot be opened for writing, even by root.
         fs::remove_file(groups[2].join("memory.low")).unwrap();
         fs::create_dir(groups[2].join("memory.low")).unwrap();
         let (_share, gap) = Above::of(&groups[0], dir.path()).share(1000);
         let gap = gap.unwrap();
-        assert!(gap.contains("system.slice` keeps 0 bytes"), "{gap}");
+        assert!(gap.contains("system.slice` reserves 0 bytes"), "{gap}");
     }
 
     #[test]

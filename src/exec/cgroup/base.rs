@@ -1,4 +1,5 @@
-//! The groups of one data directory: a base group in each hierarchy, and where a specification names a parent, beneath that. Shell.
+//! The cgroups of one data directory: a base cgroup in each hierarchy, plus one under each `cgroupParent` that a
+//! specification names. Shell.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -17,28 +18,28 @@ use super::{base_name, run_name};
 use crate::confinement::Limits;
 use crate::exec::plan::LaunchPlan;
 
-/// The base groups of one data directory.
+/// The base cgroups of one data directory.
 #[derive(Debug)]
 pub(crate) struct BaseGroup {
     name: String,
     hierarchies: Hierarchies,
     own: Rc<Base>,
-    /// Those beneath parents that specifications name, by the parents' names.
+    /// The base cgroups under parents named by specifications, keyed by parent.
     named: RefCell<BTreeMap<String, Rc<Base>>>,
     record: RefCell<Record>,
 }
 
-/// One base group, in all hierarchies.
+/// One base cgroup, across all hierarchies.
 #[derive(Debug)]
 pub(super) struct Base {
-    /// In that of version 2: for membership, for killing, and for the controllers that no other hierarchy has.
+    /// The v2 cgroup, used for membership, killing, and controllers that no v1 hierarchy has.
     pub(super) unified: PathBuf,
-    /// The controllers that it could not be given, and why.
+    /// The controllers that could not be enabled, with the reasons.
     lacking: BTreeMap<Controller, String>,
-    /// In those of version 1: made when the first instance needs it.
+    /// The v1 cgroups, created when the first instance needs them.
     legacy: BTreeMap<Controller, PathBuf>,
     pub(super) above: Rc<Above>,
-    /// Groups that were missing above them, the topmost first: removed again at the end, where nobody else uses them by then.
+    /// Ancestors that had to be created, topmost first. They are removed at shutdown unless still in use.
     pub(super) made: RefCell<Vec<PathBuf>>,
 }
 
@@ -54,7 +55,7 @@ impl Base {
         Rc::new(Self { unified: base, lacking, legacy, above, made: RefCell::new(made) })
     }
 
-    /// The folder beneath which groups have that controller's files.
+    /// The directory under which cgroups have the controller's files.
     pub(super) fn of(&self, controller: Controller) -> Result<(Version, &Path), GroupError> {
         if let Some(path) = self.legacy.get(&controller) {
             return Ok((Version::One, path));
@@ -71,8 +72,8 @@ impl Base {
 }
 
 impl BaseGroup {
-    /// Makes the group of `data_dir` beneath this process's own and records it. Fails where no hierarchy of version 2 is mounted or
-    /// this process may not write to it; whether processes can be moved is known only after [`Group::enter`].
+    /// Creates and records the cgroup for `data_dir` under this process's cgroup. Fails if no v2 hierarchy is mounted
+    /// or writable. Only [`Group::enter`] reveals whether processes can be moved.
     pub(crate) fn make(data_dir: &Path) -> Result<Self, GroupError> {
         let hierarchies = super::hierarchies()?;
         let unified = hierarchies.unified.as_ref().ok_or(GroupError::NotMounted)?;
@@ -85,20 +86,20 @@ impl BaseGroup {
         }
         delegated.lacking.extend(offered.nowhere);
         for (controller, reason) in &delegated.lacking {
-            tracing::info!(controller = controller.name(), reason, "cannot be limited here");
+            tracing::info!(controller = controller.name(), reason, "cgroup controller is unavailable");
         }
         let legacy = legacy_bases(&hierarchies, &name, |hierarchy| Some(hierarchy.own_folder()));
         let own = Base::new(delegated, unified, legacy, Vec::new());
         let mut record = Record::new(data_dir);
-        // Whoever cleans up looks here anyway: a disk without room is no reason to go without groups.
+        // Cleanup checks the default location anyway, so a full disk need not disable cgroups.
         if let Err(error) = record.add(own.folders()) {
-            tracing::warn!(%error, "cannot write down the control groups");
+            tracing::warn!(%error, "cannot record the cgroups");
         }
         Ok(Self { name, hierarchies, own, named: RefCell::default(), record: RefCell::new(record) })
     }
 
-    /// A group for one run of an instance, with its limits. What was asked for and cannot be applied is an error, unless the plan
-    /// leaves such things out: then it is told by [`Group::missing`].
+    /// Creates the cgroup for one run of an instance and applies its limits. A requested limit that cannot be applied
+    /// is an error, unless the plan is best-effort; then [`Group::missing`] reports it.
     pub(crate) fn instance(&self, plan: &LaunchPlan) -> Result<Group, GroupError> {
         let (limits, best_effort) = (&plan.confinement.limits, plan.confinement.best_effort);
         let mut missing = Vec::new();
@@ -119,13 +120,13 @@ impl BaseGroup {
         for controller in Controller::ALL {
             match group.limit(controller, &base, &name, limits) {
                 Ok(()) => {}
-                // A default holds where it can.
+                // Default limits are best-effort.
                 Err(_) if !controller.is_asked(limits) => {}
                 Err(error) if best_effort => missing.push(error.to_string()),
                 Err(error) => {
-                    // Whoever it was that refused a limit, the groups without it are of no use.
+                    // The cgroups are useless without the limit.
                     if let Err(error) = group.remove() {
-                        tracing::warn!(%error, "left a control group behind");
+                        tracing::warn!(%error, "cannot remove a cgroup");
                     }
                     return Err(error);
                 }
@@ -135,18 +136,18 @@ impl BaseGroup {
         Ok(group)
     }
 
-    /// A group of any name, without limits.
+    /// Creates a cgroup with the given name and no limits.
     pub(crate) fn child(&self, name: &str) -> Result<Group, GroupError> {
         Group::make(self.own.unified.join(name))
     }
 
-    /// Removes all base groups and their record, once all of their groups are gone.
+    /// Removes all base cgroups and their record. Call this once all their children are gone.
     pub(crate) fn remove(&self, data_dir: &Path) -> Result<(), GroupError> {
         let named = self.named.borrow();
         for base in named.values().chain([&self.own]) {
             base.folders().try_for_each(remove_tree)?;
             for folder in base.made.borrow().iter().rev() {
-                // Others may use it by now.
+                // Fails if something else has started using the cgroup.
                 let _ = fs::remove_dir(folder);
             }
         }
@@ -154,18 +155,18 @@ impl BaseGroup {
         Ok(())
     }
 
-    /// The base group beneath the group that a specification names.
+    /// Returns the base cgroup under a parent named by a specification.
     fn beneath(&self, parent: &str) -> Result<Rc<Base>, GroupError> {
-        // Whoever owns the parent may have removed it, with a base group in it that had nothing to do.
+        // The parent's owner may have removed it, together with an idle base cgroup.
         if let Some(base) = self.named.borrow().get(parent).filter(|base| base.unified.exists()) {
             return Ok(base.clone());
         }
         let refused = |reason: String| GroupError::NoParent { parent: parent.to_owned(), reason };
-        let outside = || refused("it leads out of the hierarchy".to_owned());
+        let outside = || refused("the path is outside the cgroup hierarchy".to_owned());
         let unified = self.hierarchies.unified.as_ref().ok_or(GroupError::NotMounted)?;
         let folder = unified.named(parent).ok_or_else(outside)?;
         let legacy = legacy_bases(&self.hierarchies, &self.name, |hierarchy| hierarchy.named(parent));
-        // Written down before anything is made there, so that nothing of it can be left behind unknown.
+        // Record the paths before creating anything, so that cleanup can always find them.
         self.record
             .borrow_mut()
             .add(legacy.values().map(PathBuf::as_path).chain([folder.join(&self.name).as_path()]))?;
@@ -179,7 +180,7 @@ impl BaseGroup {
     }
 }
 
-/// What version 2 has of the controllers that no hierarchy of version 1 has.
+/// The controllers that no v1 hierarchy has, split by whether v2 offers them.
 struct Offered {
     wanted: Vec<Controller>,
     nowhere: BTreeMap<Controller, String>,
@@ -194,7 +195,7 @@ impl Offered {
         let reason = |controller: Controller| {
             (
                 controller,
-                format!("no hierarchy of cgroups that is mounted here has the controller `{}`", controller.name()),
+                format!("no mounted cgroup hierarchy has the controller `{}`", controller.name()),
             )
         };
         Self { wanted, nowhere: nowhere.into_iter().map(reason).collect() }
@@ -210,8 +211,8 @@ fn legacy_bases(
     Controller::ALL.into_iter().filter_map(base).collect()
 }
 
-/// Says what of the limits cannot hold where there are no groups at all: as an error for the first that was asked for, or as lines
-/// where the plan leaves such things out.
+/// Reports the limits that cannot be enforced when cgroups are unavailable: as an error for the first requested limit,
+/// or as a list of warnings if the plan is best-effort.
 pub(crate) fn without_groups(plan: &LaunchPlan, why: &str) -> Result<Vec<String>, GroupError> {
     let limits: &Limits = &plan.confinement.limits;
     let mut missing: Vec<GroupError> = Controller::ALL

@@ -1,6 +1,6 @@
-//! Processor time: how much of each period an instance gets at most (Documentation/scheduler/sched-bwc.rst).
+//! The CPU limit: an instance's maximum share of each period (Documentation/scheduler/sched-bwc.rst).
 //!
-//! How much it has used is told by version 2 of every group, with the controller or without.
+//! Cgroup v2 reports CPU usage for every cgroup, with or without the controller.
 
 use std::path::Path;
 
@@ -10,7 +10,6 @@ use super::setting::Setting;
 use crate::confinement::{CPU_PERIOD_US, Limits};
 use crate::exec::usage::{Usage, keyed};
 
-/// What to write.
 pub(super) fn settings(limits: &Limits, version: Version) -> Vec<Setting> {
     if limits.cpu_millicores == 0 {
         return Vec::new();
@@ -24,12 +23,12 @@ pub(super) fn settings(limits: &Limits, version: Version) -> Vec<Setting> {
     }
 }
 
-/// How much time was used, out of a group of version 2.
+/// Reads the CPU time used from a v2 cgroup.
 pub(super) fn time(unified: &Path, usage: &mut Usage) {
     usage.cpu_us = read(&unified.join("cpu.stat")).and_then(|text| keyed(&text, "usage_usec"));
 }
 
-/// How it was held back.
+/// Reads the throttling statistics.
 pub(super) fn usage(group: &Path, version: Version, usage: &mut Usage) {
     let Some(text) = read(&group.join("cpu.stat")) else { return };
     usage.throttled_periods = keyed(&text, "nr_throttled");

@@ -1,9 +1,9 @@
-//! Controllers of version 2, handed down to the groups of instances. Shell.
+//! Enables v2 controllers for the cgroups of instances. Shell.
 //!
-//! A group has a controller's files only where the group above it has the controller in its `cgroup.subtree_control`, and that one
-//! only where it holds no processes itself; the root alone may do both (Documentation/admin-guide/cgroup-v2.rst, "no internal process
-//! constraint"). Where the group that the keeper was started in holds nobody but narun's own processes, they are moved into a leaf of
-//! it, [`LEAF_NAME`]. Processes of anybody else are never moved: then the base group is made elsewhere ([`places`]).
+//! A cgroup has a controller's files only if its parent lists the controller in `cgroup.subtree_control`. That requires
+//! the parent to contain no processes, unless it is the root (Documentation/admin-guide/cgroup-v2.rst, "no internal
+//! process constraint"). If the keeper's initial cgroup contains only narun processes, they are moved into a leaf,
+//! [`LEAF_NAME`]. Other processes are never moved; the base cgroup is created elsewhere instead ([`places`]).
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -18,28 +18,28 @@ use super::group::members;
 use super::hierarchy::{Controller, Hierarchy};
 use crate::exec::cause::why;
 
-/// The leaf for nodes and keepers. It is no instance's: those stand beneath groups with another name. All nodes of a group share it.
+/// The leaf cgroup for nodes and keepers, shared by all nodes in the same parent. Instances are never in it: their base
+/// cgroups have other names.
 pub(super) const LEAF_NAME: &str = "narun.node";
 
-/// How often it is looked whether a group that was emptied is empty. A process may fork while it is moved, so that its child is found
-/// the next time; those of narun fork a few times in their lives.
+/// The number of attempts to empty a cgroup. A process may fork while it is moved, and the next attempt finds its
+/// child. narun's processes fork only a few times.
 const EMPTYING_ROUNDS_MAX: usize = 8;
 
-/// What helps where a group has not got a controller.
+/// The hint for a missing controller.
 const HINT: &str =
-    "with systemd, `Delegate=yes` and `DelegateSubgroup=narun.node` give narun a group that it may divide";
+    "with systemd, `Delegate=yes` and `DelegateSubgroup=narun.node` delegate a cgroup to narun";
 
-/// A base group of version 2.
+/// A v2 base cgroup.
 #[derive(Debug)]
 pub(super) struct Delegated {
-    /// Its folder.
     pub(super) base: PathBuf,
-    /// The controllers that it could not be given, and why.
+    /// The controllers that could not be enabled, with the reasons.
     pub(super) lacking: BTreeMap<Controller, String>,
 }
 
-/// Makes the base group `name` in the first of [`places`] where its groups can have the wanted controllers, or else where they can have
-/// most of them. Fails where it cannot be made at all.
+/// Creates the base cgroup `name` in the first of [`places`] that offers all wanted controllers, or else in the one
+/// that offers the most. Fails if it cannot be created anywhere.
 pub(super) fn make_base(unified: &Hierarchy, name: &str, wanted: &[Controller]) -> Result<Delegated, GroupError> {
     let mut best: Result<Delegated, GroupError> = Err(GroupError::NotMounted);
     for place in places(unified) {
@@ -60,7 +60,8 @@ pub(super) fn make_base(unified: &Hierarchy, name: &str, wanted: &[Controller]) 
     best
 }
 
-/// Where base groups are made, best first: beside the service that narun is, beneath the group that it was given, beneath the root.
+/// The candidate parents for a base cgroup, best first: the slice of narun's service, the cgroup that narun was started
+/// in, the root.
 pub(super) fn places(unified: &Hierarchy) -> Vec<PathBuf> {
     let own = unified.own_folder();
     let mut places: Vec<PathBuf> = slice_of_service(&own).into_iter().collect();
@@ -69,17 +70,18 @@ pub(super) fn places(unified: &Hierarchy) -> Vec<PathBuf> {
     places
 }
 
-/// The slice of the systemd service whose group this is. Where a service has no subgroup for its own processes (`DelegateSubgroup`, from
-/// version 254 on), systemd puts them into the service's group, which fails once that has handed controllers down: a node could not be
-/// started again while its instances run. A slice holds no processes, and has the controllers of `Delegate=yes`.
+/// The slice of the systemd service that owns this cgroup. Without `DelegateSubgroup` (systemd 254 and later), systemd
+/// starts processes directly in the service's cgroup. That fails once the cgroup has controllers enabled for its
+/// children, so a node could not restart while its instances run. A slice contains no processes, and has the
+/// controllers requested by `Delegate=yes`.
 fn slice_of_service(own: &Path) -> Option<PathBuf> {
     let slice = own.parent()?;
     let is = |path: &Path, kind: &str| path.extension().is_some_and(|found| found == kind);
     (is(own, "service") && is(slice, "slice")).then(|| slice.to_owned())
 }
 
-/// Makes the base group `name` beneath the group that a specification names, with all groups that are missing above it; gives
-/// those too that were made.
+/// Creates the base cgroup `name` under the parent named by a specification, along with any missing ancestors. Also
+/// returns the ancestors that it created.
 pub(super) fn make_base_in(
     unified: &Hierarchy,
     parent: &Path,
@@ -92,7 +94,7 @@ pub(super) fn make_base_in(
     Ok((make_beneath(parent, &way, name, wanted)?, made))
 }
 
-/// The group that narun was given: its leaf is narun's own doing.
+/// The cgroup that narun was started in, ignoring the leaf that narun created itself.
 pub(super) fn home(own: &Path) -> PathBuf {
     match own.parent() {
         Some(parent) if own.ends_with(LEAF_NAME) => parent.to_owned(),
@@ -100,7 +102,7 @@ pub(super) fn home(own: &Path) -> PathBuf {
     }
 }
 
-/// Makes `parent/name`, and hands the controllers down along `way`, which ends with the parent.
+/// Creates `parent/name` and enables the controllers along `way`, which ends with the parent.
 fn make_beneath(parent: &Path, way: &[&Path], name: &str, wanted: &[Controller]) -> Result<Delegated, GroupError> {
     let base = parent.join(name);
     make(&base)?;
@@ -114,7 +116,7 @@ fn make_beneath(parent: &Path, way: &[&Path], name: &str, wanted: &[Controller])
     Ok(Delegated { base, lacking })
 }
 
-/// Gives a controller to all groups right beneath `group`; or says why it cannot be given.
+/// Enables a controller for the children of `group`, or returns the reason why that is impossible.
 fn hand_down(group: &Path, controller: Controller) -> Result<(), String> {
     let (file, name) = (group.join("cgroup.subtree_control"), controller.name());
     let lists = |file: &Path| read(file).is_some_and(|text| text.split_whitespace().any(|word| word == name));
@@ -122,10 +124,10 @@ fn hand_down(group: &Path, controller: Controller) -> Result<(), String> {
         return Ok(());
     }
     if !lists(&group.join("cgroup.controllers")) {
-        return Err(format!("the cgroup `{}` was not given the controller `{name}`; {HINT}", group.display()));
+        return Err(format!("the cgroup `{}` does not have the controller `{name}`; {HINT}", group.display()));
     }
-    // Not left to the kernel to refuse: it takes `cpu` and `pids` for a group with processes, and makes a threaded one of it,
-    // beneath which no process can be put into a group.
+    // The kernel would not refuse: it accepts `cpu` and `pids` for a cgroup with processes and makes it a threaded
+    // root, whose children cannot hold processes.
     if !is_root(group) {
         empty(group)?;
     }
@@ -133,12 +135,13 @@ fn hand_down(group: &Path, controller: Controller) -> Result<(), String> {
         .map_err(|cause| format!("cannot write `+{name}` to `{}`: {}; {HINT}", file.display(), why(&cause)))
 }
 
-/// Whether a group is the hierarchy's root, which alone has no type. In a container the topmost one that is seen need not be it.
+/// Whether a cgroup is the hierarchy's root, the only one without `cgroup.type`. In a container, the topmost visible
+/// cgroup may not be the root.
 fn is_root(group: &Path) -> bool {
     !group.join("cgroup.type").exists()
 }
 
-/// Moves narun's processes out of a group, into its leaf, if it holds no others.
+/// Moves narun's processes from a cgroup into its leaf, provided the cgroup contains no other processes.
 fn empty(group: &Path) -> Result<(), String> {
     let leaf = group.join(LEAF_NAME);
     for _ in 0..EMPTYING_ROUNDS_MAX {
@@ -149,8 +152,8 @@ fn empty(group: &Path) -> Result<(), String> {
         if let Some(stranger) = members.iter().find(|pid| !is_narun(**pid)) {
             let name = read(Path::new(&format!("/proc/{stranger}/comm"))).unwrap_or_default();
             return Err(format!(
-                "the cgroup `{}` holds processes that are not narun's, such as {stranger} (`{}`), so that groups beneath it can \
-                 have no controllers; {HINT}",
+                "the cgroup `{}` contains processes that are not narun's, such as {stranger} (`{}`), so its children cannot \
+                 have controllers; {HINT}",
                 group.display(),
                 name.trim_end(),
             ));
@@ -158,7 +161,7 @@ fn empty(group: &Path) -> Result<(), String> {
         make(&leaf).map_err(|error| error.to_string())?;
         for pid in members {
             match write(&leaf.join("cgroup.procs"), &pid.to_string()) {
-                // It has ended meanwhile.
+                // The process has already exited.
                 Err(cause) if cause.raw_os_error() == Some(libc::ESRCH) => {}
                 moved => moved.map_err(|cause| {
                     format!("cannot move process {pid} into the cgroup `{}`: {}", leaf.display(), why(&cause))
@@ -166,10 +169,10 @@ fn empty(group: &Path) -> Result<(), String> {
             }
         }
     }
-    Err(format!("the cgroup `{}` cannot be emptied: its processes fork while they are moved", group.display()))
+    Err(format!("cannot empty the cgroup `{}`: its processes keep forking", group.display()))
 }
 
-/// Whether a process is a node or a keeper: this one, the one that started it, or another of the same program.
+/// Whether a process is a node or a keeper: this process, its parent, or another process with the same executable.
 fn is_narun(pid: i32) -> bool {
     let program = |who: &str| fs::metadata(format!("/proc/{who}/exe")).map(|file| (file.dev(), file.ino()));
     let same = || Ok::<_, std::io::Error>(program(&pid.to_string())? == program("self")?);
@@ -208,7 +211,7 @@ mod tests {
         assert_eq!(hand_down(dir.path(), Controller::Pids), Ok(()));
         let reason = hand_down(dir.path(), Controller::Memory).unwrap_err();
         let path = dir.path().display();
-        assert_eq!(reason, format!("the cgroup `{path}` was not given the controller `memory`; {HINT}"));
+        assert_eq!(reason, format!("the cgroup `{path}` does not have the controller `memory`; {HINT}"));
         hand_down(dir.path(), Controller::Cpu).unwrap();
         let asked = fs::read_to_string(dir.path().join("cgroup.subtree_control")).unwrap();
         assert!(asked.starts_with("+cpu"), "{asked}");

@@ -1,6 +1,7 @@
-//! Files and folders of groups: read, written, made, removed. Shell.
+//! Reads, writes, creates and removes cgroup files and directories. Shell.
 //!
-//! A folder is a group; making one makes a group, and removing it needs no emptying (Documentation/admin-guide/cgroup-v2.rst).
+//! Each directory is a cgroup. Its control files need not be deleted before it is removed
+//! (Documentation/admin-guide/cgroup-v2.rst).
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -8,17 +9,17 @@ use std::path::{Path, PathBuf};
 
 use super::error::GroupError;
 
-/// The text of a file; none where it is not there or the group is gone: what can be told is told.
+/// Returns a file's content, or `None` if the file or the cgroup is missing. Readings are best-effort.
 pub(super) fn read(path: &Path) -> Option<String> {
     fs::read_to_string(path).ok()
 }
 
-/// Writes a word to a file of a group: in one piece, and only where the file is there.
+/// Writes a value to an existing cgroup file in a single write.
 pub(super) fn write(path: &Path, word: &str) -> io::Result<()> {
     File::options().write(true).open(path)?.write_all(word.as_bytes())
 }
 
-/// Makes a group, unless it is there.
+/// Creates a cgroup unless it exists.
 pub(super) fn make(path: &Path) -> Result<(), GroupError> {
     match fs::create_dir(path) {
         Err(cause) if cause.kind() != io::ErrorKind::AlreadyExists => {
@@ -28,7 +29,7 @@ pub(super) fn make(path: &Path) -> Result<(), GroupError> {
     }
 }
 
-/// Makes a group and those above it that are missing; gives those that it has made, the topmost first.
+/// Creates a cgroup and its missing ancestors. Returns the cgroups created, topmost first.
 pub(super) fn make_all(path: &Path) -> Result<Vec<PathBuf>, GroupError> {
     let missing: Vec<&Path> = path.ancestors().take_while(|path| !path.exists()).collect();
     let mut made = Vec::new();
@@ -39,7 +40,7 @@ pub(super) fn make_all(path: &Path) -> Result<Vec<PathBuf>, GroupError> {
     Ok(made)
 }
 
-/// The groups right beneath one.
+/// The direct children of a cgroup.
 pub(super) fn children(path: &Path) -> Result<Vec<PathBuf>, GroupError> {
     let read = |cause| GroupError::Read { path: path.to_owned(), cause };
     let mut groups = Vec::new();
@@ -52,12 +53,12 @@ pub(super) fn children(path: &Path) -> Result<Vec<PathBuf>, GroupError> {
     Ok(groups)
 }
 
-/// Removes a group and all beneath it. One that is gone already is no error.
+/// Removes a cgroup and its descendants. A missing cgroup is not an error.
 pub(super) fn remove_tree(path: &Path) -> Result<(), GroupError> {
     match fs::remove_dir(path) {
         Ok(()) => return Ok(()),
         Err(cause) if is_gone(&cause) => return Ok(()),
-        // It holds processes, or groups: those are removed first.
+        // The cgroup has processes or children. Remove the children first.
         Err(_) => {}
     }
     for child in children(path)? {
@@ -69,7 +70,7 @@ pub(super) fn remove_tree(path: &Path) -> Result<(), GroupError> {
     }
 }
 
-/// Whether an error says that the group itself is not there any more.
+/// Whether an error means that the cgroup has been removed.
 pub(super) fn is_gone(cause: &io::Error) -> bool {
     cause.kind() == io::ErrorKind::NotFound || cause.raw_os_error() == Some(libc::ENODEV)
 }

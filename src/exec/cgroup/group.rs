@@ -1,5 +1,5 @@
-//! The groups of one run: one in the hierarchy of version 2, which holds its processes together, and one in each hierarchy of
-//! version 1 that limits it. Shell.
+//! The cgroups of one run: one in the v2 hierarchy, which tracks its processes, and one in each v1 hierarchy that
+//! limits it. Shell.
 
 use std::cell::RefCell;
 use std::fs::File;
@@ -19,32 +19,32 @@ use super::sweep;
 use crate::confinement::Limits;
 use crate::exec::plan::Memory;
 
-/// The groups of one run.
+/// The cgroups of one run.
 #[derive(Debug)]
 pub(crate) struct Group {
-    /// That of version 2.
+    /// The v2 cgroup.
     path: PathBuf,
-    /// Those of version 1.
+    /// The v1 cgroups.
     others: Vec<PathBuf>,
-    /// Which of them counts its memory.
+    /// The cgroup that accounts for the run's memory.
     memory: Option<(Version, PathBuf)>,
-    /// The groups above, and how often they had run out of memory when it was made.
+    /// The ancestors, and their OOM counts when this cgroup was created.
     above: Option<(Rc<Above>, Vec<u64>)>,
-    /// What the base group keeps for it.
+    /// The run's share of the base cgroup's memory protection.
     share: RefCell<Option<Share>>,
-    /// What was asked for and does not hold, a line each.
+    /// Requested limits that are not enforced, one line each.
     pub(super) missing: Vec<String>,
 }
 
 impl Group {
-    /// Makes the group of version 2 at `path`, without limits.
+    /// Creates the v2 cgroup at `path`, without limits.
     pub(super) fn make(path: PathBuf) -> Result<Self, GroupError> {
         make(&path)?;
         let (others, missing) = (Vec::new(), Vec::new());
         Ok(Self { path, others, memory: None, above: None, share: RefCell::default(), missing })
     }
 
-    /// Notes where its processes are counted that the kernel kills for lack of memory, though nothing limits it.
+    /// Records where the kernel counts the run's OOM kills, which can happen even without a memory limit.
     pub(super) fn watch_memory(&mut self, base: &Base) {
         if let Ok((Version::Two, _)) = base.of(Controller::Memory) {
             self.memory = Some((Version::Two, self.path.clone()));
@@ -52,7 +52,8 @@ impl Group {
         }
     }
 
-    /// Limits it by one controller, in the group of that name in the controller's hierarchy. Where that fails nothing is left of it.
+    /// Applies one controller's limits, in the cgroup `name` of that controller's hierarchy. On failure, a newly
+    /// created v1 cgroup is removed.
     pub(super) fn limit(
         &mut self,
         controller: Controller,
@@ -91,61 +92,62 @@ impl Group {
         Ok(())
     }
 
-    /// What was asked for and does not hold, a line each.
+    /// Requested limits that are not enforced, one line each.
     pub(crate) fn missing(&self) -> &[String] {
         &self.missing
     }
 
-    /// The folder of the group of version 2, for a child that begins its life there (clone3(2), CLONE_INTO_CGROUP).
+    /// Opens the v2 cgroup's directory, for starting a child directly in it (clone3(2), CLONE_INTO_CGROUP).
     pub(crate) fn directory(&self) -> Result<OwnedFd, GroupError> {
         let open = File::options().read(true).custom_flags(libc::O_PATH | libc::O_DIRECTORY).open(&self.path);
         open.map(OwnedFd::from).map_err(|cause| GroupError::Enter { path: self.path.clone(), cause })
     }
 
-    /// Moves the calling process into the group of version 2; all that it forks from now on is in too.
+    /// Moves the calling process into the v2 cgroup. Its future children inherit the cgroup.
     pub(crate) fn enter(&self) -> Result<(), GroupError> {
         write(&self.path.join("cgroup.procs"), "0")
             .map_err(|cause| GroupError::Enter { path: self.path.clone(), cause })
     }
 
-    /// Moves the calling thread, which must be the only one of its process, into the groups of version 1. By `tasks`: a thread that
-    /// moves itself does not wait for the forks of the whole host, as a move of a process does (kernel/cgroup/cgroup.c,
-    /// cgroup_procs_write_start).
+    /// Moves the calling thread, which must be the process's only thread, into the v1 cgroups. This uses `tasks`
+    /// because a thread that moves itself need not wait for all forks on the host, unlike a process migration
+    /// (kernel/cgroup/cgroup.c, cgroup_procs_write_start).
     pub(crate) fn enter_others(&self) -> Result<(), GroupError> {
         self.others.iter().try_for_each(|path| {
             write(&path.join("tasks"), "0").map_err(|cause| GroupError::Enter { path: path.clone(), cause })
         })
     }
 
-    /// Kills every process in the group and beneath it; forks cannot outrun it.
+    /// Kills every process in the cgroup and its descendants. A concurrent fork cannot escape.
     pub(crate) fn kill(&self) -> Result<(), GroupError> {
         write(&self.path.join("cgroup.kill"), "1").map_err(|cause| GroupError::Kill { path: self.path.clone(), cause })
     }
 
-    /// Sends a signal to every process in the group and beneath it. Unlike [`Group::kill`] it can be outrun by a fork.
+    /// Signals every process in the cgroup and its descendants. Unlike with [`Group::kill`], a concurrent fork can
+    /// escape.
     pub(crate) fn signal(&self, number: i32) {
         self.signal_except(number, None);
     }
 
-    /// The same, but not to the process group `spared`.
+    /// Like [`Group::signal`], but skips the process group `spared`.
     pub(crate) fn signal_except(&self, number: i32, spared: Option<nix::unistd::Pid>) {
         sweep::signal_members(&self.path, number, spared);
     }
 
-    /// Kills processes that have left the group of version 2, as those of root can, and not those of version 1.
+    /// Kills processes that left the v2 cgroup, which root processes can do, but are still in the v1 cgroups.
     pub(crate) fn kill_strays(&self) {
         for path in &self.others {
             sweep::kill_members(path);
         }
     }
 
-    /// Whether a living process is in one of the groups or beneath it.
+    /// Whether any of the cgroups or their descendants contains a live process.
     pub(crate) fn is_populated(&self) -> Result<bool, GroupError> {
         Ok(populated(&self.path)? || self.others.iter().any(|path| sweep::has_members(path)))
     }
 
-    /// Whether a process with this path in the hierarchy (as /proc/PID/cgroup shows it) stands in the group or beneath it: told by
-    /// the last two names, since where the hierarchy is mounted says little about where a path in it begins.
+    /// Whether `path`, as shown in /proc/PID/cgroup, is this cgroup or a descendant. Only the cgroup's last two path
+    /// components are compared, because the mount point does not reveal the root of such paths.
     pub(crate) fn holds(&self, path: &str) -> bool {
         let last = |path: &Path| -> Option<[std::ffi::OsString; 2]> {
             Some([path.parent()?.file_name()?.to_owned(), path.file_name()?.to_owned()])
@@ -153,13 +155,13 @@ impl Group {
         last(&self.path).is_some_and(|own| Path::new(path).ancestors().any(|at| last(at).as_ref() == Some(&own)))
     }
 
-    /// The file that becomes ready with EPOLLPRI when the group empties.
+    /// The file that reports EPOLLPRI when the cgroup becomes empty.
     pub(crate) fn events(&self) -> Result<File, GroupError> {
         let path = self.path.join("cgroup.events");
         File::open(&path).map_err(|cause| GroupError::Read { path, cause })
     }
 
-    /// How many of its processes the kernel killed for lack of memory, and whose that was.
+    /// The number of the run's processes that were OOM-killed, and whose memory ran out.
     pub(crate) fn killed_for_memory(&self) -> Killed {
         let nothing = Killed::default();
         let Some((version, path)) = &self.memory else { return nothing };
@@ -179,17 +181,16 @@ impl Group {
         }
     }
 
-    /// Its processes.
     pub(crate) fn processes(&self) -> Vec<i32> {
         sweep::processes(&self.path)
     }
 
-    /// The names of its processes.
     pub(crate) fn names(&self) -> Vec<String> {
         sweep::names(&self.path)
     }
 
-    /// Removes the empty groups, with groups that its processes may have made beneath them. All are tried; gives the first error.
+    /// Removes the empty cgroups, including any children that the run created. Tries all of them and returns the first
+    /// error.
     pub(crate) fn remove(&self) -> Result<(), GroupError> {
         drop(self.share.take());
         let removed: Vec<_> = std::iter::once(&self.path).chain(&self.others).map(|path| remove_tree(path)).collect();
@@ -197,18 +198,18 @@ impl Group {
     }
 }
 
-/// What the kernel has killed of a group for lack of memory.
+/// The OOM kills in a cgroup.
 #[derive(Debug, Default)]
 pub(crate) struct Killed {
-    /// How many processes.
+    /// The number of processes killed.
     pub(crate) count: u32,
-    /// Whose memory was used up.
+    /// Whose memory ran out.
     pub(crate) whose: Memory,
-    /// The group above it whose limit was reached.
+    /// The ancestor cgroup whose limit was reached.
     pub(crate) above: Option<PathBuf>,
 }
 
-/// Makes a group of version 1, and where it is the first of its base group, that too; gives what was missing above that.
+/// Creates a v1 cgroup, and its base cgroup if missing. Returns the base's ancestors that had to be created.
 fn make_beneath(base: &Path, path: &Path) -> Result<Vec<PathBuf>, GroupError> {
     match make(path) {
         Err(GroupError::Make { cause, .. }) if cause.kind() == io::ErrorKind::NotFound => {
@@ -233,24 +234,24 @@ fn set(controller: Controller, path: &Path, version: Version, limits: &Limits) -
     Ok(())
 }
 
-/// Whether a living process is in a group of version 2 or beneath it.
+/// Whether a v2 cgroup or its descendants contain a live process.
 pub(super) fn populated(path: &Path) -> Result<bool, GroupError> {
     let file = path.join("cgroup.events");
     let mut text = String::new();
     match File::open(&file).and_then(|mut events| events.read_to_string(&mut text)) {
         Ok(_) => Ok(text.lines().any(|line| line == "populated 1")),
-        // The group itself is gone, and with it all that was in it.
+        // A removed cgroup has no processes.
         Err(cause) if is_gone(&cause) => Ok(false),
         Err(cause) => Err(GroupError::Read { path: file, cause }),
     }
 }
 
-/// Whether a group of version 2 is at this path, and not one of version 1.
+/// Whether the cgroup at this path is v2 rather than v1.
 pub(super) fn is_unified(path: &Path) -> bool {
     path.join("cgroup.events").exists()
 }
 
-/// The processes of a group.
+/// The processes in a cgroup.
 pub(super) fn members(path: &Path) -> Vec<i32> {
     let text = read(&path.join("cgroup.procs")).unwrap_or_default();
     text.lines().filter_map(|line| line.parse().ok()).collect()

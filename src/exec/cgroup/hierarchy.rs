@@ -1,7 +1,7 @@
-//! Which hierarchies of control groups a host has, where each is mounted, and where a process stands in it. Pure.
+//! Finds a host's cgroup hierarchies, their mount points, and a process's cgroup in each. Pure.
 //!
-//! A host has one hierarchy of version 2, or several of version 1, or both: then a controller belongs to the hierarchy of version 1 that
-//! is mounted with it, and to version 2 where there is none (cgroups(7)). Read from the texts of /proc/PID/cgroup and
+//! A host has one v2 hierarchy, several v1 hierarchies, or both. With both, a controller belongs to the v1 hierarchy
+//! that is mounted with it, and otherwise to v2 (cgroups(7)). The input is the content of /proc/PID/cgroup and
 //! /proc/PID/mountinfo (proc_pid_mountinfo(5)).
 
 use std::fmt;
@@ -9,22 +9,20 @@ use std::path::{Component, Path, PathBuf};
 
 use crate::exec::proc;
 
-/// What can be limited.
+/// A cgroup controller.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Controller {
-    /// Memory.
     Memory,
-    /// Processor time.
     Cpu,
     /// The number of processes and threads.
     Pids,
 }
 
 impl Controller {
-    /// All that narun uses.
+    /// All controllers that narun uses.
     pub(crate) const ALL: [Self; 3] = [Self::Memory, Self::Cpu, Self::Pids];
 
-    /// The kernel's name for it.
+    /// The kernel's name for the controller.
     pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Memory => "memory",
@@ -38,52 +36,52 @@ impl fmt::Display for Controller {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Memory => "memory",
-            Self::Cpu => "processor time",
+            Self::Cpu => "CPU time",
             Self::Pids => "processes",
         })
     }
 }
 
-/// Whose files a group has.
+/// The cgroup version, which determines the file names.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Version {
-    /// A hierarchy for each controller, or a few.
+    /// One hierarchy per controller or small set of controllers.
     One,
-    /// One hierarchy for all.
+    /// One hierarchy for all controllers.
     Two,
 }
 
 /// A mounted hierarchy, as one process sees it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Hierarchy {
-    /// Where it is mounted.
+    /// The mount point.
     point: PathBuf,
-    /// Which group is seen there: in a container the mount may show a part of the hierarchy only.
+    /// The cgroup at the mount point. In a container, the mount may show only part of the hierarchy.
     root: PathBuf,
-    /// The group of the process.
+    /// The process's cgroup.
     own: PathBuf,
 }
 
 impl Hierarchy {
-    /// The folder of the group that the process is in.
+    /// The directory of the process's cgroup.
     pub(crate) fn own_folder(&self) -> PathBuf {
-        // What is not beneath the root was not taken for a hierarchy.
+        // Parsing accepts a hierarchy only if `own` is under `root`.
         plain_join(&self.point, self.own.strip_prefix(&self.root).unwrap_or(Path::new("")))
     }
 
-    /// The folder of the group at `path`, as /proc/PID/cgroup shows it; none where it is not shown here.
+    /// The directory of the cgroup that /proc/PID/cgroup shows as `path`, or `None` if it is outside this mount.
     pub(crate) fn folder(&self, path: &str) -> Option<PathBuf> {
         let beneath = Path::new(path).strip_prefix(&self.root).ok()?;
         is_plain(beneath).then(|| plain_join(&self.point, beneath))
     }
 
-    /// The folder that shows the topmost group.
+    /// The directory of the topmost visible cgroup.
     pub(crate) fn top(&self) -> &Path {
         &self.point
     }
 
-    /// The folder of the group that a specification calls `parent`: a path from the hierarchy's root, with or without a slash
-    /// before it, or with the mount's own path before it. None where it leads out of the hierarchy.
+    /// The directory of the cgroup that a specification names as `parent`: a path from the hierarchy's root, optionally
+    /// prefixed with a slash or the mount point. Returns `None` if the path escapes the hierarchy.
     pub(crate) fn named(&self, parent: &str) -> Option<PathBuf> {
         let path = Path::new(parent);
         let path = path.strip_prefix(&self.point).unwrap_or(path);
@@ -95,14 +93,14 @@ impl Hierarchy {
 /// All hierarchies that narun may use.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Hierarchies {
-    /// That of version 2.
+    /// The v2 hierarchy.
     pub(crate) unified: Option<Hierarchy>,
-    /// Those of version 1, each with the controllers that it has.
+    /// The v1 hierarchies, each with its controllers.
     legacy: Vec<(Vec<Controller>, Hierarchy)>,
 }
 
 impl Hierarchies {
-    /// As the process of these two texts sees them.
+    /// Parses a process's `cgroup` and `mountinfo` files.
     pub(crate) fn parse(proc_cgroup: &str, mountinfo: &str) -> Self {
         let mut found = Self::default();
         for line in mountinfo.lines() {
@@ -128,18 +126,18 @@ impl Hierarchies {
         found
     }
 
-    /// The hierarchy of version 1 that has the controller, if one has.
+    /// The v1 hierarchy that has the controller, if any.
     pub(crate) fn legacy(&self, controller: Controller) -> Option<&Hierarchy> {
         self.legacy.iter().find(|(controllers, _)| controllers.contains(&controller)).map(|(_, hierarchy)| hierarchy)
     }
 }
 
-/// The path in the cgroup2 hierarchy of the process whose /proc/PID/cgroup this is.
+/// Extracts the v2 cgroup path from the content of /proc/PID/cgroup.
 pub(crate) fn path_in_hierarchy(proc_cgroup: &str) -> Option<&str> {
     proc_cgroup.lines().find_map(|line| line.strip_prefix("0::"))
 }
 
-/// The path in the hierarchy of version 1 that has this controller.
+/// Extracts the path in the v1 hierarchy that has this controller.
 pub(crate) fn path_of_controller<'a>(proc_cgroup: &'a str, controller: &str) -> Option<&'a str> {
     proc_cgroup.lines().find_map(|line| {
         let mut fields = line.splitn(3, ':').skip(1);
@@ -147,7 +145,7 @@ pub(crate) fn path_of_controller<'a>(proc_cgroup: &'a str, controller: &str) -> 
     })
 }
 
-/// A mounted file system out of a line of mountinfo.
+/// A parsed line of mountinfo.
 struct Mount<'a> {
     root: PathBuf,
     point: PathBuf,
@@ -164,7 +162,7 @@ impl<'a> Mount<'a> {
         Some(Self { root, point, kind: right.next()?, options: right.nth(1).unwrap_or("") })
     }
 
-    /// The hierarchy as the process in the group `own` sees it; none when that group is not shown here.
+    /// The hierarchy as seen by a process in the cgroup `own`, or `None` if that cgroup is outside this mount.
     fn seen_from(&self, own: &str) -> Option<Hierarchy> {
         let own = PathBuf::from(own);
         let beneath = own.strip_prefix(&self.root).ok()?;
@@ -172,12 +170,12 @@ impl<'a> Mount<'a> {
     }
 }
 
-/// A group outside of the reader's cgroup namespace is shown with `..` (cgroup_namespaces(7)), and cannot be reached.
+/// A cgroup outside the reader's cgroup namespace is shown with `..` (cgroup_namespaces(7)) and is unreachable.
 fn is_plain(path: &Path) -> bool {
     path.components().all(|part| matches!(part, Component::Normal(_) | Component::RootDir))
 }
 
-/// Joined without a slash at the end where there is nothing to join.
+/// Joins two paths without adding a trailing slash if `rest` is empty.
 fn plain_join(folder: &Path, rest: &Path) -> PathBuf {
     if rest.as_os_str().is_empty() { folder.to_owned() } else { folder.join(rest) }
 }

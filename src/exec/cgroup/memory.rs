@@ -1,8 +1,8 @@
-//! Memory: how much is kept for an instance, and how much it cannot exceed.
+//! An instance's memory reservation and limit.
 //!
-//! The limit counts swap too: on a host without swap a program meets it at the same place as on one with, and none slows a
-//! host down by swapping. Where it is met the kernel reclaims, and then kills: under version 2 the whole instance, so that no half of it
-//! is left; under version 1 one process. (Documentation/admin-guide/cgroup-v2.rst, cgroup-v1/memory.rst)
+//! The limit includes swap, so a program reaches it at the same point with or without swap, and cannot slow the host by
+//! swapping. At the limit, the kernel reclaims and then kills: the whole instance under v2, so that no partial instance
+//! remains, and one process under v1 (Documentation/admin-guide/cgroup-v2.rst, cgroup-v1/memory.rst).
 
 use std::path::{Path, PathBuf};
 
@@ -12,10 +12,9 @@ use super::setting::Setting;
 use crate::confinement::Limits;
 use crate::exec::usage::{Usage, keyed, number};
 
-/// Version 1 says "no limit" with a number near the greatest one, rounded down to a page; no host has this much memory.
+/// Cgroup v1 reports "no limit" as a near-maximum value rounded down to a page. No host has this much memory.
 const UNLIMITED_MIN: u64 = 1 << 60;
 
-/// What to write.
 pub(super) fn settings(limits: &Limits, version: Version) -> Vec<Setting> {
     let mut all = Vec::new();
     if limits.memory_low > 0 {
@@ -29,7 +28,8 @@ pub(super) fn settings(limits: &Limits, version: Version) -> Vec<Setting> {
         match version {
             Version::One => {
                 all.push(Setting::needed("memory.limit_in_bytes", limits.memory_max));
-                // Memory and swap together; after the limit, below which it may not be. There only where swap is counted.
+                // Memory plus swap. It must not be below the memory limit, so it is written second. The file exists
+                // only with swap accounting.
                 all.push(Setting::wished("memory.memsw.limit_in_bytes", limits.memory_max));
             }
             Version::Two => {
@@ -42,15 +42,15 @@ pub(super) fn settings(limits: &Limits, version: Version) -> Vec<Setting> {
     all
 }
 
-/// Says so if a group of version 1 has not kept the soft limit that it was given. Newer kernels drop it without an error.
+/// Returns a warning if a v1 cgroup ignored its soft limit. Newer kernels discard the value without an error.
 pub(super) fn ignored_reservation(group: &Path) -> Option<String> {
     let kept = number(&read(&group.join("memory.soft_limit_in_bytes"))?)?;
     let text =
-        "memory is not kept for it where the rest of the host needs it: this kernel does that only with cgroup v2";
+        "memory is not reserved against the rest of the host: this kernel supports that only with cgroup v2";
     (kept >= UNLIMITED_MIN).then(|| text.to_owned())
 }
 
-/// How many processes of the group the kernel has killed for lack of memory, whoever lacked it.
+/// The number of OOM kills in the cgroup, regardless of which limit caused them.
 pub(super) fn oom_kills(group: &Path, version: Version) -> Option<u64> {
     let file = match version {
         Version::One => "memory.oom_control",
@@ -59,8 +59,8 @@ pub(super) fn oom_kills(group: &Path, version: Version) -> Option<u64> {
     keyed(&read(&group.join(file))?, "oom_kill")
 }
 
-/// Whether a group has reached a limit of its own: under version 2 when an allocation was about to fail for that, or in
-/// one of the groups that its processes have made beneath it.
+/// Whether a cgroup has reached its own limit. Under v2, this means that the limit of the cgroup or of a descendant was
+/// about to fail an allocation.
 pub(super) fn has_run_out(group: &Path, version: Version) -> bool {
     match version {
         Version::One => has_reached(group),
@@ -68,17 +68,17 @@ pub(super) fn has_run_out(group: &Path, version: Version) -> bool {
     }
 }
 
-/// The nearest group above one of version 1 that has reached a limit of its own.
+/// The nearest ancestor of a v1 cgroup that has reached its own limit.
 pub(super) fn short_above(group: &Path) -> Option<PathBuf> {
     let mut above = group.ancestors().skip(1).take_while(|path| path.join("memory.failcnt").exists());
     above.find(|path| has_reached(path)).map(Path::to_owned)
 }
 
-/// How near to a limit the most memory is of a group of version 1 that has reached it: less than a limit has.
+/// A v1 cgroup has reached its limit if its peak usage is within this margin, which is smaller than any limit.
 const NEAR: u64 = 1 << 20;
 
-/// Version 1 counts how often a group's limit held up an allocation, though not each kernel does so for the limit with
-/// swap. There the most that was used tells.
+/// Cgroup v1 counts how often an allocation hit the limit, but not every kernel does so for the limit that includes
+/// swap. For that limit, the peak usage decides.
 fn has_reached(group: &Path) -> bool {
     let get = |file: &str| read(&group.join(file)).and_then(|text| number(&text));
     let limit = get("memory.memsw.limit_in_bytes").filter(|limit| *limit < UNLIMITED_MIN);
@@ -86,7 +86,6 @@ fn has_reached(group: &Path) -> bool {
     get("memory.failcnt").is_some_and(|count| count > 0) || limit.is_some_and(|limit| most.saturating_add(NEAR) > limit)
 }
 
-/// What is used.
 pub(super) fn usage(group: &Path, version: Version, usage: &mut Usage) {
     let [now, peak, max] = match version {
         Version::One => ["memory.usage_in_bytes", "memory.max_usage_in_bytes", "memory.limit_in_bytes"],

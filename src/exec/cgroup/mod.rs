@@ -1,19 +1,17 @@
-//! Control groups: so that no descendant of an instance can get away, and none can use up more than the instance may.
-//! Shell.
+//! Cgroups, which keep an instance's descendants from escaping and enforce its resource limits. Shell.
 //!
-//! An instance has one group in the hierarchy of version 2, which holds its processes together (membership,
-//! `cgroup.kill`, `cgroup.events`, processor time, pressure); that works wherever a cgroup2 file system is mounted,
-//! with controllers or without. Its limits hold there too where version 2 has the controller. A controller that a
-//! hierarchy of version 1 has, as on hosts that are on their way to version 2, limits the instance by a group of the
-//! same name there, made only when there is something to limit.
+//! Each instance has one cgroup in the v2 hierarchy, which tracks its processes (membership, `cgroup.kill`,
+//! `cgroup.events`, CPU time, pressure). This works wherever a cgroup2 file system is mounted, even without
+//! controllers. Limits are set there too if v2 has the controller. If a v1 hierarchy has the controller, as on hybrid
+//! hosts, the limit is set in a v1 cgroup of the same name, which is created only when needed.
 //!
-//! All groups of one data directory stand under one group of its own, `narun-<hash of the directory>`, beneath the
-//! group that the keeper was started in or beneath the one that the specification names as `cgroupParent`. The rules
-//! come from the kernel's Documentation/admin-guide/cgroup-v2.rst and cgroup-v1/.
+//! All cgroups of one data directory are under a base cgroup, `narun-<hash of the directory>`. Its parent is the
+//! keeper's initial cgroup, or the specification's `cgroupParent`. The rules come from the kernel's
+//! Documentation/admin-guide/cgroup-v2.rst and cgroup-v1/.
 //!
-//! Pure: `hierarchy` finds what is mounted where, `setting` with `memory`, `cpu` and `pids` knows which files say what.
-//! Shells: `delegation` gets controllers for the groups, `base` and `group` make them, `above` looks after memory in
-//! the groups above, `reading` tells what is used, `sweep` clears up.
+//! Pure: `hierarchy` finds the mounts; `setting`, `memory`, `cpu` and `pids` map limits to control files. Shells:
+//! `delegation` enables controllers, `base` and `group` create cgroups, `above` manages memory protection in ancestors,
+//! `reading` reports usage, and `sweep` cleans up.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -45,32 +43,32 @@ pub(crate) use hierarchy::path_in_hierarchy;
 pub(crate) use reading::Reader;
 pub(crate) use sweep::sweep;
 
-/// Where the keeper writes down its base groups, for whoever has to clean up after it.
+/// The file in which the keeper records its base cgroups, for cleanup after it dies.
 const RECORD_NAME: &str = "keeper.cgroup";
 
-/// What every base group's name begins with; sixteen hexadecimal digits follow.
+/// The prefix of every base cgroup's name. Sixteen hexadecimal digits follow.
 const BASE_PREFIX: &str = "narun-";
 
-/// How long a killed group may take to empty before it is given up on. Only a process that hangs in the kernel takes longer
-/// than milliseconds, and waiting would not help it.
+/// How long to wait for a killed cgroup to become empty. Only a process that is stuck in the kernel takes more than
+/// milliseconds, and waiting longer would not help.
 const SWEEP_WAIT_MAX: Duration = Duration::from_secs(5);
 
-/// How often a sweep looks again.
+/// The polling interval of a sweep.
 const SWEEP_INTERVAL: Duration = Duration::from_millis(5);
 
-/// The base group's name: the same for every path that leads to this directory.
+/// The base cgroup's name, which is the same for every path to this directory.
 fn base_name(data_dir: &Path) -> String {
     let path = fs::canonicalize(data_dir).unwrap_or_else(|_| data_dir.to_owned());
     format!("{BASE_PREFIX}{}", HEXLOWER.encode(&blake3::hash(path.as_os_str().as_encoded_bytes()).as_bytes()[..8]))
 }
 
-/// Whether a group of that name may be a base group.
+/// Whether `name` has the form of a base cgroup's name.
 fn is_base_name(name: &str) -> bool {
     let digits = name.strip_prefix(BASE_PREFIX);
     digits.is_some_and(|digits| digits.len() == 16 && digits.bytes().all(|b| b.is_ascii_hexdigit()))
 }
 
-/// The name of a run's group.
+/// The name of a run's cgroup.
 fn run_name(instance: &InstanceId, run: &RunId) -> String {
     format!("{instance}-{}", HEXLOWER.encode(&run.0[..4]))
 }
@@ -83,10 +81,10 @@ fn hierarchies() -> Result<Hierarchies, GroupError> {
     Ok(Hierarchies::parse(&read("/proc/self/cgroup")?, &read("/proc/self/mountinfo")?))
 }
 
-/// Whether a process of the group path `theirs` (as /proc/PID/cgroup shows it) stands in an instance's group, seen from a
-/// process in the group path `ours`. What lies above us both does not count: all of this narun may itself be an instance.
+/// Whether the cgroup path `theirs` (as in /proc/PID/cgroup) belongs to an instance, as seen by a process in the cgroup
+/// `ours`. Common ancestors are ignored, because this narun may itself run as an instance.
 pub(crate) fn in_instance(ours: &str, theirs: &str) -> bool {
-    // Nodes and keepers may stand in a leaf of what they were given.
+    // Nodes and keepers may be in a leaf of their delegated cgroup.
     let home = delegation::home(Path::new(ours));
     let beneath = Path::new(theirs).strip_prefix(&home).unwrap_or(Path::new(theirs));
     beneath.iter().any(|name| name.to_str().is_some_and(is_base_name))
@@ -108,7 +106,7 @@ mod tests {
         assert!(in_instance("/other", &format!("/batch/low{base}/web-0-aabbccdd")), "beneath a parent that was named");
         assert!(!in_instance("/", "/user.slice"));
         assert!(!in_instance("/", "/narun-demo/x"));
-        // A narun that is an instance itself still lets its own people in.
+        // A narun that runs as an instance still accepts its own clients.
         let nested = format!("{base}/web-0-aabbccdd");
         assert!(!in_instance(&nested, &nested));
         assert!(in_instance(&nested, &format!("{nested}{base}/x")));
@@ -122,7 +120,7 @@ mod tests {
         assert!(!in_instance("/", "/narun.node"));
         assert!(!in_instance("/user.slice", &leaf));
         assert!(in_instance(&leaf, &format!("{home}/{base}/web-0-aabbccdd")));
-        // Also where all of this is an instance itself.
+        // This also holds when narun runs as an instance.
         let nested = format!("/{base}/web-0-aabbccdd");
         assert!(!in_instance(&format!("{nested}/narun.node"), &nested));
         assert!(in_instance(&format!("{nested}/narun.node"), &format!("{nested}/{base}/x-0-00000000")));

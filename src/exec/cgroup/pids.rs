@@ -1,4 +1,4 @@
-//! Processes and threads: how many an instance has at most. The files are the same in both versions
+//! The limit on an instance's processes and threads. The files are the same in v1 and v2
 //! (Documentation/admin-guide/cgroup-v1/pids.rst).
 
 use std::path::Path;
@@ -8,12 +8,10 @@ use super::setting::Setting;
 use crate::confinement::Limits;
 use crate::exec::usage::{Usage, number};
 
-/// What to write.
 pub(super) fn settings(limits: &Limits) -> Vec<Setting> {
     vec![Setting::needed("pids.max", limits.pids_max)]
 }
 
-/// What is used.
 pub(super) fn usage(group: &Path, usage: &mut Usage) {
     let get = |file: &str| number(&read(&group.join(file))?);
     usage.pids = get("pids.current");

@@ -1,7 +1,7 @@
-//! What a run uses, read out of its groups. Shell.
+//! Reads a run's resource usage from its cgroups. Shell.
 //!
-//! Anybody may read there, so that the node does, and the keeper is not asked. Which groups are a run's is told by the kernel:
-//! they are those of its first process, if they have the run's name.
+//! The files are world-readable, so the node reads them without involving the keeper. A run's cgroups are those of its
+//! first process, as reported by the kernel, provided they have the run's name.
 
 use std::path::{Path, PathBuf};
 
@@ -12,20 +12,20 @@ use super::{cpu, is_base_name, memory, pids, run_name, sweep};
 use crate::exec::usage::{Pressure, Usage};
 use crate::ids::{InstanceId, RunId};
 
-/// This host's groups, for as many readings as are wanted.
+/// A reusable reader for this host's cgroups.
 #[derive(Debug)]
 pub(crate) struct Reader {
     hierarchies: Hierarchies,
 }
 
 impl Reader {
-    /// Looks at what is mounted.
+    /// Discovers the mounted hierarchies.
     pub(crate) fn new() -> Result<Self, GroupError> {
         Ok(Self { hierarchies: super::hierarchies()? })
     }
 
-    /// What the tree of a run uses whose first process is `pid`; none where that is in no group of the run: it has ended, or is held
-    /// together by other means.
+    /// The usage of the run whose first process is `pid`. Returns `None` if that process is not in the run's cgroup,
+    /// because it has exited or is tracked without cgroups.
     pub(crate) fn usage(&self, pid: u32, instance: &InstanceId, run: &RunId) -> Option<Usage> {
         let groups = crate::exec::proc::read(format!("/proc/{pid}/cgroup")).ok()?;
         let name = run_name(instance, run);
@@ -60,7 +60,7 @@ impl Reader {
     }
 }
 
-/// The path of the run's group, of a process that is in it or in a group that its tree has made beneath it.
+/// The path of the run's cgroup, given the path of that cgroup or of a descendant.
 fn run_group<'a>(path: &'a str, name: &str) -> Option<&'a str> {
     let mut above = Path::new(path).ancestors();
     let group = above.find(|group| group.file_name().is_some_and(|last| last == name))?;
@@ -68,7 +68,7 @@ fn run_group<'a>(path: &'a str, name: &str) -> Option<&'a str> {
     is_base_name(base).then(|| group.to_str())?
 }
 
-/// The memory that a process has at hand, in bytes (proc_pid_statm(5)).
+/// A process's resident memory in bytes (proc_pid_statm(5)).
 fn resident(pid: i32) -> u64 {
     let pages = read(Path::new(&format!("/proc/{pid}/statm")))
         .and_then(|text| text.split(' ').nth(1)?.parse::<u64>().ok())
@@ -77,7 +77,7 @@ fn resident(pid: i32) -> u64 {
 }
 
 fn page_size() -> u64 {
-    // SAFETY: only asks.
+    // SAFETY: `sysconf` only reads a system setting.
     u64::try_from(unsafe { libc::sysconf(libc::_SC_PAGESIZE) }).unwrap_or(4096)
 }
 

@@ -1,15 +1,15 @@
-//! What the controllers have in common: which files to write for which limits. Pure.
+//! Maps limits to control files, for all controllers. Pure.
 
 use super::hierarchy::{Controller, Version};
 use super::{cpu, memory, pids};
 use crate::confinement::{Limits, PIDS_MAX};
 
-/// A file of a group, and what to write there.
+/// A control file and the value to write to it.
 #[derive(PartialEq, Eq, Debug)]
 pub(super) struct Setting {
     pub(super) file: &'static str,
     pub(super) value: String,
-    /// Whether the limit does not hold without it. Others refine it where the kernel has them.
+    /// Whether the limit depends on this setting. Optional settings refine the limit if the kernel supports them.
     pub(super) is_needed: bool,
 }
 
@@ -24,7 +24,7 @@ impl Setting {
 }
 
 impl Controller {
-    /// What to write into a group of that version; nothing where nothing is limited.
+    /// The settings for a cgroup of the given version; empty if there is no limit.
     pub(super) fn settings(self, limits: &Limits, version: Version) -> Vec<Setting> {
         match self {
             Self::Memory => memory::settings(limits, version),
@@ -33,8 +33,8 @@ impl Controller {
         }
     }
 
-    /// Whether somebody has asked for a limit, so that it is a fault where there can be none. The default number of processes is
-    /// a limit that nobody has asked for.
+    /// Whether a limit was requested explicitly, so that failing to apply it is an error. The default process limit
+    /// does not count as requested.
     pub(super) fn is_asked(self, limits: &Limits) -> bool {
         match self {
             Self::Memory => limits.memory_low > 0 || limits.memory_max > 0,

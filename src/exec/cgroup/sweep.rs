@@ -1,4 +1,4 @@
-//! What a keeper leaves behind that was killed: its groups, in all hierarchies, and the record that says where they are. Shell.
+//! Cleans up after a killed keeper: its cgroups in all hierarchies, and the record that lists them. Shell.
 
 use std::collections::BTreeSet;
 use std::ffi::OsStr;
@@ -16,11 +16,11 @@ use super::hierarchy::Controller;
 use super::{RECORD_NAME, SWEEP_INTERVAL, SWEEP_WAIT_MAX, base_name, delegation, hierarchies};
 use crate::exec::pidfd::PidFd;
 
-/// How deep it is looked for processes beneath a group: deeper than anybody divides theirs.
+/// The maximum depth of the search for processes under a cgroup; deeper than any realistic nesting.
 const DEPTH_MAX: usize = 16;
 
-/// The file in which a keeper writes down its base groups, a line each, for whoever has to clean up after it. The kernel allows no
-/// line break in a group's name.
+/// The file in which a keeper lists its base cgroups, one per line, for cleanup after it dies. The kernel forbids
+/// newlines in cgroup names.
 #[derive(Debug)]
 pub(super) struct Record {
     path: PathBuf,
@@ -28,12 +28,12 @@ pub(super) struct Record {
 }
 
 impl Record {
-    /// An empty one for this data directory.
+    /// Creates an empty record for this data directory.
     pub(super) fn new(data_dir: &Path) -> Self {
         Self { path: data_dir.join(RECORD_NAME), folders: BTreeSet::new() }
     }
 
-    /// Writes down these too.
+    /// Adds cgroups to the record and writes it.
     pub(super) fn add<'a>(&mut self, folders: impl Iterator<Item = &'a Path>) -> Result<(), GroupError> {
         let before = self.folders.len();
         self.folders.extend(folders.map(Path::to_owned));
@@ -45,8 +45,8 @@ impl Record {
             .map_err(|cause| GroupError::Record { path: self.path.clone(), cause })
     }
 
-    /// What a keeper of this data directory wrote down. A line that names anything else than a group of this very data
-    /// directory is passed over: what it names is killed.
+    /// Reads the record of this data directory. Lines that do not name one of this directory's base cgroups are
+    /// ignored, because the processes in the returned cgroups are killed.
     pub(super) fn read(data_dir: &Path) -> Vec<PathBuf> {
         let text = fs::read(data_dir.join(RECORD_NAME)).unwrap_or_default();
         let name = base_name(data_dir);
@@ -54,14 +54,14 @@ impl Record {
         paths.filter(|path| path.is_absolute() && path.file_name() == Some(OsStr::new(&name))).collect()
     }
 
-    /// Removes it.
     pub(super) fn remove(data_dir: &Path) {
         let _ = fs::remove_file(data_dir.join(RECORD_NAME));
     }
 }
 
-/// Kills and removes all that an earlier keeper of `data_dir` has left in its groups, and waits until it is gone; gives how many
-/// instances it found. The caller holds the keeper's lock, so no keeper lives. A data directory without any leftovers is none.
+/// Kills all processes that a previous keeper of `data_dir` left in its cgroups, waits for them to exit, and removes
+/// the cgroups. Returns the number of instances found, which may be zero. The caller holds the keeper's lock, so no
+/// keeper is running.
 pub(crate) fn sweep(data_dir: &Path) -> Result<usize, GroupError> {
     let mut bases: BTreeSet<PathBuf> = Record::read(data_dir).into_iter().collect();
     bases.extend(usual_bases(data_dir));
@@ -87,7 +87,7 @@ pub(crate) fn sweep(data_dir: &Path) -> Result<usize, GroupError> {
     Ok(swept)
 }
 
-/// Where a keeper that is started like this process would make its base groups.
+/// The base cgroups that a keeper would create if started in the same way as this process.
 fn usual_bases(data_dir: &Path) -> Vec<PathBuf> {
     let Ok(found) = hierarchies() else { return Vec::new() };
     let unified = found.unified.iter().flat_map(delegation::places);
@@ -106,17 +106,17 @@ fn wait_until(base: &Path, mut is_over: impl FnMut() -> Result<bool, GroupError>
     Ok(())
 }
 
-/// Whether a process is in a group of version 1 or beneath it.
+/// Whether a v1 cgroup or its descendants contain a process.
 pub(super) fn has_members(path: &Path) -> bool {
     walk(path, DEPTH_MAX, &mut |group| !members(group).is_empty())
 }
 
-/// Kills what is in a group of version 1 and beneath it, one by one: that version has no better way.
+/// Kills the processes in a v1 cgroup and its descendants one by one, because v1 has no `cgroup.kill`.
 pub(super) fn kill_members(path: &Path) {
     signal_members(path, libc::SIGKILL, None);
 }
 
-/// Sends a signal to what is in a group and beneath it, one by one, but not to the process group `spared`.
+/// Signals each process in a cgroup and its descendants, except those in the process group `spared`.
 pub(super) fn signal_members(path: &Path, number: i32, spared: Option<Pid>) {
     walk(path, DEPTH_MAX, &mut |group| {
         for pid in members(group) {
@@ -128,12 +128,12 @@ pub(super) fn signal_members(path: &Path, number: i32, spared: Option<Pid>) {
     });
 }
 
-/// The names of the processes in a group and beneath it (proc_pid_comm(5)).
+/// The names of the processes in a cgroup and its descendants (proc_pid_comm(5)).
 pub(super) fn names(path: &Path) -> Vec<String> {
     let mut names = Vec::new();
     walk(path, DEPTH_MAX, &mut |group| {
         let name = |pid| crate::exec::proc::read(format!("/proc/{pid}/comm")).ok();
-        // Programs choose their names: what is no letter must not reach a terminal.
+        // Programs choose their own names, and control characters must not reach a terminal.
         let shown = members(group).into_iter().filter_map(name);
         names.extend(shown.map(|name| name.trim_end().replace(char::is_control, "?")));
         false
@@ -141,7 +141,7 @@ pub(super) fn names(path: &Path) -> Vec<String> {
     names
 }
 
-/// The processes in a group and beneath it.
+/// The processes in a cgroup and its descendants.
 pub(super) fn processes(path: &Path) -> Vec<i32> {
     let mut all = Vec::new();
     walk(path, DEPTH_MAX, &mut |group| {
@@ -151,7 +151,7 @@ pub(super) fn processes(path: &Path) -> Vec<i32> {
     all
 }
 
-/// Signals a process if it is still in the group: its number may have become another's since it was read.
+/// Signals a process if it is still in the cgroup. Its PID may have been reused since it was read.
 fn signal_member(group: &Path, pid: i32, number: i32) {
     let Ok(process) = PidFd::open(Pid::from_raw(pid)) else { return };
     if members(group).contains(&pid)
@@ -161,17 +161,17 @@ fn signal_member(group: &Path, pid: i32, number: i32) {
     }
 }
 
-/// Goes through a group and those beneath it until `visit` says that it has seen enough.
+/// Visits a cgroup and its descendants until `visit` returns true.
 fn walk(path: &Path, depth: usize, visit: &mut impl FnMut(&Path) -> bool) -> bool {
     if visit(path) {
         return true;
     }
-    // What is gone has no groups beneath it.
+    // A removed cgroup has no children.
     let beneath = if depth == 0 { Vec::new() } else { children(path).unwrap_or_default() };
     beneath.iter().any(|child| walk(child, depth - 1, visit))
 }
 
-/// Adds up something of all processes in a group and beneath it.
+/// Sums a value over all processes in a cgroup and its descendants.
 pub(super) fn sum(path: &Path, mut of: impl FnMut(i32) -> u64) -> u64 {
     let mut total = 0_u64;
     walk(path, DEPTH_MAX, &mut |group| {
@@ -195,7 +195,7 @@ mod tests {
         assert_eq!(Record::read(dir.path()), [] as [PathBuf; 0]);
         record.add(own.iter().map(PathBuf::as_path)).unwrap();
         assert_eq!(Record::read(dir.path()), [own[1].clone(), own[0].clone()]);
-        // As it was written before there were several.
+        // The old format, with a single cgroup.
         fs::write(dir.path().join(RECORD_NAME), own[0].as_os_str().as_bytes()).unwrap();
         assert_eq!(Record::read(dir.path()), own[..1]);
     }

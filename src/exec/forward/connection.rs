@@ -1,8 +1,8 @@
-//! One forwarded connection: what is read at one end is written at the other, in both directions at once. Shell.
+//! One forwarded connection, which copies data in both directions. Shell.
 //!
-//! Each direction holds what its reader does not take yet, and reads no more until that is gone: so a slow reader slows the
-//! writer and costs one buffer at most. The end of one direction is handed on as such (shutdown(2)) and leaves the other open. A
-//! connection that breaks at one end is reset at the other, never ended as if all had been said.
+//! Each direction buffers what its receiver has not accepted, and stops reading until that is written. A slow reader
+//! thus slows the writer and costs at most one buffer. A half-close is propagated (shutdown(2)) and leaves the other
+//! direction open. If one end breaks, the other is reset, so that a failure never looks like a clean close.
 
 use std::io::{self, Read, Write};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, Shutdown, SocketAddr, TcpStream};
@@ -12,10 +12,10 @@ use nix::errno::Errno;
 use nix::sys::epoll::{Epoll, EpollEvent, EpollFlags};
 use nix::sys::socket::{AddressFamily, SockFlag, SockType, SockaddrStorage, connect, setsockopt, socket, sockopt};
 
-/// How much is read at a time, and so what a direction holds at most.
+/// The read size, and thus the most that one direction buffers.
 const BUFFER_LEN: usize = 64 * 1024;
 
-/// How many buffers a direction moves before other connections get their turn.
+/// The number of buffers that a direction copies before yielding to other connections.
 const BUFFERS_A_TURN: usize = 4;
 
 /// The two ends.
@@ -27,36 +27,34 @@ pub(super) enum Side {
     Outer,
 }
 
-/// How far a connection has come.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Progress {
-    /// More may come.
+    /// More data may follow.
     Goes,
-    /// Both directions have ended.
+    /// Both directions are closed.
     Done,
 }
 
-/// A connection.
 #[derive(Debug)]
 pub(super) struct Connection {
     inner: End,
     outer: End,
-    /// What the host's end is being connected to, until it is.
+    /// While the host's end is connecting, the addresses that remain to be tried.
     connecting: Option<Vec<SocketAddr>>,
 }
 
-/// One end of it.
+/// One end of a connection.
 #[derive(Debug)]
 struct End {
     stream: TcpStream,
-    /// What was read at the other end and is not written here yet, from `written` on.
+    /// Data read from the other end. The part from `written` on is not yet written to this end.
     pending: Vec<u8>,
     written: usize,
-    /// Whether nothing more is to be read here.
+    /// Whether this end has reached end of file.
     is_read: bool,
-    /// Whether the other side's end was handed on to it.
+    /// Whether the other end's half-close was propagated to this end.
     is_shut: bool,
-    /// What is waited for.
+    /// The events registered with epoll.
     interest: EpollFlags,
 }
 
@@ -66,7 +64,7 @@ impl End {
         Self { stream, pending: Vec::new(), written: 0, is_read: false, is_shut: false, interest }
     }
 
-    /// Writes what waits; whether all is written.
+    /// Writes pending data. Returns whether all of it was written.
     fn flush(&mut self) -> io::Result<bool> {
         while self.written < self.pending.len() {
             match self.stream.write(&self.pending[self.written..]) {
@@ -82,7 +80,7 @@ impl End {
         Ok(true)
     }
 
-    /// Writes what it takes of `bytes`, and keeps the rest.
+    /// Writes as much of `bytes` as the socket accepts, and buffers the rest.
     fn put(&mut self, bytes: &[u8]) -> io::Result<()> {
         let written = loop {
             match self.stream.write(bytes) {
@@ -97,14 +95,14 @@ impl End {
         Ok(())
     }
 
-    /// Says that nothing more will be written here.
+    /// Shuts down the write direction.
     fn shut(&mut self) -> io::Result<()> {
         if self.is_shut {
             return Ok(());
         }
         self.is_shut = true;
         match self.stream.shutdown(Shutdown::Write) {
-            // Both directions were over before: the other side has gone, which was what it was to be told.
+            // Both directions are already closed, so there is no peer to notify.
             Err(e) if e.kind() == io::ErrorKind::NotConnected => Ok(()),
             result => result,
         }
@@ -116,7 +114,7 @@ impl End {
         match (had.is_empty(), interest.is_empty()) {
             _ if had == interest => Ok(()),
             (true, _) => epoll.add(&self.stream, event),
-            // What nothing is expected of is not waited on: the kernel would tell of a hang-up again and again.
+            // Deregister a socket with no events of interest, or epoll would keep reporting its hang-up.
             (false, true) => epoll.delete(&self.stream),
             (false, false) => epoll.modify(&self.stream, &mut event),
         }?;
@@ -125,7 +123,7 @@ impl End {
 }
 
 impl Connection {
-    /// Begins to carry the program's `stream`, which it has made to `port`, to the host.
+    /// Starts forwarding `stream`, the program's connection to `port`, to the host.
     pub(super) fn new(stream: TcpStream, port: SocketAddr) -> Result<Self, (TcpStream, io::Error)> {
         let mut addresses = candidates(port);
         let begun = stream.set_nonblocking(true).and_then(|()| stream.set_nodelay(true));
@@ -135,7 +133,7 @@ impl Connection {
         }
     }
 
-    /// Does what can be done now that `side` is ready.
+    /// Makes progress after `side` has become ready.
     pub(super) fn go_on(&mut self, side: Side) -> io::Result<Progress> {
         if let Some(others) = &mut self.connecting {
             if side == Side::Inner {
@@ -145,7 +143,7 @@ impl Connection {
                 if others.is_empty() {
                     return Err(error);
                 }
-                // The old socket is closed, and waited on no more by that.
+                // Closing the old socket also removes it from epoll.
                 self.outer = End::new(begin_any(others)?);
                 return Ok(Progress::Goes);
             }
@@ -157,7 +155,7 @@ impl Connection {
         Ok(if self.inner.is_shut && self.outer.is_shut { Progress::Done } else { Progress::Goes })
     }
 
-    /// Has `epoll` wait for what comes next, under these numbers.
+    /// Registers the next events of interest with `epoll`, under the given tokens.
     pub(super) fn watch(&mut self, epoll: &Epoll, token: impl Fn(Side) -> u64) -> io::Result<()> {
         let (inner, outer) = if self.connecting.is_some() {
             (EpollFlags::empty(), EpollFlags::EPOLLOUT)
@@ -168,22 +166,22 @@ impl Connection {
         self.outer.watch(epoll, outer, token(Side::Outer))
     }
 
-    /// Has `epoll` wait no more. Closing alone would not do: a child that is just being forked has the sockets too, until it execs.
+    /// Deregisters from `epoll`. Closing is not enough, because a newly forked child shares the sockets until it execs.
     pub(super) fn forget(&mut self, epoll: &Epoll) {
         for end in [&mut self.inner, &mut self.outer] {
-            // It was waited on; at worst it is not.
+            // This can fail only if the socket is already deregistered.
             let _ = end.watch(epoll, EpollFlags::empty(), 0);
         }
     }
 
-    /// Breaks it at both ends.
+    /// Resets both ends.
     pub(super) fn reset(&self) {
         reset(&self.inner.stream);
         reset(&self.outer.stream);
     }
 }
 
-/// What is to be waited for at `end`.
+/// The events to wait for at `end`.
 fn expected(end: &End, other: &End) -> EpollFlags {
     let mut interest = EpollFlags::empty();
     interest.set(EpollFlags::EPOLLIN, !end.is_read && other.pending.is_empty());
@@ -191,7 +189,7 @@ fn expected(end: &End, other: &End) -> EpollFlags {
     interest
 }
 
-/// Moves bytes one way, as long as both ends go along and it is its turn.
+/// Copies bytes in one direction until either end would block or the turn is over.
 fn carry(from: &mut End, to: &mut End) -> io::Result<()> {
     let mut buffer = [0; BUFFER_LEN];
     for _ in 0..BUFFERS_A_TURN {
@@ -209,12 +207,13 @@ fn carry(from: &mut End, to: &mut End) -> io::Result<()> {
             Err(e) => return Err(e),
         }
     }
-    // The end itself must not wait for a turn: nothing would announce it again.
+    // Propagate end of file in this turn, because epoll would not report it again.
     if from.is_read && to.flush()? { to.shut() } else { Ok(()) }
 }
 
-/// The host's port on both loopbacks, first the one that the program has chosen. A name such as `localhost` is often both, and a
-/// program that finds the first one refused would try the second; here the refusal comes too late for that.
+/// The host's port on both loopback addresses; the program's choice is tried first. `localhost` often resolves to both,
+/// and a program would try the second address if the first refused. With forwarding, the refusal comes too late for
+/// that.
 fn candidates(port: SocketAddr) -> Vec<SocketAddr> {
     let other = match port.ip() {
         IpAddr::V4(_) => IpAddr::V6(Ipv6Addr::LOCALHOST),
@@ -223,7 +222,7 @@ fn candidates(port: SocketAddr) -> Vec<SocketAddr> {
     vec![SocketAddr::new(other, port.port()), SocketAddr::new(port.ip(), port.port())]
 }
 
-/// Begins to connect to the last of `addresses` that can be tried, and takes it and those after it away.
+/// Pops addresses until a connection attempt starts successfully.
 fn begin_any(addresses: &mut Vec<SocketAddr>) -> io::Result<TcpStream> {
     loop {
         let Some(address) = addresses.pop() else { return Err(io::ErrorKind::ConnectionRefused.into()) };
@@ -243,9 +242,9 @@ fn begin(address: SocketAddr) -> io::Result<TcpStream> {
     }
 }
 
-/// Closing the stream will reset it: its other side sees a connection that broke (SO_LINGER in socket(7)).
+/// Makes closing the stream reset it, so that the peer sees a broken connection (SO_LINGER in socket(7)).
 pub(super) fn reset(stream: &TcpStream) {
     let at_once = libc::linger { l_onoff: 1, l_linger: 0 };
-    // Without it the other side sees an ordinary end.
+    // If this fails, the peer sees a normal close.
     let _ = setsockopt(stream, sockopt::Linger, &at_once);
 }

@@ -1,8 +1,8 @@
-//! Forwarded datagrams: a table of who has sent lately, so that answers find back. Shell.
+//! UDP forwarding, with a table of recent senders for routing replies. Shell.
 //!
-//! Each address that the program sends from gets a socket of its own on the host's side, connected to the port there: what comes back
-//! on it is for that address. Nobody says when a conversation is over, so it is forgotten when it has been silent for a while. Datagrams
-//! that cannot be delivered are dropped, as on any network.
+//! Each source address of the program gets its own socket on the host's side, connected to the host's port. Datagrams
+//! received on that socket go back to the source address. UDP has no close, so a flow expires after an idle period.
+//! Undeliverable datagrams are dropped, as on any network.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -15,31 +15,31 @@ use nix::sys::resource::rlim_t;
 
 use super::Token;
 
-/// Most conversations of one instance at once; the one that has been silent longest makes room for a new one.
+/// The maximum number of flows per instance. A new flow evicts the one that has been idle longest.
 const PEERS_MAX: usize = 256;
 
-/// How long a conversation may be silent: twice what routers give those that were answered (RFC 4787 asks for two minutes between
-/// strangers, but both sides are of one host here and can ask again).
+/// The idle timeout of a flow: twice what routers allow for answered flows. RFC 4787 requires two minutes, but here
+/// both sides are on one host and can retry.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
 
-/// Longest datagram (udp(7)).
+/// The maximum datagram length (udp(7)).
 const DATAGRAM_LEN_MAX: usize = 65_535;
 
-/// How many datagrams are moved at a time before others get their turn.
+/// The number of datagrams forwarded before yielding to other sockets.
 const DATAGRAMS_A_TURN: usize = 32;
 
-/// The forwarded ports for datagrams of one instance.
+/// The forwarded UDP ports of one instance.
 #[derive(Debug, Default)]
 pub(super) struct Datagrams {
     ports: Vec<UdpSocket>,
-    /// By numbers that are never used again.
+    /// Keyed by IDs that are never reused.
     peers: BTreeMap<u64, Peer>,
-    /// Their numbers, by port and the address that the program sends from.
+    /// Peer IDs by port and source address.
     numbers: BTreeMap<(usize, SocketAddr), u64>,
     next_peer: u64,
 }
 
-/// One address that the program sends from.
+/// One source address of the program.
 #[derive(Debug)]
 struct Peer {
     port: usize,
@@ -50,7 +50,7 @@ struct Peer {
 }
 
 impl Datagrams {
-    /// Takes a bound socket; gives its index.
+    /// Adds a bound socket and returns its index.
     pub(super) fn add(&mut self, socket: UdpSocket) -> io::Result<usize> {
         socket.set_nonblocking(true)?;
         self.ports.push(socket);
@@ -62,7 +62,7 @@ impl Datagrams {
         self.ports[index].as_fd()
     }
 
-    /// Carries what the program has sent to the host.
+    /// Forwards the program's datagrams to the host.
     pub(super) fn carry_out(&mut self, index: usize, epoll: &Epoll, descriptors_end: rlim_t) {
         let mut buffer = [0; DATAGRAM_LEN_MAX];
         for _ in 0..DATAGRAMS_A_TURN {
@@ -71,14 +71,14 @@ impl Datagrams {
             let Some(number) = self.peer(index, from, epoll, descriptors_end) else { continue };
             let Some(peer) = self.peers.get_mut(&number) else { continue };
             peer.heard_at = Instant::now();
-            // That an earlier datagram was refused is told by the next call, which sends nothing then.
+            // The refusal of an earlier datagram is reported by the next `send`, which then sends nothing.
             if peer.socket.send(&buffer[..len]).is_err_and(|e| e.kind() == io::ErrorKind::ConnectionRefused) {
                 let _ = peer.socket.send(&buffer[..len]);
             }
         }
     }
 
-    /// Carries what the program had sent before it ended, and nothing more.
+    /// Forwards what the program sent before it exited, then closes all sockets.
     pub(super) fn end(&mut self, epoll: &Epoll, descriptors_end: rlim_t) {
         for index in 0..self.ports.len() {
             self.carry_out(index, epoll, descriptors_end);
@@ -86,7 +86,7 @@ impl Datagrams {
         *self = Self::default();
     }
 
-    /// Carries what the host has answered to the program.
+    /// Forwards the host's replies to the program.
     pub(super) fn carry_back(&mut self, number: u64) {
         let mut buffer = [0; DATAGRAM_LEN_MAX];
         for _ in 0..DATAGRAMS_A_TURN {
@@ -94,17 +94,17 @@ impl Datagrams {
             match peer.socket.recv(&mut buffer) {
                 Ok(len) => {
                     peer.heard_at = Instant::now();
-                    // A program that does not read loses what it does not read.
+                    // Datagrams are dropped if the program does not read them.
                     let _ = self.ports[peer.port].send_to(&buffer[..len], peer.address);
                 }
-                // Nobody listens there at the moment; telling has cleared it.
+                // Nothing is listening on the port. Reporting the error has cleared it.
                 Err(e) if e.kind() == io::ErrorKind::ConnectionRefused => {}
                 Err(_) => return,
             }
         }
     }
 
-    /// The conversation of this address, or a new one; none when there can be none.
+    /// Finds or creates the flow for this address. Returns `None` if it cannot be created.
     fn peer(&mut self, port: usize, from: SocketAddr, epoll: &Epoll, descriptors_end: rlim_t) -> Option<u64> {
         if let Some(number) = self.numbers.get(&(port, from)) {
             return Some(*number);
@@ -119,7 +119,7 @@ impl Datagrams {
             Ok(socket) if rlim_t::from(socket.as_raw_fd().unsigned_abs()) < descriptors_end => socket,
             Ok(_) => return None,
             Err(error) => {
-                tracing::debug!(%from, %error, "cannot make a socket for forwarded datagrams");
+                tracing::debug!(%from, %error, "cannot create a socket for forwarded datagrams");
                 return None;
             }
         };
@@ -131,7 +131,7 @@ impl Datagrams {
         Some(number)
     }
 
-    /// A socket of the host, connected to its port.
+    /// Creates a socket on the host's side, connected to the host's port.
     fn connected(&self, port: usize) -> io::Result<UdpSocket> {
         let to = self.ports[port].local_addr()?;
         let any = match to.ip() {
@@ -146,13 +146,13 @@ impl Datagrams {
 
     fn forget(&mut self, number: u64, epoll: &Epoll) {
         if let Some(peer) = self.peers.remove(&number) {
-            // Closing alone would not do while a child that is just being forked has the socket too.
+            // Closing is not enough while a newly forked child shares the socket.
             let _ = epoll.delete(&peer.socket);
             self.numbers.remove(&(peer.port, peer.address));
         }
     }
 
-    /// Forgets whoever has been silent for too long.
+    /// Removes flows that have been idle for too long.
     pub(super) fn forget_silent(&mut self, now: Instant, epoll: &Epoll) {
         let silent = self.peers.iter().filter(|(_, peer)| now >= peer.heard_at + SILENCE_MAX);
         for number in silent.map(|(number, _)| *number).collect::<Vec<_>>() {
@@ -160,7 +160,7 @@ impl Datagrams {
         }
     }
 
-    /// When the next one is to be forgotten, if it stays silent.
+    /// When the next flow expires if it stays idle.
     pub(super) fn next_silent(&self) -> Option<Instant> {
         self.peers.values().map(|peer| peer.heard_at + SILENCE_MAX).min()
     }

@@ -1,9 +1,11 @@
-//! Ports of the host's loopback for an instance that has no network but a loopback of its own. Shell.
+//! Forwards ports of the host's loopback interface to an instance whose only network is a private loopback interface.
+//! Shell.
 //!
-//! The program connects to `127.0.0.1:PORT` or `[::1]:PORT` inside; the keeper holds the listening ends of these, which were made in
-//! there, and carries what comes in to the same port of the host. Each instance has one [`Forward`], which is one descriptor to
-//! wait on for the keeper's loop: an epoll of its own (epolls may be nested, epoll(7)), with a timer in it. It never waits, starts
-//! no process, has no thread, and everything in it has a limit, since the programs at both ends are strangers.
+//! The program connects to `127.0.0.1:PORT` or `[::1]:PORT` in its namespace. The keeper holds the listening sockets,
+//! which were created in that namespace, and forwards traffic to the same port on the host. Each instance has one
+//! [`Forward`], which the keeper's loop sees as a single file descriptor: a nested epoll (epoll(7)) that includes a
+//! timer. It never blocks, and uses no processes or threads. All its resources are bounded, because the programs at
+//! both ends are untrusted.
 
 mod connection;
 mod datagrams;
@@ -24,46 +26,47 @@ use nix::sys::timerfd::{ClockId, Expiration, TimerFd, TimerFlags, TimerSetTimeFl
 use connection::{Connection, Progress, Side};
 use datagrams::Datagrams;
 
-/// Most connections of one instance at once: a program with a thousand of them to its database is one that leaks them. Further ones
-/// are reset.
+/// The maximum number of connections per instance; further ones are reset. A program with a thousand database
+/// connections is leaking them.
 const CONNECTIONS_MAX: usize = 1024;
 
-/// The share of the keeper's descriptors, in quarters, from which on no connection is taken any more: what is left is for starting
-/// instances. The kernel gives the lowest free number, so that a number says how many there are.
+/// The share of the keeper's file descriptors, in quarters, above which new connections are refused. The rest is
+/// reserved for starting instances. The kernel assigns the lowest free number, so a new descriptor's number shows how
+/// many are in use.
 const DESCRIPTORS_QUARTERS: rlim_t = 3;
 
-/// How many events are seen to before the keeper's other instances get their turn.
+/// The number of events handled before yielding to the keeper's other instances.
 const EVENTS_MAX: usize = 64;
 
-/// How many connections are accepted at a turn, for the same reason.
+/// The number of connections accepted per turn, for the same reason.
 const ACCEPTS_MAX: usize = 64;
 
-/// How long nothing is accepted after that has failed for want of memory or descriptors: it would fail again at once.
+/// How long to pause after `accept` fails for lack of memory or file descriptors. An immediate retry would fail too.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// How long connections outlast their instance at most, to deliver what it had sent. The kernel gives an orphaned socket about as
-/// long.
+/// How long connections may outlive their instance to deliver its remaining data. The kernel keeps an orphaned socket
+/// for about as long.
 const LINGER_MAX: Duration = Duration::from_secs(60);
 
-/// What is carried for one instance.
+/// The port forwarding of one instance.
 #[derive(Debug)]
 pub(crate) struct Forward {
     epoll: Epoll,
     timer: TimerFd,
-    /// When the timer rings, if it is set.
+    /// When the timer fires, if it is set.
     rings_at: Option<Instant>,
-    /// The first descriptor's number that is one too many.
+    /// The lowest file descriptor number that forwarding must not use.
     descriptors_end: rlim_t,
     listeners: Vec<TcpListener>,
-    /// By numbers that are never used again.
+    /// Keyed by IDs that are never reused.
     connections: BTreeMap<u64, Connection>,
     next_connection: u64,
     datagrams: Datagrams,
-    /// Until when nothing is accepted.
+    /// When accepting resumes.
     paused_until: Option<Instant>,
-    /// Whether it was told that there are too many connections, and there still are.
+    /// Whether the connection limit is currently reached and has been logged.
     is_full: bool,
-    /// The instance has ended; by when all is closed.
+    /// Once the instance has exited, the deadline for closing all connections.
     ends_at: Option<Instant>,
 }
 
@@ -75,12 +78,12 @@ enum Token {
     Connection(u64, Side),
     /// A socket that the program sends datagrams to.
     Port(usize),
-    /// The host's side of one that sends them.
+    /// The host-side socket of a UDP flow.
     Peer(u64),
 }
 
 impl Token {
-    /// The number for epoll: the kind in the low three bits.
+    /// The epoll data value, with the kind in the low three bits.
     fn number(self) -> u64 {
         let (kind, number) = match self {
             Self::Timer => (0, 0),
@@ -109,7 +112,7 @@ impl Token {
 }
 
 impl Forward {
-    /// Nothing yet, for a process that may have this many descriptors.
+    /// Creates a forwarder without ports, for a process with the given file descriptor limit.
     pub(crate) fn new(descriptors_max: rlim_t) -> nix::Result<Self> {
         let epoll = Epoll::new(EpollCreateFlags::EPOLL_CLOEXEC)?;
         let timer = TimerFd::new(ClockId::CLOCK_MONOTONIC, TimerFlags::TFD_CLOEXEC | TimerFlags::TFD_NONBLOCK)?;
@@ -129,7 +132,7 @@ impl Forward {
         })
     }
 
-    /// Carries what comes in on these sockets too: listening ones, and bound ones for datagrams.
+    /// Adds sockets to forward: TCP listeners and bound UDP sockets.
     pub(crate) fn add(&mut self, sockets: Vec<OwnedFd>) -> nix::Result<()> {
         for socket in sockets {
             let token = match getsockopt(&socket, sockopt::SockType)? {
@@ -144,17 +147,17 @@ impl Forward {
             let fd = match token {
                 Token::Listener(index) => self.listeners[index].as_fd(),
                 Token::Port(index) => self.datagrams.port(index),
-                _ => unreachable!("these two are made above"),
+                _ => unreachable!("only these two tokens are created above"),
             };
             self.epoll.add(fd, EpollEvent::new(EpollFlags::EPOLLIN, token.number()))?;
         }
         Ok(())
     }
 
-    /// Sees to what has become ready, without waiting.
+    /// Handles ready events without blocking.
     pub(crate) fn serve(&mut self) {
         let mut events = [EpollEvent::empty(); EVENTS_MAX];
-        // Interrupted: what is ready stays so.
+        // If the call is interrupted, the events stay ready.
         let ready = self.epoll.wait(&mut events, EpollTimeout::ZERO).unwrap_or(0);
         for event in &events[..ready] {
             match Token::from_number(event.data()) {
@@ -169,7 +172,7 @@ impl Forward {
         self.set_timer();
     }
 
-    /// The instance has ended: nothing new is taken, and what it had sent is still delivered.
+    /// Called when the instance has exited. Accepts nothing new, but still delivers what the instance sent.
     pub(crate) fn end(&mut self) {
         self.listeners.clear();
         self.datagrams.end(&self.epoll, self.descriptors_end);
@@ -178,7 +181,7 @@ impl Forward {
         self.set_timer();
     }
 
-    /// Whether nothing is left of an ended instance's.
+    /// Whether the instance has exited and forwarding has finished.
     pub(crate) fn is_over(&self) -> bool {
         self.ends_at.is_some_and(|at| self.connections.is_empty() || Instant::now() >= at)
     }
@@ -191,14 +194,14 @@ impl Forward {
             match listener.accept() {
                 Ok((stream, _)) => self.take(stream, index),
                 Err(e) if e.kind() == io::ErrorKind::WouldBlock => return,
-                // A connection that broke before it was taken, and others of its kind (accept(2)).
+                // The connection broke before it was accepted, or a similar transient error (accept(2)).
                 Err(e) if !is_shortage(&e) => {}
                 Err(error) => return self.pause(&error),
             }
         }
     }
 
-    /// Carries a new connection, if there is room for one.
+    /// Starts forwarding a new connection, if the limits allow it.
     fn take(&mut self, stream: TcpStream, index: usize) {
         let number = rlim_t::from(stream.as_raw_fd().unsigned_abs());
         if self.connections.len() >= CONNECTIONS_MAX || number >= self.descriptors_end {
@@ -222,13 +225,13 @@ impl Forward {
         match connection.watch(&self.epoll, |side| Token::Connection(number, side).number()) {
             Ok(()) => drop(self.connections.insert(number, connection)),
             Err(error) => {
-                tracing::warn!(%error, "cannot wait on a forwarded connection");
+                tracing::warn!(%error, "cannot poll a forwarded connection");
                 connection.reset();
             }
         }
     }
 
-    /// Moves what a connection has.
+    /// Copies a connection's available data.
     fn carry(&mut self, number: u64, side: Side) {
         let Some(connection) = self.connections.get_mut(&number) else { return };
         let token = |side| Token::Connection(number, side).number();
@@ -250,9 +253,9 @@ impl Forward {
 
     /// Stops accepting for a while.
     fn pause(&mut self, error: &io::Error) {
-        tracing::warn!(%error, "cannot accept forwarded connections for now");
+        tracing::warn!(%error, "cannot accept forwarded connections; pausing");
         for listener in &self.listeners {
-            // Waited on, or paused already.
+            // Fails only if already paused.
             let _ = self.epoll.delete(listener);
         }
         self.paused_until = Some(Instant::now() + PAUSE);
@@ -270,18 +273,18 @@ impl Forward {
             for (index, listener) in self.listeners.iter().enumerate() {
                 let event = EpollEvent::new(EpollFlags::EPOLLIN, Token::Listener(index).number());
                 if let Err(error) = self.epoll.add(listener, event) {
-                    tracing::error!(%error, "cannot wait on a forwarded port any more");
+                    tracing::error!(%error, "cannot resume polling a forwarded port");
                 }
             }
         }
         self.datagrams.forget_silent(now, &self.epoll);
     }
 
-    /// Sets the timer to what comes next, unless it rings before that anyway.
+    /// Sets the timer to the next deadline, unless it already fires earlier.
     fn set_timer(&mut self) {
         let next = [self.paused_until, self.datagrams.next_silent(), self.ends_at].into_iter().flatten().min();
         let Some(at) = next.filter(|at| self.rings_at.is_none_or(|rings| rings > *at)) else { return };
-        // At once would mean never (timerfd_create(2)).
+        // A zero duration would disarm the timer (timerfd_create(2)).
         let left = at.saturating_duration_since(Instant::now()).max(Duration::from_millis(1));
         let once = Expiration::OneShot(TimeSpec::from_duration(left));
         match self.timer.set(once, TimerSetTimeFlags::empty()) {
@@ -297,7 +300,7 @@ impl AsFd for Forward {
     }
 }
 
-/// Whether the host has run out of what a socket takes, which does not pass at once.
+/// Whether the host has run out of resources for sockets, which an immediate retry would not fix.
 fn is_shortage(error: &io::Error) -> bool {
     matches!(error.raw_os_error(), Some(libc::EMFILE | libc::ENFILE | libc::ENOBUFS | libc::ENOMEM))
 }

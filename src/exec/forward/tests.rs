@@ -1,4 +1,4 @@
-//! The parts that need no network of their own; `tests/real/spaces.rs` has the whole.
+//! Tests that need no network namespace. `tests/real/spaces.rs` has the end-to-end tests.
 
 use std::io::{Read, Write};
 use std::net::Shutdown;
@@ -8,7 +8,7 @@ use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 
 use super::*;
 
-/// A connection between a program and a host, both played by the test, and what carries it.
+/// A forwarded connection, with the test acting as both program and host.
 struct Carried {
     epoll: Epoll,
     connection: Option<Connection>,
@@ -28,7 +28,7 @@ impl Carried {
         Self { epoll, connection: Some(connection), program }
     }
 
-    /// Carries until nothing is ready for a while; whether the connection still stands.
+    /// Forwards until idle for a while. Returns whether the connection is still open.
     fn carry(&mut self) -> bool {
         let mut events = [EpollEvent::empty(); 4];
         while let Some(connection) = &mut self.connection {
@@ -66,7 +66,7 @@ fn host() -> (TcpListener, std::net::SocketAddr) {
     (listener, address)
 }
 
-/// All that can be read without waiting; whether the end was reached.
+/// Reads without blocking. Returns the byte count and whether end of file was reached.
 fn read_all(stream: &mut TcpStream) -> (usize, bool) {
     let (mut buffer, mut total) = (vec![0; 1 << 16], 0);
     loop {
@@ -113,7 +113,7 @@ fn a_reader_that_does_not_read_slows_the_writer_and_costs_one_buffer() {
     let (mut server, _) = listener.accept().unwrap();
     let mut sent = 0;
     let chunk = [b'x'; 1 << 16];
-    // Until all the buffers of the kernel and one of ours are full.
+    // Write until the kernel's buffers and the forwarder's buffer are full.
     loop {
         match carried.program.write(&chunk) {
             Ok(len) => sent += len,

@@ -1,14 +1,14 @@
-//! The node's side of the keeper: finds it or starts it, and is the node's [`Processes`]. Shell.
+//! The node's client for the keeper: finds or starts the keeper, and implements [`Processes`]. Shell.
 //!
-//! One task owns the socket. It sends what the node asks for and reports what the keeper says. A connection that breaks is made
-//! again without the node noticing: the keeper's table says what happened meanwhile. Only when the keeper itself is gone the
-//! node is told, after everything that it had held has ended; then a new one is started.
+//! One task owns the socket. It sends the node's requests and reports the keeper's events. It reconnects transparently
+//! if the connection breaks, and learns from the keeper's table what happened in the meantime. The node is notified
+//! only if the keeper itself is gone, after all its instances have exited. A new keeper is then started.
 //!
-//! *A launch is answered once*: by `Launched` or `LaunchFailed`, however often the connection broke in between. To that end the task
-//! remembers launches until they are answered, and sends them again; the keeper knows runs that it has seen.
+//! *A launch gets exactly one response*, `Launched` or `LaunchFailed`, however often the connection breaks. The task
+//! remembers and resends launches until they are answered, and the keeper recognizes runs that it has already seen.
 //!
-//! *A keeper of an older version* is asked for nothing that it would silently leave out, and is replaced, without the node noticing,
-//! as soon as it holds nothing.
+//! *An older keeper* is never sent anything that it would silently ignore. It is replaced transparently as soon as it
+//! holds no instances.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
@@ -46,19 +46,20 @@ use crate::node::shells::Processes;
 use crate::secrets::vault::Vault;
 use crate::time::Mono;
 
-/// The first pause between two attempts to get a keeper going, doubled up to the longest.
+/// The first delay between attempts to start or reach a keeper. It doubles up to [`RETRY_LONGEST`].
 const RETRY_FIRST: Duration = Duration::from_millis(10);
-/// How long a command beside an instance has to end once nobody listens to it any more.
+/// How long a command running alongside an instance has to exit after its client disconnects.
 const BESIDE_GRACE: Duration = Duration::from_secs(2);
-/// Longest grace that a keeper of version 1, which gives all instances the same, is told to give them at its end.
+/// The longest shutdown grace period sent to a version 1 keeper, which applies one period to all instances.
 const GRACE_FOR_ALL: Duration = Duration::from_secs(10);
-/// The longest pause: a host that cannot start a process, say for lack of memory, may be well again by then.
+/// The longest delay. A host that cannot start a process, for example for lack of memory, may have recovered by then.
 const RETRY_LONGEST: Duration = Duration::from_secs(10);
 
-/// The node's door to its keeper. When all clones are dropped the task ends; keeper and instances go on.
+/// The node's handle to its keeper. The task stops when all clones are dropped; the keeper and its instances keep
+/// running.
 ///
-/// What waits for the keeper is bounded by the engine's own table: it asks a few things of each run, and launches none anew
-/// before it has heard of the last. So the channel has no limit of its own, since one could only be kept by losing a kill.
+/// The channel is unbounded, because a bound could only be enforced by dropping a kill. The engine's table bounds the
+/// backlog: the engine sends a few requests per run, and does not relaunch until the previous launch is answered.
 #[derive(Clone, Debug)]
 pub struct KeeperClient {
     asks: mpsc::UnboundedSender<Ask>,
@@ -69,11 +70,11 @@ pub struct KeeperClient {
 #[derive(Debug)]
 enum Ask {
     Request(Request),
-    /// A launch or a check of which all is known that the node has to look up.
+    /// A launch or check whose look-ups are complete.
     Prepared(Box<LaunchPlan>),
-    /// A command whose input and output are handed over.
+    /// A command whose input and output are passed to the node.
     Beside(Box<LaunchPlan>, oneshot::Sender<Result<Beside, String>>),
-    /// The other end of an instance's terminal.
+    /// A request for the master side of an instance's terminal.
     Terminal(InstanceId, oneshot::Sender<Option<OwnedFd>>),
     Shutdown {
         grace_max: Duration,
@@ -82,10 +83,12 @@ enum Ask {
 }
 
 impl KeeperClient {
-    /// Connects to the keeper of the data directory, or starts `exe keeper --data-dir …` when there is none. `vault` opens the secrets that
-    /// programs are given. What it reports goes
-    /// into `inputs`, beginning with [`ProcessEvent::Holding`], which comes again only after [`ProcessEvent::KeeperLost`]. The
-    /// task ends with the last clone of the client, or after [`Self::shutdown`]; events that nobody takes any more are dropped.
+    /// Connects to the data directory's keeper, or starts `exe keeper --data-dir …` if there is none. `vault` decrypts
+    /// the secrets for programs.
+    ///
+    /// Events are sent to `inputs`, starting with [`ProcessEvent::Holding`], which is repeated only after
+    /// [`ProcessEvent::KeeperLost`]. Events are dropped once the receiver is gone. The task stops when the last clone
+    /// of the client is dropped, or after [`Self::shutdown`].
     pub async fn connect_or_start(
         layout: &Layout,
         exe: PathBuf,
@@ -122,54 +125,55 @@ impl KeeperClient {
         Ok((Self { asks, inputs: answers, keeper }, task))
     }
 
-    /// The process number of the keeper, while one is known: whatever descends from it is an instance.
+    /// The keeper's PID, if known. All its descendants are instances.
     pub fn keeper(&self) -> watch::Receiver<Option<i32>> {
         self.keeper.clone()
     }
 
-    /// Ends every instance in the way of its plan (its signal, its grace or `grace_max` if that is shorter, SIGKILL to the whole
-    /// tree) and then the keeper, and waits until all are gone.
+    /// Stops every instance and then the keeper, and waits until all have exited. Each instance gets its plan's signal,
+    /// its grace period (at most `grace_max`), and then SIGKILL for the whole process tree.
     pub async fn shutdown(&self, grace_max: Duration) {
         let (done, gone) = oneshot::channel();
         if self.asks.send(Ask::Shutdown { grace_max, done }).is_ok() {
-            // An error says that the task has ended, as it does after a shutdown.
+            // An error means that the task has stopped, as it does after a shutdown.
             let _ = gone.await;
         }
     }
 
-    /// Runs a command beside an instance, and gives the other ends of its input and output. It ends at the latest when this node does.
+    /// Runs a command alongside an instance and returns the other ends of its input and output. The command does not
+    /// outlive this node.
     pub async fn run_beside(&self, plan: Box<LaunchPlan>) -> Result<Beside, String> {
         let (begun, told) = oneshot::channel();
-        let gone = || "the keeper of this node's processes has gone".to_owned();
+        let gone = || "this node's keeper has exited".to_owned();
         self.asks.send(Ask::Beside(plan, begun)).map_err(|_| gone())?;
         told.await.unwrap_or_else(|_| Err(gone()))
     }
 
-    /// The other end of an instance's terminal, to type into; none if it has none.
+    /// The master side of an instance's terminal, for input, or `None` if the instance has no terminal.
     pub async fn terminal(&self, instance: InstanceId) -> Option<OwnedFd> {
         let (answer, answered) = oneshot::channel();
         self.asks.send(Ask::Terminal(instance, answer)).ok()?;
         answered.await.ok()?
     }
 
-    /// Changes the size of an instance's terminal.
+    /// Resizes an instance's terminal.
     pub fn resize(&self, instance: InstanceId, size: Size) {
         self.ask(Request::Resize { instance, size });
     }
 
-    /// Ends a command that runs beside an instance: asks it to, and kills it a little later.
+    /// Stops a command running alongside an instance: sends SIGHUP, and kills it after a grace period.
     pub fn end_beside(&self, run: RunId) {
         self.ask(Request::Signal { run, signal: libc::SIGHUP, why: None });
         let client = self.clone();
         tokio::spawn(async move {
             tokio::time::sleep(BESIDE_GRACE).await;
-            // Nothing happens where it has ended.
+            // Has no effect if the command has exited.
             client.ask(Request::Kill { run });
         });
     }
 
     fn ask(&self, request: Request) {
-        // The task ends before its client only when the node is stopping.
+        // The task stops before its client only during node shutdown.
         let _ = self.asks.send(Ask::Request(request));
     }
 }
@@ -187,7 +191,7 @@ impl Processes for KeeperClient {
         let inputs = self.inputs.clone();
         tokio::spawn(async move {
             let event = ProcessEvent::Checked { run: probe.name, error: probe.ask().await };
-            // A node that is stopping does not listen any more.
+            // The receiver is gone during node shutdown.
             let _ = inputs.send(Input::Process(event)).await;
         });
     }
@@ -213,12 +217,12 @@ impl Processes for KeeperClient {
     }
 }
 
-/// How the keeper is asked for what a plan is there for.
+/// The launch or check request for a plan.
 fn request_of(plan: Box<LaunchPlan>) -> Request {
     if plan.check.is_some() { Request::Check { plan } } else { Request::Launch { plan } }
 }
 
-/// The answer to a plan that has come to nothing.
+/// The failure event for a plan.
 fn failed(plan: &LaunchPlan, error: String) -> ProcessEvent {
     match plan.check {
         Some(_) => ProcessEvent::Checked { run: plan.run, error: Some(error) },
@@ -226,56 +230,56 @@ fn failed(plan: &LaunchPlan, error: String) -> ProcessEvent {
     }
 }
 
-/// The task between client and keeper.
+/// The task that connects the client to the keeper.
 struct Task {
     place: Place,
-    /// Opens secrets.
+    /// Decrypts secrets.
     vault: Arc<Vault>,
     inputs: mpsc::Sender<Input>,
     number: watch::Sender<Option<i32>>,
     queue: mpsc::UnboundedReceiver<Ask>,
-    /// Where look-ups say what they have found; as many as launches are under way.
+    /// The results of look-ups; at most one per pending launch.
     found: mpsc::UnboundedSender<Found>,
     look_ups: mpsc::UnboundedReceiver<Found>,
-    /// Launches whose users are being looked up, or their binaries hashed.
+    /// Launches that are waiting for a user look-up or for their binary to be hashed.
     preparing: BTreeMap<RunId, Box<LaunchPlan>>,
-    /// Which of them wait for a binary to be hashed.
+    /// The launches that are waiting for each binary to be hashed.
     hashed_for: BTreeMap<PathBuf, Vec<RunId>>,
     verified: Verified,
-    /// Taken out of the queue, and not yet sent.
+    /// Requests taken from the queue but not yet sent.
     waiting: VecDeque<Ask>,
-    /// Launches without an answer yet: sent again over a new connection.
+    /// Unanswered launches, which are resent after reconnecting.
     launches: BTreeMap<RunId, Box<LaunchPlan>>,
-    /// Kills whose runs are not over yet: sent again as well.
+    /// Kills of runs that have not finished, which are also resent.
     kills: BTreeSet<RunId>,
-    /// The keeper is to end; these wait for it to be gone.
+    /// The shutdown in progress, if any.
     leaving: Option<Leaving>,
-    /// The version of the messages that is spoken with this keeper.
+    /// The negotiated protocol version.
     version: u32,
-    /// What the keeper holds, as far as it has been heard of.
+    /// The runs that the keeper is known to hold.
     held: BTreeSet<RunId>,
     ports: Ports,
-    /// Who types into programs.
+    /// Interactive sessions.
     sessions: Sessions,
 }
 
-/// What a look-up has found.
+/// The result of a look-up.
 enum Found {
     Users(RunId, Result<Vec<(String, Identity)>, LookUpError>),
     Binary(PathBuf, Result<Sound, String>),
 }
 
-/// A shutdown under way.
+/// A shutdown in progress.
 struct Leaving {
     grace_max: Duration,
     waiters: Vec<oneshot::Sender<()>>,
 }
 
-/// Why the task does not serve a connection any more.
+/// Why the task stopped serving a connection.
 enum Stop {
     /// The connection broke.
     Broken(io::Error),
-    /// The keeper is of an older version, and holds nothing.
+    /// The keeper is an older version and holds no instances.
     Outdated,
     /// All clients are gone.
     NotNeeded,
@@ -292,7 +296,7 @@ impl Task {
         let mut holding = ProcessEvent::Holding(kept);
         loop {
             self.tell(holding).await;
-            // As long as this keeper lives, or one that took the place of it while it held nothing.
+            // Runs for the lifetime of this keeper, and of any keeper that replaces it while it is empty.
             loop {
                 match self.serve(&link).await {
                     Stop::NotNeeded => return,
@@ -330,7 +334,7 @@ impl Task {
         }
     }
 
-    /// Takes note of the keeper at the other end of a new connection.
+    /// Records the state of the keeper on a new connection.
     fn met(&mut self, connected: Connected) -> (Link, Vec<Kept>) {
         let Connected { link, version, kept } = connected;
         self.version = version;
@@ -344,20 +348,20 @@ impl Task {
         self.ports = Ports::of(kept);
     }
 
-    /// Whether the keeper is to be replaced by one of this program's version.
+    /// Whether the keeper should be replaced with the current version.
     fn is_outdated(&self) -> bool {
         let holds_nothing = self.held.is_empty() && self.launches.is_empty() && self.preparing.is_empty();
         self.version < VERSION_NEWEST && holds_nothing && self.leaving.is_none()
     }
 
-    /// Has a keeper end that holds nothing, and starts another one. None when the keeper was told to end meanwhile.
+    /// Stops an empty keeper and starts a new one. Returns `None` if a shutdown was requested in the meantime.
     async fn replace(&mut self, link: &Link) -> Result<Option<Connected>, NotNeeded> {
         tracing::info!(
             version = self.version,
-            "the keeper is of an older version and holds nothing: another one takes its place"
+            "replacing the keeper, which is an older version and has no instances"
         );
         if send(link, Some(&Request::Shutdown { grace_ms: 0 })).await.is_err() {
-            // It has not heard that. It is told over the next connection, unless it is gone.
+            // The request was not delivered. It is repeated on the next connection, unless the keeper is gone.
             return match self.reconnect().await? {
                 Some(again) => Ok(Some(again)),
                 None => self.start_anew().await,
@@ -374,7 +378,7 @@ impl Task {
         self.start_anew().await
     }
 
-    /// Carries requests one way and events the other, until it cannot.
+    /// Sends requests and receives events until the connection can no longer be used.
     async fn serve(&mut self, link: &Link) -> Stop {
         self.number.send_replace(link.get_ref().peer());
         let mut unsent = None;
@@ -396,19 +400,19 @@ impl Task {
                     {
                         let error = match plan.refresh() {
                             Some(_) => {
-                                "the keeper of this node's processes is of an older version; a restart gives them"
+                                "this node's keeper is an older version; restart the instance to update its files"
                             }
                             None if plan.is_handed() => {
-                                "the keeper of this node's processes was started by an older version of narun; it is replaced once it \
-                                 holds nothing: `narun stop` and `narun start` on this node do that now, and end the instances that it holds"
+                                "this node's keeper was started by an older version of narun and is replaced once it \
+                                 has no instances; to replace it now, run `narun stop` and `narun start` on this node, which stops its instances"
                             }
-                            None => "the keeper of this node's processes is of an older version",
+                            None => "this node's keeper is an older version",
                         };
                         let error = error.to_owned();
                         self.tell(ProcessEvent::Checked { run: plan.run, error: Some(error) }).await;
                         continue;
                     }
-                    // It cannot tell: then the launch itself has to.
+                    // This keeper cannot run checks, so any error surfaces at the launch.
                     Some(Ask::Request(Request::Check { plan })) if self.version < VERSION_CHECKS => {
                         self.tell(ProcessEvent::Checked { run: plan.run, error: None }).await;
                         continue;
@@ -446,8 +450,9 @@ impl Task {
         }
     }
 
-    /// Has the user of a launch or check looked up, and the binary of a launch hashed, which may take their time, and gives everything else back. A launch that is to
-    /// end before that is done has failed.
+    /// Starts the slow preparation of a request in the background: the user look-up for a launch or check, and hashing
+    /// the binary for a launch. Returns requests that need no preparation. A launch that is stopped during preparation
+    /// fails.
     async fn prepare_first(&mut self, ask: Ask) -> Option<Ask> {
         match ask {
             Ask::Prepared(plan) => self.with_ports(plan).await,
@@ -461,7 +466,7 @@ impl Task {
             }
             Ask::Request(Request::Launch { plan } | Request::Check { plan }) => {
                 let (run, found) = (plan.run, self.found.clone());
-                // Both end by themselves; a client that has gone meanwhile does not listen any more.
+                // Both tasks finish on their own. The send fails harmlessly if the client is gone.
                 let users = plan.unknown_users();
                 if !users.is_empty() {
                     let look_up = |user: String| identity::look_up(&user).map(|identity| (user, identity));
@@ -483,7 +488,7 @@ impl Task {
             }
             Ask::Request(Request::Kill { run } | Request::Signal { run, .. }) if self.preparing.contains_key(&run) => {
                 self.preparing.remove(&run);
-                let error = "it was to end before it could start".to_owned();
+                let error = "stopped before it could start".to_owned();
                 self.tell(ProcessEvent::LaunchFailed { run, error }).await;
                 None
             }
@@ -491,7 +496,7 @@ impl Task {
         }
     }
 
-    /// Gives a program its ports. What is only checked needs none.
+    /// Assigns a program's ports. A check needs none.
     async fn with_ports(&mut self, mut plan: Box<LaunchPlan>) -> Option<Ask> {
         if plan.check.is_none()
             && let Err(error) = self.ports.give(&mut plan)
@@ -502,7 +507,7 @@ impl Task {
         Some(Ask::Request(request_of(plan)))
     }
 
-    /// Something was looked up: the launches that waited for it go on, unless they have been answered.
+    /// Resumes the launches that were waiting for a look-up, unless they have already been answered.
     async fn looked_up(&mut self, found: Found) {
         match found {
             Found::Users(run, found) => {
@@ -533,20 +538,20 @@ impl Task {
         }
     }
 
-    /// Remembers what must not get lost on the way, and gives the request to send.
+    /// Remembers requests that must be resent after a reconnect, and returns the request to send.
     fn note(&mut self, ask: Ask) -> Request {
         match ask {
             Ask::Prepared(plan) | Ask::Beside(plan, _) => self.note(Ask::Request(request_of(plan))),
             Ask::Terminal(instance, _) => Request::Terminal { instance },
             Ask::Request(request) => {
                 match &request {
-                    // Somebody asks for it anew who has lost it on the way.
+                    // Not resent: a client that loses the command requests it again.
                     Request::Check { plan } if plan.is_handed() => {}
                     Request::Launch { plan } | Request::Check { plan } => {
                         self.launches.insert(plan.run, plan.clone());
                     }
                     Request::Kill { run } => drop(self.kills.insert(*run)),
-                    // Only what has ended is acknowledged.
+                    // Only finished runs are acknowledged.
                     Request::Acknowledge { run } => drop(self.held.remove(run)),
                     _ => {}
                 }
@@ -560,7 +565,7 @@ impl Task {
         }
     }
 
-    /// Decrypts the secrets of a launch just before it is sent. None if that failed, which has been reported.
+    /// Decrypts a launch's secrets just before it is sent. On failure, reports the error and returns `None`.
     async fn with_secrets(&mut self, request: Request) -> Option<Request> {
         let (Request::Launch { mut plan } | Request::Check { mut plan }) = request else { return Some(request) };
         if !plan.needs_values() {
@@ -586,12 +591,12 @@ impl Task {
         Request::Shutdown { grace_ms: u64::try_from(grace.as_millis()).unwrap_or(u64::MAX) }
     }
 
-    /// Whether a plan asks for what this keeper would leave out without a word.
+    /// Whether a plan needs a feature that this keeper would silently ignore.
     fn is_beyond_keeper(&self, plan: &LaunchPlan) -> bool {
         let asks_much = plan.confinement != Confinement::default() || plan.identity.is_some();
         self.version < VERSION_CONFINES && asks_much
             || self.version < VERSION_LEASES && plan.lease_until.is_some()
-            // It would call it by the service's name, by which many do not find their files.
+            // The keeper would use the service's name as `argv[0]`, and many programs would then not find their files.
             || self.version < VERSION_CHECKS && plan.is_of_host()
             || self.version < VERSION_FILES && !(plan.files.is_empty() && plan.secrets.is_empty())
             || self.version < VERSION_TERMINALS && plan.terminal.is_some()
@@ -601,18 +606,18 @@ impl Task {
     }
 
     async fn refuse_launch(&mut self, run: RunId) {
-        let error = "the keeper of this node's processes was started by an older version of narun, which lacks what this \
-                     specification needs (a sandbox, limits, a lease, a program of the host, shared files, secrets, volumes, sockets, a terminal, or steps of workflows); it is replaced once it holds nothing: `narun stop` and `narun start` on this node do that now, and end \
-                     the instances that it holds"
+        let error = "this node's keeper was started by an older version of narun, which lacks a feature that this \
+                     specification needs (a sandbox, limits, a lease, a host program, shared files, secrets, volumes, sockets, a terminal, or workflow steps); the keeper is replaced once it has no instances; to replace it now, run `narun stop` and `narun start` on this node, \
+                     which stops its instances"
             .to_owned();
         self.tell(ProcessEvent::LaunchFailed { run, error }).await;
     }
 
-    /// A request that can never be sent: only a plan can be too long.
+    /// Fails a request that is too long to send. Only a plan can be too long.
     async fn refuse(&mut self, request: Option<Request>, error: &io::Error) {
         if let Some(Request::Launch { plan } | Request::Check { plan }) = request {
             self.launches.remove(&plan.run);
-            self.tell(failed(&plan, format!("cannot hand the launch plan to the keeper: {error}"))).await;
+            self.tell(failed(&plan, format!("cannot send the launch plan to the keeper: {error}"))).await;
         }
     }
 
@@ -622,11 +627,11 @@ impl Task {
         {
             return;
         }
-        // A node that is stopping does not listen any more, but may still wait for its instances to end.
+        // A node that is shutting down has stopped listening, but may still be waiting for its instances to exit.
         let _ = self.inputs.send(Input::Process(event)).await;
     }
 
-    /// Tells what ended jobs have left behind, before their ends are told.
+    /// Delivers the reports of finished jobs. This must precede their exit events.
     async fn tell_reports(&mut self, kept: &[Kept]) {
         for Kept { plan, report, .. } in kept {
             if let Some(text) = report.clone() {
@@ -635,7 +640,7 @@ impl Task {
         }
     }
 
-    /// Hands an event on, and what was given with it.
+    /// Forwards an event and the file descriptors that came with it.
     async fn report(&mut self, event: Event, mut given: Vec<OwnedFd>) {
         let event = match event {
             Event::Launched { run, pid, at, enforced } => {
@@ -672,13 +677,13 @@ impl Task {
                 }
                 return;
             }
-            // The greeting is over.
+            // These events belong to the handshake, which is complete.
             Event::Welcome { .. } | Event::Refused { .. } | Event::Holding { .. } => return,
         };
         self.tell(event).await;
     }
 
-    /// Connects to the same keeper again. None when it is gone, and all that it held has ended.
+    /// Reconnects to the same keeper. Returns `None` once the keeper is gone and all its instances have exited.
     async fn reconnect(&mut self) -> Result<Option<Connected>, NotNeeded> {
         let mut pause = RETRY_FIRST;
         loop {
@@ -687,11 +692,11 @@ impl Task {
                 Ok(None) => match self.place.sweep().await {
                     Ok(swept) => {
                         if self.leaving.is_none() {
-                            tracing::error!(swept, "the keeper is gone, and its instances with it");
+                            tracing::error!(swept, "the keeper died, and its instances were killed");
                         }
                         return Ok(None);
                     }
-                    // It lives without its socket: it is about to end, or has just begun.
+                    // The keeper is running without a socket, so it is exiting or still starting.
                     Err(KeeperError::Running(_)) => {}
                     Err(error) => tracing::error!(%error, "cannot clean up after the keeper"),
                 },
@@ -701,7 +706,7 @@ impl Task {
         }
     }
 
-    /// Reports over a new connection what was missed on the old one, and asks again for what may have been lost.
+    /// After a reconnect, reports missed events and resends requests that may have been lost.
     async fn catch_up(&mut self, kept: Vec<Kept>) {
         let known: BTreeSet<RunId> = kept.iter().map(|kept| kept.plan.run).collect();
         self.kills.retain(|run| known.contains(run) || self.launches.contains_key(run));
@@ -712,7 +717,8 @@ impl Task {
                 self.tell(ProcessEvent::Launched { run, pid, at: started_at, enforced, ports: plan.ports }).await;
             }
             if let Some(ended) = ended {
-                // Told before, perhaps; but then the acknowledgement was lost, and is sent again for this.
+                // This may be a duplicate. If so, the acknowledgement was lost, and this event makes the node resend
+                // it.
                 self.kills.remove(&run);
                 self.tell(ProcessEvent::Exited { run, ended }).await;
             }
@@ -725,7 +731,7 @@ impl Task {
         self.waiting.extend(later);
     }
 
-    /// Tells that the keeper is gone. Whatever was asked of it cannot come true any more, and each launch gets its answer.
+    /// Reports that the keeper is gone. Discards all pending requests and fails every pending launch.
     async fn tell_lost(&mut self) {
         self.number.send_replace(None);
         while let Ok(ask) = self.queue.try_recv() {
@@ -733,20 +739,20 @@ impl Task {
         }
         self.kills.clear();
         for ask in std::mem::take(&mut self.waiting) {
-            // What has no answer to get comes to nothing.
+            // Requests that expect no response are dropped.
             let _ = self.note(ask);
         }
         let preparing = std::mem::take(&mut self.preparing).into_values();
         let launches = std::mem::take(&mut self.launches).into_values().chain(preparing);
-        // What was to be checked is asked anew of the next keeper.
+        // The engine repeats checks with the next keeper.
         for plan in launches.filter(|plan| plan.check.is_none()) {
-            self.tell(failed(&plan, "the keeper ended before it could start it".to_owned())).await;
+            self.tell(failed(&plan, "the keeper exited before it could start the program".to_owned())).await;
         }
         self.kills.clear();
         self.tell(ProcessEvent::KeeperLost).await;
     }
 
-    /// Starts a new keeper, however long it takes; none when the keeper was told to end.
+    /// Starts a new keeper, retrying indefinitely. Returns `None` if a shutdown was requested.
     async fn start_anew(&mut self) -> Result<Option<Connected>, NotNeeded> {
         let mut pause = RETRY_FIRST;
         while self.leaving.is_none() {
@@ -759,7 +765,7 @@ impl Task {
         Ok(None)
     }
 
-    /// Waits for a while, the next time for longer; ends early on a shutdown. What is asked for meanwhile waits.
+    /// Sleeps and doubles the delay. Returns early on a shutdown request, and queues all other requests.
     async fn pause(&mut self, pause: &mut Duration) -> Result<(), NotNeeded> {
         let until = Instant::now() + *pause;
         *pause = (*pause * 2).min(RETRY_LONGEST);
@@ -775,10 +781,10 @@ impl Task {
         Ok(())
     }
 
-    /// The keeper is gone, as was asked for.
+    /// Notifies the callers of `shutdown` that the keeper has exited.
     fn let_go(&mut self) {
         for waiter in self.leaving.take().into_iter().flat_map(|leaving| leaving.waiters) {
-            // Whoever waited may have given up.
+            // The caller may have stopped waiting.
             let _ = waiter.send(());
         }
     }

@@ -1,7 +1,8 @@
-//! Processes that have left their instance's control group: ended when an instance ends. Shell.
+//! Kills processes that have escaped their instance's cgroup, when an instance exits. Shell.
 //!
-//! Only root, or a user to whom the hierarchy was handed over, can move a process out. Such a one keeps its family, though: once
-//! orphaned it is the keeper's child, which stands in no living instance's group, and nothing of the keeper's own does that.
+//! Only root, or a user to whom the hierarchy is delegated, can move a process out. The process keeps its ancestry, so
+//! once orphaned it becomes the keeper's child. It is then a child outside the cgroups of all live instances, which the
+//! keeper's own children never are.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -11,7 +12,7 @@ use nix::unistd::{self, Pid};
 use super::instance::Instance;
 use crate::exec::cgroup;
 
-/// What has been killed, and not yet reaped. When it is, its own children become the keeper's.
+/// Escaped processes that were killed but not yet reaped. Their children become the keeper's children in turn.
 #[derive(Debug, Default)]
 pub(super) struct Escapees {
     killed: BTreeSet<Pid>,
@@ -19,30 +20,30 @@ pub(super) struct Escapees {
 }
 
 impl Escapees {
-    /// An instance has ended: some of it may have got away.
+    /// Schedules a scan, because an instance has exited and some of its processes may have escaped.
     pub(super) fn look(&mut self) {
         self.is_due = true;
     }
 
-    /// A child that stands for no instance has ended.
+    /// Records that a child was reaped.
     pub(super) fn reaped(&mut self, child: Pid) {
         if self.killed.remove(&child) {
             self.is_due = true;
         }
     }
 
-    /// Whether nobody is left that was found.
+    /// Whether all known escaped processes are gone.
     pub(super) fn are_gone(&self) -> bool {
         self.killed.is_empty() && !self.is_due
     }
 
-    /// Kills those that are there, if it is time to look.
+    /// Kills escaped processes if a scan is due.
     pub(super) fn end<'a>(&mut self, instances: impl Iterator<Item = &'a Instance> + Clone) {
         if !std::mem::take(&mut self.is_due) {
             return;
         }
         let alive = instances.filter(|instance| instance.is_alive());
-        // A number that was reaped may be another's by now.
+        // A reaped PID may have been reused.
         let known: BTreeSet<Pid> = alive.clone().filter(|one| !one.is_ending()).map(Instance::child).collect();
         for child in children() {
             if known.contains(&child) || self.killed.contains(&child) {
@@ -52,15 +53,15 @@ impl Escapees {
             if alive.clone().any(|instance| instance.holds(&group)) || has_ended(child) {
                 continue;
             }
-            tracing::warn!(pid = child.as_raw(), group, "ended a process that had left its instance's control group");
-            // SAFETY: a child that was not reaped, so the number is its own.
+            tracing::warn!(pid = child.as_raw(), group, "killed a process that had left its instance's cgroup");
+            // SAFETY: the child has not been reaped, so its PID cannot have been reused.
             unsafe { libc::kill(child.as_raw(), libc::SIGKILL) };
             self.killed.insert(child);
         }
     }
 }
 
-/// This process's children (proc_tid_children(5)): none where the kernel does not list them.
+/// This process's children (proc_tid_children(5)); empty if the kernel does not list them.
 fn children() -> Vec<Pid> {
     let own = unistd::getpid();
     let list = fs::read_to_string(format!("/proc/{own}/task/{own}/children")).unwrap_or_default();
@@ -72,7 +73,7 @@ fn group_of(child: Pid) -> Option<String> {
     cgroup::path_in_hierarchy(&groups).map(str::to_owned)
 }
 
-/// Whether it only waits to be reaped.
+/// Whether the child is a zombie.
 fn has_ended(child: Pid) -> bool {
     let stat = crate::exec::proc::read(format!("/proc/{child}/stat")).unwrap_or_default();
     let state = stat.rsplit_once(')').and_then(|(_, rest)| rest.split_whitespace().next());

@@ -1,4 +1,4 @@
-//! One run in the keeper's table: from its fork to its acknowledgement. Shell.
+//! One run in the keeper's table, from fork to acknowledgement. Shell.
 //!
 //! ```text
 //! Starting --report closed--> Running --child reaped--> Ending --tree empty, pipes drained--> Over
@@ -34,17 +34,18 @@ use crate::secrets::redact::{Redactor, Values};
 use crate::time::Wall;
 use crate::workflow::plain;
 
-/// Most bytes read from a pipe once the tree is gone: the largest capacity that a program may give its pipe by default
-/// (pipe(7), /proc/sys/fs/pipe-max-size). What a stranger to the tree, who was handed the pipe, goes on to write is not waited for.
+/// The most bytes read from a pipe after the process tree is gone. This is the largest capacity that a program can give
+/// a pipe by default (pipe(7), /proc/sys/fs/pipe-max-size). The keeper does not wait for further output from an outside
+/// process that was passed the pipe.
 const DRAIN_MAX: usize = 1024 * 1024;
 
-/// How much is kept of what the command of a health check says, in bytes.
+/// The number of bytes kept from the output of a health check command.
 const SAID_LEN_MAX: usize = 256;
 
-/// A descriptor of a run that the keeper waits on.
+/// A run's file descriptor that the keeper polls.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Part {
-    // These two are also places in `redactors`.
+    // These two also index `redactors`.
     Stdout,
     Stderr,
     Report,
@@ -57,7 +58,7 @@ impl Part {
     pub(super) const ALL: [Part; 6] =
         [Part::Stdout, Part::Stderr, Part::Report, Part::Group, Part::Forward, Part::Notify];
 
-    /// The stream that comes out of it.
+    /// The log stream that this part feeds.
     fn stream(self) -> Option<Stream> {
         match self {
             Part::Stdout => Some(Stream::Stdout),
@@ -66,40 +67,40 @@ impl Part {
         }
     }
 
-    /// What to wait for.
+    /// The epoll events to wait for.
     pub(super) fn interest(self) -> EpollFlags {
         match self {
-            // By edge: the file counts as changed until it is read through this very descriptor, which never happens.
+            // Edge-triggered, because the file stays ready until it is read through this file descriptor, which never
+            // happens.
             Part::Group => EpollFlags::EPOLLPRI | EpollFlags::EPOLLET,
             _ => EpollFlags::EPOLLIN,
         }
     }
 }
 
-/// How far a run has come.
+/// The stage of a run.
 #[derive(Debug)]
 enum Stage {
-    /// Forked; not known yet whether the program runs.
+    /// Forked, but the program is not yet known to be running.
     Starting {
-        /// The start has failed; what is left is to reap the child.
+        /// Set if the start has failed and only reaping the child remains.
         failure: Option<String>,
     },
-    /// The program runs.
     Running,
-    /// The first process has ended; what is left of its tree is being ended.
+    /// The first process has exited, and the rest of its tree is being stopped.
     Ending(Ended),
-    /// Over, and not acknowledged.
+    /// Finished, but not yet acknowledged.
     Over(Ended),
 }
 
-/// What has come of a run.
+/// A change in a run's state.
 #[derive(PartialEq, Eq, Debug)]
 pub(super) enum News {
-    /// The program runs.
+    /// The program is running.
     Launched,
-    /// It could not be started, and nothing is left.
+    /// The program could not be started, and no process remains.
     Failed(String),
-    /// It is over: its tree is gone. The pipes are to be drained.
+    /// The process tree is gone. The pipes must still be drained.
     Over(Ended),
 }
 
@@ -109,70 +110,70 @@ pub(super) struct Instance {
     plan: LaunchPlan,
     number: u64,
     child: Pid,
-    /// Whether the child was reaped: its number may be another process's since.
+    /// Whether the child was reaped, after which its PID may be reused.
     is_reaped: bool,
-    /// The first process, once it has reported that it is about to become the program.
+    /// The first process, once it has reported that it is about to exec.
     program: Option<Pid>,
-    /// None as well when it had ended before it could be looked at.
+    /// Also `None` if the process exited before it could be opened.
     pidfd: Option<PidFd>,
     tree: Tree,
-    /// Or its terminal.
+    /// Standard output, or the terminal.
     stdout: Option<File>,
     stderr: Option<File>,
-    /// The ends of its input and output that the node is to be handed.
+    /// The ends of the program's input and output that are to be passed to the node.
     handed: Vec<OwnedFd>,
     report: Option<Report>,
-    /// What carries its ports to the host's, where it has any.
+    /// Port forwarding to the host, if any.
     forward: Option<Forward>,
-    /// What it says of itself, if it is asked.
+    /// The program's status notifications, if enabled.
     told: Option<Told>,
-    /// How many descriptors this process may have.
+    /// The keeper's file descriptor limit.
     descriptors_max: rlim_t,
     stage: Stage,
     started_at: Wall,
-    /// What of its confinement it has.
+    /// The confinement in effect.
     enforced: Enforced,
-    /// A signal for a program that does not run yet.
+    /// A signal to deliver once the program is running.
     early_signal: Option<i32>,
-    /// The signal that asked it to stop, and when.
+    /// The stop signal, and when it was sent.
     asked: Option<(i32, Instant)>,
-    /// Whether all of it was killed.
+    /// Whether the whole tree was killed.
     is_killed: bool,
-    /// What has outlived its first process, which nobody had asked to stop.
+    /// The processes that outlived the first process, if no stop was requested.
     leftovers: Option<Leftovers>,
-    /// What its log is to say.
+    /// A message to append to the instance's log.
     notice: Option<String>,
-    /// Replace secrets in standard output and standard error.
+    /// Redact secrets in standard output and standard error.
     redactors: Option<[Redactor; 2]>,
-    /// The secrets that it was given last.
+    /// The secrets most recently given to the program.
     values: Option<Arc<Values>>,
-    /// The beginning of what the command of a health check has said.
+    /// The start of a health check command's output.
     said: Vec<u8>,
-    /// What a job has left behind.
+    /// A job's report.
     left_behind: Option<String>,
-    /// Whether it is a step of a workflow that runs without a runner.
+    /// Whether this is a workflow step that runs without a step runner.
     is_plain_step: bool,
 }
 
-/// What is to be replaced in the output of a plan's program; none if that is nothing.
+/// The secret values to redact from the program's output, if any.
 fn values(plan: &LaunchPlan) -> Option<Arc<Values>> {
     let secrets = plan.secrets.iter().filter(|_| !plan.shows_secrets);
     Values::of(secrets.filter_map(|secret| Some((secret.name.as_str(), secret.value.as_ref()?.expose()))))
 }
 
-/// How far it is with what has outlived a first process.
+/// The state of processes that outlived the first process.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Leftovers {
-    /// It may end by itself, until then.
+    /// They may exit on their own until this deadline.
     Awaited(Instant),
-    /// It was asked to end, and is killed then.
+    /// They were sent the stop signal, and are killed at this deadline.
     Asked(Instant),
 }
 
 impl Instance {
-    /// Forks a run. `number` is the one that its descriptors are waited on with, `own` are the processes of its service.
+    /// Forks a run. `number` identifies its file descriptors in epoll, and `own` lists the processes of its service.
     pub(super) fn start(plan: LaunchPlan, number: u64, own: &[i32], means: &mut Means) -> Result<Self, SpawnError> {
-        // Below an init, the keeper does not see the program end, and could not end its process group.
+        // Under an init, the keeper does not see the program exit, so it could not stop the program's process group.
         let has_init =
             !matches!(means.grouping, Grouping::Groups { .. }) || !namespaces::asked(&plan.confinement).is_empty();
         let shortcut = if has_init { None } else { plain::shortcut(&plan) };
@@ -216,39 +217,38 @@ impl Instance {
         })
     }
 
-    /// Its processes, as far as a control group tells.
+    /// The processes in the run's cgroup, or only the first process if there is no cgroup.
     pub(super) fn processes(&self) -> Vec<i32> {
         let group = self.tree.group.as_ref().map(|watched| watched.group.processes());
         group.unwrap_or_else(|| self.program.iter().map(|pid| pid.as_raw()).collect())
     }
 
-    /// The plan that it was started by.
     pub(super) fn plan(&self) -> &LaunchPlan {
         &self.plan
     }
 
-    /// The number that its descriptors are waited on with.
+    /// The number that identifies the run's file descriptors in epoll.
     pub(super) fn number(&self) -> u64 {
         self.number
     }
 
-    /// The keeper's child that stands for it.
+    /// The keeper's direct child for this run.
     pub(super) fn child(&self) -> Pid {
         self.child
     }
 
-    /// The first process, and since when; none before the program runs.
+    /// The first process's PID and start time, once the program is running.
     pub(super) fn launched(&self) -> Option<(u32, Wall)> {
         let program = self.program.filter(|_| !matches!(self.stage, Stage::Starting { .. }))?;
         Some((program.as_raw().unsigned_abs(), self.started_at))
     }
 
-    /// What of its confinement it has.
+    /// The confinement in effect.
     pub(super) fn enforced(&self) -> &Enforced {
         &self.enforced
     }
 
-    /// How it ended, if it is over.
+    /// The exit status, if the run has finished.
     pub(super) fn over(&self) -> Option<Ended> {
         match self.stage {
             Stage::Over(ended) => Some(ended),
@@ -256,7 +256,7 @@ impl Instance {
         }
     }
 
-    /// What the node is told that finds it again; none before the program runs.
+    /// The state reported to a reconnecting node, or `None` before the program is running.
     pub(super) fn kept(&self) -> Option<Kept> {
         let (pid, started_at) = self.launched().filter(|_| self.plan.check.is_none())?;
         Some(Kept {
@@ -269,21 +269,21 @@ impl Instance {
         })
     }
 
-    /// Whether a process with this path in the cgroup2 hierarchy stands in its group.
+    /// Whether this cgroup2 path is inside the run's cgroup.
     pub(super) fn holds(&self, path: &str) -> bool {
         self.tree.group.as_ref().is_some_and(|watched| watched.group.holds(path))
     }
 
-    /// The first line that the command of a health check has said.
+    /// The first non-empty line of a health check command's output.
     pub(super) fn first_words(&self) -> String {
         let text = String::from_utf8_lossy(&self.said);
         text.lines().map(str::trim).find(|line| !line.is_empty()).unwrap_or_default().to_owned()
     }
 
-    /// Reads what a job has left behind, before its folder is removed. Gives its end as the node is told it.
+    /// Reads a job's report before its directory is removed. Returns the exit status to report to the node.
     fn conclude(&mut self, ended: Ended) -> Ended {
         self.left_behind = self.plan.is_job.then(|| checks::left_behind(&self.plan.work_dir)).flatten();
-        // A report is there if the runner has started after all.
+        // A report exists if the step runner was started after all.
         if !self.is_plain_step || self.left_behind.is_some() {
             return ended;
         }
@@ -295,23 +295,24 @@ impl Instance {
         ended
     }
 
-    /// Signals the process group of a plain step, as its runner would. False if it is none, or has none.
+    /// Signals the process group of a plain step, as its runner would. Returns false if this is not a plain step or the
+    /// process group does not exist.
     fn signal_step(&self, number: i32) -> bool {
-        // SAFETY: takes no pointer. The number of a process is not given away while its group has a member.
+        // SAFETY: takes no pointers. A PID is not reused while its process group has members.
         self.program.is_some_and(|leader| self.is_plain_step && unsafe { libc::killpg(leader.as_raw(), number) } == 0)
     }
 
-    /// What it has left behind.
+    /// The job's report, if any.
     pub(super) fn left_behind(&self) -> Option<&String> {
         self.left_behind.as_ref()
     }
 
-    /// Whether something of it may still run.
+    /// Whether any process of the run may still be running.
     pub(super) fn is_alive(&self) -> bool {
         self.over().is_none()
     }
 
-    /// The descriptor of a part, while there is one.
+    /// The file descriptor of a part, while it is open.
     pub(super) fn part(&self, part: Part) -> Option<BorrowedFd<'_>> {
         match part {
             Part::Stdout => self.stdout.as_ref().map(AsFd::as_fd),
@@ -323,7 +324,7 @@ impl Instance {
         }
     }
 
-    /// Closes a part, which must not be waited on any more.
+    /// Closes a part. It must already be removed from epoll.
     pub(super) fn close(&mut self, part: Part) {
         match part {
             Part::Stdout => self.stdout = None,
@@ -333,47 +334,48 @@ impl Instance {
             Part::Forward => self.forward = None,
             Part::Notify => {
                 if self.told.take().is_some() {
-                    // It may have removed that itself.
+                    // The program may have removed the socket itself.
                     let _ = fs::remove_file(systemd::notify_path(&self.plan.work_dir, &self.plan.run));
                 }
             }
         }
     }
 
-    /// What the node is to be handed of its input and output, once.
+    /// Takes the ends of input and output that are to be passed to the node.
     pub(super) fn take_handed(&mut self) -> Vec<OwnedFd> {
         std::mem::take(&mut self.handed)
     }
 
-    /// The other end of its terminal, if it has one.
+    /// The master side of the run's terminal, if any.
     pub(super) fn terminal(&self) -> Option<&File> {
         self.stdout.as_ref().filter(|_| self.plan.terminal.is_some())
     }
 
-    /// Whether the program does not run yet.
+    /// Whether the program is not yet running.
     pub(super) fn is_starting(&self) -> bool {
         matches!(self.stage, Stage::Starting { .. })
     }
 
-    /// Whether text that might be the beginning of a secret waits for more, and somebody may look at it meanwhile.
+    /// Whether terminal output is being held back because it might be the start of a secret. A user may be waiting to
+    /// see it.
     pub(super) fn holds_echo(&self) -> bool {
         self.plan.terminal.is_some() && self.redactors.as_ref().is_some_and(|[stdout, _]| stdout.holds())
     }
 
-    /// Writes that into the log.
+    /// Writes the held-back terminal output to the log.
     pub(super) fn show_echo(&mut self, log: &mut LogWriter) {
         if let Some([stdout, _]) = &mut self.redactors {
             log.append(self.plan.known_run(), Stream::Stdout, &stdout.finish());
         }
     }
 
-    /// Moves one read's worth of output into the log; whether more may come.
+    /// Copies one read of output to the log. Returns whether more may follow.
     pub(super) fn copy_output(&mut self, part: Part, log: &mut LogWriter) -> bool {
         let mut buffer = [0; CHUNK_LEN_MAX];
         matches!(self.copy_once(part, log, &mut buffer), Copied::Bytes(_) | Copied::NothingYet)
     }
 
-    /// Moves what is left in the pipes into the log, and closes it for this run.
+    /// Copies the remaining output to the log, and ends this run's log.
     pub(super) fn drain(&mut self, log: &mut LogWriter) {
         let mut buffer = [0; CHUNK_LEN_MAX];
         for part in [Part::Stdout, Part::Stderr] {
@@ -414,7 +416,7 @@ impl Instance {
                 Copied::Bytes(len)
             }
             Err(e) if matches!(e.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::Interrupted) => Copied::NothingYet,
-            // A pipe does not fail to be read; if it did, there would be nothing more to get out of it.
+            // Reading a pipe does not fail. If it did, no more data could be read.
             Err(_) => Copied::End,
         }
     }
@@ -459,14 +461,14 @@ impl Instance {
         Some(News::Launched)
     }
 
-    /// Whether the report has been read to its end.
+    /// Whether the start report is complete.
     pub(super) fn report_is_over(&self) -> bool {
         !matches!(self.stage, Stage::Starting { failure: None })
     }
 
-    /// Its child has ended with this wait status, and was reaped. What is left of its tree is asked to end as well: if
-    /// the instance was asked to stop, it has the rest of the grace, since a start script without `exec` ends before
-    /// its server; if not, it has one of its own.
+    /// Records that the child was reaped with this wait status, and stops the rest of the tree. If a stop was
+    /// requested, the remaining processes get the rest of the grace period, because a start script without `exec` exits
+    /// before its server. Otherwise they get a grace period of their own.
     pub(super) fn reaped(&mut self, status: i32) {
         let told = self.tree.init.as_ref().and_then(|init| spawn::handed_on(&init.status));
         let (status, left_behind) = told.unwrap_or((status, 0));
@@ -477,9 +479,9 @@ impl Instance {
         }
         let has_run = !matches!(self.stage, Stage::Starting { .. }) && self.plan.check.is_none();
         match (self.asked, &self.tree) {
-            // An init has asked the rest of its namespace itself, and is the last of it.
+            // An init has already signalled the rest of its namespace, and is the last process to exit.
             (Some((signal, _)), Tree { group: Some(watched), init: None }) if !self.is_killed => {
-                // The process group of a step was asked already. Many programs take a second signal as an order to abort.
+                // A step's process group was already signalled. Many programs abort on a second signal.
                 watched.group.signal_except(signal, self.program.filter(|_| self.is_plain_step));
             }
             (None, Tree { group: Some(_), init: None }) if has_run && !self.is_killed => {
@@ -495,14 +497,15 @@ impl Instance {
         }
     }
 
-    /// Ends what has outlived the first process, and has not ended by itself, in the way of its plan.
+    /// Stops the processes that outlived the first process and did not exit on their own, using the plan's signal and
+    /// grace period.
     fn end_leftovers(&mut self, now: Instant) {
         let (Some(leftovers), Some(Watched { group, .. })) = (self.leftovers, &self.tree.group) else { return };
         match leftovers {
             Leftovers::Awaited(until) if until <= now => {
                 let names = group.names();
                 if names.is_empty() {
-                    // What is left has gone out of its group, and is found by the others.
+                    // The remaining processes have left the v2 cgroup, and are found through the v1 cgroups.
                     return self.kill_tree();
                 }
                 let Stop { signal, grace_ms } = self.plan.stop;
@@ -512,7 +515,7 @@ impl Instance {
                     ended.left_behind = left_behind;
                 }
                 self.notice = Some(notice(&self.plan, left_behind, &names));
-                // Where that is SIGKILL, forks could have outrun it.
+                // A concurrent fork could have escaped the SIGKILL, so kill the cgroup immediately.
                 let grace = Duration::from_millis(if signal == libc::SIGKILL { 0 } else { grace_ms });
                 self.leftovers = Some(Leftovers::Asked(now + grace));
             }
@@ -524,12 +527,12 @@ impl Instance {
         }
     }
 
-    /// What its log is to say, once.
+    /// Takes the pending message for the instance's log.
     pub(super) fn take_notice(&mut self) -> Option<String> {
         self.notice.take()
     }
 
-    /// Whether its tree has gone by now; then it is over, or has failed.
+    /// Completes or fails the run if its process tree is gone.
     pub(super) fn finish(&mut self) -> Option<News> {
         match self.tree.group.as_ref().map(|watched| watched.group.is_populated()) {
             Some(Ok(true)) => {
@@ -540,12 +543,12 @@ impl Instance {
                 return None;
             }
             Some(Err(error)) => {
-                tracing::warn!(instance = %self.plan.instance, %error, "cannot see whether a tree has gone");
+                tracing::warn!(instance = %self.plan.instance, %error, "cannot check whether a process tree has exited");
             }
             Some(Ok(false)) | None => {}
         }
         if let Some(Watched { group, .. }) = &self.tree.group {
-            // The groups count them, and are about to go.
+            // Read the OOM kill counts before the cgroups are removed.
             if let Stage::Ending(ended) = &mut self.stage {
                 let killed = group.killed_for_memory();
                 (ended.oom_kills, ended.out_of_memory) = (killed.count, killed.whose);
@@ -557,7 +560,7 @@ impl Instance {
                 }
             }
             if let Err(error) = group.remove() {
-                tracing::warn!(instance = %self.plan.instance, %error, "left a control group behind");
+                tracing::warn!(instance = %self.plan.instance, %error, "cannot remove a cgroup");
             }
         }
         if let Some(record) = self.tree.init.as_ref().and_then(|init| init.record.as_ref()) {
@@ -575,50 +578,51 @@ impl Instance {
         }
     }
 
-    /// Carries what waits on its ports.
+    /// Forwards pending traffic on the run's ports.
     pub(super) fn serve_ports(&mut self) {
         if let Some(forward) = &mut self.forward {
             forward.serve();
         }
     }
 
-    /// Takes in what it says of itself.
+    /// Reads the program's status notifications.
     pub(super) fn hear(&mut self) {
         if let Some(told) = &mut self.told {
             told.hear();
         }
     }
 
-    /// What speaks against its being well, by its own words.
+    /// Why the program is unhealthy according to its own notifications, if it is.
     pub(super) fn wrong(&self, probe: &Probe) -> Option<String> {
         match &self.told {
             Some(told) => told.wrong(probe),
-            None => Some("it was not asked to say how it is".to_owned()),
+            None => Some("it was started without a notification socket".to_owned()),
         }
     }
 
-    /// Its connections to the host, once it has ended: what it sent before is still to be delivered.
+    /// Takes the run's connections to the host after it has exited, so that its remaining data can be delivered.
     pub(super) fn take_forward(&mut self) -> Option<Forward> {
         self.forward.take()
     }
 
-    /// Whether its child was reaped and its tree is awaited.
+    /// Whether the child was reaped but the rest of the tree has not exited.
     pub(super) fn is_ending(&self) -> bool {
         self.is_reaped && self.is_alive()
     }
 
-    /// How long ago it was asked to stop.
+    /// The time since a stop was requested.
     pub(super) fn asked_for(&self) -> Option<Duration> {
         self.asked.map(|(_, at)| at.elapsed())
     }
 
-    /// When the tree is to be killed of an instance that was asked to stop, if nobody says so before.
+    /// When the grace period of a requested stop expires.
     pub(super) fn kill_due(&self) -> Option<Instant> {
         let (_, asked_at) = self.asked.filter(|_| self.is_alive())?;
         Some(asked_at + Duration::from_millis(self.plan.stop.grace_ms))
     }
 
-    /// Replaces the secrets of this plan in the output as well, and those of the last one, which it still has in its memory.
+    /// Also redacts this plan's secrets. The previous secrets stay redacted, because the program still has them in
+    /// memory.
     pub(super) fn hide(&mut self, plan: &LaunchPlan) {
         let Some(new) = values(plan) else { return };
         let both = self.values.as_ref().map_or_else(|| new.clone(), |last| new.and(last));
@@ -629,7 +633,7 @@ impl Instance {
         self.values = Some(new);
     }
 
-    /// It has the files and secrets of this plan now, and is told so by a signal.
+    /// Records that the run has this plan's files and secrets, and notifies the program with a signal.
     pub(super) fn refreshed(&mut self, plan: LaunchPlan, signal: i32) {
         let LaunchPlan { files, secrets, reloads, .. } = plan;
         (self.plan.files, self.plan.secrets, self.plan.reloads) = (files, secrets, reloads);
@@ -640,12 +644,13 @@ impl Instance {
         }
     }
 
-    /// Asks it to stop by a signal to the first process; one that is still starting gets it when the program runs.
+    /// Requests a stop by signalling the first process. If the run is still starting, the signal is delivered once the
+    /// program is running.
     pub(super) fn signal(&mut self, number: i32) {
         match (&self.stage, &self.pidfd) {
             (Stage::Starting { .. }, _) => {
                 self.early_signal = Some(number);
-                // The command before it may take its time, and the start fails with it.
+                // The `preStart` command may run for a long time. Signalling it makes the start fail.
                 if let Some(Watched { group, .. }) = self.tree.group.as_ref().filter(|_| !self.plan.before.is_empty()) {
                     group.signal(number);
                 }
@@ -653,8 +658,8 @@ impl Instance {
             (Stage::Running, Some(pidfd)) => {
                 self.asked = Some((number, Instant::now()));
                 if self.tree.init.is_some() && !self.is_reaped {
-                    // First, since the init looks for it as soon as the program has ended.
-                    // SAFETY: the child was not reaped, so the number is still its own.
+                    // Signal the init first, because it checks for the signal as soon as the program exits.
+                    // SAFETY: the child has not been reaped, so its PID cannot have been reused.
                     unsafe { libc::kill(self.child.as_raw(), number) };
                 }
                 if !self.signal_step(number)
@@ -667,8 +672,8 @@ impl Instance {
         }
     }
 
-    /// Asks it to stop in the way of its plan. Gives when its tree is to be killed: after the plan's grace, or `grace_max` if that is
-    /// shorter; none when it was killed at once.
+    /// Requests a stop with the plan's signal. Returns when to kill the tree: after the plan's grace period, capped at
+    /// `grace_max`. Returns `None` if the tree was killed immediately.
     pub(super) fn stop(&mut self, now: Instant, grace_max: Duration) -> Option<Instant> {
         let Stop { signal, grace_ms } = self.plan.stop;
         if signal == libc::SIGKILL {
@@ -679,23 +684,23 @@ impl Instance {
         Some(now + Duration::from_millis(grace_ms).min(grace_max))
     }
 
-    /// Kills every process of it.
+    /// Kills all of the run's processes.
     pub(super) fn kill_tree(&mut self) {
         self.is_killed = true;
         if let Some(Watched { group, .. }) = &self.tree.group
             && let Err(error) = group.kill()
         {
-            tracing::warn!(instance = %self.plan.instance, %error, "cannot kill a tree");
+            tracing::warn!(instance = %self.plan.instance, %error, "cannot kill a process tree");
         }
-        // The child too: it may not have entered its group yet, and the death of an init is the death of its namespace.
+        // Also kill the child: it may not have entered its cgroup yet, and killing an init kills its whole namespace.
         if !self.is_reaped {
-            // SAFETY: the child was not reaped, so the number is still its own.
+            // SAFETY: the child has not been reaped, so its PID cannot have been reused.
             unsafe { libc::kill(self.child.as_raw(), libc::SIGKILL) };
         }
     }
 }
 
-/// Has `sockets` carried too.
+/// Adds `sockets` to the forwarder, creating it if needed.
 fn forward(to: &mut Option<Forward>, sockets: Vec<OwnedFd>, descriptors_max: rlim_t) -> nix::Result<()> {
     let forward = match to.take() {
         Some(forward) => forward,
@@ -710,10 +715,10 @@ enum Copied {
     End,
 }
 
-/// Most names of processes in a notice.
+/// The maximum number of process names in a notice.
 const NAMES_MAX: usize = 5;
 
-/// What the log says of processes that were left behind.
+/// The log message about processes that outlived the first process.
 fn notice(plan: &LaunchPlan, count: u32, names: &[String]) -> String {
     let what = if count == 1 { "a process".to_owned() } else { format!("{count} processes") };
     let distinct: Vec<&str> = names.iter().map(String::as_str).collect::<BTreeSet<_>>().into_iter().collect();
@@ -728,7 +733,7 @@ fn notice(plan: &LaunchPlan, count: u32, names: &[String]) -> String {
     format!("the first process has ended and left {what} in the background{who}, asked to end now; {hint}\n")
 }
 
-/// From a wait status (wait(2)).
+/// Decodes a wait status (wait(2)).
 fn ended(status: i32) -> Ended {
     Ended {
         code: libc::WIFEXITED(status).then(|| libc::WEXITSTATUS(status)),

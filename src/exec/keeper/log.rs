@@ -1,8 +1,8 @@
-//! The keeper's own log: standard error, which the node has made `keeper.log`. Shell.
+//! The keeper's own log: standard error, which the node redirects to `keeper.log`. Shell.
 //!
-//! The keeper holds every process of the node, so nothing of it may depend on this log. What cannot be written is dropped and counted,
-//! and the log says how much is missing as soon as there is room again. It is bounded: at [`LOG_LEN_MAX`] it becomes `keeper.log.old`, in
-//! place of the one before.
+//! The keeper holds all of the node's processes, so it must never depend on this log. Lines that cannot be written are
+//! dropped and counted, and the count is logged once there is free space again. At [`LOG_LEN_MAX`] the file is rotated
+//! to `keeper.log.old`, replacing the previous one.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
@@ -14,23 +14,24 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use nix::unistd::{dup2_stderr, dup2_stdout};
 use tracing_subscriber::fmt::MakeWriter;
 
-/// Longest file of the log, in bytes. There are two at most. With a start and an end a second, they hold the last hours.
+/// The maximum size of a log file in bytes. At one start and one exit per second, the two files cover the last few
+/// hours.
 pub(super) const LOG_LEN_MAX: u64 = 1024 * 1024;
 
-/// The log, as the subscriber of a keeper's process writes it.
+/// The writer for the keeper's tracing subscriber.
 #[derive(Debug)]
 pub struct KeeperLog(Mutex<State>);
 
 #[derive(Debug)]
 struct State {
-    /// The log's name, where standard error is that file. Otherwise it is somebody else's to bound.
+    /// The log's path, if standard error is that file. Otherwise the keeper does not rotate it.
     path: Option<PathBuf>,
     len: u64,
     lost: u64,
 }
 
 impl KeeperLog {
-    /// On standard error, which is the file at `path` if the node has started this keeper.
+    /// Logs to standard error, which is the file at `path` if a node started this keeper.
     pub fn new(path: &Path) -> Self {
         let stderr = standard_error().and_then(|stderr| stderr.metadata());
         let own = match (stderr, fs::metadata(path)) {
@@ -54,7 +55,7 @@ impl<'a> MakeWriter<'a> for KeeperLog {
     }
 }
 
-/// One call is one line, and always succeeds.
+/// Each call writes one line and always succeeds.
 impl Write for &KeeperLog {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         let mut state = self.state();
@@ -80,7 +81,7 @@ impl State {
         }
         text.extend_from_slice(line);
         if let Err(error) = io::stderr().write_all(&text) {
-            // Half of it may stand there.
+            // Remove a partial write.
             if self.path.is_some() {
                 let _ = standard_error().and_then(|file| file.set_len(self.len));
             }
@@ -91,7 +92,8 @@ impl State {
         Ok(())
     }
 
-    /// Puts the file aside and begins another one. Where that cannot be done, on a disk without room for a name, say, the file is emptied.
+    /// Rotates the file. If that fails, for example because the disk has no space for a directory entry, truncates it
+    /// instead.
     fn begin_anew(&mut self) {
         let Some(path) = &self.path else { return };
         let old = path.with_added_extension("old");
@@ -101,14 +103,14 @@ impl State {
             Ok(dup2_stderr(&new)?)
         });
         if begun.is_err() {
-            // A disk that is read-only refuses this as well, and then every line.
+            // On a read-only disk this fails too, as does every later write.
             let _ = standard_error().and_then(|file| file.set_len(0));
         }
         self.len = standard_error().and_then(|file| file.metadata()).map_or(0, |file| file.len());
     }
 }
 
-/// Opens the log at `path`, for its owner alone, to append to it.
+/// Opens the log at `path` for appending, accessible only to its owner.
 pub(super) fn open(path: &Path) -> io::Result<File> {
     OpenOptions::new().create(true).append(true).mode(0o600).open(path)
 }
@@ -117,7 +119,7 @@ fn standard_error() -> io::Result<File> {
     Ok(io::stderr().as_fd().try_clone_to_owned()?.into())
 }
 
-/// What a log says about lines that could not be written.
+/// The message about log lines that could not be written.
 pub(crate) fn lost_lines(lost: u64) -> String {
     format!("{lost} lines of this log could not be written and are lost\n")
 }

@@ -1,18 +1,21 @@
-//! What a node and its keeper say to each other. Pure.
+//! The protocol between a node and its keeper. Pure.
 //!
-//! A keeper outlives the node that started it, so a newer node meets older keepers: the first message of a connection settles
-//! the version, unknown fields of known messages are skipped, and a variant's number is never given to anything else.
+//! A keeper outlives the node that started it, so a newer node may connect to an older keeper. The first message of a
+//! connection negotiates the version, unknown fields of known messages are skipped, and variant numbers are never
+//! reused.
 //!
-//! | version | what it has |
+//! | version | adds |
 //! |---|---|
-//! | 1 | the messages themselves |
-//! | 2 | a plan's `confinement`, `identity` and `stop` are carried out, `enforced` is told; `Shutdown` goes by each plan's `stop` |
-//! | 3 | a plan's `lease_until` is kept, and `Extend` puts it off |
-//! | 4 | `Check`, answered by `Checked`; what outlives the first process is asked to stop too, and told where nobody had asked; programs of the host; a disk without room ends nothing |
-//! | 5 | a plan's `files` are placed, and its `secrets` given |
-//! | 6 | a plan's `volumes` are there; a `Check` with a `refresh` gives a running instance new files, one with a `probe` runs a command beside it; `before`, `sockets` and `notify` of a plan |
-//! | 7 | a plan's `terminal`, `Terminal` and `Resize`; a `probe` may be handed to the node (`Handed`); the logs of jobs say when they started and ended |
-//! | 8 | `Exited` and `Kept` have the report that a job has left behind |
+//! | 1 | the basic messages |
+//! | 2 | a plan's `confinement`, `identity` and `stop`; `enforced` is reported; `Shutdown` uses each plan's `stop` |
+//! | 3 | a plan's `lease_until`; `Extend` |
+//! | 4 | `Check` and `Checked`; host programs; tolerance of a full disk |
+//! | 4 | processes that outlive the first one get the stop signal, and are reported if no stop was requested |
+//! | 5 | a plan's `files` and `secrets` |
+//! | 6 | a plan's `volumes`, `before`, `sockets` and `notify` |
+//! | 6 | a `Check` with `refresh` updates a running instance's files; with `probe` it runs a command alongside it |
+//! | 7 | a plan's `terminal`; `Terminal`, `Resize` and `Handed`; the logs of jobs record their start and exit |
+//! | 8 | a job's report in `Exited` and `Kept` |
 
 use minicbor::{Decode, Encode};
 
@@ -22,123 +25,115 @@ use crate::exec::terminal::Size;
 use crate::ids::{InstanceId, RunId, ServiceName};
 use crate::time::{Mono, Wall};
 
-/// The oldest version of these messages that this program speaks.
+/// The oldest supported protocol version.
 pub(super) const VERSION_OLDEST: u32 = 1;
-/// The newest one.
+/// The newest supported protocol version.
 pub(super) const VERSION_NEWEST: u32 = 8;
-/// The version since which plans are carried out with what holds the program.
+/// The first version that applies a plan's confinement.
 pub(super) const VERSION_CONFINES: u32 = 2;
-/// The version since which runs end with their lease.
+/// The first version that kills a run when its lease expires.
 pub(super) const VERSION_LEASES: u32 = 3;
-/// The version since which starts can be checked.
+/// The first version with start checks.
 pub(super) const VERSION_CHECKS: u32 = 4;
-/// The version since which programs are given files.
+/// The first version that provides files to programs.
 pub(super) const VERSION_FILES: u32 = 5;
-/// The version since which programs have volumes.
+/// The first version with volumes.
 pub(super) const VERSION_VOLUMES: u32 = 6;
-/// The version since which programs have terminals.
+/// The first version with terminals.
 pub(super) const VERSION_TERMINALS: u32 = 7;
-/// The version since which jobs can report.
+/// The first version with job reports.
 pub(super) const VERSION_REPORTS: u32 = 8;
 
-/// What a node asks of its keeper.
+/// A request from a node to its keeper.
 #[derive(Clone, PartialEq, Eq, Debug, Encode, Decode)]
 #[cbor(map)]
 pub(super) enum Request {
     /// The first message of a connection; answered by [`Event::Welcome`] or [`Event::Refused`].
     #[n(0)]
     Hello {
-        /// The oldest version that the node speaks.
+        /// The oldest version that the node supports.
         #[n(0)]
         oldest: u32,
-        /// The newest one.
+        /// The newest version that the node supports.
         #[n(1)]
         newest: u32,
     },
-    /// Start a process. A run that is known already is answered from the table and never started twice.
+    /// Starts a process. A known run is answered from the table and never started twice.
     #[n(1)]
     Launch {
-        /// How.
         #[n(0)]
         plan: Box<LaunchPlan>,
     },
-    /// Ask a run to stop: send a signal to its first process, and when that has ended, to what is left. Nothing happens when there is no such
-    /// run, or it has ended.
+    /// Requests a stop: signals the run's first process and, once that exits, the remaining processes. Ignored if the
+    /// run is unknown or has finished.
     #[n(2)]
     Signal {
-        /// Which run.
         #[n(0)]
         run: RunId,
-        /// The signal's number, signal(7).
+        /// The signal number; see signal(7).
         #[n(1)]
         signal: i32,
-        /// What its log is to say about that. Earlier keepers say nothing.
+        /// The reason to write to the run's log. Older keepers ignore it.
         #[n(2)]
         why: Option<String>,
     },
-    /// End every process of a run at once.
+    /// Kills all of a run's processes immediately.
     #[n(3)]
     Kill {
-        /// Which run.
         #[n(0)]
         run: RunId,
     },
-    /// Forget a run that has ended.
+    /// Removes a finished run from the table.
     #[n(4)]
     Acknowledge {
-        /// Which run.
         #[n(0)]
         run: RunId,
     },
-    /// Say what is held; answered by [`Event::Holding`].
+    /// Lists the runs in the table; answered by [`Event::Holding`].
     #[n(5)]
     List,
-    /// End every instance, then the keeper itself: the connection closes when both are gone.
+    /// Stops every instance and then the keeper. The connection closes when all have exited.
     #[n(6)]
     Shutdown {
-        /// How long instances may take at most before they are killed, in milliseconds, whatever their plans grant. Version 1: how
-        /// long they take after SIGTERM, all alike.
+        /// Caps each plan's grace period, in milliseconds. In version 1, this is the grace period after SIGTERM for all
+        /// instances.
         #[n(0)]
         grace_ms: u64,
     },
-    /// The lease of a run goes on: it is killed then, and not before. Nothing happens when it has none.
+    /// Extends a run's lease, at whose end the run is killed. Ignored if the run has no lease.
     #[n(7)]
     Extend {
-        /// Which run.
         #[n(0)]
         run: RunId,
-        /// Until when, by the boot clock.
+        /// The new expiry, on the boot clock.
         #[n(1)]
         until: Mono,
     },
-    /// Find out whether a process could be started, and start none. A request of its own, so that no older keeper takes it for a launch.
+    /// Checks whether a process could be started, without starting it. This is a separate request so that an older
+    /// keeper cannot mistake it for a launch.
     #[n(8)]
     Check {
-        /// How; its `check` says with what.
+        /// The plan, whose `check` field describes the check.
         #[n(0)]
         plan: Box<LaunchPlan>,
     },
-    /// Close the listening sockets of all services but these.
+    /// Closes the listening sockets of all other services.
     #[n(9)]
     KeepSockets {
-        /// Which services.
         #[n(0)]
         services: Vec<ServiceName>,
     },
-    /// Hand over the other end of an instance's terminal, to type into; answered by [`Event::Terminal`].
+    /// Requests the master side of an instance's terminal; answered by [`Event::Terminal`].
     #[n(10)]
     Terminal {
-        /// Which instance.
         #[n(0)]
         instance: InstanceId,
     },
-    /// Change the size of an instance's terminal, if it has one.
+    /// Resizes an instance's terminal, if it has one.
     #[n(11)]
     Resize {
-        /// Which instance.
         #[n(0)]
         instance: InstanceId,
-        /// The new size.
         #[n(1)]
         size: Size,
     },
@@ -148,106 +143,97 @@ pub(super) enum Request {
 #[derive(Clone, PartialEq, Eq, Debug, Encode, Decode)]
 #[cbor(map)]
 pub(super) enum Event {
-    /// The connection stands and speaks this version.
+    /// The connection is accepted.
     #[n(0)]
     Welcome {
-        /// The newest version that both speak.
+        /// The newest version that both sides support.
         #[n(0)]
         version: u32,
     },
     /// The connection will be closed.
     #[n(1)]
     Refused {
-        /// Why, for people.
+        /// A human-readable reason.
         #[n(0)]
         reason: String,
     },
-    /// A part of what is held: running, or ended and not yet acknowledged.
+    /// One batch of the runs in the table: running, or finished but not yet acknowledged.
     #[n(2)]
     Holding {
-        /// These instances.
         #[n(0)]
         kept: Vec<Kept>,
-        /// Whether nothing follows.
+        /// Whether this is the last batch.
         #[n(1)]
         last: bool,
     },
-    /// The program of a run was exec'ed.
+    /// A run's program was executed.
     #[n(3)]
     Launched {
-        /// Which run.
         #[n(0)]
         run: RunId,
-        /// Its first process.
+        /// The PID of the first process.
         #[n(1)]
         pid: u32,
-        /// When.
         #[n(2)]
         at: Wall,
-        /// What of its confinement it has.
+        /// The confinement in effect.
         #[n(3)]
         #[cbor(default)]
         enforced: Enforced,
     },
-    /// A run could not be started, and nothing of it is left.
+    /// A run could not be started, and no process remains.
     #[n(4)]
     LaunchFailed {
-        /// Which run.
         #[n(0)]
         run: RunId,
-        /// The step and its cause.
+        /// The failed step and the cause.
         #[n(1)]
         error: String,
     },
-    /// A run is over: its processes are gone, its output is in the log.
+    /// A run has finished: its processes are gone and its output is in the log.
     #[n(5)]
     Exited {
-        /// Which run.
         #[n(0)]
         run: RunId,
-        /// How.
         #[n(1)]
         ended: Ended,
-        /// What a job has left behind, [`REPORT_FILE`](crate::exec::plan::REPORT_FILE).
+        /// A job's report, from [`REPORT_FILE`](crate::exec::plan::REPORT_FILE).
         #[n(2)]
         report: Option<String>,
     },
-    /// A start was checked, and nothing of it is left.
+    /// A check has finished, and no process remains.
     #[n(6)]
     Checked {
-        /// Which run.
         #[n(0)]
         run: RunId,
-        /// The step that would fail, and its cause.
+        /// The step that would fail, and the cause.
         #[n(1)]
         error: Option<String>,
-        /// How a command ended that was [handed over](Self::Handed).
+        /// The exit status of a command that was [handed over](Self::Handed).
         #[n(2)]
         ended: Option<Ended>,
     },
-    /// The other end of a terminal comes along, if there is one.
+    /// Carries the file descriptor of the terminal's master side, if there is a terminal.
     #[n(7)]
     Terminal {
-        /// Whose it is.
         #[n(0)]
         instance: InstanceId,
     },
-    /// The other ends of a command's input and output come along: that of its terminal; or of its standard input, its standard output and
-    /// its standard error.
+    /// Carries the file descriptors for a command's input and output: either its terminal, or its standard input,
+    /// output and error.
     #[n(8)]
     Handed {
-        /// Which run.
         #[n(0)]
         run: RunId,
     },
 }
 
-/// Whether these bytes are a message of either side: for the fuzz targets.
+/// Whether these bytes are a valid request or event. Used by the fuzz targets.
 pub(crate) fn understands(bytes: &[u8]) -> bool {
     minicbor::decode::<Request>(bytes).is_ok() | minicbor::decode::<Event>(bytes).is_ok()
 }
 
-/// Some messages, each with a word for it.
+/// Sample messages, each with a name.
 #[cfg(test)]
 pub(crate) fn samples() -> Vec<(&'static str, Vec<u8>)> {
     let run = RunId([7; 16]);
@@ -262,7 +248,7 @@ pub(crate) fn samples() -> Vec<(&'static str, Vec<u8>)> {
     ]
 }
 
-/// The newest version that a node and a keeper that goes up to `own` both speak, if there is one.
+/// The newest version supported by both the node (`oldest..=newest`) and a keeper that supports up to `own`.
 pub(super) fn agree(oldest: u32, newest: u32, own: u32) -> Option<u32> {
     let version = newest.min(own);
     (version >= oldest && version >= VERSION_OLDEST).then_some(version)
@@ -283,7 +269,7 @@ mod tests {
 
     #[test]
     fn a_message_with_fields_of_a_later_version_is_still_read() {
-        // `Signal` as a later version might send it: a third field, unknown here.
+        // `Signal` as a later version might send it, with an unknown field.
         let mut bytes = Vec::new();
         let mut e = minicbor::Encoder::new(&mut bytes);
         e.array(2).unwrap().u8(2).unwrap().map(3).unwrap();

@@ -1,18 +1,16 @@
-//! The keeper: the small process that owns all instances of a node, so that the node itself may die and come back. Shell.
+//! The keeper: a small process that owns all of a node's instances, so that they survive a restart of the node. Shell.
 //!
-//! It forks, reaps, holds the read ends of the pipes and writes what comes out of them, and keeps each exit until the node has
-//! acknowledged it. It has one thread and waits in one place. It decides nothing: it restarts nothing and knows no
-//! specification. The one thing it does unasked is to stop, when its node stays away, those instances that other nodes take
-//! over by then.
+//! It forks, reaps, copies output from pipes to logs, and keeps each exit status until the node acknowledges it. It has
+//! one thread and one event loop. It makes no decisions: it never restarts anything and knows no specifications. Its
+//! only action without a request is to stop, when its node stays away, the instances that other nodes take over.
 //!
-//! *The table is the truth*: every run is in it from before its fork until after its acknowledgement, and whatever a node asks
-//! twice is answered from it. What the keeper holds dies with it: first processes carry a parent-death signal, and the rest is swept
-//! by whoever comes next ([`sweep_leftovers`], and every keeper before it begins).
+//! *The table is the source of truth.* Every run is in it from before its fork until its acknowledgement, and repeated
+//! requests are answered from it. Instances die with the keeper: first processes have a parent-death signal, and the
+//! remaining processes are killed by [`sweep_leftovers`] or by the next keeper at startup.
 //!
-//! A keeper outlives upgrades of its node, so the two settle on a version of their messages when they meet (`message`). A newer node
-//! goes on with an older keeper for as long as that holds anything: it has it start what version 1 can carry out, a program with no
-//! sandbox or limits of its own, and refuses other starts with the reason. As soon as the older keeper holds nothing the node has it
-//! end, and starts one of its own version in its place (`client`).
+//! A keeper outlives upgrades of its node, so the two negotiate a protocol version (`message`). A newer node keeps
+//! using an older keeper while it holds instances. The node launches only what that version supports, and refuses other
+//! starts with a reason. Once the older keeper is empty, the node replaces it with the current version (`client`).
 
 mod message;
 mod socket;
@@ -66,23 +64,23 @@ use super::systemd;
 use sockets::Sockets;
 use spawn::{Grouping, Means};
 
-/// Longest time that instances may take to end when the node is ended with them, whatever their specifications grant (a year is
-/// allowed): a host that goes down does not wait for longer.
+/// The longest grace period during a node shutdown. Specifications may allow up to a year, but a host that is shutting
+/// down will not wait that long.
 pub const SHUTDOWN_GRACE_MAX: Duration = Duration::from_secs(3600);
 
-/// How long a node may be away before its keeper stops the instances that other nodes take over. They do so 10 s after they hold
-/// this node for down, which takes them 10 s at most; so by this time, and not long before, somebody else runs them.
+/// How long a node may be away before its keeper stops the instances that other nodes take over. Other nodes mark it
+/// down within 10 s and take over 10 s later, so the instances start elsewhere by this time, and not much earlier.
 pub const ORPHAN_GRACE: Duration = Duration::from_secs(20);
 
-/// Locked by the living keeper; holds its process number.
+/// The lock file of the running keeper, which contains its PID.
 pub const LOCK_NAME: &str = "keeper.pid";
 
-/// What a keeper can be told.
+/// The keeper's options.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Options {
-    /// How long its node may be away before re-placeable instances are stopped.
+    /// How long the node may be away before replaceable instances are stopped.
     pub orphan_grace: Duration,
-    /// The newest version of the protocol that it speaks: for tests of how a newer node meets an older keeper.
+    /// The newest protocol version to use. Tests lower it to simulate an older keeper.
     pub speak_at_most: u32,
 }
 
@@ -92,55 +90,43 @@ impl Default for Options {
     }
 }
 
-/// Why a keeper cannot work, or had to stop.
+/// Why a keeper cannot start, or had to stop.
 #[derive(Debug, thiserror::Error)]
 pub enum KeeperError {
-    /// The data directory is not there.
     #[error("cannot use the data directory `{path}`: {}", why(cause))]
     DataDir {
-        /// Which one.
         path: PathBuf,
-        /// Why.
         cause: io::Error,
     },
-    /// Its lock cannot be taken.
     #[error("cannot lock `{path}`: {}", why(cause))]
     Lock {
-        /// Which file.
         path: PathBuf,
-        /// Why.
         cause: io::Error,
     },
-    /// There is one already.
-    #[error("a keeper is running already for `{0}`")]
+    #[error("a keeper is already running for `{0}`")]
     Running(PathBuf),
-    /// What an earlier keeper left cannot be cleaned up.
+    /// The cgroups of a previous keeper cannot be cleaned up.
     #[error("cannot clean up after an earlier keeper: {0}")]
     SweepGroups(#[from] GroupError),
-    /// The same.
+    /// The PID namespaces of a previous keeper cannot be cleaned up.
     #[error("cannot clean up after an earlier keeper: {0}")]
     SweepNamespaces(#[from] SweepError),
     /// The process cannot be set up.
     #[error("cannot {step}: {cause}")]
     Setup {
-        /// Which step.
         step: &'static str,
-        /// Why.
         cause: Errno,
     },
-    /// The socket cannot be made.
     #[error("cannot listen on `{path}`: {}", why(cause))]
     Listen {
-        /// Which one.
         path: PathBuf,
-        /// Why.
         cause: io::Error,
     },
-    /// Waiting failed, which cannot be repaired.
+    /// Waiting for events failed, which is unrecoverable.
     #[error("cannot wait for events: {0}")]
     Wait(Errno),
-    /// Processes are still there though they were killed: they hang in the kernel.
-    #[error("instances did not end after they were killed: {}", .0.join(", "))]
+    /// Killed processes are stuck in the kernel.
+    #[error("instances did not exit after being killed: {}", .0.join(", "))]
     Stuck(Vec<String>),
 }
 
@@ -148,33 +134,35 @@ fn setup(step: &'static str) -> impl FnOnce(Errno) -> KeeperError {
     move |cause| KeeperError::Setup { step, cause }
 }
 
-/// Is the keeper of `data_dir` until it is told to end, by its node or by SIGTERM; all its instances have ended then. Must be
-/// called by a process with one thread, which it takes over: signals, limits, umask.
+/// Runs the keeper of `data_dir` until its node or SIGTERM stops it. All instances have exited when this returns. The
+/// calling process must be single-threaded; its signal handling, limits and umask are changed.
 pub fn run(data_dir: &Path, options: Options) -> Result<(), KeeperError> {
-    systemd::reserve_descriptors().map_err(setup("reserve descriptors"))?;
+    systemd::reserve_descriptors().map_err(setup("reserve file descriptors"))?;
     let data_dir =
         fs::canonicalize(data_dir).map_err(|cause| KeeperError::DataDir { path: data_dir.to_owned(), cause })?;
     let mut lock = lock(&data_dir)?;
-    // The number is for people and scripts; the lock alone counts. Written over the one before, it needs no room on the disk.
+    // The PID is for users and scripts; only the lock is authoritative. Overwriting the old PID needs no free disk
+    // space.
     let number = std::process::id().to_string();
     let _ = lock.write_all(number.as_bytes()).and_then(|()| lock.set_len(number.len() as u64));
     let swept = sweep(&data_dir)?;
     if swept > 0 {
-        tracing::warn!(swept, "ended what an earlier keeper has left");
+        tracing::warn!(swept, "killed instances left by an earlier keeper");
     }
 
-    // Its memory, environment and descriptors are closed to its own user, as which instances may run, and never dumped.
-    prctl::set_dumpable(false).map_err(setup("close its memory to others"))?;
+    // Instances may run as the keeper's user. Deny them access to its memory, environment and file descriptors, and
+    // disable core dumps.
+    prctl::set_dumpable(false).map_err(setup("make the keeper non-dumpable"))?;
     std::env::set_current_dir("/").map_err(|cause| KeeperError::DataDir { path: "/".into(), cause })?;
     umask(Mode::from_bits_truncate(0o077));
-    prctl::set_child_subreaper(true).map_err(setup("become the one who reaps orphans"))?;
-    // Five descriptors an instance: the limit for ordinary programs is soon reached.
-    let open_files = open_files::raise().map_err(setup("raise the limit of open files"))?;
-    let signals = take_over_signals().map_err(setup("take over signals"))?;
+    prctl::set_child_subreaper(true).map_err(setup("become a child subreaper"))?;
+    // At five file descriptors per instance, the default limit is soon reached.
+    let open_files = open_files::raise().map_err(setup("raise the open file limit"))?;
+    let signals = take_over_signals().map_err(setup("set up signal handling"))?;
     let grouping = Grouping::find(&data_dir);
     match &grouping {
-        Grouping::Groups { by_birth, .. } => tracing::info!(by_birth, "instances are held together by control groups"),
-        Grouping::Namespaces { why, .. } => tracing::info!(%why, "instances are held together by PID namespaces"),
+        Grouping::Groups { by_birth, .. } => tracing::info!(by_birth, "tracking instances with cgroups"),
+        Grouping::Namespaces { why, .. } => tracing::info!(%why, "tracking instances with PID namespaces"),
     }
     let listener = socket::listen(&data_dir)
         .map_err(|cause| KeeperError::Listen { path: data_dir.join(socket::SOCKET_NAME), cause })?;
@@ -191,46 +179,48 @@ pub fn run(data_dir: &Path, options: Options) -> Result<(), KeeperError> {
     let mut keeper = serve::Keeper::new(serve::Setup { listener, signals, means, options })?;
     let outcome = keeper.serve();
     if is_replaced(&lock, &data_dir.join(LOCK_NAME)) {
-        // The data directory was put back from a copy: socket and groups of its name are another keeper's.
+        // The data directory was restored from a copy, so the socket and cgroups with its name belong to another
+        // keeper.
         return outcome;
     }
-    // From here on a new keeper may begin, once the lock is free.
+    // A new keeper may start as soon as the lock is released.
     let _ = fs::remove_file(data_dir.join(socket::SOCKET_NAME));
     if let Grouping::Groups { base, .. } = keeper.grouping()
         && let Err(error) = base.remove(&data_dir)
     {
-        tracing::warn!(%error, "left a control group behind");
+        tracing::warn!(%error, "cannot remove a cgroup");
     }
     drop(lock);
     outcome
 }
 
-/// Ends all that a keeper of `data_dir` which is gone has left running, and waits until it has ended. Gives the number of
-/// instances found. Fails with [`KeeperError::Running`] when the keeper lives.
+/// Kills all processes left by a dead keeper of `data_dir`, and waits for them to exit. Returns the number of instances
+/// found. Fails with [`KeeperError::Running`] if the keeper is running.
 pub fn sweep_leftovers(data_dir: &Path) -> Result<usize, KeeperError> {
     let _lock = lock(data_dir)?;
     sweep(data_dir)
 }
 
-/// Whether a keeper of `data_dir` is there.
+/// Whether a keeper is running for `data_dir`.
 pub fn lives(data_dir: &Path) -> bool {
     let lock = File::options().write(true).open(data_dir.join(LOCK_NAME));
     lock.is_ok_and(|file| matches!(file.try_lock(), Err(TryLockError::WouldBlock)))
 }
 
-/// Has the keeper of `data_dir` end, with all its instances, each in the way of its plan. To be called only while it [lives](lives).
+/// Asks the keeper of `data_dir` to stop its instances gracefully and exit. Call this only while the keeper [is
+/// running](lives).
 pub fn end(data_dir: &Path) -> io::Result<()> {
     let number = fs::read_to_string(data_dir.join(LOCK_NAME))?;
     let number = number.trim().parse().map_err(io::Error::other)?;
     Ok(nix::sys::signal::kill(Pid::from_raw(number), Signal::SIGTERM)?)
 }
 
-/// Both kinds of leftovers: the mode of the keeper before need not have been that of the next.
+/// Cleans up both cgroups and namespaces, because the previous keeper may have used either.
 fn sweep(data_dir: &Path) -> Result<usize, KeeperError> {
     Ok(cgroup::sweep(data_dir)? + namespace::sweep(data_dir)?)
 }
 
-/// Takes the keeper's lock; it is free again when the file is closed, however its holder ended.
+/// Takes the keeper's lock. It is released when the file is closed, even if the holder crashes.
 fn lock(data_dir: &Path) -> Result<File, KeeperError> {
     let path = data_dir.join(LOCK_NAME);
     let open = File::options().create(true).truncate(false).write(true).mode(0o600).open(&path);
@@ -242,14 +232,14 @@ fn lock(data_dir: &Path) -> Result<File, KeeperError> {
     }
 }
 
-/// Children that end and requests to end come through a descriptor. A terminal that closes means nothing to a keeper, and a file that
-/// reaches the limit of sizes (`ulimit -f`) fails a write, no more.
+/// Receives SIGCHLD and termination signals through a signalfd. Ignores SIGHUP, and ignores SIGXFSZ so that reaching
+/// the file size limit (`ulimit -f`) only fails the write.
 fn take_over_signals() -> nix::Result<SignalFd> {
     for number in [Signal::SIGHUP, Signal::SIGXFSZ] {
-        // SAFETY: installs no handler of ours.
+        // SAFETY: installs no handler.
         unsafe { signal(number, SigHandler::SigIgn) }?;
     }
-    // SAFETY: the same. When the program that started us ignored it, ended children would vanish unseen.
+    // SAFETY: installs no handler. If SIGCHLD were inherited as ignored, exited children would be reaped unnoticed.
     unsafe { signal(Signal::SIGCHLD, SigHandler::SigDfl) }?;
     let mut mask = SigSet::empty();
     for number in [Signal::SIGCHLD, Signal::SIGTERM, Signal::SIGINT] {

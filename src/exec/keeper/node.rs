@@ -7,22 +7,21 @@ use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use super::message::{Event, Request};
 use super::socket::Socket;
 
-/// Most events that wait for a slow node: two for each instance that a keeper can hold. A node that lets more gather is cut off; it
-/// loses nothing, since it finds all in the table when it connects again.
+/// The maximum number of queued events: two per instance that a keeper can hold. A slower node is disconnected. It
+/// loses nothing, because it reads the table when it reconnects.
 const QUEUE_MAX: usize = 2 * super::serve::INSTANCES_MAX;
 
 /// A connected node.
 #[derive(Debug)]
 pub(super) struct Node {
     socket: Socket,
-    /// Events, with the descriptors that belong to them.
+    /// Events, with their file descriptors.
     queue: VecDeque<(Event, Vec<OwnedFd>)>,
-    /// Whether the versions were settled: before that nothing else is said.
+    /// Whether the version was negotiated. No other events are sent before that.
     pub(super) is_greeted: bool,
 }
 
 impl Node {
-    /// The node at the other end of `socket`.
     pub(super) fn new(socket: Socket) -> Self {
         Self { socket, queue: VecDeque::new(), is_greeted: false }
     }
@@ -32,8 +31,8 @@ impl Node {
         self.queue.push_back((event, given));
     }
 
-    /// Sends what the socket takes. Gives whether something is left for when it takes more; fails when the connection is broken
-    /// or the node too slow.
+    /// Sends as many events as the socket accepts, and returns whether any remain. Fails if the connection is broken or
+    /// the node is too slow.
     pub(super) fn flush(&mut self) -> io::Result<bool> {
         while let Some((event, given)) = self.queue.front() {
             match self.socket.send_with(event, given) {
@@ -43,12 +42,12 @@ impl Node {
             }
         }
         if self.queue.len() > QUEUE_MAX {
-            return Err(io::Error::other(format!("the node lets more than {QUEUE_MAX} events wait")));
+            return Err(io::Error::other(format!("the node is more than {QUEUE_MAX} events behind")));
         }
         Ok(!self.queue.is_empty())
     }
 
-    /// The next request, if one has come; fails when the connection is broken or was closed.
+    /// The next request, if one has arrived. Fails if the connection is broken or closed.
     pub(super) fn receive(&self) -> io::Result<Option<Request>> {
         match self.socket.receive() {
             Ok(Some(request)) => Ok(Some(request)),

@@ -1,22 +1,22 @@
-//! Who may speak with the keeper: a process of the same user that is not an instance. Shell.
+//! Authorizes the keeper's clients: only processes of the same user that are not instances. Shell.
 
 use std::os::fd::AsFd;
 
 use nix::sys::socket::{getsockopt, sockopt::PeerCredentials};
 use nix::unistd;
 
-/// Why a connection is not taken.
+/// Why a connection is refused.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum PeerError {
-    #[error("cannot ask who connects: {0}")]
+    #[error("cannot get the peer's credentials: {0}")]
     Unknown(nix::Error),
-    #[error("it is user {theirs}, expected {ours}")]
+    #[error("the peer is user {theirs}, expected {ours}")]
     User { ours: u32, theirs: u32 },
     #[error(transparent)]
     Foreign(#[from] crate::exec::peer::PeerError),
 }
 
-/// Checks the process at the other end of a connection. This one is the keeper.
+/// Checks the peer of a connection. Must be called in the keeper.
 pub(super) fn check(socket: impl AsFd) -> Result<(), PeerError> {
     let peer = getsockopt(&socket, PeerCredentials).map_err(PeerError::Unknown)?;
     let ours = unistd::geteuid().as_raw();

@@ -1,4 +1,4 @@
-//! Where a keeper is found, and how one is started. Shell.
+//! Finds or starts a keeper. Shell.
 
 use std::io;
 use std::path::PathBuf;
@@ -19,77 +19,63 @@ use crate::exec::launch::close_others_on_exec;
 use crate::exec::open_files;
 use crate::exec::plan::Kept;
 
-/// How long a keeper may take from its start to its first word: it has to end what an earlier one left.
+/// How long a keeper may take to start responding. It must first clean up after its predecessor.
 const START_WAIT_MAX: Duration = Duration::from_secs(15);
 
-/// How long a living keeper may take to answer a greeting. It never waits for anything but its disk.
+/// The handshake timeout for a running keeper, which blocks only on its disk.
 const HELLO_WAIT_MAX: Duration = Duration::from_secs(5);
 
-/// How often a keeper that is being started is tried.
+/// The interval between connection attempts while a keeper starts.
 const CONNECT_INTERVAL: Duration = Duration::from_millis(10);
 
-/// How much of the keeper's own log is quoted when it does not start, in bytes.
+/// The number of bytes quoted from the keeper's log when it fails to start.
 const QUOTE_LEN_MAX: usize = 1024;
 
 /// A connection to a keeper.
 pub(super) type Link = AsyncFd<Socket>;
 
-/// A connection that was greeted.
+/// A connection that has completed the handshake.
 pub(super) struct Connected {
     pub(super) link: Link,
-    /// The version of the messages that both speak.
+    /// The negotiated protocol version.
     pub(super) version: u32,
-    /// What the keeper holds.
+    /// The runs in the keeper's table.
     pub(super) kept: Vec<Kept>,
 }
 
-/// Why there is no keeper.
+/// Why no keeper is available.
 #[derive(Debug, thiserror::Error)]
 pub enum ClientError {
-    /// The socket is there and cannot be used.
+    /// The socket exists but cannot be used.
     #[error("cannot connect to the keeper at `{path}`: {}", why(cause))]
     Connect {
-        /// Which socket.
         path: PathBuf,
-        /// Why.
         cause: io::Error,
     },
-    /// A keeper lives and does not answer.
-    #[error("the keeper at `{0}` does not answer")]
+    #[error("the keeper at `{0}` is not responding")]
     Silent(PathBuf),
-    /// A keeper lives and does not want this node.
-    #[error("the keeper at `{path}` refuses this node: {reason}")]
+    #[error("the keeper at `{path}` refused this node: {reason}")]
     Refused {
-        /// Which socket.
         path: PathBuf,
-        /// What it says.
         reason: String,
     },
-    /// The program cannot be started.
     #[error("cannot start the keeper `{exe}`: {}", why(cause))]
     Spawn {
-        /// Which program.
         exe: PathBuf,
-        /// Why.
         cause: io::Error,
     },
-    /// It was started and ended.
-    #[error("the keeper ended at once ({status}); its last words in `{log}`:\n{words}")]
+    #[error("the keeper exited at startup ({status}); last lines of `{log}`:\n{words}")]
     Ended {
-        /// How.
         status: ExitStatus,
-        /// Where it writes.
         log: PathBuf,
-        /// The end of that.
+        /// The tail of the log.
         words: String,
     },
-    /// It was started and cannot be reached.
-    #[error("the keeper was started and cannot be reached at `{path}` within {START_WAIT_MAX:?}")]
+    #[error("the keeper started but did not become reachable at `{path}` within {START_WAIT_MAX:?}")]
     TooSlow {
-        /// Which socket.
         path: PathBuf,
     },
-    /// What a dead keeper left cannot be ended.
+    /// Cleanup after a dead keeper failed.
     #[error(transparent)]
     Sweep(#[from] KeeperError),
 }
@@ -102,7 +88,7 @@ pub(super) async fn send(link: &Link, request: Option<&Request>) -> io::Result<(
     }
 }
 
-/// Where the keeper is, and how one is started.
+/// The paths needed to find or start a keeper.
 pub(super) struct Place {
     pub(super) data_dir: PathBuf,
     pub(super) log: PathBuf,
@@ -122,7 +108,7 @@ impl Place {
         }
     }
 
-    /// Connects and greets; none when nobody listens.
+    /// Connects and performs the handshake. Returns `None` if no keeper is listening.
     pub(super) async fn connect(&self) -> Result<Option<Connected>, ClientError> {
         let failed = |cause| ClientError::Connect { path: self.socket(), cause };
         let socket = match socket::connect(&self.data_dir) {
@@ -131,7 +117,7 @@ impl Place {
             }
             socket => socket.map_err(failed)?,
         };
-        // SAFETY: the socket owns its descriptor, and always gives the same one.
+        // SAFETY: the socket owns its file descriptor and always returns the same one.
         let link = unsafe { AsyncFd::register(socket) }.map_err(|e| failed(e.into_parts().1))?;
         match timeout(HELLO_WAIT_MAX, self.greet(&link)).await {
             Ok(greeted) => {
@@ -142,7 +128,7 @@ impl Place {
         }
     }
 
-    /// Settles the version, and hears what is held.
+    /// Negotiates the version and receives the keeper's table.
     async fn greet(&self, link: &Link) -> Result<(u32, Vec<Kept>), ClientError> {
         let failed = |cause| ClientError::Connect { path: self.socket(), cause };
         let refused = |reason| ClientError::Refused { path: self.socket(), reason };
@@ -161,7 +147,7 @@ impl Place {
                 Some(Event::Welcome { version: settled }) => version = settled,
                 Some(Event::Refused { reason }) => return Err(refused(reason)),
                 Some(_) => {}
-                None => return Err(refused(format!("it closed the connection; `{}` may say why", self.log.display()))),
+                None => return Err(refused(format!("it closed the connection; see `{}` for the reason", self.log.display()))),
             }
         }
     }
@@ -172,7 +158,7 @@ impl Place {
         let deadline = Instant::now() + START_WAIT_MAX;
         loop {
             if let Some(connected) = self.connect().await? {
-                // The child is reaped by tokio when it ends, though nobody holds it any more.
+                // tokio reaps the child when it exits, even after the handle is dropped.
                 return Ok(connected);
             }
             if let Ok(Some(status)) = child.try_wait() {
@@ -196,30 +182,30 @@ impl Place {
             close_others_on_exec()?;
             Ok(open_files::restore()?)
         };
-        // SAFETY: all are system calls that are safe between fork and exec. What this node was started with, as the lock of `flock narun start`, is not
-        // the keeper's, which outlives it. With a session of its own the keeper has no terminal:
-        // a Ctrl-C that ends the node does not reach it.
+        // The keeper outlives the node, so it must not inherit file descriptors such as the lock of `flock narun
+        // start`. Its own session detaches it from the terminal, so a Ctrl-C for the node does not reach it.
+        // SAFETY: `prepare` makes only system calls that are safe between fork and exec.
         unsafe { command.pre_exec(prepare) };
         command.spawn().map_err(|cause| ClientError::Spawn { exe: self.exe.clone(), cause })
     }
 
-    /// Empties a log that a keeper of an older version has let grow. One of this version bounds its own.
+    /// Truncates a log that an older keeper has let grow. Current keepers rotate their own logs.
     fn shorten_log(&self) {
         let is_long = |file: &std::fs::Metadata| file.len() > 2 * LOG_LEN_MAX;
         if std::fs::metadata(&self.log).is_ok_and(|file| is_long(&file)) {
-            // It is tried again at the next start.
+            // Retried at the next start.
             let _ = log::open(&self.log).and_then(|log| log.set_len(0));
         }
     }
 
-    /// The end of the keeper's log.
+    /// The tail of the keeper's log.
     fn last_words(&self) -> String {
         let log = std::fs::read(&self.log).unwrap_or_default();
         let tail = &log[log.len().saturating_sub(QUOTE_LEN_MAX)..];
         String::from_utf8_lossy(tail).trim_end().to_owned()
     }
 
-    /// Ends what a keeper that is gone has left. It may have to wait, so it does not do so on the node's threads.
+    /// Kills the processes left by a dead keeper. This may block, so it runs on a blocking thread.
     pub(super) async fn sweep(&self) -> Result<usize, KeeperError> {
         let data_dir = self.data_dir.clone();
         let swept = tokio::task::spawn_blocking(move || sweep_leftovers(&data_dir)).await;

@@ -1,4 +1,4 @@
-//! Which ports the instances of this node have. Shell: the system says whether one is free.
+//! Assigns ports to this node's instances. Shell: asks the kernel whether a port is free.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddrV4;
@@ -11,21 +11,21 @@ use crate::exec::plan::{Kept, LaunchPlan};
 use crate::exec::ports::choose;
 use crate::ids::RunId;
 
-/// The ports that were given to runs. A program takes a moment until it listens.
+/// The ports assigned to runs. They must be remembered because a program does not listen immediately.
 #[derive(Debug, Default)]
 pub(super) struct Ports {
     given: BTreeMap<u16, RunId>,
 }
 
 impl Ports {
-    /// Those of what a keeper holds.
+    /// Recovers the assignments from a keeper's table.
     pub(super) fn of(kept: &[Kept]) -> Self {
         let alive = kept.iter().filter(|kept| kept.ended.is_none());
         let ports = alive.flat_map(|kept| kept.plan.ports.iter().map(|port| (port.port, kept.plan.run)));
         Self { given: ports.filter_map(|(port, run)| Some((port?, run))).collect() }
     }
 
-    /// Gives a program its ports, and tells it. Fails if one is in use.
+    /// Assigns a program's ports and adds them to its environment. Fails if a requested port is in use.
     pub(super) fn give(&mut self, plan: &mut LaunchPlan) -> Result<(), String> {
         if plan.ports.iter().all(|port| port.port.is_some()) {
             return Ok(());
@@ -48,19 +48,19 @@ impl Ports {
         Ok(())
     }
 
-    /// A run is over.
+    /// Releases the ports of a finished run.
     pub(super) fn ended(&mut self, run: &RunId) {
         self.given.retain(|_, of| of != run);
     }
 }
 
-/// Whether somebody listens on a TCP port. What cannot be found out is left to the program.
+/// Whether something is listening on a TCP port. If that cannot be determined, the program finds out itself.
 fn is_in_use(port: u16) -> bool {
     let Ok(socket) = socket(AddressFamily::Inet, SockType::Stream, SockFlag::SOCK_CLOEXEC, None) else { return false };
-    // Connections that have ended do not count (socket(7)).
+    // Ignore connections in TIME_WAIT (socket(7)).
     let _ = setsockopt(&socket, ReuseAddr, &true);
     let address = SockaddrIn::from(SocketAddrV4::new(std::net::Ipv4Addr::UNSPECIFIED, port));
-    // It is bound, and never listens.
+    // The socket is only bound; it never listens.
     bind(std::os::fd::AsRawFd::as_raw_fd(&socket), &address) == Err(Errno::EADDRINUSE)
 }
 

@@ -1,4 +1,4 @@
-//! What a child says of its start, as the keeper hears it. Shell; `launch` has the other end.
+//! The keeper's end of the socket on which a child reports its start. Shell; `launch` has the other end.
 
 use std::io::IoSliceMut;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, FromRawFd, OwnedFd, RawFd};
@@ -15,24 +15,24 @@ use crate::confinement::Enforced;
 use crate::exec::launch::{REPORT_ENFORCED, REPORT_FAILED, REPORT_LEN_MAX, REPORT_NOTIFY, REPORT_PORTS, REPORT_READY};
 use crate::exec::sandbox::network::PORTS_PART;
 
-/// Where a child says how its start goes.
+/// The socket on which a child reports the progress of its start.
 #[derive(Debug)]
 pub(super) struct Report(OwnedFd);
 
-/// What a child has said.
+/// A message from a starting child.
 #[derive(Debug)]
 pub(super) enum Reported {
-    /// This process is about to become the program.
+    /// This process is about to exec the program.
     Ready(Pid),
-    /// This is what the program will have of its confinement.
+    /// The confinement that will be in effect.
     Enforced(Enforced),
     /// The start has failed.
     Failed(String),
-    /// On these sockets the program reaches ports of the host; or why they have not arrived.
+    /// The sockets for the program's forwarded ports, or the error in receiving them.
     Ports(nix::Result<Vec<OwnedFd>>),
-    /// On this socket the program says how it is; none: it has not arrived.
+    /// The program's notification socket, or `None` if it was not received.
     Notify(Option<OwnedFd>),
-    /// Nothing more will come: the program runs, unless it was said to have failed.
+    /// No more messages follow. The program is running unless a failure was reported.
     Closed,
     /// Nothing yet.
     Nothing,
@@ -46,12 +46,12 @@ impl Report {
         Ok((Self(near), far))
     }
 
-    /// Takes back what was said so far, by a child that was reaped since.
+    /// Discards the messages of a child that has been reaped.
     pub(super) fn forget(&self) {
         while !matches!(self.next(), Reported::Nothing | Reported::Closed) {}
     }
 
-    /// The next word, without waiting.
+    /// Receives the next message without blocking.
     pub(super) fn next(&self) -> Reported {
         let mut buffer = [0; REPORT_LEN_MAX];
         let mut control = nix::cmsg_space!(UnixCredentials, [RawFd; PORTS_PART]);
@@ -67,7 +67,7 @@ impl Report {
                     match part {
                         ControlMessageOwned::ScmCredentials(who) => sender = Some(Pid::from_raw(who.pid())),
                         ControlMessageOwned::ScmRights(fds) => {
-                            // SAFETY: the kernel has just made these descriptors for us; nobody else knows of them.
+                            // SAFETY: the kernel has just created these file descriptors, so nothing else owns them.
                             sockets.extend(fds.into_iter().map(|fd| unsafe { OwnedFd::from_raw_fd(fd) }));
                         }
                         _ => {}
@@ -83,7 +83,7 @@ impl Report {
                 Err(_) => Reported::Closed,
             },
             ([REPORT_FAILED, text @ ..], _) => Reported::Failed(String::from_utf8_lossy(text).into_owned()),
-            // The kernel leaves out what would not fit into the keeper's table of descriptors.
+            // The kernel drops file descriptors that would exceed the keeper's limit.
             ([REPORT_PORTS], _) => Reported::Ports(if is_cut { Err(Errno::EMFILE) } else { Ok(sockets) }),
             ([REPORT_NOTIFY], _) => Reported::Notify(sockets.pop()),
             _ => Reported::Closed,

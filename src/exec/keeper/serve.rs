@@ -1,4 +1,4 @@
-//! The keeper's loop: one thread, one wait, one table. Shell.
+//! The keeper's single-threaded event loop. Shell.
 
 mod table;
 
@@ -25,36 +25,37 @@ use crate::exec::plan::Kept;
 use crate::ids::RunId;
 use crate::time::Mono;
 
-/// Most runs in the table. Each takes five descriptors, and the usual hard limit of them is 20,000 or more.
+/// The maximum number of runs in the table. Each needs five file descriptors, and the hard limit is usually at least
+/// 20,000.
 pub(super) const INSTANCES_MAX: usize = 4096;
 
-/// How many events one wait gives at most; the rest comes with the next.
+/// The maximum number of events per `epoll_wait`.
 const EVENTS_MAX: usize = 256;
 
-/// How many requests of the node are served before the instances' output gets its turn.
+/// The number of node requests served before yielding to the instances' output.
 const REQUESTS_MAX: usize = 64;
 
-/// How many instances are told in one message: few enough that most such messages fit a packet.
+/// The number of instances per `Holding` message: small enough that most messages fit in one packet.
 const HOLDING_PART: usize = 8;
 
-/// How long a killed tree may take to go before a keeper that is ending gives it up: only a process that hangs in the kernel
-/// takes longer than milliseconds.
+/// How long an exiting keeper waits for a killed process tree. Only a process that is stuck in the kernel takes more
+/// than milliseconds.
 const KILL_WAIT_MAX: Duration = Duration::from_secs(10);
 
-/// How soon a tree whose end was missed is looked at again. The kernel tells when a group empties; this is for kernels that
-/// do so too early.
+/// The polling interval for process trees that are exiting. The kernel signals when a cgroup becomes empty, but some
+/// kernels do so too early.
 const TREE_RECHECK: Duration = Duration::from_millis(100);
 
-/// How soon a log is tried again that has lost output: a disk that was full has room again when somebody has cleaned up.
+/// The retry interval for a log that has lost output. A full disk may have been cleaned up in the meantime.
 const RETELL_EVERY: Duration = Duration::from_secs(2);
 
-/// How long a command may take to end that was handed to a node which is gone.
+/// The grace period of a handed-over command whose node is gone.
 const HANDED_GRACE: Duration = Duration::from_secs(2);
 
-/// How long text waits that was typed into a terminal and begins like a secret: until then, more of it is looked for.
+/// How long terminal output that looks like the start of a secret is held back, waiting for the rest.
 pub(super) const ECHO_HELD: Duration = Duration::from_millis(20);
 
-/// What a keeper is made of.
+/// The resources that a keeper starts with.
 pub(super) struct Setup {
     pub(super) listener: OwnedFd,
     pub(super) signals: SignalFd,
@@ -62,35 +63,34 @@ pub(super) struct Setup {
     pub(super) options: Options,
 }
 
-/// The keeper.
 pub(super) struct Keeper {
     setup: Setup,
     epoll: Epoll,
     node: Option<Node>,
     instances: BTreeMap<RunId, Instance>,
-    /// The runs whose child was not reaped yet, by the child's number.
+    /// The runs whose child has not been reaped, by the child's PID.
     children: BTreeMap<Pid, RunId>,
-    /// The runs whose child was reaped and whose tree is awaited.
+    /// The runs whose child was reaped but whose process tree has not exited.
     ending: BTreeSet<RunId>,
-    /// The runs that are to be killed if they have not ended by then.
+    /// Deadlines at which runs are killed if still running.
     kills: BTreeSet<(Instant, RunId)>,
-    /// When the leases of runs end that have one.
+    /// The expiry times of leases.
     leases: BTreeMap<RunId, Mono>,
-    /// The runs by the numbers that their descriptors are waited on with; numbers are never used again.
+    /// The runs by their epoll numbers, which are never reused.
     numbers: BTreeMap<u64, RunId>,
     next_number: u64,
     escapees: Escapees,
-    /// Connections of instances that are over, by the same numbers: what was sent is still to be delivered.
+    /// Connections of finished instances that still have data to deliver, by epoll number.
     lingering: BTreeMap<u64, Forward>,
-    /// Open logs by their folders, with how many runs write there.
+    /// Open logs by directory, with the number of runs that write to each.
     logs: BTreeMap<PathBuf, (LogWriter, usize)>,
-    /// When text is shown that was typed, and might have become a secret.
+    /// When to release terminal output that was held back as a possible secret.
     echoes: BTreeMap<RunId, Instant>,
-    /// When logs are tried again that have lost output and could not say so.
+    /// When to retry logs that have lost output and could not record the loss.
     retell_at: Option<Instant>,
-    /// Since when no node is connected.
+    /// When the node disconnected.
     alone_since: Option<Instant>,
-    /// The keeper is ending; by when all must be over.
+    /// During shutdown, the deadline for all instances to exit.
     ending_by: Option<Instant>,
 }
 
@@ -104,7 +104,7 @@ enum Token {
 }
 
 impl Token {
-    /// The number for epoll: the kind or part in the low four bits.
+    /// The epoll data value, with the kind or part in the low four bits.
     fn number(self) -> u64 {
         match self {
             Token::Signals => 0,
@@ -153,12 +153,12 @@ impl Keeper {
         })
     }
 
-    /// How instances are held together.
+    /// How the processes of instances are tracked.
     pub(super) fn grouping(&self) -> &Grouping {
         &self.setup.means.grouping
     }
 
-    /// Serves until told to end and all instances are over.
+    /// Runs until a shutdown is requested and all instances have exited.
     pub(super) fn serve(&mut self) -> Result<(), KeeperError> {
         let mut events = [EpollEvent::empty(); EVENTS_MAX];
         loop {
@@ -186,7 +186,7 @@ impl Keeper {
         }
     }
 
-    /// Whether a keeper that is ending may go.
+    /// The keeper's result, once a shutdown is complete or has timed out.
     fn ended(&self) -> Option<Result<(), KeeperError>> {
         let by = self.ending_by?;
         let alive = || self.instances.values().filter(|instance| instance.is_alive());
@@ -215,7 +215,7 @@ impl Keeper {
         }
         while let Some((at, run)) = self.kills.first().copied().filter(|(at, _)| now >= *at) {
             self.kills.remove(&(at, run));
-            // What is over has nothing left that could be killed.
+            // A finished run has no processes to kill.
             if let Some(instance) = self.instances.get_mut(&run).filter(|instance| instance.is_alive()) {
                 instance.kill_tree();
             }
@@ -228,7 +228,7 @@ impl Keeper {
         self.tell_losses(now);
     }
 
-    /// Somebody else may run these from now on.
+    /// Kills runs whose lease has expired, because another node may start them.
     fn end_leases(&mut self) {
         if self.leases.is_empty() {
             return;
@@ -236,26 +236,26 @@ impl Keeper {
         let now = boot_clock();
         for (run, _) in self.leases.extract_if(.., |_, until| *until <= now) {
             if let Some(instance) = self.instances.get_mut(&run).filter(|instance| instance.is_alive()) {
-                tracing::warn!(instance = %instance.plan().instance, "killed: its lease is over");
+                tracing::warn!(instance = %instance.plan().instance, "killed: lease expired");
                 instance.kill_tree();
             }
         }
     }
 
-    /// The node has been away for so long that other nodes run these by now.
+    /// Stops replaceable instances. The node has been away long enough for other nodes to take them over.
     fn stop_replaceable(&mut self, now: Instant) {
         for (run, instance) in &mut self.instances {
             if instance.plan().replaceable && instance.is_alive() {
-                tracing::warn!(instance = %instance.plan().instance, "stopped: the node is away and others take over");
+                tracing::warn!(instance = %instance.plan().instance, "stopped: the node is gone and other nodes are taking over");
                 self.kills.extend(instance.stop(now, Duration::MAX).map(|at| (at, *run)));
             }
         }
     }
 
-    /// Ends all instances, each in the way of its plan and within `grace_max`; the keeper ends when they have.
+    /// Stops all instances according to their plans, within `grace_max`. The keeper exits after they have.
     fn shut_down(&mut self, grace_max: Duration) {
         let now = Instant::now();
-        tracing::info!(instances = self.instances.len(), ?grace_max, "ending");
+        tracing::info!(instances = self.instances.len(), ?grace_max, "shutting down");
         for (run, instance) in self.instances.iter_mut().filter(|(_, instance)| instance.is_alive()) {
             self.kills.extend(instance.stop(now, grace_max).map(|at| (at, *run)));
         }
@@ -266,7 +266,7 @@ impl Keeper {
     // Signals.
 
     fn read_signals(&mut self) {
-        // Several signals of one number arrive as one, so that all ended children are reaped whatever was read.
+        // Signals coalesce, so reap all exited children regardless of what was read.
         while let Ok(Some(signal)) = self.setup.signals.read_signal() {
             let number = i32::try_from(signal.ssi_signo).unwrap_or_default();
             if number == libc::SIGTERM || number == libc::SIGINT {
@@ -275,7 +275,7 @@ impl Keeper {
         }
         while let Some((child, status)) = next_ended() {
             let run = self.children.remove(&child);
-            // Any other child is an orphan out of some instance's tree.
+            // Any other child is an orphan from some instance's tree.
             self.escapees.reaped(child);
             if let Some(run) = run {
                 self.read_report(run);
@@ -304,26 +304,26 @@ impl Keeper {
                 tracing::warn!(%error, "refused a connection");
                 continue;
             }
-            // A node that connects anew may do so before its broken connection was noticed here.
-            self.drop_node("another connection took its place");
+            // A node may reconnect before the keeper notices that its old connection broke.
+            self.drop_node("replaced by another connection");
             let interest = EpollEvent::new(EpollFlags::EPOLLIN, Token::Node.number());
             match self.epoll.add(&socket, interest) {
                 Ok(()) => self.node = Some(Node::new(socket)),
-                Err(error) => tracing::warn!(%error, "cannot wait on a connection"),
+                Err(error) => tracing::warn!(%error, "cannot poll a connection"),
             }
         }
     }
 
     fn drop_node(&mut self, why: &str) {
         if let Some(node) = self.node.take() {
-            tracing::info!(why, "the node's connection has ended");
+            tracing::info!(why, "the node disconnected");
             let _ = self.epoll.delete(&node);
             if node.is_greeted {
                 self.alone_since = Some(Instant::now());
-                // A stop that the node has begun comes to its end without it.
+                // Complete any stops that the node has started.
                 let due = |(run, instance): (&RunId, &Instance)| Some((instance.kill_due()?, *run));
                 self.kills.extend(self.instances.iter().filter_map(due));
-                // Nobody gives these any input now, nor takes their output.
+                // No client is left to provide input to these commands or read their output.
                 let now = Instant::now();
                 let handed = self.instances.iter_mut().filter(|(_, one)| one.plan().is_handed() && one.is_alive());
                 self.kills.extend(handed.filter_map(|(run, one)| Some((one.stop(now, HANDED_GRACE)?, *run))));
@@ -346,7 +346,7 @@ impl Keeper {
         self.tell_with(event, Vec::new());
     }
 
-    /// The same, and hands over what belongs to it.
+    /// Queues an event along with file descriptors.
     fn tell_with(&mut self, event: Event, given: Vec<OwnedFd>) {
         if let Some(node) = self.node.as_mut().filter(|node| node.is_greeted) {
             node.tell(event, given);
@@ -369,7 +369,7 @@ impl Keeper {
     fn obey(&mut self, request: Request) {
         match request {
             Request::Hello { oldest, newest } => self.greet(oldest, newest),
-            _ if !self.node.as_ref().is_some_and(|node| node.is_greeted) => self.drop_node("it did not say hello"),
+            _ if !self.node.as_ref().is_some_and(|node| node.is_greeted) => self.drop_node("request before handshake"),
             Request::Launch { plan } | Request::Check { plan } => self.launch(*plan),
             Request::Signal { run, signal, why } => {
                 if let Some(instance) = self.instances.get_mut(&run) {
@@ -414,7 +414,7 @@ impl Keeper {
         let own = self.setup.options.speak_at_most;
         let Some(version) = message::agree(oldest, newest, own) else {
             let reason = format!(
-                "this keeper speaks the versions {} to {own}, the node {oldest} to {newest}",
+                "this keeper supports protocol versions {} to {own}, but the node supports {oldest} to {newest}",
                 message::VERSION_OLDEST,
             );
             node.tell(Event::Refused { reason }, Vec::new());
@@ -443,11 +443,11 @@ impl Keeper {
 /// This host's boot clock, as the node reads it.
 fn boot_clock() -> Mono {
     let time =
-        nix::time::ClockId::CLOCK_BOOTTIME.now().unwrap_or_else(|errno| unreachable!("a clock of Linux: {errno}"));
+        nix::time::ClockId::CLOCK_BOOTTIME.now().unwrap_or_else(|errno| unreachable!("Linux always has CLOCK_BOOTTIME: {errno}"));
     Mono(u64::try_from(std::time::Duration::from(time).as_millis()).unwrap_or(u64::MAX))
 }
 
-/// How long epoll may wait: rounded up, so that it does not wake a little too early and spin.
+/// The epoll timeout, rounded up so that the loop does not wake early and spin.
 fn timeout_until(deadline: Instant) -> EpollTimeout {
     let left = deadline.saturating_duration_since(Instant::now());
     let millis = left.as_micros().div_ceil(1000).min(60_000);

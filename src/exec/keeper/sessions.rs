@@ -1,4 +1,4 @@
-//! Who types into programs of this node, and waits for the keeper's word. Plain data of the client's task.
+//! Interactive sessions that are waiting for a response from the keeper. Plain data of the client's task.
 
 use std::collections::BTreeMap;
 use std::os::fd::OwnedFd;
@@ -8,16 +8,17 @@ use tokio::sync::oneshot;
 use crate::exec::plan::{Ended, LaunchPlan};
 use crate::ids::{InstanceId, RunId};
 
-/// A command that runs beside an instance.
+/// A command running alongside an instance.
 #[derive(Debug)]
 pub struct Beside {
-    /// The other ends of its terminal; or of its standard input, output and error.
+    /// The master side of the command's terminal, or the other ends of its standard input, output and error.
     pub ends: Vec<OwnedFd>,
-    /// How it has ended, or why it could not begin. Closed: the keeper has gone, and the command with it.
+    /// The exit status, or why the command could not start. A closed channel means that the keeper and the command are
+    /// gone.
     pub ended: oneshot::Receiver<Result<Ended, String>>,
 }
 
-/// Who waits for what.
+/// The callers that are waiting for commands and terminals.
 #[derive(Debug, Default)]
 pub(super) struct Sessions {
     commands: BTreeMap<RunId, Command>,
@@ -31,12 +32,12 @@ struct Command {
 }
 
 impl Sessions {
-    /// Somebody waits for a command to begin.
+    /// Registers a caller that waits for a command to start.
     pub(super) fn begins(&mut self, plan: &LaunchPlan, begun: oneshot::Sender<Result<Beside, String>>) {
         self.commands.insert(plan.run, Command { begun: Some(begun), ended: None });
     }
 
-    /// A command has begun. False where nobody waits for it any more.
+    /// Reports that a command has started. Returns false if no caller is waiting for it.
     pub(super) fn has_begun(&mut self, run: &RunId, ends: Vec<OwnedFd>) -> bool {
         let Some(command) = self.commands.get_mut(run) else { return false };
         let (ended, told) = oneshot::channel();
@@ -44,14 +45,14 @@ impl Sessions {
         command.begun.take().is_some_and(|begun| begun.send(Ok(Beside { ends, ended: told })).is_ok())
     }
 
-    /// A command has ended, or could not begin. False: it is none.
+    /// Reports that a command has exited or failed to start. Returns false if `run` is not a known command.
     pub(super) fn has_ended(&mut self, run: &RunId, outcome: Result<Ended, String>) -> bool {
         let Some(Command { begun, ended }) = self.commands.remove(run) else { return false };
-        // Whoever waited may have gone.
+        // The caller may have stopped waiting.
         match (ended, begun) {
             (Some(ended), _) => drop(ended.send(outcome)),
             (None, Some(begun)) => {
-                let error = outcome.err().unwrap_or_else(|| "it ended before it had begun".to_owned());
+                let error = outcome.err().unwrap_or_else(|| "the command exited before it started".to_owned());
                 drop(begun.send(Err(error)));
             }
             (None, None) => {}
@@ -59,20 +60,20 @@ impl Sessions {
         true
     }
 
-    /// Somebody wants to type into an instance.
+    /// Registers a caller that waits for an instance's terminal.
     pub(super) fn wants_terminal(&mut self, instance: InstanceId, answer: oneshot::Sender<Option<OwnedFd>>) {
         self.terminals.entry(instance).or_default().push(answer);
     }
 
-    /// Here is the other end of an instance's terminal, if it has one.
+    /// Delivers the master side of an instance's terminal, if it has one.
     pub(super) fn has_terminal(&mut self, instance: &InstanceId, terminal: Option<OwnedFd>) {
         for waiter in self.terminals.remove(instance).unwrap_or_default() {
-            // Whoever waited may have gone.
+            // The caller may have stopped waiting.
             let _ = waiter.send(terminal.as_ref().and_then(|terminal| terminal.try_clone().ok()));
         }
     }
 
-    /// The connection to the keeper has ended, and with it the commands.
+    /// Drops all sessions, because commands do not survive the connection to the keeper.
     pub(super) fn broke(&mut self) {
         *self = Self::default();
     }

@@ -1,8 +1,8 @@
-//! The keeper's socket: whole messages over SOCK_SEQPACKET (unix(7)). Shell.
+//! The keeper's socket, which carries whole messages over SOCK_SEQPACKET (unix(7)). Shell.
 //!
-//! A packet is a version byte, a form byte, and the message in CBOR. A message that is too long for one packet goes as a sealed
-//! memory file whose descriptor travels with the packet: a packet must fit the sender's buffer (about 200 KiB, and raising that
-//! needs a privilege), while the environment of one plan may be ten times as long. No call here ever waits.
+//! A packet is a version byte, a form byte, and the message in CBOR. A message that is too long for one packet is sent
+//! as a sealed memfd attached to the packet. A packet must fit in the send buffer (about 200 KiB; raising that requires
+//! a privilege), while a plan's environment may be ten times as large. No call in this module blocks.
 
 use std::ffi::OsStr;
 use std::fs::{self, File, Permissions};
@@ -20,26 +20,27 @@ use nix::sys::socket::{
 };
 use zeroize::Zeroizing;
 
-/// The socket's file name, as [`Layout::keeper_socket`](crate::node::layout::Layout::keeper_socket) has it.
+/// The socket's file name. Must match `Layout::keeper_socket`.
 pub(super) const SOCKET_NAME: &str = "keeper.sock";
 
-/// The version of the packet's form, not of the messages in it.
+/// The version of the packet format, which is separate from the protocol version.
 const PACKET_VERSION: u8 = 1;
 /// The message follows in the packet.
 const FORM_INLINE: u8 = 0;
-/// The message stands in the memory file that came along.
+/// The message is in the attached memfd.
 const FORM_FILE: u8 = 1;
-/// The message follows in the packet, and descriptors that belong to it came along.
+/// The message follows in the packet, and has file descriptors attached.
 const FORM_GIVEN: u8 = 2;
 
-/// Most descriptors that belong to a message: a program's input, output and errors.
+/// The maximum number of file descriptors per message: a program's standard input, output and error.
 const GIVEN_MAX: usize = 3;
 
-/// Longest packet: far below every kernel's default send buffer, so that dozens fit before a sender has to wait.
+/// The maximum packet length: far below any kernel's default send buffer, so that dozens fit before a sender must wait.
 const PACKET_LEN_MAX: usize = 16 * 1024;
-/// Longest message: exec allows 6 MiB of arguments and environment at most (execve(2)), and a plan holds little else.
+/// The maximum message length. Exec allows at most 6 MiB of arguments and environment (execve(2)), and a plan contains
+/// little else.
 const MESSAGE_LEN_MAX: u64 = 8 * 1024 * 1024;
-/// How many connections may wait to be accepted: there is one node, and it connects once.
+/// The listen backlog. There is only one node, and it connects once.
 const BACKLOG: i32 = 8;
 
 /// One end of a connection between node and keeper.
@@ -47,7 +48,7 @@ const BACKLOG: i32 = 8;
 pub(super) struct Socket(OwnedFd);
 
 impl Socket {
-    /// Sends one message. `WouldBlock` when the other side is slow: nothing was sent.
+    /// Sends one message. Fails with `WouldBlock`, having sent nothing, if the peer is slow.
     pub(super) fn send<T: minicbor::Encode<()>>(&self, message: &T) -> io::Result<()> {
         // A plan may hold secrets.
         let mut packet = Zeroizing::new(vec![PACKET_VERSION, FORM_INLINE]);
@@ -59,7 +60,7 @@ impl Socket {
         self.send_packet(&[PACKET_VERSION, FORM_FILE], &[file.as_raw_fd()])
     }
 
-    /// Sends a short message, and hands over [`GIVEN_MAX`] descriptors at most with it.
+    /// Sends a short message with up to [`GIVEN_MAX`] file descriptors.
     pub(super) fn send_with<T: minicbor::Encode<()>>(&self, message: &T, given: &[OwnedFd]) -> io::Result<()> {
         if given.is_empty() {
             return self.send(message);
@@ -78,13 +79,13 @@ impl Socket {
         Ok(())
     }
 
-    /// The next message; none when the other side has closed. `WouldBlock` when nothing is there yet, `InvalidData` when what
-    /// came is no message of ours.
+    /// Receives the next message, or `None` if the peer has closed. Fails with `WouldBlock` if no message is ready, and
+    /// with `InvalidData` if it is malformed.
     pub(super) fn receive<T: for<'b> minicbor::Decode<'b, ()>>(&self) -> io::Result<Option<T>> {
         Ok(self.receive_with()?.map(|(message, _)| message))
     }
 
-    /// The same, with the descriptors that came along.
+    /// Like [`Self::receive`], but also returns the attached file descriptors.
     pub(super) fn receive_with<T: for<'b> minicbor::Decode<'b, ()>>(&self) -> io::Result<Option<(T, Vec<OwnedFd>)>> {
         let mut buffer = [0; PACKET_LEN_MAX];
         let mut control = nix::cmsg_space!([RawFd; GIVEN_MAX]);
@@ -95,12 +96,12 @@ impl Socket {
             let mut given = Vec::new();
             for part in message.cmsgs()? {
                 if let ControlMessageOwned::ScmRights(fds) = part {
-                    // SAFETY: the kernel has just made these descriptors for us; nobody else knows of them.
+                    // SAFETY: the kernel has just created these file descriptors, so nothing else owns them.
                     given.extend(fds.into_iter().map(|fd| unsafe { OwnedFd::from_raw_fd(fd) }));
                 }
             }
             if message.flags.contains(MsgFlags::MSG_TRUNC) {
-                return Err(invalid("a packet is longer than any of ours"));
+                return Err(invalid("packet is too long"));
             }
             (message.bytes, given)
         };
@@ -113,15 +114,15 @@ impl Socket {
                 Ok(Some((decode(&Zeroizing::new(read_whole(file)?))?, Vec::new())))
             }
             ([version, ..], _) if *version != PACKET_VERSION => {
-                Err(invalid(&format!("a packet has the version {version}, expected {PACKET_VERSION}")))
+                Err(invalid(&format!("packet has version {version}, expected {PACKET_VERSION}")))
             }
-            _ => Err(invalid("a packet has an unknown form")),
+            _ => Err(invalid("unknown packet format")),
         }
     }
 }
 
 impl Socket {
-    /// The process at the other end, by the number that it had when the connection was made; none where it has none here.
+    /// The peer's PID at the time of connecting, or `None` if it is outside this PID namespace.
     pub(super) fn peer(&self) -> Option<i32> {
         getsockopt(self, PeerCredentials).ok().map(|peer| peer.pid()).filter(|pid| *pid > 0)
     }
@@ -147,7 +148,7 @@ fn decode<T: for<'b> minicbor::Decode<'b, ()>>(bytes: &[u8]) -> io::Result<T> {
     minicbor::decode(bytes).map_err(|e| io::Error::new(io::ErrorKind::InvalidData, e))
 }
 
-/// A memory file that nobody can change any more.
+/// Creates a sealed memfd that contains `bytes`.
 fn sealed_file(bytes: &[u8]) -> io::Result<File> {
     if bytes.len() as u64 > MESSAGE_LEN_MAX {
         return Err(invalid(&format!("a message of {} bytes is over the limit of {MESSAGE_LEN_MAX}", bytes.len())));
@@ -159,22 +160,22 @@ fn sealed_file(bytes: &[u8]) -> io::Result<File> {
     Ok(file)
 }
 
-/// Reads a memory file; one that is not sealed is refused, since it could be any file, or change while it is read.
+/// Reads a memfd. An unsealed file is refused, because it could be any file, or could change during the read.
 fn read_whole(mut file: File) -> io::Result<Vec<u8>> {
     let seals = fcntl(&file, FcntlArg::F_GET_SEALS).map(SealFlag::from_bits_retain);
     if !seals.is_ok_and(|seals| seals.contains(SealFlag::F_SEAL_WRITE | SealFlag::F_SEAL_GROW)) {
-        return Err(invalid("a message came in a file that is not sealed"));
+        return Err(invalid("message file is not sealed"));
     }
     let mut bytes = Vec::new();
     file.rewind()?;
     file.take(MESSAGE_LEN_MAX + 1).read_to_end(&mut bytes)?;
     if bytes.len() as u64 > MESSAGE_LEN_MAX {
-        return Err(invalid("a message is over the limit"));
+        return Err(invalid("message is over the size limit"));
     }
     Ok(bytes)
 }
 
-/// Makes the listening socket in `data_dir`, mode 0600, in place of one that a dead keeper has left.
+/// Creates the listening socket in `data_dir` with mode 0600, replacing a dead keeper's socket.
 pub(super) fn listen(data_dir: &Path) -> io::Result<OwnedFd> {
     let path = data_dir.join(SOCKET_NAME);
     match fs::remove_file(&path) {
@@ -184,23 +185,23 @@ pub(super) fn listen(data_dir: &Path) -> io::Result<OwnedFd> {
     let fd = seqpacket()?;
     let (_folder, address) = address(data_dir)?;
     socket::bind(fd.as_raw_fd(), &address)?;
-    // Nobody can connect before `listen`, so there is no moment at which the socket stands open to others.
+    // No client can connect before `listen`, so the socket is never open to other users.
     fs::set_permissions(&path, Permissions::from_mode(0o600))?;
     socket::listen(&fd, Backlog::new(BACKLOG)?)?;
     Ok(fd)
 }
 
-/// Accepts one connection; none when nobody waits.
+/// Accepts one connection, or returns `None` if none is pending.
 pub(super) fn accept(listener: &OwnedFd) -> io::Result<Option<Socket>> {
     match socket::accept4(listener.as_raw_fd(), SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK) {
-        // SAFETY: the kernel has just made this descriptor for us; nobody else knows of it.
+        // SAFETY: the kernel has just created this file descriptor, so nothing else owns it.
         Ok(fd) => Ok(Some(Socket(unsafe { OwnedFd::from_raw_fd(fd) }))),
         Err(Errno::EAGAIN | Errno::ECONNABORTED | Errno::EINTR) => Ok(None),
         Err(e) => Err(e.into()),
     }
 }
 
-/// Connects to the keeper of `data_dir`. `NotFound` or `ConnectionRefused` when there is none.
+/// Connects to the keeper of `data_dir`. Fails with `NotFound` or `ConnectionRefused` if there is no keeper.
 pub(super) fn connect(data_dir: &Path) -> io::Result<Socket> {
     let fd = seqpacket()?;
     let (_folder, address) = address(data_dir)?;
@@ -213,8 +214,8 @@ fn seqpacket() -> io::Result<OwnedFd> {
     Ok(socket::socket(AddressFamily::Unix, SockType::SeqPacket, flags, None)?)
 }
 
-/// The socket's address by way of an open descriptor of its folder, which must live until the address was used: the address
-/// of a unix socket holds 108 bytes, and a data directory's path may be longer than that.
+/// Addresses the socket through a file descriptor of its directory, which must stay open until the address has been
+/// used. A Unix socket address holds only 108 bytes, and a data directory's path may be longer.
 fn address(data_dir: &Path) -> io::Result<(File, UnixAddr)> {
     let flags = libc::O_PATH | libc::O_DIRECTORY;
     let folder = File::options().read(true).custom_flags(flags).open(data_dir)?;

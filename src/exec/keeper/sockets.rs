@@ -1,6 +1,6 @@
-//! Listening sockets that outlive the instances that they are handed to. Shell.
+//! Listening sockets that outlive the instances to which they are passed. Shell.
 //!
-//! All instances of a service on this node share them. While one ends and the next begins, connections wait in the socket's queue.
+//! All instances of a service on this node share the sockets. During a restart, connections wait in the socket's queue.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -24,15 +24,15 @@ use crate::ids::ServiceName;
 pub(super) struct Sockets(BTreeMap<ServiceName, Vec<(GivenSocket, OwnedFd)>>);
 
 impl Sockets {
-    /// Opens what a plan asks for and is not open yet, and closes what its service does not ask for any more. `own` are the processes of the
-    /// service: one that has opened such a port itself is about to be replaced.
+    /// Opens the plan's missing sockets, and closes those that the service does not need any more. `own` lists the
+    /// service's processes; if one of them has bound a port itself, it is about to be replaced.
     pub(super) fn open(&mut self, plan: &LaunchPlan, own: &[i32]) -> Result<(), String> {
         if plan.sockets.len() > SOCKETS_MAX {
-            return Err(format!("{} sockets are too many, {SOCKETS_MAX} can be handed over", plan.sockets.len()));
+            return Err(format!("too many sockets: {}, the limit is {SOCKETS_MAX}", plan.sockets.len()));
         }
         let service = &plan.instance.service;
         if plan.check.is_some() {
-            // Whether it could be had: not by others, that is.
+            // Check only that nothing outside the service holds the port.
             let is_held = |asked: &GivenSocket| {
                 self.0.get(service).is_some_and(|held| held.iter().any(|(one, _)| same(one, asked)))
             };
@@ -44,7 +44,7 @@ impl Sockets {
             });
         }
         if plan.sockets.is_empty() {
-            // A command that runs before an update has none, and its service may.
+            // A `preDeploy` command has no sockets, but its service may have some.
             if plan.instead.is_empty() {
                 self.0.remove(service);
             }
@@ -69,21 +69,21 @@ impl Sockets {
         outcome
     }
 
-    /// Who has the port of a socket, as far as that is known.
+    /// A hint about what holds a socket's port.
     fn holder(&self, asked: &GivenSocket, own: &[i32]) -> String {
         let has_port = |held: &[(GivenSocket, OwnedFd)]| {
             held.iter().any(|(one, _)| (one.address.port(), one.protocol) == (asked.address.port(), asked.protocol))
         };
         if let Some((other, _)) = self.0.iter().find(|(_, held)| has_port(held)) {
-            return format!("; the service `{other}` has it");
+            return format!("; the port is used by the service `{other}`");
         }
         match listens(own, asked) {
-            true => "; a running instance of the service has it: stop the service, and start it again".to_owned(),
-            false => "; `ss -ltnup` shows who has it".to_owned(),
+            true => "; the port is used by a running instance of the service: stop the service and start it again".to_owned(),
+            false => "; `ss -ltnup` shows which process is using it".to_owned(),
         }
     }
 
-    /// The open sockets of a plan, in its order.
+    /// The plan's open sockets, in the plan's order.
     pub(super) fn of(&self, plan: &LaunchPlan) -> Vec<BorrowedFd<'_>> {
         let held = self.0.get(&plan.instance.service).map_or(&[][..], Vec::as_slice);
         let find =
@@ -91,19 +91,19 @@ impl Sockets {
         plan.sockets.iter().filter_map(find).collect()
     }
 
-    /// Closes those of all other services.
+    /// Closes the sockets of all other services.
     pub(super) fn keep(&mut self, services: &[ServiceName]) {
         let services: BTreeSet<&ServiceName> = services.iter().collect();
         self.0.retain(|service, _| services.contains(service));
     }
 }
 
-/// Whether both are one socket, whatever they are called.
+/// Whether both have the same address and protocol, regardless of name.
 fn same(one: &GivenSocket, other: &GivenSocket) -> bool {
     (one.address, one.protocol) == (other.address, other.protocol)
 }
 
-/// Whether one of these processes has opened the port of a socket itself, as far as this process may know.
+/// Whether one of these processes has bound the socket's port itself, as far as `/proc` reveals.
 fn listens(processes: &[i32], asked: &GivenSocket) -> bool {
     if processes.is_empty() {
         return false;
@@ -143,7 +143,7 @@ fn new(asked: &GivenSocket) -> Result<OwnedFd, String> {
         )
     };
     match bound(asked.address, asked.protocol) {
-        // All addresses, on a host without IPv6.
+        // The wildcard address on a host without IPv6.
         Err(Errno::EAFNOSUPPORT | Errno::EADDRNOTAVAIL) if asked.address.ip().is_unspecified() => {
             bound(SocketAddr::new(Ipv4Addr::UNSPECIFIED.into(), asked.address.port()), asked.protocol).map_err(failed)
         }
@@ -156,7 +156,7 @@ fn bound(address: SocketAddr, protocol: Protocol) -> nix::Result<OwnedFd> {
     let kind = if protocol == Protocol::Udp { SockType::Datagram } else { SockType::Stream };
     let socket = socket(family, kind, SockFlag::SOCK_CLOEXEC, None)?;
     if protocol == Protocol::Tcp {
-        // Connections of the last program that have ended are not in the way.
+        // Ignore the previous program's connections in TIME_WAIT.
         setsockopt(&socket, ReuseAddr, &true)?;
     }
     bind(socket.as_raw_fd(), &SockaddrStorage::from(address))?;
@@ -184,10 +184,10 @@ mod tests {
         let mut sockets = Sockets::default();
         let error = sockets.open(&plan, &[]).unwrap_err();
         let told =
-            format!("cannot listen on tcp `{address}` (`http`): address already in use; `ss -ltnup` shows who has it");
+            format!("cannot listen on tcp `{address}` (`http`): address already in use; `ss -ltnup` shows which process is using it");
         assert_eq!(error, told);
         let own = [std::process::id().cast_signed()];
-        assert!(sockets.open(&plan, &own).unwrap_err().ends_with("stop the service, and start it again"));
+        assert!(sockets.open(&plan, &own).unwrap_err().ends_with("stop the service and start it again"));
         let check = Check { stand_in: None, refresh: None, probe: None };
         sockets.open(&LaunchPlan { check: Some(check), ..plan.clone() }, &own).unwrap();
         drop(free);

@@ -1,4 +1,4 @@
-//! The keeper's side of a start: the pipes, the group, the fork. Shell.
+//! The keeper's side of a start: creates the pipes and the cgroup, and forks. Shell.
 
 use std::cell::Cell;
 use std::fs::File;
@@ -34,28 +34,28 @@ use crate::exec::shortcut::Shortcut;
 use crate::exec::systemd;
 use crate::exec::terminal;
 
-/// How the processes of an instance are held together.
+/// How the processes of an instance are tracked.
 #[derive(Debug)]
 pub(super) enum Grouping {
-    /// By a control group each.
+    /// One cgroup per instance.
     Groups {
-        /// Above them.
+        /// The parent of the instances' cgroups.
         base: BaseGroup,
-        /// Whether children can be born in their groups; else they move there themselves.
+        /// Whether children can start directly in their cgroups. Otherwise they move themselves.
         by_birth: bool,
     },
-    /// By a PID namespace each.
+    /// One PID namespace per instance.
     Namespaces {
-        /// Why not by control groups.
+        /// Why cgroups are unavailable.
         why: String,
-        /// Where their inits are written down.
+        /// Where the inits are recorded.
         data_dir: PathBuf,
     },
 }
 
 impl Grouping {
-    /// Tries whether groups can really be made and entered here: what may be written says little about what the kernel lets
-    /// a process move between.
+    /// Tests whether cgroups can actually be created and entered. File permissions do not show whether the kernel will
+    /// allow a migration.
     pub(super) fn find(data_dir: &Path) -> Self {
         match Self::try_groups(data_dir) {
             Ok((base, by_birth)) => Self::Groups { base, by_birth },
@@ -77,7 +77,7 @@ impl Grouping {
     }
 }
 
-/// Whether a child of this process can be born in `group`: older kernels and some policies of seccomp have no clone3.
+/// Whether a child can start directly in `group`. Older kernels lack clone3, and some seccomp policies block it.
 fn is_born_in(group: &Group) -> bool {
     let Ok(directory) = group.directory() else { return false };
     // SAFETY: the keeper has one thread.
@@ -88,7 +88,7 @@ fn is_born_in(group: &Group) -> bool {
     }
 }
 
-/// Has a child of this process enter `group`, and end.
+/// Forks a child that enters `group` and exits.
 fn enter_in_child(group: &Group) -> Result<(), GroupError> {
     let failed = |errno| GroupError::Probe { cause: io::Error::from(errno) };
     // SAFETY: the keeper has one thread.
@@ -105,9 +105,9 @@ fn enter_in_child(group: &Group) -> Result<(), GroupError> {
     }
 }
 
-/// Ends a child that only tried something.
+/// Exits a child that was forked only as a test.
 fn end(code: i32) -> ! {
-    // SAFETY: ends this process at once, without the keeper's exit handlers.
+    // SAFETY: exits immediately, without running the keeper's exit handlers.
     unsafe { libc::_exit(code) }
 }
 
@@ -123,7 +123,7 @@ fn wait_for(child: Pid) -> nix::Result<i32> {
     }
 }
 
-/// The next ended child of this process, with its wait status, if one has ended.
+/// Reaps one exited child, if any, and returns its PID and wait status.
 pub(super) fn next_ended() -> Option<(Pid, i32)> {
     let mut status = 0;
     // SAFETY: writes the status to a local.
@@ -131,29 +131,28 @@ pub(super) fn next_ended() -> Option<(Pid, i32)> {
     (pid > 0).then(|| (Pid::from_raw(pid), status))
 }
 
-/// What holds the processes of one run together: one of these at least.
+/// What tracks a run's processes. At least one field is set.
 #[derive(Debug)]
 pub(super) struct Tree {
-    /// A control group.
     pub(super) group: Option<Watched>,
     /// A PID namespace, whose init is the keeper's child.
     pub(super) init: Option<Init>,
 }
 
-/// The control group of a run.
+/// The cgroup of a run.
 #[derive(Debug)]
 pub(super) struct Watched {
     pub(super) group: Group,
-    /// Ready (EPOLLPRI) when the group empties.
+    /// Reports EPOLLPRI when the cgroup becomes empty.
     pub(super) events: File,
 }
 
-/// What the keeper knows of an init.
+/// The keeper's state for an init.
 #[derive(Debug)]
 pub(super) struct Init {
-    /// Where it writes the program's wait status.
+    /// The pipe on which the init writes the program's wait status.
     pub(super) status: File,
-    /// Says to a later keeper that it was there, where no group does.
+    /// Lets a later keeper find the init when there is no cgroup.
     pub(super) record: Option<Record>,
 }
 
@@ -165,29 +164,29 @@ pub(super) struct Spawned {
     pub(super) tree: Tree,
     pub(super) ends: Ends,
     pub(super) report: Report,
-    /// What of its limits and namespaces was asked for and left out, since it need not have all, a line each.
+    /// Requested limits and namespaces that a best-effort start skipped, one line each.
     pub(super) missing: Vec<String>,
 }
 
 /// The other ends of a program's input and output.
 #[derive(Debug)]
 pub(super) struct Ends {
-    /// Of standard input, where somebody gives it some.
+    /// Standard input, if a client provides input.
     pub(super) stdin: Option<File>,
-    /// Of standard output; or of its terminal, which is all three.
+    /// Standard output, or the terminal that serves as all three streams.
     pub(super) stdout: File,
-    /// Of standard error; none where that is a terminal.
+    /// Standard error; `None` with a terminal.
     pub(super) stderr: Option<File>,
 }
 
-/// Their ends in the program. Without standard input it reads nothing.
+/// The program's own ends of its input and output. Without `stdin` it reads from `/dev/null`.
 struct OwnEnds {
     stdin: Option<OwnedFd>,
     stdout: OwnedFd,
     stderr: OwnedFd,
 }
 
-/// Makes a plan's input and output.
+/// Creates the pipes or the terminal for a plan.
 fn ends(plan: &LaunchPlan) -> Result<(OwnEnds, Ends), SpawnError> {
     if let Some(size) = plan.terminal {
         let failed = |errno: Errno| SpawnError::Terminal(errno.into());
@@ -203,12 +202,12 @@ fn ends(plan: &LaunchPlan) -> Result<(OwnEnds, Ends), SpawnError> {
     Ok((own, Ends { stdin, stdout, stderr: Some(stderr) }))
 }
 
-/// What the keeper starts programs with.
+/// The context in which the keeper starts programs.
 pub(super) struct Means {
     pub(super) grouping: Grouping,
-    /// The limit of open files that the keeper was started with.
+    /// The open file limit that the keeper was started with.
     pub(super) open_files: (rlim_t, rlim_t),
-    /// The signals that it ignores.
+    /// The signals that the keeper ignores.
     pub(super) ignored: Ignored,
     pub(super) closed_groups: Closed,
     pub(super) last_filter: LastFilter,
@@ -217,7 +216,8 @@ pub(super) struct Means {
     pub(super) sockets: Sockets,
 }
 
-/// Forks the run of `plan`, whose service has these processes already. What becomes of it comes through the report.
+/// Forks the run of `plan`. `own` lists the existing processes of its service. The outcome arrives on the report
+/// socket.
 pub(super) fn spawn(
     plan: &LaunchPlan,
     shortcut: Option<Shortcut>,
@@ -280,7 +280,7 @@ pub(super) fn spawn(
         }
         Err(error) => {
             if let Some(Watched { group, .. }) = watched {
-                // It is empty, and the next sweep removes what cannot be removed now.
+                // The cgroup is empty. If removal fails, the next sweep removes it.
                 let _ = group.remove();
             }
             Err(error)
@@ -288,7 +288,7 @@ pub(super) fn spawn(
     }
 }
 
-/// Makes the group of a run.
+/// Creates the cgroup of a run.
 fn watched(base: &BaseGroup, plan: &LaunchPlan) -> Result<Watched, LaunchError> {
     let group = base.instance(plan)?;
     match group.events() {
@@ -300,7 +300,7 @@ fn watched(base: &BaseGroup, plan: &LaunchPlan) -> Result<Watched, LaunchError> 
     }
 }
 
-/// Where there is no group to tell of it, an init is written down.
+/// Records an init, if there is no cgroup through which to find it.
 fn record(grouping: &Grouping, init: Pid) -> Option<Record> {
     match grouping {
         Grouping::Groups { .. } => None,
@@ -310,13 +310,14 @@ fn record(grouping: &Grouping, init: Pid) -> Option<Record> {
 
 struct Forked {
     child: Pid,
-    /// There where the child is an init.
+    /// Set if the child is an init.
     status: Option<File>,
     report: Report,
     missing: Vec<String>,
 }
 
-/// Tries the run in a child that borrows the keeper's memory, where that can be done; none where it cannot, or has not come to anything.
+/// Tries to start the run in a child that borrows the keeper's memory. Returns `None` if that is not possible or the
+/// attempt failed.
 fn borrow_run(
     outputs: &Start<'_>,
     grouping: &Grouping,
@@ -329,61 +330,62 @@ fn borrow_run(
     if !borrow::IS_KNOWN || !could_borrow(outputs.plan) {
         return Ok(None);
     }
-    // A script's interpreter may be anywhere, and what is wrong with a binary is said by the fork.
+    // A script's interpreter could be on any file system. Errors with the binary are reported by the fork.
     let Some(binary) = Binary::open(outputs.plan).ok().filter(|binary| !binary.is_script) else { return Ok(None) };
     let directory = group.directory().map_err(LaunchError::from)?;
     let start =
         Start { group: Some(group), is_born_in_group: true, may_wait: false, binary: Some(&binary), ..*outputs };
     let has_failed = Cell::new(false);
-    // SAFETY: the keeper has one thread. The order gives back what it allocates, and touches nothing of the keeper's but the note.
+    // SAFETY: the keeper has one thread. `try_order` frees what it allocates, and modifies only `has_failed`.
     let child = unsafe { borrow::fork(Some(directory.as_fd()), &|| try_order(&start, &has_failed)) };
-    // Whatever the matter is, a fork will do, or say it.
+    // On any error, fall back to a fork, which either succeeds or reports the error.
     let Ok(child) = child else { return Ok(None) };
     let instance = &outputs.plan.instance;
     if !has_failed.get() {
         tracing::debug!(%instance, "started in borrowed memory");
         return Ok(Some(child));
     }
-    tracing::debug!(%instance, "not started in borrowed memory, to be forked");
-    // It has ended, so that this does not wait; and nothing that it has said holds.
+    tracing::debug!(%instance, "cannot start in borrowed memory; falling back to fork");
+    // The child has exited, so this does not block. Its reports are void.
     let _ = wait_for(child);
     report.forget();
     Ok(None)
 }
 
-/// Whether the start of a plan can be trusted not to hold up the keeper, which waits for it where its memory is borrowed: that nobody
-/// who could not do so to the keeper can stop it, and that it is not made to wait for long. What the kernel opens itself on the way
-/// (loaders of libraries) is the host's own.
+/// Whether a plan's start cannot stall the keeper, which is suspended while its memory is borrowed. The child must not
+/// be stoppable by a process that could not stop the keeper, and must not block for long. Files that the kernel opens
+/// during exec, such as the dynamic loader, belong to the host and are trusted.
 fn could_borrow(plan: &LaunchPlan) -> bool {
-    /// With less a start could use up its share of a period (100 ms), and would wait for the next: it takes a millisecond of the ten.
+    /// With a lower limit, a start could exhaust its quota and wait for the next 100 ms period. A start uses 1 ms of
+    /// the 10 ms that this allows.
     const CPU_MILLICORES_MIN: u32 = 100;
     let confinement = &plan.confinement;
     let limits = &confinement.limits;
-    // Another user's processes could stop it as soon as it is that user's (kill(2)).
+    // After a change of user, that user's processes could stop the child (kill(2)).
     confinement.user.is_none()
-        // It forks, which nobody may who has borrowed memory.
+        // These fork, which is forbidden with borrowed memory.
         && plan.check.is_none()
         && plan.before.is_empty()
         && plan.instead.is_empty()
-        // To become a session's terminal may take a lock that others hold.
+        // Acquiring a controlling terminal may need a contended lock.
         && plan.terminal.is_none()
-        // It is told what this takes to find out.
+        // The systemd protocols need extra setup in the child.
         && !systemd::is_asked(plan)
-        // The child of a namespace's init is a fork anyway, and a network's file may be anywhere.
+        // A program under an init is forked anyway, and a network namespace file could be on any file system.
         && namespaces::asked(confinement).is_empty()
         && confinement.network == Network::Host
-        // A group of others', whose share of the processors they may have used up.
+        // Other processes in the parent cgroup may have exhausted its CPU quota.
         && limits.cgroup_parent.is_none()
         && (limits.cpu_millicores == 0 || limits.cpu_millicores >= CPU_MILLICORES_MIN)
-        // They may be large.
+        // Files and volumes may be large.
         && plan.files.is_empty()
         && plan.volumes.is_empty()
-        // It may be anywhere.
+        // The interpreter could be on any file system.
         && plan.interpreter.is_none()
         && (!plan.is_of_host() || is_near(&plan.binary))
 }
 
-/// Forks into the namespaces that hold the tree (`held`), and into those that the plan asks for.
+/// Forks into the namespaces that track the process tree (`held`) and those that the plan requests.
 fn fork_run(
     outputs: &Start<'_>,
     held: CloneFlags,
@@ -406,7 +408,8 @@ fn fork_run(
         let forked = unsafe { clone::fork(all, directory.as_ref().map(AsFd::as_fd)) };
         let child = forked.map_err(|errno| namespaces::refused(all, errno))?;
         if child.is_none() {
-            // The child tells by the other end of the report whether the keeper lives; its own copy would hide that.
+            // The child detects the keeper's death by the closing of the report's other end, which its own copy would
+            // keep open.
             drop(report.take());
             let user = all.contains(CloneFlags::CLONE_NEWUSER).then_some(user);
             let start = Start { group, is_born_in_group: by_birth, spaces, user, ..*outputs };
@@ -426,7 +429,7 @@ fn fork_run(
         forked => forked,
     };
     let child = match (forked, grouping) {
-        (Ok(child), _) => child.expect("the child does not come back"),
+        (Ok(child), _) => child.expect("the child does not return"),
         (Err(cause), Grouping::Namespaces { why, .. }) if wanted == held => {
             return Err(SpawnError::NoTree { cause, why: why.clone() });
         }
@@ -436,7 +439,8 @@ fn fork_run(
     Ok(Forked { child, status, report: report.expect("only a child drops it"), missing })
 }
 
-/// Tries one by one what can be had of namespaces; gives those, beside `held`, and a line for each of the others.
+/// Tests the requested namespaces one by one. Returns the available ones together with `held`, and a warning for each
+/// of the others.
 fn possible(held: CloneFlags, asked: &[(&'static str, CloneFlags)]) -> (CloneFlags, Vec<String>) {
     let (mut spaces, mut missing) = (held, Vec::new());
     for (name, flags) in asked {
@@ -444,34 +448,34 @@ fn possible(held: CloneFlags, asked: &[(&'static str, CloneFlags)]) -> (CloneFla
         match unsafe { clone::fork(namespaces::with_user(spaces | *flags), None) } {
             Ok(None) => end(0),
             Ok(Some(child)) => {
-                // Whatever has become of it: that it was forked is the answer.
+                // The fork succeeded, so the child's exit status is irrelevant.
                 let _ = wait_for(child);
                 spaces |= *flags;
             }
-            Err(errno) => missing.push(format!("a {name} namespace of its own: {}", Cause::from(errno))),
+            Err(errno) => missing.push(format!("a private {name} namespace: {}", Cause::from(errno))),
         }
     }
     (spaces, missing)
 }
 
-/// Why a run could not even be forked.
+/// Why a run could not be forked.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum SpawnError {
     #[error(transparent)]
     Launch(#[from] LaunchError),
-    #[error("{cause}, and no control group can be used either: {why}")]
+    #[error("{cause}, and cgroups are unavailable too: {why}")]
     NoTree { cause: LaunchError, why: String },
-    #[error("cannot make a pipe for descriptor {number}: {cause}")]
+    #[error("cannot create a pipe for file descriptor {number}: {cause}")]
     Pipe { number: i32, cause: Cause },
-    #[error("cannot make a terminal: {0}")]
+    #[error("cannot create a terminal: {0}")]
     Terminal(Cause),
     #[error("{0}")]
     Sockets(String),
-    #[error("cannot make a socket for the report of the start: {0}")]
+    #[error("cannot create the start report socket: {0}")]
     Report(Cause),
 }
 
-/// A pipe whose read end never waits.
+/// Creates a pipe with a non-blocking read end.
 fn pipe(number: i32) -> Result<(File, OwnedFd), SpawnError> {
     let failed = |e: Errno| SpawnError::Pipe { number, cause: e.into() };
     let (read, write) = unistd::pipe2(OFlag::O_CLOEXEC).map_err(failed)?;
@@ -479,7 +483,7 @@ fn pipe(number: i32) -> Result<(File, OwnedFd), SpawnError> {
     Ok((File::from(read), write))
 }
 
-/// A pipe whose write end never waits: the read end, and that.
+/// Creates a pipe with a non-blocking write end. Returns the read end first.
 fn input_pipe() -> Result<(OwnedFd, File), SpawnError> {
     let failed = |e: Errno| SpawnError::Pipe { number: libc::STDIN_FILENO, cause: e.into() };
     let (read, write) = unistd::pipe2(OFlag::O_CLOEXEC).map_err(failed)?;
@@ -487,8 +491,8 @@ fn input_pipe() -> Result<(OwnedFd, File), SpawnError> {
     Ok((read, File::from(write)))
 }
 
-/// What the init of a namespace handed on, if it came to that: the program's wait status, and how many processes it had
-/// left behind.
+/// Reads the report of a namespace's init, if it wrote one: the program's wait status, and the number of processes that
+/// it left behind.
 pub(super) fn handed_on(mut told: &File) -> Option<(i32, u32)> {
     let mut next = || {
         let mut raw = [0; 4];

@@ -1,4 +1,4 @@
-//! What a program says of itself by sd_notify(3). Shell.
+//! A program's status notifications through sd_notify(3). Shell.
 
 use std::io::ErrorKind;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
@@ -7,24 +7,24 @@ use std::time::{Duration, Instant};
 
 use crate::exec::plan::Probe;
 
-/// Longest message, in bytes: what systemd takes.
+/// The maximum message length in bytes, as in systemd.
 const LEN_MAX: usize = 4096;
 
-/// Longest status that is kept, in bytes.
+/// The maximum length of a stored status, in bytes.
 const STATUS_LEN_MAX: usize = 256;
 
-/// How many messages are read before other instances get their turn.
+/// The number of messages read before yielding to other instances.
 const MESSAGES_MAX: usize = 64;
 
-/// The socket on which a program speaks, and what it has said.
+/// A program's notification socket and the state that it has reported.
 #[derive(Debug)]
 pub(super) struct Told {
     socket: UnixDatagram,
     is_ready: bool,
     is_stopping: bool,
-    /// When it was well.
+    /// When the program last reported being ready or healthy.
     well_at: Instant,
-    /// It asks to be restarted.
+    /// Whether the program has requested a restart.
     is_ill: bool,
     status: String,
 }
@@ -41,7 +41,7 @@ impl Told {
         }
     }
 
-    /// Takes in what has arrived. Descriptors that come along are dropped, as sd_notify_barrier(3) waits for.
+    /// Processes pending messages. Attached file descriptors are closed, as sd_notify_barrier(3) expects.
     pub(super) fn hear(&mut self) {
         let mut buffer = [0; LEN_MAX];
         for _ in 0..MESSAGES_MAX {
@@ -68,15 +68,15 @@ impl Told {
         }
     }
 
-    /// What speaks against its being well.
+    /// Why the program is unhealthy, if it is.
     pub(super) fn wrong(&self, probe: &Probe) -> Option<String> {
         let silent_max = probe.silent_max_ms.map(Duration::from_millis);
         let wrong = match silent_max {
-            _ if self.is_ill => "it says that it is not well (WATCHDOG=trigger)".to_owned(),
+            _ if self.is_ill => "it says that it is unhealthy (WATCHDOG=trigger)".to_owned(),
             _ if self.is_stopping => "it says that it is stopping".to_owned(),
             _ if !self.is_ready => "it has not said that it is ready (READY=1)".to_owned(),
             Some(silent_max) if self.well_at.elapsed() > silent_max => {
-                format!("it has not said for {} s that it is well (WATCHDOG=1)", self.well_at.elapsed().as_secs())
+                format!("it has not said for {} s that it is healthy (WATCHDOG=1)", self.well_at.elapsed().as_secs())
             }
             _ => return None,
         };
@@ -120,6 +120,6 @@ mod tests {
         assert_eq!(after("WATCHDOG=1", Some(60_000)), None);
         assert!(after("X_OWN=1", Some(0)).unwrap().contains("WATCHDOG=1"));
         assert!(after("STOPPING=1", None).unwrap().contains("stopping"));
-        assert!(after("READY=1\nWATCHDOG=trigger", None).unwrap().contains("not well"));
+        assert!(after("READY=1\nWATCHDOG=trigger", None).unwrap().contains("unhealthy"));
     }
 }

@@ -1,6 +1,6 @@
-//! A run's log as events: its start, every piece of output, its end. Shell.
+//! A run's log as events: its start, each chunk of output, and its exit. Shell.
 //!
-//! Events are numbered from 1, growing by 1. Those of a log that rotation has shortened keep their numbers.
+//! Events are numbered consecutively from 1, and keep their numbers when rotation shortens the log.
 
 use std::collections::VecDeque;
 use std::io;
@@ -15,55 +15,52 @@ use super::happened::Happened;
 use super::segments::{Frames, Segments};
 use super::writer::events_after;
 
-/// How often a log is looked at that cannot be watched.
+/// The polling interval for a log that cannot be watched.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 
-/// How often a log that is watched is looked at all the same.
+/// The fallback polling interval for a watched log.
 const LOOK_ANYWAY: Duration = Duration::from_secs(2);
 
-/// One event.
 #[derive(Clone, PartialEq, Eq, Debug, minicbor::Encode, minicbor::Decode)]
 #[cbor(map)]
 pub struct LogEvent {
-    /// Its number.
     #[n(0)]
     pub number: u64,
-    /// When, in nanoseconds since 1970-01-01T00:00:00Z.
+    /// Nanoseconds since the Unix epoch.
     #[n(1)]
     pub at_ns: u64,
-    /// What.
     #[n(2)]
     pub what: What,
 }
 
-/// What an event says.
+/// The content of an event.
 #[derive(Clone, PartialEq, Eq, Debug, minicbor::Encode, minicbor::Decode)]
 pub enum What {
-    /// A piece of output, as it came.
+    /// A chunk of output, as it was read.
     #[n(0)]
     Output(#[n(0)] Stream, #[cbor(n(1), with = "minicbor::bytes")] Vec<u8>),
-    /// Something else.
+    /// A start, exit or terminal resize.
     #[n(1)]
     Happened(#[n(0)] Happened),
-    /// So many events up to this one are gone: rotation has removed them, or they are damaged.
+    /// This many events, up to this one, were rotated away or are damaged.
     #[n(2)]
     Missed(#[n(0)] u64),
-    /// All that was there has been told; what follows happens now. It has no number of its own.
+    /// Marks the end of the history; later events are live. It has no number of its own.
     #[n(3)]
     Live,
 }
 
-/// Which events are wanted.
+/// Selects events.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, minicbor::Encode, minicbor::Decode)]
 #[cbor(map)]
 pub struct From {
-    /// After the one with this number.
+    /// Only events after this number.
     #[n(0)]
     pub after: u64,
-    /// Not older than this, in nanoseconds since 1970-01-01T00:00:00Z.
+    /// Only events at or after this time, in nanoseconds since the Unix epoch.
     #[n(1)]
     pub since_ns: u64,
-    /// Of what is there, only the last so many bytes of output.
+    /// Only this many bytes from the end of the existing output.
     #[n(2)]
     pub tail: Option<u64>,
 }
@@ -80,19 +77,19 @@ struct Events {
     from: From,
     /// The number of the last event.
     last: u64,
-    /// The number of the first line that follows.
+    /// The number of the next line.
     line: u64,
     ready: VecDeque<LogEvent>,
 }
 
 impl EventReader {
-    /// Reads the log in `dir`, which need not be there yet.
+    /// Opens the log in `dir`, which need not exist yet.
     pub fn open(dir: &Path, from: From) -> Self {
         let events = Events { from, last: 0, line: 1, ready: VecDeque::new() };
         Self { segments: Segments::of(dir.to_owned()), events }
     }
 
-    /// Some more events, in order; none when all that is written was read. May be asked again later.
+    /// Returns the next batch of events, which is empty at the current end of the log. May be called again later.
     pub fn next_events(&mut self) -> io::Result<VecDeque<LogEvent>> {
         while self.events.ready.is_empty() && self.segments.read_on(&mut self.events)? {}
         Ok(std::mem::take(&mut self.events.ready))
@@ -112,7 +109,7 @@ impl Frames for Events {
             Kind::Event => match minicbor::decode(frame.bytes) {
                 Ok(Happened::Before(_)) => What::Missed(self.last.saturating_sub(before.max(self.from.after))),
                 Ok(happened) => What::Happened(happened),
-                // Of a later version.
+                // An event from a later version.
                 Err(_) => return,
             },
             Kind::Break => return,
@@ -127,11 +124,12 @@ impl Frames for Events {
     }
 
     fn skipped(&mut self) {
-        // The numbers say what is missing.
+        // The gap in the numbers shows what is missing.
     }
 }
 
-/// The events of the log in `dir`. They end with the end of the run; without `growth`, with what is there. An error is the last item.
+/// Streams the events of the log in `dir` until the run exits or, without `growth`, until the current end of the log.
+/// An error ends the stream.
 pub fn events(
     dir: PathBuf,
     from: From,
@@ -160,22 +158,22 @@ pub fn events(
 }
 
 struct Following {
-    /// None while it reads.
+    /// `None` during a read.
     reader: Option<EventReader>,
     dir: PathBuf,
     growth: Option<Growth>,
     watched: Option<Watched>,
     ready: VecDeque<LogEvent>,
-    /// Keeps back what is there until all of it was read, if only its end is wanted.
+    /// Buffers the history until it is fully read, if only its tail is wanted.
     tail: Option<Tail>,
-    /// The number of the last event that was given.
+    /// The number of the last event returned.
     last: u64,
-    /// Whether all that was there has been told.
+    /// Whether the whole history has been returned.
     is_live: bool,
     is_over: bool,
 }
 
-/// The end of what is there.
+/// The tail of the history.
 struct Tail {
     len_max: u64,
     len: u64,
@@ -197,7 +195,7 @@ impl Tail {
         }
     }
 
-    /// What is left, from the beginning of a line.
+    /// The retained events, trimmed to start at a line boundary.
     fn done(mut self) -> VecDeque<LogEvent> {
         if let Some(LogEvent { what: What::Output(_, bytes), .. }) = self.events.front_mut().filter(|_| self.is_cut)
             && let Some(end) = bytes.iter().position(|byte| *byte == b'\n')
@@ -215,10 +213,10 @@ fn len_of(event: &LogEvent) -> u64 {
     }
 }
 
-/// What is watched for new output.
+/// The directory watched for new output.
 struct Watched {
     changes: Changes,
-    /// The folder of the log, or the one above where it is not there yet.
+    /// True for the log's directory; false for its parent, which is watched until the directory exists.
     is_log: bool,
 }
 
@@ -233,7 +231,7 @@ impl Following {
             if self.is_over {
                 return Ok(None);
             }
-            // Before it is read, so that what is written meanwhile is not overlooked.
+            // Watch before reading, so that no concurrent write is missed.
             self.watch().await;
             self.read().await?;
             if let Some(tail) = self.tail.take_if(|_| self.ready.is_empty()) {
@@ -253,9 +251,9 @@ impl Following {
     }
 
     async fn read(&mut self) -> io::Result<()> {
-        let mut reader = self.reader.take().expect("it was given back");
+        let mut reader = self.reader.take().expect("the reader is put back after each read");
         let read = tokio::task::spawn_blocking(move || (reader.next_events(), reader)).await;
-        let (events, reader) = read.expect("reading a log does not panic, and nobody aborts it");
+        let (events, reader) = read.expect("reading a log does not panic, and is never aborted");
         self.reader = Some(reader);
         self.ready = events?;
         Ok(())
@@ -280,7 +278,7 @@ impl Following {
         };
         let longest = if *is_log { LOOK_ANYWAY } else { LOOK_EVERY };
         if let Ok(Err(_)) = tokio::time::timeout(longest, changes.changed()).await {
-            // The folder has gone.
+            // The directory was removed.
             self.watched = None;
             tokio::time::sleep(LOOK_EVERY).await;
         }
@@ -300,7 +298,7 @@ mod tests {
 
     const RUN: RunId = RunId([1; 16]);
 
-    /// Longest wait for an event that must come.
+    /// The timeout for an expected event.
     const WAIT_MAX: Duration = Duration::from_secs(20);
 
     fn output(text: &str) -> What {
@@ -342,7 +340,7 @@ mod tests {
         assert_eq!(all(dir.path(), From::default()), expected);
         assert_eq!(all(dir.path(), From { after: 3, since_ns: 0, tail: None }), expected[3..]);
         assert_eq!(all(dir.path(), From { after: 0, since_ns: u64::MAX, tail: None }), []);
-        // Lines are the same as without events.
+        // Events do not affect the lines.
         let lines = super::super::LogReader::open(dir.path()).read_all().unwrap();
         let lines: Vec<_> = lines.iter().map(|line| (line.seq, String::from_utf8_lossy(&line.bytes))).collect();
         assert_eq!(lines, [(1, "no newline".into()), (2, "more".into())]);

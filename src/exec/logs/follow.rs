@@ -1,8 +1,8 @@
-//! Lines of a log as a stream: history, and then, if asked for, what comes. Shell.
+//! Streams the lines of a log: the history and then, optionally, live output. Shell.
 //!
-//! The stream is pulled: it reads only when the one before was taken, so a slow reader slows nobody but itself, and holds no more
-//! than a batch. History and live are one reader that goes on, so there is no seam between them. New output is looked for by
-//! asking the files; nothing is registered anywhere, and a follower costs the writer nothing.
+//! The stream is pull-based: it reads a batch only after the previous one was consumed. A slow reader therefore slows
+//! only itself and holds at most one batch. One reader serves both history and live output, so there is no gap between
+//! them. Followers poll the files, so they need no registration and cost the writer nothing.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
@@ -17,40 +17,39 @@ use super::frame::Stream;
 use super::reader::{Entry, LogReader};
 use crate::ids::RunId;
 
-/// How often a follower looks for more: a delay that people hardly see, at ten cheap looks a second.
+/// A follower's polling interval: a barely noticeable delay, at ten cheap polls per second.
 const FOLLOW_INTERVAL: Duration = Duration::from_millis(100);
 
 /// After this time followers get a line that has no newline yet, such as a prompt. Most programs that write a line in
 /// pieces finish it sooner.
 const UNFINISHED_AFTER: Duration = Duration::from_millis(500);
 
-/// Most entries read at once, and so held for a slow reader.
+/// The maximum number of entries per batch, and thus buffered for a slow reader.
 const BATCH_MAX: usize = 256;
 
-/// Most bytes of lines read at once: 256 lines of the longest kind would be 16 MiB.
+/// The maximum number of bytes per batch. 256 maximum-length lines would be 16 MiB.
 const BATCH_BYTES_MAX: usize = 1024 * 1024;
 
-/// Where to begin.
+/// Where to start reading.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Start {
-    /// With the oldest line that is kept.
+    /// The oldest retained line.
     Beginning,
-    /// With the last so many lines.
+    /// The last N lines.
     Tail(usize),
-    /// With the first line that is not older than this, in nanoseconds since 1970-01-01T00:00:00Z.
+    /// The first line at or after this time, in nanoseconds since the Unix epoch.
     Since(u64),
-    /// With the line after the one of this number.
+    /// The line after this number.
     After(u64),
 }
 
-/// Which lines of a log.
+/// Selects lines of a log.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LogQuery {
-    /// Where to begin.
     pub from: Start,
-    /// Whether to wait for more when all that is there was given.
+    /// Whether to wait for more lines at the end of the log.
     pub follow: bool,
-    /// No line after this time, in nanoseconds since 1970-01-01T00:00:00Z; following ends then.
+    /// Excludes lines after this time, in nanoseconds since the Unix epoch. Following stops at this time.
     pub until_ns: Option<u64>,
     /// Lines of this run only.
     pub run: Option<RunId>,
@@ -78,9 +77,9 @@ impl LogQuery {
     }
 }
 
-/// The lines of the log in `dir` that `query` asks for, in the order of their numbers, with a word where rotation was
-/// faster than the reader. Without `follow` the stream ends with what is there, an unfinished last line included; a
-/// following stream gives a line once it is whole, and reports one that stays unfinished. An error is the last item.
+/// Streams the lines in `dir` that match `query`, in order, with a marker where rotation overtook the reader. Without
+/// `follow`, the stream stops at the current end of the log and includes an unfinished last line. With `follow`, it
+/// returns each line once complete, and reports lines that stay unfinished. An error ends the stream.
 pub fn lines(dir: &Path, query: LogQuery) -> impl FuturesStream<Item = io::Result<Entry>> + Send + use<> {
     let reader = match query.from {
         Start::After(seq) => LogReader::after(dir, seq),
@@ -97,12 +96,12 @@ pub fn lines(dir: &Path, query: LogQuery) -> impl FuturesStream<Item = io::Resul
 struct Cursor {
     reader: LogReader,
     query: LogQuery,
-    /// Whether the tail that was asked for has been found.
+    /// Whether the requested tail has been found.
     is_started: bool,
     batch: VecDeque<Entry>,
-    /// Whether the last look found nothing more.
+    /// Whether the last read reached the end of the log.
     is_at_end: bool,
-    /// What was reported of unfinished lines.
+    /// The reporting state of unfinished lines.
     told: BTreeMap<(RunId, Stream), Told>,
 }
 
@@ -110,11 +109,11 @@ struct Cursor {
 struct Told {
     /// In bytes.
     len: usize,
-    /// When the line last had no more than that.
+    /// The last time at which the line had no unreported text.
     at: Instant,
 }
 
-/// The next item, with the cursor unless it is the last.
+/// The next item, with the cursor unless the stream has ended.
 async fn next(mut cursor: Cursor) -> Option<(io::Result<Entry>, Option<Cursor>)> {
     loop {
         if let Some(entry) = cursor.batch.pop_front() {
@@ -127,7 +126,7 @@ async fn next(mut cursor: Cursor) -> Option<(io::Result<Entry>, Option<Cursor>)>
             tokio::time::sleep(FOLLOW_INTERVAL).await;
         }
         let read = tokio::task::spawn_blocking(move || cursor.read_batch().map(|()| cursor)).await;
-        match read.expect("reading a log does not panic, and nobody aborts it") {
+        match read.expect("reading a log does not panic, and is never aborted") {
             Ok(read) => cursor = read,
             Err(error) => return Some((Err(error), None)),
         }
@@ -193,7 +192,7 @@ impl Cursor {
         Ok(())
     }
 
-    /// Reads all that is there and keeps the end of it.
+    /// Reads the whole log and keeps the last `count` entries.
     fn read_tail(&mut self, count: usize) -> io::Result<()> {
         while let Some(entry) = self.next_wanted()? {
             self.batch.push_back(entry);
@@ -209,7 +208,7 @@ impl Cursor {
         loop {
             let entry = self.reader.next_entry()?;
             if let Some(Entry::Line(line)) = &entry {
-                // The next text on this stream begins a new line.
+                // The next text on this stream starts a new line.
                 self.told.remove(&(line.run, line.stream));
                 if !self.query.wants(line) {
                     continue;
@@ -232,7 +231,7 @@ mod tests {
     const RUN: RunId = RunId([1; 16]);
     const LATER: RunId = RunId([2; 16]);
 
-    /// Longest wait for a line that must come.
+    /// The timeout for an expected line.
     const WAIT_MAX: Duration = Duration::from_secs(20);
 
     async fn texts(dir: &Path, query: LogQuery) -> Vec<String> {
@@ -240,7 +239,7 @@ mod tests {
         let text = |entry: io::Result<Entry>| match entry.unwrap() {
             Entry::Line(line) => String::from_utf8(line.bytes).unwrap(),
             Entry::Missed(count) => format!("missed {count}"),
-            Entry::Unfinished(line) => panic!("{line:?} is told to a query that does not follow"),
+            Entry::Unfinished(line) => panic!("{line:?} returned to a query that does not follow"),
         };
         entries.into_iter().map(text).collect()
     }
@@ -282,7 +281,7 @@ mod tests {
                 }
             }
         });
-        // More than is kept is written meanwhile: some lines may be missed, but each is accounted for.
+        // More is written than is retained, so some lines may be missed, but each is accounted for.
         let mut stream = pin!(lines(dir.path(), LogQuery { follow: true, ..LogQuery::default() }));
         let mut last = 0;
         while last < 3000 {
@@ -292,10 +291,10 @@ mod tests {
                 // The writer may pause in the middle of a line.
                 Entry::Unfinished(_) => {}
                 Entry::Line(line) => {
-                    // A reader that comes after the first segments were removed begins with what is there.
+                    // A reader that starts after the first segments were removed starts at the oldest retained line.
                     assert!(line.seq == last + 1 || last == 0, "{} after {last}", line.seq);
                     let number = line.seq.to_string();
-                    // After a hole the beginning of the line may have been in it.
+                    // After a gap, the start of the line may be missing.
                     assert!(if line.cut {
                         number.as_bytes().ends_with(&line.bytes)
                     } else {
@@ -324,7 +323,7 @@ mod tests {
         };
         assert_eq!(next().await, ("connecting".to_owned(), true, 1));
         assert_eq!(next().await, ("Name? ".to_owned(), false, 1));
-        // The same question again is another line.
+        // Repeating the same prompt starts another line.
         writer.append(RUN, Stream::Stdout, b"bob\nName? ");
         assert_eq!(next().await, ("Name? bob".to_owned(), true, 2));
         assert_eq!(next().await, ("Name? ".to_owned(), false, 2));

@@ -5,24 +5,24 @@
 //! frame    length u32 | check u32 | time u64 | line u64 | continues u32 x 2 | stream u8 | run 16 bytes | bytes
 //! ```
 //!
-//! Numbers are little endian. `length` counts what follows `check`; `check` is the first four bytes of the BLAKE3 hash of just
-//! that, so that a frame torn by a crash, or not yet written whole, is told from a good one.
+//! Numbers are little-endian. `length` counts the bytes after `check`, and `check` is the first four bytes of their
+//! BLAKE3 hash. It detects a frame that was torn by a crash or is not yet fully written.
 
 use crate::ids::RunId;
 
-/// What a segment begins with; the last byte is the version of the format.
+/// The header of a segment. The last byte is the format version.
 pub const SEGMENT_HEADER: [u8; 9] = *b"narunlog\x01";
 
-/// Most bytes in one frame: what one read of a pipe gives (its default capacity, pipe(7)).
+/// The maximum payload of a frame: one read of a pipe at its default capacity (pipe(7)).
 pub const CHUNK_LEN_MAX: usize = 64 * 1024;
 
 const PREFIX_LEN: usize = 8;
 const FIXED_LEN: usize = 8 + 8 + 4 + 4 + 1 + 16;
 
-/// Longest frame on disk.
+/// The maximum length of a frame on disk.
 pub const FRAME_LEN_MAX: usize = PREFIX_LEN + FIXED_LEN + CHUNK_LEN_MAX;
 
-/// Where a chunk came from. The numbers stand in the disk format.
+/// The source of a chunk. The numbers are part of the disk format.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, minicbor::Encode, minicbor::Decode)]
 #[cbor(index_only)]
 pub enum Stream {
@@ -32,13 +32,13 @@ pub enum Stream {
     /// The program's standard error.
     #[n(2)]
     Stderr = 2,
-    /// What narun itself has to say in between, such as how much output was lost on a full disk.
+    /// narun's own messages, such as how much output was lost on a full disk.
     #[n(3)]
     Narun = 3,
 }
 
 impl Stream {
-    /// The word in output and queries.
+    /// The name used in output and queries.
     pub fn word(self) -> &'static str {
         match self {
             Stream::Stdout => "stdout",
@@ -48,14 +48,14 @@ impl Stream {
     }
 }
 
-/// What a frame says.
+/// The kind of a frame.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Kind {
-    /// Its bytes came from this stream.
+    /// Output from this stream.
     Chunk(Stream),
-    /// The unfinished lines of this run end here: the run is over, or bytes between were lost. No bytes.
+    /// Ends the run's unfinished lines, because the run has finished or bytes were lost. Has no payload.
     Break,
-    /// Something has happened; its bytes are a [`Happened`](super::happened::Happened).
+    /// An event, whose payload is a [`Happened`](super::happened::Happened).
     Event,
 }
 
@@ -83,17 +83,15 @@ impl Kind {
     }
 }
 
-/// How long the unfinished lines of a run are, in bytes: standard output's and standard error's.
+/// The lengths of a run's unfinished lines, in bytes.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct Open {
-    /// Of standard output.
     pub stdout: u32,
-    /// Of standard error.
     pub stderr: u32,
 }
 
 impl Open {
-    /// The length that belongs to `stream`; what narun says comes in whole lines.
+    /// The length for `stream`. narun's own messages are always complete lines.
     pub fn of(&mut self, stream: Stream) -> Option<&mut u32> {
         match stream {
             Stream::Stdout => Some(&mut self.stdout),
@@ -103,38 +101,35 @@ impl Open {
     }
 }
 
-/// One frame.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Frame<'a> {
-    /// When the bytes were read, in nanoseconds since 1970-01-01T00:00:00Z.
+    /// When the bytes were read, in nanoseconds since the Unix epoch.
     pub at_ns: u64,
     /// The number of the first line that ends in this frame or after it.
     pub line: u64,
-    /// The lines of the run that are unfinished when the frame begins.
+    /// The run's unfinished lines at the start of the frame.
     pub open: Open,
-    /// What it says.
     pub kind: Kind,
-    /// The run that wrote.
     pub run: RunId,
     /// The chunk, at most [`CHUNK_LEN_MAX`].
     pub bytes: &'a [u8],
 }
 
-/// What stands at a place in a segment.
+/// The result of parsing at a position in a segment.
 #[derive(PartialEq, Eq, Debug)]
 pub enum Parsed<'a> {
-    /// A good frame, and its length on disk.
+    /// A valid frame, and its length on disk.
     Frame(Frame<'a>, usize),
-    /// The beginning of a frame; the rest is not there (yet).
+    /// The start of an incomplete frame.
     Partial,
-    /// Bytes that are no frame: torn by a crash, being written just now, or damaged.
+    /// An invalid frame: torn by a crash, still being written, or damaged.
     Bad,
-    /// A good frame of a kind that a later version of the format has; it can be passed over.
+    /// A valid frame of a kind from a later format version, which can be skipped.
     Unknown(usize),
 }
 
 impl Frame<'_> {
-    /// Appends the frame's form on disk to `out`.
+    /// Appends the encoded frame to `out`.
     pub fn encode(&self, out: &mut Vec<u8>) {
         assert!(self.bytes.len() <= CHUNK_LEN_MAX, "a chunk of {} bytes", self.bytes.len());
         let start = out.len();
@@ -152,7 +147,7 @@ impl Frame<'_> {
         out[start + 4..start + PREFIX_LEN].copy_from_slice(&check);
     }
 
-    /// Reads what `data` begins with.
+    /// Parses the frame at the start of `data`.
     pub fn parse(data: &[u8]) -> Parsed<'_> {
         let Some((prefix, rest)) = data.split_at_checked(PREFIX_LEN) else {
             return Parsed::Partial;

@@ -1,27 +1,27 @@
-//! What a log holds beside output: starts, ends and sizes of terminals. Pure.
+//! The events that a log records besides output: starts, exits and terminal sizes. Pure.
 
 use crate::exec::terminal::Size;
 
-/// Something that has happened to a run. In CBOR, the bytes of a frame of the kind [`Kind::Event`](super::frame::Kind::Event).
+/// An event of a run. Its CBOR encoding is the payload of a [`Kind::Event`](super::frame::Kind::Event) frame.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, minicbor::Encode, minicbor::Decode)]
 pub enum Happened {
-    /// So many events stood in the log before this place. Every segment but the first begins with it, so that events keep
+    /// The number of earlier events in the log. Every segment except the first starts with this, so that events keep
     /// their numbers when older segments are removed.
     #[n(0)]
     Before(#[n(0)] u64),
-    /// The program was started, with this first process.
+    /// The program started with this PID.
     #[n(1)]
     Started(#[n(0)] u32),
-    /// The program has ended: its exit code, or the signal that ended it.
+    /// The program exited, with an exit code or a signal.
     #[n(2)]
     Ended(#[n(0)] Option<i32>, #[n(1)] Option<i32>),
-    /// Its terminal has another size.
+    /// The terminal was resized.
     #[n(3)]
     Resized(#[n(0)] Size),
 }
 
 impl Happened {
-    /// Its form in a frame.
+    /// Encodes the event as a frame payload.
     pub(super) fn encode(&self) -> Vec<u8> {
         minicbor::to_vec(self).expect("encoding into memory does not fail")
     }

@@ -1,6 +1,6 @@
-//! Chunks into lines. Pure.
+//! Splits chunks into lines. Pure.
 //!
-//! Both sides use the one rule of [`scan`]: the writer to count, the reader to cut. That is why they agree.
+//! The writer counts lines and the reader splits them with the same function, [`scan`], so they always agree.
 
 use std::collections::BTreeMap;
 
@@ -11,22 +11,21 @@ use crate::ids::RunId;
 /// One line of output.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LogLine {
-    /// The line's number in the instance's log, from 1. The unfinished line at the end of a history has the number of the last
-    /// whole line before it, so that reading on after it gives it again, whole.
+    /// The line's number in the instance's log, from 1. An unfinished line at the end of a history has the number of
+    /// the preceding complete line, so that resuming after that number returns the line again, complete.
     pub seq: u64,
-    /// When its last byte was read, in nanoseconds since 1970-01-01T00:00:00Z.
+    /// When the last byte was read, in nanoseconds since the Unix epoch.
     pub at_ns: u64,
-    /// Where it came from.
     pub stream: Stream,
-    /// The run that wrote it.
     pub run: RunId,
-    /// Its bytes, without the newline; not always text.
+    /// The bytes without the newline; not necessarily text.
     pub bytes: Vec<u8>,
-    /// Whether this is a piece of a longer line, of which more follows or has been lost.
+    /// Whether this is part of a longer line, whose other parts follow or were lost.
     pub cut: bool,
 }
 
-/// Where the pieces of a chunk end. `open` is the length of the unfinished line before it, and after it at the end.
+/// Splits a chunk into pieces of lines. `open` is the length of the unfinished line before the chunk, and is updated to
+/// the length after it.
 pub(super) fn scan(bytes: &[u8], open: &mut u32, mut piece: impl FnMut(&[u8], End)) {
     let mut rest = bytes;
     while !rest.is_empty() {
@@ -51,19 +50,19 @@ pub(super) fn scan(bytes: &[u8], open: &mut u32, mut piece: impl FnMut(&[u8], En
 /// Why a piece ends.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum End {
-    /// The line is over.
+    /// The line is complete.
     Newline,
-    /// It is as long as a line may be, and goes on.
+    /// The line reached the maximum length and continues.
     Full,
-    /// The chunk is over, the line is not.
+    /// The chunk ended in the middle of the line.
     Open,
 }
 
-/// The lines of one log, out of its frames in order.
+/// Assembles the lines of one log from its frames, in order.
 #[derive(Default, Debug)]
 pub(super) struct Assembler {
     unfinished: BTreeMap<(RunId, Stream), Unfinished>,
-    /// The number that the next line gets.
+    /// The number of the next line.
     next: u64,
 }
 
@@ -71,17 +70,17 @@ pub(super) struct Assembler {
 struct Unfinished {
     bytes: Vec<u8>,
     at_ns: u64,
-    /// How many bytes of the line's beginning are not there: it was removed by rotation before this reader came.
+    /// The number of bytes at the start of the line that were rotated away before this reader started.
     missing: usize,
 }
 
 impl Assembler {
-    /// The number that the next line gets.
+    /// The number of the next line.
     pub(super) fn next(&self) -> u64 {
         self.next
     }
 
-    /// Takes in one frame; gives each line that ends in it to `line`.
+    /// Processes one frame, and calls `line` for each line that ends in it.
     pub(super) fn push(&mut self, frame: &Frame<'_>, mut line: impl FnMut(LogLine)) {
         self.next = frame.line;
         match frame.kind {
@@ -97,7 +96,7 @@ impl Assembler {
         let open = open.of(stream).unwrap_or(&mut whole);
         let unfinished = self.unfinished.entry((frame.run, stream)).or_default();
         if unfinished.missing + unfinished.bytes.len() != *open as usize {
-            // The frames before are gone: what is there of the line is its end.
+            // Earlier frames are gone, so only the end of the line is available.
             *unfinished = Unfinished { bytes: Vec::new(), at_ns: frame.at_ns, missing: *open as usize };
         }
         let next = &mut self.next;
@@ -114,7 +113,7 @@ impl Assembler {
         });
     }
 
-    /// The unfinished lines of a run end as they are.
+    /// Ends a run's unfinished lines as they are.
     fn end(&mut self, frame: &Frame<'_>, line: &mut impl FnMut(LogLine)) {
         for (stream, open) in [(Stream::Stdout, frame.open.stdout), (Stream::Stderr, frame.open.stderr)] {
             let unfinished = self.unfinished.remove(&(frame.run, stream)).unwrap_or_default();
@@ -129,7 +128,7 @@ impl Assembler {
         }
     }
 
-    /// The lines that are unfinished as of now, as they are.
+    /// The current content of the unfinished lines.
     pub(super) fn unfinished(&self) -> impl Iterator<Item = LogLine> {
         let lines = self.unfinished.iter().filter(|(_, unfinished)| !unfinished.bytes.is_empty());
         lines.map(|((run, stream), Unfinished { bytes, at_ns, .. })| LogLine {
@@ -148,13 +147,14 @@ impl Assembler {
         lines.map(|(line, unfinished)| (*line, unfinished.bytes.len()))
     }
 
-    /// Forgets unfinished lines: frames were lost, and what follows does not continue them.
+    /// Discards unfinished lines after frames were lost, because what follows does not continue them.
     pub(super) fn forget_unfinished(&mut self) {
         self.unfinished.clear();
     }
 }
 
-/// How many lines a frame ends, and what it leaves unfinished: the writer's half of the rule.
+/// The writer's counterpart of [`Assembler`]: counts the lines that a frame ends, and returns what it leaves
+/// unfinished.
 pub(super) fn count(frame: &Frame<'_>) -> (u64, Open) {
     let mut open = frame.open;
     let mut lines = 0;
@@ -180,7 +180,7 @@ mod tests {
 
     const RUN: RunId = RunId([1; 16]);
 
-    /// Frames as a writer makes them, pushed into an assembler from `skip` on.
+    /// Builds frames as a writer would, and assembles all but the first `skip`.
     fn assemble(chunks: &[(Stream, Vec<u8>)], skip: usize) -> Vec<LogLine> {
         let (mut assembler, mut lines) = (Assembler::default(), Vec::new());
         let (mut next, mut open) = (1, Open::default());

@@ -1,13 +1,15 @@
-//! The output of instances, kept in segment files on the node where it was written.
+//! The output of instances, stored in segment files on the node that ran them.
 //!
-//! Pure: `frame` is the disk format, `lines` makes lines out of chunks, `happened` is what stands there beside output. Shells: `writer` appends
-//! (only the keeper does, so there is one writer an instance), `segments` reads frames; `reader` gives lines, and `follow` waits for more of them;
-//! `events` gives the life of a run piece by piece, at once (`growth`). Writer and readers share nothing but the files.
+//! Pure: `frame` is the disk format, `lines` splits chunks into lines, and `happened` defines the events recorded
+//! besides output. Shells: `writer` appends (only in the keeper, so each instance has one writer), `segments` reads
+//! frames, `reader` returns lines, and `follow` waits for more. `events` streams a run chunk by chunk, woken
+//! immediately by `growth`. The writer and the readers share only the files.
 //!
-//! A log is a folder of segments, `<number of the first line, 20 digits>.seg`. Each begins with [`frame::SEGMENT_HEADER`] and holds
-//! frames; a frame holds a chunk as it came out of a pipe, whatever its bytes are, and says how many lines ended before it and how
-//! long the line is that it continues. So a reader that starts at any segment numbers and cuts lines as every other one does, and
-//! *the number of a line never depends on who reads it*: from 1, growing by 1, over rotation and over restarts.
+//! A log is a directory of segments named `<number of the first line, 20 digits>.seg`. Each starts with
+//! [`frame::SEGMENT_HEADER`], followed by frames. A frame holds a raw chunk from a pipe, the number of lines that ended
+//! before it, and the length of the line that it continues. Every reader therefore numbers and splits lines
+//! identically, whichever segment it starts at. *Line numbers never depend on the reader*: they are consecutive from 1,
+//! across rotation and restarts.
 
 pub mod frame;
 pub mod happened;
@@ -28,13 +30,16 @@ pub use frame::Stream;
 pub use lines::LogLine;
 pub use reader::{Entry, LogReader};
 
-/// Size at which a new segment is begun, in bytes: rotation drops whole segments, so this is the grain in which history is lost.
+/// The size in bytes at which a new segment starts. Rotation drops whole segments, so history is lost in units of this
+/// size.
 pub const SEGMENT_LEN_MAX: u64 = 8 * 1024 * 1024;
 
-/// Most segments of one instance, 64 MiB in all: days of an ordinary service's output, and a hundred noisy ones fit a small disk.
+/// The maximum number of segments per instance, 64 MiB in total. That is days of a typical service's output, and a
+/// hundred noisy services still fit on a small disk.
 pub const SEGMENTS_MAX: usize = 8;
 
-/// Longest line in bytes, as in most log collectors; a longer one is cut into pieces of this length, each marked as cut.
+/// The maximum line length in bytes, as in most log collectors. A longer line is split into pieces of this length, each
+/// marked as cut.
 pub const LINE_LEN_MAX: usize = 64 * 1024;
 
 /// A segment's file name.
@@ -42,7 +47,7 @@ fn segment_name(first_line: u64) -> String {
     format!("{first_line:020}.seg")
 }
 
-/// The segments in a log folder by the numbers of their first lines. A folder that is not there is an empty log.
+/// Lists the segments in a log directory by their first line numbers. A missing directory is an empty log.
 pub(crate) fn segments(dir: &std::path::Path) -> std::io::Result<Vec<u64>> {
     let entries = match std::fs::read_dir(dir) {
         Err(e) if e.kind() == std::io::ErrorKind::NotFound => return Ok(Vec::new()),
@@ -52,7 +57,7 @@ pub(crate) fn segments(dir: &std::path::Path) -> std::io::Result<Vec<u64>> {
     for entry in entries {
         let name = entry?.file_name();
         let digits = name.to_str().and_then(|name| name.strip_suffix(".seg")).filter(|digits| digits.len() == 20);
-        // Anything else in the folder is not ours.
+        // Ignore unrelated files.
         firsts.extend(digits.and_then(|digits| digits.parse::<u64>().ok()));
     }
     firsts.sort_unstable();

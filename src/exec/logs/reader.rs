@@ -1,6 +1,6 @@
-//! Reads the lines of a log, from its beginning or from any line on, as far as they are written. Shell.
+//! Reads the lines of a log, from the start or from any line to the current end. Shell.
 //!
-//! It never waits: where rotation was faster, it says how many lines it missed.
+//! The reader never waits. If rotation overtakes it, it reports how many lines it missed.
 
 use std::collections::VecDeque;
 use std::io;
@@ -12,12 +12,11 @@ use super::lines::Assembler;
 use super::segments::{Frames, Segments};
 use crate::ids::RunId;
 
-/// What a reader gives.
+/// An item returned by a reader.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Entry {
-    /// A line.
     Line(LogLine),
-    /// So many lines were removed by rotation before they could be read, or are damaged.
+    /// This many lines were rotated away before they could be read, or are damaged.
     Missed(u64),
     /// The text so far of a line that has been unfinished for a while. Followers only; the whole line comes later as
     /// [`Entry::Line`].
@@ -31,31 +30,32 @@ pub struct LogReader {
     lines: Lines,
 }
 
-/// The lines that come out of frames.
+/// The state of assembling lines from frames.
 #[derive(Debug)]
 struct Lines {
     after: u64,
     assembler: Assembler,
-    /// The first line that was asked for and not yet accounted for; none until something was read.
+    /// The first requested line that is not yet accounted for; `None` until something is read.
     expected: Option<u64>,
     ready: VecDeque<Entry>,
 }
 
 impl LogReader {
-    /// Reads the log in `dir` from its oldest line. The folder need not be there yet.
+    /// Reads the log in `dir` from its oldest line. The directory need not exist yet.
     pub fn open(dir: &Path) -> Self {
         Self::after(dir, 0)
     }
 
-    /// Reads the log in `dir` from the line after the one with this number.
+    /// Reads the log in `dir`, starting after line `seq`.
     pub fn after(dir: &Path, seq: u64) -> Self {
-        // Where the reader was told to go on from, a hole is something missed; what was removed before it ever came is not.
+        // A gap after a given position counts as missed. Lines removed before a reader starts from the beginning do
+        // not.
         let expected = (seq > 0).then_some(seq + 1);
         let lines = Lines { after: seq, assembler: Assembler::default(), expected, ready: VecDeque::new() };
         Self { segments: Segments::of(dir.to_owned()), lines }
     }
 
-    /// The next line; none when all that is written was read. May be asked again later.
+    /// The next entry, or `None` at the current end of the log. May be called again later.
     pub fn next_entry(&mut self) -> io::Result<Option<Entry>> {
         loop {
             if let Some(entry) = self.lines.ready.pop_front() {
@@ -67,17 +67,17 @@ impl LogReader {
         }
     }
 
-    /// The lines that are unfinished at the place where the reader is: the last line of a program that did not end it (yet).
+    /// The lines that are unfinished at the reader's position, because the program has not written their newline.
     pub fn unfinished(&self) -> impl Iterator<Item = LogLine> {
         self.lines.assembler.unfinished()
     }
 
-    /// The lengths of these lines, by run and stream.
+    /// The lengths of the unfinished lines, by run and stream.
     pub(super) fn open_lines(&self) -> impl Iterator<Item = ((RunId, Stream), usize)> {
         self.lines.assembler.open()
     }
 
-    /// All lines that are there, an unfinished last one too; what was missed is passed over.
+    /// Reads all available lines, including an unfinished last line. Gaps are skipped.
     pub fn read_all(&mut self) -> io::Result<Vec<LogLine>> {
         let mut lines = Vec::new();
         while let Some(entry) = self.next_entry()? {
@@ -111,7 +111,7 @@ impl Frames for Lines {
     }
 
     fn skipped(&mut self) {
-        // With the frames between, the ends of unfinished lines are gone.
+        // The skipped frames contained the ends of the unfinished lines.
         self.assembler.forget_unfinished();
     }
 }
@@ -155,7 +155,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let mut writer = LogWriter::open(dir.path()).unwrap();
         writer.append(RUN, Stream::Stdout, b"one\ntwo");
-        // The keeper was killed here: nobody ended the line.
+        // The keeper was killed here, leaving the line unfinished.
         drop(writer);
         let mut writer = LogWriter::open(dir.path()).unwrap();
         writer.append(RunId([2; 16]), Stream::Stdout, b"three\n");
@@ -241,7 +241,8 @@ mod tests {
             seen = line.seq;
         }
         assert_eq!(seen, 10);
-        // Ten segments' worth while the reader sleeps. Its own segment it still has, though the file was removed.
+        // Write ten segments while the reader is idle. It can still read its open segment, although the file was
+        // removed.
         let last = write(&mut writer, 700);
         assert_eq!(segments(dir.path()).unwrap().len(), SEGMENTS_MAX);
         let mut missed = 0;
@@ -274,7 +275,7 @@ mod tests {
         let mut reader = LogReader::open(dir.path());
         let mut seen = 0;
         for i in 0..2000u64 {
-            // In two halves, so that unfinished lines stand at every kind of border.
+            // Write in two halves, so that unfinished lines span every kind of boundary.
             writer.append(RUN, Stream::Stdout, format!("line {i}").as_bytes());
             if i % 7 == 0 {
                 writer.append(RUN, Stream::Stderr, b"other\n");

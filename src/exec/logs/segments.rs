@@ -1,7 +1,7 @@
-//! Reads the frames of a log, segment after segment, as far as they are written. Shell.
+//! Reads the frames of a log, segment by segment, up to the current end. Shell.
 //!
-//! A reader opens the segments one after the other and keeps the current one open, so that rotation takes nothing from under it: at
-//! worst it comes back to find that the next segments are gone. It never waits and never locks: the writer does not know of it.
+//! A reader keeps the current segment open, so rotation cannot remove it during a read; at worst, the following
+//! segments are gone. A reader never waits or locks, and the writer is unaware of it.
 
 use std::fs::File;
 use std::io;
@@ -11,20 +11,20 @@ use std::path::PathBuf;
 use super::frame::{FRAME_LEN_MAX, Frame, Parsed, SEGMENT_HEADER};
 use super::{segment_name, segments};
 
-/// How much is read at once: some frames of the longest kind.
+/// The read size: a few maximum-length frames.
 const READ_LEN: usize = 4 * FRAME_LEN_MAX;
 
-/// Who takes in frames.
+/// A consumer of frames.
 pub(super) trait Frames {
-    /// The next frame.
+    /// Processes the next frame.
     fn take(&mut self, frame: &Frame<'_>);
-    /// The number of the first line that follows on what was taken in.
+    /// The number of the line that follows the processed frames.
     fn next_line(&self) -> u64;
-    /// What comes next does not follow on that: frames between were removed, or are damaged.
+    /// Signals a gap before the next frame: frames were removed or are damaged.
     fn skipped(&mut self);
 }
 
-/// A place in a log.
+/// A position in a log.
 #[derive(Debug)]
 pub(super) struct Segments {
     dir: PathBuf,
@@ -35,24 +35,24 @@ pub(super) struct Segments {
 struct Segment {
     first: u64,
     file: File,
-    /// Where the next frame begins.
+    /// The offset of the next frame.
     at: u64,
 }
 
 impl Segments {
-    /// The beginning of the log in `dir`, which need not be there yet.
+    /// The start of the log in `dir`, which need not exist yet.
     pub(super) fn of(dir: PathBuf) -> Self {
         Self { dir, segment: None }
     }
 
-    /// Reads some more; false when there is nothing more as of now.
+    /// Reads more frames. Returns false at the current end of the log.
     pub(super) fn read_on(&mut self, frames: &mut impl Frames) -> io::Result<bool> {
         let Some(segment) = &mut self.segment else { return self.open_next(None, frames) };
         if read_frames(segment, frames)? {
             return Ok(true);
         }
-        // The end of this segment, for now or for ever. When there is a next one the writer has left this one; but it may have
-        // written some more between our reading and its leaving.
+        // This is the current end of the segment. If a later segment exists, the writer has moved on, but it may have
+        // appended more after our read.
         let first = segment.first;
         if !segments(&self.dir)?.iter().any(|other| *other > first) {
             return Ok(false);
@@ -61,13 +61,13 @@ impl Segments {
             return Ok(true);
         }
         if segment.file.metadata()?.len() > segment.at {
-            // What is left here is damaged: the numbers of what is to come tell how much that was.
+            // The rest of the segment is damaged. The following line numbers show how much was lost.
             frames.skipped();
         }
         self.open_next(Some(first), frames)
     }
 
-    /// Opens the first segment after `last`; false when there is none.
+    /// Opens the first segment after `last`. Returns false if there is none.
     fn open_next(&mut self, last: Option<u64>, frames: &mut impl Frames) -> io::Result<bool> {
         loop {
             let firsts = segments(&self.dir)?;
@@ -79,13 +79,13 @@ impl Segments {
             match File::open(self.dir.join(segment_name(first))) {
                 Ok(file) => {
                     if first != frames.next_line() {
-                        // Segments between were removed.
+                        // Intermediate segments were removed.
                         frames.skipped();
                     }
                     self.segment = Some(Segment { first, file, at: 0 });
                     return Ok(true);
                 }
-                // Rotation was faster.
+                // Rotation removed the segment in the meantime.
                 Err(e) if e.kind() == io::ErrorKind::NotFound => {}
                 Err(e) => return Err(e),
             }
@@ -93,7 +93,7 @@ impl Segments {
     }
 }
 
-/// Reads the frames that follow, as far as they are whole. False if there are none.
+/// Reads the following complete frames. Returns false if there are none.
 fn read_frames(segment: &mut Segment, frames: &mut impl Frames) -> io::Result<bool> {
     let mut buffer = vec![0; READ_LEN];
     let len = read_at(&segment.file, &mut buffer, segment.at)?;
@@ -103,7 +103,7 @@ fn read_frames(segment: &mut Segment, frames: &mut impl Frames) -> io::Result<bo
             return Ok(false);
         }
         if !rest.starts_with(&SEGMENT_HEADER) {
-            let text = "a log segment begins with something else than the header of this version";
+            let text = "log segment has an invalid or unsupported header";
             return Err(io::Error::new(io::ErrorKind::InvalidData, text));
         }
         segment.at = SEGMENT_HEADER.len() as u64;
@@ -117,7 +117,7 @@ fn read_frames(segment: &mut Segment, frames: &mut impl Frames) -> io::Result<bo
                 size
             }
             Parsed::Unknown(size) => size,
-            // Half-written, torn, or the end of what was read; the caller finds out which by asking again.
+            // Partly written, torn, or cut off by the buffer. The caller finds out which by reading again.
             Parsed::Partial | Parsed::Bad => break,
         };
         segment.at += size as u64;

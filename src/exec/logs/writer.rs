@@ -1,7 +1,8 @@
-//! Appends the output of one instance to its segments. Shell; owned by the keeper, one writer a log folder.
+//! Appends the output of one instance to its segments. Shell; owned by the keeper, with one writer per log directory.
 //!
-//! It never fails: a disk that is full or broken must not end the keeper, which holds every process of the node. What cannot be
-//! written is dropped and counted, and as soon as there is room again the log says how much is missing.
+//! Appending never fails: a full or broken disk must not stop the keeper, which holds all of the node's processes.
+//! Output that cannot be written is dropped and counted, and the loss is recorded in the log once there is free space
+//! again.
 
 use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder, File};
@@ -19,31 +20,31 @@ use super::{SEGMENT_LEN_MAX, SEGMENTS_MAX, lines, segment_name, segments};
 use crate::exec::cause::why;
 use crate::ids::RunId;
 
-/// A later version of narun wrote the newest segment: it is left alone.
+/// The newest segment was written by a later version of narun, and is left untouched.
 #[derive(Debug, thiserror::Error)]
 #[error("the log segment `{}` was written by a later version of narun", .0.display())]
 pub struct LaterVersion(pub PathBuf);
 
-/// The one who writes an instance's log.
+/// The writer of an instance's log.
 #[derive(Debug)]
 pub struct LogWriter {
     dir: PathBuf,
-    /// None where the disk has not let it be opened so far. Each write tries it again.
+    /// `None` until the log could be opened. Each write retries.
     end: Option<LogEnd>,
-    /// Output that is missing, by run, until the log says so. Runs that have ended stand here too.
+    /// Lost output by run, including finished runs, until the loss is recorded in the log.
     lost: BTreeMap<RunId, Lost>,
     buffer: Vec<u8>,
     limit: u64,
 }
 
-/// Where a log goes on.
+/// The append position of a log.
 #[derive(Debug)]
 struct LogEnd {
     segment: File,
-    /// How much of the segment is good: a write that fails half-way is cut off again.
+    /// The valid length of the segment. A partial write is truncated back to it.
     len: u64,
     next: u64,
-    /// How many events stand in the log, chunks of output among them.
+    /// The number of events in the log, including output chunks.
     events: u64,
     open: BTreeMap<RunId, Open>,
 }
@@ -56,14 +57,14 @@ struct Lost {
 }
 
 impl LogWriter {
-    /// Opens the log in `dir`, which is made when it is not there. Goes on where the last writer stopped: a frame that was torn
-    /// by a crash is cut off, and the unfinished lines of runs that ended unseen are ended. A disk that does not let it be opened is no
-    /// error: output is lost then as it is on a disk that becomes full later.
+    /// Opens the log in `dir`, creating it if needed, and resumes where the last writer stopped. Truncates a frame that
+    /// was torn by a crash, and ends the unfinished lines of earlier runs. A disk error is not returned: output is then
+    /// lost, as when the disk fills up later.
     pub fn open(dir: &Path) -> Result<Self, LaterVersion> {
         Self::with_limit(dir, SEGMENT_LEN_MAX)
     }
 
-    /// The same with another size of segments.
+    /// Like [`Self::open`], with a custom segment size.
     pub(super) fn with_limit(dir: &Path, limit: u64) -> Result<Self, LaterVersion> {
         let (dir, lost, buffer) = (dir.to_owned(), BTreeMap::new(), Vec::new());
         let mut writer = Self { dir, end: None, lost, buffer, limit };
@@ -72,7 +73,7 @@ impl LogWriter {
                 let newest = segments(&writer.dir).ok().and_then(|firsts| firsts.last().copied()).unwrap_or(1);
                 Err(LaterVersion(writer.dir.join(segment_name(newest))))
             }
-            // It is tried again with the first output.
+            // Retried at the first write.
             _ => Ok(writer),
         }
     }
@@ -90,7 +91,7 @@ impl LogWriter {
         let unended: Vec<RunId> = end.open.keys().copied().collect();
         self.end = Some(end);
         for run in unended {
-            // When this cannot be written now the next writer ends them.
+            // If this write fails, the next writer ends the lines.
             let _ = self.write(&[(run, Kind::Break, &[])]);
             self.forget(run);
         }
@@ -106,21 +107,21 @@ impl LogWriter {
         }
     }
 
-    /// Notes what has happened to `run`. On a full disk that is left out.
+    /// Records an event of `run`. On a full disk the event is dropped.
     pub fn note(&mut self, run: RunId, happened: &Happened) {
-        // Whoever needs to know it for certain asks the node.
+        // The node, not the log, is the authoritative source of these events.
         let _ = self.write_after_gaps(&[(run, Kind::Event, &happened.encode())]);
     }
 
-    /// Notes that `run` is over: its unfinished lines end as they are.
+    /// Records that `run` has finished, and ends its unfinished lines.
     pub fn end(&mut self, run: RunId) {
         let open = self.end.as_ref().and_then(|end| end.open.get(&run));
         if open.is_some_and(|open| *open != Open::default()) {
-            // When even this cannot be written the next writer ends the lines.
+            // If this write fails, the next writer ends the lines.
             let _ = self.write_after_gaps(&[(run, Kind::Break, &[])]);
         }
         match self.lost.get_mut(&run) {
-            // Its unfinished lines end with the notice.
+            // The loss notice ends the run's unfinished lines.
             Some(lost) => {
                 lost.is_over = true;
                 self.tell_losses();
@@ -129,15 +130,15 @@ impl LogWriter {
         }
     }
 
-    /// Whether output is missing, and the log does not say so yet.
+    /// Whether output was lost and the loss is not yet recorded in the log.
     pub fn has_untold_losses(&self) -> bool {
         !self.lost.is_empty()
     }
 
-    /// Says how much is missing, if anything is and that can be written now.
+    /// Records any lost output in the log, if that is possible now.
     pub fn tell_losses(&mut self) {
         if self.has_untold_losses() {
-            // It stays untold, and is tried again.
+            // On failure the loss stays pending and is retried.
             let _ = self.write_after_gaps(&[]);
         }
     }
@@ -151,8 +152,8 @@ impl LogWriter {
         self.lost.entry(run).or_insert_with(new).bytes += len as u64;
     }
 
-    /// Writes `frames`, and before them how much is missing: all of it or nothing, so that a disk that is almost full is not filled
-    /// with notices.
+    /// Writes any loss notices and then `frames`, all or nothing, so that a nearly full disk does not fill up with
+    /// notices.
     fn write_after_gaps(&mut self, frames: &[(RunId, Kind, &[u8])]) -> io::Result<()> {
         if self.lost.is_empty() {
             return self.write(frames);
@@ -162,7 +163,7 @@ impl LogWriter {
         let notices: Vec<(RunId, String)> = self.lost.iter().map(notice).collect();
         let mut all: Vec<(RunId, Kind, &[u8])> = Vec::new();
         for (run, text) in &notices {
-            // What follows the gap must not be glued to what stood before it.
+            // Text after the gap must not be joined to the text before it.
             all.extend([(*run, Kind::Break, &[][..]), (*run, Kind::Chunk(Stream::Narun), text.as_bytes())]);
         }
         all.extend(frames);
@@ -184,7 +185,8 @@ impl LogWriter {
             && let Err(e) = end.rotate(&self.dir)
             && end.len >= 2 * self.limit
         {
-            // Up to there the old segment serves: without a descriptor to spare, say, output need not be lost at once.
+            // Until twice the limit, the old segment is used instead, so that a brief shortage of file descriptors, for
+            // example, loses no output.
             return Err(e);
         }
         end.write(frames, &mut self.buffer)
@@ -209,8 +211,8 @@ impl LogEnd {
             self.reserve(buffer.len())?;
         }
         if let Err(e) = self.segment.write_all(buffer) {
-            // Half a frame may have been written. Cutting needs no room; when it fails too, the next write at this place does
-            // what the cutting should have done.
+            // Part of a frame may have been written. Truncating needs no free space. If it fails anyway, the next write
+            // overwrites the partial frame.
             let _ = self.segment.set_len(self.len);
             self.segment.seek(SeekFrom::Start(self.len))?;
             return Err(e);
@@ -221,23 +223,23 @@ impl LogEnd {
         Ok(())
     }
 
-    /// Makes sure that there is room for `len` bytes, unseen by readers: of several frames the first must not be read by somebody
-    /// while the last turns out not to fit.
+    /// Allocates space for `len` bytes, invisibly to readers, so that a reader never sees the first of several frames
+    /// when the last does not fit.
     fn reserve(&self, len: usize) -> io::Result<()> {
         let (at, len) = (i64::try_from(self.len), i64::try_from(len));
         let (Ok(at), Ok(len)) = (at, len) else { return Err(io::ErrorKind::FileTooLarge.into()) };
         match fallocate(&self.segment, FallocateFlags::FALLOC_FL_KEEP_SIZE, at, len) {
-            // A file system that cannot reserve is written to on trust.
+            // If the file system cannot preallocate, write anyway.
             Ok(()) | Err(Errno::EOPNOTSUPP) => Ok(()),
             Err(e) => Err(e.into()),
         }
     }
 
-    /// Begins a new segment, and removes the oldest when there are too many.
+    /// Starts a new segment, and removes the oldest if there are too many.
     fn rotate(&mut self, dir: &Path) -> io::Result<()> {
         let firsts = segments(dir)?;
         if firsts.last() == Some(&self.next) {
-            // Not one line has ended in the whole segment, so that the next one would have its name: it grows on.
+            // No line has ended in this segment, so the next one would have the same name. Keep appending.
             return Ok(());
         }
         let bytes = Happened::Before(self.events).encode();
@@ -247,14 +249,14 @@ impl LogEnd {
         (self.segment, self.len) = (segment, len);
         let surplus = (firsts.len() + 1).saturating_sub(SEGMENTS_MAX);
         for first in &firsts[..surplus] {
-            // One that cannot be removed now is tried again at the next rotation.
+            // A failed removal is retried at the next rotation.
             let _ = fs::remove_file(dir.join(segment_name(*first)));
         }
         Ok(())
     }
 }
 
-/// Opens the newest segment, whose first line has the number `first`, and finds out where it ends.
+/// Opens the newest segment, which starts at line `first`, and finds its end.
 fn recover(path: &Path, first: u64) -> io::Result<LogEnd> {
     let mut file = match File::options().read(true).write(true).custom_flags(libc::O_CLOEXEC).open(path) {
         Err(e) if e.kind() == io::ErrorKind::NotFound => {
@@ -283,13 +285,13 @@ fn recover(path: &Path, first: u64) -> io::Result<LogEnd> {
             }
         }
     } else {
-        // A crash between making the file and writing its header.
+        // A crash occurred between creating the file and writing its header.
         file.set_len(0)?;
         file.rewind()?;
         file.write_all(&SEGMENT_HEADER)?;
     }
     if len != data.len() {
-        // It ends in a torn frame.
+        // The segment ends in a torn frame.
         file.set_len(len as u64)?;
         file.seek(SeekFrom::Start(len as u64))?;
     }
@@ -297,7 +299,7 @@ fn recover(path: &Path, first: u64) -> io::Result<LogEnd> {
     Ok(LogEnd { segment: file, len: len as u64, next, events, open })
 }
 
-/// How many events stand in a log after a frame.
+/// The number of events in a log after `frame`.
 pub(super) fn events_after(before: u64, frame: &Frame<'_>) -> u64 {
     match frame.kind {
         Kind::Break => before,
@@ -309,7 +311,7 @@ pub(super) fn events_after(before: u64, frame: &Frame<'_>) -> u64 {
     }
 }
 
-/// Makes a segment, with its header and its first frame, or nothing.
+/// Creates a segment with its header and first frame. On failure, no file remains.
 fn create(path: &Path, first: Option<&Frame<'_>>) -> io::Result<(File, u64)> {
     let mut bytes = SEGMENT_HEADER.to_vec();
     first.iter().for_each(|first| first.encode(&mut bytes));
@@ -374,7 +376,7 @@ mod tests {
     #[test]
     fn a_log_that_cannot_be_made_yet_is_made_later() {
         let dir = tempfile::tempdir().unwrap();
-        // Where its folder is to be stands a file: nobody, not even root, can make the folder.
+        // A file at the directory's path prevents even root from creating it.
         let path = dir.path().join("web-0");
         fs::write(&path, "").unwrap();
         let mut writer = LogWriter::open(&path).unwrap();
@@ -389,7 +391,7 @@ mod tests {
         lines.iter().map(|line| String::from_utf8_lossy(&line.bytes).into_owned()).collect()
     }
 
-    /// From now on every write fails for lack of space, full(4). Gives the disk back.
+    /// Makes every write fail with ENOSPC (full(4)). Returns the real segment file.
     fn fill_disk(writer: &mut LogWriter) -> File {
         let full = File::options().write(true).open("/dev/full").unwrap();
         std::mem::replace(&mut writer.end.as_mut().unwrap().segment, full)

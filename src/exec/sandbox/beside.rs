@@ -1,4 +1,5 @@
-//! Has a process stand beside one that runs, in its namespaces: a command that asks for its health sees what it sees. Shell.
+//! Moves a process into the namespaces of a running one, so that a health check command sees what the instance sees.
+//! Shell.
 
 use std::fs::{self, File};
 use std::io;
@@ -11,7 +12,7 @@ use nix::unistd::{self, ForkResult};
 
 use crate::exec::{checks, proc};
 
-/// The user namespace comes first: it may give the right to enter the others.
+/// The user namespace comes first, because it may grant the right to enter the others.
 const KINDS: [(&str, CloneFlags); 5] = [
     ("user", CloneFlags::CLONE_NEWUSER),
     ("ipc", CloneFlags::CLONE_NEWIPC),
@@ -20,19 +21,20 @@ const KINDS: [(&str, CloneFlags); 5] = [
     ("mnt", CloneFlags::CLONE_NEWNS),
 ];
 
-/// The number of a process in its own PID namespace.
+/// A process's PID in its own PID namespace.
 pub(crate) fn own_number(pid: u32) -> Option<String> {
     let status = proc::read(format!("/proc/{pid}/status")).ok()?;
     let numbers = status.lines().find_map(|line| line.strip_prefix("NSpid:"))?;
     numbers.split_whitespace().last().map(str::to_owned)
 }
 
-/// Enters all namespaces of another process that are not this one's already; tells whether mounts are among them. This process must have one thread, and may be another one
-/// afterwards: in a PID namespace only children are born.
+/// Enters all namespaces of another process that differ from this one's, and returns whether that included a mount
+/// namespace. The caller must be single-threaded. This may return in a forked child, because only children can join a
+/// PID namespace.
 pub(crate) fn enter(pid: u32) -> io::Result<bool> {
     let link = |process: &str, name: &str| fs::read_link(format!("/proc/{process}/ns/{name}"));
     let mut others = Vec::new();
-    // All are opened first: beyond another mount namespace, `/proc` may show other processes.
+    // Open all namespaces first, because `/proc` may show other processes in another mount namespace.
     for (name, kind) in KINDS {
         if link(&pid.to_string(), name)? != link("self", name)? {
             others.push((kind, File::open(format!("/proc/{pid}/ns/{name}"))?));
@@ -43,7 +45,7 @@ pub(crate) fn enter(pid: u32) -> io::Result<bool> {
     for (kind, namespace) in others {
         match setns(namespace, kind) {
             Ok(()) => is_parent |= kind == CloneFlags::CLONE_NEWPID,
-            // Out of a PID namespace of its own, which holds this process where there are no control groups, there is no way to another.
+            // Without cgroups, this process is in its own PID namespace, from which it cannot enter another.
             Err(Errno::EINVAL | Errno::EPERM) if kind == CloneFlags::CLONE_NEWPID => {}
             Err(errno) => return Err(errno.into()),
         }
@@ -51,11 +53,11 @@ pub(crate) fn enter(pid: u32) -> io::Result<bool> {
     if !is_parent {
         return Ok(has_mounts);
     }
-    // SAFETY: this process has one thread, so that the child may do what any program may.
+    // SAFETY: this process is single-threaded, so the child may call any function.
     match unsafe { unistd::fork() }? {
         ForkResult::Child => Ok(prctl::set_pdeathsig(Signal::SIGKILL).map(|()| has_mounts)?),
         ForkResult::Parent { child } => {
-            // Keys such as Ctrl-C are for the command, which may do something else than end.
+            // Signals from keys such as Ctrl-C are meant for the command, which may handle them without exiting.
             let _ = SigSet::all().thread_set_mask();
             checks::end_like(child)
         }

@@ -1,8 +1,8 @@
-//! Which of root's powers a program has. Shell round a pure rule, [`to_keep`].
+//! A program's capabilities. Shell around a pure rule, [`to_keep`].
 //!
-//! The four sets of a process and the ambient one (capabilities(7)) are brought down to what is kept, and the bounding set with
-//! them, so that no program that is exec'ed later gets more. For an ordinary user kept ones are ambient: they hold across an
-//! exec of a file that has none of its own.
+//! All capability sets of the process (capabilities(7)) are reduced to the retained capabilities. This includes the
+//! bounding set, so that no later exec gains more. For a non-root user the retained capabilities are made ambient, so
+//! that they survive the exec of a file without file capabilities.
 
 use nix::errno::Errno;
 use nix::unistd;
@@ -10,34 +10,35 @@ use nix::unistd;
 use crate::confinement::Capabilities;
 use crate::exec::cause::Cause;
 
-/// What programs that begin as root commonly need: to give files away and to read others', to become their own user, to
-/// signal what they have started, to listen on a low port. Not among them: whatever reaches past the instance (mounts, modules,
-/// clocks, devices, raw packets, other processes' memory).
+/// The capabilities that programs started as root commonly need: to change ownership, read other users' files, switch
+/// to their own user, signal their children, and bind low ports. It excludes everything that reaches beyond the
+/// instance: mounts, modules, clocks, devices, raw packets and other processes' memory.
 pub(crate) const DEFAULT_OF_ROOT: [&str; 9] =
     ["CHOWN", "DAC_OVERRIDE", "FOWNER", "FSETID", "KILL", "SETGID", "SETUID", "SETPCAP", "NET_BIND_SERVICE"];
 
-/// Greatest number of a capability that any kernel can have: the sets have 64 bits.
+/// The highest possible capability number; the sets have 64 bits.
 const NUMBER_MAX: u64 = 63;
 
-/// The form of capget(2) and capset(2) with 64 bits, `_LINUX_CAPABILITY_VERSION_3`.
+/// `_LINUX_CAPABILITY_VERSION_3`, the 64-bit format of capget(2) and capset(2).
 const VERSION: u32 = 0x2008_0522;
 
-/// Why capabilities cannot be as asked for.
+/// Why the requested capabilities cannot be set.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum CapabilityError {
     #[error("cannot keep {}: narun itself does not have {}", .0.join(", "), if .0.len() == 1 { "it" } else { "them" })]
     Lacking(Vec<&'static str>),
     #[error("cannot read the capabilities of this process: {0}")]
     Read(Cause),
-    #[error("cannot drop the capability {number} for good: {cause}")]
+    #[error("cannot drop the capability {number} from the bounding set: {cause}")]
     Bound { number: u64, cause: Cause },
-    #[error("cannot give up capabilities: {0}")]
+    #[error("cannot drop capabilities: {0}")]
     Reduce(Cause),
-    #[error("cannot hand the capability {name} on to the program: {cause}")]
+    #[error("cannot pass the capability {name} to the program: {cause}")]
     Ambient { name: &'static str, cause: Cause },
 }
 
-/// What is kept of `own`, the keeper's, and the names of those that were asked for and are not there. Pure.
+/// Returns the subset of the keeper's capabilities (`own`) to keep, and the names of requested ones that it lacks.
+/// Pure.
 pub(crate) fn to_keep(
     asked: Option<Capabilities>,
     is_root: bool,
@@ -50,27 +51,27 @@ pub(crate) fn to_keep(
             (common(named.fold(Capabilities::default(), Capabilities::and)), Vec::new())
         }
         None => (Capabilities::default(), Vec::new()),
-        // All that there are, whichever they are.
+        // `ALL` means whatever the keeper has.
         Some(Capabilities::ALL) => (own, Vec::new()),
         Some(asked) => (common(asked), Capabilities(asked.0 & !own.0).names().collect()),
     }
 }
 
-/// What the calling process may use.
+/// The permitted capabilities of the calling process.
 pub(crate) fn own() -> Result<Capabilities, CapabilityError> {
     Sets::read().map(|sets| Capabilities(sets.permitted))
 }
 
-/// Leaves this process, and all that it becomes, with `kept` and nothing else.
+/// Limits this process and all programs that it executes to `kept`.
 pub(crate) fn keep_only(kept: Capabilities) -> Result<(), CapabilityError> {
     let sets = Sets::read()?;
     let permitted = Capabilities(sets.permitted);
     if permitted.has(Capabilities::named("SETPCAP").unwrap_or_default()) {
-        // A change of user has left everything permitted and nothing effective.
+        // After a change of user, all capabilities are permitted but none are effective.
         Sets { effective: sets.permitted, ..sets }.write()?;
         bound(kept)?;
     }
-    // Without that capability the bounding set stays; since no new privileges are taken, nothing comes out of it any more.
+    // Without SETPCAP the bounding set stays unchanged, but `no_new_privs` prevents gaining anything from it.
     let rest = kept.0 & sets.permitted;
     let is_root = unistd::geteuid().is_root();
     let inheritable = if is_root { sets.inheritable & rest } else { rest };
@@ -86,11 +87,11 @@ pub(crate) fn keep_only(kept: Capabilities) -> Result<(), CapabilityError> {
 
 fn bound(kept: Capabilities) -> Result<(), CapabilityError> {
     for number in (0..=NUMBER_MAX).filter(|number| kept.0 & (1 << number) == 0) {
-        // SAFETY: takes a right from this process alone.
+        // SAFETY: only drops a capability of this process.
         let dropped = unsafe { libc::prctl(libc::PR_CAPBSET_DROP, number, 0, 0, 0) };
         match Errno::result(dropped) {
             Ok(_) => {}
-            // The kernel has no more.
+            // The kernel knows no higher capability.
             Err(Errno::EINVAL) => break,
             Err(e) => return Err(CapabilityError::Bound { number, cause: e.into() }),
         }
@@ -99,18 +100,18 @@ fn bound(kept: Capabilities) -> Result<(), CapabilityError> {
 }
 
 fn clear_ambient() {
-    // SAFETY: takes rights from this process alone. It fails where the kernel has no such set, older than 4.3.
+    // SAFETY: only drops capabilities of this process. Fails on kernels before 4.3, which have no ambient set.
     unsafe { libc::prctl(libc::PR_CAP_AMBIENT, libc::PR_CAP_AMBIENT_CLEAR_ALL, 0, 0, 0) };
 }
 
 fn raise_ambient(name: &'static str) -> Result<(), CapabilityError> {
     let number = Capabilities::NAMES.iter().position(|known| *known == name).unwrap_or_default();
-    // SAFETY: concerns this process alone, which has the capability both permitted and inheritable.
+    // SAFETY: affects only this process, for which the capability is permitted and inheritable.
     let raised = unsafe { libc::prctl(libc::PR_CAP_AMBIENT, libc::PR_CAP_AMBIENT_RAISE, number, 0, 0) };
     Errno::result(raised).map(drop).map_err(|e| CapabilityError::Ambient { name, cause: e.into() })
 }
 
-/// The sets of this thread, which is all of its process.
+/// The capability sets of this thread, the only one in its process.
 #[derive(Clone, Copy)]
 struct Sets {
     effective: u64,
@@ -125,7 +126,7 @@ struct Header {
     pid: i32,
 }
 
-/// `struct __user_cap_data_struct`, of which there are two: the low halves, then the high ones.
+/// `struct __user_cap_data_struct`. The calls take two: the low 32 bits, then the high 32 bits.
 #[repr(C)]
 #[derive(Clone, Copy, Default)]
 struct Half {
@@ -138,7 +139,7 @@ impl Sets {
     fn read() -> Result<Self, CapabilityError> {
         let header = Header { version: VERSION, pid: 0 };
         let mut halves = [Half::default(); 2];
-        // SAFETY: both structures are as the kernel has them, and live on this stack.
+        // SAFETY: both structures have the kernel's layout and outlive the call.
         let result = unsafe { libc::syscall(libc::SYS_capget, &raw const header, halves.as_mut_ptr()) };
         Errno::result(result).map_err(|e| CapabilityError::Read(e.into()))?;
         let whole = |of: fn(&Half) -> u32| u64::from(of(&halves[0])) | u64::from(of(&halves[1])) << 32;
@@ -160,7 +161,7 @@ impl Sets {
             }
         };
         let halves = [half(0), half(32)];
-        // SAFETY: both structures are as the kernel has them, and live on this stack; it concerns this thread alone.
+        // SAFETY: both structures have the kernel's layout and outlive the call, which affects only this thread.
         let result = unsafe { libc::syscall(libc::SYS_capset, &raw const header, halves.as_ptr()) };
         Errno::result(result).map(drop).map_err(|e| CapabilityError::Reduce(e.into()))
     }

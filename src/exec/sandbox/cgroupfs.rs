@@ -1,8 +1,9 @@
-//! Keeps root from leaving its control group: in a mount namespace of its own, every cgroup file system is read-only. Shell.
+//! Keeps root from leaving its cgroup, by making every cgroup file system read-only in a separate mount namespace.
+//! Shell.
 //!
-//! A process may be moved by whoever may write to `cgroup.procs` of both groups (cgroups(7)), which root may, whatever its
-//! capabilities. Mounts that are read-only in its own namespace (mount_namespaces(7)) say no to root too, and without SYS_ADMIN it
-//! can neither change them back nor enter another namespace.
+//! Moving a process requires write access to `cgroup.procs` of both cgroups (cgroups(7)), which root has regardless of
+//! its capabilities. Read-only mounts (mount_namespaces(7)) also apply to root, and without SYS_ADMIN it can neither
+//! remount them nor enter another namespace.
 
 use std::fs::File;
 use std::os::fd::{AsFd, BorrowedFd};
@@ -16,26 +17,26 @@ use nix::unistd;
 use crate::exec::cause::Cause;
 use crate::exec::proc;
 
-/// The whole tree of mounts beneath a path, mount_setattr(2).
+/// Applies mount_setattr(2) to all mounts under a path.
 const AT_RECURSIVE: libc::c_uint = 0x8000;
-/// The attribute of a mount that nothing can be written through.
+/// The read-only mount attribute.
 const MOUNT_ATTR_RDONLY: u64 = 1;
 
-/// Why the groups stay writable.
+/// Why the cgroup file systems stay writable.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum CgroupfsError {
-    #[error("cannot make a mount namespace, so that the program could leave its control group: {0}")]
+    #[error("cannot create a mount namespace, so the program could leave its cgroup: {0}")]
     Unshare(Cause),
-    #[error("cannot enter a mount namespace, so that the program could leave its control group: {0}")]
+    #[error("cannot enter a mount namespace, so the program could leave its cgroup: {0}")]
     Enter(Cause),
-    #[error("cannot see which control groups are mounted: {0}")]
+    #[error("cannot list the cgroup mounts: {0}")]
     Mounts(Cause),
-    #[error("cannot make `{}` read-only, so that the program could leave its control group: {cause}", path.display())]
+    #[error("cannot make `{}` read-only, so the program could leave its cgroup: {cause}", path.display())]
     ReadOnly { path: PathBuf, cause: Cause },
 }
 
-/// A mount namespace in which every cgroup file system is read-only: made once, for all instances of root's that have none of
-/// their own. To make one for each start would take most of its time.
+/// A mount namespace in which every cgroup file system is read-only. It is shared by all root instances without their
+/// own mount namespace, because creating one per start would dominate the start time.
 #[derive(Debug, Default)]
 pub(crate) struct Closed {
     made: Option<Made>,
@@ -44,12 +45,12 @@ pub(crate) struct Closed {
 #[derive(Debug)]
 struct Made {
     namespace: File,
-    /// The mounts that it was made from, which tell when they change (proc_pid_mountinfo(5)).
+    /// The source namespace's `mountinfo`, which can be polled for changes (proc_pid_mountinfo(5)).
     mounts: File,
 }
 
 impl Closed {
-    /// Makes it ahead of the first start that needs it. Where it cannot be made, that start says why.
+    /// Creates the namespace ahead of the first start that needs it. If that fails, the start reports the error.
     pub(crate) fn prepared() -> Self {
         let mut this = Self::default();
         if unistd::geteuid().is_root() {
@@ -58,7 +59,7 @@ impl Closed {
         this
     }
 
-    /// The namespace as the host's mounts are now. The calling process must have one thread.
+    /// Returns the namespace, recreating it if the host's mounts have changed. The caller must be single-threaded.
     pub(crate) fn namespace(&mut self) -> Result<BorrowedFd<'_>, CgroupfsError> {
         if self.made.as_ref().is_none_or(Made::is_outdated) {
             self.made = Some(Made::make()?);
@@ -72,14 +73,14 @@ impl Made {
         let open = |path| File::open(path).map_err(|e| CgroupfsError::Mounts(e.into()));
         let enter =
             |namespace: &File| setns(namespace, CloneFlags::CLONE_NEWNS).map_err(|e| CgroupfsError::Enter(e.into()));
-        // Before they are read for the copy, so that no change is missed.
+        // Open this before copying the mounts, so that no change is missed.
         let mounts = open("/proc/self/mountinfo")?;
         let home = open("/proc/self/ns/mnt")?;
-        // Changes nothing, and says whether there will be a way back.
+        // A no-op that verifies that this process can return.
         enter(&home)?;
         unshare(CloneFlags::CLONE_NEWNS).map_err(|e| CgroupfsError::Unshare(e.into()))?;
         let made = make_read_only().and_then(|()| open("/proc/self/ns/mnt"));
-        enter(&home).expect("the way back was tried, and this process has lost no right since");
+        enter(&home).expect("re-entering was tested, and no privilege was dropped since");
         Ok(Self { namespace: made?, mounts })
     }
 
@@ -89,7 +90,7 @@ impl Made {
     }
 }
 
-/// Has this process, and all that it becomes and forks, see the mounts of that namespace.
+/// Moves this process, and thus its future children, into the mount namespace.
 pub(crate) fn enter(namespace: BorrowedFd<'_>) -> Result<(), CgroupfsError> {
     setns(namespace, CloneFlags::CLONE_NEWNS).map_err(|e| CgroupfsError::Enter(e.into()))
 }
@@ -107,9 +108,9 @@ pub(crate) fn make_read_only() -> Result<(), CgroupfsError> {
 pub(crate) fn set_read_only(path: &Path) -> nix::Result<()> {
     use std::os::unix::ffi::OsStrExt;
     let path = std::ffi::CString::new(path.as_os_str().as_bytes()).map_err(|_| Errno::EINVAL)?;
-    // `struct mount_attr`: to be set, to be cleared, propagation, a user namespace.
+    // `struct mount_attr`: attributes to set, attributes to clear, propagation, user namespace.
     let attributes = [MOUNT_ATTR_RDONLY, 0, 0, 0];
-    // SAFETY: the path and the attributes live on this stack, and the size is theirs.
+    // SAFETY: the path and the attributes outlive the call, and the size is correct.
     let result = unsafe {
         libc::syscall(
             libc::SYS_mount_setattr,
@@ -123,7 +124,7 @@ pub(crate) fn set_read_only(path: &Path) -> nix::Result<()> {
     Errno::result(result).map(drop)
 }
 
-/// Where cgroup file systems are mounted, by the text of /proc/PID/mountinfo (proc_pid_mountinfo(5)).
+/// The mount points of cgroup file systems, given the content of /proc/PID/mountinfo (proc_pid_mountinfo(5)).
 fn mounted(mountinfo: &str) -> Vec<PathBuf> {
     let line = |line: &str| {
         let (left, right) = line.split_once(" - ")?;
@@ -134,7 +135,7 @@ fn mounted(mountinfo: &str) -> Vec<PathBuf> {
     mountinfo.lines().filter_map(line).collect()
 }
 
-/// Those that stand beneath no other.
+/// Removes paths that are under another path in the list.
 fn outermost(mut paths: Vec<PathBuf>) -> Vec<PathBuf> {
     paths.sort();
     paths.dedup_by(|later, earlier| later.starts_with(&*earlier));

@@ -1,9 +1,11 @@
 //! Places shared files and secrets where an instance expects them. Shell.
 //!
-//! Files with a relative path are copied into the working directory. For absolute paths, a copy beside the working directory is mounted there
-//! ([`mounts::give`](super::mounts::give)). The working directory outlives restarts and may contain hostile links: [`Folder`] follows none.
+//! Files with a relative path are copied into the working directory. For an absolute path, a copy next to the working
+//! directory is mounted there ([`mounts::give`](super::mounts::give)). The working directory outlives restarts and may
+//! contain hostile symlinks, so [`Folder`] follows none.
 //!
-//! Secrets are mounted from memory ([`Memory`]). In the working directory, an empty file is their mount point, so that no value is on disk.
+//! Secrets are mounted from memory ([`Memory`]). In the working directory their mount point is an empty file, so no
+//! value reaches the disk.
 
 use std::fs::{self, DirBuilder, File};
 use std::io;
@@ -21,13 +23,13 @@ use crate::folders::held::{Folder, Owner, open_place};
 use crate::folders::remove::remove;
 use crate::ids::{BlobHash, SecretName};
 
-/// The folder for copies that are mounted at absolute paths.
+/// The directory for copies that are mounted at absolute paths.
 const COPIES: &str = "copies";
 
-/// Permissions where none are asked for.
+/// The default permissions of regular and executable files.
 const MODES: (u32, u32) = (0o444, 0o555);
 
-/// Largest content that a check copies, in bytes.
+/// The largest content that a check copies, in bytes.
 const CHECKED_LEN_MAX: u64 = 64 << 20;
 
 /// Why files could not be placed.
@@ -38,26 +40,26 @@ pub(crate) enum FilesError {
     #[error("cannot place shared files without waiting for the disk")]
     NotAtHand,
     #[error(
-        "cannot mount anything on `{}`: this host has nothing there that it could cover\nhint: make an empty file or folder there \
-         once; or give a path without a leading `/`, which is placed in the working directory",
+        "cannot mount on `{}`: the path does not exist on this host\nhint: create an empty file or directory there \
+         once, or use a path without a leading `/`, which is placed in the working directory",
         .0.display()
     )]
     NothingThere(PathBuf),
-    #[error("cannot mount on `{}` what it is given: one of them is a file and the other a folder", .0.display())]
+    #[error("cannot mount on `{}`: one of source and mount point is a file and the other a directory", .0.display())]
     OtherKind(PathBuf),
     #[error(
-        "cannot mount a shared file on `{}`: only a node that runs as root can\nhint: a path without a leading `/` is placed in the working \
+        "cannot mount a shared file on `{}`: the node must run as root\nhint: a path without a leading `/` is placed in the working \
          directory",
         .0.display()
     )]
     OnlyRoot(PathBuf),
     #[error(
-        "cannot place the secret for `{}` in memory: only a node that runs as root can\nhint: `valueFromSecret` puts it into the \
-         environment; or add `namespaces: [mount]`",
+        "cannot place the secret for `{}` in memory: the node must run as root\nhint: use `valueFromSecret` to put it in the \
+         environment, or add `namespaces: [mount]`",
         .0.display()
     )]
     OnlyRootHasMemory(PathBuf),
-    #[error("cannot give the shared file `{}` to `{owner}`: only a node that runs as root can", path.display())]
+    #[error("cannot change the owner of the shared file `{}` to `{owner}`: the node must run as root", path.display())]
     OnlyRootGives { path: PathBuf, owner: String },
     #[error("cannot place the secret `{0}`: the node sent no value")]
     NoValue(SecretName),
@@ -67,23 +69,23 @@ pub(crate) enum FilesError {
 #[derive(Default)]
 pub(crate) struct ToMount {
     pub(crate) outside: Vec<Outside>,
-    /// Holds the secrets; to be unmounted afterwards.
+    /// Holds the secrets, and must be unmounted afterwards.
     pub(crate) memory: Option<Memory>,
 }
 
-/// A file or folder to mount.
+/// A file or directory to mount.
 pub(crate) struct Outside {
     /// The mount point.
     pub(crate) path: PathBuf,
-    /// The mount point, opened, if it is in the working directory.
+    /// The opened mount point, if it is in the working directory.
     pub(crate) place: Option<File>,
-    /// The source, opened: its path may be covered by other mounts.
+    /// The opened source. Its path may be hidden by other mounts.
     pub(crate) file: File,
-    /// Whether its permissions let anybody write to it.
+    /// Whether its permissions allow anyone to write to it.
     pub(crate) is_writable: bool,
 }
 
-/// Places the files of a plan. To be called in the working directory, as the user that owns the data directory.
+/// Places a plan's files. Must be called in the working directory, as the owner of the data directory.
 pub(crate) fn place(plan: &LaunchPlan, user: Option<&Identity>, may_wait: bool) -> Result<ToMount, FilesError> {
     let beside = if plan.check.is_some() { plan.work_dir.join(".given") } else { given_dir(&plan.work_dir) };
     let was_given = fs::symlink_metadata(&beside).is_ok();
@@ -103,7 +105,7 @@ pub(crate) fn place(plan: &LaunchPlan, user: Option<&Identity>, may_wait: bool) 
     let memory = in_memory.then(|| Memory::mount(&beside)).transpose().map_err(failed(&beside))?;
     let user = user.map(|user| (user.uid, user.gid));
     let mut to_mount = Vec::new();
-    // Folders come before what is placed in them.
+    // Sort directories before their contents.
     files.sort_by_key(|(given, ..)| &given.path);
     for (number, (given, place, items)) in files.into_iter().enumerate() {
         let path = Path::new(&given.path);
@@ -156,16 +158,16 @@ fn failed(path: &Path) -> impl FnOnce(io::Error) -> FilesError + use<> {
 struct Grounds<'a> {
     /// The working directory.
     inside: Ground,
-    /// The folder for what is mounted elsewhere.
+    /// The directory for files that are mounted elsewhere.
     outside: Ground,
-    /// That folder.
+    /// The path of `outside`.
     copies: PathBuf,
-    /// Each file, with its place there and the contents of its archive, if it is a folder.
+    /// Each file with its destination and, for a directory, the entries of its archive.
     files: Vec<(&'a GivenFile, PathBuf, Vec<Item>)>,
 }
 
 impl<'a> Grounds<'a> {
-    /// Opens both, and removes what is not to be there any more.
+    /// Opens both directories and removes obsolete files.
     fn open(plan: &'a LaunchPlan, beside: &Path) -> Result<Self, FilesError> {
         let copies = beside.join(COPIES);
         DirBuilder::new().recursive(true).mode(0o700).create(&copies).map_err(failed(beside))?;
@@ -178,7 +180,7 @@ impl<'a> Grounds<'a> {
             let is_outside = path.is_absolute();
             let place =
                 if is_outside { PathBuf::from(BlobHash::of(given.path.as_bytes()).short()) } else { path.to_owned() };
-            // What a check lacks is on its way to this node.
+            // During a check, the content may still be on its way to this node.
             let is_here = plan.check.is_none() || plan.refresh().is_some() || given.content.exists();
             let items = match given.is_folder && is_here {
                 true => File::open(&given.content).and_then(archive::items).map_err(failed(path))?,
@@ -193,9 +195,10 @@ impl<'a> Grounds<'a> {
     }
 }
 
-/// Gives a program that runs the files of a new plan. To be called as [`place`].
+/// Updates a running program's files from a new plan. Has the same requirements as [`place`].
 ///
-/// In the working directory, files are replaced. What is mounted elsewhere is written in place, since a mount stays with its file.
+/// Files in the working directory are replaced. Files mounted elsewhere are overwritten in place, because a mount stays
+/// attached to its inode.
 pub(crate) fn refresh(plan: &LaunchPlan, user: Option<&Identity>, refresh: Refresh) -> Result<(), FilesError> {
     let beside = given_dir(&plan.work_dir);
     let Grounds { inside, outside, copies, files } = Grounds::open(plan, &beside)?;
@@ -231,8 +234,8 @@ fn overwrite(given: &GivenFile, copy: &Path, owner: Owner) -> io::Result<()> {
 
 fn marks_of(given: &GivenFile, owner: Owner) -> io::Result<([u8; 32], Marks)> {
     let hash = given.content.file_name().and_then(|name| name.to_str()).and_then(|name| name.parse::<BlobHash>().ok());
-    let BlobHash(hash) = hash.ok_or_else(|| io::Error::other("the plan names no content for it"))?;
-    // Executable files can be executed by all who may read them.
+    let BlobHash(hash) = hash.ok_or_else(|| io::Error::other("the launch plan has no content hash for it"))?;
+    // An executable file can be executed by everyone who may read it.
     let modes = given.mode.map_or(MODES, |mode| (mode, mode | (mode & 0o444) >> 2));
     Ok((hash, Marks { owner, modes, time: time_of(given, &hash) }))
 }
@@ -263,7 +266,8 @@ fn is_small(content: &Path) -> bool {
     fs::metadata(content).is_ok_and(|content| content.len() <= CHECKED_LEN_MAX)
 }
 
-/// When the content was stored, to the second, for people; behind that its hash, by which a copy is known again.
+/// A copy's modification time. The seconds show users when the content was stored, and the nanoseconds come from its
+/// hash, so that the copy can be recognized later.
 fn time_of(given: &GivenFile, hash: &[u8; 32]) -> SystemTime {
     const BILLION: u32 = 1_000_000_000;
     let digits = u32::from_le_bytes([hash[0], hash[1], hash[2], hash[3]]) % BILLION;

@@ -1,8 +1,9 @@
-//! Who a program runs as: looked up where names are known, become where the program is about to run. Shell.
+//! Looks up and switches to the user that a program runs as. Shell.
 //!
-//! The node looks a user up, since a directory service may take its time and the keeper waits for nothing; the keeper's child
-//! becomes it. Groups go first and the user last, because only root may change groups (setgroups(2), setresgid(2),
-//! setresuid(2)), and what the kernel took over is read back: a call that is ignored must not leave a program as root.
+//! The node looks up the user, because a directory service may be slow and the keeper must not block. The keeper's
+//! child then switches to that user. It sets the groups first and the user last, because only root may change groups
+//! (setgroups(2), setresgid(2), setresuid(2)). The IDs are read back afterwards, so that a silently ignored call cannot
+//! leave a program running as root.
 
 use std::ffi::CString;
 
@@ -13,11 +14,11 @@ use crate::confinement::Confinement;
 use crate::exec::cause::Cause;
 use crate::exec::plan::Identity;
 
-/// Why this host does not know a user.
+/// Why a user look-up failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum LookUpError {
     #[error(
-        "cannot run as `{0}`: this host has no such user\nhint: `user` is a name or number that `getent passwd` knows here"
+        "cannot run as `{0}`: this host has no such user\nhint: `user` must be a name or ID that `getent passwd` finds on this host"
     )]
     NoSuchUser(String),
     #[error("cannot look up the user `{user}`: {cause}")]
@@ -26,7 +27,7 @@ pub(crate) enum LookUpError {
     Groups { user: String, cause: Cause },
 }
 
-/// Looks up a user of this host by name or number. May wait for a directory service.
+/// Looks up a user of this host by name or ID. May block on a directory service.
 pub(crate) fn look_up(user: &str) -> Result<Identity, LookUpError> {
     let found = match user.parse() {
         Ok(number) => User::from_uid(Uid::from_raw(number)),
@@ -44,19 +45,19 @@ pub(crate) fn look_up(user: &str) -> Result<Identity, LookUpError> {
 /// Why a program cannot run as its user.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum IdentityError {
-    #[error("cannot run as `{0}`: the node did not say who that is on this host")]
+    #[error("cannot run as `{0}`: the node did not look up this user")]
     NotLookedUp(String),
-    #[error("cannot run as `{user}`: narun runs as user {own} here, and only root can become another user")]
+    #[error("cannot run as `{user}`: narun runs as user {own} here, and only root can switch to another user")]
     NotRoot { user: String, own: Uid },
-    #[error("cannot keep capabilities for the step after this one: {0}")]
+    #[error("cannot keep capabilities across the change of user: {0}")]
     KeepCapabilities(Cause),
-    #[error("cannot take on the {what} of `{user}`: {cause}")]
+    #[error("cannot switch to the {what} of `{user}`: {cause}")]
     Take { what: &'static str, user: String, cause: Cause },
-    #[error("the kernel did not take on the {what} of `{user}`")]
+    #[error("the kernel did not switch to the {what} of `{user}`")]
     NotTaken { what: &'static str, user: String },
 }
 
-/// The user that a confinement asks for, and that this process can become; none: it runs as whoever the keeper is.
+/// The user that the confinement requests, provided this process can switch to it. `None` means the keeper's user.
 pub(crate) fn asked<'a>(
     confinement: &Confinement,
     identity: Option<&'a Identity>,
@@ -74,16 +75,15 @@ pub(crate) fn asked<'a>(
     }
 }
 
-/// Has this process become the user. Capabilities stay permitted, so that the step after this one can say which are kept; it
-/// must follow.
+/// Switches this process to the user. Capabilities stay permitted, so the caller must reduce them in the next step.
 pub(crate) fn take_on(identity: &Identity) -> Result<(), IdentityError> {
     let user = || identity.name.clone();
     let (uid, gid) = (Uid::from_raw(identity.uid), Gid::from_raw(identity.gid));
     if !unistd::geteuid().is_root() {
-        // An ordinary user is itself already, with its groups; it was asked for nobody else.
+        // A non-root process can only have been asked for its own user, whose groups it already has.
         return Ok(());
     }
-    // SAFETY: a flag of this process alone, cleared by exec (PR_SET_KEEPCAPS in prctl(2)).
+    // SAFETY: sets a flag of this process only, which exec clears (PR_SET_KEEPCAPS in prctl(2)).
     let kept = unsafe { libc::prctl(libc::PR_SET_KEEPCAPS, 1, 0, 0, 0) };
     Errno::result(kept).map_err(|e| IdentityError::KeepCapabilities(e.into()))?;
     let take =
@@ -126,7 +126,7 @@ mod tests {
     fn a_user_that_nobody_looked_up_is_refused() {
         let confinement = Confinement { user: Some("www".to_owned()), ..Confinement::default() };
         let error = asked(&confinement, None).unwrap_err().to_string();
-        assert_eq!(error, "cannot run as `www`: the node did not say who that is on this host");
+        assert_eq!(error, "cannot run as `www`: the node did not look up this user");
         assert_eq!(asked(&Confinement::default(), None).unwrap(), None);
     }
 }

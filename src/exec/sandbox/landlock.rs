@@ -1,16 +1,18 @@
-//! What a program may reach, landlock(7). Shell; `groups` says what the groups of a specification are, `rights` what its modes
-//! mean and which version of the kernel's interface has what (pure).
+//! Restricts a program's access with landlock(7). Shell. The pure submodules are `groups`, which defines a
+//! specification's file groups, and `rights`, which maps modes to rights and lists what each ABI version supports.
 //!
-//! All rights that the kernel knows are taken away, and given back by rules: to the working directory (everything but to execute,
-//! so that a program which was made to write a file cannot run it; `paths: [{path: ., modes: x}]` allows that), to the program
-//! and its interpreter, to the groups and paths that were asked for. Rules hold on to the files themselves and not to their names:
-//! one that is replaced later is another file, and has a rule only if its folder has one.
+//! All rights that the kernel knows are denied, and rules then allow access to the working directory, the program and
+//! its interpreter, and the requested groups and paths. The working directory gets every right except execute, so that
+//! a program tricked into writing a file cannot run it; `paths: [{path: ., modes: x}]` allows that. Rules apply to
+//! inodes, not names: a file that is replaced later is accessible only if its directory has a rule.
 //!
-//! Without rules of its own ([`part`]) a program keeps all files, and is parted from the programs of other instances and of the host: from their memory,
-//! as every restricted program is, and from their signals and abstract sockets.
+//! Without rules of its own ([`part`]), a program keeps all file access but is isolated from the processes of other
+//! instances and of the host. It cannot access their memory, as for any Landlock domain, or their signals and abstract
+//! sockets.
 //!
-//! *Nothing is left out in silence.* What a specification names and the kernel cannot do fails the start; what comes with every
-//! ruleset and an older kernel lacks is told in [`Enforced`], and fails the start where `require: strict` says so.
+//! *Nothing is skipped silently.* If the kernel lacks a feature that the specification names, the start fails. If it
+//! lacks a feature that is part of every ruleset, that is reported in [`Enforced`], and fails the start only under
+//! `require: strict`.
 
 mod groups;
 mod rights;
@@ -31,102 +33,102 @@ use crate::exec::plan::{GivenFile, GivenVolume};
 
 use rights::{Lack, SOCKETS};
 
-/// Asks for the version of the interface instead of a ruleset, landlock_create_ruleset(2).
+/// Queries the ABI version instead of creating a ruleset; see landlock_create_ruleset(2).
 const CREATE_RULESET_VERSION: u32 = 1;
 
-/// The newest version that narun knows the rights of.
+/// The newest ABI version whose rights narun knows.
 const ABI_NEWEST: u32 = 9;
 
-/// Why a program cannot be restricted as asked for.
+/// Why a program cannot be restricted as requested.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum LandlockError {
-    #[error("cannot restrict the program by Landlock: {0}")]
+    #[error("cannot restrict the program with Landlock: {0}")]
     Unavailable(&'static str),
-    #[error("cannot restrict the program by Landlock as asked for: {}{HINT}", lines(.0))]
+    #[error("cannot restrict the program with Landlock as requested: {}{HINT}", lines(.0))]
     Lacking(Vec<Lack>),
-    #[error("cannot open `{}` to the program by Landlock: {cause}", path.display())]
+    #[error("cannot add a Landlock rule for `{}`: {cause}", path.display())]
     Path { path: PathBuf, cause: Cause },
-    #[error("cannot open `{}` to the program by Landlock without waiting for its file system", .0.display())]
+    #[error("cannot add a Landlock rule for `{}` without waiting for its file system", .0.display())]
     NotAtHand(PathBuf),
-    #[error("cannot see what is opened to the program by Landlock: {0}")]
+    #[error("cannot stat the path of a Landlock rule: {0}")]
     Look(Cause),
-    #[error("cannot open `{}` to the program by Landlock: it leads out of the working directory", .0.display())]
+    #[error("cannot add a Landlock rule for `{}`: it resolves outside the working directory", .0.display())]
     Outside(PathBuf),
     #[error(
-        "cannot open `{}` to the program by Landlock: it is a file, and mode `c` says what may be made in a directory",
+        "cannot add a Landlock rule for `{}`: it is a file, but mode `c` applies only to directories",
         .0.display()
     )]
     NotDirectory(PathBuf),
-    #[error("cannot restrict the program by Landlock: {0}")]
+    #[error("cannot restrict the program with Landlock: {0}")]
     Ruleset(#[from] RulesetError),
-    #[error("cannot add a rule of Landlock: {0}")]
+    #[error("cannot add a Landlock rule: {0}")]
     Rule(Cause),
-    #[error("cannot restrict the program by Landlock: {0}")]
+    #[error("cannot restrict the program with Landlock: {0}")]
     Restrict(Cause),
-    #[error("cannot restrict the program by Landlock: the kernel enforces a part of the rules only")]
+    #[error("cannot restrict the program with Landlock: the kernel enforces only some of the rules")]
     InPart,
     #[error(
-        "the modes and owners of files outside can be changed, where its user may: only a node that runs as root can close that"
+        "the program can change the modes and owners of its user's files outside the sandbox; preventing that requires a node that runs as root"
     )]
     Modes,
 }
 
-/// What to do about that.
 const HINT: &str =
-    "\nhint: a newer kernel has it; `enforce: best-effort` goes without, and says so in `narun service info`";
+    "\nhint: upgrade the kernel, or set `enforce: best-effort` to run anyway and list what is missing in `narun service info`";
 
 fn lines(lacks: &[Lack]) -> String {
     lacks.iter().map(ToString::to_string).collect::<Vec<_>>().join("; ")
 }
 
-/// What a program is to be restricted to.
+/// The restrictions requested for a program.
 pub(crate) struct Asked<'a> {
-    /// The rules of its specification.
+    /// The specification's rules.
     pub(crate) landlock: &'a Landlock,
-    /// Whether anything that the kernel lacks fails the start.
+    /// Whether any missing kernel feature fails the start.
     pub(crate) is_strict: bool,
-    /// Whether what cannot be applied is left out and told.
+    /// Whether to skip and report rules that cannot be applied.
     pub(crate) is_best_effort: bool,
-    /// Its working directory, which this process is in.
+    /// The working directory, which this process must already be in.
     pub(crate) work_dir: &'a Path,
-    /// What it is given: it may read that, and execute it if it is a program.
+    /// The provided files, which the program may read and execute.
     pub(crate) files: &'a [GivenFile],
-    /// What it keeps: it may write there as in its working directory.
+    /// The volumes, which get the same rights as the working directory.
     pub(crate) volumes: &'a [GivenVolume],
-    /// Its own file.
+    /// The program's own executable.
     pub(crate) binary: BorrowedFd<'a>,
-    /// What else has to be executed for it to begin.
+    /// The other files that must be executable for the program to start.
     pub(crate) interpreters: &'a [PathBuf],
-    /// Whether a file system may take its time to find a path. If not, one that it would have to look up fails all of it.
+    /// Whether path look-ups may block. If not, any uncached path fails the whole attempt.
     pub(crate) may_wait: bool,
-    /// Whether signals to programs outside, and their abstract sockets, are refused though no rule says so.
+    /// Whether to deny signals and abstract sockets outside the sandbox even without a rule.
     pub(crate) is_parted: bool,
-    /// Whether the modes and owners of files outside are safe: Landlock does not restrict their changes.
+    /// Whether something else protects the modes and owners of outside files, which Landlock cannot do.
     pub(crate) keeps_modes: bool,
 }
 
-/// Parts this process, and all that it becomes and forks, from programs outside: their memory and environment, and if `from_signals` their signals and
-/// abstract sockets too. Files stay as they are. Nobody has asked for this, so that where it cannot be had that is told.
+/// Isolates this process and its descendants from the memory and environment of outside processes and, if
+/// `from_signals` is set, from their signals and abstract sockets. File access is unchanged. The user did not request
+/// this protection, so a failure is only reported.
 pub(crate) fn part(from_signals: bool, enforced: &mut Enforced) {
     if let Err(error) = try_to_part(from_signals, enforced) {
-        enforced.missing.push(format!("other programs of its user are in its reach: {error}"));
+        enforced.missing.push(format!("the program can access other processes of its user: {error}"));
     }
 }
 
 fn try_to_part(from_signals: bool, enforced: &mut Enforced) -> Result<(), LandlockError> {
-    /// The first version in which files can still be moved between folders.
+    /// The first ABI version that can allow moving files between directories.
     const REFER: u32 = 2;
     const SCOPES: u32 = 6;
     let version = version()?.min(ABI_NEWEST);
     if version < REFER {
-        return Err(LandlockError::Unavailable("this kernel could do it only by refusing to move files"));
+        return Err(LandlockError::Unavailable("on this kernel it would prevent moving files between directories"));
     }
     let abi = ABI::from(i32::try_from(version).unwrap_or(i32::MAX));
     let has_scopes = from_signals && version >= SCOPES;
     let ruleset = if has_scopes {
         Ruleset::default().scope(Scope::Signal | Scope::AbstractUnixSocket)?
     } else {
-        // Some right has to be named, and this one is given back whole.
+        // A ruleset must handle at least one right. This one is then allowed everywhere.
         Ruleset::default().handle_access(AccessFs::Refer)?
     };
     let ruleset: Option<OwnedFd> = ruleset.create()?.into();
@@ -143,7 +145,7 @@ fn try_to_part(from_signals: bool, enforced: &mut Enforced) -> Result<(), Landlo
     Ok(())
 }
 
-/// Tells which scopes this kernel lacks, but for those that were asked for.
+/// Reports the scopes that this kernel lacks, except explicitly requested ones.
 fn tell_open_scopes(asked: &Landlock, version: u32, enforced: &mut Enforced) {
     let scopes = Landlock {
         scope_signals: !asked.scope_signals,
@@ -154,8 +156,8 @@ fn tell_open_scopes(asked: &Landlock, version: u32, enforced: &mut Enforced) {
     enforced.missing.extend(lacks.map(|lack| lack.to_string()));
 }
 
-/// Restricts this process, and all that it becomes and forks, for good. No new privileges must be taken already. What is and
-/// what is not enforced goes into `enforced`.
+/// Irreversibly restricts this process and its descendants, and records in `enforced` what is and is not enforced.
+/// `no_new_privs` must already be set.
 pub(crate) fn restrict(asked: &Asked<'_>, enforced: &mut Enforced) -> Result<(), LandlockError> {
     let version = match version() {
         Ok(version) => version.min(ABI_NEWEST),
@@ -172,7 +174,7 @@ pub(crate) fn restrict(asked: &Asked<'_>, enforced: &mut Enforced) -> Result<(),
         enforced.missing.push(LandlockError::Modes.to_string());
     }
     let lacks = rights::lacking(asked.landlock, version);
-    // Then the filter of calls refuses all sockets with a path.
+    // In strict mode, the seccomp filter denies Unix sockets instead.
     let lacks: Vec<_> = lacks.into_iter().filter(|lack| !(asked.is_strict && lack.needs == SOCKETS)).collect();
     let fatal = |lack: &Lack| asked.is_strict || (lack.is_named && !asked.is_best_effort);
     if lacks.iter().any(fatal) {
@@ -193,27 +195,27 @@ pub(crate) fn restrict(asked: &Asked<'_>, enforced: &mut Enforced) -> Result<(),
     Ok(())
 }
 
-/// Whether this kernel restricts connections to sockets with a path.
+/// Whether this kernel can restrict connections to pathname Unix sockets.
 pub(crate) fn restricts_sockets() -> bool {
     version().is_ok_and(|version| version >= SOCKETS)
 }
 
-/// The version of the interface that this kernel has.
+/// This kernel's Landlock ABI version.
 fn version() -> Result<u32, LandlockError> {
-    // SAFETY: with this flag nothing is made, and nothing is read.
+    // SAFETY: with this flag, the call creates nothing and reads no memory.
     let version = unsafe {
         libc::syscall(libc::SYS_landlock_create_ruleset, std::ptr::null::<u8>(), 0usize, CREATE_RULESET_VERSION)
     };
     match Errno::result(version) {
         Ok(version) => Ok(u32::try_from(version).unwrap_or_default()),
         Err(Errno::EOPNOTSUPP) => {
-            Err(LandlockError::Unavailable("it is switched off on this host (`lsm=` among the kernel's parameters)"))
+            Err(LandlockError::Unavailable("it is disabled on this host (see the kernel parameter `lsm=`)"))
         }
-        Err(_) => Err(LandlockError::Unavailable("this kernel does not have it")),
+        Err(_) => Err(LandlockError::Unavailable("this kernel does not support it")),
     }
 }
 
-/// All that is taken away.
+/// Creates the ruleset with all rights and scopes that are denied by default.
 fn ruleset(asked: &Asked<'_>, abi: ABI) -> Result<RulesetCreated, LandlockError> {
     let landlock = asked.landlock;
     let mut ruleset = Ruleset::default().handle_access(AccessFs::from_all(abi))?;
@@ -242,7 +244,7 @@ fn ruleset(asked: &Asked<'_>, abi: ABI) -> Result<RulesetCreated, LandlockError>
     Ok(ruleset.create()?)
 }
 
-/// The rules, as they are added.
+/// A ruleset under construction.
 struct Rules {
     ruleset: OwnedFd,
     abi: ABI,
@@ -267,21 +269,21 @@ const PATH_BENEATH: libc::c_int = 1;
 const NET_PORT: libc::c_int = 2;
 
 impl Rules {
-    /// Adds all that was asked for; gives what was left out because that was allowed.
+    /// Adds all requested rules. Returns the errors of those skipped under best-effort.
     fn add_all(&self, asked: &Asked<'_>) -> Result<Vec<LandlockError>, LandlockError> {
         const PROGRAM: Modes = Modes { read: true, write: false, execute: true, create: false };
         const WORK_DIR: Modes = Modes { read: true, write: true, execute: false, create: true };
         let mut left_out = Vec::new();
         self.add(asked.binary, PROGRAM)?;
         for path in asked.interpreters {
-            // Exec says better than a rule could that there is none.
+            // If the interpreter is missing, exec gives a better error.
             if let Ok(file) = open(path) {
                 self.add(file.as_fd(), PROGRAM)?;
             }
         }
         let work_dir = open(Path::new("."))?;
         self.add(work_dir.as_fd(), WORK_DIR)?;
-        // What stands in the working directory is open already.
+        // Files in the working directory are already accessible.
         for given in asked.files.iter().filter(|given| given.path.starts_with('/')) {
             self.add(open(Path::new(&given.path))?.as_fd(), PROGRAM)?;
         }
@@ -290,7 +292,7 @@ impl Rules {
         }
         for group in &asked.landlock.groups {
             for (path, modes) in groups::paths(*group) {
-                // A host has some of them, and no host all; what this user cannot even find is of no use to its program.
+                // No host has all of these paths, and a path that this user cannot look up is useless to the program.
                 match asked.open(Path::new(path)) {
                     Ok(file) => drop(self.add(file.as_fd(), modes)?),
                     Err(error @ LandlockError::NotAtHand(_)) => return Err(error),
@@ -327,7 +329,7 @@ impl Rules {
         Ok(left_out)
     }
 
-    /// Gives what the modes mean for this very file or directory; false when they mean nothing for it.
+    /// Allows `modes` on this file or directory. Returns false if none of the modes applies to it.
     fn add(&self, file: BorrowedFd<'_>, modes: Modes) -> Result<bool, LandlockError> {
         let metadata = fstat(file).map_err(|e| LandlockError::Look(e.into()))?;
         let is_dir = SFlag::from_bits_truncate(metadata.st_mode) & SFlag::S_IFMT == SFlag::S_IFDIR;
@@ -339,25 +341,25 @@ impl Rules {
         Ok(true)
     }
 
-    /// landlock_add_rule(2), of one of the two kinds above.
+    /// Calls landlock_add_rule(2) with a [`PathBeneath`] or [`NetPort`] rule.
     fn add_rule<R>(&self, kind: libc::c_int, rule: &R) -> Result<(), LandlockError> {
         let ruleset = self.ruleset.as_raw_fd();
-        // SAFETY: only reads the rule, which is as the kernel has it.
+        // SAFETY: the call only reads the rule, which has the kernel's layout.
         let added = unsafe { libc::syscall(libc::SYS_landlock_add_rule, ruleset, kind, &raw const *rule, 0u32) };
         Errno::result(added).map(drop).map_err(|e| LandlockError::Rule(e.into()))
     }
 
     /// landlock_restrict_self(2).
     fn restrict_self(self) -> Result<(), LandlockError> {
-        // SAFETY: takes rights from this process alone.
+        // SAFETY: only restricts this process.
         let restricted = unsafe { libc::syscall(libc::SYS_landlock_restrict_self, self.ruleset.as_raw_fd(), 0u32) };
         Errno::result(restricted).map(drop).map_err(|e| LandlockError::Restrict(e.into()))
     }
 }
 
 impl Asked<'_> {
-    /// Opens a path for a rule. The kernel's own file systems are asked as ever where nothing may wait: they hold no path ready, and
-    /// wait for nobody.
+    /// Opens a path for a rule. Kernel file systems are opened normally even if blocking is forbidden, because their
+    /// paths are not cached and their look-ups never block.
     fn open(&self, path: &Path) -> Result<OwnedFd, LandlockError> {
         const OF_THE_KERNEL: [&str; 3] = ["/dev", "/proc", "/sys"];
         if self.may_wait || OF_THE_KERNEL.iter().any(|folder| path.starts_with(folder)) {
@@ -366,8 +368,8 @@ impl Asked<'_> {
         open_by(AT_FDCWD, path, self.resolve()).map_err(|errno| refused(path, errno))
     }
 
-    /// Opens a path of a specification. In the working directory an earlier run may have left a link to anywhere, so that no path
-    /// is followed out of there (openat2(2)).
+    /// Opens a path from a specification. An earlier run may have left a symlink to anywhere in the working directory,
+    /// so a path inside it must not resolve outside it (openat2(2)).
     fn named(&self, path: &str, work_dir: &OwnedFd) -> Result<OwnedFd, LandlockError> {
         let whole = self.work_dir.join(path);
         let Ok(beneath) = whole.strip_prefix(self.work_dir) else { return self.open(&whole) };
@@ -379,21 +381,21 @@ impl Asked<'_> {
         })
     }
 
-    /// Where nothing may wait, the kernel follows a path only as far as it remembers it.
+    /// If blocking is forbidden, restricts path resolution to the kernel's cache.
     fn resolve(&self) -> ResolveFlag {
-        /// From Linux 5.12 on, and so wherever there is Landlock; `EAGAIN` says that it would have to look it up.
+        /// Available since Linux 5.12, and thus wherever Landlock is. `EAGAIN` means that the path is not cached.
         const RESOLVE_CACHED: ResolveFlag = ResolveFlag::from_bits_retain(0x20);
         if self.may_wait { ResolveFlag::empty() } else { RESOLVE_CACHED }
     }
 }
 
-/// Opens a path for a rule alone: nothing is read through it.
+/// Opens a path with `O_PATH`, only for use in a rule.
 fn open(path: &Path) -> Result<OwnedFd, LandlockError> {
     let opened = File::options().read(true).custom_flags(libc::O_PATH).open(path);
     opened.map(OwnedFd::from).map_err(|e| LandlockError::Path { path: path.to_owned(), cause: e.into() })
 }
 
-/// The same by openat2(2).
+/// Like [`open`], using openat2(2).
 fn open_by(folder: impl AsFd, path: &Path, resolve: ResolveFlag) -> nix::Result<OwnedFd> {
     openat2(folder, path, OpenHow::new().flags(OFlag::O_PATH | OFlag::O_CLOEXEC).resolve(resolve))
 }

@@ -1,7 +1,8 @@
 //! Secret files in memory that is never swapped. Shell.
 //!
-//! `ramfs` keeps its files in the page cache until the last mount is gone, here with the last process of the instance. It is mounted beside the
-//! working directory, in the instance's own mount namespace, and unmounted there once its files are bound to their places.
+//! `ramfs` keeps its files in the page cache until its last mount is gone, which happens when the instance's last
+//! process exits. It is mounted next to the working directory, in the instance's own mount namespace, and is unmounted
+//! once its files are bind-mounted at their destinations.
 
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, Write};
@@ -24,7 +25,7 @@ pub(crate) struct Memory {
 }
 
 impl Memory {
-    /// Mounts one in `folder`. The process must have its own mount namespace.
+    /// Mounts a `ramfs` in `folder`. The process must have its own mount namespace.
     pub(crate) fn mount(folder: &Path) -> io::Result<Self> {
         let path = folder.join("secrets");
         DirBuilder::new().recursive(true).mode(0o700).create(&path)?;
@@ -45,23 +46,24 @@ impl Memory {
         give(&path, owner)
     }
 
-    /// Makes the mount read-only, and with it all later binds of its files.
+    /// Makes the mount read-only, which later bind mounts of its files inherit.
     pub(crate) fn close(&self) -> io::Result<()> {
         let flags = FLAGS | MsFlags::MS_REMOUNT | MsFlags::MS_BIND | MsFlags::MS_RDONLY;
         Ok(mount(None::<&str>, &self.path, None::<&str>, flags, None::<&str>)?)
     }
 
-    /// Unmounts it. Bound files stay accessible.
+    /// Unmounts the `ramfs`. Bind-mounted files stay accessible.
     pub(crate) fn leave(self) -> io::Result<()> {
         match umount2(&self.path, MntFlags::MNT_DETACH) {
-            // An empty file system covers it, as it does all of `/tmp` in mounts of its own: nobody gets there.
+            // An empty file system, such as a private `/tmp`, hides the mount, so it is already unreachable.
             Err(Errno::ENOENT) => Ok(()),
             left => Ok(left?),
         }
     }
 }
 
-/// Enters the mount namespace of another process, and its user namespace if that owns the mounts. This process must have one thread.
+/// Enters the mount namespace of another process, and its user namespace if that owns the mounts. The caller must be
+/// single-threaded.
 pub(crate) fn enter_mounts(pid: u32) -> io::Result<()> {
     let open = |name: &str| File::open(format!("/proc/{pid}/ns/{name}"));
     let (user, mounts) = (open("user")?, open("mnt")?);
@@ -74,7 +76,7 @@ pub(crate) fn enter_mounts(pid: u32) -> io::Result<()> {
     }
 }
 
-/// Gives a mounted secret another value.
+/// Replaces the value of a mounted secret.
 pub(crate) fn overwrite(path: &Path, value: &SecretValue) -> io::Result<()> {
     let remount = |more: MsFlags| {
         let flags = FLAGS | MsFlags::MS_REMOUNT | MsFlags::MS_BIND | more;

@@ -1,30 +1,32 @@
-//! What holds a program from within. Shell; the keeper's child takes these steps in the order of `launch`, one file each.
+//! The sandbox that a program's process applies to itself. Shell; the keeper's child performs these steps in the order
+//! defined by `launch`, with one file per step.
 //!
-//! The order, with the threat that each step answers; the steps of other rooms stand in brackets:
+//! The steps in order, each with the threat that it prevents. Steps in other modules are in parentheses:
 //!
 //! | step | file | what a program could do without it |
 //! |---|---|---|
-//! | descriptors | (`launch`) | read or write what narun has open: other instances' output, the database |
+//! | file descriptors | (`launch`) | read or write narun's open files: other instances' output, the database |
 //! | session | (`launch`) | signal narun's own session; outlive the keeper |
-//! | cgroup | (`cgroup`) | leave processes behind that nobody finds; use up the host |
-//! | namespaces | `namespaces` | see and signal the processes of others, or use their shared memory |
-//! | network | `network` | speak to the host's network |
-//! | working directory | `work_dir` | have root give away, or open to it, what a link that it left leads to |
-//! | files | `files`, `memory` | have root write what it is given to where a link leads; leave secrets on a disk |
-//! | volumes | `volumes` | lose its data, or find that of others |
-//! | mounts | `mounts`, `cgroupfs` | see the temporary files of others; as root: move its processes out of its control group |
-//! | rlimits | (`launch`) | leave its memory, with the secrets in it, in a core dump |
-//! | groups and user | `identity` | act with the rights of the node's user, or of groups that are not its own |
-//! | capabilities | `capabilities` | as root: act on the host instead of on itself |
-//! | no_new_privs | (`launch`) | get rights back by a setuid binary; without it the next two could be turned against such a one |
+//! | cgroup | (`cgroup`) | leave untracked processes behind; exhaust the host's resources |
+//! | namespaces | `namespaces` | see and signal other processes, or use their shared memory |
+//! | network | `network` | use the host's network |
+//! | working directory | `work_dir` | make root chown or open the target of a symlink that it left |
+//! | files | `files`, `memory` | make root write provided files through a symlink; leave secrets on disk |
+//! | volumes | `volumes` | lose its data, or find other instances' data |
+//! | mounts | `mounts`, `cgroupfs` | see other programs' temporary files; as root, leave its cgroup |
+//! | rlimits | (`launch`) | write its memory, including secrets, to a core dump |
+//! | groups and user | `identity` | act with the rights of the node's user, or of groups that it is not in |
+//! | capabilities | `capabilities` | as root, act on the host instead of only on itself |
+//! | no_new_privs | (`launch`) | regain rights through a setuid binary, or use the next two steps to subvert one |
 //! | Landlock | `landlock` | read, write, execute, connect to or signal what it was not given |
-//! | system calls | `seccomp` | reach the parts of the kernel that escapes are made of; type into its starter's terminal |
-//! | exec | (`program`) | be another program than the one that was verified |
+//! | system calls | `seccomp` | reach kernel features used in escapes; inject input into its parent's terminal |
+//! | exec | (`program`) | be a different program from the one that was verified |
 //!
-//! Steps that take rights stand after all those that need them, so the order can only be changed with a reason. What was asked for
-//! and cannot be given fails the start, or is left out and told under `enforce: best-effort`. A user other than the one asked for
-//! is never settled with: it would not be a weaker sandbox but another one's rights. What nobody asked for (root's default
-//! capabilities, read-only control groups, the filter of calls) is applied where it can be, and told where it cannot.
+//! Steps that drop privileges come after all steps that need them, so do not change the order without a reason. If a
+//! requested restriction cannot be applied, the start fails; under `enforce: best-effort` it is skipped and reported.
+//! Running as a different user than requested is never accepted, because that would grant another user's rights rather
+//! than weaken the sandbox. Restrictions that were not requested (root's default capabilities, read-only cgroups, the
+//! seccomp filter) are applied where possible, and reported otherwise.
 
 pub(crate) mod beside;
 pub(crate) mod namespaces;

@@ -1,14 +1,14 @@
-//! Mounts of an instance's own (mount_namespaces(7)): nothing that the host mounts later comes in, nothing that it mounts gets
-//! out. Shell.
+//! An instance's private mounts (mount_namespaces(7)). Mounts propagate neither from the host nor to it. Shell.
 //!
-//! With `namespaces: [mount]` empty file systems cover the folders that all programs of a host share. They live in memory, which
-//! counts against the instance's limit. With `namespaces: [pid]` `/proc` shows the processes of the instance alone, with `[ipc]`
-//! `/dev/mqueue` its queues.
+//! With `namespaces: [mount]`, empty file systems hide the directories that all programs on a host share. They are in
+//! memory, which counts against the instance's limit. With `[pid]`, `/proc` shows only the instance's processes, and
+//! with `[ipc]`, `/dev/mqueue` shows only its queues.
 //!
-//! Files that an instance is given by an absolute path are mounted there, over what the host has.
+//! Files provided at an absolute path are mounted over the host's files.
 //!
-//! The data directory is covered in the same way for all whose user could look into it: what the instance sees there is its working directory and
-//! its binary. Mounts that are made for that alone follow the host's.
+//! The data directory is hidden in the same way from every instance whose user could read it. The instance sees only
+//! its working directory and its binary there. A mount namespace that is created only for this purpose still receives
+//! the host's mounts.
 
 use std::ffi::CString;
 use std::fs::{self, DirBuilder, File};
@@ -32,13 +32,13 @@ use crate::exec::sandbox::files::{FilesError, Outside, ToMount};
 use crate::exec::sandbox::memory::Memory;
 use crate::exec::sandbox::work_dir::WorkDirError;
 
-/// What is covered by an empty file system.
+/// The directories hidden by an empty file system.
 const COVERED: [&str; 2] = ["/tmp", "/dev/shm"];
 
-/// Where POSIX message queues are seen as files, where they are (mq_overview(7)).
+/// The mount point for POSIX message queues, if the host has it (mq_overview(7)).
 const QUEUES: &str = "/dev/mqueue";
 
-/// Gives the instance the mounts that its namespaces promise.
+/// Sets up the mounts that the instance's namespaces require.
 pub(crate) fn mounts(start: &Start<'_>) -> Result<(), LaunchError> {
     if !start.spaces.contains(CloneFlags::CLONE_NEWNS) {
         return Ok(());
@@ -60,15 +60,16 @@ pub(crate) fn mounts(start: &Start<'_>) -> Result<(), LaunchError> {
     Ok(())
 }
 
-/// Gives this process mounts of its own, which follow the host's.
+/// Creates a mount namespace that still receives the host's mounts.
 pub(crate) fn part() -> Result<(), LaunchError> {
     unshare(CloneFlags::CLONE_NEWNS).map_err(|e| LaunchError::OwnMounts(e.into()))?;
     let following = MsFlags::MS_REC | MsFlags::MS_SLAVE;
     mount(none(), "/", none(), following, none()).map_err(|e| LaunchError::OwnMounts(e.into()))
 }
 
-/// Creates a mount namespace if files or volumes have to be mounted; false if that is not possible, which volumes can do without. To be called
-/// before they are opened: the kernel cannot bind files that were opened in another mount namespace.
+/// Creates a mount namespace if files or volumes must be mounted. Returns false if there is none; volumes can work
+/// without it. Must be called before they are opened, because the kernel cannot bind-mount files opened in another
+/// mount namespace.
 pub(crate) fn part_for_files(start: &Start<'_>) -> Result<bool, LaunchError> {
     let is_mounted = |file: &&GivenFile| file.secret.is_some() || file.path.starts_with('/');
     let file = start.plan.files.iter().find(is_mounted);
@@ -94,7 +95,7 @@ fn keep_in() -> Result<(), LaunchError> {
     mount(none(), "/", none(), private, none()).map_err(|e| LaunchError::PrivateMounts(e.into()))
 }
 
-/// Mounts the files and secrets of an instance at their places.
+/// Mounts an instance's files and secrets at their destinations.
 pub(crate) fn give(start: &Start<'_>, given: ToMount) -> Result<(), LaunchError> {
     let ToMount { outside, memory } = given;
     for Outside { path, place, file, is_writable } in &outside {
@@ -105,7 +106,7 @@ pub(crate) fn give(start: &Start<'_>, given: ToMount) -> Result<(), LaunchError>
             continue;
         }
         let is_folder = file.metadata().map_err(|e| failed(e.into()))?.is_dir();
-        // In an empty file system of its own there is nothing yet, and what is made there is seen by nobody else.
+        // A private file system is still empty, and a mount point created there is invisible to others.
         let is_own = start.plan.confinement.namespaces.mount && COVERED.iter().any(|at| path.starts_with(at));
         match fs::metadata(path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound && !is_own => {
@@ -121,16 +122,17 @@ pub(crate) fn give(start: &Start<'_>, given: ToMount) -> Result<(), LaunchError>
             mount(none(), path, none(), flags, none()).map_err(|e| failed(e.into()))?;
         }
     }
-    // Before other mounts cover it.
+    // Unmount before other mounts hide the mount point.
     let left = memory.map_or(Ok(()), Memory::leave);
     left.map_err(|e| LaunchError::from(FilesError::Place { path: start.plan.work_dir.clone(), cause: e.to_string() }))
 }
 
-/// Covers the data directory, in mounts that must be this process's own, and shows the binary there by its own name too: so `ps` and `$0` have it. Tells
-/// whether it does. An error of [`LaunchError::Hide`] says that nothing was covered; one that is covered in part fails the start.
+/// Hides the data directory. The process must have its own mount namespace. Also mounts the binary under its own name,
+/// for `ps` and `$0`, and returns whether that succeeded. [`LaunchError::Hide`] means that nothing was hidden; any
+/// other error leaves the directory partly hidden and fails the start.
 pub(crate) fn hide(start: &Start<'_>) -> Result<bool, LaunchError> {
     let data_dir = start.data_dir;
-    // It may be covered with `/tmp` already.
+    // A private `/tmp` may already hide it.
     let is_covered = start.plan.confinement.namespaces.mount && COVERED.iter().any(|at| data_dir.starts_with(at));
     if is_covered {
         return Ok(false);
@@ -143,27 +145,29 @@ pub(crate) fn hide(start: &Start<'_>) -> Result<bool, LaunchError> {
         let binary = File::options().read(true).custom_flags(libc::O_PATH).open(&start.plan.binary);
         binary.is_ok_and(|binary| mount_back(named, &binary).is_ok())
     });
-    // Nothing is kept of what a program would write there.
+    // Make it read-only, because anything written there would be lost.
     let flags = MsFlags::MS_REMOUNT | MsFlags::MS_BIND | MsFlags::MS_RDONLY | MsFlags::MS_NOSUID | MsFlags::MS_NODEV;
     mount(none(), data_dir, none(), flags, none()).map_err(|e| LaunchError::ReadOnly(e.into()))?;
     Ok(is_named)
 }
 
-/// Makes all mounts read-only, which must be this process's own, but for the working directory and what the rules of Landlock let it write to: Landlock
-/// knows no right to change the mode, owner or times of a file. False where that cannot be had.
+/// Makes all mounts read-only, except the working directory and the paths that Landlock rules make writable. This is
+/// needed because Landlock cannot restrict changes to a file's mode, owner or times. The process must have its own
+/// mount namespace. Returns false if this is not possible.
 pub(crate) fn close(start: &Start<'_>) -> Result<bool, LaunchError> {
     let Some(landlock) = &start.plan.confinement.landlock else { return Ok(false) };
-    // Whoever stands in it stands in a mount of its own from here on.
+    // The working directory becomes a separate mount and must be re-entered.
     let here = unistd::getcwd().map_err(|e| LaunchError::ReadOnly(e.into()))?;
     let rules = landlock.paths.iter().filter(|rule| rule.modes.write || rule.modes.create);
     let rules = rules.map(|rule| Path::new(&rule.path)).filter(|path| path.is_absolute());
     let temporary = landlock.groups.contains(&Group::Tmp).then_some(Path::new("/tmp"));
-    // What is not there is told by the step that opens it.
+    // A missing path is reported by the step that opens it.
     let volumes = start.plan.volumes.iter().map(|volume| Path::new(&volume.path)).filter(|path| path.is_absolute());
     let open = rules.chain(temporary).chain(volumes).chain([here.as_path()]);
     let open: Vec<&Path> = open.filter(|path| path.exists()).collect();
     let failed = |e: Errno| LaunchError::ReadOnly(e.into());
-    // Copies that stay as they are; what the host has read-only stays so as well. In /proc a program writes to what is its own.
+    // These copies keep their flags, including any that are read-only on the host. A program also writes to its own
+    // files in /proc.
     let copies: nix::Result<Vec<_>> =
         open.into_iter().chain([Path::new("/proc")]).map(|path| Ok((path, copy(path)?))).collect();
     let copies = copies.map_err(failed)?;
@@ -177,19 +181,19 @@ pub(crate) fn close(start: &Start<'_>) -> Result<bool, LaunchError> {
     Ok(true)
 }
 
-/// A copy of the mounts at and beneath a path, open_tree(2).
+/// Clones the mount tree at a path; see open_tree(2).
 fn copy(path: &Path) -> nix::Result<OwnedFd> {
     const AT_RECURSIVE: libc::c_uint = 0x8000;
     const FLAGS: libc::c_uint = libc::OPEN_TREE_CLONE | libc::OPEN_TREE_CLOEXEC | AT_RECURSIVE;
     let path = c_path(path)?;
-    // SAFETY: the path outlives the call, and what it gives is a descriptor of nobody's yet.
+    // SAFETY: the path outlives the call, and nothing else owns the returned file descriptor.
     unsafe {
         let opened = Errno::result(libc::syscall(libc::SYS_open_tree, libc::AT_FDCWD, path.as_ptr(), FLAGS))?;
         Ok(OwnedFd::from_raw_fd(i32::try_from(opened).expect("descriptors are small")))
     }
 }
 
-/// Mounts such a copy on a path, move_mount(2).
+/// Attaches a cloned mount tree at a path; see move_mount(2).
 fn put(copy: &OwnedFd, path: &Path) -> nix::Result<()> {
     let path = c_path(path)?;
     let (copy, flags) = (copy.as_raw_fd(), libc::MOVE_MOUNT_F_EMPTY_PATH);
@@ -203,16 +207,17 @@ fn c_path(path: &Path) -> nix::Result<CString> {
     CString::new(path.as_os_str().as_bytes()).map_err(|_| Errno::EINVAL)
 }
 
-/// Covers these folders. What the start itself needs beneath them, as when the data directory is in `/tmp`, is held open
-/// meanwhile and mounted back to where it was.
+/// Hides these directories. Anything that the start needs under them, for example if the data directory is in `/tmp`,
+/// is held open and mounted back at its original path.
 fn cover(start: &Start<'_>, covered: &[&Path]) -> Result<(), LaunchError> {
     let (work_dir, binary) = (&start.plan.work_dir, &start.plan.binary);
     let failed = |path: &Path, cause: Cause| LaunchError::KeepInReach { path: path.to_owned(), cause };
     let hold = |path: &Path| File::options().read(true).custom_flags(libc::O_PATH).open(path);
-    // The working directory is the one that this process stands in, whatever its name leads to by now.
+    // Use the current directory, regardless of what its path resolves to now.
     let here = unistd::getcwd().map_err(|e| failed(work_dir, e.into()))?;
     let mut kept = vec![(here.clone(), hold(Path::new(".")).map_err(|e| failed(work_dir, e.into()))?)];
-    // One that does not exist is told by the step that opens it; and what stands in the working directory comes back with it.
+    // A missing binary is reported by the step that opens it. A binary in the working directory is mounted back with
+    // it.
     if let Ok(path) = fs::canonicalize(binary)
         && !path.starts_with(&here)
     {
@@ -221,7 +226,7 @@ fn cover(start: &Start<'_>, covered: &[&Path]) -> Result<(), LaunchError> {
     }
     kept.retain(|(path, _)| covered.iter().any(|covered| path.starts_with(covered)));
     for at in covered {
-        // Where there is none, as in small containers, there is nothing to cover.
+        // The directory may not exist, as in minimal containers.
         if !at.is_dir() {
             continue;
         }
@@ -233,11 +238,11 @@ fn cover(start: &Start<'_>, covered: &[&Path]) -> Result<(), LaunchError> {
     for (path, file) in &kept {
         mount_back(path, file).map_err(|cause| failed(path, cause))?;
     }
-    // It is entered anew through its new mount: the old one cannot be reached by any path.
+    // Re-enter the working directory through its new mount, because the old one has no path.
     unistd::chdir(work_dir).map_err(|e| WorkDirError::Enter { path: work_dir.clone(), cause: e.into() }.into())
 }
 
-/// Mounts what `file` holds on `path`.
+/// Bind-mounts `file` on `path`.
 fn mount_back(path: &Path, file: &File) -> Result<(), Cause> {
     let is_dir = file.metadata()?.is_dir();
     let folder = if is_dir { Some(path) } else { path.parent() };
@@ -248,7 +253,7 @@ fn mount_back(path: &Path, file: &File) -> Result<(), Cause> {
         File::options().create(true).truncate(false).write(true).open(path)?;
     }
     let open = format!("/proc/self/fd/{}", file.as_raw_fd());
-    // With all that is mounted beneath, as a disk for a program's data.
+    // Include submounts, such as a disk for the program's data.
     Ok(mount(Some(open.as_str()), path, none(), MsFlags::MS_BIND | MsFlags::MS_REC, none())?)
 }
 

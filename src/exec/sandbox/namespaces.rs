@@ -1,7 +1,7 @@
-//! Namespaces of an instance's own (namespaces(7)): which ones it is forked into, and who its user is in there. Shell.
+//! An instance's private namespaces (namespaces(7)): which ones it is forked into, and how its user is mapped. Shell.
 //!
-//! They are made by the fork itself, so that no process ever stands half in them. A user other than root makes them in a user
-//! namespace of his own, where he is mapped onto himself and nobody else is (user_namespaces(7)).
+//! The fork itself creates the namespaces, so no process is ever in only some of them. A non-root user creates them
+//! inside a new user namespace, which maps only that user, to itself (user_namespaces(7)).
 
 use std::fs::File;
 use std::io::Write;
@@ -14,7 +14,7 @@ use crate::confinement::{Confinement, Network};
 use crate::exec::cause::Cause;
 use crate::exec::launch::LaunchError;
 
-/// The namespaces that can be made, with their names.
+/// The supported namespaces and their names.
 const NAMES: [(CloneFlags, &str); 5] = [
     (CloneFlags::CLONE_NEWUSER, "user"),
     (CloneFlags::CLONE_NEWPID, "pid"),
@@ -23,8 +23,8 @@ const NAMES: [(CloneFlags, &str); 5] = [
     (CloneFlags::CLONE_NEWNET, "network"),
 ];
 
-/// What is asked for, each by its name with the namespaces that it takes. Those for processes and for IPC take mounts of their own,
-/// since `/proc` and `/dev/mqueue` show those of the namespace in which they were mounted.
+/// The requested namespaces, by name, each with the clone flags that it needs. PID and IPC namespaces also need a mount
+/// namespace, because `/proc` and `/dev/mqueue` show the namespace in which they were mounted.
 pub(crate) fn asked(confinement: &Confinement) -> Vec<(&'static str, CloneFlags)> {
     let namespaces = confinement.namespaces;
     let alone = matches!(confinement.network, Network::Loopback(_));
@@ -37,7 +37,7 @@ pub(crate) fn asked(confinement: &Confinement) -> Vec<(&'static str, CloneFlags)
     all.into_iter().filter(|(is_asked, ..)| *is_asked).map(|(_, name, flags)| (name, flags)).collect()
 }
 
-/// With what this user needs in order to make namespaces at all.
+/// Adds a user namespace if this user needs one to create the others.
 pub(crate) fn with_user(flags: CloneFlags) -> CloneFlags {
     if flags.is_empty() || unistd::geteuid().is_root() { flags } else { flags | CloneFlags::CLONE_NEWUSER }
 }
@@ -52,12 +52,12 @@ pub(crate) fn refused(flags: CloneFlags, errno: Errno) -> LaunchError {
     if flags.is_empty() {
         return LaunchError::Fork(errno.into());
     }
-    // What clone(2) says of ENOSPC has nothing to do with disks.
-    let hint = if errno == Errno::ENOSPC { ": a limit in `/proc/sys/user` is reached" } else { "" };
+    // From clone(2), ENOSPC means a namespace limit, not a full disk.
+    let hint = if errno == Errno::ENOSPC { ": a limit in `/proc/sys/user` was reached" } else { "" };
     LaunchError::Namespaces { names: names(flags), cause: Cause::from(errno), hint }
 }
 
-/// Who a process is, taken before it is in a user namespace: inside, that is not mapped yet.
+/// A process's user and group, recorded before it enters a user namespace, where they are initially unmapped.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct User {
     uid: Uid,
@@ -65,18 +65,18 @@ pub(crate) struct User {
 }
 
 impl User {
-    /// Who runs this process.
     pub(crate) fn current() -> Self {
         Self { uid: unistd::geteuid(), gid: unistd::getegid() }
     }
 
-    /// Maps him onto himself, and nobody else, in the new user namespace that this process was forked into.
+    /// Maps only this user and group, to themselves, in the process's new user namespace.
     pub(crate) fn map(self) -> Result<(), LaunchError> {
         let write = |path: &'static str, text: String| {
             let result = File::options().write(true).open(path).and_then(|mut file| file.write_all(text.as_bytes()));
             result.map_err(|e| LaunchError::MapUser { path, cause: e.into() })
         };
-        // The files of a process that may not be dumped belong to root (proc(5)); the keeper's child is born so.
+        // The `/proc` files of a non-dumpable process belong to root (proc(5)), and the keeper's child starts
+        // non-dumpable.
         let was_dumpable = nix::sys::prctl::get_dumpable().unwrap_or(true);
         let dumpable = |path: &'static str, is: bool| {
             nix::sys::prctl::set_dumpable(is).map_err(|e| LaunchError::MapUser { path, cause: e.into() })
@@ -112,7 +112,7 @@ mod tests {
     #[test]
     fn a_limit_is_not_taken_for_a_full_disk() {
         let error = refused(CloneFlags::CLONE_NEWUSER | CloneFlags::CLONE_NEWPID, Errno::ENOSPC).to_string();
-        let words = "cannot make namespaces of its own (user, pid): no space left on device";
-        assert_eq!(error, format!("{words}: a limit in `/proc/sys/user` is reached"));
+        let words = "cannot create namespaces (user, pid): no space left on device";
+        assert_eq!(error, format!("{words}: a limit in `/proc/sys/user` was reached"));
     }
 }

@@ -1,8 +1,9 @@
-//! Which network an instance has: the host's, one that somebody made, or a loopback and nothing else. Shell.
+//! An instance's network: the host's, an existing namespace, or only a loopback interface. Shell.
 //!
-//! With `nonet` the program connects to a forwarded port on the loopback of its own, where the keeper listens: the sockets are
-//! made here, in the instance's network, and handed to the keeper over the report socket. What comes in is carried by
-//! [`forward`](crate::exec::forward) to the same port of the host's loopback, and works without any helper process.
+//! With `nonet`, the program connects to a forwarded port on its private loopback interface, where the keeper listens.
+//! The sockets are created here, in the instance's namespace, and passed to the keeper over the report socket.
+//! [`forward`](crate::exec::forward) relays their traffic to the same port on the host's loopback interface, without a
+//! helper process.
 
 use std::fs::File;
 use std::io::{self, IoSlice};
@@ -19,10 +20,10 @@ use nix::unistd;
 use crate::confinement::{LocalPort, Network, Protocol};
 use crate::exec::launch::{LaunchError, REPORT_PORTS, Start};
 
-/// How many sockets go to the keeper with one packet: the kernel takes 253 (unix(7)), and a round number leaves room.
+/// The number of sockets per packet to the keeper, safely below the kernel's limit of 253 (unix(7)).
 pub(crate) const PORTS_PART: usize = 128;
 
-/// Gives the instance its network.
+/// Sets up the instance's network.
 pub(crate) fn network(start: &Start<'_>) -> Result<(), LaunchError> {
     match &start.plan.confinement.network {
         Network::Host => Ok(()),
@@ -41,10 +42,10 @@ fn join(path: &Path) -> Result<(), LaunchError> {
     if !unistd::geteuid().is_root() {
         return Err(LaunchError::NetworkOfOthers { path: path_of(), uid: unistd::geteuid().as_raw() });
     }
-    // Not blocking, so that a pipe in its place is refused instead of waited for.
+    // Non-blocking, so that a FIFO at this path is refused instead of blocking.
     let open = File::options().read(true).custom_flags(libc::O_NONBLOCK | libc::O_NOCTTY).open(path);
     let file = open.map_err(|e| LaunchError::OpenNetwork { path: path_of(), cause: e.into() })?;
-    // SAFETY: takes no argument and changes nothing; a file that is no namespace refuses it (ioctl_ns(2)).
+    // SAFETY: takes no argument and changes nothing. It fails for a file that is not a namespace (ioctl_ns(2)).
     let kind = unsafe { libc::ioctl(file.as_raw_fd(), libc::NS_GET_NSTYPE) };
     if kind != libc::CLONE_NEWNET {
         return Err(LaunchError::NoNetwork(path_of()));
@@ -52,15 +53,15 @@ fn join(path: &Path) -> Result<(), LaunchError> {
     setns(file, CloneFlags::CLONE_NEWNET).map_err(|e| LaunchError::JoinNetwork { path: path_of(), cause: e.into() })
 }
 
-/// A new network namespace has a loopback which is down (netdevice(7)).
+/// The loopback interface of a new network namespace is initially down (netdevice(7)).
 fn bring_up_loopback() -> nix::Result<()> {
     let any = socket::socket(AddressFamily::Inet, SockType::Datagram, SockFlag::SOCK_CLOEXEC, None)?;
-    // SAFETY: plain numbers and a name, for which zeros are good values.
+    // SAFETY: all zeros is a valid `ifreq`.
     let mut request: libc::ifreq = unsafe { std::mem::zeroed() };
     for (to, from) in request.ifr_name.iter_mut().zip(b"lo") {
         *to = from.cast_signed();
     }
-    // SAFETY: the request lives on this stack; the kernel writes the interface's flags into it.
+    // SAFETY: the request outlives the call, which writes the interface's flags into it.
     Errno::result(unsafe { libc::ioctl(any.as_raw_fd(), libc::SIOCGIFFLAGS, &raw mut request) })?;
     let up = i16::try_from(libc::IFF_UP).expect("the flag is among the lowest");
     // SAFETY: the kernel has just written this field of the union.
@@ -69,7 +70,7 @@ fn bring_up_loopback() -> nix::Result<()> {
     Errno::result(unsafe { libc::ioctl(any.as_raw_fd(), libc::SIOCSIFFLAGS, &raw const request) }).map(drop)
 }
 
-/// The sockets on which the program finds the host's ports, on both loopbacks.
+/// Creates the sockets for the forwarded ports, on both loopback addresses.
 fn listen(ports: &[LocalPort]) -> Result<Vec<OwnedFd>, LaunchError> {
     let mut sockets = Vec::new();
     for port in ports {
@@ -77,8 +78,8 @@ fn listen(ports: &[LocalPort]) -> Result<Vec<OwnedFd>, LaunchError> {
             let address = SocketAddr::new(host, port.port);
             let bound = match port.protocol {
                 Protocol::Tcp => TcpListener::bind(address).and_then(|listener| {
-                    // As many as the kernel lets wait: more than the library asks for, which a program with many threads exceeds
-                    // at once, and each connection that found no place would wait for a second.
+                    // Use the maximum backlog. A program with many threads quickly exceeds the standard library's
+                    // default, and each dropped connection is retried only after a second.
                     socket::listen(&listener, Backlog::MAXCONN)?;
                     Ok(OwnedFd::from(listener))
                 }),
@@ -97,12 +98,12 @@ fn listen(ports: &[LocalPort]) -> Result<Vec<OwnedFd>, LaunchError> {
     Ok(sockets)
 }
 
-/// Whether this kernel has no IPv6, or none for new namespaces.
+/// Whether the error means that IPv6 is unavailable, in general or in new namespaces.
 fn is_missing(error: &io::Error) -> bool {
     matches!(error.raw_os_error(), Some(libc::EADDRNOTAVAIL | libc::EAFNOSUPPORT))
 }
 
-/// Sends the sockets to the keeper, and keeps none.
+/// Sends the sockets to the keeper.
 fn hand_over(report: &OwnedFd, sockets: &[OwnedFd]) -> nix::Result<()> {
     for part in sockets.chunks(PORTS_PART) {
         let numbers: Vec<RawFd> = part.iter().map(AsRawFd::as_raw_fd).collect();

@@ -1,9 +1,9 @@
-//! The calls that no instance makes: a filter in the kernel, seccomp(2). Shell; `table` says which calls, and `assembler` makes
-//! the program of it (pure).
+//! The seccomp(2) filter that denies dangerous system calls to instances. Shell; `table` lists the calls and
+//! `assembler` compiles them (both pure).
 //!
-//! It is there for every instance, whatever its mode: what is refused is not what programs do, but the part of the kernel that
-//! escapes are made of. A call that needs a capability is let through where the instance keeps that one, and is then judged by the
-//! kernel as ever.
+//! Every instance has the filter, regardless of its mode. It denies kernel features that are used in sandbox escapes
+//! and that ordinary programs do not need. If an instance keeps the capability that a call needs, the filter allows the
+//! call and the kernel's usual checks apply.
 
 mod assembler;
 mod table;
@@ -20,40 +20,40 @@ use table::Rule;
 /// Why there is no filter.
 #[derive(Clone, Copy, Debug, thiserror::Error)]
 pub(crate) enum SeccompError {
-    #[error("cannot filter system calls: narun has no table for this processor")]
+    #[error("cannot filter system calls: unsupported CPU architecture")]
     UnknownMachine,
     #[error("cannot filter system calls: {0}")]
     Install(Cause),
 }
 
-/// The filter of one set of capabilities, or why there is none.
+/// The filter for one set of capabilities, or why there is none.
 pub(crate) struct Filter(Result<Vec<sock_filter>, SeccompError>);
 
 impl Filter {
-    /// For programs that keep these.
+    /// Builds the filter for programs that keep these capabilities.
     pub(crate) fn of(kept: Capabilities, beside: Beside) -> Self {
         let program = table::ARCHITECTURE.map(|architecture| program(architecture, kept, beside));
         Self(program.ok_or(SeccompError::UnknownMachine))
     }
 
-    /// Filters the calls of this process, and of all that it becomes and forks, for good. No new privileges must be taken already.
+    /// Irreversibly installs the filter for this process and its descendants. `no_new_privs` must already be set.
     pub(crate) fn install(&self) -> Result<(), SeccompError> {
         let program = self.0.as_ref().map_err(|error| *error)?;
         let len =
-            u16::try_from(program.len()).expect("a filter has some hundred instructions, and the kernel takes 4096");
+            u16::try_from(program.len()).expect("a filter has a few hundred instructions; the limit is 4096");
         let filter = sock_fprog { len, filter: program.as_ptr().cast_mut() };
-        // SAFETY: the program outlives the call, which copies it and changes nothing; it takes rights from this thread, which is alone.
+        // SAFETY: the program outlives the call, which only copies it. The filter applies to this thread, the only one.
         let result = unsafe { libc::syscall(libc::SYS_seccomp, libc::SECCOMP_SET_MODE_FILTER, 0, &raw const filter) };
         Errno::result(result).map(drop).map_err(|e| SeccompError::Install(e.into()))
     }
 }
 
-/// The filter of the last start: the next one mostly needs the same.
+/// Caches the filter of the last start, because the next start usually needs the same one.
 #[derive(Default)]
 pub(crate) struct LastFilter(Option<((Capabilities, Beside), Filter)>);
 
 impl LastFilter {
-    /// The filter for programs that keep these.
+    /// The filter for programs that keep these capabilities.
     pub(crate) fn of(&mut self, kept: Capabilities, beside: Beside) -> &Filter {
         if self.0.as_ref().is_none_or(|(last, _)| *last != (kept, beside)) {
             self.0 = Some(((kept, beside), Filter::of(kept, beside)));

@@ -1,5 +1,5 @@
-//! What each step adds to a start. A measurement, run by hand, alone:
-//! `cargo test --lib sandbox::speed -- --ignored --nocapture --test-threads=1`.
+//! Measures what each step adds to a start. Run it manually and on its own: `cargo test --lib sandbox::speed --
+//! --ignored --nocapture --test-threads=1`.
 
 use std::fs::File;
 use std::io::{Read, Write};
@@ -20,19 +20,19 @@ const ROUNDS: usize = 200;
 
 const STEPS: [&str; 6] = [
     "fork",
-    "read-only groups",
+    "read-only cgroups",
     "working directory",
     "capabilities",
     "Landlock, ten rules and `shared`",
-    "filter of calls",
+    "seccomp filter",
 ];
 
-/// Takes the steps in a child; how long each took there, and all of it with the child's end.
+/// Performs the steps in a child. Returns the duration of each step, and the total including the child's exit.
 fn round(work: &Path, closed: BorrowedFd<'_>) -> ([Duration; STEPS.len()], Duration) {
     let (read, write) = pipe().unwrap();
     let filter = seccomp::Filter::of(Capabilities::default(), seccomp::Beside::default());
     let begun = Instant::now();
-    // SAFETY: run alone, this process has no other thread that does anything.
+    // SAFETY: when the test runs on its own, no other thread is active.
     match unsafe { fork() }.unwrap() {
         ForkResult::Child => {
             let mut times = Vec::new();
@@ -75,7 +75,7 @@ fn round(work: &Path, closed: BorrowedFd<'_>) -> ([Duration; STEPS.len()], Durat
             lap();
             let nanos: Vec<u8> = times.iter().flat_map(|time| (time.as_nanos() as u64).to_ne_bytes()).collect();
             File::from(write).write_all(&nanos).unwrap();
-            // SAFETY: ends this process at once.
+            // SAFETY: exits immediately.
             unsafe { libc::_exit(0) }
         }
         ForkResult::Parent { child } => {
@@ -96,7 +96,7 @@ fn round(work: &Path, closed: BorrowedFd<'_>) -> ([Duration; STEPS.len()], Durat
 #[allow(clippy::print_stdout, reason = "its figures are its result")]
 fn what_the_steps_cost() {
     let dir = tempfile::tempdir().unwrap();
-    // The thread of a test shares its root with the others, and may not enter a mount namespace then.
+    // A test thread shares its root directory with other threads, which prevents it from entering a mount namespace.
     unshare(CloneFlags::CLONE_FS).unwrap();
     let mut closed = cgroupfs::Closed::default();
     let rounds: Vec<_> = (0..ROUNDS).map(|_| round(dir.path(), closed.namespace().unwrap())).collect();
@@ -107,5 +107,5 @@ fn what_the_steps_cost() {
     for (at, step) in STEPS.iter().enumerate() {
         println!("{step}: {:?}", middle(rounds.iter().map(|(times, _)| times[at]).collect()));
     }
-    println!("from the fork to the end: {:?}", middle(rounds.iter().map(|(_, whole)| *whole).collect()));
+    println!("fork to exit: {:?}", middle(rounds.iter().map(|(_, whole)| *whole).collect()));
 }

@@ -1,7 +1,7 @@
-//! Gives a program its volumes: folders in the data directory that outlive it. Shell.
+//! Provides a program's volumes: directories in the data directory that outlive it. Shell.
 //!
-//! They are mounted at their places. Where the node may not mount, which needs root or a mount namespace, links in the working directory lead
-//! to them.
+//! Volumes are mounted at their paths. If the node cannot mount, which requires root or a mount namespace, they are
+//! symlinked from the working directory instead.
 
 use std::fs::{self, DirBuilder, Metadata};
 use std::io;
@@ -18,41 +18,41 @@ use crate::folders::quota;
 use crate::folders::walk::walk;
 use crate::ids::VolumeName;
 
-/// The folders above a volume may be passed through by those who know a name in them.
+/// A volume's parent directories can be traversed but not listed by other users.
 const ABOVE_MODE: u32 = 0o711;
 
-/// Why a program has no volume.
+/// Why a volume cannot be provided.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum VolumeError {
     #[error("cannot create the volume `{name}`: {cause}")]
     Make { name: VolumeName, cause: String },
     #[error(
-        "cannot make a volume of `{path}`, which is in the working directory already: {cause}\nhint: move its files to `{}`, and it away",
+        "cannot convert the existing directory `{path}` into a volume: {cause}\nhint: move its files to `{}` and remove it from the working directory",
         folder.display()
     )]
     TakeOver { path: String, folder: PathBuf, cause: String },
-    #[error("cannot give the volume `{name}` to `{user}`: {cause}")]
+    #[error("cannot change the owner of the volume `{name}` to `{user}`: {cause}")]
     Give { name: VolumeName, user: String, cause: String },
     #[error("cannot place the volume `{name}` at `{path}`: {cause}")]
     Place { name: VolumeName, path: String, cause: String },
     #[error(
-        "cannot mount the volume `{name}` on `{path}`: only a node that runs as root can\nhint: a path without a leading `/` is placed in \
+        "cannot mount the volume `{name}` on `{path}`: the node must run as root\nhint: a path without a leading `/` is placed in \
          the working directory"
     )]
     OnlyRoot { name: VolumeName, path: String },
     #[error(
         "cannot limit the working directory to {mebibytes} MiB: {cause}\nhint: `diskMB` needs ext4 or XFS, mounted with `prjquota`, and a \
-         node that runs as root; `enforce: best-effort` goes without"
+         node that runs as root; `enforce: best-effort` runs without the limit"
     )]
     Disk { mebibytes: u64, cause: String },
     #[error(
         "cannot limit the volume `{name}` to {mebibytes} MiB: {cause}\nhint: `sizeMB` needs ext4 or XFS, mounted with `prjquota`, and a node \
-         that runs as root; `enforce: best-effort` goes without"
+         that runs as root; `enforce: best-effort` runs without the limit"
     )]
     Limit { name: VolumeName, mebibytes: u64, cause: String },
 }
 
-/// Limits what the working directory can hold. A limit that cannot be had is added to `left_out`, if the program may go without.
+/// Limits the size of the working directory. Under best-effort, a failure is added to `left_out` instead.
 pub(crate) fn limit_work_dir(plan: &LaunchPlan, left_out: &mut Vec<String>) -> Result<(), VolumeError> {
     let len_max = Some(plan.confinement.limits.disk_max).filter(|len| *len > 0);
     let limited = put_limit(len_max, &plan.work_dir, plan.check.is_some());
@@ -63,8 +63,8 @@ pub(crate) fn limit_work_dir(plan: &LaunchPlan, left_out: &mut Vec<String>) -> R
     Ok(())
 }
 
-/// Prepares the volumes of a plan, and gives those that are to be mounted. To be called in the working directory, as the user that owns the
-/// data directory. Limits that cannot be had are added to `left_out`, if the program may go without.
+/// Prepares a plan's volumes and returns those that must be mounted. Must be called in the working directory, as the
+/// owner of the data directory. Under best-effort, limits that cannot be applied are added to `left_out`.
 pub(crate) fn place(
     plan: &LaunchPlan,
     user: Option<&Identity>,
@@ -79,7 +79,7 @@ pub(crate) fn place(
             return Err(VolumeError::OnlyRoot { name: name(), path: volume.path.clone() });
         }
         let is_check = plan.check.is_some();
-        // An instance may be using the real one.
+        // An instance may be using the real volume.
         let folder =
             if is_check { plan.work_dir.join(".volumes").join(name().as_str()) } else { volume.folder.clone() };
         make(volume, &folder, is_check)?;
@@ -111,7 +111,8 @@ pub(crate) fn place(
     Ok(to_mount)
 }
 
-/// Creates the folder. If the working directory has files at its place, kept there by an earlier revision, they become the volume.
+/// Creates the volume's directory. If an earlier revision left files at the volume's path in the working directory,
+/// they become the volume.
 fn make(volume: &GivenVolume, folder: &Path, is_check: bool) -> Result<(), VolumeError> {
     let name = || volume.id.name.clone();
     let failed = |e: io::Error| VolumeError::Make { name: name(), cause: why(&e) };
@@ -145,14 +146,14 @@ fn has_files(path: &Path) -> bool {
     is_folder && fs::read_dir(path).is_ok_and(|mut entries| entries.next().is_some())
 }
 
-/// Makes a volume its user's. If it was another user's, everything that this one had there changes hands, too.
+/// Makes the user the volume's owner. All files in it that belonged to the previous owner are transferred too.
 fn give(folder: &Path, (uid, gid): (u32, u32)) -> io::Result<()> {
     let before = fs::symlink_metadata(folder)?;
     if before.uid() == uid {
         return Ok(());
     }
     walk(folder, &mut |path: &Path, found: &Metadata| match found.uid() == before.uid() {
-        // What stands at this path is a folder that is held open.
+        // This path refers to a directory that is held open.
         true if found.is_dir() => std::os::unix::fs::chown(path, Some(uid), Some(gid)),
         true => lchown(path, Some(uid), Some(gid)),
         false => Ok(()),
@@ -163,7 +164,7 @@ fn put_limit(len_max: Option<u64>, folder: &Path, is_check: bool) -> io::Result<
     match (is_check, len_max) {
         (true, None) => Ok(()),
         (true, Some(_)) if quota::is_there(folder) => Ok(()),
-        // Changes nothing without quotas, but says why.
+        // Without quota support this changes nothing, but returns the reason.
         (_, len_max) => quota::limit(folder, len_max),
     }
 }
@@ -176,7 +177,7 @@ fn limit(volume: &GivenVolume, folder: &Path, is_check: bool) -> Result<(), Volu
     })
 }
 
-/// Puts a link to the volume in its place.
+/// Creates a symlink to the volume at `path`.
 fn link(path: &Path, folder: &Path, owner: Owner) -> io::Result<()> {
     let (above, last) = Folder::open(Path::new("."))?.descend(path, owner)?;
     let place = above.path(last);

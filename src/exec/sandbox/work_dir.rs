@@ -1,8 +1,8 @@
-//! The working directory: private, its owner's, and entered without following what an earlier run has left. Shell.
+//! Creates and enters the private working directory, without following symlinks left by an earlier run. Shell.
 //!
-//! It outlives restarts, so that what stands there, or in its own place, may be hostile: a symlink to /etc would have root give
-//! /etc away. So it is opened once, following no link in its last part, and everything else is done to what was opened
-//! (open(2), O_NOFOLLOW). What is in it keeps the owners that it has.
+//! The directory outlives restarts, so its content or the directory itself may be hostile: a symlink to /etc would make
+//! root chown /etc. It is therefore opened once with O_NOFOLLOW (open(2)), and all other operations use the file
+//! descriptor. The files in it keep their owners.
 
 use std::fs::{DirBuilder, File};
 use std::io;
@@ -17,30 +17,30 @@ use nix::unistd::{self, AccessFlags, Gid, Uid};
 use crate::exec::cause::Cause;
 use crate::exec::plan::Identity;
 
-/// Its owner alone may look into it.
+/// Only the owner has access.
 const MODE: u32 = 0o700;
 
-/// The folder of all working directories may be passed through by those who know a name in it.
+/// The parent of all working directories can be traversed but not listed by other users.
 const PARENT_MODE: u32 = 0o711;
 
-/// Why a program has no working directory.
+/// Why the working directory cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum WorkDirError {
-    #[error("cannot make the working directory `{}`: {cause}", path.display())]
+    #[error("cannot create the working directory `{}`: {cause}", path.display())]
     Make { path: PathBuf, cause: Cause },
     #[error("cannot open the working directory `{}`: {cause}", path.display())]
     Open { path: PathBuf, cause: Cause },
-    #[error("cannot use the working directory `{}`: a symbolic link stands in its place", .0.display())]
+    #[error("cannot use the working directory `{}`: it is a symbolic link", .0.display())]
     Link(PathBuf),
-    #[error("cannot give the working directory `{}` to `{user}`: {cause}", path.display())]
+    #[error("cannot change the owner of the working directory `{}` to `{user}`: {cause}", path.display())]
     Give { path: PathBuf, user: String, cause: Cause },
-    #[error("cannot close the working directory `{}` to others: {cause}", path.display())]
+    #[error("cannot make the working directory `{}` private: {cause}", path.display())]
     Close { path: PathBuf, cause: Cause },
     #[error("cannot enter the working directory `{}`: {cause}", path.display())]
     Enter { path: PathBuf, cause: Cause },
     #[error(
-        "`{user}` cannot reach the working directory `{}`: `{}` is closed to it\nhint: `chmod o+x {}` lets others pass through it, or \
-         `--data-dir` names a data directory that stands elsewhere",
+        "`{user}` cannot access the working directory `{}`: no permission to enter `{}`\nhint: run `chmod o+x {}`, or \
+         choose another location with `--data-dir`",
         path.display(),
         closed.display(),
         closed.display()
@@ -48,12 +48,12 @@ pub(crate) enum WorkDirError {
     OutOfReach { path: PathBuf, closed: PathBuf, user: String },
 }
 
-/// Makes the directory where it is missing, makes it `owner`'s (none: this process's user's) and enters it.
+/// Creates the directory if needed, makes `owner` (by default this process's user) its owner, and enters it.
 pub(crate) fn enter(path: &Path, owner: Option<&Identity>) -> Result<(), WorkDirError> {
     let dir = open(path)?;
     let close = |cause: Cause| WorkDirError::Close { path: path.to_owned(), cause };
     let metadata = dir.metadata().map_err(|e| close(e.into()))?;
-    // Closed before it is given away: what its new owner does to it then is nobody else's.
+    // Set the mode before changing the owner, after which the directory is the new owner's business.
     if metadata.mode() & 0o7777 != MODE {
         fchmod(&dir, Mode::from_bits_truncate(MODE)).map_err(|e| close(e.into()))?;
     }
@@ -79,7 +79,7 @@ fn open(path: &Path) -> Result<File, WorkDirError> {
     };
     opened.map_err(|error| match path.symlink_metadata() {
         Ok(metadata) if metadata.is_symlink() => WorkDirError::Link(path.to_owned()),
-        // Something that is no directory stands in its way.
+        // A path component is not a directory.
         _ if error.kind() == io::ErrorKind::NotADirectory => make(error),
         _ => WorkDirError::Open { path: path.to_owned(), cause: error.into() },
     })
@@ -98,7 +98,7 @@ fn give(dir: &File, metadata: &std::fs::Metadata, path: &Path, owner: Option<&Id
     })
 }
 
-/// Makes sure that the program, which has become `user` by now, can get to its directory by the path that its environment names.
+/// Checks that the program, now running as `user`, can access its directory by the path in its environment.
 pub(crate) fn is_within_reach(path: &Path, user: &str) -> Result<(), WorkDirError> {
     let is_open = |at: &Path| unistd::faccessat(AT_FDCWD, at, AccessFlags::X_OK, AtFlags::AT_EACCESS);
     if is_open(path) != Err(Errno::EACCES) {
@@ -116,7 +116,7 @@ mod tests {
 
     use super::*;
 
-    /// Opens and gives it without entering: the directory of a process is shared by the tests.
+    /// Opens and chowns the directory without entering it, because all tests share the current directory.
     fn prepare(path: &Path) -> Result<(), WorkDirError> {
         let dir = open(path)?;
         let metadata = dir.metadata().unwrap();
@@ -140,7 +140,7 @@ mod tests {
         std::fs::create_dir(&elsewhere).unwrap();
         symlink(&elsewhere, &path).unwrap();
         let error = prepare(&path).unwrap_err().to_string();
-        assert!(error.ends_with("a symbolic link stands in its place"), "{error}");
+        assert!(error.ends_with("it is a symbolic link"), "{error}");
         symlink("nowhere", dir.path().join("dangling")).unwrap();
         assert!(matches!(prepare(&dir.path().join("dangling")), Err(WorkDirError::Link(_))));
     }

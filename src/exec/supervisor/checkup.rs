@@ -1,4 +1,4 @@
-//! What probes find out about a running program. Pure.
+//! The health check state of a running program. Pure.
 
 use std::time::Duration;
 
@@ -6,42 +6,42 @@ use crate::ids::RunId;
 use crate::spec::Timing;
 use crate::time::Mono;
 
-/// From an answer to the next probe of a program that has not been well yet: an update waits for it.
+/// The delay between probes of a program that is not yet ready. It is short because an update is waiting.
 const AGAIN_AFTER: Duration = Duration::from_millis(100);
 
-/// Programs that are well are probed at so many moments of an interval, many at a time: each moment costs a look at all instances.
+/// Probes of healthy programs are batched at this many points per interval, because each wake-up scans all instances.
 const MOMENTS: u64 = 8;
 
-/// How many good answers in a row make a program ready: some end at the first question.
+/// The number of consecutive successes that make a program ready. Some programs crash on their first request.
 const SURE_AFTER: u32 = 2;
 
-/// For how long an answer counts, beside the time that the next one may take.
+/// How long a result stays current, in addition to the probe's timeout.
 const FRESH_FOR: Duration = Duration::from_secs(1);
 
-/// How long after its time limit an answer counts as lost.
+/// How long after its timeout a probe counts as lost.
 const LOST_AFTER: Duration = Duration::from_secs(10);
 
 /// The probes of one start.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(super) struct Checkup {
-    /// The probe that is under way, and since when.
+    /// The probe in progress, and when it started.
     open: Option<(RunId, Mono)>,
     answered_at: Option<Mono>,
-    /// How many have failed in a row.
+    /// The number of consecutive failures.
     failed: u32,
-    /// How many have found nothing wrong in a row.
+    /// The number of consecutive successes.
     good: u32,
-    /// What the last one has found wrong.
+    /// The error of the last probe.
     wrong: Option<String>,
 }
 
 impl Checkup {
-    /// Whether the last probe has found nothing wrong.
+    /// Whether the last probe succeeded.
     pub(super) fn is_well(&self) -> bool {
         self.answered_at.is_some() && self.wrong.is_none()
     }
 
-    /// Whether it is well enough to count as ready for the first time.
+    /// Whether enough probes have succeeded for the program to become ready.
     pub(super) fn is_sure(&self) -> bool {
         self.good >= SURE_AFTER
     }
@@ -50,23 +50,23 @@ impl Checkup {
         self.wrong.as_deref()
     }
 
-    /// Whether the last answer is of now. After a host has slept, or its node was stopped, that is not so.
+    /// Whether the last result is current. It is stale after the host was suspended or the node was stopped.
     pub(super) fn is_fresh(&self, now: Mono, timing: Timing) -> bool {
         let span = Duration::from_secs(timing.timeout_seconds) + FRESH_FOR;
         self.answered_at.is_some_and(|at| now.since(at) <= span)
     }
 
-    /// Whether an answer is awaited.
+    /// Whether a probe is in progress.
     pub(super) fn is_open(&self) -> bool {
         self.open.is_some()
     }
 
-    /// Whether so many probes in a row have failed that the program is not well any more.
+    /// Whether enough consecutive probes have failed for the program to be unhealthy.
     pub(super) fn has_failed(&self, timing: Timing) -> bool {
         self.failed >= timing.retries
     }
 
-    /// When there is something to do. `is_ready`: the program has been well.
+    /// When the next probe is due. `is_ready` says whether the program has become ready.
     pub(super) fn next(&self, timing: Timing, is_ready: bool) -> Mono {
         match (self.open, self.answered_at) {
             (Some((_, since)), _) => since + Duration::from_secs(timing.timeout_seconds) + LOST_AFTER,
@@ -80,12 +80,12 @@ impl Checkup {
         }
     }
 
-    /// A probe begins.
+    /// Records the start of a probe.
     pub(super) fn begin(&mut self, now: Mono, name: RunId) {
         self.open = Some((name, now));
     }
 
-    /// A probe was answered. `counts`: a failure counts.
+    /// Records a probe's result. A failure counts towards the limit only if `counts` is set.
     pub(super) fn answered(&mut self, now: Mono, name: RunId, wrong: Option<String>, counts: bool) {
         if self.open.is_none_or(|(open, _)| open != name) {
             return;

@@ -1,4 +1,4 @@
-//! What becomes of one instance, step by step.
+//! Tests of an instance's state transitions.
 
 use proptest::prelude::*;
 use rand::SeedableRng;
@@ -89,7 +89,7 @@ fn an_outdated_process_is_replaced_only_when_it_may_be() {
     assert_eq!(one.report(0).restarts, 0, "a replacement is not a restart");
 }
 
-/// Starts it and has it end with that code, so many times; gives the time of the last end.
+/// Starts the instance and makes it exit with `code`, `times` times. Returns the time of the last exit.
 fn fails(one: &mut Supervisor, rng: &mut ChaCha8Rng, times: u32, code: i32) -> Mono {
     let mut now = Mono(1);
     for _ in 0..times {
@@ -120,13 +120,13 @@ fn what_fails_again_and_again_is_shown_as_a_crash_loop_and_never_given_up() {
         assert!(now.since(last) <= Duration::from_secs(60), "{:?}", now.since(last));
         last = now;
     }
-    // It can work at last: from then on nothing is held against it.
+    // The program finally works, and its earlier failures are forgotten.
     let due = one.next_deadline().unwrap();
     assert!(matches!(one.settle(at(due), Some(&wish(1)), &mut rng), Some(Act::Launch(_))));
     one.launched(due, 100, Wall(0), Enforced::default());
     one.settle(at(due + READY_AFTER), Some(&wish(1)), &mut rng);
     let report = one.report(0);
-    assert_eq!((report.state(), report.error.is_some()), (State::Running, true), "it is told while it is up, too");
+    assert_eq!((report.state(), report.error.is_some()), (State::Running, true), "still reported while it is up");
     assert_eq!(one.next_deadline(), Some(due + FORGIVEN_AFTER));
     one.settle(at(due + FORGIVEN_AFTER), Some(&wish(1)), &mut rng);
     assert_eq!((one.report(0).error, one.next_deadline()), (None, None));
@@ -135,7 +135,7 @@ fn what_fails_again_and_again_is_shown_as_a_crash_loop_and_never_given_up() {
     one.settle(at(healthy), Some(&wish(1)), &mut rng);
     assert_eq!(one.report(0).state(), State::Backoff);
     assert!(one.next_deadline().unwrap().since(healthy) < Duration::from_millis(200));
-    // And a new revision does not wait.
+    // A new revision skips the backoff.
     fails(&mut one, &mut rng, 10, 1);
     assert!(matches!(one.settle(at(last), Some(&wish(2)), &mut rng), Some(Act::Launch(_))));
 }
@@ -156,7 +156,7 @@ fn what_ends_well_is_started_again_after_a_second_for_ever() {
         one.launched(due, 100, Wall(0), Enforced::default());
         now = due;
     }
-    // One that never lasts until it is ready is a loop all the same.
+    // A program that always exits before it is ready is a crash loop too.
     fails(&mut one, &mut rng, 7, 0);
     assert_eq!(one.report(0).state(), State::CrashLoop);
 }
@@ -211,7 +211,7 @@ fn what_has_finished_is_started_by_a_new_revision_or_another_policy_alone() {
     assert_eq!(one.settle(at(much_later), Some(&under(Restart::Never)), &mut rng), None);
     let report = one.report(0);
 
-    // After a restart of its node it is as it was, and its run is not started again.
+    // After a node restart, the state is unchanged and the instance is not started again.
     let mut again = Supervisor::new(target(1)).remembering(Some(&report));
     assert_eq!(again.settle(at(much_later), Some(&under(Restart::Never)), &mut rng), None);
     assert_eq!(again.report(0), report);
@@ -242,7 +242,7 @@ fn what_an_older_version_had_given_up_is_started_after_the_upgrade() {
     again.settle(at(Mono(9)), Some(&wish(1)), &mut rng);
     let told = again.report(0);
     assert_eq!((told.state(), told.restarts), (State::CrashLoop, 6), "it is in the same loop as before");
-    // Unless its policy has been changed meanwhile so that one failure is enough.
+    // It stays finished if the policy has since changed to `Never`.
     let mut again = remembered();
     assert_eq!(again.settle(at(Mono(9)), Some(&under(Restart::Never)), &mut rng), None);
     assert_eq!(again.report(0).state(), State::Finished);
@@ -315,7 +315,7 @@ fn a_program_that_goes_into_the_background_is_told_from_one_that_has_done_its_wo
         assert!(error.starts_with("exited with code 0: it left 2 processes in the background"), "{restart:?}: {error}");
         assert!(error.contains("foreground"), "{error}");
     }
-    // After a failure that is no news.
+    // After a failure, background processes are not worth mentioning.
     assert_eq!(describe(&Ended { left_behind: 2, ..exit(3) }), "exited with code 3");
 }
 
@@ -338,14 +338,14 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// Asked every ten seconds, unhealthy after two failures, with five seconds to start in.
+/// Probes every ten seconds, is unhealthy after two failures, and has a start period of five seconds.
 const TIMING: Timing = Timing { interval_seconds: 10, timeout_seconds: 2, retries: 2, start_seconds: 5 };
 
 fn checked(n: u8) -> Wish {
     Wish { health: Some(TIMING), up_within: Some(TIMING.up_within()), ..wish(n) }
 }
 
-/// Settles at a time that is due, and answers the probe that must follow.
+/// Settles at a time when a probe is due, and answers that probe.
 fn probe(one: &mut Supervisor, now: Mono, wrong: Option<&str>, rng: &mut ChaCha8Rng) {
     assert!(one.next_deadline().is_some_and(|due| due <= now), "{:?} at {now:?}", one.next_deadline());
     let Some(Act::Probe(name)) = one.settle(at(now), Some(&checked(1)), rng) else { panic!("no probe at {now:?}") };
@@ -363,17 +363,17 @@ fn a_program_with_a_health_check_is_ready_when_it_is_well() {
     assert_eq!(one.settle(at(Mono(99)), Some(&checked(1)), &mut rng), None);
     probe(&mut one, Mono(2_000), Some("refused"), &mut rng);
     assert_eq!((one.report(0).ready, one.report(0).unwell.as_deref()), (false, Some("refused")));
-    // Some programs end at the first question.
+    // Some programs crash on their first request.
     probe(&mut one, Mono(2_100), None, &mut rng);
     assert_eq!(one.settle(at(Mono(2_100)), Some(&checked(1)), &mut rng), None);
     assert!(!one.is_ready());
     probe(&mut one, Mono(2_200), None, &mut rng);
     assert_eq!(one.settle(at(Mono(2_200)), Some(&checked(1)), &mut rng), None);
     assert_eq!((one.report(0).ready, one.report(0).unwell), (true, None));
-    // At an eighth of the interval, as all others.
+    // Aligned to an eighth of the interval, like all other instances.
     assert_eq!(one.next_deadline(), Some(Mono(12_500)));
 
-    // One failure is none.
+    // A single failure is tolerated.
     probe(&mut one, Mono(12_500), Some("500"), &mut rng);
     probe(&mut one, Mono(22_500), None, &mut rng);
     probe(&mut one, Mono(32_500), Some("500"), &mut rng);
@@ -398,7 +398,7 @@ fn a_start_that_is_never_well_is_late_and_says_what_ran_before() {
     one.exited(Mono(2_000), exit(0));
     assert!(matches!(one.settle(at(Mono(2_000)), Some(&checked(1)), &mut rng), Some(Act::Launch(_))));
     one.launched(Mono(2_000), 101, Wall(0), Enforced::default());
-    // A crash on the way does not begin the time anew.
+    // A crash does not reset the deadline.
     one.exited(Mono(20_000), exit(1));
     one.settle(at(Mono(20_000)), Some(&checked(1)), &mut rng);
     assert!(matches!(one.settle(at(Mono(21_000)), Some(&checked(1)), &mut rng), Some(Act::Launch(_))));
@@ -407,7 +407,8 @@ fn a_start_that_is_never_well_is_late_and_says_what_ran_before() {
     assert_eq!((one.is_late(), one.next_deadline()), (None, Some(Mono(27_000))));
     one.settle(at(Mono(27_000)), Some(&checked(1)), &mut rng);
     assert_eq!(one.is_late(), Some(("refused".into(), Some(target(2).launch_hash))));
-    // It is stopped when its own time is over. If the host has slept until then, it is asked again first.
+    // The program is stopped when its own deadline passes. If the host was suspended until then, it is probed again
+    // first.
     probe(&mut one, Mono(45_900), Some("refused"), &mut rng);
     let mut slept = one.clone();
     assert!(matches!(slept.settle(at(Mono(900_000)), Some(&checked(1)), &mut rng), Some(Act::Probe(_))));
@@ -418,7 +419,7 @@ fn a_start_that_is_never_well_is_late_and_says_what_ran_before() {
 }
 
 proptest! {
-    /// Whatever happens, a launch is only asked for while nothing runs: never two processes of one instance.
+    /// A launch is requested only while nothing is running, so an instance never has two processes.
     #[test]
     fn never_two_processes(steps in proptest::collection::vec((step(), 0_u64..20_000), 1..80)) {
         let mut rng = ChaCha8Rng::seed_from_u64(1);

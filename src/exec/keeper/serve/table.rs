@@ -1,4 +1,4 @@
-//! The keeper's table of runs: what is done to one at a start, at output, at an end. Shell.
+//! The keeper's table of runs: handles their start, output and exit. Shell.
 
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
@@ -18,7 +18,7 @@ use crate::exec::plan::{LaunchPlan, Stop};
 use crate::exec::terminal::{self, Size};
 use crate::ids::{InstanceId, RunId};
 
-/// The answer to a launch or a check that has failed.
+/// The response to a failed launch or check.
 fn not_started(run: RunId, is_check: bool, error: String) -> Event {
     if is_check { Event::Checked { run, error: Some(error), ended: None } } else { Event::LaunchFailed { run, error } }
 }
@@ -27,16 +27,16 @@ impl Keeper {
     pub(super) fn launch(&mut self, mut plan: LaunchPlan) {
         let run = plan.run;
         if self.setup.options.speak_at_most < VERSION_CONFINES {
-            // As a keeper that passes over fields that it does not know.
+            // Simulate an older keeper, which ignores unknown fields.
             plan = LaunchPlan { confinement: Confinement::default(), identity: None, stop: Stop::default(), ..plan };
         }
         let is_check = plan.check.is_some();
         if is_check && self.instances.contains_key(&run) {
-            // Asked twice, and answered when it is known.
+            // A duplicate request. The response is sent when the check finishes.
             return;
         }
         if let Some(instance) = self.instances.get(&run) {
-            // Asked twice: answered from the table, or later when the start has come to something.
+            // A duplicate request. Respond from the table, or later when the start completes.
             let (launched, over, enforced) = (instance.launched(), instance.over(), instance.enforced().clone());
             let report = instance.left_behind().cloned();
             if let Some((pid, at)) = launched {
@@ -53,10 +53,10 @@ impl Keeper {
             let running = self.instances.get_mut(&refresh.run);
             let Some((running, (pid, _))) = running.and_then(|one| one.launched().map(|launched| (one, launched)))
             else {
-                return self.tell(not_started(run, true, "it does not run any more".to_owned()));
+                return self.tell(not_started(run, true, "the instance is no longer running".to_owned()));
             };
             refresh.pid = Some(pid);
-            // Before the program can print them.
+            // Redact the new secrets before the program can print them.
             running.hide(&plan);
         }
         let mut probed_until = None;
@@ -64,7 +64,7 @@ impl Keeper {
             let running = self.instances.get(&probe.run);
             let Some((running, (pid, _))) = running.and_then(|one| one.launched().map(|launched| (one, launched)))
             else {
-                return self.tell(not_started(run, true, "it does not run any more".to_owned()));
+                return self.tell(not_started(run, true, "the instance is no longer running".to_owned()));
             };
             if probe.command.is_empty() {
                 let error = running.wrong(probe);
@@ -86,14 +86,14 @@ impl Keeper {
 
     fn try_launch(&mut self, plan: LaunchPlan) -> Result<(), String> {
         if self.ending_by.is_some() {
-            return Err("the keeper is ending".to_owned());
+            return Err("the keeper is shutting down".to_owned());
         }
         if self.instances.len() >= INSTANCES_MAX && plan.check.is_none() {
-            return Err(format!("this host holds {INSTANCES_MAX} instances already, which is the limit"));
+            return Err(format!("this host has reached the limit of {INSTANCES_MAX} instances"));
         }
         let (run, log_dir) = (plan.run, plan.log_dir.clone());
         if plan.lease_until.is_some_and(|until| until <= super::boot_clock()) {
-            return Err("its lease was over before it could start".to_owned());
+            return Err("its lease expired before it could start".to_owned());
         }
         self.open_log(&log_dir).map_err(|e| e.to_string())?;
         self.next_number += 1;
@@ -132,8 +132,9 @@ impl Keeper {
         if let Some(fd) = instance.part(part)
             && let Err(error) = epoll.add(fd, EpollEvent::new(part.interest(), token))
         {
-            // Out of kernel memory or of watches (epoll(7)). Its end is noticed all the same, and drains its pipes.
-            tracing::error!(instance = %instance.plan().instance, ?part, %error, "cannot wait on a descriptor");
+            // Out of kernel memory or watches (epoll(7)). The run's exit is still noticed, and its pipes are drained
+            // then.
+            tracing::error!(instance = %instance.plan().instance, ?part, %error, "cannot poll a file descriptor");
         }
     }
 
@@ -149,14 +150,14 @@ impl Keeper {
     fn close_log(&mut self, dir: &PathBuf) {
         if let Some((log, users)) = self.logs.get_mut(dir) {
             *users -= 1;
-            // One that has lost output stays open until it says so.
+            // A log that has lost output stays open until it has recorded the loss.
             if *users == 0 && !log.has_untold_losses() {
                 self.logs.remove(dir);
             }
         }
     }
 
-    /// Has the logs say what they have lost, once there is room again.
+    /// Records lost output in the logs once there is free space again.
     pub(super) fn tell_losses(&mut self, now: Instant) {
         if self.retell_at.is_none_or(|at| now < at) {
             return;
@@ -184,12 +185,12 @@ impl Keeper {
                     instance.hear();
                 }
             }
-            // What empties a group is looked at below, for all that are ending.
+            // `act_on_time` checks the cgroups of all exiting runs.
             Part::Group => {}
         }
     }
 
-    /// Connections that outlast their instance.
+    /// Serves connections that outlive their instance.
     fn serve_lingering(&mut self, number: u64) {
         let Some(forward) = self.lingering.get_mut(&number) else { return };
         forward.serve();
@@ -199,7 +200,7 @@ impl Keeper {
     }
 
     fn copy_output(&mut self, run: RunId, part: Part) {
-        // Its start stands in the log before what it writes.
+        // The start must be logged before the program's output.
         if self.instances.get(&run).is_some_and(Instance::is_starting) {
             self.read_report(run);
         }
@@ -217,7 +218,7 @@ impl Keeper {
         }
     }
 
-    /// Shows text of terminals that has waited long enough for more.
+    /// Releases held-back terminal output whose deadline has passed.
     pub(super) fn show_echoes(&mut self, now: Instant) {
         for (run, _) in self.echoes.extract_if(.., |_, at| *at <= now) {
             if let Some(instance) = self.instances.get_mut(&run)
@@ -228,24 +229,24 @@ impl Keeper {
         }
     }
 
-    /// The instance of this name that has a terminal, if there is one.
+    /// The run of this instance that has a terminal, if any.
     pub(super) fn with_terminal(&self, instance: &InstanceId) -> Option<&Instance> {
         self.instances.values().find(|one| one.plan().instance == *instance && one.terminal().is_some())
     }
 
-    /// Changes the size of a terminal, and notes that in the log.
+    /// Resizes a terminal and records the new size in the log.
     pub(super) fn resize(&mut self, instance: &InstanceId, size: Size) {
         let Some(one) = self.with_terminal(instance) else { return };
         let (run, log_dir) = (one.plan().known_run(), one.plan().log_dir.clone());
         match one.terminal().map(|terminal| terminal::resize(terminal, size)) {
-            // The start of a program stands first in its log, and its first size after that.
+            // The start must be logged first. The initial size is logged after it.
             Some(Ok(())) if one.is_starting() => {}
             Some(Ok(())) => {
                 if let Some((log, _)) = self.logs.get_mut(&log_dir) {
                     log.note(run, &Happened::Resized(size));
                 }
             }
-            Some(Err(error)) => tracing::warn!(%instance, %error, "cannot change the size of a terminal"),
+            Some(Err(error)) => tracing::warn!(%instance, %error, "cannot resize a terminal"),
             None => {}
         }
     }
@@ -276,7 +277,7 @@ impl Keeper {
         }
     }
 
-    /// Closes the books on a run whose child was reaped, if its tree has gone.
+    /// Finishes a run whose child was reaped, if its process tree is gone.
     pub(super) fn finish(&mut self, run: RunId) {
         let Some(instance) = self.instances.get_mut(&run) else { return };
         let news = instance.finish();
@@ -311,13 +312,13 @@ impl Keeper {
         let number = instance.number();
         let check = instance.plan().check.is_some().then(|| instance.plan().clone());
         let report = instance.left_behind().cloned();
-        // Folders that were made for this run alone.
+        // Remove the run's temporary directories.
         checks::clean_up(instance.plan());
         self.close_log(&log_dir);
         self.leases.remove(&run);
         self.numbers.remove(&number);
         self.ending.remove(&run);
-        // Out of a PID namespace nothing gets.
+        // No process can escape a PID namespace.
         if matches!(self.setup.means.grouping, Grouping::Groups { .. }) {
             self.escapees.look();
         }
@@ -345,19 +346,19 @@ impl Keeper {
             }
             News::Failed(error) => {
                 if is_check {
-                    // The node tells it, and asks again and again.
-                    tracing::debug!(instance = name, %run, error, "cannot be started");
+                    // The node reports this error itself, and repeats the check frequently.
+                    tracing::debug!(instance = name, %run, error, "start check failed");
                 } else {
                     tracing::warn!(instance = name, %run, error, "launch failed");
                 }
                 self.instances.remove(&run);
                 self.tell(not_started(run, is_check, error));
             }
-            News::Launched => unreachable!("only a report says that a program runs"),
+            News::Launched => unreachable!("only `read_report` returns `Launched`"),
         }
     }
 
-    /// Ends what people run beside a run that is over.
+    /// Stops the commands that users are running alongside a finished run.
     fn end_beside(&mut self, run: RunId) {
         let now = Instant::now();
         let is_beside = |one: &Instance| one.plan().probe().is_some_and(|probe| probe.is_handed && probe.run == run);
@@ -367,7 +368,7 @@ impl Keeper {
 
     fn close_part(epoll: &Epoll, instance: &mut Instance, part: Part) {
         if let Some(fd) = instance.part(part) {
-            // Not waited on in the first place, at worst.
+            // Fails only if the file descriptor was never registered.
             let _ = epoll.delete(fd);
         }
         instance.close(part);

@@ -1,8 +1,8 @@
-//! The groups of files that programs commonly need, as they lie on Debian, Fedora, Alpine and Arch. Pure data.
+//! The groups of files that programs commonly need, with their paths on Debian, Fedora, Alpine and Arch. Pure data.
 //!
-//! Paths that a host does not have are passed over. A link stands for what it leads to. No group opens a folder in which secrets
-//! lie as well: not /etc, not /etc/ssl with its private keys, not /proc with what belongs to others. Descriptors 0 to 2 need no
-//! rule, and neither does `/dev/fd/1`: what is open stays open, and pipes have no place in the file system.
+//! Paths that a host lacks are skipped, and symlinks are followed. No group includes a directory that also contains
+//! secrets: not /etc, not /etc/ssl with its private keys, and not /proc with other processes' data. File descriptors 0
+//! to 2 and `/dev/fd/1` need no rule, because open files stay usable and pipes have no path in the file system.
 
 use crate::confinement::{Group, Modes};
 
@@ -11,7 +11,7 @@ const RW: Modes = Modes { read: true, write: true, execute: false, create: false
 const RX: Modes = Modes { read: true, write: false, execute: true, create: false };
 const RWC: Modes = Modes { read: true, write: true, execute: false, create: true };
 
-/// What a group opens, and how.
+/// A group's paths and their modes.
 pub(super) fn paths(group: Group) -> impl Iterator<Item = (&'static str, Modes)> {
     let parts: &[(Modes, &[&str])] = match group {
         Group::Shared => &[(RX, LIBRARIES), (R, LOADER), (RW, &["/dev/null"])],
@@ -27,7 +27,7 @@ pub(super) fn paths(group: Group) -> impl Iterator<Item = (&'static str, Modes)>
     parts.iter().flat_map(|(modes, paths)| paths.iter().map(|path| (*path, *modes)))
 }
 
-/// Libraries, and what is loaded like them. On a host with a merged /usr some of these are one folder.
+/// Libraries and other loadable modules. With a merged /usr, some of these are the same directory.
 const LIBRARIES: &[&str] = &[
     "/lib",
     "/lib32",
@@ -65,7 +65,7 @@ const LOCALES: &[&str] = &[
     "/etc/default/locale",
 ];
 
-/// Settings that run-time libraries and servers look at, proc_sys(5).
+/// Kernel settings that runtime libraries and servers read; see proc_sys(5).
 const KERNEL_SETTINGS: &[&str] = &[
     "/proc/sys/kernel/cap_last_cap",
     "/proc/sys/kernel/ngroups_max",
@@ -89,7 +89,8 @@ const TERMINALS: &[&str] = &[
     "/etc/inputrc",
 ];
 
-/// Figures of the machine and, under `self`, those of the program itself (of its first process, since others begin later).
+/// Host statistics and, under `self`, the program's own. The rule covers only the first process, because the others
+/// start later.
 const FIGURES: &[&str] = &[
     "/proc/cpuinfo",
     "/proc/diskstats",
@@ -108,8 +109,8 @@ const FIGURES: &[&str] = &[
     "/sys/kernel/mm/transparent_hugepage",
 ];
 
-/// What look-ups of names read. The resolver's own folders stand beside `resolv.conf`, which often is a link into one of them to a
-/// file that is replaced whenever the network changes.
+/// The files for name resolution. The resolvers' directories are included because `resolv.conf` is often a symlink to a
+/// file there, which is replaced whenever the network changes.
 const NAMES: &[&str] = &[
     "/etc/gai.conf",
     "/etc/host.conf",
@@ -124,7 +125,7 @@ const NAMES: &[&str] = &[
     "/run/systemd/resolve",
 ];
 
-/// Certificates of public authorities, and the settings that libraries read before them.
+/// Public CA certificates, and the configuration that TLS libraries read first.
 const CERTIFICATES: &[&str] = &[
     "/etc/ca-certificates",
     "/etc/crypto-policies",

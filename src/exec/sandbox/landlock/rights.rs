@@ -1,4 +1,4 @@
-//! What the modes of a specification mean, and what older kernels lack. Pure.
+//! Maps a specification's modes to Landlock rights, and lists what older kernels lack. Pure.
 
 use std::fmt;
 
@@ -6,9 +6,9 @@ use landlock::{AccessFs, BitFlags, make_bitflags};
 
 use crate::confinement::{Landlock, Modes};
 
-/// The rights of the modes, on a directory with all that is beneath it, or on a file alone.
+/// The rights that `modes` grant on a directory tree or on a single file.
 ///
-/// Devices are never made, whatever the mode: what a program may do with one is said by the rights on that one.
+/// No mode allows creating devices, because access to a device is governed only by the rights on its device file.
 pub(super) fn of(modes: Modes, is_dir: bool) -> BitFlags<AccessFs> {
     let of_files = [
         (modes.read, make_bitflags!(AccessFs::{ReadFile})),
@@ -28,20 +28,18 @@ pub(super) fn of(modes: Modes, is_dir: bool) -> BitFlags<AccessFs> {
     of_files.into_iter().chain(of_directories).filter(|(is_set, _)| *is_set).map(|(_, rights)| rights).collect()
 }
 
-/// The first version that restricts connections to sockets with a path.
+/// The first ABI version that restricts connections to pathname Unix sockets.
 pub(super) const SOCKETS: u32 = 9;
 
-/// Something that a kernel does not enforce.
+/// A restriction that a kernel does not enforce.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Lack {
-    /// What is the matter.
     what: &'static str,
-    /// The version of the interface that has it.
+    /// The required ABI version.
     pub(super) needs: u32,
-    /// The version that there is.
+    /// The kernel's ABI version.
     has: u32,
-    /// Whether the specification names it, so that doing without is not what was asked for. The others come with every
-    /// ruleset.
+    /// Whether the specification requests the restriction explicitly. The others are part of every ruleset.
     pub(super) is_named: bool,
 }
 
@@ -51,17 +49,17 @@ impl fmt::Display for Lack {
     }
 }
 
-/// What version `has` of the interface lacks of the rules, by the versions in landlock(7).
+/// The restrictions that ABI version `has` cannot enforce, according to landlock(7).
 pub(super) fn lacking(asked: &Landlock, has: u32) -> Vec<Lack> {
     let rules = [
-        (2, "moving files between directories is refused altogether", false, true),
+        (2, "moving files between directories is always denied", false, true),
         (3, "truncating files is not restricted", false, true),
-        (4, "the TCP ports to listen on are not restricted", true, asked.bind_ports.is_some()),
-        (4, "the TCP ports to connect to are not restricted", true, asked.connect_ports.is_some()),
-        (5, "the control of devices (ioctl) is not restricted", false, true),
-        (6, "signals to processes outside are not restricted", true, asked.scope_signals),
-        (6, "abstract sockets of processes outside are not restricted", true, asked.scope_abstract_sockets),
-        (SOCKETS, "sockets with a path, as `/run/docker.sock`, are open to whom their modes let in", false, true),
+        (4, "listening on TCP ports is not restricted", true, asked.bind_ports.is_some()),
+        (4, "connecting to TCP ports is not restricted", true, asked.connect_ports.is_some()),
+        (5, "ioctl on devices is not restricted", false, true),
+        (6, "signals to processes outside the sandbox are not restricted", true, asked.scope_signals),
+        (6, "abstract sockets outside the sandbox are not restricted", true, asked.scope_abstract_sockets),
+        (SOCKETS, "only file modes restrict Unix sockets such as `/run/docker.sock`", false, true),
     ];
     let lack =
         |(needs, what, is_named, is_asked)| (is_asked && needs > has).then_some(Lack { what, needs, has, is_named });
@@ -106,6 +104,6 @@ mod tests {
         assert_eq!(named, [true, true, false]);
         assert!(lacking(&Landlock::default(), 2).iter().all(|lack| !lack.is_named));
         let text = lacking(&Landlock::default(), 4)[0].to_string();
-        assert_eq!(text, "the control of devices (ioctl) is not restricted (needs Landlock ABI 5, this kernel has 4)");
+        assert_eq!(text, "ioctl on devices is not restricted (needs Landlock ABI 5, this kernel has 4)");
     }
 }

@@ -1,9 +1,10 @@
-//! A filter's program out of its rules: the kernel's classic BPF (Documentation/userspace-api/seccomp_filter.rst,
+//! Compiles filter rules to classic BPF (Documentation/userspace-api/seccomp_filter.rst,
 //! Documentation/networking/filter.rst). Pure.
 //!
-//! The filter is installed at every start, and its size is what that costs: the kernel checks, translates and compiles each instruction, and
-//! then runs the filter once for each number of a call, to remember which pass whatever their arguments. So the calls stand in a search
-//! tree; neighbours that are refused alike stand there as one; and each answer stands once, at the end, where all jumps lead.
+//! The filter is installed at every start, at a cost proportional to its size: the kernel checks, translates and
+//! compiles each instruction, and then runs the filter for every system call number to cache those that are always
+//! allowed. The calls are therefore arranged in a binary search tree, adjacent calls with the same rule are merged into
+//! a range, and each return instruction appears once, at the end.
 
 use std::collections::BTreeMap;
 use std::mem::offset_of;
@@ -15,8 +16,8 @@ use libc::{
 
 use super::table::{Rule, When};
 
-/// A filter for programs of `architecture`, which refuses what the rules say, and nothing else. A call of another
-/// architecture's, whose numbers mean other things, kills; one with a number from `foreign` on is unknown.
+/// Builds a filter for `architecture` that denies exactly what the rules say. A call from another architecture, whose
+/// numbers have other meanings, kills the process. Calls numbered `foreign` or higher fail with ENOSYS.
 pub(super) fn assemble<'a>(
     architecture: u32,
     foreign: Option<u32>,
@@ -38,20 +39,20 @@ pub(super) fn assemble<'a>(
     link(&steps)
 }
 
-/// An instruction whose jumps are not counted yet.
+/// An instruction whose jump offsets are not yet resolved.
 #[derive(Clone, Copy)]
 enum Step {
     Load(usize),
-    /// By this test against that value: where to if it holds, and if not.
+    /// The test, its operand, and the targets if it is true and if it is false.
     Jump(u32, u32, To, To),
 }
 
-/// Where a jump leads.
+/// A jump target.
 #[derive(Clone, Copy)]
 enum To {
-    /// So many steps on.
+    /// Skips this many steps.
     Past(usize),
-    /// To an answer.
+    /// Jumps to the instruction that returns this action.
     Answer(u32),
 }
 
@@ -62,14 +63,14 @@ fn refusal(errno: i32) -> To {
     To::Answer(SECCOMP_RET_ERRNO | errno.unsigned_abs())
 }
 
-/// Neighbouring calls under the same rules.
+/// A range of consecutive system calls with the same rules.
 struct Calls<'a> {
     first: u32,
     last: u32,
     rules: Vec<&'a Rule>,
 }
 
-/// Brings neighbours together that are refused alike, whatever their arguments.
+/// Merges adjacent calls that are denied unconditionally with the same error.
 fn alike(calls: BTreeMap<u32, Vec<&Rule>>) -> Vec<Calls<'_>> {
     fn always(rules: &[&Rule]) -> Option<i32> {
         matches!(rules, [Rule { when: When::Always, .. }]).then(|| rules[0].errno)
@@ -89,7 +90,7 @@ fn alike(calls: BTreeMap<u32, Vec<&Rule>>) -> Vec<Calls<'_>> {
     all
 }
 
-/// Finds the call among these, which are in order, and answers.
+/// Emits a binary search over these sorted ranges.
 fn search(calls: &[Calls<'_>]) -> Vec<Step> {
     match calls {
         [] => vec![Step::Jump(BPF_JGE, 0, ALLOW, ALLOW)],
@@ -105,7 +106,7 @@ fn search(calls: &[Calls<'_>]) -> Vec<Step> {
     }
 }
 
-/// Answers, by the rules if it is one of these calls.
+/// Emits the code that applies the rules to calls in this range and allows all others.
 fn judge(calls: &Calls<'_>) -> Vec<Step> {
     let (then, answers) = match calls.rules[..] {
         [Rule { when: When::Always, errno, .. }] => (refusal(*errno), Vec::new()),
@@ -120,7 +121,7 @@ fn judge(calls: &Calls<'_>) -> Vec<Step> {
     steps
 }
 
-/// Refuses by the first of the rules that applies, and allows what none of them refuses.
+/// Emits the code that denies a call by the first matching rule, and otherwise allows it.
 fn answer_by(rules: &[&Rule]) -> Vec<Step> {
     let mut steps = Vec::new();
     for (at, rule) in rules.iter().enumerate() {
@@ -150,15 +151,15 @@ fn answer_by(rules: &[&Rule]) -> Vec<Step> {
     steps
 }
 
-/// Loads the low half of the argument at this place.
+/// Loads the low 32 bits of the argument at this index.
 fn argument(place: u8) -> Step {
     Step::Load(offset_of!(seccomp_data, args) + usize::from(place) * size_of::<u64>() + LOW_HALF)
 }
 
-/// Where an argument's low half is in it.
+/// The byte offset of an argument's low 32 bits.
 const LOW_HALF: usize = if cfg!(target_endian = "little") { 0 } else { 4 };
 
-/// Counts the jumps, and puts the answers behind the last step.
+/// Resolves the jump offsets and appends the return instructions.
 fn link(steps: &[Step]) -> Vec<sock_filter> {
     let mut answers = Vec::new();
     let mut distance = |from: usize, to: To| match to {
@@ -176,7 +177,7 @@ fn link(steps: &[Step]) -> Vec<sock_filter> {
         .enumerate()
         .map(|(at, step)| match *step {
             Step::Load(offset) => {
-                let offset = u32::try_from(offset).expect("what a filter sees has 64 bytes");
+                let offset = u32::try_from(offset).expect("`seccomp_data` has 64 bytes");
                 instruction(BPF_LD | BPF_W | BPF_ABS, offset, 0, 0)
             }
             Step::Jump(test, value, then, otherwise) => {
@@ -188,9 +189,9 @@ fn link(steps: &[Step]) -> Vec<sock_filter> {
     program
 }
 
-/// How far a jump goes.
+/// Converts a jump distance to an 8-bit offset.
 fn length(steps: usize) -> u8 {
-    u8::try_from(steps).expect("all rules together have fewer instructions than a jump can pass over; a test says so")
+    u8::try_from(steps).expect("a test checks that the filter is shorter than the longest jump")
 }
 
 fn instruction(code: u32, k: u32, jt: u8, jf: u8) -> sock_filter {

@@ -1,14 +1,15 @@
-//! Which calls are refused, why, and what lifts that. Pure data.
+//! The denied system calls, the reasons, and the capabilities that allow them. Pure data.
 //!
-//! `EPERM` is what the kernel itself would say to one who may not; `ENOSYS` is for calls that programs try and do without where
-//! a kernel does not have them. Calls that the kernel allows to anybody, and that have no capability of their own, are lifted by
-//! `SYS_ADMIN`, as in the default profiles of container engines; `capabilities: [all]` lifts what narun itself may do.
+//! `EPERM` is what the kernel returns to an unprivileged caller. `ENOSYS` is used for calls that programs probe for and
+//! can do without. Calls that the kernel allows to everyone, and that have no capability of their own, are allowed by
+//! `SYS_ADMIN`, as in the default profiles of container engines. `capabilities: [all]` allows whatever narun itself may
+//! do.
 
 use libc::{c_long, c_ulong};
 
 use crate::confinement::Capabilities;
 
-/// `AUDIT_ARCH_*` of linux/audit.h for this program's own machine; none where it is not known.
+/// The `AUDIT_ARCH_*` value from linux/audit.h for the target architecture, if it is supported.
 pub(super) const ARCHITECTURE: Option<u32> = if cfg!(target_arch = "x86_64") {
     Some(0xc000_003e)
 } else if cfg!(target_arch = "aarch64") {
@@ -17,60 +18,59 @@ pub(super) const ARCHITECTURE: Option<u32> = if cfg!(target_arch = "x86_64") {
     None
 };
 
-/// The first number of calls that belong to another machine's programs though they come as this one's: on x86-64 those of
-/// x32, which no usual program makes.
+/// The first system call number of another ABI that reports the same architecture. On x86-64 that is x32, which
+/// ordinary programs do not use.
 pub(super) const FOREIGN_CALLS: Option<u32> = if cfg!(target_arch = "x86_64") { Some(0x4000_0000) } else { None };
 
-/// One refusal.
+/// A rule that denies a system call.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Rule {
-    /// The call's number.
+    /// The system call number.
     pub(super) call: u32,
-    /// With which arguments.
+    /// The condition on the arguments.
     pub(super) when: When,
-    /// What the program is answered.
+    /// The error returned to the program.
     pub(super) errno: i32,
-    /// The capability that lifts it.
+    /// The capability that exempts a program from the rule.
     pub(super) lifted_by: &'static str,
 }
 
 impl Rule {
     pub(super) fn is_lifted_by(&self, kept: Capabilities) -> bool {
-        // A name of the table is a capability's; a test holds them against each other.
+        // A test checks that every name in the table is a capability.
         Capabilities::named(self.lifted_by).is_some_and(|needed| kept.has(needed))
     }
 }
 
-/// With which arguments a call is refused. Only the low halves of arguments are looked at, since the kernel takes these of the
-/// ones here: a filter that also looked at the high halves could be passed by.
+/// The arguments for which a call is denied. Only the low 32 bits are tested, because the kernel ignores the high bits
+/// of these arguments; a filter that compared them could be bypassed.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum When {
-    /// With any.
     Always,
-    /// If one of these bits is set in the argument at this place.
+    /// The argument at this index has any of these bits set.
     Bits(u8, u32),
-    /// If the argument at this place is this.
+    /// The argument at this index equals this value.
     Is(u8, u32),
-    /// If the argument at this place is neither of these.
+    /// The argument at this index equals neither value.
     IsNeither(u8, [u32; 2]),
-    /// If none of these bits is set in the argument at this place.
+    /// The argument at this index has none of these bits set.
     Lacks(u8, u32),
 }
 
-/// What refusals stand for beside the general ones.
+/// Selects rules in addition to the general ones.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Beside {
-    /// Which TCP ports it may use is restricted: it speaks no protocol like TCP that those rules do not see.
+    /// TCP ports are restricted, so deny TCP-like protocols that bypass those rules.
     pub(crate) ports: bool,
-    /// It may not execute what it has written: neither from memory.
+    /// The program must not execute what it has written, so deny executable memfds.
     pub(crate) written: bool,
-    /// The kernel cannot restrict sockets with a path, and must.
+    /// Pathname Unix sockets must be restricted, but the kernel cannot do that.
     pub(crate) sockets: bool,
-    /// Nor changes of modes and owners.
+    /// Changes of modes and owners must be restricted, but the kernel cannot do that.
     pub(crate) modes: bool,
 }
 
-/// New namespaces by clone(2), whose lowest byte is a signal.
+/// The namespace flags of clone(2), whose lowest byte is a signal number.
 const NAMESPACES: u32 = (libc::CLONE_NEWNS
     | libc::CLONE_NEWCGROUP
     | libc::CLONE_NEWUTS
@@ -80,18 +80,18 @@ const NAMESPACES: u32 = (libc::CLONE_NEWNS
     | libc::CLONE_NEWNET)
     .cast_unsigned();
 
-/// New namespaces by unshare(2), which has one more: CLONE_NEWTIME.
+/// The namespace flags of unshare(2), which also include CLONE_NEWTIME.
 const NAMESPACES_OF_UNSHARE: u32 = NAMESPACES | 0x80;
 
-/// To put words into a terminal's input as if typed there, TIOCSTI(2const): those who started a program from it would run them.
+/// Injects input into a terminal, where the user's shell would run it; see TIOCSTI(2const).
 const TIOCSTI: c_ulong = libc::TIOCSTI;
-/// The console's own, with which words are pasted into it, TIOCLINUX(2const).
+/// Can paste text into a virtual console; see TIOCLINUX(2const).
 const TIOCLINUX: c_ulong = libc::TIOCLINUX;
 
-/// open_tree_attr(2), which the C library has no number for yet; calls newer than 423 have the same on all machines.
+/// open_tree_attr(2), which the `libc` crate does not define yet. Numbers above 423 are the same on all architectures.
 const SYS_OPEN_TREE_ATTR: c_long = 467;
 
-/// personality(2): what every program has, and the question which it has.
+/// The allowed arguments of personality(2): the default personality, and the query for the current one.
 const PERSONALITIES: [u32; 2] = [0, u32::MAX];
 
 const fn refuse(call: c_long, lifted_by: &'static str) -> Rule {
@@ -106,7 +106,7 @@ const fn unknown(call: c_long, lifted_by: &'static str) -> Rule {
     Rule { call: call as u32, when: When::Always, errno: libc::ENOSYS, lifted_by }
 }
 
-/// `flags_at` is the place of the flags among the call's arguments.
+/// `flags_at` is the index of the call's flags argument.
 const fn no_fast_open(call: c_long, flags_at: u8) -> Rule {
     let when = When::Bits(flags_at, libc::MSG_FASTOPEN.cast_unsigned());
     Rule { call: call as u32, when, errno: libc::EOPNOTSUPP, lifted_by: "SYS_ADMIN" }
@@ -116,7 +116,7 @@ const fn no_socket(place: u8, value: u32, errno: i32) -> Rule {
     Rule { call: libc::SYS_socket as u32, when: When::Is(place, value), errno, lifted_by: "SYS_ADMIN" }
 }
 
-/// Protocols that connect as TCP does. Go's servers try the first of them before TCP itself.
+/// Protocols that connect like TCP. Go servers try MPTCP before plain TCP.
 const IPPROTO_MPTCP: u32 = 262;
 const IPPROTO_SMC: u32 = 256;
 const AF_SMC: u32 = 43;
@@ -130,7 +130,7 @@ pub(super) const PORTS: &[Rule] = &[
     no_socket(0, AF_SMC, libc::EAFNOSUPPORT),
 ];
 
-/// With [`Beside::written`]: a file in memory is refused unless it can never be executed (memfd_create(2), MFD_NOEXEC_SEAL).
+/// With [`Beside::written`]: a memfd is denied unless it can never be executed (memfd_create(2), MFD_NOEXEC_SEAL).
 pub(super) const WRITTEN: &[Rule] = &[Rule {
     call: libc::SYS_memfd_create as u32,
     when: When::Lacks(1, libc::MFD_NOEXEC_SEAL),
@@ -138,10 +138,10 @@ pub(super) const WRITTEN: &[Rule] = &[Rule {
     lifted_by: "SYS_ADMIN",
 }];
 
-/// With [`Beside::sockets`]. Pairs of sockets, which have no path, are another call.
+/// With [`Beside::sockets`]. Socket pairs have no path and use another call, so they stay allowed.
 pub(super) const SOCKETS: &[Rule] = &[no_socket(0, libc::AF_UNIX.cast_unsigned(), libc::EACCES)];
 
-/// fchmodat2(2), which the C library has no number for yet.
+/// fchmodat2(2), which the `libc` crate does not define yet.
 const SYS_FCHMODAT2: c_long = 452;
 
 /// With [`Beside::modes`].
@@ -159,20 +159,19 @@ pub(super) const MODES: &[Rule] = &[
     refuse(libc::SYS_fchownat, "SYS_ADMIN"),
 ];
 
-/// All refusals.
+/// The general rules.
 pub(super) const RULES: &[Rule] = &[
-    // Namespaces, in which an ordinary user is root over parts of the kernel that it cannot reach otherwise.
+    // Namespaces, which give an ordinary user root's access to otherwise unreachable parts of the kernel.
     refuse_when(libc::SYS_clone, When::Bits(0, NAMESPACES), "SYS_ADMIN"),
-    // Its flags lie in memory, where no filter sees them. The C library and others fall back to clone.
+    // The flags are in memory, which a filter cannot inspect. The C library and others fall back to clone.
     unknown(libc::SYS_clone3, "SYS_ADMIN"),
     refuse_when(libc::SYS_unshare, When::Bits(0, NAMESPACES_OF_UNSHARE), "SYS_ADMIN"),
     refuse(libc::SYS_setns, "SYS_ADMIN"),
-    // A connection by its first message (tcp(7), TCP_FASTOPEN), which Landlock's rules for ports do not see. Who tries it connects
-    // in the usual way when it is told that there is no such thing.
+    // TCP Fast Open (tcp(7)), which bypasses Landlock's port rules. Programs fall back to connect on EOPNOTSUPP.
     no_fast_open(libc::SYS_sendto, 3),
     no_fast_open(libc::SYS_sendmsg, 2),
     no_fast_open(libc::SYS_sendmmsg, 3),
-    // What the file system looks like.
+    // Changes to the file system layout.
     refuse(libc::SYS_mount, "SYS_ADMIN"),
     refuse(libc::SYS_umount2, "SYS_ADMIN"),
     refuse(libc::SYS_pivot_root, "SYS_ADMIN"),
@@ -189,11 +188,11 @@ pub(super) const RULES: &[Rule] = &[
     refuse(libc::SYS_quotactl, "SYS_ADMIN"),
     refuse(libc::SYS_quotactl_fd, "SYS_ADMIN"),
     refuse(libc::SYS_chroot, "SYS_CHROOT"),
-    // Files by their number, past every folder on the way to them.
+    // File handles, which bypass the permissions of parent directories.
     unknown(libc::SYS_name_to_handle_at, "DAC_READ_SEARCH"),
     refuse(libc::SYS_open_by_handle_at, "DAC_READ_SEARCH"),
-    // Other processes from within. Instances often have one user in common, so that the kernel would let one trace another, or
-    // its user's own shell; that no debugger works inside an instance is the price.
+    // Access to other processes. Instances often share a user, so the kernel would let one trace another, or that
+    // user's shell. The cost is that debuggers do not work inside an instance.
     refuse(libc::SYS_ptrace, "SYS_PTRACE"),
     refuse(libc::SYS_process_vm_readv, "SYS_PTRACE"),
     refuse(libc::SYS_process_vm_writev, "SYS_PTRACE"),
@@ -203,14 +202,14 @@ pub(super) const RULES: &[Rule] = &[
     refuse(libc::SYS_add_key, "SYS_ADMIN"),
     refuse(libc::SYS_request_key, "SYS_ADMIN"),
     refuse(libc::SYS_keyctl, "SYS_ADMIN"),
-    // Large parts of the kernel with a long list of past holes. A ring does what no filter of calls sees.
+    // Large kernel subsystems with a long history of vulnerabilities. io_uring operations also bypass seccomp.
     unknown(libc::SYS_io_uring_setup, "SYS_ADMIN"),
     unknown(libc::SYS_io_uring_enter, "SYS_ADMIN"),
     unknown(libc::SYS_io_uring_register, "SYS_ADMIN"),
     refuse(libc::SYS_userfaultfd, "SYS_ADMIN"),
     refuse(libc::SYS_bpf, "BPF"),
     refuse(libc::SYS_perf_event_open, "PERFMON"),
-    // The machine itself.
+    // Control of the machine.
     refuse(libc::SYS_init_module, "SYS_MODULE"),
     refuse(libc::SYS_finit_module, "SYS_MODULE"),
     refuse(libc::SYS_delete_module, "SYS_MODULE"),
@@ -227,7 +226,7 @@ pub(super) const RULES: &[Rule] = &[
     refuse(libc::SYS_iopl, "SYS_RAWIO"),
     #[cfg(target_arch = "x86_64")]
     refuse(libc::SYS_ioperm, "SYS_RAWIO"),
-    // Old ways of being run, some of which make addresses easy to guess.
+    // Legacy execution modes, some of which make addresses easy to guess.
     refuse_when(libc::SYS_personality, When::IsNeither(0, PERSONALITIES), "SYS_ADMIN"),
     refuse_when(libc::SYS_ioctl, When::Is(1, TIOCSTI as u32), "SYS_ADMIN"),
     refuse_when(libc::SYS_ioctl, When::Is(1, TIOCLINUX as u32), "SYS_ADMIN"),

@@ -3,14 +3,14 @@ use libc::{SECCOMP_RET_ALLOW, SECCOMP_RET_ERRNO, SECCOMP_RET_KILL_PROCESS, c_lon
 use super::*;
 use crate::exec::sandbox::capabilities::DEFAULT_OF_ROOT;
 
-/// What a filter sees, as words.
+/// A `seccomp_data` structure as 32-bit words.
 fn seen(architecture: u32, call: u32, args: [u64; 6]) -> Vec<u32> {
     let mut words = vec![call, architecture, 0, 0];
     words.extend(args.iter().flat_map(|arg| [(arg & u64::from(u32::MAX)) as u32, (arg >> 32) as u32]));
     words
 }
 
-/// Runs a filter as the kernel does; what it answers.
+/// Interprets a filter as the kernel does, and returns its action.
 fn run(program: &[sock_filter], words: &[u32]) -> u32 {
     let (mut at, mut loaded) = (0, 0);
     loop {
@@ -31,7 +31,7 @@ fn run(program: &[sock_filter], words: &[u32]) -> u32 {
 
 const MACHINE: u32 = 0xc000_003e;
 
-/// Every rule there is.
+/// Enables all rules.
 const ALL: Beside = Beside { ports: true, written: true, sockets: true, modes: true };
 
 fn answer(kept: &[&str], call: c_long, args: [u64; 6]) -> u32 {
@@ -66,7 +66,7 @@ fn every_call_without_a_condition_is_refused_whatever_its_arguments() {
     }
 }
 
-/// What the rules say by themselves.
+/// The expected action, computed directly from the rules.
 fn ruled(kept: Capabilities, call: u32, args: [u64; 6]) -> u32 {
     let applies = |when: table::When| {
         let low = |place: u8| (args[usize::from(place)] & u64::from(u32::MAX)) as u32;
@@ -84,7 +84,7 @@ fn ruled(kept: Capabilities, call: u32, args: [u64; 6]) -> u32 {
 
 #[test]
 fn the_filter_says_of_every_call_what_the_rules_say() {
-    /// More than any kernel has.
+    /// More system calls than any kernel has.
     const CALLS_MAX: u32 = 1024;
     let values = rules(ALL).flat_map(|rule| match rule.when {
         table::When::Always => vec![],
@@ -109,7 +109,7 @@ fn the_filter_says_of_every_call_what_the_rules_say() {
 
 #[test]
 fn the_filter_is_short() {
-    // Each instruction costs every start; and a jump passes over 255 at most.
+    // Each instruction slows every start, and a jump can skip at most 255.
     let len = program(MACHINE, Capabilities::default(), ALL).len();
     assert!(len <= 160, "{len}");
 }
@@ -122,7 +122,7 @@ fn threads_and_processes_may_be_made_and_namespaces_may_not() {
         assert_eq!(answer(&[], libc::SYS_clone, [flags.cast_unsigned().into(), 0, 0, 0, 0, 0]), YES, "{flags:#x}");
     }
     for kind in [libc::CLONE_NEWUSER, libc::CLONE_NEWNS, libc::CLONE_NEWPID, libc::CLONE_NEWNET, libc::CLONE_NEWUTS] {
-        // The kernel passes over the high half.
+        // The kernel ignores the high 32 bits.
         for high in [0, 0xffff_ffff_0000_0000] {
             let flags = u64::from(kind.cast_unsigned()) | high;
             assert_eq!(answer(&[], libc::SYS_clone, [flags | 17, 0, 0, 0, 0, 0]), NO, "{kind:#x}");
