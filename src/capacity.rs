@@ -1,28 +1,27 @@
-//! What a host offers: its size and what its kernel can do. Pure, plain data.
+//! A host's resources and kernel features. Pure, plain data.
 //!
-//! Each node reads this of its own host once, when it starts (`node/host.rs`), and reports it with its facts; constraints are
-//! held against it.
+//! Each node inspects its host once at startup and reports the result with its facts. Placement constraints are checked
+//! against it.
 
-/// What a node's host offers.
+/// The resources and kernel features of a node's host.
 #[derive(Clone, PartialEq, Eq, Debug, minicbor::Encode, minicbor::Decode)]
 #[cbor(map)]
 pub struct Capacity {
-    /// Processors that are switched on.
+    /// Number of online CPUs.
     #[n(0)]
     pub cores: u32,
     /// Memory in bytes, without swap.
     #[n(1)]
     pub memory_bytes: u64,
-    /// The kernel's release, as uname(2) tells it.
+    /// The kernel release, as reported by uname(2).
     #[n(2)]
     pub kernel: String,
-    /// The version of Landlock's interface; 0: the kernel has none, or it is switched off.
+    /// The Landlock ABI version, or 0 if Landlock is unsupported or disabled.
     #[n(3)]
     pub landlock_abi: u32,
-    /// Which hierarchies of control groups are mounted.
     #[n(4)]
     pub cgroup: CgroupLayout,
-    /// The controllers whose groups the node can make, by name.
+    /// The cgroup controllers for which the node can create cgroups.
     #[n(5)]
     pub cgroup_controllers: Vec<String>,
     /// Whether the node runs as root.
@@ -30,29 +29,28 @@ pub struct Capacity {
     pub is_root: bool,
 }
 
-/// Which hierarchies of control groups are mounted.
+/// Which cgroup hierarchies are mounted.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, minicbor::Encode, minicbor::Decode)]
 #[cbor(index_only)]
 pub enum CgroupLayout {
-    /// None.
     #[n(0)]
     None,
-    /// Those of version 1 alone.
+    /// Only cgroup v1 hierarchies.
     #[n(1)]
     V1,
-    /// The unified one alone.
+    /// Only the unified hierarchy.
     #[n(2)]
     V2,
-    /// Both: limits are set by version 1, and the unified one groups processes.
+    /// Both: v1 enforces limits, and the unified hierarchy groups processes.
     #[n(3)]
     Hybrid,
 }
 
 impl CgroupLayout {
-    /// The layouts that a specification can ask for, by the words of its field.
+    /// The layouts that a specification can require.
     pub const ASKED_FOR: [Self; 3] = [Self::V1, Self::V2, Self::Hybrid];
 
-    /// The word in tables, JSON and specifications.
+    /// The name used in tables, JSON and specifications.
     pub fn word(self) -> &'static str {
         match self {
             Self::None => "none",
@@ -67,7 +65,7 @@ impl CgroupLayout {
 pub(crate) mod tests {
     use super::*;
 
-    /// A host as good as any.
+    /// An arbitrary host.
     pub(crate) fn some_capacity() -> Capacity {
         Capacity {
             cores: 4,

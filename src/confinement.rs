@@ -1,76 +1,76 @@
-//! What holds a program: its limits and its sandbox, in words that specification, launch plan and kernel share. Pure, plain data.
+//! A program's limits and sandbox, in types shared by the specification, the launch plan and the sandbox code. Pure,
+//! plain data.
 //!
-//! A specification says it, the launch plan carries it to the keeper unchanged, and the steps in `exec/sandbox` and `exec/cgroup`
-//! carry it out. The default asks for nothing.
+//! The specification defines the confinement, the launch plan carries it to the keeper unchanged, and `exec/sandbox`
+//! and `exec/cgroup` apply it. The default requests nothing.
 
 use minicbor::{Decode, Encode};
 
-/// Most processes and threads of an instance where its specification does not say: enough for any program that is well, little
-/// enough that a fork bomb leaves the host usable.
+/// Default limit on an instance's processes and threads: enough for any healthy program, but low enough that a fork
+/// bomb leaves the host usable.
 pub const PIDS_MAX: u32 = 4096;
 
-/// How much of a cgroup's processor time is granted at a time, in microseconds: the kernel's default period
+/// The cgroup CPU bandwidth period in microseconds. This is the kernel's default
 /// (Documentation/scheduler/sched-bwc.rst).
 pub const CPU_PERIOD_US: u32 = 100_000;
 
-/// All that holds a program.
+/// All restrictions on a program.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Encode, Decode)]
 #[cbor(map)]
 pub struct Confinement {
-    /// The user to run as, by name or number; none: whoever runs the node.
+    /// The user to run as, by name or ID. `None` means the node's user.
     #[n(0)]
     pub user: Option<String>,
-    /// The capabilities to keep; none: what programs commonly need that begin as root, and nothing for others.
+    /// The capabilities to keep. `None` means a commonly needed set for programs that start as root, and no
+    /// capabilities for other programs.
     #[n(1)]
     pub capabilities: Option<Capabilities>,
-    /// What it may use up.
     #[n(2)]
     #[cbor(default)]
     pub limits: Limits,
-    /// Namespaces of its own.
     #[n(3)]
     #[cbor(default)]
     pub namespaces: Namespaces,
-    /// Which network it sees.
     #[n(4)]
     #[cbor(default)]
     pub network: Network,
-    /// What it may reach, where that is restricted.
+    /// Landlock rules, if access is restricted.
     #[n(5)]
     pub landlock: Option<Landlock>,
-    /// Whether what cannot be applied is left out and told, instead of failing the start.
+    /// Whether to skip and report restrictions that cannot be applied, instead of failing the start.
     #[n(6)]
     #[cbor(default)]
     pub best_effort: bool,
-    /// Whether a kernel that cannot enforce all Landlock rules fails the start.
+    /// Whether the start fails if the kernel cannot enforce all Landlock rules.
     #[n(7)]
     #[cbor(default)]
     pub require_strict: bool,
-    /// What it may reach of narun and of other instances; none: as its cluster has it, and in a launch plan nothing.
+    /// Access to narun and to other instances. `None` means the cluster's default in a specification, and no access in
+    /// a launch plan.
     #[n(8)]
     pub reach: Option<Reach>,
 }
 
-/// What a program may reach of narun and of other instances, beside what its user may.
+/// A program's access to narun and to other instances, within the permissions of its user.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Encode, Decode)]
 #[cbor(index_only)]
 pub enum Reach {
-    /// Nothing: no files of theirs, no memory, no signals.
+    /// No access to their files or memory, and no signals.
     #[n(0)]
     Own,
     /// Signals and abstract sockets.
     #[n(1)]
     Signals,
-    /// All that its user may reach.
+    /// Everything that the program's user may access.
     #[n(2)]
     Host,
 }
 
 impl Reach {
-    /// All of them, the closest first.
+    /// All variants, most restrictive first.
     pub const ALL: [Self; 3] = [Self::Own, Self::Signals, Self::Host];
 
-    /// The word in specifications.
+    /// The name used in specifications.
     pub fn word(self) -> &'static str {
         match self {
             Self::Own => "own",
@@ -80,30 +80,30 @@ impl Reach {
     }
 }
 
-/// What a program with all its descendants may use up.
+/// Resource limits for a program and all its descendants.
 #[derive(Clone, PartialEq, Eq, Debug, Encode, Decode)]
 #[cbor(map)]
 pub struct Limits {
-    /// Memory that is kept for it when memory is short, in bytes; 0: none.
+    /// Memory protected from reclaim under pressure, in bytes; 0 means none.
     #[n(0)]
     pub memory_low: u64,
-    /// Memory that it cannot exceed, in bytes; 0: no limit.
+    /// Memory limit in bytes; 0 means unlimited.
     #[n(1)]
     pub memory_max: u64,
-    /// Processor time, in thousandths of a core; 0: no limit.
+    /// CPU limit in thousandths of a core; 0 means unlimited.
     #[n(2)]
     pub cpu_millicores: u32,
-    /// Processes and threads at once.
+    /// Maximum number of processes and threads.
     #[n(3)]
     pub pids_max: u32,
-    /// The control group, from the hierarchy's root, to make the instance's beneath; none: the node's own.
+    /// The parent of the instance's cgroup, relative to the hierarchy's root. `None` means the node's cgroup.
     #[n(4)]
     pub cgroup_parent: Option<String>,
-    /// Files that a process can have open at once; 0: as narun itself.
+    /// Maximum open files per process; 0 inherits narun's limit.
     #[n(5)]
     #[cbor(default)]
     pub open_files: u32,
-    /// What its working directory can hold, in bytes; 0: no limit.
+    /// Size limit of the working directory in bytes; 0 means unlimited.
     #[n(6)]
     #[cbor(default)]
     pub disk_max: u64,
@@ -123,17 +123,17 @@ impl Default for Limits {
     }
 }
 
-/// Namespaces that an instance has to itself, namespaces(7).
+/// An instance's private namespaces; see namespaces(7).
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Encode, Decode)]
 #[cbor(map)]
 pub struct Namespaces {
-    /// It sees no processes but its own.
+    /// The instance sees only its own processes.
     #[n(0)]
     pub pid: bool,
-    /// System V IPC and POSIX message queues of its own.
+    /// Private System V IPC and POSIX message queues.
     #[n(1)]
     pub ipc: bool,
-    /// Mounts of its own, with an empty `/tmp`.
+    /// Private mounts, with an empty `/tmp`.
     #[n(2)]
     pub mount: bool,
 }
@@ -141,27 +141,24 @@ pub struct Namespaces {
 /// Which network an instance sees.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Encode, Decode)]
 pub enum Network {
-    /// The host's.
     #[default]
     #[n(0)]
     Host,
     /// The network namespace that is bound to this path.
     #[n(1)]
     Join(#[n(0)] String),
-    /// A loopback of its own and nothing else; connections to these ports on it are carried to the same ports of the host's
-    /// loopback.
+    /// A private loopback interface only. Connections to these ports are forwarded to the same ports on the host's
+    /// loopback interface.
     #[n(2)]
     Loopback(#[n(0)] Vec<LocalPort>),
 }
 
-/// A port of the host's loopback.
+/// A port on the host's loopback interface.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Encode, Decode)]
 #[cbor(map)]
 pub struct LocalPort {
-    /// Its number.
     #[n(0)]
     pub port: u16,
-    /// Whose.
     #[n(1)]
     pub protocol: Protocol,
 }
@@ -170,16 +167,14 @@ pub struct LocalPort {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Encode, Decode)]
 #[cbor(index_only)]
 pub enum Protocol {
-    /// TCP.
     #[n(0)]
     Tcp,
-    /// UDP.
     #[n(1)]
     Udp,
 }
 
 impl Protocol {
-    /// The word in specifications.
+    /// The name used in specifications.
     pub fn word(self) -> &'static str {
         match self {
             Self::Tcp => "tcp",
@@ -188,26 +183,27 @@ impl Protocol {
     }
 }
 
-/// What `mode: landlock` lets a program reach, landlock(7). Its binary and its working directory are open to it always.
+/// What a program may access under `mode: landlock`; see landlock(7). Its binary and working directory are always
+/// accessible.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Encode, Decode)]
 #[cbor(map)]
 pub struct Landlock {
     /// Groups of files that programs commonly need.
     #[n(0)]
     pub groups: Vec<Group>,
-    /// Further files and directories.
+    /// Additional files and directories.
     #[n(1)]
     pub paths: Vec<PathRule>,
-    /// TCP ports that it may listen on; none: no rule.
+    /// TCP ports that the program may listen on. `None` means unrestricted.
     #[n(2)]
     pub bind_ports: Option<Vec<u16>>,
-    /// TCP ports that it may connect to; none: no rule.
+    /// TCP ports that the program may connect to. `None` means unrestricted.
     #[n(3)]
     pub connect_ports: Option<Vec<u16>>,
-    /// No signals to processes outside.
+    /// Forbids signals to processes outside the sandbox.
     #[n(4)]
     pub scope_signals: bool,
-    /// No connections to abstract sockets of processes outside.
+    /// Forbids connections to abstract sockets outside the sandbox.
     #[n(5)]
     pub scope_abstract_sockets: bool,
 }
@@ -225,25 +221,24 @@ pub enum Group {
     /// Terminals.
     #[n(2)]
     Tty,
-    /// `/tmp`.
     #[n(3)]
     Tmp,
-    /// Processor and memory figures.
+    /// CPU and memory statistics.
     #[n(4)]
     Vminfo,
-    /// Files that name look-ups read.
+    /// Files needed for name resolution.
     #[n(5)]
     Dns,
-    /// Certificates of public authorities.
+    /// Public CA certificates.
     #[n(6)]
     Certs,
 }
 
 impl Group {
-    /// All of them, in the order of their field.
+    /// All groups, in the order of the specification field.
     pub const ALL: [Self; 7] = [Self::Shared, Self::Stdio, Self::Tty, Self::Tmp, Self::Vminfo, Self::Dns, Self::Certs];
 
-    /// The word in specifications.
+    /// The name used in specifications.
     pub fn word(self) -> &'static str {
         match self {
             Self::Shared => "shared",
@@ -257,38 +252,37 @@ impl Group {
     }
 }
 
-/// A file or directory, and what is allowed there and beneath.
+/// The access allowed to a file, or to a directory and its contents.
 #[derive(Clone, PartialEq, Eq, Debug, Encode, Decode)]
 #[cbor(map)]
 pub struct PathRule {
-    /// Where; a path that is not absolute begins at the working directory.
+    /// A relative path is resolved against the working directory.
     #[n(0)]
     pub path: String,
-    /// What.
     #[n(1)]
     pub modes: Modes,
 }
 
-/// What may be done with a file or directory.
+/// Access rights to a file or directory.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Encode, Decode)]
 #[cbor(map)]
 pub struct Modes {
-    /// `r`: files are read, directories listed.
+    /// `r`: read files and list directories.
     #[n(0)]
     pub read: bool,
-    /// `w`: files are written and truncated.
+    /// `w`: write and truncate files.
     #[n(1)]
     pub write: bool,
-    /// `x`: files are executed.
+    /// `x`: execute files.
     #[n(2)]
     pub execute: bool,
-    /// `c`: files and directories are made, renamed and removed.
+    /// `c`: create, rename and remove files and directories.
     #[n(3)]
     pub create: bool,
 }
 
 impl Modes {
-    /// Out of the letters of a specification; others are passed over.
+    /// Parses the mode letters of a specification, ignoring unknown letters.
     pub fn of_letters(letters: &str) -> Self {
         let has = |letter| letters.contains(letter);
         Self { read: has('r'), write: has('w'), execute: has('x'), create: has('c') }
@@ -301,13 +295,13 @@ impl Modes {
     }
 }
 
-/// A set of capabilities, capabilities(7): the bit of each is its number.
+/// A set of capabilities(7), as a bit mask indexed by capability number.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Encode, Decode)]
 #[cbor(transparent)]
 pub struct Capabilities(#[n(0)] pub u64);
 
 impl Capabilities {
-    /// Their names without `CAP_`, each at the place of its number.
+    /// Capability names without `CAP_`, indexed by number.
     pub const NAMES: [&'static str; 41] = [
         "CHOWN",
         "DAC_OVERRIDE",
@@ -352,40 +346,38 @@ impl Capabilities {
         "CHECKPOINT_RESTORE",
     ];
 
-    /// Every one.
     pub const ALL: Self = Self((1 << Self::NAMES.len()) - 1);
 
-    /// The set of one, by its name, with or without `CAP_`.
+    /// Returns the set that contains only the named capability. The `CAP_` prefix is optional.
     pub fn named(name: &str) -> Option<Self> {
         let name = name.strip_prefix("CAP_").unwrap_or(name);
         Self::NAMES.iter().position(|known| *known == name).map(|number| Self(1 << number))
     }
 
-    /// Whether all of `other` are in it.
+    /// Whether `other` is a subset of this set.
     pub fn has(self, other: Self) -> bool {
         self.0 & other.0 == other.0
     }
 
-    /// Both together.
+    /// Returns the union of both sets.
     #[must_use]
     pub fn and(self, other: Self) -> Self {
         Self(self.0 | other.0)
     }
 
-    /// The names of those in it.
     pub fn names(self) -> impl Iterator<Item = &'static str> {
         Self::NAMES.iter().enumerate().filter(move |(number, _)| self.0 & (1 << number) != 0).map(|(_, name)| *name)
     }
 }
 
-/// What of its confinement a running program has: told by the child that became it.
+/// The confinement that is in effect for a running program, as reported by the child process before exec.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Encode, Decode)]
 #[cbor(map)]
 pub struct Enforced {
-    /// The version of Landlock's interface whose rules hold; none without Landlock.
+    /// The enforced Landlock ABI version, or `None` without Landlock.
     #[n(0)]
     pub landlock_abi: Option<u32>,
-    /// What was asked for and is not enforced, a line each.
+    /// Requested restrictions that are not enforced, one line each.
     #[n(1)]
     #[cbor(default)]
     pub missing: Vec<String>,

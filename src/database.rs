@@ -1,6 +1,6 @@
-//! The databases of a node, opened with care. Shell: redb files, or anything that redb can stand on.
+//! Creates, opens and checks a node's databases. Shell: redb files, or any other redb backend.
 //!
-//! A node has two: `catalog.redb` (`node/store`) and `ledger.redb` (`ledger/raft/store`).
+//! A node has two: `catalog.redb` and `ledger.redb`.
 
 mod room;
 
@@ -15,48 +15,39 @@ use redb::{Database, StorageBackend};
 use room::PatientFile;
 pub use room::Room;
 
-/// Cache of a database, in bytes: all of it is read once, at start.
+/// Cache size of a database in bytes. The whole database is read once, at startup.
 const CACHE_LEN: usize = 8 << 20;
 
-/// The version of both databases' form; stands in the row `format` of the table `meta`.
+/// The format version of both databases, stored in the `format` row of the `meta` table.
 pub const FORMAT: u8 = 1;
 
 /// A database that cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum StoreError {
-    /// Another process has it.
     #[error("the database {0} is in use by another process")]
     InUse(PathBuf),
-    /// Its content is damaged.
     #[error(
         "the database {path} is damaged: {cause}\nnothing was changed; move the data directory away and join the cluster \
-         again with a new ticket, or bring the file back from a copy"
+         again with a new ticket, or restore the file from a backup"
     )]
     Damaged {
-        /// The file.
         path: PathBuf,
-        /// What the database says.
         cause: String,
     },
-    /// It was written by a later version.
-    #[error("the database {path} has format {found}, this narun reads format {FORMAT}\nupgrade narun on this host")]
+    /// The database was written by a newer version.
+    #[error("the database {path} has format {found}, but this narun reads format {FORMAT}\nupgrade narun on this host")]
     Newer {
-        /// The file.
         path: PathBuf,
-        /// Its format.
         found: u8,
     },
-    /// The disk failed.
     #[error("cannot use the database {path}: {cause}")]
     Io {
-        /// The file.
         path: PathBuf,
-        /// What the system says.
         cause: String,
     },
 }
 
-/// Opens the database at `path`, makes it where there is none, and checks all of it.
+/// Opens the database at `path`, creating it if needed, and checks its integrity.
 pub fn open(path: &Path) -> Result<Database, StoreError> {
     if !path.exists() {
         create(path)?;
@@ -64,7 +55,7 @@ pub fn open(path: &Path) -> Result<Database, StoreError> {
     checked(path, || Database::builder().set_cache_size(CACHE_LEN).create(path))
 }
 
-/// The same for a node that runs: its writes can be told to wait for room on the disk.
+/// Like [`open`], but for a running node: writes can be made to wait for free disk space.
 pub fn open_patient(path: &Path) -> Result<(Database, Room), StoreError> {
     if !path.exists() {
         create(path)?;
@@ -81,8 +72,8 @@ pub fn open_patient(path: &Path) -> Result<(Database, Room), StoreError> {
     Ok((database, room))
 }
 
-/// Makes an empty database, whole or not at all: redb writes the head of a file last, and refuses one that has none, as a power cut in
-/// between leaves it.
+/// Creates an empty database atomically. redb writes the file header last and refuses a file without one, which a power
+/// failure during creation would leave behind.
 fn create(path: &Path) -> Result<(), StoreError> {
     let io = |error: std::io::Error| StoreError::Io { path: path.to_owned(), cause: error.to_string() };
     let unfinished = path.with_added_extension("new");
@@ -93,14 +84,14 @@ fn create(path: &Path) -> Result<(), StoreError> {
     drop(Database::create(&unfinished).map_err(|error| failure(path, error.into()))?);
     File::open(&unfinished).and_then(|file| file.sync_all()).map_err(io)?;
     std::fs::rename(&unfinished, path).map_err(io)?;
-    // The new name is on the disk when its folder is (fsync(2)).
+    // The rename is durable only after the directory is synced (fsync(2)).
     let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
     File::open(folder).and_then(|folder| folder.sync_all()).map_err(io)
 }
 
-/// The same on something else than a file, which must not lose its power while it is empty; `name` stands in errors.
+/// Like [`open`], but on a custom backend, which must not lose power while it is empty. `name` is used in errors.
 pub fn open_on(backend: impl StorageBackend, name: &Path) -> Result<Database, StoreError> {
-    // What a panic leaves behind is the backend's, which is gone with it.
+    // A panic can only leave the backend inconsistent, and unwinding drops the backend.
     let backend = AssertUnwindSafe(backend);
     checked(name, move || {
         let AssertUnwindSafe(backend) = { backend };
@@ -112,7 +103,7 @@ fn checked(
     path: &Path,
     create: impl FnOnce() -> Result<Database, redb::DatabaseError> + UnwindSafe,
 ) -> Result<Database, StoreError> {
-    // A damaged file can make the database panic where it expects what it wrote; that must not pass for a fault of narun's.
+    // A damaged file can make redb panic. That must be reported as damage, not as a bug in narun.
     let opened = quietly(|| -> Result<Database, redb::Error> {
         let mut database = create()?;
         database.check_integrity()?;
@@ -121,19 +112,19 @@ fn checked(
     match opened {
         Ok(database) => database.map_err(|error| failure(path, error)),
         Err(_) => {
-            let cause = "its pages contradict one another".to_owned();
+            let cause = "its pages are inconsistent".to_owned();
             Err(StoreError::Damaged { path: path.to_owned(), cause })
         }
     }
 }
 
-/// Runs what may panic, and catches the panic without the report that belongs to faults of the program.
+/// Runs `work` and catches any panic without printing the panic report.
 fn quietly<T>(work: impl FnOnce() -> T + UnwindSafe) -> std::thread::Result<T> {
     thread_local! {
         static QUIET: Cell<bool> = const { Cell::new(false) };
     }
     static HOOK: Once = Once::new();
-    // The hook is the whole process's; all other threads report their panics as before.
+    // The hook is process-wide, so it must still report panics of other threads.
     HOOK.call_once(|| {
         let report = std::panic::take_hook();
         std::panic::set_hook(Box::new(move |panic| {
@@ -148,7 +139,7 @@ fn quietly<T>(work: impl FnOnce() -> T + UnwindSafe) -> std::thread::Result<T> {
     done
 }
 
-/// What a failure of the database at `path` is to an operator.
+/// Converts a redb error for the database at `path` into an error for the operator.
 pub fn failure(path: &Path, error: redb::Error) -> StoreError {
     let path = path.to_owned();
     match error {
@@ -172,7 +163,7 @@ mod tests {
     fn what_a_power_cut_left_of_a_new_database_is_in_nobodys_way() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("ledger.redb");
-        // As redb leaves it before it writes the head.
+        // The state of the file before redb writes the header.
         std::fs::write(path.with_added_extension("new"), vec![0; 1 << 20]).unwrap();
         drop(open(&path).unwrap());
         drop(open(&path).unwrap());

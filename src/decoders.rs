@@ -1,7 +1,7 @@
-//! Every decoder of bytes that others made, by name: for the fuzz targets in `fuzz/` and for the replay of their corpus. Pure, but for
-//! the blob request, which is read from a stream.
+//! All decoders of untrusted bytes, by name, for the fuzz targets in `fuzz/` and the replay of their corpus. Pure,
+//! except for the blob request, which is read from a stream.
 //!
-//! A decoder that is not here is not fuzzed. None of them may panic, whatever it is given; a fuzz target is one line that calls
+//! Only decoders listed here are fuzzed. None may panic on any input. Each fuzz target is a single call of
 //! [`understands`].
 
 use crate::blobs::inventory::Cleanup;
@@ -27,10 +27,10 @@ use crate::node::stores::StoreReport;
 use crate::node::usage::wire as usage_wire;
 use crate::time::{Mono, Wall};
 
-/// Reads bytes, and says whether they made sense.
+/// Decodes bytes and returns whether they were valid.
 type Decoder = fn(&[u8]) -> bool;
 
-/// All of them; a folder of the corpus and a fuzz target have the same names.
+/// Each decoder has a corpus directory and a fuzz target of the same name.
 pub const ALL: [(&str, Decoder); 19] = [
     ("message", message),
     ("swim", swim),
@@ -56,17 +56,17 @@ pub const ALL: [(&str, Decoder); 19] = [
 /// The keeper's messages, which come from another process of the same user.
 pub const KEEPER: (&str, Decoder) = ("keeper", crate::exec::keeper::understands);
 
-/// Gives the bytes to the decoder of that name, which says whether they made sense.
+/// Passes the bytes to the named decoder and returns whether they were valid.
 ///
 /// # Panics
-/// Where there is no decoder of that name, or the decoder is wrong.
+/// If there is no such decoder, or the decoder has a bug.
 pub fn understands(name: &str, bytes: &[u8]) -> bool {
     let mut all = ALL.iter().chain([&KEEPER]);
     let (_, decoder) = all.find(|(of, _)| *of == name).unwrap_or_else(|| panic!("no decoder `{name}`"));
     decoder(bytes)
 }
 
-/// Takes every signature for a good one, so that what stands behind the check is reached.
+/// Accepts every signature, so that fuzzing reaches the code behind the check.
 struct Gullible;
 
 impl Signatures for Gullible {
@@ -87,7 +87,7 @@ fn message(bytes: &[u8]) -> bool {
     is_of_later_version::<Message>(bytes) || Message::decode(bytes).is_some()
 }
 
-/// A packet of one member to another.
+/// A SWIM packet from another member.
 fn swim(bytes: &[u8]) -> bool {
     let (now, other) = (Mono::default(), NodeKey([2; 32]));
     let mut membership = Membership::new(NodeKey([1; 32]), 1, 1);
@@ -95,7 +95,7 @@ fn swim(bytes: &[u8]) -> bool {
     membership.receive(now, other, bytes)
 }
 
-/// News of a document are merged, twice: into nothing, and into what came of that.
+/// Merges a document update twice: into an empty catalog, and then into the result.
 fn news(bytes: &[u8]) -> bool {
     match minicbor::decode::<News>(bytes) {
         Ok(News::Document(delta)) => {
@@ -124,7 +124,7 @@ fn ticket(bytes: &[u8]) -> bool {
     str::from_utf8(bytes).is_ok_and(|text| text.parse::<Ticket>().is_ok())
 }
 
-/// The token that a caller of the API shows.
+/// An API bearer token.
 fn token(bytes: &[u8]) -> bool {
     str::from_utf8(bytes).is_ok_and(|text| text.parse::<Bearer>().is_ok())
 }
@@ -137,7 +137,7 @@ fn usage(bytes: &[u8]) -> bool {
     wire::decode::<usage_wire::Question>(bytes).is_ok() | wire::decode::<usage_wire::Answer>(bytes).is_ok()
 }
 
-/// Manifests, what is said in a swarm, and what nodes ask of one another's stores.
+/// Manifests, swarm messages, and requests and responses about blob stores.
 fn pieces(bytes: &[u8]) -> bool {
     let request = wire::decode(bytes).is_ok_and(|request| match request {
         swarm::Request::Get { portion, .. } => portion.checked_len(1 << 20).is_some(),
@@ -150,19 +150,19 @@ fn pieces(bytes: &[u8]) -> bool {
         | wire::decode::<StoreReport>(bytes).is_ok()
 }
 
-/// What is asked for, what is typed, and what comes back.
+/// Session requests, input and responses.
 fn session(bytes: &[u8]) -> bool {
     wire::decode::<sessions::Question>(bytes).is_ok()
         | wire::decode::<sessions::Typed>(bytes).is_ok()
         | wire::decode::<sessions::Answer>(bytes).is_ok()
 }
 
-/// What nodes ask of the ledger, and what they are answered.
+/// Ledger requests and responses.
 fn ledger(bytes: &[u8]) -> bool {
     minicbor::decode::<question::Question>(bytes).is_ok() | minicbor::decode::<question::Answer>(bytes).is_ok()
 }
 
-/// A log, which is applied; what comes of it is read from a snapshot as it was.
+/// Applies a log, and checks that the resulting state survives a snapshot round trip.
 fn commands(bytes: &[u8]) -> bool {
     let Ok(log) = minicbor::decode::<Vec<Stamped>>(bytes) else { return false };
     let mut machine = Machine::default();
@@ -172,7 +172,7 @@ fn commands(bytes: &[u8]) -> bool {
     Machine::decode(&machine.freeze().encode()).is_ok_and(|read| read == machine) && !log.is_empty()
 }
 
-/// A snapshot of the ledger's machine, with which the machine goes on.
+/// Restores the ledger's state machine from a snapshot and applies more commands to it.
 fn snapshot(bytes: &[u8]) -> bool {
     let Ok(mut machine) = Machine::decode(bytes) else { return false };
     let (node, Some(index)) = (NodeKey([1; 32]), machine.applied().checked_add(2)) else { return false };
@@ -183,7 +183,7 @@ fn snapshot(bytes: &[u8]) -> bool {
     machine.update_for(&node, 0).is_whole
 }
 
-/// A whole segment's frames, one after the other.
+/// All frames of a segment, in order.
 fn segment(mut bytes: &[u8]) -> bool {
     let mut frames = 0;
     loop {

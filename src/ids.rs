@@ -1,15 +1,15 @@
 //! Names and identifiers, valid by construction. Pure.
 //!
-//! Every identifier that crosses a module border has a type of its own here, so that a node's key and a blob's hash, both
-//! thirty-two bytes, can never be taken for one another. A value of these types has already been checked: code behind the
-//! edge does not check again.
+//! Every identifier that crosses a module boundary has its own type here, so that a node key and a blob hash, both 32
+//! bytes, cannot be confused. Values of these types are already validated, so internal code does not check them again.
 
 use std::fmt;
 use std::str::FromStr;
 
 use data_encoding::HEXLOWER;
 
-/// Longest name of a node or a service, in bytes: what a DNS label holds (RFC 1035, 2.3.4), so that a name can become one.
+/// The maximum length of a node or service name in bytes. It matches a DNS label (RFC 1035, 2.3.4), so that a name can
+/// be used as one.
 pub const NAME_LEN_MAX: usize = 63;
 
 macro_rules! bytes32 {
@@ -20,7 +20,7 @@ macro_rules! bytes32 {
         pub struct $name(#[cbor(with = "minicbor::bytes")] pub [u8; 32]);
 
         impl $name {
-            /// The first ten hexadecimal digits: enough for people, never enough to look something up by.
+            /// The first ten hexadecimal digits, for display only, never for look-ups.
             pub fn short(&self) -> String {
                 HEXLOWER.encode(&self.0[..5])
             }
@@ -51,15 +51,15 @@ macro_rules! bytes32 {
 }
 
 bytes32!(
-    /// The ed25519 public key of a node: its identity, for as long as its data directory lives.
+    /// The ed25519 public key of a node, which identifies it for the lifetime of its data directory.
     NodeKey, "a node key"
 );
 bytes32!(
-    /// The BLAKE3 hash of the record that founded a cluster: the cluster's identity.
+    /// A cluster's identity: the BLAKE3 hash of its founding record.
     ClusterId, "a cluster identity"
 );
 bytes32!(
-    /// The BLAKE3 hash of a blob: its only name.
+    /// The BLAKE3 hash of a blob, which is its only name.
     BlobHash, "a blob hash"
 );
 
@@ -70,7 +70,7 @@ impl BlobHash {
     }
 }
 
-/// A text that should have been thirty-two bytes in hexadecimal.
+/// The text is not a valid hexadecimal identifier.
 #[derive(Debug, thiserror::Error)]
 #[error("`{text}` is not {what}: expected 64 lower-case hexadecimal digits")]
 pub struct IdError {
@@ -78,32 +78,32 @@ pub struct IdError {
     text: String,
 }
 
-/// Why a text is not a name.
+/// Why a name is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum NameError {
-    /// The text is empty.
     #[error("a name must not be empty")]
     Empty,
     /// The text is longer than [`NAME_LEN_MAX`].
-    #[error("`{0}…` is {1} characters long; a name has at most {NAME_LEN_MAX}")]
+    #[error("`{0}…` is {1} characters long; the limit for a name is {NAME_LEN_MAX}")]
     TooLong(String, usize),
-    /// A character outside of `a-z 0-9 - _ .` stands in the text.
-    #[error("`{text}` holds {bad}; a name is made of the letters a-z, digits, `-`, `_` and `.`", text = on_one_line(.0), bad = shown(*.1))]
+    /// The text contains a character other than `a-z 0-9 - _ .`.
+    #[error("`{text}` contains {bad}; a name may contain only the letters a-z, digits, `-`, `_` and `.`", text = on_one_line(.0), bad = shown(*.1))]
     BadCharacter(String, char),
-    /// The text begins or ends with `-`, `_` or `.`.
-    #[error("`{0}` must begin and end with a letter or a digit")]
+    /// The text starts or ends with `-`, `_` or `.`.
+    #[error("`{0}` must start and end with a letter or a digit")]
     BadEnd(String),
-    /// The text is one of the words that mean a set of nodes.
+    /// The text is a reserved word for a set of nodes.
     #[error("`{0}` is a reserved word and cannot name a node")]
     Reserved(String),
 }
 
-/// A character for a message. One that is not ASCII may look like another one, or like nothing: it is shown with its code point.
+/// Formats a character for a message. A non-ASCII character may be invisible or resemble another, so its code point is
+/// included.
 pub(crate) fn shown(character: char) -> String {
     let code = u32::from(character);
     match character {
         _ if character.is_ascii() => format!("`{}`", character.escape_debug()),
-        _ if character.escape_debug().count() > 1 => format!("a character that does not show (U+{code:04X})"),
+        _ if character.escape_debug().count() > 1 => format!("an invisible character (U+{code:04X})"),
         _ => format!("`{character}` (U+{code:04X})"),
     }
 }
@@ -137,7 +137,7 @@ macro_rules! name {
         #[cbor(transparent)]
         pub struct $name(#[n(0)] String);
 
-        /// What comes off a wire or a disk keeps the rule as well: names become paths and groups.
+        /// Decoded names are validated too, because they become paths and cgroup names.
         impl<'b, C> minicbor::Decode<'b, C> for $name {
             fn decode(decoder: &mut minicbor::Decoder<'b>, _: &mut C) -> Result<Self, minicbor::decode::Error> {
                 let at = decoder.position();
@@ -146,7 +146,7 @@ macro_rules! name {
         }
 
         impl $name {
-            /// Checks `text`; fails with the rule that it breaks.
+            /// Validates `text`.
             pub fn new(text: &str) -> Result<Self, NameError> {
                 check_name(text)?;
                 if $reserved.contains(&text) {
@@ -155,7 +155,6 @@ macro_rules! name {
                 Ok(Self(text.to_owned()))
             }
 
-            /// The name as text.
             pub fn as_str(&self) -> &str {
                 &self.0
             }
@@ -183,11 +182,11 @@ macro_rules! name {
     };
 }
 
-/// Words that stand for sets of nodes in a specification and so name no node.
+/// Words that denote sets of nodes in a specification, and so cannot be node names.
 pub const RESERVED_NODE_NAMES: [&str; 3] = ["local", "any", "all"];
 
 name!(
-    /// The name of a service or cron spec.
+    /// The name of a service or cron job.
     ServiceName, [""; 0]
 );
 name!(
@@ -195,27 +194,28 @@ name!(
     VolumeName, [""; 0]
 );
 name!(
-    /// The name of a node: what `--name` said when it joined, never one of [`RESERVED_NODE_NAMES`].
+    /// A node's name, set by `--name` when it joined. Never one of [`RESERVED_NODE_NAMES`].
     NodeName, RESERVED_NODE_NAMES
 );
 
-/// Longest name of a shared file or secret, in bytes: it stands in the key of a document, which members of version 0.5 take up to 160 bytes of.
+/// The maximum length of a shared file's or secret's name in bytes. The name is part of a document key, which older
+/// members limit to 160 bytes.
 pub const GIVEN_NAME_LEN_MAX: usize = 150;
 
-/// Why a text names no shared file or secret.
+/// Why the name of a shared file or secret is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum GivenNameError {
-    /// Nothing but spaces.
+    /// Empty, or only whitespace.
     #[error("a name must not be empty")]
     Empty,
     /// Longer than [`GIVEN_NAME_LEN_MAX`].
-    #[error("`{0}…` is {1} bytes long; a name here has at most {GIVEN_NAME_LEN_MAX}")]
+    #[error("`{0}…` is {1} bytes long; the limit for this name is {GIVEN_NAME_LEN_MAX}")]
     TooLong(String, usize),
-    /// A `/`, or a character that does not show.
-    #[error("`{text}` holds {bad}, which a name cannot have", text = on_one_line(.0), bad = shown(*.1))]
+    /// Contains a `/` or a control character.
+    #[error("`{text}` contains {bad}, which is not allowed in a name", text = on_one_line(.0), bad = shown(*.1))]
     BadCharacter(String, char),
-    /// Spaces at an end are not seen, and soon left out.
-    #[error("`{0}` begins or ends with a space")]
+    /// Leading or trailing whitespace is invisible and easily lost.
+    #[error("`{0}` starts or ends with a space")]
     Space(String),
 }
 
@@ -243,12 +243,11 @@ macro_rules! given_name {
         pub struct $name(#[n(0)] String);
 
         impl $name {
-            /// Checks `text`; fails with the rule that it breaks.
+            /// Validates `text`.
             pub fn new(text: &str) -> Result<Self, GivenNameError> {
                 check_given_name(text).map(|()| Self(text.to_owned()))
             }
 
-            /// The name as text.
             pub fn as_str(&self) -> &str {
                 &self.0
             }
@@ -260,7 +259,7 @@ macro_rules! given_name {
             }
         }
 
-        /// What comes off a wire or a disk keeps the rule as well.
+        /// Decoded names are validated too.
         impl<'b, C> minicbor::Decode<'b, C> for $name {
             fn decode(decoder: &mut minicbor::Decoder<'b>, _: &mut C) -> Result<Self, minicbor::decode::Error> {
                 let at = decoder.position();
@@ -271,22 +270,21 @@ macro_rules! given_name {
 }
 
 given_name!(
-    /// The name of a shared file, as people gave it: any text on one line that is no path.
+    /// The user-chosen name of a shared file: any single line of text without a slash.
     FileName
 );
 given_name!(
-    /// The name of a secret, by the same rule.
+    /// The name of a secret, with the same rules as [`FileName`].
     SecretName
 );
 
-/// One replica of a service on one node: `<service>-<index>`. The cluster knows it by (service, node, index).
+/// One replica of a service on one node: `<service>-<index>`. Within the cluster, (service, node, index) identifies it.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, minicbor::Encode, minicbor::Decode)]
 #[cbor(map)]
 pub struct InstanceId {
-    /// The service that it is a replica of.
     #[n(0)]
     pub service: ServiceName,
-    /// Which replica: counted from 0, over the node (`nodes:`) or over the cluster (`replicas:`).
+    /// The replica number from 0, counted per node (`nodes:`) or per cluster (`replicas:`).
     #[n(1)]
     pub index: u32,
 }
@@ -297,44 +295,44 @@ impl fmt::Display for InstanceId {
     }
 }
 
-/// How the names of jobs' instances begin. The first digits of the job's identifier follow.
+/// The name prefix of a job's instances. The first digits of the job's ID follow.
 const JOB_PREFIX: &str = "job-";
 
-/// The same for folders of a run of a workflow.
+/// The name prefix of a workflow run's directories.
 const FLOW_PREFIX: &str = "flow-";
 
-/// The same for the folder of an attempt that leaves files.
+/// The name prefix of the directory of an attempt that leaves files.
 const ATTEMPT_PREFIX: &str = "attempt-";
 
-/// How many digits that are.
+/// The number of ID digits in these names.
 const JOB_DIGITS: usize = 16;
 
-/// The service that the instances of a job seem to belong to: their logs are named after it.
+/// The pseudo-service of a job's instances, after which their logs are named.
 pub fn job_service(job: RunId) -> ServiceName {
     named_after(JOB_PREFIX, job)
 }
 
-/// The first digits of a job's identifier, if that is the name of its instances.
+/// The first digits of the job's ID, if `service` is a job's pseudo-service.
 pub fn job_digits(service: &ServiceName) -> Option<&str> {
     digits(JOB_PREFIX, service)
 }
 
-/// The service that the workspaces of a run of a workflow seem to belong to.
+/// The pseudo-service of a workflow run's workspaces.
 pub fn flow_service(flow: RunId) -> ServiceName {
     named_after(FLOW_PREFIX, flow)
 }
 
-/// The first digits of the run's identifier, if that is the name of its workspaces.
+/// The first digits of the workflow run's ID, if `service` is a workflow run's pseudo-service.
 pub fn flow_digits(service: &ServiceName) -> Option<&str> {
     digits(FLOW_PREFIX, service)
 }
 
-/// The service that the working directory of an attempt seems to belong to whose files are still needed when it has ended.
+/// The pseudo-service of the working directory of an attempt whose files are still needed after it finishes.
 pub fn attempt_service(attempt: RunId) -> ServiceName {
     named_after(ATTEMPT_PREFIX, attempt)
 }
 
-/// The first digits of the attempt's name, if that is the name of its directory.
+/// The first digits of the attempt's ID, if `service` is an attempt's pseudo-service.
 pub fn attempt_digits(service: &ServiceName) -> Option<&str> {
     digits(ATTEMPT_PREFIX, service)
 }
@@ -349,14 +347,13 @@ fn digits<'a>(prefix: &str, service: &'a ServiceName) -> Option<&'a str> {
     (digits.len() == JOB_DIGITS && digits.bytes().all(is_hex)).then_some(digits)
 }
 
-/// A volume: a folder with the data of one instance. Each node has its own.
+/// A volume: a directory with one instance's data. Each node has its own.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, minicbor::Encode, minicbor::Decode)]
 #[cbor(map)]
 pub struct VolumeId {
-    /// The instance.
     #[n(0)]
     pub instance: InstanceId,
-    /// The revision that deployed its service anew after a deletion; 0 if it was never deleted.
+    /// The revision that redeployed the service after a deletion, or 0 if it was never deleted.
     #[n(1)]
     pub origin: u32,
     /// The name in the specification.
@@ -370,7 +367,8 @@ impl fmt::Display for VolumeId {
     }
 }
 
-/// Names one start of one instance: unique in the cluster, so that a late word about an earlier start is told apart.
+/// Identifies one start of one instance. It is unique in the cluster, so a late message about an earlier start can be
+/// recognized.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, minicbor::Encode, minicbor::Decode)]
 #[cbor(transparent)]
 pub struct RunId(#[cbor(with = "minicbor::bytes")] pub [u8; 16]);
@@ -448,7 +446,7 @@ mod tests {
         for (bad, said) in [
             ("", "empty"),
             (" ", "empty"),
-            ("a/b", "holds `/`"),
+            ("a/b", "contains `/`"),
             ("a\nb", "`\\n`"),
             ("a ", "space"),
             (&long, "151 bytes"),

@@ -1,8 +1,9 @@
-//! What a program runs on. Pure.
+//! The platform that a program runs on. Pure.
 
 use std::fmt;
 
-/// What a binary runs on, in Go's words (`linux`, `amd64`), as the predecessors' users know them.
+/// A binary's operating system and architecture, with Go's names (`linux`, `amd64`), which users know from the earlier
+/// narun.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, minicbor::Encode, minicbor::Decode)]
 #[cbor(map)]
 pub struct Platform {
@@ -15,12 +16,11 @@ pub struct Platform {
 }
 
 impl Platform {
-    /// A platform by its two words.
     pub fn new(os: &str, arch: &str) -> Self {
         Self { os: os.to_owned(), arch: arch.to_owned() }
     }
 
-    /// What scripts run on.
+    /// The platform of scripts.
     pub fn any() -> Self {
         Self::new("any", "any")
     }

@@ -1,7 +1,8 @@
-//! The two times narun knows. Pure: nothing here reads a clock; only `node/runtime` does.
+//! narun's two kinds of time. Pure: nothing here reads a clock.
 //!
-//! [`Mono`] is for waiting: it never jumps, counts through suspend (CLOCK_BOOTTIME, clock_gettime(2)) and means nothing on
-//! another node or after a reboot. [`Wall`] is for people and for stamps: it may jump, so nothing waits on it.
+//! [`Mono`] is for deadlines. It never jumps, keeps counting during suspend (CLOCK_BOOTTIME, clock_gettime(2)), and is
+//! meaningless on another node or after a reboot. [`Wall`] is for display and timestamps. It may jump, so nothing waits
+//! on it.
 
 use std::fmt;
 use std::ops::{Add, Sub};
@@ -10,13 +11,13 @@ use std::time::Duration;
 
 use chrono::{DateTime, SecondsFormat, Utc};
 
-/// A moment on this host's boot clock, in milliseconds. Written down only for the keeper, which has the same clock.
+/// An instant on this host's boot clock, in milliseconds. It is serialized only for the keeper, which shares the clock.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default, minicbor::Encode, minicbor::Decode)]
 #[cbor(transparent)]
 pub struct Mono(#[n(0)] pub u64);
 
 impl Mono {
-    /// How long `earlier` lies back; zero if it is later.
+    /// The time elapsed since `earlier`, or zero if `earlier` is later.
     pub fn since(self, earlier: Mono) -> Duration {
         Duration::from_millis(self.0.saturating_sub(earlier.0))
     }
@@ -38,18 +39,18 @@ impl Sub<Duration> for Mono {
     }
 }
 
-/// A moment of calendar time, in milliseconds since 1970-01-01T00:00:00Z.
+/// A wall-clock time, in milliseconds since the Unix epoch.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default, minicbor::Encode, minicbor::Decode)]
 #[cbor(transparent)]
 pub struct Wall(#[n(0)] pub u64);
 
 impl Wall {
-    /// How long `earlier` lies back; zero if it is later.
+    /// The time elapsed since `earlier`, or zero if `earlier` is later.
     pub fn since(self, earlier: Wall) -> Duration {
         Duration::from_millis(self.0.saturating_sub(earlier.0))
     }
 
-    /// This moment later by `span`.
+    /// Adds `span`, saturating.
     pub fn plus(self, span: Duration) -> Wall {
         Wall(self.0.saturating_add(u64::try_from(span.as_millis()).unwrap_or(u64::MAX)))
     }
@@ -66,7 +67,7 @@ impl fmt::Display for Wall {
     }
 }
 
-/// What [`Wall`]'s `Display` writes. Fails for text that is no moment since 1970.
+/// Parses the output of [`Wall`]'s `Display`. Fails for invalid text and for times before 1970.
 impl FromStr for Wall {
     type Err = NoMoment;
 
@@ -76,31 +77,31 @@ impl FromStr for Wall {
     }
 }
 
-/// Text that is no moment.
+/// The text is not a valid timestamp.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct NoMoment;
 
 impl fmt::Display for NoMoment {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("no moment since 1970 in the form of RFC 3339")
+        f.write_str("expected an RFC 3339 timestamp in 1970 or later")
     }
 }
 
-/// Both clocks, read at one moment: what the engine is given with each batch of inputs.
+/// A simultaneous reading of both clocks, which the engine receives with each batch of inputs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Now {
     /// For deadlines.
     pub mono: Mono,
-    /// For people and stamps.
+    /// For display and timestamps.
     pub wall: Wall,
 }
 
 /// The units of a [`duration`], in milliseconds.
 pub const UNITS: [(&str, u64); 5] = [("ms", 1), ("s", 1_000), ("m", 60_000), ("h", 3_600_000), ("d", 86_400_000)];
 
-/// A duration such as `90s`, `1h30m` or `250ms`; a bare number counts seconds.
+/// Parses a duration such as `90s`, `1h30m` or `250ms`. A bare number means seconds.
 pub fn duration(text: &str) -> Result<Duration, String> {
-    let wrong = || format!("`{text}` is no duration: write it as `90s`, `15m` or `1h30m`");
+    let wrong = || format!("invalid duration `{text}`: expected a value such as `90s`, `15m` or `1h30m`");
     if let Ok(seconds) = text.parse::<u64>() {
         return Ok(Duration::from_secs(seconds));
     }

@@ -1,8 +1,8 @@
-//! A database file that waits for room. Shell.
+//! A database file whose writes wait for free disk space. Shell.
 //!
-//! redb takes no more writes after one that has failed, and a node that cannot write its database has to end. A full disk is no reason
-//! for that: somebody cleans up, and the write succeeds. So a write that finds no room is tried again until it succeeds, in the thread
-//! that writes, and nobody hears of a failure.
+//! redb accepts no more writes after one has failed, and a node that cannot write its database must exit. A full disk
+//! should not cause that, because the write can succeed once an operator frees space. The writing thread therefore
+//! retries until the write succeeds, and redb never sees the failure.
 
 use std::fs::File;
 use std::io;
@@ -17,10 +17,10 @@ use redb::{BackendError, StorageBackend};
 
 use crate::exec::cause::why;
 
-/// How often a write without room is tried again: often enough that nobody waits after cleaning up.
+/// The retry interval on a full disk: short enough that writes resume promptly once space is freed.
 const TRY_EVERY: Duration = Duration::from_millis(200);
 
-/// Whether a database waits for room, and for how long it is to. Cheap to clone.
+/// Controls whether a database waits for free space, and reports whether it is waiting. Cheap to clone.
 #[derive(Clone, Debug, Default)]
 pub struct Room(Arc<State>);
 
@@ -32,17 +32,17 @@ struct State {
 }
 
 impl Room {
-    /// From now on writes wait for room. Before that they fail, so that a node which cannot start says why.
+    /// Makes writes wait for free space. Until this is called they fail, so that a node that cannot start reports why.
     pub fn wait(&self) {
         self.0.is_patient.store(true, Ordering::Relaxed);
     }
 
-    /// From now on writes without room fail: the process ends.
+    /// Makes writes to a full disk fail again. Called when the process is exiting.
     pub fn give_up(&self) {
         self.0.is_patient.store(false, Ordering::Relaxed);
     }
 
-    /// Why a write waits, if one does.
+    /// The error that is blocking a write, if any.
     pub fn trouble(&self) -> Option<String> {
         self.lock().clone()
     }
@@ -72,13 +72,14 @@ impl Room {
     }
 }
 
-/// A full disk, a user's full share of it, one that was made read-only, or the limit of file sizes: all can be mended while the node runs.
+/// Matches a full disk, an exceeded quota, a read-only file system and the file size limit. All can be fixed while the
+/// node runs.
 fn is_lack_of_room(error: &io::Error) -> bool {
     use io::ErrorKind::{FileTooLarge, QuotaExceeded, ReadOnlyFilesystem, StorageFull};
     matches!(error.kind(), StorageFull | QuotaExceeded | ReadOnlyFilesystem | FileTooLarge)
 }
 
-/// The file of a database. A sync that fails is not tried again: what it was to bring to the disk may be lost (fsync(2)).
+/// A database file. A failed sync is not retried, because the unsynced data may already be lost (fsync(2)).
 #[derive(Debug)]
 pub(super) struct PatientFile {
     file: FileBackend,
@@ -152,7 +153,7 @@ mod tests {
     fn a_write_without_room_waits_until_there_is_some_and_says_why() {
         let (room, tries) = (Room::default(), AtomicU32::new(0));
         let full = || io::Error::from_raw_os_error(libc::ENOSPC);
-        assert!(room.patiently(|| Err(full())).is_err(), "a node that starts is told at once");
+        assert!(room.patiently(|| Err(full())).is_err(), "a starting node fails immediately");
         room.wait();
         let write = || match tries.fetch_add(1, Ordering::Relaxed) {
             0 => Err(full()),

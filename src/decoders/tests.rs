@@ -1,7 +1,7 @@
-//! The corpus of the fuzz targets is made here, kept in `fuzz/corpus`, and replayed here.
+//! Generates and replays the fuzz corpus, which is stored in `fuzz/corpus`.
 //!
-//! `NARUN_WRITE_CORPUS=1 cargo test --lib decoders` writes it anew. What a fuzz run finds is put beside it by hand, under a name that says what
-//! it is.
+//! `NARUN_WRITE_CORPUS=1 cargo test --lib decoders` regenerates it. Add inputs found by fuzzing by hand, with a
+//! descriptive file name.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -35,7 +35,7 @@ fn bytes<T: minicbor::Encode<()>>(value: &T) -> Vec<u8> {
     minicbor::to_vec(value).unwrap()
 }
 
-/// Good bytes for each decoder, each with a word for its file.
+/// Valid input for each decoder, with its file name in the corpus.
 fn samples() -> Vec<(&'static str, &'static str, Vec<u8>)> {
     let actor = Actor { key: NodeKey([2; 32]), boot: 1 };
     let key = DocKey::service(&ServiceName::new("web").unwrap());
@@ -91,7 +91,7 @@ fn samples() -> Vec<(&'static str, &'static str, Vec<u8>)> {
         let bytes: &[u8] = if kind == Kind::Break { b"" } else { b"hello\nwor" };
         Frame { at_ns: 5, line, open: Open::default(), kind, run: RunId([4; 16]), bytes }.encode(&mut segment);
     }
-    // A whole blob, in iroh's form: the kind of request, the hash, the ranges.
+    // A request for a whole blob in iroh's format: request kind, hash, ranges.
     let blob = [&[0][..], &[9; 32], &[2, 0, 1, 0, 1, 0]].concat();
 
     let usage_question = usage_wire::Question { service: ServiceName::new("web").unwrap() };
@@ -164,7 +164,7 @@ fn samples() -> Vec<(&'static str, &'static str, Vec<u8>)> {
     samples
 }
 
-/// A short log, its snapshot, and what is said of it.
+/// A short log, its snapshot, and related requests and responses.
 fn ledger_samples() -> Vec<(&'static str, &'static str, Vec<u8>)> {
     let (node, session) = (NodeKey([1; 32]), SessionId(1));
     let job = JobKey { name: ServiceName::new("backup").unwrap(), node: None };
@@ -216,7 +216,7 @@ fn ledger_samples() -> Vec<(&'static str, &'static str, Vec<u8>)> {
     ]
 }
 
-/// What one node says to another that it has just been connected to.
+/// The first SWIM packet that a node sends to a newly connected node.
 fn swim_samples() -> Option<Vec<u8>> {
     let (mut now, other) = (Mono::default(), NodeKey([1; 32]));
     let mut membership = Membership::new(NodeKey([2; 32]), 1, 1);
@@ -266,7 +266,7 @@ fn the_corpus_is_replayed() {
         let files = fs::read_dir(corpus().join(name)).unwrap_or_else(|error| panic!("no corpus for `{name}`: {error}"));
         let read = files.map(|file| fs::read(file.unwrap().path()).unwrap());
         let made_sense = read.filter(|bytes| understands(name, bytes)).count();
-        assert!(made_sense > 0, "nothing in the corpus of `{name}` makes sense any more: write it anew");
+        assert!(made_sense > 0, "nothing in the corpus of `{name}` is valid; regenerate it");
     }
 }
 
