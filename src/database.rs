@@ -30,21 +30,12 @@ pub enum StoreError {
         "the database {path} is damaged: {cause}\nnothing was changed; move the data directory away and join the cluster \
          again with a new ticket, or restore the file from a backup"
     )]
-    Damaged {
-        path: PathBuf,
-        cause: String,
-    },
+    Damaged { path: PathBuf, cause: String },
     /// The database was written by a newer version.
     #[error("the database {path} has format {found}, but this narun reads format {FORMAT}\nupgrade narun on this host")]
-    Newer {
-        path: PathBuf,
-        found: u8,
-    },
+    Newer { path: PathBuf, found: u8 },
     #[error("cannot use the database {path}: {cause}")]
-    Io {
-        path: PathBuf,
-        cause: String,
-    },
+    Io { path: PathBuf, cause: String },
 }
 
 /// Opens the database at `path`, creating it if needed, and checks its integrity.

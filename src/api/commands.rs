@@ -137,8 +137,8 @@ pub(super) async fn logs(
     Path(id): Path<String>,
     upgrade: Result<WebSocketUpgrade, WebSocketUpgradeRejection>,
 ) -> Result<Response, ApiError> {
-    let upgrade =
-        upgrade.map_err(|rejection| invalid(format!("this endpoint requires a WebSocket: {}", rejection.body_text())))?;
+    let upgrade = upgrade
+        .map_err(|rejection| invalid(format!("this endpoint requires a WebSocket: {}", rejection.body_text())))?;
     let task = find(&state, &id).await?;
     Ok(upgrade.on_upgrade(async move |socket| {
         let (mut out, told) = socket.split();

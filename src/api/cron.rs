@@ -320,15 +320,15 @@ async fn not_asked(state: &ApiState, name: &str, answer: &Answer) -> Refusal {
     match answer {
         Answer::Applied { reply: Reply::Refused(CommandError::NoJob), .. } => {
             let text = format!("the ledger does not know `{name}` yet: no node holds its lease");
-            Refusal::new(RefusalCode::Unavailable, text).hint(format!("`narun why {name}` shows what it is waiting for"))
+            Refusal::new(RefusalCode::Unavailable, text)
+                .hint(format!("`narun why {name}` shows what it is waiting for"))
         }
         Answer::Applied { reply: Reply::Refused(CommandError::Full), .. } => {
             let text = format!("too many runs of `{name}` are already waiting to start");
             Refusal::new(RefusalCode::Limit, text).hint(format!("`narun why {name}` shows what they are waiting for"))
         }
         Answer::Unknown => {
-            let text =
-                format!("the ledger did not respond: the run of `{name}` may or may not have been requested");
+            let text = format!("the ledger did not respond: the run of `{name}` may or may not have been requested");
             Refusal::new(RefusalCode::TimedOut, text).hint(format!("`narun cron history {name}` shows whether it was"))
         }
         answer => {

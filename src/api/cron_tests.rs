@@ -239,7 +239,10 @@ async fn with_nobody_in_reach_the_reason_is_named() {
     assert!(words.message.contains("cannot read the history of `nightly`: no ledger voter has responded"), "{words:?}");
     let api = Api::start_with(with_cron(""), idle, nobody()).await;
     let words = refused(api.client.cron_history("gone", &everything()).await.unwrap_err());
-    assert!(words.message.contains("cannot read the history of `gone`: no ledger voter"), "the ledger may know it: {words:?}");
+    assert!(
+        words.message.contains("cannot read the history of `gone`: no ledger voter"),
+        "the ledger may know it: {words:?}"
+    );
     let words = refused(api.client.cron_run("nightly", &RunNow::default()).await.unwrap_err());
     assert!(words.message.contains("cannot request a run of `nightly`: no ledger voter"), "{words:?}");
     let status = api.client.status().await.unwrap();

@@ -99,9 +99,9 @@ impl<T: DeserializeOwned, S: Send + Sync> FromRequestParts<S> for Params<T> {
     type Rejection = ApiError;
 
     async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, ApiError> {
-        let Query(value) = Query::from_request_parts(parts, state).await.map_err(|rejection| {
-            invalid(format!("invalid query string: {}", rejection.body_text()))
-        })?;
+        let Query(value) = Query::from_request_parts(parts, state)
+            .await
+            .map_err(|rejection| invalid(format!("invalid query string: {}", rejection.body_text())))?;
         Ok(Self(value))
     }
 }

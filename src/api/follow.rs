@@ -185,7 +185,8 @@ impl Follower {
                 Err(why) => {
                     if !std::mem::replace(&mut was_told, true) {
                         let name = name_of(&self.state.node.view(), &node);
-                        self.tell(Heard::Notice(format!("cannot follow the job's output on node `{name}`: {why}"))).await?;
+                        self.tell(Heard::Notice(format!("cannot follow the job's output on node `{name}`: {why}")))
+                            .await?;
                     }
                     tokio::time::sleep(AGAIN_AFTER).await;
                     self.await_change().await?;

@@ -105,7 +105,10 @@ pub(super) fn check(
     }
     let said: Word = minicbor::decode(&word.body).map_err(|_| unreadable())?;
     if !word.is_by(signatures, DOMAIN, &key) || said.certificate != Some(certificate) || said.nonce != nonce {
-        return Err("the connection is intercepted between you and the node, so a third party could read your requests".to_owned());
+        return Err(
+            "the connection is intercepted between you and the node, so a third party could read your requests"
+                .to_owned(),
+        );
     }
     let mut trust = Trust::new(&founding);
     for statement in &statements {
@@ -113,7 +116,9 @@ pub(super) fn check(
     }
     match trust.verdict().members.contains_key(&key) {
         true => Ok(key),
-        false => Err(trust.verdict().gone.get(&key).map_or_else(|| "it is not a member".to_owned(), ToString::to_string)),
+        false => {
+            Err(trust.verdict().gone.get(&key).map_or_else(|| "it is not a member".to_owned(), ToString::to_string))
+        }
     }
 }
 

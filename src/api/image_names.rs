@@ -8,7 +8,8 @@ use crate::node::engine::effect::{Refusal, RefusalCode};
 use crate::node::engine::references::{Reference, Referred};
 
 /// The hint for a name that matches nothing.
-pub(crate) const NOT_STORED: &str = "`narun list-images` lists the stored programs; programs installed on hosts are not stored";
+pub(crate) const NOT_STORED: &str =
+    "`narun list-images` lists the stored programs; programs installed on hosts are not stored";
 
 /// The prefix of a digest.
 const DIGEST: &str = "blake3:";

@@ -172,10 +172,7 @@ fn check_texts(asked: &NewJob) -> Result<(), Refusal> {
         }
     }
     if asked.metadata.len() > METADATA_MAX {
-        return Err(invalid(format!(
-            "`metadata` has {} pairs: the limit is {METADATA_MAX}",
-            asked.metadata.len()
-        )));
+        return Err(invalid(format!("`metadata` has {} pairs: the limit is {METADATA_MAX}", asked.metadata.len())));
     }
     Ok(())
 }
@@ -217,8 +214,9 @@ fn query_of(asked: &Jobs) -> Result<TaskQuery, Refusal> {
         })
     };
     let pair = |text: &str| {
-        let (key, value) =
-            text.split_once('=').ok_or_else(|| invalid(format!("invalid `metadata` filter `{text}`: expected `KEY=VALUE`")))?;
+        let (key, value) = text
+            .split_once('=')
+            .ok_or_else(|| invalid(format!("invalid `metadata` filter `{text}`: expected `KEY=VALUE`")))?;
         Ok::<_, Refusal>((key.to_owned(), value.to_owned()))
     };
     fn parts(text: &Option<String>) -> impl Iterator<Item = &str> {
@@ -293,9 +291,7 @@ pub(super) async fn waits_for(state: &ApiState, task: &Task) -> Option<String> {
         let node = view.nodes.iter().find(|node| node.key == pin.node);
         let trouble = match node {
             Some(node) if node.status != NodeStatus::Alive => format!(" and is {}", node.status.word()),
-            Some(node) => {
-                node.drain.as_ref().map(|drain| format!(" and is {}", drain.word())).unwrap_or_default()
-            }
+            Some(node) => node.drain.as_ref().map(|drain| format!(" and is {}", drain.word())).unwrap_or_default(),
             None => " but is no longer a member".to_owned(),
         };
         return Some(format!("node `{}`, which holds its workspace{trouble}", name_of(&view, &pin.node)));
@@ -351,9 +347,8 @@ pub(super) async fn retry(
 
 pub(super) fn random() -> Result<[u8; 16], Refusal> {
     let mut bytes = [0; 16];
-    getrandom::fill(&mut bytes).map_err(|error| {
-        Refusal::new(RefusalCode::Unavailable, format!("cannot generate a random ID: {error}"))
-    })?;
+    getrandom::fill(&mut bytes)
+        .map_err(|error| Refusal::new(RefusalCode::Unavailable, format!("cannot generate a random ID: {error}")))?;
     Ok(bytes)
 }
 

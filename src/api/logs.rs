@@ -80,7 +80,8 @@ fn query_of(asked: &wire::Logs) -> Result<LogQuery, Refusal> {
             .ok_or_else(|| invalid(format!("invalid instance name `{text}`: expected `<service>-<index>`")))
     });
     let stream = asked.stream.as_deref().map(|word| {
-        Stream::of_word(word).ok_or_else(|| invalid(format!("invalid stream `{word}`: expected `stdout`, `stderr` or `narun`")))
+        Stream::of_word(word)
+            .ok_or_else(|| invalid(format!("invalid stream `{word}`: expected `stdout`, `stderr` or `narun`")))
     });
     let run = asked.run.as_deref().map(|digits| match digits {
         "" => Err(invalid("the run ID is empty: expected an ID or a prefix of one")),

@@ -270,7 +270,12 @@ impl Metrics {
         counter(registry, "instance_out_of_memory", "Out-of-memory exits of an instance", rows);
         let schedules = self.schedules.lock().unwrap_or_else(PoisonError::into_inner).clone();
         let rows = schedules.into_iter().filter_map(|(name, at)| Some((vec![("schedule", name.to_string())], at?)));
-        gauge(registry, "schedule_last_success_timestamp_seconds", "Time of the last successful run on this node", rows);
+        gauge(
+            registry,
+            "schedule_last_success_timestamp_seconds",
+            "Time of the last successful run on this node",
+            rows,
+        );
     }
 
     /// Counts the ledger's events since the last scrape.

@@ -157,7 +157,8 @@ fn value_of(asked: &NewSecret) -> Result<Option<SecretValue>, Refusal> {
         1..=VALUE_LEN_MAX => Ok(Some(value)),
         len => {
             let text = format!("the value of `{}` is {len} bytes long: the limit is {VALUE_LEN_MAX}", asked.name);
-            Err(Refusal::new(RefusalCode::Limit, text).hint("`narun files add` stores large content that is not secret"))
+            Err(Refusal::new(RefusalCode::Limit, text)
+                .hint("`narun files add` stores large content that is not secret"))
         }
     }
 }

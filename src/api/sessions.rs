@@ -50,8 +50,7 @@ pub(super) async fn events(
     if let Some(last) = &form.last {
         let parts =
             last.split_once('.').and_then(|(attempt, number)| Some((attempt.parse().ok()?, number.parse().ok()?)));
-        let (attempt, number) =
-            parts.ok_or_else(|| invalid(format!("invalid job event ID `{last}`")))?;
+        let (attempt, number) = parts.ok_or_else(|| invalid(format!("invalid job event ID `{last}`")))?;
         (wanted.first_attempt, wanted.after) = (Some(attempt), number);
     }
     // This route accepts no input.

@@ -60,7 +60,10 @@ impl Links {
         let mut links = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         links.retain(|link| link.until > Instant::now());
         if links.len() >= LINKS_MAX {
-            return Err(Refusal::new(RefusalCode::Limit, format!("too many unused sign-in links: the limit is {LINKS_MAX} links")));
+            return Err(Refusal::new(
+                RefusalCode::Limit,
+                format!("too many unused sign-in links: the limit is {LINKS_MAX} links"),
+            ));
         }
         links.push(link);
         Ok(())
@@ -102,7 +105,8 @@ pub(super) async fn sign_in(
         (Some(code), None) => match state.links.take(code) {
             Some(link) => (link.token, link.is_temporary),
             None => {
-                let refusal = Refusal::new(RefusalCode::NoToken, "this link was already used, or is more than a minute old");
+                let refusal =
+                    Refusal::new(RefusalCode::NoToken, "this link was already used, or is more than a minute old");
                 return Err(refusal.hint("`narun ui` creates a new one").into());
             }
         },
@@ -195,9 +199,8 @@ fn joined(one: &[u8; 32], other: &[u8; 32]) -> [u8; 32] {
 
 fn random<const LEN: usize>() -> Result<[u8; LEN], Refusal> {
     let mut bytes = [0; LEN];
-    getrandom::fill(&mut bytes).map_err(|error| {
-        Refusal::new(RefusalCode::Unavailable, format!("cannot generate random bytes: {error}"))
-    })?;
+    getrandom::fill(&mut bytes)
+        .map_err(|error| Refusal::new(RefusalCode::Unavailable, format!("cannot generate random bytes: {error}")))?;
     Ok(bytes)
 }
 

@@ -52,9 +52,11 @@ pub(super) async fn begin(State(state): State<ApiState>, body: Body) -> Result<J
         let (uploads, key) = (state.uploads.clone(), (hash, getrandom::u64().unwrap_or_default()));
         let mut waiting = state.uploads.0.lock().await;
         if waiting.len() >= WAITING_MAX {
-            return Err(
-                Refusal::new(RefusalCode::Limit, format!("too many pending uploads: the limit is {WAITING_MAX}")).into()
-            );
+            return Err(Refusal::new(
+                RefusalCode::Limit,
+                format!("too many pending uploads: the limit is {WAITING_MAX}"),
+            )
+            .into());
         }
         waiting.insert(key, part);
         tokio::spawn(async move {
@@ -88,7 +90,8 @@ async fn receive(part: &Arc<Part>, reader: &mut (impl AsyncRead + Unpin)) -> Res
         let next = tokio::time::timeout(PIECE_WITHIN, next_portion(part, reader))
             .await
             .unwrap_or_else(|late| Err(late.into()));
-        let Some((portion, bytes)) = next.map_err(|error| invalid(format!("the upload was interrupted: {error}")))? else {
+        let Some((portion, bytes)) = next.map_err(|error| invalid(format!("the upload was interrupted: {error}")))?
+        else {
             return Ok(());
         };
         let verdict =

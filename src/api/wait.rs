@@ -131,7 +131,10 @@ fn undone(service: &ServiceView, revision: u32) -> Option<String> {
     let next = service.history.iter().rev().find(|later| later.number > revision)?;
     let (reason, like) = (next.reason.as_ref()?, next.like?);
     let name = &service.name;
-    Some(format!("revision {revision} of `{name}` was rolled back, revision {} restores revision {like}: {reason}", next.number))
+    Some(format!(
+        "revision {revision} of `{name}` was rolled back, revision {} restores revision {like}: {reason}",
+        next.number
+    ))
 }
 
 /// Whether the instance's revision will be rolled back at its deadline. Until then the instance is retried.

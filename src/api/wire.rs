@@ -1093,9 +1093,7 @@ pub enum LogEvent {
         lines: u64,
     },
     /// A notice for the user.
-    Notice {
-        message: String,
-    },
+    Notice { message: String },
     /// All existing lines have been sent; the following lines are live.
     Live,
     /// The end of the response.

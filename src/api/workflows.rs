@@ -631,8 +631,7 @@ pub(super) async fn artifacts(
     let archive = match found.iter().filter(|(name, _)| is_it(name)).collect::<Vec<_>>()[..] {
         [(_, archive)] => *archive,
         [] if found.is_empty() => {
-            let text =
-                format!("run `{}` produced no artifacts, or they are no longer kept", flow.new.id);
+            let text = format!("run `{}` produced no artifacts, or they are no longer kept", flow.new.id);
             return Err(Refusal::new(RefusalCode::NotFound, text).into());
         }
         [] => {
@@ -704,10 +703,13 @@ async fn decide(
     let named = asking.iter().filter(|(_, step)| asked.step.as_ref().is_none_or(|name| *name == step.name));
     let number = match named.collect::<Vec<_>>()[..] {
         [(number, _)] => *number as u32,
-        [] if asking.is_empty() => return Err(conflict(format!("run `{}` is not waiting for approval", flow.new.id)).into()),
+        [] if asking.is_empty() => {
+            return Err(conflict(format!("run `{}` is not waiting for approval", flow.new.id)).into());
+        }
         _ => {
             let names: Vec<&str> = asking.iter().map(|(_, step)| step.name.as_str()).collect();
-            let text = format!("run `{}` is waiting for approval at these steps: `{}`", flow.new.id, names.join("`, `"));
+            let text =
+                format!("run `{}` is waiting for approval at these steps: `{}`", flow.new.id, names.join("`, `"));
             return Err(conflict(text).hint("name one of them").into());
         }
     };

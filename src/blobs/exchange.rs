@@ -191,8 +191,11 @@ impl Exchange {
     /// Reports blobs and executables whose files are missing to the engine.
     pub async fn report_missing(&self) {
         for hash in self.store.in_thread(BlobStore::take_missing_executables).await {
-            self.report(BlobEvent::ExecutableFailed(hash, "its executable was removed and is being recreated".to_owned()))
-                .await;
+            self.report(BlobEvent::ExecutableFailed(
+                hash,
+                "its executable was removed and is being recreated".to_owned(),
+            ))
+            .await;
         }
         for hash in self.store.in_thread(BlobStore::take_missing).await {
             self.report(BlobEvent::Lost(hash)).await;

@@ -75,8 +75,9 @@ impl Limit {
 
     /// Parses a rate such as `10MiB/s` or `100Mbit/s`.
     pub fn rate(text: &str) -> Result<Self, String> {
-        let limit = Self::parse(text, bytes_a_second_of)
-            .ok_or_else(|| format!("invalid rate `{text}`: expected a rate such as `10MiB/s` or `100Mbit/s`, or `off`"))?;
+        let limit = Self::parse(text, bytes_a_second_of).ok_or_else(|| {
+            format!("invalid rate `{text}`: expected a rate such as `10MiB/s` or `100Mbit/s`, or `off`")
+        })?;
         limit.at_least(RATE_MIN).ok_or_else(|| format!("`{text}` is too slow: the minimum is `64KiB/s`"))
     }
 

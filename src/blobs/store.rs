@@ -43,10 +43,7 @@ const TEMP: &str = "temp";
 pub enum BlobError {
     /// The store cannot be opened.
     #[error("cannot open the blob store `{}`: {cause}", path.display())]
-    Open {
-        path: PathBuf,
-        cause: String,
-    },
+    Open { path: PathBuf, cause: String },
     /// The disk is full, or would be.
     #[error("the disk of `{}` is full: {} MiB needed, {} MiB free", path.display(), wanted.div_ceil(1 << 20), free >> 20)]
     Full {
@@ -83,16 +80,10 @@ pub enum BlobError {
     },
     /// A copy has the wrong hash although the blob is intact.
     #[error("a copy of blob {} was not written completely: its hash is {found}", hash.short())]
-    Copy {
-        hash: BlobHash,
-        found: String,
-    },
+    Copy { hash: BlobHash, found: String },
     /// The blob's file does not match its hash.
     #[error("blob {} is damaged on this disk and was removed: its hash is {found}", hash.short())]
-    Damaged {
-        hash: BlobHash,
-        found: String,
-    },
+    Damaged { hash: BlobHash, found: String },
 }
 
 /// The blob store. Cheap to clone. The caller must hold the data directory's lock.

@@ -151,7 +151,10 @@ async fn why_says_what_stands_in_the_way() {
 async fn status_and_lists_know_cron() {
     let (done, text) = against(held(), "status").await;
     done.unwrap();
-    assert!(text.contains("Ledger   voters n1 (leader); quorum 1 of 1, 1 reachable; cron scheduling is active\n"), "{text}");
+    assert!(
+        text.contains("Ledger   voters n1 (leader); quorum 1 of 1, 1 reachable; cron scheduling is active\n"),
+        "{text}"
+    );
     let (_, text) = told_by(with_cron("suspend: true"), FakeLedger::holding(held()), "service list").await;
     assert!(text.lines().any(|line| line.starts_with("nightly") && line.contains("N/A (paused)")), "{text}");
 }

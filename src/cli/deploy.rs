@@ -169,9 +169,8 @@ impl Deploy {
                 note(plan.text().trim_end());
                 let text =
                     format!("service `{}` could not start; nothing was changed:{}", checked.service, listed(obstacles));
-                return Err(
-                    Failure::failed(text).hint("a deploy would store the revision and keep the current instances until it can start")
-                );
+                return Err(Failure::failed(text)
+                    .hint("a deploy would store the revision and keep the current instances until it can start"));
             }
             let mut value = answer(&checked, &request, None, &next);
             value["changes"] = json!(plan.changes);
@@ -259,9 +258,8 @@ impl Deploy {
             args: self.arg.clone(),
             env: self.env.clone(),
         };
-        ServiceSpec::from_flags(&flags).map_err(|mistakes| {
-            Failure::usage(format!("invalid specification options:\n{}", indented(&mistakes)))
-        })
+        ServiceSpec::from_flags(&flags)
+            .map_err(|mistakes| Failure::usage(format!("invalid specification options:\n{}", indented(&mistakes))))
     }
 }
 

@@ -64,10 +64,13 @@ impl Export {
         let client = reach.client()?;
         let to_output = self.to.as_os_str() == "-";
         if !to_output && self.to.exists() && !self.force {
-            return Err(Failure::failed(format!("`{}` already exists", self.to.display())).hint("use --force to overwrite it"));
+            return Err(
+                Failure::failed(format!("`{}` already exists", self.to.display())).hint("use --force to overwrite it")
+            );
         }
         if to_output && io::stdout().is_terminal() {
-            return Err(Failure::usage("refusing to write an archive to a terminal").hint("specify a file, or redirect the output"));
+            return Err(Failure::usage("refusing to write an archive to a terminal")
+                .hint("specify a file, or redirect the output"));
         }
         let catalog = Catalog {
             format: FORMAT,

@@ -21,11 +21,7 @@ pub(crate) enum Failure {
     /// A usage error from clap, or requested help or version output.
     Clap(clap::Error),
     /// An error message with its exit code.
-    Said {
-        code: u8,
-        message: String,
-        hint: Option<String>,
-    },
+    Said { code: u8, message: String, hint: Option<String> },
     /// The user's program exited with this code. It has printed its own errors.
     Ended(u8),
     /// Standard output was closed, as with `| head`. This is not an error.

@@ -426,9 +426,7 @@ impl Package {
         })?;
         if digest.is_some_and(|digest| digest.trim_ascii_end() != blake3::hash(&catalog).to_string().as_bytes()) {
             let text = format!("`{CATALOG}` in `{}` was modified or corrupted after it was exported", path.display());
-            return Err(
-                Failure::failed(text).hint(format!("if you edited it, remove `{DIGEST}` from the archive"))
-            );
+            return Err(Failure::failed(text).hint(format!("if you edited it, remove `{DIGEST}` from the archive")));
         }
         let damaged = |error| Failure::failed(format!("`{CATALOG}` in `{}` is corrupt: {error}", path.display()));
         let catalog: serde_json::Value = serde_json::from_slice(&catalog).map_err(damaged)?;

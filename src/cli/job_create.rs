@@ -92,9 +92,7 @@ impl Create {
             }
             Kind::Continuous => {
                 if self.retries.is_some_and(|retries| retries >= 0) {
-                    note(
-                        "note: `-m` is ignored: a service is always restarted, with backoff",
-                    );
+                    note("note: `-m` is ignored: a service is always restarted, with backoff");
                 }
             }
         }

@@ -65,8 +65,10 @@ fn edited(text: &str, job: &str) -> Result<String, Failure> {
     }
     if let Err(mistakes) = crate::spec::ServiceSpec::parse(&new) {
         let mistakes = super::spec::indented(&mistakes);
-        return Err(Failure::usage(format!("invalid job specification:\n{mistakes}"))
-            .hint(format!("your edits are saved in `{}`; submit them with `narun job submit --config`", path.display())));
+        return Err(Failure::usage(format!("invalid job specification:\n{mistakes}")).hint(format!(
+            "your edits are saved in `{}`; submit them with `narun job submit --config`",
+            path.display()
+        )));
     }
     // Ignore errors: the file may have been moved.
     let _ = std::fs::remove_file(&path);

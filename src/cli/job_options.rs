@@ -198,9 +198,8 @@ impl Options {
         };
         self.put(&mut fields)?;
         let text = Value::Object(fields).to_string();
-        let mut spec = ServiceSpec::parse(&text).map_err(|mistakes| {
-            Failure::usage(format!("invalid job options:\n{}", indented(&mistakes)))
-        })?;
+        let mut spec = ServiceSpec::parse(&text)
+            .map_err(|mistakes| Failure::usage(format!("invalid job options:\n{}", indented(&mistakes))))?;
         let given = given_files(&self.file, &mut spec)?;
         if let Some(program) = &program {
             program.upload(client).await?;
@@ -392,8 +391,7 @@ fn script_at(path: &Path) -> Result<Program, Failure> {
 
 /// Parses a map, or a list of `NAME=VALUE` strings.
 fn pairs_of(field: &str, value: Value) -> Result<Vec<(String, String)>, Failure> {
-    let wrong =
-        || Failure::usage(format!("`{field}` in the job specification must be a map of names to values"));
+    let wrong = || Failure::usage(format!("`{field}` in the job specification must be a map of names to values"));
     match value {
         Value::Null => Ok(Vec::new()),
         Value::Object(map) => {

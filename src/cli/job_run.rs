@@ -175,7 +175,9 @@ fn left(job: &str, why: &str) -> Failure {
     Failure::Said {
         code: EXIT_NARUN_FAILED,
         message: format!("detached from job {id}{why}"),
-        hint: Some(format!("it may still be running; check with `narun job info {id}`, or reattach with `narun job attach {id}`")),
+        hint: Some(format!(
+            "it may still be running; check with `narun job info {id}`, or reattach with `narun job attach {id}`"
+        )),
     }
 }
 

@@ -91,8 +91,9 @@ fn keep_places(
     }
     let name = &spec.name;
     if spec.placement != asked && is_scaled && count(&spec.placement) == was {
-        notes
-            .push(format!("`{name}` keeps {was} instances, as set by `narun service scale`; set `replicas` to override"));
+        notes.push(format!(
+            "`{name}` keeps {was} instances, as set by `narun service scale`; set `replicas` to override"
+        ));
     } else if is_scaled && is != was {
         notes.push(format!("`{name}` was scaled to {was} instances by `narun service scale`; this deploy sets {is}"));
     }

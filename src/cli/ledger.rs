@@ -92,12 +92,14 @@ fn question(remains: Option<&Remains>, silent: &[String]) -> String {
     let unseen = match silent {
         [] => String::new(),
         some => {
-            format!(" No response from {}: if a majority of the voters is running there, slots will run twice.", some.join(", "))
+            format!(
+                " No response from {}: if a majority of the voters is running there, slots will run twice.",
+                some.join(", ")
+            )
         }
     };
     let Some(remains) = remains else {
-        let text =
-            "This starts an empty ledger: the cron history is lost, and all past slots count as decided.";
+        let text = "This starts an empty ledger: the cron history is lost, and all past slots count as decided.";
         return format!("{text}{unseen}");
     };
     let voters: Vec<String> = remains.voters.iter().map(NodeKey::short).collect();

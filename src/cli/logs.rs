@@ -107,9 +107,7 @@ impl Logs {
                 Some(Ok(LogEvent::Line(line))) => output.bytes(form.line(&line)?)?,
                 Some(Ok(LogEvent::Missed { node_id, instance_id, lines })) => {
                     let lost = words::count(usize::try_from(lines).unwrap_or(usize::MAX), "line");
-                    note(format!(
-                        "narun: {lost} of `{instance_id}` on node `{node_id}` lost to log rotation"
-                    ));
+                    note(format!("narun: {lost} of `{instance_id}` on node `{node_id}` lost to log rotation"));
                 }
                 Some(Ok(LogEvent::Notice { message })) => note(format!("narun: {message}")),
                 Some(Ok(LogEvent::Live)) => owes_history = false,

@@ -147,7 +147,8 @@ fn label_request(words: &[String]) -> Result<LabelRequest, Failure> {
             (Some((key, value)), _) if !key.is_empty() => (key, set.insert(key.to_owned(), value.to_owned()).is_some()),
             (None, Some(key)) if !key.is_empty() => (key, !remove.insert(key.to_owned())),
             _ => {
-                let message = format!("invalid label `{word}`: expected KEY=VALUE to set a label, or KEY- to remove it");
+                let message =
+                    format!("invalid label `{word}`: expected KEY=VALUE to set a label, or KEY- to remove it");
                 return Err(Failure::usage(message));
             }
         };

@@ -137,10 +137,8 @@ impl Set {
             let known = client.secrets().await?;
             let is_known = |name: &String| known.iter().any(|secret| secret.name == *name);
             if is_known(value) && !is_known(&self.name) {
-                return Err(Failure::usage(format!(
-                    "`{value}` is the name of a secret, but was given as the value"
-                ))
-                .hint("the name comes first; omit the value to be prompted for it"));
+                return Err(Failure::usage(format!("`{value}` is the name of a secret, but was given as the value"))
+                    .hint("the name comes first; omit the value to be prompted for it"));
             }
         }
         let has_settings = self.description.is_some() || self.services.is_some() || self.nodes.is_some();
@@ -308,8 +306,7 @@ impl Rotate {
             };
             let Some(open) = asked.iter().find(|one| !is_done(one)) else { break };
             if Instant::now() >= until {
-                let text =
-                    format!("`{}` is not re-encrypted yet: no node that can decrypt it is reachable", open.name);
+                let text = format!("`{}` is not re-encrypted yet: no node that can decrypt it is reachable", open.name);
                 return Err(Failure::failed(text).hint("narun re-encrypts it as soon as such a node is reachable"));
             }
             tokio::time::sleep(LOOK_EVERY).await;

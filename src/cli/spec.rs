@@ -57,9 +57,8 @@ impl Spec {
 
 /// Parses a specification. `file` is used only in the error message.
 pub(super) fn parsed(text: &str, file: &Path) -> Result<ServiceSpec, Failure> {
-    ServiceSpec::parse(text).map_err(|mistakes| {
-        Failure::failed(format!("invalid specification {}:\n{}", shown(file), indented(&mistakes)))
-    })
+    ServiceSpec::parse(text)
+        .map_err(|mistakes| Failure::failed(format!("invalid specification {}:\n{}", shown(file), indented(&mistakes))))
 }
 
 /// Reads a specification file.

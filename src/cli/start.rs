@@ -196,9 +196,7 @@ impl Join {
 impl Host {
     fn options(self, reach: &Reach) -> Result<StartOptions, Failure> {
         if reach.timeout().is_some() {
-            return Err(Failure::usage(
-                "`--timeout` does not apply here: a node runs until it is stopped",
-            ));
+            return Err(Failure::usage("`--timeout` does not apply here: a node runs until it is stopped"));
         }
         if reach.wants_json() {
             return Err(Failure::usage("`--output json` does not apply here: a node prints a log, not results"));
@@ -272,9 +270,8 @@ impl Host {
 
 /// Validates `HOST:PORT` without resolving the name.
 fn address(option: &str, text: &str) -> Result<String, Failure> {
-    let wrong = || {
-        Failure::usage(format!("`{option}`: invalid address `{text}`: expected HOST:PORT, such as `10.0.0.1:7470`"))
-    };
+    let wrong =
+        || Failure::usage(format!("`{option}`: invalid address `{text}`: expected HOST:PORT, such as `10.0.0.1:7470`"));
     if is_address(text) { Ok(text.to_owned()) } else { Err(wrong()) }
 }
 

@@ -73,9 +73,7 @@ impl Ticket {
             }
             Self::Revoke(Revoke { id }) => {
                 reach.client()?.revoke_ticket(&id).await?;
-                output.answer(&json!({ "id": id, "revoked": true }), || {
-                    format!("ticket `{id}` revoked\n")
-                })
+                output.answer(&json!({ "id": id, "revoked": true }), || format!("ticket `{id}` revoked\n"))
             }
         }
     }

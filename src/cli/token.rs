@@ -81,9 +81,7 @@ impl Token {
             }
             Self::Revoke(Revoke { id }) => {
                 client.revoke_token(&id).await?;
-                output.answer(&json!({ "id": id, "revoked": true }), || {
-                    "token revoked\n".to_owned()
-                })
+                output.answer(&json!({ "id": id, "revoked": true }), || "token revoked\n".to_owned())
             }
         }
     }

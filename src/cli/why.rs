@@ -42,7 +42,7 @@ impl Why {
                 (true, None) => {
                     let id = &self.thing;
                     format!("for a job or a workflow run, use `narun job info {id}` or `narun workflow info {id}`")
-                },
+                }
                 (false, None) => "see `narun service list` and `narun node list`".to_owned(),
             }));
         }

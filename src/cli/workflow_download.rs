@@ -73,8 +73,8 @@ impl Download {
             let progress = Progress::new(&name, size);
             let mut content = client.workflow_artifacts(&run.run_id, &name).await?;
             while let Some(piece) = content.next().await {
-                let piece =
-                    piece.map_err(|error| Failure::failed(format!("cannot download the artifacts of `{name}`: {error}")))?;
+                let piece = piece
+                    .map_err(|error| Failure::failed(format!("cannot download the artifacts of `{name}`: {error}")))?;
                 part.write_all(&piece).map_err(|error| self.failed(&error))?;
                 progress.sent(piece.len());
             }

@@ -104,7 +104,10 @@ impl std::fmt::Display for Gone {
             GoneCause::Left(at) => write!(f, "`{name}` left the cluster at {at}"),
             GoneCause::Removed { by, at } => write!(f, "`{name}` was removed from the cluster by `{by}` at {at}"),
             GoneCause::Unvouched { by } => {
-                write!(f, "`{name}` was admitted by `{by}`, which was removed before other members learned of the admission")
+                write!(
+                    f,
+                    "`{name}` was admitted by `{by}`, which was removed before other members learned of the admission"
+                )
             }
             GoneCause::NameTaken { by, at } => {
                 let other = by.short();

@@ -105,9 +105,7 @@ pub(crate) fn error(ended: &Ended) -> Option<String> {
             Some(cause) => format!("start check failed: terminated by signal {signal} because {cause}"),
             None => format!("start check failed: terminated by signal {signal}"),
         }),
-        (code, None) => {
-            Some(format!("start check failed: exited with code {}", code.unwrap_or_default()))
-        }
+        (code, None) => Some(format!("start check failed: exited with code {}", code.unwrap_or_default())),
     }
 }
 

@@ -226,15 +226,9 @@ impl Record {
 #[derive(Debug, thiserror::Error)]
 pub enum SweepError {
     #[error("cannot read the records in `{path}`: {}", why(cause))]
-    Records {
-        path: PathBuf,
-        cause: io::Error,
-    },
+    Records { path: PathBuf, cause: io::Error },
     #[error("cannot kill the leftover process {pid}: {cause}")]
-    Kill {
-        pid: i32,
-        cause: Errno,
-    },
+    Kill { pid: i32, cause: Errno },
     #[error("the leftover process {0} did not exit within {SWEEP_WAIT_MAX:?} of being killed")]
     Stuck(i32),
 }

@@ -547,10 +547,7 @@ pub enum ProcessEvent {
         text: String,
     },
     /// The first process exited. All its output is in the log, and no descendant remains.
-    Exited {
-        run: RunId,
-        ended: Ended,
-    },
+    Exited { run: RunId, ended: Ended },
     /// A check has finished.
     Checked {
         run: RunId,

@@ -42,9 +42,7 @@ impl FromStr for Size {
         let side = |text: &str| text.trim().parse().ok().filter(|side| (1..=SIDE_MAX).contains(side));
         let parts = text.split_once(['x', 'X']).and_then(|(columns, rows)| Some((side(columns)?, side(rows)?)));
         let (columns, rows) = parts.ok_or_else(|| {
-            format!(
-                "invalid terminal size `{text}`: expected COLUMNSxROWS, such as `80x24`, each from 1 to {SIDE_MAX}"
-            )
+            format!("invalid terminal size `{text}`: expected COLUMNSxROWS, such as `80x24`, each from 1 to {SIDE_MAX}")
         })?;
         Ok(Self { columns, rows })
     }

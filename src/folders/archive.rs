@@ -136,7 +136,9 @@ pub(crate) fn unpack(archive: impl Read, into: &Folder, marks: &Marks) -> io::Re
     for (number, entry) in archive.entries()?.enumerate() {
         let mut entry = entry?;
         if number >= ENTRIES_MAX {
-            return Err(io::Error::other(format!("the archive contains more than {ENTRIES_MAX} files and directories")));
+            return Err(io::Error::other(format!(
+                "the archive contains more than {ENTRIES_MAX} files and directories"
+            )));
         }
         let path = entry.path()?.into_owned();
         let (above, name) = into.descend(&path, None)?;

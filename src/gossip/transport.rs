@@ -159,10 +159,7 @@ pub struct TransportConfig {
 #[derive(Debug, thiserror::Error)]
 pub enum TransportError {
     #[error("cannot listen on {address}: {cause}{}", hint_of(cause))]
-    Listen {
-        address: SocketAddr,
-        cause: io::Error,
-    },
+    Listen { address: SocketAddr, cause: io::Error },
     #[error("cannot set up the network stack: {0}")]
     Setup(String),
 }
@@ -396,7 +393,9 @@ impl Transport {
             let (reply, answer) = oneshot::channel();
             let command = Command::Open { to, protocol, is_large, reply };
             self.shared.commands.send(command).await.map_err(|_| OpenError::Stopped)?;
-            answer.await.unwrap_or_else(|_| Err(OpenError::Closed("the connection broke while the stream was being opened".to_owned())))
+            answer.await.unwrap_or_else(|_| {
+                Err(OpenError::Closed("the connection broke while the stream was being opened".to_owned()))
+            })
         };
         timeout(OPEN_MAX, opening).await.unwrap_or(Err(OpenError::TimedOut))
     }

@@ -50,9 +50,7 @@ pub enum BackupError {
         "the binary {0} in the backup is corrupt\nuse another backup, or remove the file: the node fetches it from other members"
     )]
     Damaged(PathBuf),
-    #[error(
-        "{0} already contains a node\nto replace it with the backup, move the directory away first"
-    )]
+    #[error("{0} already contains a node\nto replace it with the backup, move the directory away first")]
     Living(PathBuf),
     /// A database cannot be read or written.
     #[error(transparent)]
@@ -62,10 +60,7 @@ pub enum BackupError {
     Blobs(#[from] BlobError),
     /// A file cannot be written or read.
     #[error("cannot use {path}: {cause}")]
-    File {
-        path: PathBuf,
-        cause: io::Error,
-    },
+    File { path: PathBuf, cause: io::Error },
 }
 
 fn failed(path: &Path) -> impl FnOnce(io::Error) -> BackupError {

@@ -35,16 +35,10 @@ pub struct Identity {
 pub enum IdentityError {
     /// The file exists but cannot be read.
     #[error("cannot read the node's key `{}`: {cause}", path.display())]
-    Read {
-        path: PathBuf,
-        cause: io::Error,
-    },
+    Read { path: PathBuf, cause: io::Error },
     /// The file cannot be created.
     #[error("cannot create the node's key `{}`: {cause}", path.display())]
-    Create {
-        path: PathBuf,
-        cause: io::Error,
-    },
+    Create { path: PathBuf, cause: io::Error },
     /// Users other than the owner can access the file.
     #[error(
         "the node's key `{}` has mode {mode:04o}: other users can read it and impersonate this node\nhint: if it has not been leaked, run `chmod 600 {}`",

@@ -31,10 +31,7 @@ pub enum LockError {
     },
     /// The file system failed.
     #[error("cannot lock the data directory with {path}: {cause}")]
-    Io {
-        path: PathBuf,
-        cause: std::io::Error,
-    },
+    Io { path: PathBuf, cause: std::io::Error },
 }
 
 /// How long a stopping node may take to release its directory, and how often to check.

@@ -33,16 +33,10 @@ pub struct Vault {
 pub enum VaultError {
     /// The file cannot be read.
     #[error("cannot read the node's key for secrets `{}`: {cause}", path.display())]
-    Read {
-        path: PathBuf,
-        cause: io::Error,
-    },
+    Read { path: PathBuf, cause: io::Error },
     /// The file cannot be created.
     #[error("cannot create the node's key for secrets `{}`: {cause}", path.display())]
-    Create {
-        path: PathBuf,
-        cause: io::Error,
-    },
+    Create { path: PathBuf, cause: io::Error },
     /// Users other than the owner can access the file.
     #[error(
         "the node's key for secrets `{}` has mode {mode:04o}: other users can read it and decrypt all secrets of this node\nhint: if the key has not been exposed, \
@@ -50,10 +44,7 @@ pub enum VaultError {
         path.display(),
         path.display()
     )]
-    Open {
-        path: PathBuf,
-        mode: u32,
-    },
+    Open { path: PathBuf, mode: u32 },
     /// The file does not contain a key.
     #[error(
         "the node's key for secrets `{}` is corrupt\nhint: restore it from a backup, or delete it: other nodes will re-encrypt the secrets for this node",
@@ -70,10 +61,7 @@ pub enum OpenError {
     Sealed,
     /// The plaintext belongs to another secret or version.
     #[error("the stored value belongs to another secret (`{name}`, version {version})")]
-    Other {
-        name: String,
-        version: u32,
-    },
+    Other { name: String, version: u32 },
 }
 
 /// The plaintext.

@@ -205,10 +205,7 @@ pub(super) fn between_fields(top: &Fields, mistakes: &mut Vec<Mistake>) {
         wrong("cpuCores", format!("found `{cores}`, expected at least {}", f64::from(MILLICORES_MIN) / 1000.0));
     }
     if text(top, "mode") == Some("jail") {
-        wrong(
-            "mode",
-            "`jail` is a FreeBSD sandbox, but this narun runs on Linux; use `landlock` instead".to_owned(),
-        );
+        wrong("mode", "`jail` is a FreeBSD sandbox, but this narun runs on Linux; use `landlock` instead".to_owned());
     }
     if text(top, "networkNamespacePath").is_some_and(|path| !path.is_empty())
         && matches!(tree::field(top, "nonet"), Some(Node::Flag(true, _) | Node::Map(_)))

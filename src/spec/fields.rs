@@ -190,7 +190,12 @@ pub(super) const FIELDS: &[Field] = &[
     field("nonet", FlagOrMap(NONET), Absent::Flag(false), "restrict the network to loopback"),
     field("metrics", Map(METRICS), Unlike, "the metrics endpoint, for `narun service endpoints`"),
     field("jail", Map(JAIL), Empty, "what `mode: jail` sets up (FreeBSD)"),
-    field("enforce", Choice(&["strict", "best-effort"]), Word(&["strict"]), "whether an unenforceable limit is an error"),
+    field(
+        "enforce",
+        Choice(&["strict", "best-effort"]),
+        Word(&["strict"]),
+        "whether an unenforceable limit is an error",
+    ),
     field(
         "require",
         Choice(&["available", "strict"]),
@@ -238,7 +243,12 @@ pub(super) const FIELDS: &[Field] = &[
     field("cronMaxRetries", Whole(0, RETRIES_MAX), Absent::Whole(0), "older spelling of `jobMaxRetries`"),
     field("cronTimeoutSeconds", Whole(0, SECONDS_MAX), Absent::Whole(0), "older spelling of `jobTimeoutSeconds`"),
     field("cronAllowConcurrent", Flag, Absent::Flag(false), "older spelling of `concurrencyPolicy: allow`"),
-    field("concurrencyPolicy", Choice(&["skip", "allow", "replace"]), Word(&["skip"]), "how to handle overlapping runs"),
+    field(
+        "concurrencyPolicy",
+        Choice(&["skip", "allow", "replace"]),
+        Word(&["skip"]),
+        "how to handle overlapping runs",
+    ),
     field("catchUp", Choice(&["latest", "none", "all"]), Word(&["latest"]), "which missed slots are run late"),
     field(
         "catchUpWindowSeconds",

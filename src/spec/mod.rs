@@ -236,7 +236,9 @@ impl ServiceSpec {
         let Placement::Named(places) = &mut self.placement else { return Ok(false) };
         match new {
             Some(new) if places.iter().any(|place| place.node == Place::Node(new.clone())) => {
-                return Err(format!("`nodes` already lists `{new}`, so the instances of `{old}` cannot be moved there"));
+                return Err(format!(
+                    "`nodes` already lists `{new}`, so the instances of `{old}` cannot be moved there"
+                ));
             }
             Some(new) => {
                 let old = Place::Node(old.clone());
@@ -245,7 +247,11 @@ impl ServiceSpec {
                     .filter(|place| place.node == old)
                     .for_each(|place| place.node = Place::Node(new.clone()));
             }
-            None if places.len() > 1 => return Err(format!("`nodes` lists other nodes besides `{old}`, and `any` cannot be combined with them")),
+            None if places.len() > 1 => {
+                return Err(format!(
+                    "`nodes` lists other nodes besides `{old}`, and `any` cannot be combined with them"
+                ));
+            }
             None => self.placement = Placement::Cluster { replicas: places[0].replicas },
         }
         Ok(true)

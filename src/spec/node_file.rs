@@ -31,12 +31,7 @@ const FIELDS: &[Field] = &[
     field("http_plain", Shape::Flag, Absent::Unlike, "whether to also serve other hosts over plain HTTP"),
     field("http_certificate", Shape::Text(&words::PATH), Absent::Unlike, "the TLS certificate"),
     field("http_key", Shape::Text(&words::PATH), Absent::Unlike, "the key of the certificate"),
-    field(
-        "http_proxies",
-        Shape::List(&Shape::Text(&words::TEXT), PROXIES_MAX),
-        Absent::Empty,
-        "trusted proxies",
-    ),
+    field("http_proxies", Shape::List(&Shape::Text(&words::TEXT), PROXIES_MAX), Absent::Empty, "trusted proxies"),
     field("data_dir", Shape::Text(&words::PATH), Absent::Unlike, "the data directory"),
 ];
 

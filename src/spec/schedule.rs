@@ -82,7 +82,9 @@ pub enum ScheduleError {
     #[error("`@reboot` is not supported: a program that starts with its host is a service, without `cronSchedule`")]
     Reboot,
     /// An invalid duration after `@every`.
-    #[error("`{0}` is not a valid period for `@every`, expected one such as `90s`, `15m` or `1h30m`, from 1 s to 366 days")]
+    #[error(
+        "`{0}` is not a valid period for `@every`, expected one such as `90s`, `15m` or `1h30m`, from 1 s to 366 days"
+    )]
     Period(String),
     /// One field is invalid.
     #[error("{field} `{text}`: {problem}")]

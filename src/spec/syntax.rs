@@ -108,7 +108,9 @@ fn indicator(Line { number, text }: Line<'_>, column: usize, told: &str) -> Opti
     let shown = shortened(value);
     // Suggest the quoted form only if it is complete: a truncated one would be wrong.
     let hint = if shown == value && first != '`' { format!(": `{quoted}`") } else { String::new() };
-    Some(format!("line {number}: `{shown}` begins with `{first}`, which has a special meaning in YAML; put it in quotes{hint}"))
+    Some(format!(
+        "line {number}: `{shown}` begins with `{first}`, which has a special meaning in YAML; put it in quotes{hint}"
+    ))
 }
 
 fn missing_space(Line { number, text }: Line<'_>) -> Option<String> {
@@ -151,8 +153,9 @@ fn behind_quotes(Line { number, text }: Line<'_>) -> Option<String> {
 fn colon_in_value(Line { number, text }: Line<'_>, told: &str) -> Option<String> {
     let (_, value) = text.split_once(": ").filter(|_| told.contains("mapping values"))?;
     let value = value.trim();
-    (value.contains(": ") || value.ends_with(':'))
-        .then(|| format!("line {number}: `{}` contains a colon followed by a space; put it in quotes", shortened(value)))
+    (value.contains(": ") || value.ends_with(':')).then(|| {
+        format!("line {number}: `{}` contains a colon followed by a space; put it in quotes", shortened(value))
+    })
 }
 
 /// `name web`.

@@ -44,7 +44,8 @@ pub(super) fn volumes(list: &[Node], mounts: &[Mount], mistakes: &mut Vec<Mistak
             _ => 0,
         };
         if volumes.iter().any(|other| other.name == name) {
-            mistakes.push(Mistake::new(format!("volumes[{position}].name"), format!("`{name}` is listed more than once")));
+            mistakes
+                .push(Mistake::new(format!("volumes[{position}].name"), format!("`{name}` is listed more than once")));
             continue;
         }
         let other = volumes.iter().map(|volume| &volume.path).chain(mounts.iter().map(|mount| &mount.path));

@@ -238,11 +238,7 @@ fn signal(text: &str) -> Result<(), String> {
     if names.contains(&text.strip_prefix("SIG").unwrap_or(text)) {
         return Ok(());
     }
-    Err(format!(
-        "unsupported stop signal `{}`; expected one of `SIG{}`",
-        shortened(text),
-        names.join("`, `SIG")
-    ))
+    Err(format!("unsupported stop signal `{}`; expected one of `SIG{}`", shortened(text), names.join("`, `SIG")))
 }
 
 fn timezone(text: &str) -> Result<(), String> {

@@ -254,10 +254,7 @@ impl<'a> Rules<'a> {
             let replicas = replicas.and_then(|replicas| u32::try_from(replicas).ok());
             match name {
                 "any" | "all" if places.len() > 1 => {
-                    self.wrong(
-                        format!("{path}.name"),
-                        format!("`{name}` cannot be combined with other nodes"),
-                    );
+                    self.wrong(format!("{path}.name"), format!("`{name}` cannot be combined with other nodes"));
                 }
                 "any" => set = replicas.map(|replicas| Placement::Cluster { replicas }),
                 "all" if runs_once && cron::scope(self.top) == CronScope::Cluster => {
@@ -331,7 +328,10 @@ impl<'a> Rules<'a> {
             }
             let Some(name) = text(given, "name") else { continue };
             if !seen.insert(name) {
-                self.wrong(format!("env[{position}].name"), format!("`{}` is listed more than once", tree::shortened(name)));
+                self.wrong(
+                    format!("env[{position}].name"),
+                    format!("`{}` is listed more than once", tree::shortened(name)),
+                );
                 continue;
             }
             let secret = SecretName::new(secret).ok();
@@ -396,10 +396,7 @@ impl<'a> Rules<'a> {
         }
         for name in ["health", "rollback", "maxUnavailable", "order", "sockets", "preDeploy"] {
             if self.asked(name).is_some() && self.runs_once() {
-                self.wrong(
-                    name,
-                    "applies only to services; a cron run or job fails if it exits with a non-zero code",
-                );
+                self.wrong(name, "applies only to services; a cron run or job fails if it exits with a non-zero code");
             }
         }
         if self.asked("order").is_some() {

@@ -177,7 +177,9 @@ fn code_of(status: ExitStatus) -> u8 {
 fn not_started(command: &Command, error: &io::Error) -> Failure {
     let name = command.get_program().to_string_lossy();
     let error = match error.kind() {
-        io::ErrorKind::NotFound => format!("`{name}` was not found: install it on the node, or select nodes that have it"),
+        io::ErrorKind::NotFound => {
+            format!("`{name}` was not found: install it on the node, or select nodes that have it")
+        }
         _ => format!("cannot run `{name}`: {error}"),
     };
     Failure::with_code(127, Some(error))

@@ -293,8 +293,9 @@ fn operation(route: &Route, form: Form, error: &Value) -> Value {
     if let Some((kind, schema)) = form.answer {
         good["content"][kind] = schema.map_or_else(|| json!({}), |schema| json!({ "schema": schema }));
         if kind == LINES {
-            good["description"] =
-                json!("One object per line; also served as server-sent events (`Accept: text/event-stream`) or over a WebSocket");
+            good["description"] = json!(
+                "One object per line; also served as server-sent events (`Accept: text/event-stream`) or over a WebSocket"
+            );
         }
     }
     let mut operation = json!({

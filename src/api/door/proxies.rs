@@ -36,7 +36,8 @@ impl FromStr for Proxy {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let wrong = || format!("invalid address or network `{text}`: expected a form such as `10.0.0.1` or `10.0.0.0/8`");
+        let wrong =
+            || format!("invalid address or network `{text}`: expected a form such as `10.0.0.1` or `10.0.0.0/8`");
         let (address, bits) = text.split_once('/').map_or((text, None), |(address, bits)| (address, Some(bits)));
         let address: IpAddr = address.trim().parse().map_err(|_| wrong())?;
         let most = if address.is_ipv4() { 32 } else { 128 };

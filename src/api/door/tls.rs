@@ -34,24 +34,15 @@ pub struct Files {
 #[derive(Debug, thiserror::Error)]
 pub enum TlsError {
     #[error("cannot read the certificate or key in {path}: {cause}")]
-    Read {
-        path: PathBuf,
-        cause: rustls::pki_types::pem::Error,
-    },
+    Read { path: PathBuf, cause: rustls::pki_types::pem::Error },
     /// The certificate and key do not match, or their type is unsupported.
     #[error("cannot use the certificate {path}: {cause}")]
-    Use {
-        path: PathBuf,
-        cause: rustls::Error,
-    },
+    Use { path: PathBuf, cause: rustls::Error },
     /// Generating the self-signed certificate failed.
     #[error("cannot generate a certificate: {0}")]
     Make(rcgen::Error),
     #[error("cannot write the certificate {path}: {cause}")]
-    Write {
-        path: PathBuf,
-        cause: io::Error,
-    },
+    Write { path: PathBuf, cause: io::Error },
 }
 
 /// The TLS configuration, reloaded when its files change.

@@ -155,9 +155,9 @@ async fn write<T: serde::Serialize>(
     let written = tokio::task::spawn_blocking(move || {
         let mut writer = match held {
             Some(writer) => writer,
-            None => {
-                LogWriter::open(&dir).inspect_err(|error| tracing::warn!(%error, "cannot open the event journal")).ok()?
-            }
+            None => LogWriter::open(&dir)
+                .inspect_err(|error| tracing::warn!(%error, "cannot open the event journal"))
+                .ok()?,
         };
         for mut line in lines {
             line.push(b'\n');

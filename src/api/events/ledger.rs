@@ -76,8 +76,11 @@ fn event_of(view: &View, happening: &Happening) -> Event {
         }
         Happened::Flow { run, workflow, state } => {
             let is_asking = state == "waiting";
-            let (kind, what) =
-                if is_asking { ("workflow-waiting", "is waiting for approval") } else { ("workflow-ended", "finished") };
+            let (kind, what) = if is_asking {
+                ("workflow-waiting", "is waiting for approval")
+            } else {
+                ("workflow-ended", "finished")
+            };
             let message = format!(
                 "a run of workflow `{workflow}` {what}{}",
                 if is_asking { String::new() } else { format!(": {state}") }

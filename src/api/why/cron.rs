@@ -60,7 +60,8 @@ pub(super) fn findings(known: &Known<'_>) -> Vec<Finding> {
                 find("ahead", false, message, Some(hint));
             }
             if let Some(as_of) = history.jobs.iter().filter_map(|job| job.as_of.as_deref()).min() {
-                let message = format!("the following is as of {}: no ledger leader is reachable", words::seconds(as_of));
+                let message =
+                    format!("the following is as of {}: no ledger leader is reachable", words::seconds(as_of));
                 find("old", false, message, None);
             }
             if let Some(node) = &history.only_node {
@@ -69,7 +70,8 @@ pub(super) fn findings(known: &Known<'_>) -> Vec<Finding> {
             let asked: u64 = history.jobs.iter().map(|job| job.asked).sum();
             if asked > 0 {
                 let runs = words::count(usize::try_from(asked).unwrap_or(usize::MAX), "run");
-                let hint = "they start once a node holds the lease and, if runs may not overlap, the active run has finished";
+                let hint =
+                    "they start once a node holds the lease and, if runs may not overlap, the active run has finished";
                 find("asked", false, format!("{runs} requested but not started"), Some(hint.to_owned()));
             }
             for row in open(history) {
@@ -146,7 +148,8 @@ fn lease(history: &CronHistory) -> Option<Bar> {
     }
     let barred = history.barred.iter().map(|barred| format!("{} ({})", barred.node, barred.reason));
     let message = format!("no node holds its lease; ineligible nodes: {}", barred.collect::<Vec<_>>().join("; "));
-    let hint = "make one of these nodes available, or change the specification's nodes, constraints or binaries".to_owned();
+    let hint =
+        "make one of these nodes available, or change the specification's nodes, constraints or binaries".to_owned();
     Some(Bar { state: "no node", message, hint: Some(hint) })
 }
 

@@ -170,8 +170,7 @@ fn of_instance(instance: &Instance, known: &Known<'_>) -> Finding {
     };
     let mut output = format!("`narun logs --instance {name} --tail 20` shows its last output");
     if instance.enforced.landlock_abi.is_some() {
-        output +=
-            "; a `Permission denied` there may come from its sandbox: `landlock` in the specification grants access to paths";
+        output += "; a `Permission denied` there may come from its sandbox: `landlock` in the specification grants access to paths";
     }
     let restarts = words::count(instance.restarts as usize, "restart");
     let (well, message, hint) = match instance.state.as_str() {
@@ -187,11 +186,9 @@ fn of_instance(instance: &Instance, known: &Known<'_>) -> Finding {
                 Some(hint),
             )
         }
-        "running" if !instance.wanted => (
-            false,
-            "is no longer assigned to this node: it is being moved, or is about to be stopped".into(),
-            None,
-        ),
+        "running" if !instance.wanted => {
+            (false, "is no longer assigned to this node: it is being moved, or is about to be stopped".into(), None)
+        }
         "running" if !instance.current => {
             // The same revision may resolve to different files or secrets by now.
             let message = format!(
@@ -226,8 +223,7 @@ fn of_instance(instance: &Instance, known: &Known<'_>) -> Finding {
             (false, message, Some(format!("`narun why {node}` shows the node's state")))
         }
         "fetching" if known.runs_in_place(service) => {
-            let hint =
-                format!("install it on {node}, which checks again automatically, or deploy to other nodes");
+            let hint = format!("install it on {node}, which checks again automatically, or deploy to other nodes");
             (false, because("waits for its program"), error.map(|_| hint))
         }
         "fetching" => {
@@ -255,8 +251,10 @@ fn of_instance(instance: &Instance, known: &Known<'_>) -> Finding {
             (false, because(&format!("keeps failing ({restarts}){next}")), Some(hint))
         }
         "unreachable" => {
-            let message =
-                format!("node {node} has been down since {}: the instance may or may not be running", known.since(node));
+            let message = format!(
+                "node {node} has been down since {}: the instance may or may not be running",
+                known.since(node)
+            );
             (false, message, Some(format!("`narun why {node}` shows the node's state")))
         }
         "stopped" => {
@@ -314,7 +312,12 @@ fn of_node(node: &Node, known: &Known<'_>) -> Vec<Finding> {
     if let Some(drain) = &node.drain {
         let at = words::seconds(&drain.since);
         let message = format!("{}, requested on node {} at {at}: it receives no new work", drain.state, drain.asked_at);
-        findings.push(finding(&drain.state, true, message, Some(format!("`narun node uncordon {name}` makes it available again"))));
+        findings.push(finding(
+            &drain.state,
+            true,
+            message,
+            Some(format!("`narun node uncordon {name}` makes it available again")),
+        ));
         let left = drain.left.iter();
         findings.extend(left.map(|left| {
             let message = format!("{} is still there: {}", left.instance, left.reason);

@@ -77,9 +77,7 @@ pub enum EventLine {
         events: Option<u64>,
     },
     /// A notice for the user.
-    Notice {
-        message: String,
-    },
+    Notice { message: String },
     /// All past events have been sent; the following events are live.
     Live,
     /// The end of the response.

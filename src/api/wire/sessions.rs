@@ -65,9 +65,7 @@ pub enum JobEvent {
         events: u64,
     },
     /// A notice for the user.
-    Notice {
-        message: String,
-    },
+    Notice { message: String },
     /// The request failed.
     Refused {
         /// The reason.
@@ -175,10 +173,7 @@ pub enum Told {
     /// The command to run. Valid only as the first message of `GET /v1/exec`.
     Exec(NewExec),
     /// The terminal was resized.
-    Resize {
-        columns: u16,
-        rows: u16,
-    },
+    Resize { columns: u16, rows: u16 },
     /// There is no more input.
     Eof,
     /// The client has stopped reading a stream. The command notices this as it would a closed pipe.

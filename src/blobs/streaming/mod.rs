@@ -126,7 +126,9 @@ pub(super) async fn answer(exchange: Arc<Exchange>, stream: Stream) -> io::Resul
     let (Request::Get(request), _) = Request::read_async(&mut reader).await? else {
         return Err(invalid("only requests for a single blob are supported"));
     };
-    let Some((0, ranges)) = request.ranges.as_single() else { return Err(invalid("only requests for a single blob are supported")) };
+    let Some((0, ranges)) = request.ranges.as_single() else {
+        return Err(invalid("only requests for a single blob are supported"));
+    };
     let (hash, ranges, store) = (BlobHash(*request.hash.as_bytes()), ranges.clone(), exchange.store.clone());
     let mut encoded = written_by(move |sink| encode(&store, &hash, &ranges, sink));
     while let Some(bytes) = encoded.next().await {

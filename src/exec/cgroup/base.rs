@@ -193,10 +193,7 @@ impl Offered {
         let (wanted, nowhere): (Vec<_>, Vec<_>) =
             left.partition(|controller| listed.split_whitespace().any(|word| word == controller.name()));
         let reason = |controller: Controller| {
-            (
-                controller,
-                format!("no mounted cgroup hierarchy has the controller `{}`", controller.name()),
-            )
+            (controller, format!("no mounted cgroup hierarchy has the controller `{}`", controller.name()))
         };
         Self { wanted, nowhere: nowhere.into_iter().map(reason).collect() }
     }

@@ -27,8 +27,7 @@ pub(super) const LEAF_NAME: &str = "narun.node";
 const EMPTYING_ROUNDS_MAX: usize = 8;
 
 /// The hint for a missing controller.
-const HINT: &str =
-    "with systemd, `Delegate=yes` and `DelegateSubgroup=narun.node` delegate a cgroup to narun";
+const HINT: &str = "with systemd, `Delegate=yes` and `DelegateSubgroup=narun.node` delegate a cgroup to narun";
 
 /// A v2 base cgroup.
 #[derive(Debug)]

@@ -45,8 +45,7 @@ pub(super) fn settings(limits: &Limits, version: Version) -> Vec<Setting> {
 /// Returns a warning if a v1 cgroup ignored its soft limit. Newer kernels discard the value without an error.
 pub(super) fn ignored_reservation(group: &Path) -> Option<String> {
     let kept = number(&read(&group.join("memory.soft_limit_in_bytes"))?)?;
-    let text =
-        "memory is not reserved against the rest of the host: this kernel supports that only with cgroup v2";
+    let text = "memory is not reserved against the rest of the host: this kernel supports that only with cgroup v2";
     (kept >= UNLIMITED_MIN).then(|| text.to_owned())
 }
 

@@ -356,10 +356,7 @@ impl Task {
 
     /// Stops an empty keeper and starts a new one. Returns `None` if a shutdown was requested in the meantime.
     async fn replace(&mut self, link: &Link) -> Result<Option<Connected>, NotNeeded> {
-        tracing::info!(
-            version = self.version,
-            "replacing the keeper, which is an older version and has no instances"
-        );
+        tracing::info!(version = self.version, "replacing the keeper, which is an older version and has no instances");
         if send(link, Some(&Request::Shutdown { grace_ms: 0 })).await.is_err() {
             // The request was not delivered. It is repeated on the next connection, unless the keeper is gone.
             return match self.reconnect().await? {

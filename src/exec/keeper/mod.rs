@@ -94,15 +94,9 @@ impl Default for Options {
 #[derive(Debug, thiserror::Error)]
 pub enum KeeperError {
     #[error("cannot use the data directory `{path}`: {}", why(cause))]
-    DataDir {
-        path: PathBuf,
-        cause: io::Error,
-    },
+    DataDir { path: PathBuf, cause: io::Error },
     #[error("cannot lock `{path}`: {}", why(cause))]
-    Lock {
-        path: PathBuf,
-        cause: io::Error,
-    },
+    Lock { path: PathBuf, cause: io::Error },
     #[error("a keeper is already running for `{0}`")]
     Running(PathBuf),
     /// The cgroups of a previous keeper cannot be cleaned up.
@@ -113,15 +107,9 @@ pub enum KeeperError {
     SweepNamespaces(#[from] SweepError),
     /// The process cannot be set up.
     #[error("cannot {step}: {cause}")]
-    Setup {
-        step: &'static str,
-        cause: Errno,
-    },
+    Setup { step: &'static str, cause: Errno },
     #[error("cannot listen on `{path}`: {}", why(cause))]
-    Listen {
-        path: PathBuf,
-        cause: io::Error,
-    },
+    Listen { path: PathBuf, cause: io::Error },
     /// Waiting for events failed, which is unrecoverable.
     #[error("cannot wait for events: {0}")]
     Wait(Errno),

@@ -48,22 +48,13 @@ pub(super) struct Connected {
 pub enum ClientError {
     /// The socket exists but cannot be used.
     #[error("cannot connect to the keeper at `{path}`: {}", why(cause))]
-    Connect {
-        path: PathBuf,
-        cause: io::Error,
-    },
+    Connect { path: PathBuf, cause: io::Error },
     #[error("the keeper at `{0}` is not responding")]
     Silent(PathBuf),
     #[error("the keeper at `{path}` refused this node: {reason}")]
-    Refused {
-        path: PathBuf,
-        reason: String,
-    },
+    Refused { path: PathBuf, reason: String },
     #[error("cannot start the keeper `{exe}`: {}", why(cause))]
-    Spawn {
-        exe: PathBuf,
-        cause: io::Error,
-    },
+    Spawn { exe: PathBuf, cause: io::Error },
     #[error("the keeper exited at startup ({status}); last lines of `{log}`:\n{words}")]
     Ended {
         status: ExitStatus,
@@ -72,9 +63,7 @@ pub enum ClientError {
         words: String,
     },
     #[error("the keeper started but did not become reachable at `{path}` within {START_WAIT_MAX:?}")]
-    TooSlow {
-        path: PathBuf,
-    },
+    TooSlow { path: PathBuf },
     /// Cleanup after a dead keeper failed.
     #[error(transparent)]
     Sweep(#[from] KeeperError),
@@ -147,7 +136,12 @@ impl Place {
                 Some(Event::Welcome { version: settled }) => version = settled,
                 Some(Event::Refused { reason }) => return Err(refused(reason)),
                 Some(_) => {}
-                None => return Err(refused(format!("it closed the connection; see `{}` for the reason", self.log.display()))),
+                None => {
+                    return Err(refused(format!(
+                        "it closed the connection; see `{}` for the reason",
+                        self.log.display()
+                    )));
+                }
             }
         }
     }

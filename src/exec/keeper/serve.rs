@@ -442,8 +442,9 @@ impl Keeper {
 
 /// This host's boot clock, as the node reads it.
 fn boot_clock() -> Mono {
-    let time =
-        nix::time::ClockId::CLOCK_BOOTTIME.now().unwrap_or_else(|errno| unreachable!("Linux always has CLOCK_BOOTTIME: {errno}"));
+    let time = nix::time::ClockId::CLOCK_BOOTTIME
+        .now()
+        .unwrap_or_else(|errno| unreachable!("Linux always has CLOCK_BOOTTIME: {errno}"));
     Mono(u64::try_from(std::time::Duration::from(time).as_millis()).unwrap_or(u64::MAX))
 }
 

@@ -78,7 +78,8 @@ impl Sockets {
             return format!("; the port is used by the service `{other}`");
         }
         match listens(own, asked) {
-            true => "; the port is used by a running instance of the service: stop the service and start it again".to_owned(),
+            true => "; the port is used by a running instance of the service: stop the service and start it again"
+                .to_owned(),
             false => "; `ss -ltnup` shows which process is using it".to_owned(),
         }
     }
@@ -183,8 +184,9 @@ mod tests {
         let plan = LaunchPlan { sockets: vec![asked], ..plan(Path::new("/bin/true")) };
         let mut sockets = Sockets::default();
         let error = sockets.open(&plan, &[]).unwrap_err();
-        let told =
-            format!("cannot listen on tcp `{address}` (`http`): address already in use; `ss -ltnup` shows which process is using it");
+        let told = format!(
+            "cannot listen on tcp `{address}` (`http`): address already in use; `ss -ltnup` shows which process is using it"
+        );
         assert_eq!(error, told);
         let own = [std::process::id().cast_signed()];
         assert!(sockets.open(&plan, &own).unwrap_err().ends_with("stop the service and start it again"));

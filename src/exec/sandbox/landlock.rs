@@ -73,8 +73,7 @@ pub(crate) enum LandlockError {
     Modes,
 }
 
-const HINT: &str =
-    "\nhint: upgrade the kernel, or set `enforce: best-effort` to run anyway and list what is missing in `narun service info`";
+const HINT: &str = "\nhint: upgrade the kernel, or set `enforce: best-effort` to run anyway and list what is missing in `narun service info`";
 
 fn lines(lacks: &[Lack]) -> String {
     lacks.iter().map(ToString::to_string).collect::<Vec<_>>().join("; ")

@@ -39,8 +39,7 @@ impl Filter {
     /// Irreversibly installs the filter for this process and its descendants. `no_new_privs` must already be set.
     pub(crate) fn install(&self) -> Result<(), SeccompError> {
         let program = self.0.as_ref().map_err(|error| *error)?;
-        let len =
-            u16::try_from(program.len()).expect("a filter has a few hundred instructions; the limit is 4096");
+        let len = u16::try_from(program.len()).expect("a filter has a few hundred instructions; the limit is 4096");
         let filter = sock_fprog { len, filter: program.as_ptr().cast_mut() };
         // SAFETY: the program outlives the call, which only copies it. The filter applies to this thread, the only one.
         let result = unsafe { libc::syscall(libc::SYS_seccomp, libc::SECCOMP_SET_MODE_FILTER, 0, &raw const filter) };

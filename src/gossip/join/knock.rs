@@ -32,7 +32,9 @@ pub enum JoinError {
         failures: Vec<AddressFailure>,
     },
     /// The node runs no join server: it is not in a cluster yet, or speaks another version of the protocol.
-    #[error("the node that issued this ticket does not accept join requests: it is not in a cluster, or runs a different version of narun")]
+    #[error(
+        "the node that issued this ticket does not accept join requests: it is not in a cluster, or runs a different version of narun"
+    )]
     NoDoor,
     /// The issuer closed the connection.
     #[error("the node that issued this ticket closed the connection: {0}\nhint: try again in a few seconds")]
@@ -53,10 +55,7 @@ pub enum JoinError {
     Garbled(String),
     /// The welcome is for a different cluster than the ticket.
     #[error("the ticket is for cluster {wanted}, but the response is from cluster {found}")]
-    OtherCluster {
-        wanted: String,
-        found: String,
-    },
+    OtherCluster { wanted: String, found: String },
     /// The welcome contains no valid admission of this node.
     #[error("the response does not admit this node: no chain of admissions leads to its key")]
     NotAdmitted,

@@ -328,7 +328,8 @@ impl Machine {
                 for number in overtaken {
                     let step = &mut flow.steps[number as usize];
                     let error = Some(
-                        "another plan was applied after this one was made: use `narun workflow run` to plan again".to_owned(),
+                        "another plan was applied after this one was made: use `narun workflow run` to plan again"
+                            .to_owned(),
                     );
                     (step.task, step.end) =
                         (None, Some(StepEnd { error, ..StepEnd::new(Outcome::Failed, entry.wall) }));

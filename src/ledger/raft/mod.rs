@@ -298,9 +298,10 @@ impl Ledger {
     /// Serves another node's request. The transport has authenticated the node as a member.
     pub async fn serve(&self, from: NodeKey, request: &[u8]) -> Vec<u8> {
         let response = match wire::decode(request) {
-            Ok(Request::Ask { .. }) if request.len() > QUESTION_LEN_MAX => {
-                Response::Refused(format!("request of {} bytes is too large: the limit is {QUESTION_LEN_MAX}", request.len()))
-            }
+            Ok(Request::Ask { .. }) if request.len() > QUESTION_LEN_MAX => Response::Refused(format!(
+                "request of {} bytes is too large: the limit is {QUESTION_LEN_MAX}",
+                request.len()
+            )),
             Ok(Request::Ask { question, by }) => {
                 Response::Answered(scope(self.shared.seed, self.shared.answer(from, &question, by)).await)
             }

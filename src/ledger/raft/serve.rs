@@ -110,9 +110,7 @@ impl RaftServer {
                 Ok(last) => self.lead(Vote::read(from), last).await,
                 Err(error) => Err(error.to_string()),
             },
-            Request::Ask { .. } | Request::Recall | Request::Return => {
-                Err("not a Raft message".to_owned())
-            }
+            Request::Ask { .. } | Request::Recall | Request::Return => Err("not a Raft message".to_owned()),
         };
         answered.unwrap_or_else(Response::Refused)
     }

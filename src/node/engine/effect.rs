@@ -37,10 +37,7 @@ pub enum Effect {
     /// Set the full member list: accept and maintain connections to these nodes, and reject and close all others.
     Members(Vec<Arc<Peer>>),
     /// Respond to a request.
-    Reply {
-        id: u64,
-        response: Result<Response, Refusal>,
-    },
+    Reply { id: u64, response: Result<Response, Refusal> },
     /// Start a process.
     Launch(Box<LaunchPlan>),
     /// Check whether a process could be started. The plan has a [`check`](LaunchPlan::check).
@@ -56,17 +53,11 @@ pub enum Effect {
         why: Option<String>,
     },
     /// Kill every process of a run immediately (SIGKILL to the whole tree).
-    Kill {
-        run: RunId,
-    },
+    Kill { run: RunId },
     /// Let the keeper forget a run, because its exit is durably recorded.
-    Acknowledge {
-        run: RunId,
-    },
+    Acknowledge { run: RunId },
     /// Close the listening sockets of all services except these.
-    KeepSockets {
-        services: Vec<ServiceName>,
-    },
+    KeepSockets { services: Vec<ServiceName> },
     /// Extend the lease of a run.
     Extend {
         run: RunId,
@@ -176,9 +167,7 @@ pub enum Response {
         current: Option<(u32, Vec<u8>)>,
     },
     /// The secret is stored.
-    SecretStored {
-        version: u32,
-    },
+    SecretStored { version: u32 },
     /// The secret will be re-encrypted.
     SecretRenewed {
         /// The value of `sealing` in the view once that is done.
@@ -206,9 +195,7 @@ pub enum Response {
     /// The ticket was created.
     Ticket(crate::crdt::ticket::Ticket),
     /// The token was created.
-    TokenMade {
-        expires: Wall,
-    },
+    TokenMade { expires: Wall },
     /// The instance is restarting.
     Restarting,
     /// The audit entry will be sent to all members.

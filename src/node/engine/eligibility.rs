@@ -51,7 +51,9 @@ impl fmt::Display for Obstacle {
             Self::NoProgram(program) => write!(f, "it does not have `{program}`"),
             Self::Unmet(constraint) => write!(f, "the constraint `{constraint}` is not met"),
             Self::Volumes(node) => write!(f, "its volumes are on `{node}`"),
-            Self::Secret(name) => write!(f, "the secret `{name}` is restricted to other nodes: see `narun secret list -o json`"),
+            Self::Secret(name) => {
+                write!(f, "the secret `{name}` is restricted to other nodes: see `narun secret list -o json`")
+            }
         }
     }
 }

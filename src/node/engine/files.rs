@@ -123,7 +123,8 @@ impl Engine {
         let users: Vec<String> = self.users_of(name).map(|service| format!("`{}`", service.name)).collect();
         if self.files.get(name).is_some() && !users.is_empty() && !force {
             let text = format!("`{name}` is mounted by {}", users.join(", "));
-            let hint = "deploy those services without it first, or use `--force` to delete it; they then keep its content";
+            let hint =
+                "deploy those services without it first, or use `--force` to delete it; they then keep its content";
             return Err(Refusal::new(RefusalCode::Conflict, text).hint(hint));
         }
         // Pin the newest content for services that follow the file. Otherwise they would revert to the content they
@@ -168,7 +169,9 @@ impl Engine {
         }
         if !dry_run && !self.copies.holds(&new.hash) {
             let text = format!("the content of `{}` is not in this node's store", new.name);
-            return Err(Refusal::new(RefusalCode::NotFound, text).hint("upload it first, for example with `narun files add`"));
+            return Err(
+                Refusal::new(RefusalCode::NotFound, text).hint("upload it first, for example with `narun files add`")
+            );
         }
         Ok(())
     }
@@ -203,7 +206,11 @@ impl Engine {
             let services = self.files.get(name).map(|file| &file.services).filter(|services| !services.is_empty());
             if let Some(services) = services.filter(|services| !services.contains(&spec.name)) {
                 let list: Vec<String> = services.iter().map(|service| format!("`{service}`")).collect();
-                let text = format!("the shared file `{name}` is restricted to {} and cannot be mounted by `{}`", list.join(", "), spec.name);
+                let text = format!(
+                    "the shared file `{name}` is restricted to {} and cannot be mounted by `{}`",
+                    list.join(", "),
+                    spec.name
+                );
                 return Err(Refusal::new(RefusalCode::NotAllowed, text)
                     .hint("`narun files add --for` sets which services may mount it"));
             }

@@ -136,9 +136,7 @@ pub enum SecretEvent {
         sealed: Vec<u8>,
     },
     /// This node could not decrypt the secret.
-    Failed {
-        name: SecretName,
-    },
+    Failed { name: SecretName },
 }
 
 /// The health of a host.
@@ -153,10 +151,7 @@ pub struct HostState {
 #[derive(Clone, Debug)]
 pub enum LedgerEvent {
     /// The response to the request with this ID.
-    Answered {
-        id: u64,
-        answer: Answer,
-    },
+    Answered { id: u64, answer: Answer },
     /// Something has changed for this node, so it should not wait for its next renewal.
     News,
     /// The voters and the leader, as seen by a member of the Raft group: this node, or the node that it asked.
@@ -200,13 +195,9 @@ pub enum Request {
     /// Change the settings of a secret, but not its value.
     ChangeSecret(Box<NewSecret>),
     /// Re-encrypt a secret for the nodes that currently need it.
-    RenewSecret {
-        name: SecretName,
-    },
+    RenewSecret { name: SecretName },
     /// Request a secret that this node cannot decrypt, if the node is allowed to have it.
-    AskForSecret {
-        name: SecretName,
-    },
+    AskForSecret { name: SecretName },
     /// Delete a secret.
     DeleteSecret {
         name: SecretName,
@@ -241,28 +232,17 @@ pub enum Request {
         replicas: u32,
     },
     /// Stop all instances and keep the specification.
-    Stop {
-        service: ServiceName,
-    },
+    Stop { service: ServiceName },
     /// Undo a stop. Also retries instances in backoff immediately.
-    Start {
-        service: ServiceName,
-    },
+    Start { service: ServiceName },
     /// Replace every instance, one index at a time.
-    Restart {
-        service: ServiceName,
-    },
+    Restart { service: ServiceName },
     /// Restart one instance on this node immediately.
     RestartInstance(InstanceId),
     /// Send every instance the `onChange` signal to reload its files, one index at a time.
-    Reload {
-        service: ServiceName,
-    },
+    Reload { service: ServiceName },
     /// Suspend or resume a cron spec. Resuming also undoes a stop.
-    Suspend {
-        service: ServiceName,
-        suspended: bool,
-    },
+    Suspend { service: ServiceName, suspended: bool },
     /// Set and remove labels of a node, which may be down.
     LabelNode {
         node: NodeName,
@@ -281,13 +261,9 @@ pub enum Request {
     /// This node is shutting down with all its instances. Nothing more is started.
     End,
     /// Place nothing new on a node, and move its instances elsewhere.
-    DrainNode {
-        node: NodeName,
-    },
+    DrainNode { node: NodeName },
     /// Undo a drain.
-    UncordonNode {
-        node: NodeName,
-    },
+    UncordonNode { node: NodeName },
     /// Create a ticket that admits new members.
     CreateTicket {
         /// How long the ticket is valid.
@@ -323,9 +299,7 @@ pub enum Request {
         is_paused: Option<bool>,
     },
     /// Delete a workflow. Its runs continue.
-    DeleteWorkflow {
-        name: ServiceName,
-    },
+    DeleteWorkflow { name: ServiceName },
     /// Record an audit entry.
     NoteDeed(Box<NewDeed>),
     /// A join request from a non-member, with a ticket's secret.
@@ -352,9 +326,7 @@ pub enum Request {
     },
     /// Return what this process knows of its own runs of a cron spec. Not part of the view, because it changes with
     /// every run and is needed only while no ledger voter is reachable.
-    OwnRuns {
-        cron: ServiceName,
-    },
+    OwnRuns { cron: ServiceName },
     /// Explain why no node runs a job yet, as far as the nodes are the cause.
     WhyWaits(TaskBody),
 }

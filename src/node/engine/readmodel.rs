@@ -405,7 +405,8 @@ impl Engine {
             let (Some(reason), Some(like)) = (&revision.reason, revision.like) else { continue };
             if self.now.wall.since(revision.at) < OUTLIVED_SHOWN {
                 let undone = revision.parent.map_or(0, |parent| parent.number);
-                let text = format!("the update to revision {undone} failed and was rolled back to revision {like}: {reason}");
+                let text =
+                    format!("the update to revision {undone} failed and was rolled back to revision {like}: {reason}");
                 let hint = "fix the error and deploy again; `narun service history` shows both revisions";
                 tell(&service.name, ProblemCode::UndoneUpdate, text, hint);
             }
@@ -463,9 +464,7 @@ impl Engine {
             let Some(error) = one.error.as_ref().filter(|_| !is_well && !is_said) else { continue };
             let hint = match one.state {
                 InstanceState::Stopped => "`narun node info` shows the node's labels and whether it is drained",
-                InstanceState::Finished => {
-                    "it is not retried until `service start`, `service restart` or a new deploy"
-                }
+                InstanceState::Finished => "it is not retried until `service start`, `service restart` or a new deploy",
                 _ => "narun retries automatically; see `narun logs` for details",
             };
             let text = match one.state {

@@ -157,9 +157,7 @@ impl Engine {
         let Deploy { mut spec, images, acks, acks_timeout, dry_run, first_lines, files: new, stopped } = deploy;
         if matches!(spec.mode, RunMode::Job(_)) {
             let text = format!("`{}` is a job: jobs are submitted, not deployed", spec.name);
-            return Some(Err(
-                Refusal::new(RefusalCode::Invalid, text).hint("use `narun job submit --config FILE`")
-            ));
+            return Some(Err(Refusal::new(RefusalCode::Invalid, text).hint("use `narun job submit --config FILE`")));
         }
         let files = match self.check_deploy(&mut spec, &images, &new, acks, dry_run) {
             Ok(files) => files,
@@ -232,9 +230,8 @@ impl Engine {
         match programs::of_host(spec, images) {
             Some(program) => self.check_program(program)?,
             None if images.is_empty() => {
-                return Err(invalid(format!("`{}` has no binary", spec.name)).hint(
-                    "deploy a binary, or name a host program by its absolute path: `command: /usr/bin/...`",
-                ));
+                return Err(invalid(format!("`{}` has no binary", spec.name))
+                    .hint("deploy a binary, or name a host program by its absolute path: `command: /usr/bin/...`"));
             }
             None => {}
         }
@@ -247,7 +244,9 @@ impl Engine {
             // A dry run precedes the upload, so that nothing is transferred for a rejected deploy.
             if !dry_run && !self.copies.holds(&image.hash) {
                 let text = format!("the binary `{}` is not in this node's store", image.file_name);
-                return Err(Refusal::new(RefusalCode::NotFound, text).hint("upload it first, for example with `narun deploy`"));
+                return Err(
+                    Refusal::new(RefusalCode::NotFound, text).hint("upload it first, for example with `narun deploy`")
+                );
             }
         }
         if self.services.get(&spec.name).is_none() && self.services.iter().count() >= SERVICES_MAX {
@@ -274,9 +273,7 @@ impl Engine {
         let len = Revision::wish_len(spec, images, &files);
         if len > WISH_LEN_MAX {
             let text = format!("`{}` takes {len} bytes in the catalog; the limit is {WISH_LEN_MAX}", spec.name);
-            return Err(
-                Refusal::new(RefusalCode::Limit, text).hint("put long text in a file that the program reads")
-            );
+            return Err(Refusal::new(RefusalCode::Limit, text).hint("put long text in a file that the program reads"));
         }
         // Each node checks for a host program itself.
         if programs::of_host(spec, images).is_some() && !matches!(spec.placement, Placement::Named(_)) {

@@ -98,7 +98,9 @@ impl Tickets {
             Err(Refusal::new(RefusalCode::NotAllowed, format!("this ticket {what}"))
                 .hint("create a new ticket with `narun ticket create` on a member"))
         };
-        let Some(held) = self.held.get(&id).copied() else { return refuse("was revoked or was not issued by this node") };
+        let Some(held) = self.held.get(&id).copied() else {
+            return refuse("was revoked or was not issued by this node");
+        };
         if held.expires <= now {
             return refuse(&format!("expired at {}", held.expires));
         }

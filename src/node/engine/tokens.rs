@@ -62,7 +62,10 @@ impl Engine {
     fn check_run_as(&self, right: Right, run_as: &BTreeSet<String>) -> Result<(), Refusal> {
         let invalid = |text: String| Refusal::new(RefusalCode::Invalid, text);
         if right != Right::Operate && !run_as.is_empty() {
-            return Err(invalid(format!("users can be listed only for the right `operate`, not for `{}`", right.word())));
+            return Err(invalid(format!(
+                "users can be listed only for the right `operate`, not for `{}`",
+                right.word()
+            )));
         }
         if run_as.len() > USERS_MAX {
             return Err(invalid(format!("too many users ({}): the limit is {USERS_MAX}", run_as.len())));
@@ -74,8 +77,9 @@ impl Engine {
         }
         let is_own = |user: &&String| ["root", "0", &self.config.user].contains(&user.as_str());
         if let Some(own) = run_as.iter().find(is_own) {
-            let text =
-                format!("`{own}` has all of narun's privileges, so an `operate` token cannot run programs as that user");
+            let text = format!(
+                "`{own}` has all of narun's privileges, so an `operate` token cannot run programs as that user"
+            );
             return Err(invalid(text).hint("a token with the right `admin` can do everything"));
         }
         Ok(())

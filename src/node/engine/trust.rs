@@ -197,7 +197,10 @@ impl Engine {
         }
         let members_max = self.config.members_max;
         if self.cluster.members().len() >= members_max {
-            return Err(Refusal::new(RefusalCode::Limit, format!("the cluster is full: the limit is {members_max} members")));
+            return Err(Refusal::new(
+                RefusalCode::Limit,
+                format!("the cluster is full: the limit is {members_max} members"),
+            ));
         }
         if self.belonging.trust.admissions_made() >= ADMISSIONS_MAX {
             let text = format!("the cluster has reached its lifetime limit of {ADMISSIONS_MAX} admitted nodes");
@@ -303,9 +306,8 @@ impl Engine {
         }
         if self.cluster.connected().is_empty() {
             let text = "cannot leave: no other member is reachable to record it";
-            return Some(Err(Refusal::new(RefusalCode::Unavailable, text).hint(
-                "stop it with `narun stop`, then run `narun node remove` on another member",
-            )));
+            return Some(Err(Refusal::new(RefusalCode::Unavailable, text)
+                .hint("stop it with `narun stop`, then run `narun node remove` on another member")));
         }
         let name = self.config.name.clone();
         let delta = self.write_removal(self.me, &name, out);

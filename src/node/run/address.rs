@@ -227,13 +227,17 @@ fn hidden(listen: &str, bound: Option<SocketAddr>) -> Option<Remark> {
     let Some(bound) = bound else {
         return Some(Remark {
             message: format!("is waiting to listen on `{listen}`: this host does not have that address yet"),
-            hint: "other nodes cannot connect until the address exists; use `--listen` to choose another address".to_owned(),
+            hint: "other nodes cannot connect until the address exists; use `--listen` to choose another address"
+                .to_owned(),
         });
     };
     let host = listen.rsplit_once(':').map_or(listen, |(host, _)| host);
     let means_loopback = host == "localhost" || listen.parse::<SocketAddr>().is_ok();
     (bound.ip().is_loopback() && !means_loopback).then(|| Remark {
-        message: format!("listens on `{listen}`, which resolves to {} on this host: no other host can reach it", bound.ip()),
+        message: format!(
+            "listens on `{listen}`, which resolves to {} on this host: no other host can reach it",
+            bound.ip()
+        ),
         hint: format!("correct `{host}` in /etc/hosts, or pass a network address to `--listen`"),
     })
 }

@@ -64,7 +64,9 @@ impl SessionDoor for SessionStreams {
             if node != self.me {
                 let opened = self.transport.open(node, Protocol::Sessions).await;
                 let stream = opened.map_err(|error| match error {
-                    OpenError::Unsupported(_) => "it is still starting, or runs a version of narun older than 0.8".to_owned(),
+                    OpenError::Unsupported(_) => {
+                        "it is still starting, or runs a version of narun older than 0.8".to_owned()
+                    }
                     error => error.to_string(),
                 })?;
                 return Ok(Box::new(stream) as Box<dyn Duplex>);
@@ -121,7 +123,9 @@ impl Network for Links {
             match join::ask_standing(&transport, cluster, member, shown).await {
                 // Fails only when the node is stopping.
                 Ok(statements) => drop(inputs.send(Input::Network(NetworkEvent::Standing(statements))).await),
-                Err(error) => tracing::debug!(peer = %member.short(), %error, "no response to the membership proof request"),
+                Err(error) => {
+                    tracing::debug!(peer = %member.short(), %error, "no response to the membership proof request")
+                }
             }
         });
     }

@@ -21,10 +21,7 @@ use super::options::KeptHttp;
 pub enum HttpError {
     /// The address cannot be used.
     #[error("cannot serve the API on {address}: {}", why(cause))]
-    Bind {
-        address: SocketAddr,
-        cause: io::Error,
-    },
+    Bind { address: SocketAddr, cause: io::Error },
     /// The certificate cannot be used.
     #[error(transparent)]
     Tls(#[from] TlsError),

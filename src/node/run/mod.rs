@@ -110,10 +110,7 @@ const TAKEN_OVER_WITHIN: Duration = Duration::from_secs(10);
 pub enum RunError {
     /// The data directory cannot be created or found.
     #[error("cannot use the data directory {dir}: {cause}")]
-    DataDir {
-        dir: std::path::PathBuf,
-        cause: std::io::Error,
-    },
+    DataDir { dir: std::path::PathBuf, cause: std::io::Error },
     /// The process cannot be made non-dumpable.
     #[error("cannot protect the node's memory from other processes: {0}")]
     Dumpable(nix::Error),
@@ -147,10 +144,7 @@ pub enum RunError {
     Ledger(#[from] Stopped),
     /// The DNS address cannot be bound.
     #[error("cannot serve DNS on {address}: {}", why(cause))]
-    Dns {
-        address: SocketAddr,
-        cause: std::io::Error,
-    },
+    Dns { address: SocketAddr, cause: std::io::Error },
     /// The HTTPS listener cannot be opened.
     #[error(transparent)]
     Http(#[from] http::HttpError),
@@ -159,10 +153,7 @@ pub enum RunError {
     Transport(#[from] TransportError),
     /// The listen address cannot be resolved.
     #[error("cannot listen on `{address}`: {cause}")]
-    Address {
-        address: String,
-        cause: String,
-    },
+    Address { address: String, cause: String },
     /// The join request failed.
     #[error(transparent)]
     Join(#[from] JoinError),
@@ -174,9 +165,7 @@ pub enum RunError {
     AlreadyMember(std::path::PathBuf),
     /// The node has left or was removed, as detected at startup or while running.
     #[error("{gone}\n{hint}", hint = former::HINT)]
-    Gone {
-        gone: Gone,
-    },
+    Gone { gone: Gone },
     /// The files of the former membership cannot be moved aside.
     #[error("cannot move aside the files of the former membership in {dir}: {cause}")]
     Former {
@@ -196,9 +185,7 @@ pub enum RunError {
         missing: std::path::PathBuf,
     },
     /// The requested name differs from the name that the node was admitted under.
-    #[error(
-        "this node is `{is}` and cannot be started as `{asked}`\na node keeps the name that it was admitted under"
-    )]
+    #[error("this node is `{is}` and cannot be started as `{asked}`\na node keeps the name that it was admitted under")]
     OtherName {
         /// The node's name.
         is: NodeName,

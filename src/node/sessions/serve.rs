@@ -156,7 +156,9 @@ impl SessionServer {
                 let outputs = vec![(stdout.clone(), Output::Stdout), (stderr.clone(), Output::Stderr)];
                 (Input::Pipe(Some(stdin.clone())), outputs)
             }
-            _ => return Ok(Answer::Refused("the keeper did not return the command's input and output".to_owned(), None)),
+            _ => {
+                return Ok(Answer::Refused("the keeper did not return the command's input and output".to_owned(), None));
+            }
         };
         // The input is closed only once all references to it are dropped.
         drop(ends);

@@ -27,9 +27,7 @@ pub(super) fn detect(line: &[u8]) -> Result<Detected, PlatformError> {
         return bad("names an interpreter that is not valid UTF-8".to_owned());
     };
     if line.ends_with(b"\r") {
-        return bad(
-            "ends in a carriage return, which becomes part of the name; use Unix line endings".to_owned()
-        );
+        return bad("ends in a carriage return, which becomes part of the name; use Unix line endings".to_owned());
     }
     if path.contains('\0') {
         return bad("contains a NUL character".to_owned());

@@ -123,9 +123,7 @@ fn macho_programs_are_told_by_processor() {
 
     assert_eq!(refusal(&macho(little_64, Endian::Little, ARM64, 6)), "it is a shared library, not a program");
     assert!(refusal(&macho(little_64, Endian::Little, ARM64, 1)).contains("object file"));
-    assert!(
-        refusal(&macho(little_64, Endian::Little, 99, 2)).contains("darwin on the CPU with Mach-O number 0x63")
-    );
+    assert!(refusal(&macho(little_64, Endian::Little, 99, 2)).contains("darwin on the CPU with Mach-O number 0x63"));
 }
 
 #[test]

@@ -177,7 +177,9 @@ impl Part {
             return Err(self.drawn(from, to));
         }
         if self.kind == Kind::Day && range.starts_with("L-") {
-            return Err(format!("`{range}` is not supported; `L` is the last day, and `28` is the last day that every month has"));
+            return Err(format!(
+                "`{range}` is not supported; `L` is the last day, and `28` is the last day that every month has"
+            ));
         }
         if let Some(step) = step
             && range != "*"
@@ -265,7 +267,8 @@ impl Part {
     fn single(&self, item: &str) -> Result<Entry, String> {
         match self.kind {
             Kind::Day if item == "LW" => {
-                Err("`LW` is not supported; `L` is the last day, and `15W` is the weekday nearest to the 15th".to_owned())
+                Err("`LW` is not supported; `L` is the last day, and `15W` is the weekday nearest to the 15th"
+                    .to_owned())
             }
             Kind::Day if item == "L" => Ok(Entry::OfMonth(item.to_owned())),
             Kind::Day if item.ends_with('W') => {

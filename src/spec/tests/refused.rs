@@ -30,7 +30,10 @@ fn unknown_fields_are_refused_with_a_suggestion() {
     one_mistake("replcas: 3", "`replcas`: unknown field; did you mean `replicas`?");
     one_mistake("schedule: '@daily'", "`schedule`: unknown field; did you mean `cronSchedule`?");
     one_mistake("ports: [80]", "`ports[0]`: found `80`, expected a map, as in `ports: [{name: http}]`");
-    one_mistake("ports: ['8080:80']", "`ports[0]`: found text `8080:80`, expected a map, as in `ports: [{name: http}]`");
+    one_mistake(
+        "ports: ['8080:80']",
+        "`ports[0]`: found text `8080:80`, expected a map, as in `ports: [{name: http}]`",
+    );
     one_mistake("job_max_retries: 3", "`job_max_retries`: unknown field; did you mean `jobMaxRetries`?");
     one_mistake(
         "volumes: [a:/b]",
@@ -158,14 +161,8 @@ fn placement_keeps_its_rules() {
             "nodes: [{name: n1}, {name: n2}, {name: n1, replicas: 2}]",
             "`nodes[2].name`: `n1` is listed more than once; list each node only once in `nodes`",
         ),
-        (
-            "nodes: [{name: any}, {name: n1}]",
-            "`nodes[0].name`: `any` cannot be combined with other nodes",
-        ),
-        (
-            "nodes: [{name: n1}, {name: all}]",
-            "`nodes[1].name`: `all` cannot be combined with other nodes",
-        ),
+        ("nodes: [{name: any}, {name: n1}]", "`nodes[0].name`: `any` cannot be combined with other nodes"),
+        ("nodes: [{name: n1}, {name: all}]", "`nodes[1].name`: `all` cannot be combined with other nodes"),
         (
             "nodes: [{name: 'n 1'}]",
             "`nodes[0].name`: `n 1` holds ` `; a name is made of the letters a-z, digits, `-`, `_` and `.`",
@@ -188,7 +185,10 @@ fn environment_keeps_its_rules() {
             "env: [{name: NARUN_NODE_ID, value: x}]",
             "`env[0].name`: `NARUN_NODE_ID` is reserved: narun itself sets the variables that begin with `NARUN_`",
         ),
-        ("env: [{name: A, value: \"x\\0y\"}]", "`env[0].value`: contains a NUL character, which cannot be passed to a program"),
+        (
+            "env: [{name: A, value: \"x\\0y\"}]",
+            "`env[0].value`: contains a NUL character, which cannot be passed to a program",
+        ),
         ("args: [\"\\0\"]", "`args[0]`: contains a NUL character, which cannot be passed to a program"),
         ("env: [{name: A, value: [b]}]", "`env[0].value`: found a list, expected text"),
         ("env: [{name: A, valueFromSecret: ''}]", "`env[0].valueFromSecret`: must name a secret"),
@@ -237,7 +237,10 @@ fn cron_keeps_its_rules() {
         ("runMode: cron\ncronSchedule: '61 * * * *'", "`cronSchedule`: minute `61`: `61` is not a number from 0 to 59"),
         ("runMode: job\nreplicas: 2", "`replicas`: a job runs only once, expected 1"),
         ("queue: builds", "`queue`: applies only to jobs; requires `runMode: job`"),
-        ("runMode: job\ncronSchedule: '@daily'", "`cronSchedule`: applies only to cron specs; requires `runMode: cron`"),
+        (
+            "runMode: job\ncronSchedule: '@daily'",
+            "`cronSchedule`: applies only to cron specs; requires `runMode: cron`",
+        ),
         ("cronSchedule: '@daily'\nreplicas: 2", "`replicas`: a cron spec runs once per scheduled time, expected 1"),
         (
             "cronSchedule: '@daily'\nnodes: [{name: n1, replicas: 2}]",
@@ -442,17 +445,17 @@ fn what_is_not_carried_out_is_checked_all_the_same() {
         ("cronSchedule: '@daily'\nhealth: {tcp: {port: 1}}", "`health`: applies only to services"),
         ("cronSchedule: '@daily'\nmaxUnavailable: 2", "`maxUnavailable`: applies only to services"),
         ("sockets: [{name: a, address: ftp}]", "`sockets[0].address`: invalid listen address `ftp`"),
-        ("sockets: [{name: a, address: '80'}, {name: a, address: '81'}]", "`sockets[1].name`: `a` is listed more than once"),
+        (
+            "sockets: [{name: a, address: '80'}, {name: a, address: '81'}]",
+            "`sockets[1].name`: `a` is listed more than once",
+        ),
         (
             "sockets: [{name: a, address: '80'}, {name: b, address: '*:80'}]",
             "`sockets[1].address`: `[::]:80` is listed",
         ),
         ("preStart: ['', a]", "`preStart`: must name a program"),
         ("preStart: [mkdir -p x]", "`preStart`: `mkdir -p x` is a single string; expected a program and its arguments"),
-        (
-            "args: ['${NARUN_PORT_WEB}']",
-            "`args[0]`: refers to an undeclared port; add `ports: [{name: web}]`",
-        ),
+        ("args: ['${NARUN_PORT_WEB}']", "`args[0]`: refers to an undeclared port; add `ports: [{name: web}]`"),
         ("onChange: reload", "`onChange`: `reload` requires the field `reload`"),
         ("onChange: restart\nreload: [a]", "`reload`: requires `onChange: reload`"),
         ("cronSchedule: '@daily'\nsingleton: true", "`singleton`: applies only to services"),
@@ -467,7 +470,10 @@ fn what_is_not_carried_out_is_checked_all_the_same() {
         ("constraints: {labels: {'': a}}", "`constraints.labels.`: must not be empty"),
         ("constraints: {labels: {zone: 'a b'}}", "`constraints.labels.zone`: `a b` contains ` `"),
         ("constraints: {os: Plan9}", "`constraints.os`: `Plan9` contains `P`"),
-        ("constraints: {platform: linux/amd64, arch: arm64}", "`constraints.arch`: conflicts with `constraints.platform`"),
+        (
+            "constraints: {platform: linux/amd64, arch: arm64}",
+            "`constraints.arch`: conflicts with `constraints.platform`",
+        ),
         ("constraints: {coresMin: -1}", "`constraints.coresMin`: found `-1`, expected a whole number of at least 0"),
         ("constraints: {memoryMinMB: '64'}", "`constraints.memoryMinMB`: found text `64`, expected a whole number"),
         ("constraints: {landlockMin: 5000}", "`constraints.landlockMin`: found `5000`"),

@@ -94,12 +94,7 @@ const OF_STEPS: &[Field] = &[
     field("workspace", Own(WORKSPACE_SCHEMA), Unlike, "a working directory shared with other steps, on one node"),
     field("artifacts", Own(NAMES_SCHEMA), Unlike, "files and folders to save for later steps"),
     field("artifacts-from", Own(NAMES_SCHEMA), Unlike, "the steps whose artifacts this step receives"),
-    field(
-        "plan",
-        Own(r#"{"type": ["string", "object"]}"#),
-        Unlike,
-        "a file to save for a later step, encrypted",
-    ),
+    field("plan", Own(r#"{"type": ["string", "object"]}"#), Unlike, "a file to save for a later step, encrypted"),
     field(
         "apply",
         Text(&words::TEXT),

@@ -199,7 +199,10 @@ impl Reader {
         for (place, step) in steps.iter().enumerate() {
             let Some(combinations) = self.combinations(step, place) else { continue };
             if drafts.len() + combinations.len() > STEPS_MAX {
-                self.wrong("steps", format!("there are more than {STEPS_MAX} steps, counting each `matrix` combination"));
+                self.wrong(
+                    "steps",
+                    format!("there are more than {STEPS_MAX} steps, counting each `matrix` combination"),
+                );
                 return Vec::new();
             }
             for matrix in combinations {
@@ -224,7 +227,10 @@ impl Reader {
             None => return Some(combinations),
             Some(Node::Map(axes)) => axes,
             Some(other) => {
-                self.wrong(path, format!("found {}, expected a map, as in `matrix: {{os: [a, b]}}`", other.described()));
+                self.wrong(
+                    path,
+                    format!("found {}, expected a map, as in `matrix: {{os: [a, b]}}`", other.described()),
+                );
                 return None;
             }
         };

@@ -167,8 +167,7 @@ impl Workflow {
         }
         let len: usize = inputs.iter().map(|(name, value)| name.len() + value.len()).sum();
         if len > INPUTS_LEN_MAX {
-            let text =
-                format!("the inputs total {len} bytes; the limit is {INPUTS_LEN_MAX}, so use a file for more");
+            let text = format!("the inputs total {len} bytes; the limit is {INPUTS_LEN_MAX}, so use a file for more");
             mistakes.push(Mistake::new("inputs", text));
         }
         Mistakes::check(mistakes).map(|()| inputs)

@@ -34,8 +34,7 @@ pub fn read(bytes: &[u8]) -> Result<BTreeMap<String, String>, String> {
 }
 
 fn of_json(text: &str) -> Result<BTreeMap<String, String>, String> {
-    let fields: Map<String, Value> =
-        serde_json::from_str(text).map_err(|error| format!("invalid JSON: {error}"))?;
+    let fields: Map<String, Value> = serde_json::from_str(text).map_err(|error| format!("invalid JSON: {error}"))?;
     let output = |(name, value): (String, Value)| {
         check_name(&name)?;
         let value = match value {

@@ -123,7 +123,9 @@ pub(super) fn read(
     ]
     .map(|(path, is_set, given)| {
         let missing = inputs.iter().find(|input| is_set && is_alone(given, input));
-        missing.map(|input| Mistake::new(path, format!("this trigger does not set the input `{}`: add a default", input.name)))
+        missing.map(|input| {
+            Mistake::new(path, format!("this trigger does not set the input `{}`: add a default", input.name))
+        })
     });
     mistakes.extend(by_itself.into_iter().flatten());
     triggers

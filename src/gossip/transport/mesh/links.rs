@@ -387,7 +387,9 @@ impl Mesh {
         };
         match member.rival_of(connection, life) {
             None => self.welcome(key, connection, life, stream),
-            Some(_) if member.trial.is_some() => self.close(key, connection, "another process with the same key is being checked"),
+            Some(_) if member.trial.is_some() => {
+                self.close(key, connection, "another process with the same key is being checked")
+            }
             Some(standing) => {
                 let peer = member.peer;
                 member.trial = Some(Trial { connection, life, stream });
@@ -415,7 +417,9 @@ impl Mesh {
             if before != connection {
                 // A member opens a second link only after abandoning the connection of the first. It does not read from
                 // that connection or any older one.
-                self.close_those(key, "the member has moved to a newer connection", |one| one == before || one < connection);
+                self.close_those(key, "the member has moved to a newer connection", |one| {
+                    one == before || one < connection
+                });
             }
         }
     }

@@ -85,7 +85,8 @@ impl Store {
         let (mut seal, sealed) = Seal::open(path).map_err(io)?;
         let commits = store.contents.commits;
         if !is_new && origin == Origin::Own && sealed.is_some_and(|sealed| sealed > commits) {
-            let cause = "its last commit cannot be read, and falling back to an earlier one could lose this node's vote";
+            let cause =
+                "its last commit cannot be read, and falling back to an earlier one could lose this node's vote";
             return Err(StoreError::Damaged { path: path.to_owned(), cause: cause.to_owned() });
         }
         seal.note(commits);

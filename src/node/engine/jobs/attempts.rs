@@ -323,7 +323,10 @@ impl Engine {
 
     fn look_at_waiting(&self, name: RunId, id: &InstanceId, run: &Run, until: Mono) -> Verdict {
         let Some(rev) = self.revision_of(&name, id, run) else {
-            return Verdict::Fail(format!("revision {} of `{}` is no longer retained", run.revision.number, id.service));
+            return Verdict::Fail(format!(
+                "revision {} of `{}` is no longer retained",
+                run.revision.number, id.service
+            ));
         };
         if self.leftovers.is_removing(&id.service) || self.volumes.is_removing(&id.service) {
             return Verdict::Wait;

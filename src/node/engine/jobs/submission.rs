@@ -29,9 +29,7 @@ impl Engine {
         };
         if spec.has_volumes() {
             let text = "jobs cannot have volumes: each job runs in a new directory, which is removed when it finishes";
-            return Err(
-                Refusal::new(RefusalCode::Invalid, text).hint("write to a host path or to a server instead")
-            );
+            return Err(Refusal::new(RefusalCode::Invalid, text).hint("write to a host path or to a server instead"));
         }
         let files = self.check_deploy(&mut spec, &images, &new, 1, false)?;
         let blobs = blobs(&images, &files, self.me);

@@ -130,7 +130,10 @@ impl Reader {
             Some(Node::List(list)) if list.iter().all(|node| node.text().is_some()) => texts(given),
             Some(node) if node.text().is_some() => vec![node.text().unwrap_or_default().to_owned()],
             Some(other) => {
-                self.wrong(path, format!("found {}, expected steps, as in `artifacts-from: [build]`", other.described()));
+                self.wrong(
+                    path,
+                    format!("found {}, expected steps, as in `artifacts-from: [build]`", other.described()),
+                );
                 return Vec::new();
             }
         };

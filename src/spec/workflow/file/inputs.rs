@@ -65,14 +65,17 @@ impl Reader {
                     input.options = texts(tree::field(&fields, "options"));
                 }
                 Node::Null => {}
-                Node::List(_) => self.wrong(&path, "found a list, expected a default or a map with `type` and `default`"),
+                Node::List(_) => {
+                    self.wrong(&path, "found a list, expected a default or a map with `type` and `default`")
+                }
                 Node::Flag(..) => (input.kind, input.default) = (Kind::Flag, node.text().map(str::to_owned)),
                 Node::Whole(..) | Node::Fraction(..) => {
                     (input.kind, input.default) = (Kind::Number, node.text().map(str::to_owned));
                 }
                 Node::Text(text) if ["yes", "no", "on", "off"].contains(&text.to_lowercase().as_str()) => {
-                    let message =
-                        format!("`{text}` is a string, which counts as true: write `true`, `false` or `{{default: {text}}}`");
+                    let message = format!(
+                        "`{text}` is a string, which counts as true: write `true`, `false` or `{{default: {text}}}`"
+                    );
                     self.wrong(&path, message);
                 }
                 Node::Text(text) => input.default = Some(text.clone()),

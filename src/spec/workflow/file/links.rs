@@ -92,7 +92,10 @@ impl Reader {
                     let is_known = Outcome::ALL.iter().any(|outcome| outcome.word() == state);
                     if !is_known {
                         let states = Outcome::ALL.map(Outcome::word).join("`, `");
-                        self.wrong(path, format!("unknown step state `{}`: expected one of `{states}`", shortened(state)));
+                        self.wrong(
+                            path,
+                            format!("unknown step state `{}`: expected one of `{states}`", shortened(state)),
+                        );
                     }
                 }
                 for name in expression.names() {
