@@ -1,12 +1,12 @@
-# Scrapes all nodes that answer other hosts by HTTPS (`narun start --http 0.0.0.0:7471`), and all instances whose specification has
-# `metrics`. Any node knows them all; name two, so that one may be down.
+# Scrapes all nodes that accept remote connections (`narun start --http 0.0.0.0:7471`), and all instances whose
+# specification has `metrics`. Any node can list all targets; name two, so that discovery survives the loss of one.
 #
 #   narun token create --for prometheus --role read --ttl 365d > /etc/prometheus/narun.token
 
 scrape_configs:
   - job_name: narun
     authorization: { credentials_file: /etc/prometheus/narun.token }
-    # Nodes have certificates of their own making, unless `--http-certificate` gives them another.
+    # Node certificates are self-signed, unless you set `--http-certificate`.
     tls_config: { insecure_skip_verify: true }
     http_sd_configs:
       - url: https://n1.example:7471/v1/metrics/targets
