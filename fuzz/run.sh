@@ -21,7 +21,7 @@ RUSTFLAGS+=" -Cllvm-args=-sanitizer-coverage-trace-compares --cfg fuzzing"
 export RUSTFLAGS
 # Named, so that build scripts and macros, which run without libFuzzer, are built without coverage.
 host=$(rustc -vV | sed -n 's/^host: //p')
-nice -n 19 cargo build --locked --bins --target "$host"
+nice -n 19 cargo build --locked --examples --target "$host"
 
 found=()
 for target in "${targets[@]}"; do
@@ -29,7 +29,7 @@ for target in "${targets[@]}"; do
     learnt=$CARGO_TARGET_DIR/learnt/$target
     mkdir -p "$learnt" "artifacts/$target"
     echo "==> $target"
-    nice -n 19 "$CARGO_TARGET_DIR/$host/debug/$target" -max_total_time="$seconds" -rss_limit_mb=2048 -timeout=10 \
+    nice -n 19 "$CARGO_TARGET_DIR/$host/debug/examples/$target" -max_total_time="$seconds" -rss_limit_mb=2048 -timeout=10 \
         -artifact_prefix="artifacts/$target/" -print_final_stats=1 "$learnt" "corpus/$target" 2>&1 | tail -n 15 || found+=("$target")
 done
 if ((${#found[@]} > 0)); then

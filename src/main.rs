@@ -3,5 +3,5 @@
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
-    narun::cli::main()
+    narun_cli::main()
 }

@@ -16,25 +16,26 @@ use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use narun::crdt::admission::Peer;
-use narun::crdt::document::RevisionId;
-use narun::gossip::transport::{Transport, TransportConfig};
-use narun::ids::{NodeKey, RunId, ServiceName};
-use narun::ledger::command::{self, Claim, Decide, JobKey, LeaseKey, Reply, SessionId};
-use narun::ledger::leader::{Wanted, Wants};
-use narun::ledger::question::{Answer, Question};
-use narun::ledger::raft::store::Store;
-use narun::ledger::raft::streams::{Streams, serve};
-use narun::ledger::raft::{Ledger, Settings};
-use narun::ledger::run::{OnNodeLoss, Overlap, RunEnd, RunStatus, Trigger};
-use narun::ledger::time::Slot;
-use narun::ledger::voters::Candidate;
-use narun::node::identity::Identity;
-use narun::spec::schedule::{Schedule, Zone};
-use narun::time::{Mono, Now, Wall};
 use serde_json::json;
 use tokio::io::{AsyncBufReadExt, BufReader as AsyncReader, Lines, Stdin};
 use tokio::sync::mpsc;
+
+use narun_core::ids::{NodeKey, RunId, ServiceName};
+use narun_core::time::{Mono, Now, Wall};
+use narun_crdt::admission::Peer;
+use narun_crdt::document::RevisionId;
+use narun_gossip::transport::{Transport, TransportConfig};
+use narun_identity::Identity;
+use narun_ledger::command::{self, Claim, Decide, JobKey, LeaseKey, Reply, SessionId};
+use narun_ledger::leader::{Wanted, Wants};
+use narun_ledger::question::{Answer, Question};
+use narun_ledger::raft::store::Store;
+use narun_ledger::raft::streams::{Streams, serve};
+use narun_ledger::raft::{Ledger, Settings};
+use narun_ledger::run::{OnNodeLoss, Overlap, RunEnd, RunStatus, Trigger};
+use narun_ledger::time::Slot;
+use narun_ledger::voters::Candidate;
+use narun_spec::schedule::{Schedule, Zone};
 
 type Failure = Box<dyn Error + Send + Sync>;
 
@@ -196,7 +197,7 @@ fn claims(count: usize, folder: &Path) -> Result<(), Failure> {
 // ---- Claims: a node --------------------------------------------------------------------------------------------------
 
 async fn node(folder: &Path) -> Result<(), Failure> {
-    let (sender, mut inputs) = mpsc::channel(1_024);
+    let (sender, mut inputs) = mpsc::channel::<narun_gossip::event::NetworkEvent>(1_024);
     let identity = Identity::generate();
     let own = identity.key();
     let transport = Transport::start(TransportConfig { identity, listen: "127.0.0.1:0".parse()? }, sender).await?;

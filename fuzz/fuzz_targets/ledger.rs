@@ -1,5 +1,5 @@
 #![no_main]
 
 libfuzzer_sys::fuzz_target!(|bytes: &[u8]| {
-    narun::decoders::understands("ledger", bytes);
+    narun_decoders::understands("ledger", bytes);
 });

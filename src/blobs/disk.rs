@@ -4,13 +4,14 @@ use std::fs::{self, File};
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
-use super::store::{BlobError, file};
-use super::write_back::STEP_LEN;
-use crate::ids::BlobHash;
+use narun_core::ids::BlobHash;
+
+use crate::store::{BlobError, file};
+use crate::write_back::STEP_LEN;
 
 /// Copies a file to a new file, syncing as it goes except for the last `unsynced` bytes. File systems that can share
 /// blocks do so (copy_file_range(2)).
-pub(super) fn copy(mut from: &File, to: &Path, unsynced: u64) -> io::Result<File> {
+pub(crate) fn copy(mut from: &File, to: &Path, unsynced: u64) -> io::Result<File> {
     /// The disk is idle during each copy, so syncing after every step would be slow.
     const SYNC_EVERY: u64 = 4 * STEP_LEN;
     let mut copy = File::create_new(to)?;
@@ -23,23 +24,23 @@ pub(super) fn copy(mut from: &File, to: &Path, unsynced: u64) -> io::Result<File
 }
 
 /// Hashes the contents of a file.
-pub(super) fn hash_of(path: &Path) -> io::Result<BlobHash> {
+pub(crate) fn hash_of(path: &Path) -> io::Result<BlobHash> {
     Ok(BlobHash(*blake3::Hasher::new().update_reader(File::open(path)?)?.finalize().as_bytes()))
 }
 
 /// Syncs a file and durably renames it.
-pub(super) fn install(open: &File, from: &Path, to: &Path) -> Result<(), BlobError> {
+pub(crate) fn install(open: &File, from: &Path, to: &Path) -> Result<(), BlobError> {
     open.sync_all().map_err(|cause| file("sync", from, cause))?;
     fs::rename(from, to).map_err(|cause| file("create", to, cause))?;
     sync_folder(to.parent().expect("the path is inside the data directory"))
 }
 
-pub(super) fn sync_folder(folder: &Path) -> Result<(), BlobError> {
+pub(crate) fn sync_folder(folder: &Path) -> Result<(), BlobError> {
     File::open(folder).and_then(|open| open.sync_all()).map_err(|cause| file("sync", folder, cause))
 }
 
 /// Removes a file if it exists.
-pub(super) fn remove(path: &Path) -> Result<(), BlobError> {
+pub(crate) fn remove(path: &Path) -> Result<(), BlobError> {
     match fs::remove_file(path) {
         Err(cause) if cause.kind() != io::ErrorKind::NotFound => Err(file("remove", path, cause)),
         _ => Ok(()),
@@ -47,7 +48,7 @@ pub(super) fn remove(path: &Path) -> Result<(), BlobError> {
 }
 
 /// Lists the files in a directory, most recently modified first. Skips unreadable entries.
-pub(super) fn newest_first(folder: &Path) -> Vec<(PathBuf, fs::Metadata)> {
+pub(crate) fn newest_first(folder: &Path) -> Vec<(PathBuf, fs::Metadata)> {
     let entries = fs::read_dir(folder).into_iter().flatten().flatten();
     let mut files: Vec<_> = entries.filter_map(|entry| Some((entry.path(), entry.metadata().ok()?))).collect();
     files.sort_by_key(|(_, metadata)| std::cmp::Reverse(metadata.modified().ok()));
@@ -55,7 +56,7 @@ pub(super) fn newest_first(folder: &Path) -> Vec<(PathBuf, fs::Metadata)> {
 }
 
 /// Runs blocking work in a thread. The work starts immediately and continues if the caller is cancelled.
-pub(super) fn blocking<T: Send + 'static, F: FnOnce() -> T + Send + 'static>(work: F) -> impl Future<Output = T> {
+pub(crate) fn blocking<T: Send + 'static, F: FnOnce() -> T + Send + 'static>(work: F) -> impl Future<Output = T> {
     let working = tokio::task::spawn_blocking(work);
     async {
         match working.await.map_err(tokio::task::JoinError::try_into_panic) {

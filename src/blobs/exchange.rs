@@ -5,21 +5,23 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use tokio::sync::{Semaphore, mpsc, watch};
+use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinSet;
 
-use super::fetch::{FetchError, Order, fetch};
-use super::limits::Limits;
-use super::manifest::PIECE_LEN_MAX;
-use super::part::{PART_KEPT_FOR, Part};
-use super::plan::Urgency;
-use super::store::{BlobStore, MANIFESTS, locked};
-use super::swarm::Seeding;
-use super::throttle::Throttle;
-use super::{provide, streaming};
-use crate::gossip::transport::{Protocol, Transport};
-use crate::ids::{BlobHash, NodeKey};
-use crate::node::engine::input::{BlobEvent, Input};
+use narun_core::ids::{BlobHash, NodeKey};
+use narun_gossip::transport::{Protocol, Transport};
+use narun_sys::events::EventSender;
+
+use crate::event::BlobEvent;
+use crate::fetch::{FetchError, Order, fetch};
+use crate::limits::Limits;
+use crate::manifest::PIECE_LEN_MAX;
+use crate::part::{PART_KEPT_FOR, Part};
+use crate::plan::Urgency;
+use crate::store::{BlobStore, MANIFESTS, locked};
+use crate::swarm::Seeding;
+use crate::throttle::Throttle;
+use crate::{provide, streaming};
 
 /// Maximum number of concurrent fetches; more would only share the same link. Small blobs have a separate limit of the
 /// same size, so a script never waits behind a large binary.
@@ -37,12 +39,12 @@ const TIDY_EVERY: Duration = Duration::from_secs(30);
 /// The blob transfers of one node.
 #[derive(Debug)]
 pub struct Exchange {
-    pub(super) transport: Transport,
-    pub(super) store: BlobStore,
-    pub(super) limits: Limits,
-    pub(super) throttle: Throttle,
-    pub(super) seedings: Mutex<BTreeMap<BlobHash, Seeding>>,
-    inputs: mpsc::Sender<Input>,
+    pub(crate) transport: Transport,
+    pub(crate) store: BlobStore,
+    pub(crate) limits: Limits,
+    pub(crate) throttle: Throttle,
+    pub(crate) seedings: Mutex<BTreeMap<BlobHash, Seeding>>,
+    inputs: EventSender<BlobEvent>,
     received: AtomicU64,
     under_way: Mutex<BTreeMap<BlobHash, UnderWay>>,
     small_fetches: Semaphore,
@@ -72,7 +74,13 @@ pub struct Traffic {
 
 impl Exchange {
     /// Creates the exchange for an open store. Events are sent to `inputs`.
-    pub fn new(transport: Transport, store: BlobStore, limits: Limits, inputs: mpsc::Sender<Input>) -> Arc<Self> {
+    pub fn new(
+        transport: Transport,
+        store: BlobStore,
+        limits: Limits,
+        inputs: impl Into<EventSender<BlobEvent>>,
+    ) -> Arc<Self> {
+        let inputs = inputs.into();
         Arc::new(Self {
             transport,
             store,
@@ -181,7 +189,7 @@ impl Exchange {
     }
 
     /// Hashes the blobs that may be damaged and reports the damaged ones to the engine.
-    pub(super) async fn check_suspects(&self) {
+    pub(crate) async fn check_suspects(&self) {
         let suspects = std::mem::take(&mut *self.store.suspects());
         for hash in suspects {
             self.is_sound(hash).await;
@@ -203,7 +211,7 @@ impl Exchange {
     }
 
     /// Runs blocking work on a blob, and notifies the engine if the work finds the blob damaged.
-    pub(super) async fn examine<T: Send + 'static>(
+    pub(crate) async fn examine<T: Send + 'static>(
         &self,
         hash: BlobHash,
         work: impl FnOnce(&BlobStore) -> T + Send + 'static,
@@ -223,29 +231,29 @@ impl Exchange {
 
     /// Sends an event to the engine, unless the node is stopping.
     pub async fn report(&self, event: BlobEvent) {
-        let _ = self.inputs.send(Input::Blob(event)).await;
+        let _ = self.inputs.send(event).await;
     }
 
-    pub(super) fn count_received(&self, bytes: &[u8]) {
+    pub(crate) fn count_received(&self, bytes: &[u8]) {
         self.received.fetch_add(bytes.len() as u64, Ordering::Relaxed);
     }
 
     /// Records how much of a blob has been received from 0.4.0 nodes.
-    pub(super) fn note_streamed(&self, hash: &BlobHash, len: u64, size: u64) {
+    pub(crate) fn note_streamed(&self, hash: &BlobHash, len: u64, size: u64) {
         if let Some(fetch) = locked(&self.under_way).get_mut(hash) {
             fetch.streamed = u32::try_from(100 * len / size.max(1)).unwrap_or(100);
         }
     }
 
     /// Lets members fetch from a part while its fetch is running.
-    pub(super) fn share(&self, part: &Arc<Part>) {
+    pub(crate) fn share(&self, part: &Arc<Part>) {
         if let Some(fetch) = locked(&self.under_way).get_mut(&part.manifest().hash()) {
             fetch.part = Some(part.clone());
         }
     }
 
     /// Returns the part that a peer may fetch from, and adds the peer as a source for this node.
-    pub(super) fn trade_with(&self, peer: NodeKey, hash: &BlobHash) -> Option<Arc<Part>> {
+    pub(crate) fn trade_with(&self, peer: NodeKey, hash: &BlobHash) -> Option<Arc<Part>> {
         let under_way = locked(&self.under_way);
         let fetch = under_way.get(hash)?;
         // Notify the fetch even of a known peer, which may have restarted.

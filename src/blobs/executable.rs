@@ -8,11 +8,11 @@ use std::io;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
-use crate::ids::BlobHash;
+use narun_core::ids::BlobHash;
 
-use super::disk::{self, blocking, remove};
-use super::store::{BlobError, BlobStore, file};
-use super::write_back::{TRICKLED_LEN_MAX, Trickle};
+use crate::disk::{self, blocking, remove};
+use crate::store::{BlobError, BlobStore, file};
+use crate::write_back::{TRICKLED_LEN_MAX, Trickle};
 
 /// Executable by all, writable by none.
 const MODE: u32 = 0o555;
@@ -42,7 +42,7 @@ impl BlobStore {
     }
 
     /// Creates `bin/<hash>` without checking for free space.
-    pub(super) async fn export_executable(&self, hash: &BlobHash) -> Result<PathBuf, BlobError> {
+    pub(crate) async fn export_executable(&self, hash: &BlobHash) -> Result<PathBuf, BlobError> {
         let hash = *hash;
         self.in_thread(move |store| {
             let target = store.layout().executable(&hash);
@@ -71,7 +71,7 @@ impl BlobStore {
     }
 
     /// Returns the executables that were removed externally since the last call. Blocks.
-    pub(super) fn take_missing_executables(&self) -> Vec<BlobHash> {
+    pub(crate) fn take_missing_executables(&self) -> Vec<BlobHash> {
         let known = self.executables().clone().into_iter();
         known.filter(|hash| !self.layout().executable(hash).exists() && self.executables().remove(hash)).collect()
     }

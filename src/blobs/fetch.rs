@@ -14,15 +14,16 @@ use futures::stream::FuturesUnordered;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, interval, sleep};
 
+use narun_core::ids::{BlobHash, NodeKey};
+
 use self::source::Source;
-use super::exchange::Exchange;
-use super::manifest::Manifest;
-use super::part::Part;
-use super::plan::Urgency;
-use super::store::BlobError;
-use super::streaming;
-use super::swarm::{Action, Download, Event, Fault, Outcome, Request, TICK};
-use crate::ids::{BlobHash, NodeKey};
+use crate::exchange::Exchange;
+use crate::manifest::Manifest;
+use crate::part::Part;
+use crate::plan::Urgency;
+use crate::store::BlobError;
+use crate::streaming;
+use crate::swarm::{Action, Download, Event, Fault, Outcome, Request, TICK};
 
 /// How long to wait for a holder before also requesting the manifest from the next one.
 const NEXT_HOLDER_AFTER: Duration = Duration::from_secs(1);
@@ -57,16 +58,16 @@ fn listed(faults: &[(NodeKey, Fault)]) -> String {
 
 /// The inputs of a fetch that can change while it runs.
 #[derive(Clone, Debug)]
-pub(super) struct Order {
-    pub(super) holders: BTreeSet<NodeKey>,
+pub(crate) struct Order {
+    pub(crate) holders: BTreeSet<NodeKey>,
     /// Nodes that are fetching the blob from this node.
-    pub(super) peers: BTreeSet<NodeKey>,
-    pub(super) urgency: Urgency,
-    pub(super) is_cancelled: bool,
+    pub(crate) peers: BTreeSet<NodeKey>,
+    pub(crate) urgency: Urgency,
+    pub(crate) is_cancelled: bool,
 }
 
 /// On success, the blob is complete, verified and durable.
-pub(super) async fn fetch(
+pub(crate) async fn fetch(
     exchange: &Arc<Exchange>,
     hash: BlobHash,
     size: u64,

@@ -4,21 +4,19 @@ use std::io;
 
 use tokio::io::{AsyncRead, AsyncReadExt};
 
-use super::swarm::Portion;
+use crate::swarm::Portion;
 
 /// Maximum frame length. An offer takes at most 1 KiB, a portion 5 KiB.
 const FRAME_LEN_MAX: usize = 16 << 10;
 
 /// Encodes a message as a frame.
-pub(crate) fn frame(message: &impl minicbor::Encode<()>) -> Vec<u8> {
+pub fn frame(message: &impl minicbor::Encode<()>) -> Vec<u8> {
     let body = minicbor::to_vec(message).expect("encoding into memory cannot fail");
     [&(body.len() as u32).to_be_bytes(), &body[..]].concat()
 }
 
 /// Reads the next message. Returns `None` if the stream ends before the message starts.
-pub(crate) async fn read<T: for<'b> minicbor::Decode<'b, ()>>(
-    reader: &mut (impl AsyncRead + Unpin),
-) -> io::Result<Option<T>> {
+pub async fn read<T: for<'b> minicbor::Decode<'b, ()>>(reader: &mut (impl AsyncRead + Unpin)) -> io::Result<Option<T>> {
     let mut header = [0; 4];
     match reader.read(&mut header).await? {
         0 => return Ok(None),
@@ -32,11 +30,7 @@ pub(crate) async fn read<T: for<'b> minicbor::Decode<'b, ()>>(
 }
 
 /// Reads the data that follows a portion's frame. `size` is the size of the blob.
-pub(crate) async fn read_portion(
-    reader: &mut (impl AsyncRead + Unpin),
-    portion: &Portion,
-    size: u64,
-) -> io::Result<Vec<u8>> {
+pub async fn read_portion(reader: &mut (impl AsyncRead + Unpin), portion: &Portion, size: u64) -> io::Result<Vec<u8>> {
     read_bytes(reader, portion.checked_len(size).ok_or_else(|| invalid("byte range is outside the blob"))?).await
 }
 

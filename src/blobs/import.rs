@@ -4,11 +4,11 @@ use std::io::Write;
 
 use tokio::io::{AsyncRead, AsyncReadExt};
 
-use crate::ids::BlobHash;
+use narun_core::ids::BlobHash;
 
-use super::manifest::Builder;
-use super::store::{BlobError, BlobStore};
-use super::write_back::WriteBack;
+use crate::manifest::Builder;
+use crate::store::{BlobError, BlobStore};
+use crate::write_back::WriteBack;
 
 /// Size of the read buffer.
 const BUFFER_LEN: u64 = 1 << 20;

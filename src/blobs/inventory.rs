@@ -2,8 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use super::plan::Sweep;
-use crate::ids::BlobHash;
+use narun_core::ids::BlobHash;
+
+use crate::plan::Sweep;
 
 /// Why a node has a blob.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, minicbor::Encode, minicbor::Decode)]

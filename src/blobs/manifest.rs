@@ -14,8 +14,9 @@ use std::ops::Range;
 use blake3::hazmat::{ChainingValue, HasherExt, Mode, merge_subtrees_non_root, merge_subtrees_root};
 use fastcdc::v2020::FastCDC;
 
-use super::limits::BLOB_LEN_MAX;
-use crate::ids::BlobHash;
+use narun_core::ids::BlobHash;
+
+use crate::limits::BLOB_LEN_MAX;
 
 /// Minimum piece length. Below it, message overhead would exceed the cost of the data.
 pub const PIECE_LEN_MIN: u64 = 64 << 10;
@@ -233,8 +234,9 @@ impl Write for Builder {
 mod tests {
     use proptest::prelude::*;
 
+    use narun_sys::testing::noise;
+
     use super::*;
-    use crate::blobs::noise;
 
     #[test]
     fn pieces_add_up_to_the_hash_of_the_whole() {

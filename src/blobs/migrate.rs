@@ -13,15 +13,16 @@ use iroh_blobs::api::Tag;
 use iroh_blobs::{Hash, HashAndFormat};
 use redb::{Database, ReadableDatabase, ReadableTable, TableDefinition, TableError};
 
-use super::disk;
-use super::store::{BlobError, BlobStore, WHOLE};
-use crate::ids::BlobHash;
+use narun_core::ids::BlobHash;
+
+use crate::disk;
+use crate::store::{BlobError, BlobStore, WHOLE};
 
 const TAGS: TableDefinition<Tag, HashAndFormat> = TableDefinition::new("tags-0");
 const INLINE_DATA: TableDefinition<Hash, &[u8]> = TableDefinition::new("inline-data-0");
 
 impl BlobStore {
-    pub(super) fn migrate(&self) -> Result<(), BlobError> {
+    pub(crate) fn migrate(&self) -> Result<(), BlobError> {
         let (database, data) = (self.folder("blobs.db"), self.folder("data"));
         if !database.exists() {
             return Ok(());
@@ -69,9 +70,10 @@ fn parse_tag(name: &[u8]) -> Option<(BlobHash, u64)> {
 mod tests {
     use iroh_blobs::store::fs::FsStore;
 
+    use narun_core::layout::Layout;
+    use narun_sys::testing::noise;
+
     use super::*;
-    use crate::blobs::noise;
-    use crate::node::layout::Layout;
 
     #[tokio::test]
     async fn all_whole_blobs_of_an_old_store_are_kept_also_after_an_interruption() {

@@ -15,13 +15,14 @@ use std::time::Duration;
 use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
 use tokio::sync::watch;
 
-use super::disk::{self, blocking};
-use super::manifest::{Manifest, piece_count, piece_range};
-use super::reuse::Reusable;
-use super::store::{BlobError, BlobStore, PARTS, file, locked};
-use super::swarm::{PieceSet, Portion};
-use super::write_back::WriteBack;
-use crate::ids::BlobHash;
+use narun_core::ids::BlobHash;
+
+use crate::disk::{self, blocking};
+use crate::manifest::{Manifest, piece_count, piece_range};
+use crate::reuse::Reusable;
+use crate::store::{BlobError, BlobStore, PARTS, file, locked};
+use crate::swarm::{PieceSet, Portion};
+use crate::write_back::WriteBack;
 
 /// How long an idle part is kept: an upload interrupted in the evening can resume in the morning.
 pub const PART_KEPT_FOR: Duration = Duration::from_secs(24 * 3600);
@@ -37,10 +38,10 @@ const CACHED_LEN_MAX: u64 = 256 << 20;
 const EVICT_EVERY: u32 = 16;
 
 /// The parts in use, by path. The inner lock is held while a part is opened or completed.
-pub(super) type OpenParts = Mutex<BTreeMap<PathBuf, Weak<Claim>>>;
+pub(crate) type OpenParts = Mutex<BTreeMap<PathBuf, Weak<Claim>>>;
 
 /// Keeps a file in `parts/` from being removed.
-pub(super) type Claim = Mutex<Weak<Part>>;
+pub(crate) type Claim = Mutex<Weak<Part>>;
 
 /// An open part. Several transfers may share it.
 #[derive(Debug)]
@@ -102,7 +103,7 @@ impl BlobStore {
         .await
     }
 
-    pub(super) fn claim(&self, path: &Path) -> Arc<Claim> {
+    pub(crate) fn claim(&self, path: &Path) -> Arc<Claim> {
         let mut open = locked(self.open_parts());
         open.retain(|_, claim| claim.strong_count() > 0);
         let claim: Arc<Claim> = open.get(path).and_then(Weak::upgrade).unwrap_or_default();
@@ -175,27 +176,27 @@ impl Part {
         .await
     }
 
-    pub(super) fn missing_len(&self) -> usize {
+    pub(crate) fn missing_len(&self) -> usize {
         self.missing().iter().filter_map(|portion| portion.checked_len(self.manifest.size())).sum()
     }
 
     /// The percentage of pieces that are verified.
-    pub(super) fn percent(&self) -> u32 {
+    pub(crate) fn percent(&self) -> u32 {
         100 * self.here.borrow().len() / piece_count(self.manifest.size())
     }
 
     /// Subscribes to the set of verified pieces.
-    pub(super) fn here(&self) -> watch::Receiver<PieceSet> {
+    pub(crate) fn here(&self) -> watch::Receiver<PieceSet> {
         self.here.subscribe()
     }
 
     /// Returns a file handle for reading verified pieces.
-    pub(super) fn file(&self) -> io::Result<File> {
+    pub(crate) fn file(&self) -> io::Result<File> {
         self.file.try_clone()
     }
 
     /// The portion to request to complete a piece.
-    pub(super) fn wanted(&self, piece: u32) -> Portion {
+    pub(crate) fn wanted(&self, piece: u32) -> Portion {
         Portion { piece, ranges: locked(&self.gaps).get(&piece).cloned().unwrap_or_else(|| vec![self.range(piece)]) }
     }
 
@@ -296,7 +297,7 @@ impl Part {
 }
 
 /// Appends a range of `file` to `bytes`.
-pub(super) fn read_onto(bytes: &mut Vec<u8>, file: &File, range: &Range<u64>) -> io::Result<()> {
+pub(crate) fn read_onto(bytes: &mut Vec<u8>, file: &File, range: &Range<u64>) -> io::Result<()> {
     let at = bytes.len();
     bytes.resize(at + (range.end - range.start) as usize, 0);
     file.read_exact_at(&mut bytes[at..], range.start)

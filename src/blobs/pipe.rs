@@ -12,7 +12,7 @@ const BUFFER_LEN: usize = 256 << 10;
 const BUFFERS_MAX: usize = 4;
 
 /// Runs `write` in a thread. An error from `write` is the last item. Dropping the stream makes the next write fail.
-pub(crate) fn written_by(
+pub fn written_by(
     write: impl FnOnce(&mut dyn Write) -> io::Result<()> + Send + 'static,
 ) -> BoxStream<'static, io::Result<Bytes>> {
     let (sender, mut buffers) = mpsc::channel(BUFFERS_MAX);

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::ids::{BlobHash, NodeKey};
+use narun_core::ids::{BlobHash, NodeKey};
 
 /// Number of copies of each binary of a retained revision, given enough nodes: one may be lost while another is down.
 pub const COPIES: usize = 3;

@@ -9,21 +9,22 @@ use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-use super::disk::blocking;
-use super::exchange::Exchange;
-use super::frames::{self, frame, invalid};
-use super::manifest::piece_range;
-use super::part::read_onto;
-use super::store::{BlobStore, locked};
-use super::swarm::{OFFER_EVERY, PieceSet, Reply, Request, Seeding, Welcome};
-use super::throttle::TAKER_STALL_MAX;
-use crate::ids::{BlobHash, NodeKey};
+use narun_core::ids::{BlobHash, NodeKey};
+
+use crate::disk::blocking;
+use crate::exchange::Exchange;
+use crate::frames::{self, frame, invalid};
+use crate::manifest::piece_range;
+use crate::part::read_onto;
+use crate::store::{BlobStore, locked};
+use crate::swarm::{OFFER_EVERY, PieceSet, Reply, Request, Seeding, Welcome};
+use crate::throttle::TAKER_STALL_MAX;
 
 /// Number of requests handled concurrently: the next pieces are read from disk while one is sent.
 const REQUESTS_AT_ONCE: usize = 3;
 
 /// Serves one stream.
-pub(super) async fn answer(
+pub(crate) async fn answer(
     exchange: Arc<Exchange>,
     taker: NodeKey,
     stream: impl AsyncRead + AsyncWrite + Send,

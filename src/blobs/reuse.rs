@@ -7,10 +7,11 @@ use std::fs::File;
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
 
-use super::disk::newest_first;
-use super::manifest::{ChunkId, Manifest};
-use super::store::{BlobStore, MANIFESTS, WHOLE, parse_name};
-use crate::ids::BlobHash;
+use narun_core::ids::BlobHash;
+
+use crate::disk::newest_first;
+use crate::manifest::{ChunkId, Manifest};
+use crate::store::{BlobStore, MANIFESTS, WHOLE, parse_name};
 
 /// Maximum total size of the manifests searched: enough for 50 GiB of blobs, in about 0.1 s. For a smaller blob the
 /// limit is the blob's size, because fetching it would be faster.
@@ -21,7 +22,7 @@ const BASES_MAX: usize = 32;
 
 /// The locations of a new blob's data in local blobs.
 #[derive(Debug, Default)]
-pub(super) struct Reusable {
+pub(crate) struct Reusable {
     bases: Vec<(BlobHash, File)>,
     /// In the order of the new blob.
     runs: Vec<Run>,
@@ -36,7 +37,7 @@ struct Run {
 }
 
 impl Reusable {
-    pub(super) fn find(store: &BlobStore, manifest: &Manifest) -> Self {
+    pub(crate) fn find(store: &BlobStore, manifest: &Manifest) -> Self {
         let mut this = Self::default();
         let places = this.search(store, manifest);
         for (chunk @ (_, len), start) in manifest.chunks() {
@@ -53,13 +54,13 @@ impl Reusable {
     }
 
     /// The blobs that chunks are reused from.
-    pub(super) fn bases(&self) -> Vec<BlobHash> {
+    pub(crate) fn bases(&self) -> Vec<BlobHash> {
         self.bases.iter().map(|(hash, _)| *hash).collect()
     }
 
     /// Returns the unverified data for a range of the new blob, and the gaps in it. `None` if none of the range is
     /// available locally.
-    pub(super) fn read(&self, range: &Range<u64>) -> Option<(Vec<u8>, Vec<Range<u64>>)> {
+    pub(crate) fn read(&self, range: &Range<u64>) -> Option<(Vec<u8>, Vec<Range<u64>>)> {
         let runs = &self.runs[self.runs.partition_point(|run| run.target.end <= range.start)..];
         let mut runs = runs.iter().take_while(|run| run.target.start < range.end).peekable();
         runs.peek()?;

@@ -8,16 +8,15 @@ use futures::future::{BoxFuture, Shared};
 use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
 
-use crate::exec::checks::open_left;
-use crate::ids::{BlobHash, NodeKey, RunId};
-use crate::node::engine::input::BlobEvent;
-use crate::node::shells::Blobs;
-use crate::spec::workflow::recipe::places;
+use narun_core::ids::{BlobHash, NodeKey, RunId};
+use narun_folders::open_left;
+use narun_spec::workflow::recipe::places;
 
-use super::exchange::Exchange;
-use super::limits::BLOB_LEN_MAX;
-use super::plan::{Sweep, Urgency};
-use super::store::{BlobError, locked};
+use crate::event::BlobEvent;
+use crate::exchange::Exchange;
+use crate::limits::BLOB_LEN_MAX;
+use crate::plan::{Sweep, Urgency};
+use crate::store::{BlobError, locked};
 
 /// Maximum number of executables created concurrently. Each hashes and copies at full disk speed.
 pub const EXECUTABLES_MAX: usize = 2;
@@ -66,6 +65,20 @@ impl BlobShell {
             work(this).await;
         })
     }
+}
+
+/// Holds blobs.
+pub trait Blobs {
+    /// Fetches a blob from members. A second call for a fetch in progress adds its sources and urgency.
+    fn fetch(&mut self, hash: BlobHash, size: u64, from: Vec<NodeKey>, urgency: Urgency);
+    /// Cancels a fetch, which then fails. Verified pieces are kept.
+    fn cancel_fetch(&mut self, hash: BlobHash);
+    /// Creates the verified executable `bin/<hash>`.
+    fn make_executable(&mut self, hash: BlobHash);
+    /// Removes a blob or its executable.
+    fn sweep(&mut self, hash: BlobHash, what: Sweep);
+    /// Stores as a blob the archive that an attempt left in its working directory. The file stays in place.
+    fn store_archive(&mut self, attempt: RunId, work_dir: PathBuf);
 }
 
 impl Blobs for BlobShell {

@@ -19,12 +19,12 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use nix::sys::statvfs::statvfs;
 use tempfile::NamedTempFile;
 
-use crate::ids::BlobHash;
-use crate::node::layout::Layout;
+use narun_core::ids::BlobHash;
+use narun_core::layout::Layout;
 
-use super::disk::{self, blocking};
-use super::manifest::{Manifest, piece_count};
-use super::part::OpenParts;
+use crate::disk::{self, blocking};
+use crate::manifest::{Manifest, piece_count};
+use crate::part::OpenParts;
 
 /// Disk space that an import or a fetch leaves free, because a full disk would stop the node's databases.
 pub const DISK_RESERVE: u64 = 4 << 20;
@@ -32,10 +32,10 @@ pub const DISK_RESERVE: u64 = 4 << 20;
 /// Minimum number of free inodes: enough for a blob, its executable and the first start of an instance.
 pub const FILES_RESERVE: u64 = 16;
 
-pub(super) const WHOLE: &str = "whole";
-pub(super) const PARTS: &str = "parts";
-pub(super) const MANIFESTS: &str = "manifests";
-pub(super) const TREES: &str = "trees";
+pub(crate) const WHOLE: &str = "whole";
+pub(crate) const PARTS: &str = "parts";
+pub(crate) const MANIFESTS: &str = "manifests";
+pub(crate) const TREES: &str = "trees";
 const TEMP: &str = "temp";
 
 /// An error from the blob store.
@@ -154,7 +154,7 @@ impl BlobStore {
     }
 
     /// Creates missing directories. Blocks.
-    pub(super) fn make_folders(&self) -> Result<(), BlobError> {
+    pub(crate) fn make_folders(&self) -> Result<(), BlobError> {
         let _changing = locked(&self.inner.changing);
         let is_new = !self.folder(WHOLE).exists();
         let own = [WHOLE, PARTS, MANIFESTS, TREES, TEMP].map(|name| self.folder(name));
@@ -199,7 +199,7 @@ impl BlobStore {
 /// Helpers for the other blob modules. Those that access the disk block.
 impl BlobStore {
     /// Runs blocking work on the store.
-    pub(super) fn in_thread<T: Send + 'static, F: FnOnce(&Self) -> T + Send + 'static>(
+    pub(crate) fn in_thread<T: Send + 'static, F: FnOnce(&Self) -> T + Send + 'static>(
         &self,
         work: F,
     ) -> impl Future<Output = T> + use<T, F> {
@@ -207,39 +207,39 @@ impl BlobStore {
         blocking(move || work(&store))
     }
 
-    pub(super) fn layout(&self) -> &Layout {
+    pub(crate) fn layout(&self) -> &Layout {
         &self.inner.layout
     }
 
-    pub(super) fn open_parts(&self) -> &OpenParts {
+    pub(crate) fn open_parts(&self) -> &OpenParts {
         &self.inner.parts
     }
 
-    pub(super) fn folder(&self, name: &str) -> PathBuf {
+    pub(crate) fn folder(&self, name: &str) -> PathBuf {
         self.layout().blobs().join(name)
     }
 
-    pub(super) fn path(&self, folder: &str, hash: &BlobHash, size: u64) -> PathBuf {
+    pub(crate) fn path(&self, folder: &str, hash: &BlobHash, size: u64) -> PathBuf {
         self.folder(folder).join(format!("{hash}.{size}"))
     }
 
     /// Creates a file that is removed unless it is renamed.
-    pub(super) fn temporary(&self) -> Result<NamedTempFile, BlobError> {
+    pub(crate) fn temporary(&self) -> Result<NamedTempFile, BlobError> {
         NamedTempFile::new_in(self.folder(TEMP)).map_err(|cause| self.write_error(&self.folder(TEMP), cause))
     }
 
     /// Fails if there is no space for `wanted` more bytes.
-    pub(super) fn check_space(&self, wanted: u64) -> Result<(), BlobError> {
+    pub(crate) fn check_space(&self, wanted: u64) -> Result<(), BlobError> {
         check_room(self.layout().root(), wanted)
     }
 
     /// Converts a write error, reporting a full disk as such.
-    pub(super) fn write_error(&self, path: &Path, cause: io::Error) -> BlobError {
+    pub(crate) fn write_error(&self, path: &Path, cause: io::Error) -> BlobError {
         self.check_space(0).err().unwrap_or_else(|| file("write", path, cause))
     }
 
     /// Commits a fully verified file as a complete blob.
-    pub(super) fn commit(&self, open: &File, path: &Path, manifest: &Manifest) -> Result<(), BlobError> {
+    pub(crate) fn commit(&self, open: &File, path: &Path, manifest: &Manifest) -> Result<(), BlobError> {
         let (hash, size) = (manifest.hash(), manifest.size());
         // Sync before taking the lock, so that the slow sync blocks no other task.
         open.sync_data().map_err(|cause| file("sync", path, cause))?;
@@ -253,7 +253,7 @@ impl BlobStore {
     }
 
     /// Opens a complete blob and returns its size. Demotes the blob if its file was removed or truncated.
-    pub(super) fn open_whole(&self, hash: &BlobHash) -> Result<(File, u64), BlobError> {
+    pub(crate) fn open_whole(&self, hash: &BlobHash) -> Result<(File, u64), BlobError> {
         let size = self.size(hash).ok_or(BlobError::Missing(*hash))?;
         let path = self.path(WHOLE, hash, size);
         match File::open(&path).and_then(|open| Ok((open.metadata()?.len(), open))) {
@@ -267,7 +267,7 @@ impl BlobStore {
     }
 
     /// Demotes and returns the blobs whose files were removed or truncated, and recreates missing directories.
-    pub(super) fn take_missing(&self) -> Vec<BlobHash> {
+    pub(crate) fn take_missing(&self) -> Vec<BlobHash> {
         // The next operation that needs a directory reports the error.
         let _ = self.make_folders();
         let all = self.list().into_iter().map(|(hash, _)| hash);
@@ -275,24 +275,24 @@ impl BlobStore {
     }
 
     /// The executables that were reported as ready.
-    pub(super) fn executables(&self) -> MutexGuard<'_, BTreeSet<BlobHash>> {
+    pub(crate) fn executables(&self) -> MutexGuard<'_, BTreeSet<BlobHash>> {
         locked(&self.inner.executables)
     }
 
     /// Blobs that may have supplied corrupt data to a similar blob and have not been hashed since.
-    pub(super) fn suspects(&self) -> MutexGuard<'_, BTreeSet<BlobHash>> {
+    pub(crate) fn suspects(&self) -> MutexGuard<'_, BTreeSet<BlobHash>> {
         locked(&self.inner.suspects)
     }
 
     /// Hashes a complete blob, and demotes it if it is damaged.
-    pub(super) fn verify(&self, hash: &BlobHash) -> Result<(), BlobError> {
+    pub(crate) fn verify(&self, hash: &BlobHash) -> Result<(), BlobError> {
         let (_, size) = self.open_whole(hash)?;
         let path = self.path(WHOLE, hash, size);
         self.expect_hash(hash, size, disk::hash_of(&path).map_err(|cause| file("read", &path, cause))?)
     }
 
     /// Demotes the blob and fails if `found` is not its hash.
-    pub(super) fn expect_hash(&self, hash: &BlobHash, size: u64, found: BlobHash) -> Result<(), BlobError> {
+    pub(crate) fn expect_hash(&self, hash: &BlobHash, size: u64, found: BlobHash) -> Result<(), BlobError> {
         if found == *hash {
             return Ok(());
         }
@@ -312,7 +312,7 @@ impl BlobStore {
     }
 
     /// Returns the manifest of a complete blob, building it if necessary.
-    pub(super) fn manifest(&self, hash: &BlobHash) -> Result<Manifest, BlobError> {
+    pub(crate) fn manifest(&self, hash: &BlobHash) -> Result<Manifest, BlobError> {
         let (open, size) = self.open_whole(hash)?;
         if let Some(manifest) = self.stored_manifest(hash, size) {
             return Ok(manifest);
@@ -328,17 +328,17 @@ impl BlobStore {
     }
 
     /// Returns the manifest if it is available without reading the blob.
-    pub(super) fn stored_manifest(&self, hash: &BlobHash, size: u64) -> Option<Manifest> {
+    pub(crate) fn stored_manifest(&self, hash: &BlobHash, size: u64) -> Option<Manifest> {
         let stored = || Manifest::decode(&fs::read(self.path(MANIFESTS, hash, size)).ok()?);
         Manifest::implied(*hash, size).or_else(stored).filter(|manifest| manifest.hash() == *hash)
     }
 
-    pub(super) fn deriving(&self) -> MutexGuard<'_, ()> {
+    pub(crate) fn deriving(&self) -> MutexGuard<'_, ()> {
         locked(&self.inner.deriving)
     }
 
     /// Stores derived data without syncing it. The reader verifies it.
-    pub(super) fn cache(&self, path: &Path, bytes: &[u8]) {
+    pub(crate) fn cache(&self, path: &Path, bytes: &[u8]) {
         let stored = NamedTempFile::new_in(self.folder(TEMP)).and_then(|mut temporary| {
             temporary.write_all(bytes)?;
             Ok(temporary.persist(path)?)
@@ -368,17 +368,17 @@ pub fn check_room(path: &Path, wanted: u64) -> Result<(), BlobError> {
 }
 
 /// Parses the hash and size from a file name.
-pub(super) fn parse_name(path: &Path) -> Option<(BlobHash, u64)> {
+pub(crate) fn parse_name(path: &Path) -> Option<(BlobHash, u64)> {
     let (hash, size) = path.file_name()?.to_str()?.split_once('.')?;
     Some((hash.parse().ok()?, size.parse().ok()?))
 }
 
-pub(super) fn file(what: &'static str, path: &Path, cause: io::Error) -> BlobError {
+pub(crate) fn file(what: &'static str, path: &Path, cause: io::Error) -> BlobError {
     BlobError::File { what, path: path.to_owned(), cause }
 }
 
 /// Ignores poisoning: no blob lock guards state that a panic could leave inconsistent.
-pub(super) fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+pub(crate) fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 

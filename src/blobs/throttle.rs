@@ -9,7 +9,7 @@ use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep_until, timeout};
 
 /// How long a receiver may stall: longer than it would wait for a sender.
-pub(super) const TAKER_STALL_MAX: Duration = Duration::from_secs(30);
+pub(crate) const TAKER_STALL_MAX: Duration = Duration::from_secs(30);
 
 /// Under a limit, streams take turns this many times per second, so that even with hundreds of streams none times out.
 const TURNS_PER_SECOND: u64 = 64;
@@ -19,7 +19,7 @@ const CREDIT_MAX: Duration = Duration::from_millis(20);
 
 /// The rate limiter for all outgoing blob data of a node.
 #[derive(Debug)]
-pub(super) struct Throttle {
+pub(crate) struct Throttle {
     /// Bytes per second.
     rate: Option<u64>,
     next_turn: Mutex<Instant>,
@@ -27,16 +27,16 @@ pub(super) struct Throttle {
 }
 
 impl Throttle {
-    pub(super) fn new(rate: Option<u64>) -> Self {
+    pub(crate) fn new(rate: Option<u64>) -> Self {
         Self { rate, next_turn: Mutex::new(Instant::now()), sent: AtomicU64::new(0) }
     }
 
     /// Bytes sent since the node started.
-    pub(super) fn sent(&self) -> u64 {
+    pub(crate) fn sent(&self) -> u64 {
         self.sent.load(Ordering::Relaxed)
     }
 
-    pub(super) async fn send(&self, writer: &mut (impl AsyncWrite + Unpin), bytes: &[u8]) -> io::Result<()> {
+    pub(crate) async fn send(&self, writer: &mut (impl AsyncWrite + Unpin), bytes: &[u8]) -> io::Result<()> {
         let turn_len = self.rate.map_or(usize::MAX, |rate| rate.div_ceil(TURNS_PER_SECOND) as usize);
         for mut rest in bytes.chunks(turn_len) {
             self.wait_for_turn(rest.len()).await;
@@ -52,7 +52,7 @@ impl Throttle {
     }
 
     /// Waits until the rate allows `len` more bytes.
-    pub(super) async fn wait_for_turn(&self, len: usize) {
+    pub(crate) async fn wait_for_turn(&self, len: usize) {
         let Some(rate) = self.rate else { return };
         // The lock is fair, so streams are served in order.
         let mut next_turn = self.next_turn.lock().await;

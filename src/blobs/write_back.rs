@@ -22,7 +22,7 @@ use nix::errno::Errno;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 /// Minimum amount synced at once. Smaller steps cost more in CPU time than they save in latency.
-pub(super) const STEP_LEN: u64 = 1 << 20;
+pub(crate) const STEP_LEN: u64 = 1 << 20;
 
 /// How many steps a writer may be ahead of the disk: 25 ms of an ordinary SSD.
 const BACKLOG_MAX: usize = 12;
@@ -34,11 +34,11 @@ const TRICKLE_RESTS: u32 = 7;
 const TRICKLES_MAX: usize = 4;
 
 /// Maximum amount to leave to a trickle. After 30 s the kernel writes all remaining data at once.
-pub(super) const TRICKLED_LEN_MAX: u64 = 128 << 20;
+pub(crate) const TRICKLED_LEN_MAX: u64 = 128 << 20;
 
 /// Syncs a file while it is being written. Each sync covers the data written during the previous one.
 #[derive(Debug)]
-pub(super) struct WriteBack {
+pub(crate) struct WriteBack {
     path: PathBuf,
     written: AtomicU64,
     /// Receives one message per step. Created lazily, so small files need no thread.
@@ -46,12 +46,12 @@ pub(super) struct WriteBack {
 }
 
 impl WriteBack {
-    pub(super) fn of(path: &Path) -> Self {
+    pub(crate) fn of(path: &Path) -> Self {
         Self { path: path.to_owned(), written: AtomicU64::new(0), steps: OnceLock::new() }
     }
 
     /// Records written bytes. Blocks while the disk is too far behind.
-    pub(super) fn wrote(&self, len: u64) {
+    pub(crate) fn wrote(&self, len: u64) {
         let before = self.written.fetch_add(len, Ordering::Relaxed);
         let start = || File::open(&self.path).and_then(|file| follow(move || file.sync_data()));
         for _ in before / STEP_LEN..(before + len) / STEP_LEN {
@@ -77,17 +77,17 @@ fn follow(sync: impl Fn() -> io::Result<()> + Send + 'static) -> io::Result<Sync
 }
 
 /// A permit to write back the end of one file in the background.
-pub(super) struct Trickle(SemaphorePermit<'static>);
+pub(crate) struct Trickle(SemaphorePermit<'static>);
 
 impl Trickle {
     /// Returns `None` while [`TRICKLES_MAX`] trickles are running.
-    pub(super) fn reserve() -> Option<Self> {
+    pub(crate) fn reserve() -> Option<Self> {
         static PLACES: Semaphore = Semaphore::const_new(TRICKLES_MAX);
         PLACES.try_acquire().ok().map(Self)
     }
 
     /// Writes back the end of a finished file, leaving most of the disk's time to other writers.
-    pub(super) fn start(self, path: &Path) -> io::Result<()> {
+    pub(crate) fn start(self, path: &Path) -> io::Result<()> {
         let (file, folder) = (File::open(path)?, File::open(path.parent().unwrap_or(path))?);
         let len = file.metadata()?.len();
         spawn(move || {

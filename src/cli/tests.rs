@@ -6,15 +6,17 @@ use std::sync::{Arc, Mutex};
 use clap::CommandFactory;
 use serde_json::Value;
 
-use super::failure::Failure;
-use super::output::Output;
-use super::{Cli, parse};
-use crate::api::tests::{Answer, Api, revised, settled, view};
-use crate::ids::ServiceName;
-use crate::node::engine::effect::{Refusal, RefusalCode, Response};
-use crate::node::engine::input::Request;
-use crate::node::engine::view::{DrainView, LeftView, View};
-use crate::time::Wall;
+use narun_api::testing::{Answer, Api, revised, settled, view};
+use narun_core::ids::ServiceName;
+use narun_core::refusal::{Refusal, RefusalCode};
+use narun_core::time::Wall;
+use narun_engine::effect::Response;
+use narun_engine::input::Request;
+use narun_engine::view::{DrainView, LeftView, View};
+
+use crate::console::failure::Failure;
+use crate::console::output::Output;
+use crate::{Cli, parse};
 
 /// What a command wrote to standard output.
 #[derive(Clone, Default)]
@@ -31,7 +33,7 @@ impl Write for Written {
 }
 
 /// Runs a command line whose arguments are separated by spaces.
-pub(super) async fn run(line: &str) -> (Result<(), Failure>, String) {
+pub(crate) async fn run(line: &str) -> (Result<(), Failure>, String) {
     let words: Vec<_> = ["narun"].into_iter().chain(line.split(' ')).collect();
     run_words(&words).await
 }
@@ -57,7 +59,7 @@ async fn against(view: View, answer: Answer, line: &str) -> (Result<(), Failure>
     run(&format!("--api unix:{} {line}", api.client.socket().unwrap().display())).await
 }
 
-pub(super) fn failure(words: &str) -> Failure {
+pub(crate) fn failure(words: &str) -> Failure {
     let words: Vec<_> = ["narun"].into_iter().chain(words.split(' ').filter(|word| !word.is_empty())).collect();
     parse(words).expect_err("this line is wrong")
 }
@@ -400,7 +402,7 @@ mod deploying {
         done.unwrap();
         assert!(text.contains("`nightly` deployed") && text.matches("T02:00:00Z").count() == 5, "{text}");
         assert!(
-            matches!(&asked[1], Request::Deploy(deploy) if matches!(deploy.spec.mode, crate::spec::RunMode::Cron(_)))
+            matches!(&asked[1], Request::Deploy(deploy) if matches!(deploy.spec.mode, narun_spec::RunMode::Cron(_)))
         );
     }
 

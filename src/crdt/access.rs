@@ -9,10 +9,11 @@ use std::str::FromStr;
 
 use data_encoding::BASE32_NOPAD;
 
-use super::document::Content;
-use super::ticket::ticket_id;
-use crate::ids::{ClusterId, NodeKey};
-use crate::time::Wall;
+use narun_core::ids::{ClusterId, NodeKey};
+use narun_core::time::Wall;
+
+use crate::document::Content;
+use crate::ticket::ticket_id;
 
 /// The prefix of the text form, which identifies the type and the version.
 const PREFIX: &str = "naruntoken1";

@@ -4,8 +4,8 @@
 //! member has an admission signed by a member. [`Trust`](super::trust::Trust) derives the membership from these
 //! statements.
 
-use crate::ids::{ClusterId, NodeKey, NodeName};
-use crate::time::Wall;
+use narun_core::ids::{ClusterId, NodeKey, NodeName};
+use narun_core::time::Wall;
 
 /// How many addresses a node may report for itself. The limit is generous, but keeps a member from making other nodes
 /// scan a network.

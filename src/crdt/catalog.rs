@@ -9,10 +9,11 @@ use std::fmt;
 
 use automerge::ChangeHash;
 
-use super::document::{Actor, Content, DOCUMENT_LEN_MAX, Document, DocumentError, Epoch, RevisionId, is_long, version};
-use super::tree::{HashTree, Version};
-use crate::ids::{FileName, NodeKey, SecretName, ServiceName};
-use crate::time::Wall;
+use narun_core::ids::{FileName, NodeKey, SecretName, ServiceName};
+use narun_core::time::Wall;
+
+use crate::document::{Actor, Content, DOCUMENT_LEN_MAX, Document, DocumentError, Epoch, RevisionId, is_long, version};
+use crate::tree::{HashTree, Version};
 
 /// The maximum length of a document key, in bytes: twice the longest kind, a `/` and the longest name.
 const KEY_LEN_MAX: usize = 160;
@@ -608,8 +609,8 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::crdt::document::{HISTORY_LEN_MIN, KEPT_LEN_MAX, REVISIONS_MAX};
-    use crate::crdt::revision::Revision;
+    use crate::document::{HISTORY_LEN_MIN, KEPT_LEN_MAX, REVISIONS_MAX};
+    use crate::revision::Revision;
 
     fn actor(node: u8) -> Actor {
         Actor { key: NodeKey([node; 32]), boot: 1 }

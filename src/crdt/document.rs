@@ -35,11 +35,12 @@ use automerge::legacy::{Key, OpType};
 use automerge::transaction::{CommitOptions, Transactable};
 use automerge::{ActorId, Automerge, ChangeHash, LoadOptions, ObjId, ROOT, ReadDoc, ScalarValue, Value};
 
-pub use super::past::Outlived;
-use super::past::Past;
-use super::tree::Version;
-use crate::ids::NodeKey;
-use crate::time::Wall;
+pub use crate::past::Outlived;
+use narun_core::ids::NodeKey;
+use narun_core::time::Wall;
+
+use crate::past::Past;
+use crate::tree::Version;
 
 /// How many revisions of an object are retained: enough to see recent changes and to roll back a few steps.
 pub const REVISIONS_MAX: usize = 20;
@@ -59,7 +60,7 @@ pub const DOCUMENT_LEN_MAX: usize = 4 << 20;
 
 /// The history size in bytes below which a write never compacts: a few hundred changes to a small object. Housekeeping
 /// compacts such histories.
-pub(super) const HISTORY_LEN_MIN: usize = 64 << 10;
+pub(crate) const HISTORY_LEN_MIN: usize = 64 << 10;
 
 /// The limit on a document's in-memory size, as a multiple of its content plus [`HISTORY_LEN_MIN`]. Environments
 /// compress well: a thousand similar changes of 200 KB take one megabyte on disk, but each further change would unpack
@@ -224,7 +225,7 @@ impl Document {
     }
 
     /// The approximate size in memory, in bytes.
-    pub(super) fn unpacked_len(&self) -> usize {
+    pub(crate) fn unpacked_len(&self) -> usize {
         self.doc.save_nocompress().len()
     }
 
@@ -597,7 +598,7 @@ fn rule(name: &str, basis: &[&[u8]]) -> [u8; 32] {
 }
 
 /// Whether the writer should compact a document. `len` is its stored size, and `unpacked_len` its size in memory.
-pub(super) fn is_long(len: usize, unpacked_len: usize, content: &Content) -> bool {
+pub(crate) fn is_long(len: usize, unpacked_len: usize, content: &Content) -> bool {
     len > DOCUMENT_LEN_MAX.min(HISTORY_LEN_MIN + 2 * content.len())
         || unpacked_len > UNPACKED_FACTOR * (HISTORY_LEN_MIN + content.len())
 }

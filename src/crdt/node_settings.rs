@@ -6,9 +6,10 @@
 
 use std::collections::BTreeMap;
 
-use super::roster::HeldVolume;
-use crate::ids::NodeKey;
-use crate::time::Wall;
+use narun_core::ids::NodeKey;
+use narun_core::time::Wall;
+
+use crate::roster::HeldVolume;
 
 /// Longest host name in bytes (RFC 1035).
 const HOST_LEN_MAX: usize = 255;

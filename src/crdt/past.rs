@@ -7,10 +7,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::document::RevisionId;
-use super::node_settings::NodeSettings;
-use crate::ids::NodeKey;
-use crate::time::Wall;
+use narun_core::ids::NodeKey;
+use narun_core::time::Wall;
+
+use crate::document::RevisionId;
+use crate::node_settings::NodeSettings;
 
 /// How many authors are tracked: more than a cluster has members. Beyond this limit, the oldest revisions count as seen
 /// regardless of their author.
@@ -19,23 +20,23 @@ const AUTHORS_MAX: usize = 1_000;
 /// The record of past revisions.
 #[derive(Clone, PartialEq, Eq, Debug, Default, minicbor::Encode, minicbor::Decode)]
 #[cbor(map)]
-pub(super) struct Past {
+pub(crate) struct Past {
     /// The epoch number in which this record was written. Versions that do not know this type copy it into later
     /// epochs, where it is still correct but incomplete.
     #[n(0)]
-    pub(super) epoch: u64,
+    pub(crate) epoch: u64,
     /// Revisions with a lower number count as seen, regardless of their author.
     #[n(1)]
-    pub(super) floor: u32,
+    pub(crate) floor: u32,
     /// The highest revision number seen from each author, keyed by the first eight bytes of the author's key.
     #[n(2)]
-    pub(super) authors: BTreeMap<u64, u32>,
+    pub(crate) authors: BTreeMap<u64, u32>,
     /// Retained revisions that were deleted, in a document that other revisions keep alive.
     #[n(3)]
-    pub(super) buried: BTreeSet<RevisionId>,
+    pub(crate) buried: BTreeSet<RevisionId>,
     /// The last deletion that was undone.
     #[n(4)]
-    pub(super) outlived: Option<Outlived>,
+    pub(crate) outlived: Option<Outlived>,
 }
 
 /// A deletion that was undone because its author had not seen a concurrent revision.
@@ -55,7 +56,7 @@ pub struct Outlived {
 
 impl Past {
     /// Merges another copy's record. The operation is commutative.
-    pub(super) fn join(&mut self, other: &Past) {
+    pub(crate) fn join(&mut self, other: &Past) {
         self.floor = self.floor.max(other.floor);
         for (author, number) in &other.authors {
             self.see_number(*author, *number);
@@ -66,7 +67,7 @@ impl Past {
     }
 
     /// Records that a revision was seen.
-    pub(super) fn see(&mut self, id: RevisionId, body: &[u8]) {
+    pub(crate) fn see(&mut self, id: RevisionId, body: &[u8]) {
         if let Some(author) = author_of(body) {
             self.see_number(author, id.number);
         }
@@ -79,13 +80,13 @@ impl Past {
 
     /// Whether a revision was seen. A revision without an author counts as new, because such documents never drop
     /// revisions.
-    pub(super) fn has_seen(&self, id: RevisionId, body: &[u8]) -> bool {
+    pub(crate) fn has_seen(&self, id: RevisionId, body: &[u8]) -> bool {
         let highest = || author_of(body).and_then(|author| self.authors.get(&author).copied());
         id.number < self.floor || highest().is_some_and(|highest| id.number <= highest)
     }
 
     /// Reduces the authors to [`AUTHORS_MAX`] by dropping those whose last revision is oldest.
-    pub(super) fn shorten(&mut self) {
+    pub(crate) fn shorten(&mut self) {
         let surplus = self.authors.len().saturating_sub(AUTHORS_MAX);
         if surplus > 0 {
             let mut numbers: Vec<u32> = self.authors.values().copied().collect();
@@ -96,7 +97,7 @@ impl Past {
         }
     }
 
-    pub(super) fn encode(&self) -> Vec<u8> {
+    pub(crate) fn encode(&self) -> Vec<u8> {
         minicbor::to_vec(self).expect("encoding into memory cannot fail")
     }
 }

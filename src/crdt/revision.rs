@@ -1,12 +1,12 @@
 //! The body of a service revision: the complete, immutable result of one deploy, scale or stop. Pure.
 
-use crate::blobs::image::Image;
-use crate::ids::{BlobHash, NodeKey};
-use crate::spec::ServiceSpec;
-use crate::time::Wall;
+use narun_core::ids::{BlobHash, NodeKey};
+use narun_core::image::Image;
+use narun_core::time::Wall;
+use narun_spec::ServiceSpec;
 
-use super::document::{REVISION_LEN_MAX, RevisionId};
-use super::shared_file::Pinned;
+use crate::document::{REVISION_LEN_MAX, RevisionId};
+use crate::shared_file::Pinned;
 
 /// The size limit of a deploy's user-provided data, in bytes. It leaves space for the fields that narun adds.
 pub const WISH_LEN_MAX: usize = REVISION_LEN_MAX - (8 << 10);

@@ -7,15 +7,16 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use super::admission::{Signatures, Signed};
-use super::tree::{HashTree, Version};
-use crate::capacity::Capacity;
-use crate::confinement::Enforced;
-use crate::exec::plan::Ended;
-use crate::exec::ports::GivenPort;
-use crate::ids::{BlobHash, NodeKey, RunId, ServiceName, VolumeId};
-use crate::platform::Platform;
-use crate::time::Wall;
+use narun_core::capacity::Capacity;
+use narun_core::confinement::Enforced;
+use narun_core::ids::{BlobHash, NodeKey, RunId, ServiceName, VolumeId};
+use narun_core::plan::Ended;
+use narun_core::platform::Platform;
+use narun_core::ports::GivenPort;
+use narun_core::time::Wall;
+
+use crate::admission::{Signatures, Signed};
+use crate::tree::{HashTree, Version};
 
 /// The signature domain of records.
 pub const RECORD_DOMAIN: &str = "narun/record/1";
@@ -582,27 +583,11 @@ impl Roster {
 }
 
 #[cfg(test)]
-pub(crate) mod tests {
+mod tests {
     use proptest::prelude::*;
 
     use super::*;
-
-    /// Test signatures without private keys: a keyed hash that every node can verify, and therefore also forge.
-    pub(crate) struct HashSignatures(pub(crate) NodeKey);
-
-    impl Signatures for HashSignatures {
-        fn key(&self) -> NodeKey {
-            self.0
-        }
-
-        fn sign(&self, bytes: &[u8]) -> Vec<u8> {
-            blake3::keyed_hash(&self.0.0, bytes).as_bytes().to_vec()
-        }
-
-        fn verify(&self, key: &NodeKey, bytes: &[u8], signature: &[u8]) -> bool {
-            blake3::keyed_hash(&key.0, bytes).as_bytes() == signature
-        }
-    }
+    use crate::testing::HashSignatures;
 
     fn signatures(node: u8) -> HashSignatures {
         HashSignatures(NodeKey([node; 32]))

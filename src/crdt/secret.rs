@@ -7,9 +7,10 @@
 
 use std::collections::BTreeSet;
 
-use super::document::Content;
-use crate::ids::{BlobHash, NodeKey, SecretName, ServiceName};
-use crate::time::Wall;
+use narun_core::ids::{BlobHash, NodeKey, SecretName, ServiceName};
+use narun_core::time::Wall;
+
+use crate::document::Content;
 
 /// A node that can decrypt a secret.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, minicbor::Encode, minicbor::Decode)]
@@ -134,8 +135,8 @@ pub struct Sealing {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::crdt::catalog::{Catalog, DocKey};
-    use crate::crdt::document::Actor;
+    use crate::catalog::{Catalog, DocKey};
+    use crate::document::Actor;
 
     fn secret(version: u32, readers: u8, sealing: u32) -> Secret {
         Secret {

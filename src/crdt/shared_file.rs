@@ -5,8 +5,8 @@
 
 use std::collections::BTreeSet;
 
-use crate::ids::{BlobHash, FileName, NodeKey, ServiceName};
-use crate::time::Wall;
+use narun_core::ids::{BlobHash, FileName, NodeKey, ServiceName};
+use narun_core::time::Wall;
 
 /// The content of a file or directory.
 #[derive(Clone, PartialEq, Eq, Debug, minicbor::Encode, minicbor::Decode)]

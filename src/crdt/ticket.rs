@@ -8,8 +8,8 @@ use std::str::FromStr;
 
 use data_encoding::BASE32_NOPAD;
 
-use crate::ids::{ClusterId, NodeKey};
-use crate::time::Wall;
+use narun_core::ids::{ClusterId, NodeKey};
+use narun_core::time::Wall;
 
 /// The prefix of the text form, which identifies the type and the version.
 const PREFIX: &str = "narun1";

@@ -17,10 +17,11 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use super::admission::{ADMISSION_DOMAIN, Admission, Founding, REMOVAL_DOMAIN, Removal, Role, Signatures, Signed};
-use super::catalog::DocKey;
-use crate::ids::{ClusterId, NodeKey, NodeName};
-use crate::time::Wall;
+use narun_core::ids::{ClusterId, NodeKey, NodeName};
+use narun_core::time::Wall;
+
+use crate::admission::{ADMISSION_DOMAIN, Admission, Founding, REMOVAL_DOMAIN, Removal, Role, Signatures, Signed};
+use crate::catalog::DocKey;
 
 /// The limit on admissions over a cluster's lifetime. Each takes about 400 bytes on every node permanently, and a
 /// joining node receives all of them. Replacing a host every hour reaches the limit after a year.

@@ -3,8 +3,9 @@
 //! The document `workflow/<name>` holds revisions of the file's original text. Each workflow run has its own copy, so a
 //! change affects only later runs.
 
-use super::document::Content;
-use crate::time::Wall;
+use narun_core::time::Wall;
+
+use crate::document::Content;
 
 /// A revision of a workflow's file.
 #[derive(Clone, PartialEq, Eq, Debug, minicbor::Encode, minicbor::Decode)]

@@ -15,7 +15,7 @@ use std::time::Duration;
 use redb::backends::FileBackend;
 use redb::{BackendError, StorageBackend};
 
-use crate::exec::cause::why;
+use narun_sys::cause::why;
 
 /// The retry interval on a full disk: short enough that writes resume promptly once space is freed.
 const TRY_EVERY: Duration = Duration::from_millis(200);
@@ -81,13 +81,13 @@ fn is_lack_of_room(error: &io::Error) -> bool {
 
 /// A database file. A failed sync is not retried, because the unsynced data may already be lost (fsync(2)).
 #[derive(Debug)]
-pub(super) struct PatientFile {
+pub(crate) struct PatientFile {
     file: FileBackend,
     room: Room,
 }
 
 impl PatientFile {
-    pub(super) fn open(path: &Path, room: Room) -> Result<Self, redb::DatabaseError> {
+    pub(crate) fn open(path: &Path, room: Room) -> Result<Self, redb::DatabaseError> {
         let file = File::options().read(true).write(true).open(path)?;
         Ok(Self { file: FileBackend::new(file)?, room })
     }

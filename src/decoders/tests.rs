@@ -9,27 +9,27 @@ use std::time::Duration;
 
 use proptest::prelude::*;
 
-use super::*;
-use crate::crdt::admission::{ADMISSION_DOMAIN, Admission, Founding, Peer, REMOVAL_DOMAIN, Removal, Role};
-use crate::crdt::catalog::DocKey;
-use crate::crdt::document::{Actor, RevisionId};
-use crate::crdt::roster::{Stamp, Subject};
-use crate::exec::logs::Stream;
-use crate::exec::logs::events::{LogEvent, What};
-use crate::exec::logs::frame::{Kind, Open};
-use crate::exec::terminal::Size;
-use crate::exec::usage::{Pressure, Usage};
-use crate::gossip::message::{NewsId, Which};
-use crate::ids::{ClusterId, InstanceId, NodeName, RunId, ServiceName};
-use crate::ledger::command::{Claim, Decide, JobKey, LeaseKey, SessionId};
-use crate::ledger::question::{Answer, Question};
-use crate::ledger::run::{Fence, Gap, GapReason, OnNodeLoss, Overlap, RunEnd, RunStatus, Trigger};
-use crate::ledger::time::{LedgerTime, Slot};
-use crate::node::logs::LogQuery;
-use crate::node::usage::InstanceUsage;
-use crate::node::usage::past::Sample;
-use crate::node::usage::wire as usage_wire;
-use crate::time::Wall;
+use narun_core::ids::{ClusterId, InstanceId, NodeName, RunId, ServiceName};
+use narun_core::terminal::Size;
+use narun_core::time::Wall;
+use narun_crdt::admission::{ADMISSION_DOMAIN, Admission, Founding, Peer, REMOVAL_DOMAIN, Removal, Role};
+use narun_crdt::catalog::DocKey;
+use narun_crdt::document::{Actor, RevisionId};
+use narun_crdt::roster::{Stamp, Subject};
+use narun_exec::logs::Stream;
+use narun_exec::logs::events::{LogEvent, What};
+use narun_exec::logs::frame::{Kind, Open};
+use narun_exec::usage::{Pressure, Usage};
+use narun_gossip::message::{NewsId, Which};
+use narun_ledger::command::{Claim, Decide, JobKey, LeaseKey, SessionId};
+use narun_ledger::question::{Answer, Question};
+use narun_ledger::run::{Fence, Gap, GapReason, OnNodeLoss, Overlap, RunEnd, RunStatus, Trigger};
+use narun_ledger::time::{LedgerTime, Slot};
+use narun_node::logs::LogQuery;
+use narun_node::usage::past::Sample;
+use narun_node::usage::{InstanceUsage, wire as usage_wire};
+
+use crate::*;
 
 fn bytes<T: minicbor::Encode<()>>(value: &T) -> Vec<u8> {
     minicbor::to_vec(value).unwrap()
@@ -126,7 +126,7 @@ fn samples() -> Vec<(&'static str, &'static str, Vec<u8>)> {
         (
             "news",
             "whole",
-            News::Document(catalog.since(&crate::crdt::catalog::DocState::nothing(key)).unwrap()).encode(),
+            News::Document(catalog.since(&narun_crdt::catalog::DocState::nothing(key)).unwrap()).encode(),
         ),
         ("news", "deleted", News::Document(deleted).encode()),
         ("news", "record", News::Record(record.clone()).encode()),
@@ -142,7 +142,7 @@ fn samples() -> Vec<(&'static str, &'static str, Vec<u8>)> {
         ("sessions", "typed", bytes(&sessions::Typed::Input(b"ls\r".to_vec()))),
         ("sessions", "answer", bytes(&sessions::Answer::Event(event))),
         ("blobs", "whole", blob),
-        ("pieces", "manifest", Manifest::of(&crate::blobs::noise(70_000, 1)[..]).unwrap().encode()),
+        ("pieces", "manifest", Manifest::of(&narun_sys::testing::noise(70_000, 1)[..]).unwrap().encode()),
         (
             "pieces",
             "get",
@@ -160,7 +160,7 @@ fn samples() -> Vec<(&'static str, &'static str, Vec<u8>)> {
     samples.extend(swim_samples().into_iter().map(|bytes| ("swim", "announce", bytes)));
     samples.extend(join::samples(&welcome).into_iter().map(|(word, bytes)| ("knock", word, bytes)));
     samples.extend(transport::greeting_samples().into_iter().map(|(word, bytes)| ("greeting", word, bytes)));
-    samples.extend(crate::exec::keeper::samples().into_iter().map(|(word, bytes)| ("keeper", word, bytes)));
+    samples.extend(narun_exec::keeper::samples().into_iter().map(|(word, bytes)| ("keeper", word, bytes)));
     samples
 }
 
@@ -238,7 +238,7 @@ fn swim_samples() -> Option<Vec<u8>> {
 }
 
 fn corpus() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("fuzz/corpus")
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../../fuzz/corpus")
 }
 
 fn names() -> Vec<&'static str> {
@@ -272,7 +272,7 @@ fn the_corpus_is_replayed() {
 
 #[test]
 fn every_decoder_has_a_fuzz_target() {
-    let targets = Path::new(env!("CARGO_MANIFEST_DIR")).join("fuzz/fuzz_targets");
+    let targets = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../fuzz/fuzz_targets");
     let mut found: Vec<String> = fs::read_dir(targets)
         .unwrap()
         .map(|file| file.unwrap().path().file_stem().unwrap().to_string_lossy().into_owned())

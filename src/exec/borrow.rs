@@ -17,7 +17,7 @@ use nix::errno::Errno;
 use nix::sys::signal::{SigSet, SigmaskHow, sigprocmask};
 use nix::unistd::Pid;
 
-use super::clone::INTO_CGROUP;
+use crate::clone::INTO_CGROUP;
 
 /// Whether borrowing children are implemented for this CPU architecture.
 pub(crate) const IS_KNOWN: bool = cfg!(any(target_arch = "x86_64", target_arch = "aarch64"));

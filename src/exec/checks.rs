@@ -7,19 +7,21 @@
 
 use std::fs::{self, File, Permissions};
 use std::io::{self, Read, Write};
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt};
+use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::ptr;
 
 use nix::errno::Errno;
-use nix::fcntl::{OFlag, openat};
 use nix::sys::prctl;
 use nix::sys::signal::{SigSet, Signal};
-use nix::sys::stat::Mode;
 use nix::unistd::{self, ForkResult, Pid};
 
-use super::launch::LaunchError;
-use super::plan::{CHECK_PREFIX, Ended, JOB_PREFIX, LaunchPlan, Memory, Probe, REPORT_FILE, REPORT_LEN_MAX, given_dir};
+use narun_core::plan::{
+    CHECK_PREFIX, Ended, JOB_PREFIX, LaunchPlan, Memory, Probe, REPORT_FILE, REPORT_LEN_MAX, given_dir,
+};
+use narun_folders::open_left;
+
+use crate::launch::LaunchError;
 
 /// Writes a placeholder for a binary that is not on this node yet. A script's first line is enough to find its
 /// interpreter.
@@ -126,22 +128,6 @@ pub(crate) fn wrong(probe: &Probe, ended: &Ended, said: &str) -> Option<String> 
         "" => wrong,
         said => format!("{wrong}: {said}"),
     })
-}
-
-/// Opens a file that a job left in its working directory or in a subdirectory. The job's user could have replaced
-/// either path component, so symlinks are not followed, and files with several hard links are rejected.
-pub(crate) fn open_left(work_dir: &Path, place: &str) -> io::Result<File> {
-    let mut opened = File::options().read(true).custom_flags(libc::O_DIRECTORY | libc::O_NOFOLLOW).open(work_dir)?;
-    let (folder, name) = place.split_once('/').unwrap_or((".", place));
-    for (name, flags) in [(folder, OFlag::O_DIRECTORY), (name, OFlag::O_NONBLOCK)] {
-        let flags = flags | OFlag::O_RDONLY | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC;
-        opened = openat(&opened, name, flags, Mode::empty())?.into();
-    }
-    let metadata = opened.metadata()?;
-    match metadata.is_file() && metadata.nlink() == 1 {
-        true => Ok(opened),
-        false => Err(io::Error::other(format!("`{place}` is not a regular file with a single hard link"))),
-    }
 }
 
 /// Reads the report from a job's working directory.

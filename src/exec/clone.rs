@@ -9,7 +9,7 @@ use nix::sched::CloneFlags;
 use nix::unistd::Pid;
 
 /// CLONE_INTO_CGROUP from clone3(2).
-pub(super) const INTO_CGROUP: u64 = 0x2_0000_0000;
+pub(crate) const INTO_CGROUP: u64 = 0x2_0000_0000;
 
 /// Forks this process. The child gets the new namespaces in `flags`, and starts in the v2 cgroup whose directory is
 /// `group`. Returns the child's PID, or `None` in the child. If clone3 is unsupported or forbidden, this falls back to

@@ -6,10 +6,11 @@ use nix::sys::prctl;
 use nix::sys::signal::Signal;
 use nix::unistd::{self, ForkResult};
 
-use super::checks;
-use super::launch::{EXIT_NOT_STARTED, LaunchError, Start};
-use super::plan::LaunchPlan;
-use super::program::{self, Binary, Invocation};
+use narun_core::plan::LaunchPlan;
+
+use crate::checks;
+use crate::launch::{EXIT_NOT_STARTED, LaunchError, Start};
+use crate::program::{self, Binary, Invocation};
 
 /// Runs the plan's command, if any, and waits for it. `become_program` turns the calling process into the program of a
 /// start.

@@ -19,7 +19,7 @@ const PAGE_LEN: usize = 4096;
 /// The caller must never return. It may use only variables of its own frame, and they must not refer to the heap or to
 /// outer frames. The process must be single-threaded.
 pub(crate) unsafe fn all_but(frame: *const i32) {
-    let maps = super::proc::read("/proc/self/maps").unwrap_or_default();
+    let maps = crate::proc::read("/proc/self/maps").unwrap_or_default();
     let (heap, stack) = (named(&maps, "[heap]"), named(&maps, "[stack]"));
     drop(maps);
     // SAFETY: only obtains the address.

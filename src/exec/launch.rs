@@ -24,25 +24,23 @@ use nix::sys::socket::{MsgFlags, send};
 use nix::sys::stat::{Mode, umask};
 use nix::unistd::{self, Gid, Pid, Uid};
 
-use super::cause::Cause;
-use super::cgroup::{Group, GroupError};
-use super::checks;
-use super::first;
-use super::ignored::Ignored;
-use super::plan::{Identity, LaunchPlan, Probe};
-use super::program::{self, Binary, Invocation, Program};
-use super::sandbox::capabilities::{self, CapabilityError};
-use super::sandbox::cgroupfs::{self, CgroupfsError};
-use super::sandbox::files::{self, FilesError};
-use super::sandbox::identity::{self, IdentityError};
-use super::sandbox::landlock::{self, LandlockError};
-use super::sandbox::seccomp::{Beside, Filter};
-use super::sandbox::volumes::{self, VolumeError};
-use super::sandbox::work_dir::{self, WorkDirError};
-use super::sandbox::{beside, mounts, namespaces, network};
-use super::systemd;
-use super::terminal;
-use crate::confinement::{self, Capabilities, Enforced, Landlock, Reach};
+use narun_core::confinement::{self, Capabilities, Enforced, Landlock, Reach};
+use narun_core::plan::{Identity, LaunchPlan, Probe};
+use narun_sys::cause::Cause;
+
+use crate::cgroup::{Group, GroupError};
+use crate::ignored::Ignored;
+use crate::program::{self, Binary, Invocation, Program};
+use crate::sandbox::capabilities::{self, CapabilityError};
+use crate::sandbox::cgroupfs::{self, CgroupfsError};
+use crate::sandbox::files::{self, FilesError};
+use crate::sandbox::identity::{self, IdentityError};
+use crate::sandbox::landlock::{self, LandlockError};
+use crate::sandbox::seccomp::{Beside, Filter};
+use crate::sandbox::volumes::{self, VolumeError};
+use crate::sandbox::work_dir::{self, WorkDirError};
+use crate::sandbox::{beside, mounts, namespaces, network};
+use crate::{checks, first, systemd, terminal};
 
 /// The exit code of a child that failed before exec, as used by shells. It only helps in traces, because the keeper
 /// gets the reason from the report.

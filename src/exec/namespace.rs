@@ -18,12 +18,12 @@ use nix::sys::prctl;
 use nix::sys::signal::{SigSet, SigmaskHow, Signal, sigprocmask};
 use nix::unistd::{self, ForkResult, Pid};
 
-use super::cause::why;
-use super::forget;
-use super::launch::{LaunchError, Start, exit_with_report, run_order_or_exit, settle};
-use super::pidfd::PidFd;
-use super::plan::Stop;
-use super::proc;
+use narun_core::plan::Stop;
+use narun_sys::cause::why;
+
+use crate::launch::{LaunchError, Start, exit_with_report, run_order_or_exit, settle};
+use crate::pidfd::PidFd;
+use crate::{forget, proc};
 
 /// The subdirectory of the data directory that records inits, with one file per PID.
 const RECORDS_NAME: &str = "keeper.inits";

@@ -12,7 +12,7 @@ use nix::sys::resource::{Resource, getrlimit, rlim_t, setrlimit};
 static BEFORE: OnceLock<(rlim_t, rlim_t)> = OnceLock::new();
 
 /// Raises the soft limit to the hard limit, and returns the original limits.
-pub(crate) fn raise() -> nix::Result<(rlim_t, rlim_t)> {
+pub fn raise() -> nix::Result<(rlim_t, rlim_t)> {
     let before = getrlimit(Resource::RLIMIT_NOFILE)?;
     setrlimit(Resource::RLIMIT_NOFILE, before.1, before.1)?;
     Ok(*BEFORE.get_or_init(|| before))

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 
 /// A file or socket that this process created.
 #[derive(Debug)]
-pub(crate) struct OwnFile {
+pub struct OwnFile {
     path: PathBuf,
     /// Kept open, so that the inode number cannot be reused.
     file: File,
@@ -18,13 +18,13 @@ pub(crate) struct OwnFile {
 
 impl OwnFile {
     /// The file that is currently at `path`.
-    pub(crate) fn at(path: &Path) -> io::Result<Self> {
+    pub fn at(path: &Path) -> io::Result<Self> {
         let file = File::options().read(true).custom_flags(libc::O_PATH | libc::O_NOFOLLOW).open(path)?;
         Ok(Self { path: path.to_owned(), file })
     }
 
     /// Removes the file unless it has been replaced.
-    pub(crate) fn remove(self) {
+    pub fn remove(self) {
         if !is_replaced(&self.file, &self.path) {
             let _ = fs::remove_file(&self.path);
         }

@@ -10,9 +10,9 @@
 
 use std::io;
 
-use super::cause::why;
-use super::cgroup;
-use super::proc;
+use narun_sys::cause::why;
+
+use crate::{cgroup, proc};
 
 /// The number of attempts to walk an ancestry that changes during the walk. A parent exits occasionally, but rarely
 /// twice in a row.
@@ -24,7 +24,7 @@ const ANCESTORS_MAX: u32 = 4096;
 
 /// Why a peer is refused.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum PeerError {
+pub enum PeerError {
     /// The peer has no PID here, because its PID namespace is not nested in ours.
     #[error("the peer is in another PID namespace")]
     Unseen,
@@ -41,7 +41,7 @@ pub(crate) enum PeerError {
 }
 
 /// Checks whether process `pid` may use narun's sockets. `keeper` is the keeper's PID, if known.
-pub(crate) fn check(pid: i32, keeper: Option<i32>) -> Result<(), PeerError> {
+pub fn check(pid: i32, keeper: Option<i32>) -> Result<(), PeerError> {
     if pid <= 0 {
         return Err(PeerError::Unseen);
     }
@@ -192,7 +192,7 @@ mod tests {
     #[test]
     fn a_process_in_another_pid_namespace_is_refused() {
         if !nix::unistd::geteuid().is_root() {
-            crate::skip::skip("making a PID namespace needs root");
+            narun_sys::testing::skip("making a PID namespace needs root");
             return;
         }
         let (elsewhere, _) = Elsewhere::start(&["unshare", "--pid", "--fork", "sh", "-c", "echo there; read end"]);
@@ -212,7 +212,7 @@ mod tests {
         let base = root.map(|root| format!("{root}/narun-{:016x}", std::process::id()));
         let made = base.as_ref().map(|base| fs::create_dir_all(format!("{base}/web-0")));
         let (Some(base), Some(Ok(()))) = (base, made) else {
-            crate::skip::skip("no cgroup2 hierarchy can be written to");
+            narun_sys::testing::skip("no cgroup2 hierarchy can be written to");
             return;
         };
         let script = format!("echo $$ > {base}/web-0/cgroup.procs; echo there; read end");

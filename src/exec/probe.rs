@@ -17,67 +17,69 @@ use hyper_util::rt::TokioIo;
 use nix::sched::{CloneFlags, setns};
 use tokio::net::{TcpSocket, TcpStream};
 
-use super::cause::{Cause, why};
-use super::plan::PortProbe;
+use narun_core::plan::PortProbe;
+use narun_sys::cause::{Cause, why};
 
 /// The addresses on which local servers listen.
 const LOOPBACK: [IpAddr; 2] = [IpAddr::V4(Ipv4Addr::LOCALHOST), IpAddr::V6(Ipv6Addr::LOCALHOST)];
 
-impl PortProbe {
-    /// Runs the probe, and returns the error if it fails.
-    pub async fn ask(&self) -> Option<String> {
-        match tokio::time::timeout(self.within, self.try_ask()).await {
-            Ok(answer) => answer.err(),
-            Err(_) => Some(format!("{} did not respond within {} s", self.what(), self.within.as_secs())),
+/// Runs the probe, and returns the error if it fails.
+pub(crate) async fn run(probe: &PortProbe) -> Option<String> {
+    match tokio::time::timeout(probe.within, try_run(probe)).await {
+        Ok(answer) => answer.err(),
+        Err(_) => Some(format!("{} did not respond within {} s", what(probe), probe.within.as_secs())),
+    }
+}
+
+fn what(probe: &PortProbe) -> String {
+    match &probe.path {
+        Some(path) => format!("`{path}` on port {}", probe.port),
+        None => format!("port {}", probe.port),
+    }
+}
+
+async fn try_run(probe: &PortProbe) -> Result<(), String> {
+    let stream = connect(probe).await?;
+    let Some(path) = &probe.path else { return Ok(()) };
+    let status = get(probe, stream, path).await.map_err(|error| format!("{}: {error}", what(probe)))?;
+    match status.as_u16() {
+        200..400 => Ok(()),
+        _ => Err(format!("{} returned {status}", what(probe))),
+    }
+}
+
+async fn connect(probe: &PortProbe) -> Result<TcpStream, String> {
+    let mut refused = None;
+    for address in LOOPBACK {
+        let socket = socket(probe.pid, address).await?;
+        match socket.connect(SocketAddr::new(address, probe.port)).await {
+            Ok(stream) => return Ok(stream),
+            // The host may lack IPv6, so report the first error.
+            Err(error) => drop(refused.get_or_insert(error)),
         }
     }
+    Err(format!("port {}: {}", probe.port, refused.map(|error| why(&error)).unwrap_or_default()))
+}
 
-    fn what(&self) -> String {
-        match &self.path {
-            Some(path) => format!("`{path}` on port {}", self.port),
-            None => format!("port {}", self.port),
-        }
-    }
-
-    async fn try_ask(&self) -> Result<(), String> {
-        let stream = self.connect().await?;
-        let Some(path) = &self.path else { return Ok(()) };
-        let status = self.get(stream, path).await.map_err(|error| format!("{}: {error}", self.what()))?;
-        match status.as_u16() {
-            200..400 => Ok(()),
-            _ => Err(format!("{} returned {status}", self.what())),
-        }
-    }
-
-    async fn connect(&self) -> Result<TcpStream, String> {
-        let mut refused = None;
-        for address in LOOPBACK {
-            let socket = socket(self.pid, address).await?;
-            match socket.connect(SocketAddr::new(address, self.port)).await {
-                Ok(stream) => return Ok(stream),
-                // The host may lack IPv6, so report the first error.
-                Err(error) => drop(refused.get_or_insert(error)),
-            }
-        }
-        Err(format!("port {}: {}", self.port, refused.map(|error| why(&error)).unwrap_or_default()))
-    }
-
-    async fn get(&self, stream: TcpStream, path: &str) -> Result<StatusCode, Box<dyn std::error::Error + Send + Sync>> {
-        let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
-        let request = Request::get(escaped(path).parse::<Uri>()?)
-            .header(HOST, format!("localhost:{}", self.port))
-            .header(USER_AGENT, concat!("narun/", env!("CARGO_PKG_VERSION")))
-            .header(CONNECTION, "close")
-            .body(Empty::<Bytes>::new())?;
-        let mut answer = pin!(sender.send_request(request));
-        tokio::select! {
-            biased;
-            answer = &mut answer => Ok(answer?.status()),
-            // The connection future drives the I/O, and may finish as soon as the response has arrived.
-            ended = connection => {
-                ended?;
-                Ok(answer.await?.status())
-            }
+async fn get(
+    probe: &PortProbe,
+    stream: TcpStream,
+    path: &str,
+) -> Result<StatusCode, Box<dyn std::error::Error + Send + Sync>> {
+    let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
+    let request = Request::get(escaped(path).parse::<Uri>()?)
+        .header(HOST, format!("localhost:{}", probe.port))
+        .header(USER_AGENT, concat!("narun/", env!("CARGO_PKG_VERSION")))
+        .header(CONNECTION, "close")
+        .body(Empty::<Bytes>::new())?;
+    let mut answer = pin!(sender.send_request(request));
+    tokio::select! {
+        biased;
+        answer = &mut answer => Ok(answer?.status()),
+        // The connection future drives the I/O, and may finish as soon as the response has arrived.
+        ended = connection => {
+            ended?;
+            Ok(answer.await?.status())
         }
     }
 }
@@ -120,8 +122,9 @@ mod tests {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::net::TcpListener;
 
+    use narun_core::ids::RunId;
+
     use super::*;
-    use crate::ids::RunId;
 
     fn probe(port: u16, path: Option<&str>) -> PortProbe {
         let (pid, within) = (std::process::id(), Duration::from_millis(500));
@@ -152,7 +155,7 @@ mod tests {
             ("SSH-2.0-OpenSSH_9.2\r\n", Some("`/up?a=1` on port")),
             ("", Some("did not respond within 0 s")),
         ] {
-            let found = probe(server(answer).await, Some("/up?a=1")).ask().await;
+            let found = run(&probe(server(answer).await, Some("/up?a=1"))).await;
             match (&found, wrong) {
                 (None, None) => {}
                 (Some(found), Some(wrong)) => assert!(found.contains(wrong), "{found}"),
@@ -166,11 +169,11 @@ mod tests {
         let listener = TcpListener::bind("[::1]:0").await;
         // Only if IPv6 is available.
         if let Ok(listener) = listener {
-            assert_eq!(probe(listener.local_addr().unwrap().port(), None).ask().await, None);
+            assert_eq!(run(&probe(listener.local_addr().unwrap().port(), None)).await, None);
         }
         let port = server("").await;
-        assert_eq!(probe(port, None).ask().await, None);
+        assert_eq!(run(&probe(port, None)).await, None);
         let closed = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap().port();
-        assert_eq!(probe(closed, None).ask().await, Some(format!("port {closed}: connection refused")));
+        assert_eq!(run(&probe(closed, None)).await, Some(format!("port {closed}: connection refused")));
     }
 }

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 
 /// Reads a file as text. If it is not UTF-8, each non-ASCII byte is escaped as `\` and three octal digits, as the
 /// kernel escapes spaces in mount paths.
-pub(crate) fn read(path: impl AsRef<Path>) -> io::Result<String> {
+pub fn read(path: impl AsRef<Path>) -> io::Result<String> {
     let bytes = fs::read(path)?;
     Ok(String::from_utf8(bytes).unwrap_or_else(|error| escape(error.as_bytes())))
 }

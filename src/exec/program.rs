@@ -18,12 +18,13 @@ use nix::errno::Errno;
 use nix::unistd::{self, AccessFlags};
 use zeroize::{Zeroize, Zeroizing};
 
-use super::cause::Cause;
-use super::checks;
-use super::launch::LaunchError;
-use super::plan::LaunchPlan;
-use super::shebang::{self, Command, Shebang};
-use super::shortcut::Shortcut;
+use narun_core::plan::LaunchPlan;
+use narun_sys::cause::Cause;
+
+use crate::checks;
+use crate::launch::LaunchError;
+use crate::shebang::{self, Command, Shebang};
+use crate::shortcut::Shortcut;
 
 /// The maximum number of interpreters followed, each of which may itself be a script. The kernel follows five
 /// (execve(2)), and `env` restarts that count.
@@ -120,19 +121,19 @@ pub(crate) fn of_command(plan: &LaunchPlan, command: &[String]) -> Result<Launch
 }
 
 /// An array of strings for execve(2).
-pub(super) struct Strings {
+pub(crate) struct Strings {
     /// Pointers into `texts`, terminated by a null pointer.
     pointers: Vec<*const c_char>,
     texts: Vec<CString>,
 }
 
 impl Strings {
-    pub(super) fn new(texts: Vec<CString>) -> Self {
+    pub(crate) fn new(texts: Vec<CString>) -> Self {
         let pointers = texts.iter().map(|text| text.as_ptr()).chain([std::ptr::null()]).collect();
         Self { pointers, texts }
     }
 
-    pub(super) fn as_ptr(&self) -> *const *const c_char {
+    pub(crate) fn as_ptr(&self) -> *const *const c_char {
         self.pointers.as_ptr()
     }
 }
@@ -438,7 +439,7 @@ mod tests {
     use super::*;
 
     fn plan(binary: &Path, path: &Path) -> LaunchPlan {
-        LaunchPlan { env: vec![("PATH".into(), path.display().to_string())], ..crate::exec::plan::tests::plan(binary) }
+        LaunchPlan { env: vec![("PATH".into(), path.display().to_string())], ..narun_core::testing::plan(binary) }
     }
 
     #[test]

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 
 use nix::errno::Errno;
 
-use super::program::{Strings, is_near};
+use crate::program::{Strings, is_near};
 
 /// What the runner would do.
 pub(crate) struct Call {

@@ -12,9 +12,10 @@ use nix::errno::Errno;
 use nix::fcntl::{FcntlArg, fcntl};
 use nix::sys::socket::{ControlMessage, MsgFlags, UnixAddr, sendmsg};
 
-use super::launch::{LaunchError, REPORT_NOTIFY, Start};
-use super::plan::{GivenSocket, LaunchPlan, Notify};
-use crate::ids::RunId;
+use narun_core::ids::RunId;
+use narun_core::plan::{GivenSocket, LaunchPlan, Notify};
+
+use crate::launch::{LaunchError, REPORT_NOTIFY, Start};
 
 /// The maximum number of listening sockets per program. The keeper reserves this many file descriptors.
 pub const SOCKETS_MAX: usize = 16;

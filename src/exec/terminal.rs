@@ -1,52 +1,14 @@
-//! Pseudo-terminals for programs. [`Size`] is plain data; the rest is a shell over pty(7).
+//! Pseudo-terminals for programs. A shell over pty(7).
 
 use std::fs::File;
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
-use std::str::FromStr;
 
 use nix::errno::Errno;
 use nix::fcntl::{FcntlArg, FdFlag, OFlag, fcntl};
 use nix::pty::{OpenptyResult, Winsize, openpty};
 use nix::sys::termios::{InputFlags, SetArg, tcgetattr, tcsetattr};
 
-/// The maximum number of columns or rows. No screen has more, and programs allocate memory for each cell.
-pub const SIDE_MAX: u16 = 10_000;
-
-/// A terminal's size.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, minicbor::Encode, minicbor::Decode)]
-#[cbor(map)]
-pub struct Size {
-    #[n(0)]
-    pub columns: u16,
-    #[n(1)]
-    pub rows: u16,
-}
-
-impl Default for Size {
-    /// The classic terminal size, which programs assume by default.
-    fn default() -> Self {
-        Self { columns: 80, rows: 24 }
-    }
-}
-
-impl std::fmt::Display for Size {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{}x{}", self.columns, self.rows)
-    }
-}
-
-impl FromStr for Size {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<Self, String> {
-        let side = |text: &str| text.trim().parse().ok().filter(|side| (1..=SIDE_MAX).contains(side));
-        let parts = text.split_once(['x', 'X']).and_then(|(columns, rows)| Some((side(columns)?, side(rows)?)));
-        let (columns, rows) = parts.ok_or_else(|| {
-            format!("invalid terminal size `{text}`: expected COLUMNSxROWS, such as `80x24`, each from 1 to {SIDE_MAX}")
-        })?;
-        Ok(Self { columns, rows })
-    }
-}
+use narun_core::terminal::Size;
 
 /// Creates a terminal. Returns the program's end and the non-blocking master side.
 pub(crate) fn open(size: Size) -> nix::Result<(OwnedFd, File)> {
@@ -64,7 +26,7 @@ pub(crate) fn open(size: Size) -> nix::Result<(OwnedFd, File)> {
 }
 
 /// Resizes the terminal. Its programs receive SIGWINCH.
-pub(crate) fn resize(terminal: impl AsFd, size: Size) -> nix::Result<()> {
+pub fn resize(terminal: impl AsFd, size: Size) -> nix::Result<()> {
     let window = Winsize { ws_row: size.rows, ws_col: size.columns, ws_xpixel: 0, ws_ypixel: 0 };
     // SAFETY: the call only reads a local that outlives it.
     let result = unsafe { libc::ioctl(terminal.as_fd().as_raw_fd(), libc::TIOCSWINSZ, &raw const window) };

@@ -10,8 +10,8 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
-use crate::exec::cause::why;
-use crate::ids::BlobHash;
+use narun_core::ids::BlobHash;
+use narun_sys::cause::why;
 
 /// The age at which a file's change time is sure to differ from that of a later change. The kernel's timestamps advance
 /// in steps of at most 10 ms.

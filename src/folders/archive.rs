@@ -11,8 +11,8 @@ use std::path::{Path, PathBuf};
 
 use tar::{Archive, Builder, EntryType, Header};
 
-use super::copy::Marks;
-use super::held::Folder;
+use crate::copy::Marks;
+use crate::held::Folder;
 
 /// The limit on entries in one archive: ten times a large web site, and still unpacked in seconds.
 const ENTRIES_MAX: usize = 100_000;
@@ -21,7 +21,7 @@ const ENTRIES_MAX: usize = 100_000;
 const DEPTH_MAX: usize = 100;
 
 /// Writes a directory's archive to `sink`. An error names the path that could not be stored.
-pub(crate) fn pack(root: &Path, sink: impl Write) -> io::Result<()> {
+pub fn pack(root: &Path, sink: impl Write) -> io::Result<()> {
     let mut packer = Packer { builder: Builder::new(sink), count: 0, above: Vec::new() };
     packer.folder(root, Path::new(""))?;
     packer.builder.into_inner()?.flush()
@@ -94,24 +94,24 @@ fn told(path: &Path, error: &io::Error) -> io::Error {
 
 /// A file or directory in an archive.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Item {
+pub struct Item {
     /// Relative to the packed directory.
-    pub(crate) path: PathBuf,
-    pub(crate) is_folder: bool,
-    pub(crate) is_executable: bool,
+    pub path: PathBuf,
+    pub is_folder: bool,
+    pub is_executable: bool,
     /// In bytes.
     pub(crate) len: u64,
 }
 
 /// Lists an archive without reading the contents.
-pub(crate) fn items(archive: File) -> io::Result<Vec<Item>> {
+pub fn items(archive: File) -> io::Result<Vec<Item>> {
     let mut archive = Archive::new(io::BufReader::new(archive));
     let entries = archive.entries_with_seek()?;
     entries.take(ENTRIES_MAX).map(|entry| item(&entry?)).collect()
 }
 
 /// Calls `take` for each item of an archive, with its content.
-pub(crate) fn read(archive: impl Read, mut take: impl FnMut(&Item, &mut dyn Read) -> io::Result<()>) -> io::Result<()> {
+pub fn read(archive: impl Read, mut take: impl FnMut(&Item, &mut dyn Read) -> io::Result<()>) -> io::Result<()> {
     for entry in Archive::new(archive).entries()?.take(ENTRIES_MAX) {
         let mut entry = entry?;
         take(&item(&entry)?, &mut entry)?;
@@ -130,7 +130,7 @@ fn item<R: Read>(entry: &tar::Entry<'_, R>) -> io::Result<Item> {
 }
 
 /// Unpacks an archive into an empty directory.
-pub(crate) fn unpack(archive: impl Read, into: &Folder, marks: &Marks) -> io::Result<()> {
+pub fn unpack(archive: impl Read, into: &Folder, marks: &Marks) -> io::Result<()> {
     let mut archive = Archive::new(archive);
     let mut folders: Vec<PathBuf> = Vec::new();
     for (number, entry) in archive.entries()?.enumerate() {

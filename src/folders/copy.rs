@@ -10,8 +10,8 @@ use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt, fchown};
 use std::path::Path;
 use std::time::SystemTime;
 
-use super::held::{Folder, Owner};
-use super::remove::remove;
+use crate::held::{Folder, Owner};
+use crate::remove::remove;
 
 /// Temporary name of an unfinished copy.
 const UNFINISHED: &str = ".narun-unfinished";
@@ -21,20 +21,20 @@ const PIECE_LEN: usize = 128 << 10;
 
 /// Metadata of copies.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Marks {
-    pub(crate) owner: Owner,
+pub struct Marks {
+    pub owner: Owner,
     /// Permissions of ordinary and of executable files.
-    pub(crate) modes: (u32, u32),
+    pub modes: (u32, u32),
     /// Modification time. It is unique for each content.
-    pub(crate) time: SystemTime,
+    pub time: SystemTime,
 }
 
 impl Marks {
-    pub(super) fn put_on_file(&self, file: &File, is_executable: bool) -> io::Result<()> {
+    pub(crate) fn put_on_file(&self, file: &File, is_executable: bool) -> io::Result<()> {
         self.put(file, if is_executable { self.modes.1 } else { self.modes.0 })
     }
 
-    pub(super) fn put_on_folder(&self, path: &Path) -> io::Result<()> {
+    pub(crate) fn put_on_folder(&self, path: &Path) -> io::Result<()> {
         self.put(&File::open(path)?, self.folder_mode())
     }
 
@@ -47,16 +47,16 @@ impl Marks {
     }
 
     /// Whether a file is an unchanged copy with this metadata.
-    pub(super) fn are_on_file(&self, found: &Metadata, is_executable: bool, len: u64) -> bool {
+    pub(crate) fn are_on_file(&self, found: &Metadata, is_executable: bool, len: u64) -> bool {
         let mode = if is_executable { self.modes.1 } else { self.modes.0 };
         found.is_file() && found.len() == len && self.has_time(found) && self.has_rights(found, mode)
     }
 
-    pub(super) fn are_on_folder(&self, found: &Metadata) -> bool {
+    pub(crate) fn are_on_folder(&self, found: &Metadata) -> bool {
         self.has_rights(found, self.folder_mode())
     }
 
-    pub(super) fn has_time(&self, found: &Metadata) -> bool {
+    pub(crate) fn has_time(&self, found: &Metadata) -> bool {
         found.modified().is_ok_and(|time| time == self.time)
     }
 
@@ -107,7 +107,7 @@ impl Read for Checked<'_> {
 }
 
 /// Writes a file and renames it into place.
-pub(crate) fn write(
+pub fn write(
     content: &mut dyn Read,
     is_executable: bool,
     (folder, name): (&Folder, &OsStr),
@@ -127,13 +127,7 @@ pub(crate) fn write(
 }
 
 /// Overwrites a file in place, keeping its inode. Fails without writing if the content does not match `hash`.
-pub(crate) fn overwrite(
-    content: &Path,
-    hash: &[u8; 32],
-    is_executable: bool,
-    file: &Path,
-    marks: &Marks,
-) -> io::Result<()> {
+pub fn overwrite(content: &Path, hash: &[u8; 32], is_executable: bool, file: &Path, marks: &Marks) -> io::Result<()> {
     let found = fs::symlink_metadata(file)?;
     if marks.are_on_file(&found, is_executable, fs::metadata(content)?.len()) {
         return Ok(());

@@ -11,29 +11,29 @@ use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, lchown};
 use std::path::{Component, Path, PathBuf};
 
 /// The user ID and group ID to assign to files. `None` keeps those of this process.
-pub(crate) type Owner = Option<(u32, u32)>;
+pub type Owner = Option<(u32, u32)>;
 
 /// An open directory.
 #[derive(Debug)]
-pub(crate) struct Folder(File);
+pub struct Folder(File);
 
 /// The limit on renamed files with the same name.
 const ASIDE_MAX: usize = 100;
 
 impl Folder {
     /// Opens a directory without following a symbolic link.
-    pub(crate) fn open(path: &Path) -> io::Result<Self> {
+    pub fn open(path: &Path) -> io::Result<Self> {
         File::options().read(true).custom_flags(libc::O_DIRECTORY | libc::O_NOFOLLOW).open(path).map(Self)
     }
 
     /// The path of an entry in this directory. It is valid while the directory is open.
-    pub(crate) fn path(&self, name: impl AsRef<Path>) -> PathBuf {
+    pub fn path(&self, name: impl AsRef<Path>) -> PathBuf {
         Path::new("/proc/self/fd").join(self.0.as_raw_fd().to_string()).join(name)
     }
 
     /// Opens a subdirectory, creating it if necessary. A file or symbolic link with that name is renamed, because
     /// following a link could escape the directory.
-    pub(crate) fn enter(&self, name: &OsStr, owner: Owner) -> io::Result<Self> {
+    pub fn enter(&self, name: &OsStr, owner: Owner) -> io::Result<Self> {
         let path = self.path(name);
         if fs::symlink_metadata(&path).is_ok_and(|found| !found.is_dir()) {
             set_aside(self, name, Path::new(name))?;
@@ -50,7 +50,7 @@ impl Folder {
 
     /// Like [`descend`](Self::descend), but creates nothing. Returns `None` if a directory is missing or is a symbolic
     /// link.
-    pub(crate) fn find<'a>(&self, path: &'a Path) -> io::Result<Option<(Self, &'a OsStr)>> {
+    pub fn find<'a>(&self, path: &'a Path) -> io::Result<Option<(Self, &'a OsStr)>> {
         let Some(name) = path.file_name() else { return Ok(None) };
         let mut folder = Self(self.0.try_clone()?);
         for part in path.parent().into_iter().flat_map(Path::components) {
@@ -64,7 +64,7 @@ impl Folder {
 
     /// Opens the parent of `path` one component at a time, creating missing directories. Also returns the last
     /// component.
-    pub(crate) fn descend<'a>(&self, path: &'a Path, owner: Owner) -> io::Result<(Self, &'a OsStr)> {
+    pub fn descend<'a>(&self, path: &'a Path, owner: Owner) -> io::Result<(Self, &'a OsStr)> {
         let mut parts = path.components().map(|part| match part {
             Component::Normal(name) => Ok(name),
             _ => Err(io::Error::new(io::ErrorKind::InvalidInput, "the path escapes its directory")),
@@ -80,12 +80,12 @@ impl Folder {
 }
 
 /// Opens a path for mounting, without following a symbolic link.
-pub(crate) fn open_place(path: &Path) -> io::Result<File> {
+pub fn open_place(path: &Path) -> io::Result<File> {
     File::options().read(true).custom_flags(libc::O_PATH | libc::O_NOFOLLOW).open(path)
 }
 
 /// Renames a program's file that is in the way, and reports that on standard error, which is the program's log.
-pub(crate) fn set_aside(folder: &Folder, name: &OsStr, path: &Path) -> io::Result<()> {
+pub fn set_aside(folder: &Folder, name: &OsStr, path: &Path) -> io::Result<()> {
     let names = (1_u32..).map(|number| {
         let mut other = name.to_owned();
         other.push(".before");
@@ -105,7 +105,7 @@ pub(crate) fn set_aside(folder: &Folder, name: &OsStr, path: &Path) -> io::Resul
 }
 
 /// Changes the owner of a file or directory, without following a symbolic link.
-pub(crate) fn give(path: &Path, owner: Owner) -> io::Result<()> {
+pub fn give(path: &Path, owner: Owner) -> io::Result<()> {
     owner.map_or(Ok(()), |(uid, gid)| lchown(path, Some(uid), Some(gid)))
 }
 

@@ -12,13 +12,13 @@ use std::path::Path;
 
 use nix::errno::Errno;
 
-use super::walk::walk;
+use crate::walk::walk;
 
 /// A directory's usage and limit, in bytes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct Quota {
-    pub(crate) used: u64,
-    pub(crate) limit: u64,
+pub struct Quota {
+    pub used: u64,
+    pub limit: u64,
 }
 
 /// `struct fsxattr` of linux/fs.h.
@@ -55,12 +55,12 @@ const SIZE_LIMITS: u32 = 1;
 const UNIT: u64 = 1024;
 
 /// Whether a directory's file system has project quotas enabled.
-pub(crate) fn is_there(folder: &Path) -> bool {
+pub fn is_there(folder: &Path) -> bool {
     File::open(folder).is_ok_and(|folder| get(&folder, 0).is_ok())
 }
 
 /// Limits a directory to `len_max` bytes. `None` removes the limit.
-pub(crate) fn limit(path: &Path, len_max: Option<u64>) -> io::Result<()> {
+pub fn limit(path: &Path, len_max: Option<u64>) -> io::Result<()> {
     let (folder, project) = (File::open(path)?, project_of(path));
     let is_limited = attributes(&folder).is_ok_and(|attributes| attributes.project == project);
     if len_max.is_none() && !is_limited {
@@ -80,7 +80,7 @@ pub(crate) fn limit(path: &Path, len_max: Option<u64>) -> io::Result<()> {
 }
 
 /// The quota of a directory, if it has one.
-pub(crate) fn of(path: &Path) -> Option<Quota> {
+pub fn of(path: &Path) -> Option<Quota> {
     let (folder, project) = (File::open(path).ok()?, project_of(path));
     attributes(&folder).ok().filter(|attributes| attributes.project == project)?;
     let quota = get(&folder, project).ok().filter(|quota| quota.dqb_bhardlimit > 0)?;

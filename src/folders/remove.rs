@@ -15,13 +15,13 @@ use nix::fcntl::{AT_FDCWD, OFlag, OpenHow, ResolveFlag, openat2};
 use nix::unistd::{UnlinkatFlags, unlinkat};
 
 /// The nesting limit, well beyond real directory trees. Each level uses two file descriptors.
-pub(super) const DEPTH_MAX: usize = 200;
+pub(crate) const DEPTH_MAX: usize = 200;
 
 /// The permissions that an owner needs to empty a directory.
 const OWN: u32 = 0o700;
 
 /// Removes a directory recursively. Continues after errors and returns the first one.
-pub(crate) fn remove(path: &Path) -> io::Result<()> {
+pub fn remove(path: &Path) -> io::Result<()> {
     let (Some(above), Some(name)) = (path.parent(), path.file_name()) else {
         return Err(io::ErrorKind::InvalidInput.into());
     };
@@ -53,7 +53,7 @@ fn remove_from(above: &OwnedFd, name: &OsStr, depth: usize) -> nix::Result<()> {
 }
 
 /// The disk usage of a directory, in bytes. `None` if it cannot be read or has more than `entries_max` entries.
-pub(crate) fn size(path: &Path, entries_max: usize) -> Option<u64> {
+pub fn size(path: &Path, entries_max: usize) -> Option<u64> {
     let (above, name) = (path.parent()?, path.file_name()?);
     let how = OpenHow::new().flags(OFlag::O_PATH | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC);
     let above = openat2(AT_FDCWD, above, how).ok()?;
@@ -87,14 +87,14 @@ fn room_of(path: &Path) -> u64 {
 }
 
 /// Opens a subdirectory. Fails on symbolic links and mount points.
-pub(super) fn open(above: &OwnedFd, name: &OsStr) -> nix::Result<OwnedFd> {
+pub(crate) fn open(above: &OwnedFd, name: &OsStr) -> nix::Result<OwnedFd> {
     let flags = OFlag::O_PATH | OFlag::O_DIRECTORY | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC;
     let resolve = ResolveFlag::RESOLVE_BENEATH | ResolveFlag::RESOLVE_NO_XDEV | ResolveFlag::RESOLVE_NO_SYMLINKS;
     openat2(above, name, OpenHow::new().flags(flags).resolve(resolve))
 }
 
 /// A path to the open directory that is valid even if its name has been replaced.
-pub(super) fn path_of(directory: &OwnedFd) -> PathBuf {
+pub(crate) fn path_of(directory: &OwnedFd) -> PathBuf {
     PathBuf::from(format!("/proc/self/fd/{}", directory.as_raw_fd()))
 }
 

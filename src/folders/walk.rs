@@ -8,11 +8,11 @@ use std::path::Path;
 
 use nix::fcntl::{AT_FDCWD, OFlag, OpenHow, openat2};
 
-use super::remove::{DEPTH_MAX, open, path_of};
+use crate::remove::{DEPTH_MAX, open, path_of};
 
 /// Calls `visit` with the path and metadata of each entry in a directory, contents first and the directory itself last.
 /// Follows no symbolic links and skips mount points.
-pub(crate) fn walk(folder: &Path, visit: &mut dyn FnMut(&Path, &Metadata) -> io::Result<()>) -> io::Result<()> {
+pub fn walk(folder: &Path, visit: &mut dyn FnMut(&Path, &Metadata) -> io::Result<()>) -> io::Result<()> {
     let (Some(above), Some(name)) = (folder.parent(), folder.file_name()) else {
         return Err(io::ErrorKind::InvalidInput.into());
     };

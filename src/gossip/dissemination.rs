@@ -20,9 +20,10 @@ use std::time::Duration;
 use rand::seq::{IndexedRandom, IteratorRandom};
 use rand_chacha::ChaCha8Rng;
 
-use super::message::{Message, NewsId, Stretch};
-use crate::ids::NodeKey;
-use crate::time::Mono;
+use narun_core::ids::NodeKey;
+use narun_core::time::Mono;
+
+use crate::message::{Message, NewsId, Stretch};
 
 /// Maximum number of arcs per split. About the square root of 300, so that two hops reach every node and no node sends
 /// more than a few dozen copies. With at most this many peers, each peer is sent the update directly.

@@ -6,20 +6,21 @@
 //!
 //! Wire format: a four-byte big-endian length, then CBOR with integer keys.
 
-mod door;
-mod knock;
+mod client;
+mod server;
 
 use std::time::Duration;
 
 use minicbor::{Decode, Encode};
 
-use crate::crdt::admission::{ADDRESSES_MAX, Signed, Welcome};
-use crate::ids::{ClusterId, NodeKey, NodeName};
-use crate::node::engine::effect::Refusal;
-use crate::node::engine::input::Admit;
+use narun_core::ids::{ClusterId, NodeKey, NodeName};
+use narun_core::refusal::Refusal;
+use narun_crdt::admission::{ADDRESSES_MAX, Signed, Welcome};
 
-pub use door::{ATTEMPTS, ATTEMPTS_FROM_ONE, serve};
-pub use knock::{JoinError, ask_standing, knock};
+use crate::event::Admit;
+
+pub use client::{JoinError, ask_standing, knock};
+pub use server::{ATTEMPTS, ATTEMPTS_FROM_ONE, serve};
 
 /// Maximum request length in bytes: several times the maximum number of addresses at their maximum length.
 pub const REQUEST_LEN_MAX: usize = 16 << 10;
@@ -124,14 +125,14 @@ impl Request {
 }
 
 /// Whether `bytes` decode to a valid request or to a response. Used by the fuzz targets.
-pub(crate) fn understands(bytes: &[u8]) -> bool {
+pub fn understands(bytes: &[u8]) -> bool {
     let request = minicbor::decode::<Request>(bytes).is_ok_and(|request| request.checked().is_ok());
     request | minicbor::decode::<Answer>(bytes).is_ok()
 }
 
 /// One named sample of each message.
-#[cfg(test)]
-pub(crate) fn samples(welcome: &Welcome) -> Vec<(&'static str, Vec<u8>)> {
+#[cfg(any(test, feature = "testing"))]
+pub fn samples(welcome: &Welcome) -> Vec<(&'static str, Vec<u8>)> {
     let bytes = |answer: &Answer| minicbor::to_vec(answer).unwrap();
     let request = Request {
         cluster: ClusterId([1; 32]),

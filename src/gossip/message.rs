@@ -5,14 +5,15 @@
 
 use std::collections::BTreeMap;
 
-use crate::crdt::admission::Signed;
-use crate::crdt::catalog::{DocDelta, DocKey, DocState};
-use crate::crdt::document::{Epoch, RevisionId};
-use crate::crdt::revision::Revision;
-use crate::crdt::roster::Stamp;
-use crate::crdt::tree::Version;
-use crate::gossip::membership::Believed;
-use crate::ids::{BlobHash, NodeKey};
+use narun_core::ids::{BlobHash, NodeKey};
+use narun_crdt::admission::Signed;
+use narun_crdt::catalog::{DocDelta, DocKey, DocState};
+use narun_crdt::document::{Epoch, RevisionId};
+use narun_crdt::revision::Revision;
+use narun_crdt::roster::Stamp;
+use narun_crdt::tree::Version;
+
+use crate::membership::Believed;
 
 /// Maximum message size in bytes. A document of the maximum size must fit.
 pub const MESSAGE_LEN_MAX: usize = 8 << 20;

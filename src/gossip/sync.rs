@@ -16,12 +16,13 @@ use rand::RngExt;
 use rand::seq::IteratorRandom;
 use rand_chacha::ChaCha8Rng;
 
-use super::message::{Message, RecordState, Tombstone, Which};
-use crate::crdt::catalog::{Catalog, DocKey, DocState, Forgotten};
-use crate::crdt::roster::{Roster, Stamp, parse_record_key};
-use crate::crdt::tree::HashTree;
-use crate::ids::NodeKey;
-use crate::time::Mono;
+use narun_core::ids::NodeKey;
+use narun_core::time::Mono;
+use narun_crdt::catalog::{Catalog, DocKey, DocState, Forgotten};
+use narun_crdt::roster::{Roster, Stamp, parse_record_key};
+use narun_crdt::tree::HashTree;
+
+use crate::message::{Message, RecordState, Tombstone, Which};
 
 /// How often each node starts a round with a random member.
 pub const SYNC_PERIOD: Duration = Duration::from_secs(10);
@@ -279,8 +280,8 @@ fn record_state(roster: &Roster, key: &[u8]) -> RecordState {
 /// A repair that is being filled up to its budget.
 struct Repair {
     offer: Offer,
-    documents: Vec<crate::crdt::catalog::DocDelta>,
-    records: Vec<crate::crdt::admission::Signed>,
+    documents: Vec<narun_crdt::catalog::DocDelta>,
+    records: Vec<narun_crdt::admission::Signed>,
     bytes: usize,
     more: bool,
 }
@@ -327,11 +328,12 @@ impl Repair {
 
 #[cfg(test)]
 mod tests {
+    use narun_core::ids::ServiceName;
+    use narun_crdt::document::Actor;
+    use narun_crdt::roster::{Holdings, Subject};
+    use narun_crdt::testing::HashSignatures;
+
     use super::*;
-    use crate::crdt::document::Actor;
-    use crate::crdt::roster::tests::HashSignatures;
-    use crate::crdt::roster::{Holdings, Subject};
-    use crate::ids::ServiceName;
 
     struct Side {
         key: NodeKey,

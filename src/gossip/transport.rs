@@ -19,8 +19,8 @@
 //! (`greeting`).
 
 mod address;
+mod bans;
 mod batched;
-mod conduct;
 mod counters;
 mod dial;
 mod direct;
@@ -50,28 +50,30 @@ use std::time::Duration;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::timeout;
 
-use crate::crdt::admission::Peer;
-use crate::ids::NodeKey;
-use crate::node::engine::input::Input;
-use crate::node::identity::Identity;
+use narun_core::ids::NodeKey;
+use narun_crdt::admission::Peer;
+use narun_identity::Identity;
+use narun_sys::events::EventSender;
+
+use crate::event::NetworkEvent;
 
 pub use address::AddressFailure;
-pub use conduct::{BAR_MAX, BAR_MIN, FORGIVEN_AFTER};
+pub use bans::{BAR_MAX, BAR_MIN, FORGIVEN_AFTER};
 pub use counters::Counters;
-pub(in crate::gossip) use counters::DoorFault;
+pub(crate) use counters::DoorFault;
 pub use dial::{PAUSE_MAX, PAUSE_MIN};
 pub use frames::FRAME_LEN_MAX;
 pub use gate::{HANDSHAKES_MAX, STRANGER_STAY_MAX, STRANGERS_MAX};
 pub use greeting::SIGN_OF_LIFE_MAX;
-#[cfg(test)]
-pub(crate) use greeting::samples as greeting_samples;
-pub(crate) use greeting::understands as understands_greeting;
+#[cfg(any(test, feature = "testing"))]
+pub use greeting::samples as greeting_samples;
+pub use greeting::understands as understands_greeting;
 pub use incoming::{INCOMING_MAX, Incoming};
 pub use mesh::CONNECTIONS_OF_ONE_MAX;
 pub use origin::{HANDSHAKES_FROM_ONE, HANDSHAKES_FROM_ONE_MAX, ORIGINS_MAX, STRANGERS_FROM_ONE_MAX};
 pub use pace::{BYTES, MESSAGES, PRESSING_MAX};
 pub use rate::Rate;
-pub(in crate::gossip) use rate::{Bucket, Buckets};
+pub(crate) use rate::{Bucket, Buckets};
 pub use rest::SILENCE_MIN;
 pub use slots::STREAMS_PER_CONNECTION_MAX;
 pub use stream::{Stream, StreamReader, StreamWriter};
@@ -280,13 +282,19 @@ type Outboxes = Arc<Mutex<BTreeMap<NodeKey, mpsc::Sender<Vec<u8>>>>>;
 
 impl Transport {
     /// Starts listening, and reports events to `inputs`. There are no members yet, so no node is accepted or dialled.
-    pub async fn start(config: TransportConfig, inputs: mpsc::Sender<Input>) -> Result<Self, TransportError> {
-        Self::begin(&config.identity, Some(config.listen), Some(inputs)).await
+    pub async fn start(
+        config: TransportConfig,
+        inputs: impl Into<EventSender<NetworkEvent>>,
+    ) -> Result<Self, TransportError> {
+        Self::begin(&config.identity, Some(config.listen), Some(inputs.into())).await
     }
 
     /// Like `start`, but does not listen yet: see [`Transport::listen`].
-    pub async fn start_silent(identity: &Identity, inputs: mpsc::Sender<Input>) -> Result<Self, TransportError> {
-        Self::begin(identity, None, Some(inputs)).await
+    pub async fn start_silent(
+        identity: &Identity,
+        inputs: impl Into<EventSender<NetworkEvent>>,
+    ) -> Result<Self, TransportError> {
+        Self::begin(identity, None, Some(inputs.into())).await
     }
 
     /// Starts a transport that only dials and opens no gossip streams, for a non-member that sends a join request.
@@ -297,7 +305,7 @@ impl Transport {
     async fn begin(
         identity: &Identity,
         listen: Option<SocketAddr>,
-        inputs: Option<mpsc::Sender<Input>>,
+        inputs: Option<EventSender<NetworkEvent>>,
     ) -> Result<Self, TransportError> {
         let tally = Arc::new(Tally::default());
         let acceptors = Arc::new(Acceptors::default());
@@ -418,7 +426,7 @@ impl Transport {
 
     /// Accepts the links that members open to a dial-only transport, and leaves them unanswered until the returned
     /// value is dropped. A member would disconnect if its link were refused.
-    pub(super) fn leave_ungreeted(&self) -> Incoming {
+    pub(crate) fn leave_ungreeted(&self) -> Incoming {
         self.shared.acceptors.register(Protocol::Gossip)
     }
 
@@ -446,7 +454,7 @@ impl Transport {
         }
     }
 
-    pub(in crate::gossip) fn count_at_door(&self, fault: DoorFault) {
+    pub(crate) fn count_at_door(&self, fault: DoorFault) {
         count(self.shared.tally.of_door(fault));
     }
 

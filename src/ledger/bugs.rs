@@ -7,7 +7,7 @@
 #[cfg(test)]
 macro_rules! bug {
     ($bug:ident) => {
-        $crate::ledger::bugs::is_on($crate::ledger::bugs::Bug::$bug)
+        $crate::bugs::is_on($crate::bugs::Bug::$bug)
     };
 }
 
@@ -33,12 +33,12 @@ mod switch {
     macro_rules! bugs {
         ($($(#[doc = $doc:literal])+ $name:ident,)+) => {
             #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-            pub(in crate::ledger) enum Bug {
+            pub(crate) enum Bug {
                 $($(#[doc = $doc])+ $name,)+
             }
 
             impl Bug {
-                pub(in crate::ledger) const ALL: &[Bug] = &[$(Bug::$name,)+];
+                pub(crate) const ALL: &[Bug] = &[$(Bug::$name,)+];
             }
         };
     }
@@ -130,15 +130,15 @@ mod switch {
         StepLeavesWorkspace,
     }
 
-    pub(in crate::ledger) fn is_on(bug: Bug) -> bool {
+    pub(crate) fn is_on(bug: Bug) -> bool {
         ON.get() == Some(bug)
     }
 
     /// Enables a bug in this thread until dropped.
-    pub(in crate::ledger) struct Switch(());
+    pub(crate) struct Switch(());
 
     impl Switch {
-        pub(in crate::ledger) fn on(bug: Option<Bug>) -> Self {
+        pub(crate) fn on(bug: Option<Bug>) -> Self {
             assert_eq!(ON.replace(bug), None, "one bug at a time");
             Self(())
         }

@@ -1,13 +1,13 @@
 //! The commands in the log, and the state machine's replies. Pure.
 
-use crate::crdt::document::RevisionId;
-use crate::ids::{NodeKey, RunId, ServiceName};
-use crate::time::Wall;
+use narun_core::ids::{NodeKey, RunId, ServiceName};
+use narun_core::time::Wall;
+use narun_crdt::document::RevisionId;
 
-use super::flow::{FlowMoves, FlowStep, NewFlow, Ruling};
-use super::run::{Fence, Gap, OnNodeLoss, Overlap, Run, RunEnd, Trigger};
-use super::task::{NewTask, QueueSettings, TaskGrant, TaskReport};
-use super::time::{LedgerTime, Slot};
+use crate::job::{NewTask, QueueSettings, TaskGrant, TaskReport};
+use crate::run::{Fence, Gap, OnNodeLoss, Overlap, Run, RunEnd, Trigger};
+use crate::time::{LedgerTime, Slot};
+use crate::workflow_run::{FlowMoves, FlowStep, NewFlow, Ruling};
 
 /// What a lease is for.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, minicbor::Encode, minicbor::Decode)]

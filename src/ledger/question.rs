@@ -3,14 +3,14 @@
 //! Any voter accepts a request. A voter that is not the leader forwards the request to the leader, once, or responds
 //! that it knows no leader.
 
-use crate::ids::{NodeKey, RunId, ServiceName};
-use crate::time::Wall;
+use narun_core::ids::{NodeKey, RunId, ServiceName};
+use narun_core::time::Wall;
 
-use super::command::{Command, JobKey, LeaseKey, Reply, SessionId};
-use super::flow::{FlowPage, FlowQuery};
-use super::run::{Gap, Run, Trigger};
-use super::task::{ClassSample, Offer, QueueCounts, Task, TaskBlob, TaskPage, TaskQuery, Watched};
-use super::time::Slot;
+use crate::command::{Command, JobKey, LeaseKey, Reply, SessionId};
+use crate::job::{ClassSample, Offer, QueueCounts, Task, TaskBlob, TaskPage, TaskQuery, Watched};
+use crate::run::{Gap, Run, Trigger};
+use crate::time::Slot;
+use crate::workflow_run::{FlowPage, FlowQuery};
 
 #[derive(Clone, PartialEq, Eq, Debug, minicbor::Encode, minicbor::Decode)]
 pub enum Question {

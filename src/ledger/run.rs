@@ -1,10 +1,10 @@
 //! A run as the ledger stores it, and the slots that had no run. Pure.
 
-use crate::crdt::document::RevisionId;
-use crate::ids::{NodeKey, RunId};
-use crate::time::Wall;
+use narun_core::ids::{NodeKey, RunId};
+use narun_core::time::Wall;
+use narun_crdt::document::RevisionId;
 
-use super::time::{LedgerTime, Slot};
+use crate::time::{LedgerTime, Slot};
 
 /// Maximum length of an error text in the ledger, in bytes. A path and its cause fit; the rest is in the logs.
 pub const ERROR_LEN_MAX: usize = 256;

@@ -4,7 +4,7 @@ use std::fmt;
 use std::ops::Add;
 use std::time::Duration;
 
-use crate::time::Wall;
+use narun_core::time::Wall;
 
 /// Approximate milliseconds for which the ledger has had a leader. Each leader continues from the last time in the log
 /// using its own boot clock. Ledger time never decreases, stops without a leader, and is unrelated to wall time.

@@ -13,7 +13,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use crate::ids::NodeKey;
+use narun_core::ids::NodeKey;
 
 /// How long a voter must be down before another member replaces it. A host restarts in less time.
 pub const DEAD_FOR: Duration = Duration::from_secs(60);

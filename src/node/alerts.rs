@@ -8,10 +8,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use super::engine::view::{Problem, ProblemCode, View};
-use super::handle::NodeHandle;
-use crate::ids::NodeName;
-use crate::time::Mono;
+use narun_core::ids::NodeName;
+use narun_core::time::Mono;
+use narun_engine::view::{Problem, ProblemCode, View};
+
+use crate::handle::NodeHandle;
 
 /// How long a problem must last before it is logged. Instances wait briefly during every deploy.
 const TOLD_AFTER: Duration = Duration::from_secs(1);
@@ -108,7 +109,7 @@ fn is_told_here(problem: &Problem, me: Option<&NodeName>) -> bool {
 }
 
 /// Logs alerts until the node stops.
-pub(super) async fn tell(node: NodeHandle, now: impl Fn() -> Mono) {
+pub async fn tell(node: NodeHandle, now: impl Fn() -> Mono) {
     let mut alerts = Alerts::default();
     let mut view = node.views();
     loop {
@@ -136,8 +137,9 @@ fn log(alert: &Alert) {
 mod tests {
     use std::sync::Arc;
 
+    use narun_engine::view::Me;
+
     use super::*;
-    use crate::node::engine::view::Me;
 
     type Wrong = (&'static str, ProblemCode, String);
 

@@ -9,16 +9,17 @@ use std::io;
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
-use super::clock::SystemClock;
-use super::engine::EngineConfig;
-use super::layout::Layout;
-use super::lock::{DataDirLock, LockError};
-use super::shells::Clock;
-use super::store::{Store, StoreReader};
-use crate::blobs::store::{BlobError, BlobStore};
-use crate::crdt::trust::Gone;
-use crate::database::StoreError;
-use crate::ledger::raft::store::{Origin, Store as LedgerStore, StoreReader as LedgerReader};
+use narun_blobs::store::{BlobError, BlobStore};
+use narun_core::layout::Layout;
+use narun_crdt::trust::Gone;
+use narun_database::StoreError;
+use narun_engine::EngineConfig;
+use narun_ledger::raft::store::{Origin, Store as LedgerStore, StoreReader as LedgerReader};
+
+use crate::clock::SystemClock;
+use crate::lock::{DataDirLock, LockError};
+use crate::shells::Clock;
+use crate::store::{Store, StoreReader};
 
 /// A note for users. It is written last, so it also marks the backup as complete.
 const NOTE: &str = "backup.txt";

@@ -4,8 +4,9 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use nix::time::{ClockId, clock_gettime};
 
-use super::shells::Clock;
-use crate::time::{Mono, Now, Wall};
+use narun_core::time::{Mono, Now, Wall};
+
+use crate::shells::Clock;
 
 /// The longest single sleep. Tokio's timers pause while the host is suspended and ignore wall clock steps, so this
 /// bounds the time until either is noticed.

@@ -5,10 +5,11 @@ use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 
-use super::own_log::OwnLog;
-use crate::blobs::limits::Limits;
-use crate::crdt::ticket::Ticket;
-use crate::ids::NodeName;
+use narun_blobs::limits::Limits;
+use narun_core::ids::NodeName;
+use narun_crdt::ticket::Ticket;
+
+use crate::own_log::OwnLog;
 
 /// The default address for connections from other nodes: all IPv4 and IPv6 addresses.
 pub const LISTEN_DEFAULT: &str = "[::]:7470";

@@ -4,9 +4,10 @@ use std::sync::Arc;
 
 use tokio::sync::{mpsc, oneshot, watch};
 
-use super::engine::effect::{Refusal, RefusalCode, Response};
-use super::engine::input::Request;
-use super::engine::view::View;
+use narun_core::refusal::{Refusal, RefusalCode};
+use narun_engine::effect::Response;
+use narun_engine::input::Request;
+use narun_engine::view::View;
 
 /// How many requests may be queued for the engine. It takes 256 inputs per turn and a turn lasts milliseconds, so a
 /// full queue means that the node is overloaded; callers then wait.

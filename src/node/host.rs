@@ -10,15 +10,15 @@ use std::path::{Path, PathBuf};
 use nix::sys::signal::{SigHandler, Signal, signal};
 use nix::unistd::{AccessFlags, SysconfVar, access, geteuid, sysconf};
 
-use crate::capacity::{Capacity, CgroupLayout};
-use crate::exec::open_files;
+use narun_core::capacity::{Capacity, CgroupLayout};
+use narun_exec::open_files;
 
 /// Makes landlock_create_ruleset(2) return its ABI version and do nothing else.
 const LANDLOCK_CREATE_RULESET_VERSION: libc::c_uint = 1;
 
 /// Reads this host's capacity.
 pub fn capacity() -> Capacity {
-    let read = |path: &str| crate::exec::proc::read(path).unwrap_or_default();
+    let read = |path: &str| narun_exec::proc::read(path).unwrap_or_default();
     let mounts = cgroup_mounts(&read("/proc/self/mounts"));
     Capacity {
         cores: cores(),
@@ -55,7 +55,7 @@ fn zones_release(line: &str) -> Option<String> {
 
 /// Prepares this process to be a node, before it has threads. Raises the limit on open files to the hard limit, and
 /// makes exceeding the file size limit (`ulimit -f`) fail the write instead of killing the process.
-pub(crate) fn prepare_process() -> nix::Result<()> {
+pub fn prepare_process() -> nix::Result<()> {
     // SAFETY: ignoring a signal installs no handler.
     unsafe { signal(Signal::SIGXFSZ, SigHandler::SigIgn) }?;
     open_files::raise().map(drop)

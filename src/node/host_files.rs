@@ -12,16 +12,17 @@ use std::time::Duration;
 use nix::fcntl::{Flock, FlockArg};
 use tokio::sync::mpsc;
 
-use super::engine::input::{Data, FilesEvent, Input, SecretEvent};
-use super::layout::{Layout, owner_of};
-use super::shells::Files;
-use crate::crdt::secret::Sealing;
-use crate::exec::logs::segments;
-use crate::exec::plan::{JOB_PREFIX, given_dir};
-use crate::folders::remove::remove;
-use crate::ids::{InstanceId, ServiceName, VolumeId, VolumeName, attempt_digits, flow_digits};
-use crate::secrets::vault::{self, Vault};
-use crate::workflow::REPOSITORY_LOCK;
+use narun_core::ids::{InstanceId, ServiceName, VolumeId, VolumeName, attempt_digits, flow_digits};
+use narun_core::layout::{Layout, owner_of};
+use narun_core::plan::{JOB_PREFIX, given_dir};
+use narun_crdt::secret::Sealing;
+use narun_engine::input::{Data, FilesEvent, Input, SecretEvent};
+use narun_exec::logs::segments;
+use narun_folders::remove::remove;
+use narun_secrets::vault::{self, Vault};
+use narun_workflow::REPOSITORY_LOCK;
+
+use crate::shells::Files;
 
 /// The name prefix of directories that are being removed. No instance name starts with it.
 const GONE: &str = ".gone-";

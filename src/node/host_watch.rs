@@ -6,12 +6,13 @@ use std::time::Duration;
 use nix::sys::statvfs::{FsFlags, statvfs};
 use tokio::sync::mpsc;
 
-use super::engine::input::{HostState, Input};
-use super::layout::Layout;
-use super::own_log::OwnLog;
-use crate::blobs::store::{BlobError, DISK_RESERVE, check_room};
-use crate::crdt::roster::Trouble;
-use crate::database::Room;
+use narun_blobs::store::{BlobError, DISK_RESERVE, check_room};
+use narun_core::layout::Layout;
+use narun_crdt::roster::Trouble;
+use narun_database::Room;
+use narun_engine::input::{HostState, Input};
+
+use crate::own_log::OwnLog;
 
 /// How often the host is checked. A check is a few system calls, and users who clean up want to see the effect.
 const LOOK_EVERY: Duration = Duration::from_secs(1);

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use nix::fcntl::{Flock, FlockArg};
 
-use super::layout::Layout;
+use narun_core::layout::Layout;
 
 /// An exclusive lock on a data directory, held until this value is dropped (flock(2)).
 #[derive(Debug)]

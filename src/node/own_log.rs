@@ -14,8 +14,8 @@ use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use tracing_subscriber::fmt::MakeWriter;
 
-use crate::exec::cause::why;
-use crate::exec::keeper::lost_lines;
+use narun_exec::keeper::lost_lines;
+use narun_sys::cause::why;
 
 /// How many lines may be queued for a slow reader: more than a node logs in its busiest second at `debug`, and about a
 /// megabyte.

@@ -2,16 +2,17 @@
 
 use std::path::{Path, PathBuf};
 
-use super::clock::SystemClock;
-use super::identity::{Identity, IdentityError};
-use super::layout::Layout;
-use super::lock::{DataDirLock, LockError};
-use super::place::Places;
-use super::shells::Clock;
-use super::store::Store;
-use crate::database::StoreError;
-use crate::ids::NodeKey;
-use crate::ledger::raft::store::recover::{self, Remains};
+use narun_core::ids::NodeKey;
+use narun_core::layout::Layout;
+use narun_database::StoreError;
+use narun_identity::{Identity, IdentityError};
+use narun_ledger::raft::store::recover::{self, Remains};
+
+use crate::clock::SystemClock;
+use crate::copy_detection::Places;
+use crate::lock::{DataDirLock, LockError};
+use crate::shells::Clock;
+use crate::store::Store;
 
 /// Why a ledger cannot be recovered. Nothing was changed.
 #[derive(Debug, thiserror::Error)]

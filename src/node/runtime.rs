@@ -10,14 +10,15 @@ use std::sync::Arc;
 
 use tokio::sync::{mpsc, oneshot, watch};
 
-use crate::crdt::trust::Gone;
+use narun_core::refusal::Refusal;
+use narun_crdt::trust::Gone;
+use narun_engine::Engine;
+use narun_engine::effect::{Effect, Pending, Response, Turn};
+use narun_engine::input::Input;
+use narun_engine::view::View;
 
-use super::engine::Engine;
-use super::engine::effect::{Effect, Pending, Refusal, Response, Turn};
-use super::engine::input::Input;
-use super::engine::view::View;
-use super::handle::Command;
-use super::shells::{Agreement, Blobs, Clock, Disk, DiskError, Files, Network, Processes};
+use crate::handle::Command;
+use crate::shells::{Agreement, Blobs, Clock, Disk, DiskError, Files, Network, Processes};
 
 /// The maximum number of inputs in a batch, and separately of requests: large enough that a burst costs one settle, and
 /// small enough that a turn stays short.

@@ -6,21 +6,20 @@
 
 use std::collections::BTreeSet;
 use std::future::Future;
-use std::path::PathBuf;
 use std::sync::Arc;
 
-use crate::blobs::plan::{Sweep, Urgency};
-use crate::crdt::admission::{Peer, Signed};
-use crate::crdt::secret::Sealing;
-use crate::exec::plan::{LaunchPlan, PortProbe};
-use crate::ids::{BlobHash, NodeKey, RunId, ServiceName, VolumeId};
-use crate::ledger::leader::Wants;
-use crate::ledger::question::Question;
-use crate::ledger::voters::Candidate;
-use crate::time::{Mono, Now};
+use narun_core::ids::{NodeKey, ServiceName, VolumeId};
+use narun_core::time::{Mono, Now};
+use narun_crdt::admission::{Peer, Signed};
+use narun_crdt::secret::Sealing;
+use narun_engine::effect::{Change, Committed};
+use narun_engine::input::Data;
+use narun_ledger::leader::Wants;
+use narun_ledger::question::Question;
+use narun_ledger::voters::Candidate;
 
-use super::engine::effect::{Change, Committed};
-use super::engine::input::Data;
+pub use narun_blobs::shell::Blobs;
+pub use narun_exec::keeper::client::Processes;
 
 /// Carries messages between members.
 pub trait Network {
@@ -45,42 +44,6 @@ pub trait Disk {
 #[derive(Debug, thiserror::Error)]
 #[error("cannot write the node's database: {0}")]
 pub struct DiskError(pub String);
-
-/// Owns processes.
-pub trait Processes {
-    /// Starts a process.
-    fn launch(&mut self, plan: LaunchPlan);
-    /// Checks whether a process could be started, without starting it. The result arrives as
-    /// [`ProcessEvent::Checked`](crate::exec::plan::ProcessEvent::Checked), unless the keeper is lost first.
-    fn check(&mut self, plan: LaunchPlan);
-    /// Probes the health of a running program. The result arrives as
-    /// [`ProcessEvent::Checked`](crate::exec::plan::ProcessEvent::Checked).
-    fn probe(&mut self, probe: PortProbe);
-    /// Sends a signal to the first process of a run, if the run exists. `why` is added to its log.
-    fn signal(&mut self, run: RunId, signal: i32, why: Option<String>);
-    /// Kills every process of a run.
-    fn kill(&mut self, run: RunId);
-    /// Lets the keeper forget a finished run.
-    fn acknowledge(&mut self, run: RunId);
-    /// Closes the listening sockets of all services except these.
-    fn keep_sockets(&mut self, services: Vec<ServiceName>);
-    /// Extends a run's lease, on the boot clock. At expiry the keeper kills the run, even if the node is gone.
-    fn extend(&mut self, run: RunId, until: Mono);
-}
-
-/// Holds blobs.
-pub trait Blobs {
-    /// Fetches a blob from members. A second call for a fetch in progress adds its sources and urgency.
-    fn fetch(&mut self, hash: BlobHash, size: u64, from: Vec<NodeKey>, urgency: Urgency);
-    /// Cancels a fetch, which then fails. Verified pieces are kept.
-    fn cancel_fetch(&mut self, hash: BlobHash);
-    /// Creates the verified executable `bin/<hash>`.
-    fn make_executable(&mut self, hash: BlobHash);
-    /// Removes a blob or its executable.
-    fn sweep(&mut self, hash: BlobHash, what: Sweep);
-    /// Stores as a blob the archive that an attempt left in its working directory. The file stays in place.
-    fn store_archive(&mut self, attempt: RunId, work_dir: PathBuf);
-}
 
 /// The host's files other than blobs. Results arrive as a [`FilesEvent`](super::engine::input::FilesEvent).
 pub trait Files {

@@ -11,12 +11,13 @@ use std::thread::JoinHandle;
 use redb::{Database, ReadableDatabase, ReadableTable, TableDefinition};
 use tokio::sync::mpsc;
 
-use super::engine::Stored;
-use super::engine::effect::{Change, Committed, Table};
-use super::shells::{Disk, DiskError};
-use crate::database::{self, FORMAT, Room, failure};
+use narun_database::{FORMAT, Room, failure};
+use narun_engine::Stored;
+use narun_engine::effect::{Change, Committed, Table};
 
-pub use crate::database::StoreError;
+use crate::shells::{Disk, DiskError};
+
+pub use narun_database::StoreError;
 
 /// The row that holds [`FORMAT`].
 const FORMAT_ROW: &[u8] = b"format";
@@ -47,7 +48,7 @@ impl StoreReader {
 impl Store {
     /// Opens the database at `path`, creating it if needed, and checks its integrity.
     pub fn open(path: &Path) -> Result<Self, StoreError> {
-        let (database, room) = database::open_patient(path)?;
+        let (database, room) = narun_database::open_patient(path)?;
         Ok(Self { path: path.to_owned(), database: Arc::new(database), room })
     }
 

@@ -8,16 +8,17 @@ use tokio::io::AsyncWriteExt;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use super::engine::effect::Response;
-use super::engine::input::Request;
-use super::handle::NodeHandle;
-use super::logs::serve::{StreamError, read_frame};
-use super::logs::wire::encode;
-use crate::blobs::exchange::Traffic;
-use crate::blobs::inventory::{Cleanup, Inventory};
-use crate::blobs::shell::BlobShell;
-use crate::gossip::transport::{OpenError, Protocol, Stream, Transport};
-use crate::ids::{BlobHash, NodeKey};
+use narun_blobs::exchange::Traffic;
+use narun_blobs::inventory::{Cleanup, Inventory};
+use narun_blobs::shell::BlobShell;
+use narun_core::ids::{BlobHash, NodeKey};
+use narun_engine::effect::Response;
+use narun_engine::input::Request;
+use narun_gossip::transport::{OpenError, Protocol, Stream, Transport};
+
+use crate::handle::NodeHandle;
+use crate::logs::serve::{StreamError, read_frame};
+use crate::logs::wire::encode;
 
 /// How long a node has to respond. A user is waiting.
 const ANSWER_WITHIN: Duration = Duration::from_secs(3);

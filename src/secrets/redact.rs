@@ -13,7 +13,7 @@ pub const LEN_MIN: usize = 6;
 
 /// The patterns of all secrets of a program.
 #[derive(Clone, Debug)]
-pub(crate) struct Values {
+pub struct Values {
     /// By first byte, longest first.
     by_first: Vec<Vec<Pattern>>,
 }
@@ -41,7 +41,7 @@ enum Found<'a> {
 
 impl Values {
     /// Builds the patterns from names and values. `None` if there are no patterns.
-    pub(crate) fn of<'a>(secrets: impl IntoIterator<Item = (&'a str, &'a [u8])>) -> Option<Arc<Self>> {
+    pub fn of<'a>(secrets: impl IntoIterator<Item = (&'a str, &'a [u8])>) -> Option<Arc<Self>> {
         let mut by_first: Vec<Vec<Pattern>> = std::iter::repeat_with(Vec::new).take(256).collect();
         let mut is_empty = true;
         for (name, value) in secrets {
@@ -58,7 +58,7 @@ impl Values {
     }
 
     /// The union of both pattern sets.
-    pub(crate) fn and(&self, other: &Self) -> Arc<Self> {
+    pub fn and(&self, other: &Self) -> Arc<Self> {
         let mut all = self.clone();
         for (patterns, more) in all.by_first.iter_mut().zip(&other.by_first) {
             patterns.extend(more.iter().cloned());
@@ -88,23 +88,23 @@ impl Values {
 
 /// The state for one output stream.
 #[derive(Debug)]
-pub(crate) struct Redactor {
+pub struct Redactor {
     values: Arc<Values>,
     held: zeroize::Zeroizing<Vec<u8>>,
 }
 
 impl Redactor {
-    pub(crate) fn new(values: Arc<Values>) -> Self {
+    pub fn new(values: Arc<Values>) -> Self {
         Self { values, held: Vec::new().into() }
     }
 
     /// Replaces the patterns.
-    pub(crate) fn look_for(&mut self, values: Arc<Values>) {
+    pub fn look_for(&mut self, values: Arc<Values>) {
         self.values = values;
     }
 
     /// Processes a chunk and returns the bytes that can be written now.
-    pub(crate) fn push(&mut self, bytes: &[u8]) -> Vec<u8> {
+    pub fn push(&mut self, bytes: &[u8]) -> Vec<u8> {
         self.held.extend_from_slice(bytes);
         let data = std::mem::take(&mut self.held);
         let mut shown = Vec::with_capacity(data.len());
@@ -129,12 +129,12 @@ impl Redactor {
     }
 
     /// Whether any bytes are held back.
-    pub(crate) fn holds(&self) -> bool {
+    pub fn holds(&self) -> bool {
         !self.held.is_empty()
     }
 
     /// Returns the bytes that were held back. Call this at the end of the stream.
-    pub(crate) fn finish(&mut self) -> Vec<u8> {
+    pub fn finish(&mut self) -> Vec<u8> {
         std::mem::take(&mut *self.held)
     }
 }

@@ -19,8 +19,8 @@ use age::secrecy::ExposeSecret;
 use age::x25519;
 use zeroize::Zeroizing;
 
-use super::value::SecretValue;
-use crate::folders::durable::write_durably;
+use narun_core::secret_value::SecretValue;
+use narun_folders::durable::write_durably;
 
 /// The key with which a node decrypts secrets.
 pub struct Vault {

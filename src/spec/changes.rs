@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde_json::Value;
 
-use super::ServiceSpec;
+use crate::ServiceSpec;
 
 /// A field whose value changed. `None` means that the field is omitted.
 #[derive(serde::Serialize, Clone, PartialEq, Eq, Debug)]

@@ -4,12 +4,12 @@
 
 use std::collections::BTreeSet;
 
-use super::fields::{Absent, Field, NOT_YET, Shape, TextRule};
-use super::mistake::{MISTAKES_MAX, Mistake};
-use super::tree::{self, Fields, Node, shortened};
+use crate::fields::{Absent, Field, NOT_YET, Shape, TextRule};
+use crate::mistake::{MISTAKES_MAX, Mistake};
+use crate::tree::{self, Fields, Node, shortened};
 
 /// Reports all errors in `given`, the fields of the map at `path` (empty for the top level).
-pub(super) fn fields(table: &[Field], given: &Fields, path: &str, mistakes: &mut Vec<Mistake>) {
+pub(crate) fn fields(table: &[Field], given: &Fields, path: &str, mistakes: &mut Vec<Mistake>) {
     let mut seen = BTreeSet::new();
     for (name, node) in given {
         if mistakes.len() > MISTAKES_MAX {
@@ -37,7 +37,7 @@ pub(super) fn fields(table: &[Field], given: &Fields, path: &str, mistakes: &mut
 }
 
 /// `path.name`.
-pub(super) fn joined(path: &str, name: &str) -> String {
+pub(crate) fn joined(path: &str, name: &str) -> String {
     if path.is_empty() { name.to_owned() } else { format!("{path}.{name}") }
 }
 
@@ -68,7 +68,7 @@ fn field(row: &Field, node: &Node, path: &str, mistakes: &mut Vec<Mistake>) {
 }
 
 /// Whether this value is equivalent to omitting the field.
-pub(super) fn asks_nothing(row: &Field, node: &Node) -> bool {
+pub(crate) fn asks_nothing(row: &Field, node: &Node) -> bool {
     match (&row.absent, node) {
         (_, Node::Null) => true,
         (Absent::Empty, Node::Text(text)) => text.is_empty(),
@@ -230,7 +230,7 @@ fn labels(given: &Fields, path: &str, mistakes: &mut Vec<Mistake>) {
         let path = joined(path, &shortened(name));
         if !seen.insert(name) {
             mistakes.push(Mistake::new(path, "given twice"));
-        } else if let Err(message) = super::words::label_key(name).and_then(|()| text(&super::words::LABEL, node)) {
+        } else if let Err(message) = crate::words::label_key(name).and_then(|()| text(&crate::words::LABEL, node)) {
             mistakes.push(Mistake::new(path, message));
         }
     }
@@ -302,7 +302,7 @@ const NOT_FIELDS: [(&str, &str); 7] = [
 ];
 
 /// Normalises a name by ignoring case, dashes and underscores.
-pub(super) fn plain(text: &str) -> String {
+pub(crate) fn plain(text: &str) -> String {
     text.chars().filter(char::is_ascii_alphanumeric).collect::<String>().to_lowercase()
 }
 
@@ -345,7 +345,7 @@ fn without_positions(path: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::spec::fields::FIELDS;
+    use crate::fields::FIELDS;
 
     #[test]
     fn positions_are_left_out_of_paths() {

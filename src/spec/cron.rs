@@ -8,24 +8,24 @@ use std::time::Duration;
 
 use serde_json::{Map, Value, json};
 
-use super::mistake::Mistake;
-use super::schedule::{Schedule, ScheduleError, Zone};
-use super::tree::{self, Fields, Node};
+use crate::mistake::Mistake;
+use crate::schedule::{Schedule, ScheduleError, Zone};
+use crate::tree::{self, Fields, Node};
 
 /// Default for how late a run may start, in seconds.
-pub(super) const STARTING_DEADLINE_SECONDS: u64 = 60;
+pub(crate) const STARTING_DEADLINE_SECONDS: u64 = 60;
 
 /// Default number of runs kept in the history.
-pub(super) const HISTORY_LIMIT: u64 = 20;
+pub(crate) const HISTORY_LIMIT: u64 = 20;
 
 /// Maximum history of one cron spec. Every voter's ledger stores it.
 pub const HISTORY_LIMIT_MAX: u64 = 1_000;
 
 /// Default for how far back `catchUp: all` reaches: one day.
-pub(super) const CATCH_UP_WINDOW_SECONDS: u64 = 86_400;
+pub(crate) const CATCH_UP_WINDOW_SECONDS: u64 = 86_400;
 
 /// Default delay before the first retry, in seconds. The earlier narun waited this long before every retry.
-pub(super) const RETRY_BACKOFF_SECONDS: u64 = 2;
+pub(crate) const RETRY_BACKOFF_SECONDS: u64 = 2;
 
 /// Maximum delay before the first retry, in seconds. Use a schedule to retry after more than an hour.
 pub const RETRY_BACKOFF_SECONDS_MAX: u64 = 3_600;
@@ -157,12 +157,12 @@ const CONCURRENCIES: [(&str, Concurrency); 3] =
 const LOSSES: [(&str, OnNodeLoss); 2] = [("fail", OnNodeLoss::Fail), ("rerun", OnNodeLoss::Rerun)];
 
 /// Reads `cronScope`.
-pub(super) fn scope(top: &Fields) -> CronScope {
+pub(crate) fn scope(top: &Fields) -> CronScope {
     meant(&SCOPES, text(top, "cronScope"))
 }
 
 /// Reads the policy, including older spellings. Invalid values have already been reported, and count as omitted.
-pub(super) fn policy(top: &Fields) -> CronPolicy {
+pub(crate) fn policy(top: &Fields) -> CronPolicy {
     let otherwise = CronPolicy::default();
     let either = |name: &str, older: &str| whole(top, name).or_else(|| whole(top, older));
     let flag = |name: &str| matches!(tree::field(top, name), Some(Node::Flag(true, _)));
@@ -197,7 +197,7 @@ const OLDER: [(&str, &str); 3] = [
 ];
 
 /// Checks the rules between the cron fields.
-pub(super) fn between_fields(top: &Fields, mistakes: &mut Vec<Mistake>) {
+pub(crate) fn between_fields(top: &Fields, mistakes: &mut Vec<Mistake>) {
     let is_given = |name: &str| tree::field(top, name).is_some();
     for (older, name) in OLDER {
         if is_given(older) && is_given(name) {
@@ -220,7 +220,7 @@ pub(super) fn between_fields(top: &Fields, mistakes: &mut Vec<Mistake>) {
 }
 
 /// Writes the fields that differ from their defaults, in table order.
-pub(super) fn write(cron: &CronSpec) -> Map<String, Value> {
+pub(crate) fn write(cron: &CronSpec) -> Map<String, Value> {
     let CronSpec { schedule, timezone, scope, policy } = cron;
     let CronPolicy {
         concurrency,
@@ -271,7 +271,7 @@ pub(super) fn write(cron: &CronSpec) -> Map<String, Value> {
 }
 
 /// Writes the fields for retries, timeouts and node loss.
-pub(super) fn write_failures(
+pub(crate) fn write_failures(
     fields: &mut Map<String, Value>,
     (max_retries, retry_backoff_seconds, timeout_seconds): (u32, u64, u64),
     on_node_loss: OnNodeLoss,

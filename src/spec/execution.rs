@@ -2,13 +2,14 @@
 
 use serde_json::{Map, Value, json};
 
-use super::mistake::Mistake;
-use super::tree::{self, Fields, Node};
-use super::words::ALL_CAPABILITIES;
-use crate::confinement::{
+use narun_core::confinement::{
     Capabilities, Confinement, Group, Landlock, Limits, LocalPort, Modes, Namespaces, Network, PIDS_MAX, PathRule,
     Protocol, Reach,
 };
+
+use crate::mistake::Mistake;
+use crate::tree::{self, Fields, Node};
+use crate::words::ALL_CAPABILITIES;
 
 const MEBIBYTE: u64 = 1 << 20;
 
@@ -17,7 +18,7 @@ const MEBIBYTE: u64 = 1 << 20;
 const MILLICORES_MIN: u32 = 10;
 
 /// The valid stop signals, with their numbers on Linux (signal(7)).
-pub(super) const SIGNALS: [(&str, i32); 10] = [
+pub(crate) const SIGNALS: [(&str, i32); 10] = [
     ("TERM", 15),
     ("INT", 2),
     ("QUIT", 3),
@@ -31,13 +32,13 @@ pub(super) const SIGNALS: [(&str, i32); 10] = [
 ];
 
 /// The number of a signal, with or without `SIG`.
-pub(super) fn signal_number(name: &str) -> Option<i32> {
+pub(crate) fn signal_number(name: &str) -> Option<i32> {
     let name = name.strip_prefix("SIG").unwrap_or(name);
     SIGNALS.into_iter().find(|(known, _)| *known == name).map(|(_, number)| number)
 }
 
 /// The name of a signal in `SIGNALS`, without `SIG`.
-pub(super) fn signal_name(number: i32) -> &'static str {
+pub(crate) fn signal_name(number: i32) -> &'static str {
     SIGNALS.into_iter().find(|(_, known)| *known == number).expect("only signals of the table are read").0
 }
 
@@ -86,7 +87,7 @@ impl Restart {
 }
 
 /// Reads the sandbox and limits.
-pub(super) fn confinement(top: &Fields) -> Confinement {
+pub(crate) fn confinement(top: &Fields) -> Confinement {
     let word = |name: &str| text(top, name).filter(|word| !word.is_empty()).map(str::to_owned);
     let landlock = (text(top, "mode") == Some("landlock")).then(|| match tree::field(top, "landlock") {
         Some(Node::Map(given)) => landlock(given),
@@ -178,7 +179,7 @@ fn landlock(given: &Fields) -> Landlock {
 }
 
 /// Reads the supervision fields.
-pub(super) fn supervision(top: &Fields) -> Supervision {
+pub(crate) fn supervision(top: &Fields) -> Supervision {
     let otherwise = Supervision::default();
     let signal = text(top, "stopSignal").and_then(signal_number);
     Supervision {
@@ -192,7 +193,7 @@ pub(super) fn supervision(top: &Fields) -> Supervision {
 }
 
 /// Checks the rules between these fields.
-pub(super) fn between_fields(top: &Fields, mistakes: &mut Vec<Mistake>) {
+pub(crate) fn between_fields(top: &Fields, mistakes: &mut Vec<Mistake>) {
     let mut wrong = |path: &str, message: String| mistakes.push(Mistake::new(path, message));
     let (soft, hard) = (whole(top, "memoryMB").unwrap_or(0), whole(top, "memoryMaxMB").unwrap_or(0));
     if hard != 0 && hard < soft {
@@ -218,7 +219,7 @@ pub(super) fn between_fields(top: &Fields, mistakes: &mut Vec<Mistake>) {
 }
 
 /// Writes the fields that differ from their defaults, in table order.
-pub(super) fn write(confinement: &Confinement, supervision: &Supervision) -> Map<String, Value> {
+pub(crate) fn write(confinement: &Confinement, supervision: &Supervision) -> Map<String, Value> {
     let mut fields = written_confinement(confinement);
     let otherwise = Supervision::default();
     if supervision.restart != otherwise.restart {
@@ -235,7 +236,7 @@ pub(super) fn write(confinement: &Confinement, supervision: &Supervision) -> Map
 }
 
 /// Writes only the confinement fields, which are part of the launch hash.
-pub(super) fn written_confinement(confinement: &Confinement) -> Map<String, Value> {
+pub(crate) fn written_confinement(confinement: &Confinement) -> Map<String, Value> {
     let Confinement { user, capabilities, limits, namespaces, network, landlock, best_effort, require_strict, reach } =
         confinement;
     let mut fields = Map::new();

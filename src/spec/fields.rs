@@ -4,16 +4,17 @@
 //! JSON schema are all derived from this table, so none of them can miss a field. [`NOT_YET`] lists the fields that
 //! this version does not implement.
 
-use super::mounts::OnChange;
-use super::ports::PORTS_MAX;
-use super::sockets::SOCKETS_MAX;
-use super::volumes::VOLUMES_MAX;
-use super::{cron, job, words};
-use crate::confinement;
+use narun_core::confinement;
+
+use crate::mounts::OnChange;
+use crate::ports::PORTS_MAX;
+use crate::sockets::SOCKETS_MAX;
+use crate::volumes::VOLUMES_MAX;
+use crate::{cron, job, words};
 
 /// Fields that this version validates and then rejects, unless they have their default value. Remove a field from this
 /// list when you implement it.
-pub(super) const NOT_YET: &[&str] = &["jail", "spread"];
+pub(crate) const NOT_YET: &[&str] = &["jail", "spread"];
 
 /// Maximum number of instances of one service, per node or in the cluster: the measured capacity of one node.
 pub const REPLICAS_MAX: u64 = 1_000;
@@ -61,18 +62,18 @@ const ENTRIES_MAX: usize = 256;
 
 /// One row of the table.
 #[derive(Clone, Copy)]
-pub(super) struct Field {
+pub(crate) struct Field {
     /// As it is written, in camelCase.
-    pub(super) name: &'static str,
-    pub(super) shape: Shape,
-    pub(super) absent: Absent,
+    pub(crate) name: &'static str,
+    pub(crate) shape: Shape,
+    pub(crate) absent: Absent,
     /// A one-line description, for the JSON schema.
-    pub(super) purpose: &'static str,
+    pub(crate) purpose: &'static str,
 }
 
 /// The type of a field.
 #[derive(Clone, Copy)]
-pub(super) enum Shape {
+pub(crate) enum Shape {
     /// Text that satisfies a rule.
     Text(&'static TextRule),
     /// `true` or `false`.
@@ -96,18 +97,18 @@ pub(super) enum Shape {
 }
 
 /// A rule for text. NUL is never allowed, because arguments, paths and variables cannot contain it.
-pub(super) struct TextRule {
+pub(crate) struct TextRule {
     /// Maximum length in bytes.
-    pub(super) len_max: usize,
+    pub(crate) len_max: usize,
     /// The rule as a regular expression for the JSON schema, if it can be expressed as one.
-    pub(super) pattern: Option<&'static str>,
+    pub(crate) pattern: Option<&'static str>,
     /// Returns a description of the error, if any.
-    pub(super) check: fn(&str) -> Result<(), String>,
+    pub(crate) check: fn(&str) -> Result<(), String>,
 }
 
 /// The default of a field. Giving the default explicitly is equivalent to omitting the field.
 #[derive(Clone, Copy)]
-pub(super) enum Absent {
+pub(crate) enum Absent {
     /// The field is required.
     Refused,
     /// The field is optional, and no explicit value is equivalent to omitting it.
@@ -120,7 +121,7 @@ pub(super) enum Absent {
     Word(&'static [&'static str]),
 }
 
-pub(super) const fn field(name: &'static str, shape: Shape, absent: Absent, purpose: &'static str) -> Field {
+pub(crate) const fn field(name: &'static str, shape: Shape, absent: Absent, purpose: &'static str) -> Field {
     Field { name, shape, absent, purpose }
 }
 
@@ -128,7 +129,7 @@ use Absent::{Empty, Refused, Unlike, Word};
 use Shape::{Choice, Flag, FlagOrMap, Labels, List, Map, Number, Text, Whole};
 
 /// All top-level fields.
-pub(super) const FIELDS: &[Field] = &[
+pub(crate) const FIELDS: &[Field] = &[
     field("name", Text(&words::SERVICE), Refused, "the name, unique in the cluster"),
     field("tag", Text(&words::TAG), Refused, "the version label of the binary"),
     field("command", Text(&words::TEXT), Empty, "the interpreter to run the binary with"),

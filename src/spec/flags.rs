@@ -3,9 +3,9 @@
 //! The options are converted to the same tree as a file, so the same code validates both. Errors are then reworded to
 //! name the options.
 
-use super::ServiceSpec;
-use super::mistake::{Mistake, Mistakes};
-use super::tree::{Fields, Node, shortened};
+use crate::ServiceSpec;
+use crate::mistake::{Mistake, Mistakes};
+use crate::tree::{Fields, Node, shortened};
 
 /// The command-line options. Numbers are still text, so that they are validated here like everything else.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]

@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use serde_json::{Map, Value, json};
 
-use super::ServiceSpec;
-use super::mistake::Mistake;
-use super::tree::{self, Fields, Node};
+use crate::ServiceSpec;
+use crate::mistake::Mistake;
+use crate::tree::{self, Fields, Node};
 
 /// An instance's health check.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -139,7 +139,7 @@ impl ServiceSpec {
 }
 
 /// Reads the health check, if there is a valid one.
-pub(super) fn health(top: &Fields, has_ports: bool, mistakes: &mut Vec<Mistake>) -> Option<Health> {
+pub(crate) fn health(top: &Fields, has_ports: bool, mistakes: &mut Vec<Mistake>) -> Option<Health> {
     let Some(Node::Map(given)) = tree::field(top, "health") else { return None };
     let probes: Vec<(&str, &Node)> = ["http", "tcp", "exec", "notify"]
         .into_iter()
@@ -186,7 +186,7 @@ pub(super) fn health(top: &Fields, has_ports: bool, mistakes: &mut Vec<Mistake>)
 }
 
 /// Reads the update settings.
-pub(super) fn updates(top: &Fields) -> Updates {
+pub(crate) fn updates(top: &Fields) -> Updates {
     let word = tree::field(top, "rollback").and_then(Node::text);
     let max_unavailable = whole(top, "maxUnavailable").and_then(|number| u32::try_from(number).ok());
     Updates {
@@ -197,7 +197,7 @@ pub(super) fn updates(top: &Fields) -> Updates {
 }
 
 /// Writes the fields that differ from their defaults.
-pub(super) fn write(health: Option<&Health>, updates: &Updates) -> Map<String, Value> {
+pub(crate) fn write(health: Option<&Health>, updates: &Updates) -> Map<String, Value> {
     let mut fields = Map::new();
     if let Some(Health { probe, timing }) = health {
         let mut written = Map::new();

@@ -4,10 +4,11 @@
 
 use serde_json::{Map, Value, json};
 
-use super::cron::{self, CronPolicy, OnNodeLoss};
-use super::tree::{self, Fields, Node};
-use crate::exec::terminal::Size;
-use crate::ids::ServiceName;
+use narun_core::ids::ServiceName;
+use narun_core::terminal::Size;
+
+use crate::cron::{self, CronPolicy, OnNodeLoss};
+use crate::tree::{self, Fields, Node};
 
 /// The queue of jobs that do not name one.
 pub const QUEUE_DEFAULT: &str = "default";
@@ -33,7 +34,7 @@ pub struct JobSpec {
 }
 
 /// Reads the job fields.
-pub(super) fn read(top: &Fields) -> Option<JobSpec> {
+pub(crate) fn read(top: &Fields) -> Option<JobSpec> {
     let CronPolicy { max_retries, retry_backoff_seconds, timeout_seconds, on_node_loss, .. } = cron::policy(top);
     let queue = tree::field(top, "queue").and_then(Node::text).filter(|queue| !queue.is_empty());
     let priority = match tree::field(top, "priority") {
@@ -46,7 +47,7 @@ pub(super) fn read(top: &Fields) -> Option<JobSpec> {
 }
 
 /// Writes the fields that differ from their defaults.
-pub(super) fn write(job: &JobSpec) -> Map<String, Value> {
+pub(crate) fn write(job: &JobSpec) -> Map<String, Value> {
     let JobSpec { queue, priority, max_retries, retry_backoff_seconds, timeout_seconds, on_node_loss, terminal } = job;
     let mut fields = Map::from_iter([("runMode".to_owned(), json!("job"))]);
     if queue.as_str() != QUEUE_DEFAULT {

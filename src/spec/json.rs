@@ -1,17 +1,17 @@
 //! Lenient JSON, with the comments and trailing commas that editors allow. Pure.
 
 /// Lenient JSON converted to strict JSON.
-pub(super) struct Strict {
+pub(crate) struct Strict {
     /// Everything that is not JSON is replaced by spaces, so that errors have the right line and column.
-    pub(super) text: String,
+    pub(crate) text: String,
     /// Whether there was a `//` or `/*` comment, which means that the text cannot be YAML.
-    pub(super) has_comments: bool,
+    pub(crate) has_comments: bool,
     /// The numbers as they were written, in order.
-    pub(super) numbers: Vec<String>,
+    pub(crate) numbers: Vec<String>,
 }
 
 /// Converts `text` to strict JSON, if it starts like a JSON object: with `{` and a quoted name.
-pub(super) fn strict(text: &str) -> Option<Strict> {
+pub(crate) fn strict(text: &str) -> Option<Strict> {
     if !text.trim_start().starts_with(['{', '/', '#']) {
         return None;
     }

@@ -13,7 +13,7 @@ pub struct Mistake {
 }
 
 impl Mistake {
-    pub(super) fn new(path: impl Into<String>, message: impl Into<String>) -> Self {
+    pub(crate) fn new(path: impl Into<String>, message: impl Into<String>) -> Self {
         Self { path: path.into(), message: message.into() }
     }
 }
@@ -26,7 +26,7 @@ impl fmt::Display for Mistake {
 
 /// Maximum number of errors reported. A text with more is hardly a specification, and its sender must not be able to
 /// make a node produce unbounded output.
-pub(super) const MISTAKES_MAX: usize = 100;
+pub(crate) const MISTAKES_MAX: usize = 100;
 
 /// All errors in a specification. Never empty; prints one error per line.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -34,7 +34,7 @@ pub struct Mistakes(Vec<Mistake>);
 
 impl Mistakes {
     /// Returns the errors, or `Ok` if there are none.
-    pub(super) fn check(mut mistakes: Vec<Mistake>) -> Result<(), Self> {
+    pub(crate) fn check(mut mistakes: Vec<Mistake>) -> Result<(), Self> {
         if mistakes.is_empty() {
             return Ok(());
         }
@@ -51,12 +51,12 @@ impl Mistakes {
     }
 
     /// Applies `rewrite` to each error.
-    pub(super) fn map(self, rewrite: impl FnMut(Mistake) -> Mistake) -> Self {
+    pub(crate) fn map(self, rewrite: impl FnMut(Mistake) -> Mistake) -> Self {
         Self(self.0.into_iter().map(rewrite).collect())
     }
 
     /// Appends `more`.
-    pub(super) fn and(mut self, more: Vec<Mistake>) -> Self {
+    pub(crate) fn and(mut self, more: Vec<Mistake>) -> Self {
         self.0.extend(more);
         self
     }

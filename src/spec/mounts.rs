@@ -5,11 +5,12 @@ use std::path::{Component, Path, PathBuf};
 
 use serde_json::{Map, Value, json};
 
-use super::execution::{signal_name, signal_number};
-use super::mistake::Mistake;
-use super::tree::{self, Fields, Node, shortened};
-use super::{ServiceSpec, words};
-use crate::ids::{FileName, SecretName};
+use narun_core::ids::{FileName, SecretName};
+
+use crate::execution::{signal_name, signal_number};
+use crate::mistake::Mistake;
+use crate::tree::{self, Fields, Node, shortened};
+use crate::{ServiceSpec, words};
 
 /// A shared file, a shared folder or a secret, and where it is placed.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -86,10 +87,10 @@ const SIGNAL: &str = "signal:";
 
 impl OnChange {
     /// The default value.
-    pub(super) const DEFAULT: [&str; 1] = ["ignore"];
+    pub(crate) const DEFAULT: [&str; 1] = ["ignore"];
 
     /// Parses the value of `onChange`.
-    pub(super) fn parse(text: &str) -> Result<Self, String> {
+    pub(crate) fn parse(text: &str) -> Result<Self, String> {
         let signal = text.strip_prefix(SIGNAL).map(str::trim);
         match (text, signal) {
             ("" | "ignore", _) => Ok(Self::Ignore),
@@ -126,7 +127,7 @@ impl OnChange {
 }
 
 /// Reads `onChange`. A `reload` command implies `onChange: reload`.
-pub(super) fn on_change(top: &Fields, has_command: bool, mistakes: &mut Vec<Mistake>) -> OnChange {
+pub(crate) fn on_change(top: &Fields, has_command: bool, mistakes: &mut Vec<Mistake>) -> OnChange {
     let Some(word) = text(top, "onChange") else {
         return if has_command { OnChange::Reload } else { OnChange::default() };
     };
@@ -141,7 +142,7 @@ pub(super) fn on_change(top: &Fields, has_command: bool, mistakes: &mut Vec<Mist
 }
 
 /// Reads the mounts. Values that were already reported as invalid count as omitted.
-pub(super) fn mounts(list: &[Node], mistakes: &mut Vec<Mistake>) -> Vec<Mount> {
+pub(crate) fn mounts(list: &[Node], mistakes: &mut Vec<Mistake>) -> Vec<Mount> {
     let mut mounts: Vec<Mount> = Vec::new();
     for (position, node) in list.iter().enumerate() {
         let Node::Map(given) = node else { continue };
@@ -184,7 +185,7 @@ fn source_of(source: &Fields) -> Result<Option<Source>, &'static str> {
 }
 
 /// Writes the fields that differ from their defaults.
-pub(super) fn write(mounts: &[Mount], on_change: OnChange) -> Map<String, Value> {
+pub(crate) fn write(mounts: &[Mount], on_change: OnChange) -> Map<String, Value> {
     let mut fields = Map::new();
     if !mounts.is_empty() {
         fields.insert("mounts".to_owned(), mounts.iter().map(written).collect());
@@ -211,7 +212,7 @@ fn written(mount: &Mount) -> Value {
 
 /// Normalises a path by removing `.`, `a/..` and repeated `/`. Returns `None` if the path escapes its base or has no
 /// final component.
-pub(super) fn cleaned(path: &str) -> Option<String> {
+pub(crate) fn cleaned(path: &str) -> Option<String> {
     let mut clean = PathBuf::new();
     for part in Path::new(path).components() {
         match part {
@@ -232,7 +233,7 @@ pub(super) fn cleaned(path: &str) -> Option<String> {
 }
 
 /// Parses octal permissions, as for `chmod`.
-pub(super) fn permissions(text: &str) -> Option<u32> {
+pub(crate) fn permissions(text: &str) -> Option<u32> {
     let digits = text.strip_prefix("0o").unwrap_or(text);
     let is_good = (3..=4).contains(&digits.len()) && digits.bytes().all(|digit| (b'0'..=b'7').contains(&digit));
     u32::from_str_radix(digits, 8).ok().filter(|mode| is_good && *mode <= 0o777)

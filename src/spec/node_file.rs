@@ -2,11 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use super::check;
-use super::fields::{Absent, Field, Shape, field};
-use super::mistake::{Mistake, Mistakes};
-use super::tree::{self, Fields, Node, TreeError};
-use super::words;
+use crate::fields::{Absent, Field, Shape, field};
+use crate::mistake::{Mistake, Mistakes};
+use crate::tree::{self, Fields, Node, TreeError};
+use crate::{check, words};
 
 /// Maximum number of advertised addresses: far more than hosts have.
 const ADVERTISE_MAX: usize = 64;

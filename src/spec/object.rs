@@ -2,7 +2,7 @@
 
 use serde_json::{Map, Number, Value};
 
-use super::tree::Node;
+use crate::tree::Node;
 
 /// Under these fields, numbers and booleans stay strings as written: `3.10` is a version, not 3.1.
 const TEXTS: [&str; 4] = ["args", "env", "environment", "metadata"];

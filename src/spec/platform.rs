@@ -10,7 +10,7 @@ mod macho;
 mod pe;
 mod script;
 
-use crate::platform::Platform;
+use narun_core::platform::Platform;
 
 /// How many bytes of a file are examined. Linkers put the PE header in the first kilobyte, and a fat Mach-O file starts
 /// with its list of platforms.
@@ -102,7 +102,7 @@ impl Head<'_> {
 }
 
 /// Normalises an operating system to the name that nodes report. An unknown name is returned unchanged.
-pub(super) fn os(word: &str) -> &str {
+pub(crate) fn os(word: &str) -> &str {
     match word.to_ascii_lowercase().as_str() {
         "linux" => "linux",
         "macos" | "osx" | "darwin" => "darwin",
@@ -113,7 +113,7 @@ pub(super) fn os(word: &str) -> &str {
 }
 
 /// Converts the name that `uname -m`, Rust or Debian use for a CPU architecture to the name that nodes report.
-pub(super) fn arch(word: &str) -> &str {
+pub(crate) fn arch(word: &str) -> &str {
     match word.to_ascii_lowercase().as_str() {
         "x86_64" | "x86-64" | "x64" | "amd64" => "amd64",
         "aarch64" | "armv8" | "arm64v8" | "armv8l" | "arm64" => "arm64",
@@ -154,7 +154,7 @@ fn described(head: &[u8]) -> String {
         if line.starts_with("#!") {
             return "a script with something before its `#!`, which has to be at the very beginning".to_owned();
         }
-        return format!("text without `#!` (it begins with `{}`)", super::tree::shortened(line));
+        return format!("text without `#!` (it begins with `{}`)", crate::tree::shortened(line));
     }
     let bytes: Vec<_> = head.iter().take(8).map(|byte| format!("{byte:02x}")).collect();
     format!("of no known format (it begins with the bytes {})", bytes.join(" "))

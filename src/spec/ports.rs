@@ -2,12 +2,12 @@
 
 use serde_json::{Map, Value, json};
 
-use super::ServiceSpec;
-use super::mistake::Mistake;
-use super::tree::{self, Fields, Node};
+use crate::ServiceSpec;
+use crate::mistake::Mistake;
+use crate::tree::{self, Fields, Node};
 
 /// Maximum number of ports of one program.
-pub(super) const PORTS_MAX: usize = 32;
+pub(crate) const PORTS_MAX: usize = 32;
 
 /// A port for each instance.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -28,7 +28,7 @@ pub struct Metrics {
 /// The default path.
 const METRICS: &str = "/metrics";
 
-pub(super) fn metrics(top: &Fields) -> Option<Metrics> {
+pub(crate) fn metrics(top: &Fields) -> Option<Metrics> {
     let Some(Node::Map(given)) = tree::field(top, "metrics") else { return None };
     let Some(Node::Whole(port, _)) = tree::field(given, "port") else { return None };
     let path = tree::field(given, "path").and_then(Node::text).filter(|path| !path.is_empty());
@@ -36,7 +36,7 @@ pub(super) fn metrics(top: &Fields) -> Option<Metrics> {
 }
 
 /// Validates the name of a port, which becomes part of a variable's name.
-pub(super) fn check_name(text: &str) -> Result<(), String> {
+pub(crate) fn check_name(text: &str) -> Result<(), String> {
     let is_made_of = text.chars().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-');
     match is_made_of && !text.is_empty() && !text.starts_with('-') && !text.ends_with('-') {
         true => Ok(()),
@@ -47,7 +47,7 @@ pub(super) fn check_name(text: &str) -> Result<(), String> {
     }
 }
 
-pub(super) fn ports(list: &[Node], mistakes: &mut Vec<Mistake>) -> Vec<Port> {
+pub(crate) fn ports(list: &[Node], mistakes: &mut Vec<Mistake>) -> Vec<Port> {
     let mut ports: Vec<Port> = Vec::new();
     for (position, node) in list.iter().enumerate() {
         let Node::Map(given) = node else { continue };
@@ -73,7 +73,7 @@ pub(super) fn ports(list: &[Node], mistakes: &mut Vec<Mistake>) -> Vec<Port> {
 }
 
 /// Finds an undeclared port that an argument or variable refers to, as in `${NARUN_PORT_HTTP}`.
-pub(super) fn unknown(spec: &ServiceSpec) -> Option<Mistake> {
+pub(crate) fn unknown(spec: &ServiceSpec) -> Option<Mistake> {
     let args = spec.args.iter().enumerate().map(|(at, text)| (format!("args[{at}]"), text));
     let env = spec.env.iter().enumerate().map(|(at, variable)| (format!("env[{at}].value"), &variable.value));
     args.chain(env).find_map(|(path, text)| {
@@ -87,7 +87,7 @@ pub(super) fn unknown(spec: &ServiceSpec) -> Option<Mistake> {
 }
 
 /// Writes the fields that differ from their defaults.
-pub(super) fn write(ports: &[Port], metrics: Option<&Metrics>) -> Map<String, Value> {
+pub(crate) fn write(ports: &[Port], metrics: Option<&Metrics>) -> Map<String, Value> {
     let written = |port: &Port| match port.port {
         Some(number) => json!({ "name": port.name, "port": number }),
         None => json!({ "name": port.name }),

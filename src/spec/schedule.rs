@@ -29,8 +29,9 @@ use calendar::Calendar;
 use zone::WINDOW;
 pub use zone::Zone;
 
-use super::tree::shortened;
-use crate::time::Wall;
+use narun_core::time::Wall;
+
+use crate::tree::shortened;
 
 /// Maximum length of an expression in bytes. An expression that lists every second, minute and hour fits.
 pub const EXPRESSION_LEN_MAX: usize = 1_024;
@@ -119,12 +120,12 @@ pub enum ScheduleError {
 }
 
 /// Validates an expression as far as possible without the spec's name and zone.
-pub(super) fn check(text: &str) -> Result<(), ScheduleError> {
+pub(crate) fn check(text: &str) -> Result<(), ScheduleError> {
     read(text, "").map(drop)
 }
 
 /// Explains why a valid expression probably does not mean what its author intended, if that is so.
-pub(super) fn misread(text: &str) -> Option<String> {
+pub(crate) fn misread(text: &str) -> Option<String> {
     foreign::misread(text)
 }
 

@@ -4,8 +4,8 @@
 
 use serde_json::{Map, Value, json};
 
-use super::fields::{Absent, FIELDS, Field, NOT_YET, Shape};
-use super::tree::WRITTEN_LEN_MAX;
+use crate::fields::{Absent, FIELDS, Field, NOT_YET, Shape};
+use crate::tree::WRITTEN_LEN_MAX;
 
 /// The JSON schema (draft 2020-12) of the specification. narun accepts slightly more than the schema does: a null field
 /// counts as omitted.
@@ -15,7 +15,7 @@ pub fn json_schema() -> Value {
 }
 
 /// The schema of a file with these fields.
-pub(super) fn of(title: &str, description: &str, table: &[Field]) -> Value {
+pub(crate) fn of(title: &str, description: &str, table: &[Field]) -> Value {
     let mut schema = Map::new();
     schema.insert("$schema".to_owned(), json!("https://json-schema.org/draft/2020-12/schema"));
     schema.insert("title".to_owned(), json!(title));
@@ -25,13 +25,13 @@ pub(super) fn of(title: &str, description: &str, table: &[Field]) -> Value {
 }
 
 /// The schema of a map with these fields.
-pub(super) fn of_map(table: &[Field]) -> Value {
+pub(crate) fn of_map(table: &[Field]) -> Value {
     Value::Object(map(table, ""))
 }
 
 fn map(table: &[Field], path: &str) -> Map<String, Value> {
     let properties: Map<String, Value> =
-        table.iter().map(|row| (row.name.to_owned(), field(row, &super::check::joined(path, row.name)))).collect();
+        table.iter().map(|row| (row.name.to_owned(), field(row, &crate::check::joined(path, row.name)))).collect();
     let required = table.iter().filter(|row| matches!(row.absent, Absent::Refused)).map(|row| json!(row.name));
     let mut schema = Map::new();
     schema.insert("type".to_owned(), json!("object"));

@@ -4,9 +4,10 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use serde_json::{Map, Value, json};
 
-use super::mistake::Mistake;
-use super::tree::{self, Node, shortened};
-use crate::confinement::Protocol;
+use narun_core::confinement::Protocol;
+
+use crate::mistake::Mistake;
+use crate::tree::{self, Node, shortened};
 
 /// Maximum number of sockets of one service. The keeper reserves this many file descriptors for them.
 pub const SOCKETS_MAX: usize = 16;
@@ -22,7 +23,7 @@ pub struct ListenSocket {
 
 /// Parses `HOST:PORT`. The host is an IP address, `localhost`, or `*` or empty for all addresses. A bare port also
 /// means all addresses.
-pub(super) fn address(text: &str) -> Result<SocketAddr, String> {
+pub(crate) fn address(text: &str) -> Result<SocketAddr, String> {
     let wrong = || {
         let text = shortened(text);
         format!(
@@ -45,7 +46,7 @@ pub(super) fn address(text: &str) -> Result<SocketAddr, String> {
 }
 
 /// Reads the sockets. Values that were already reported as invalid count as omitted.
-pub(super) fn sockets(list: &[Node], mistakes: &mut Vec<Mistake>) -> Vec<ListenSocket> {
+pub(crate) fn sockets(list: &[Node], mistakes: &mut Vec<Mistake>) -> Vec<ListenSocket> {
     let mut sockets: Vec<ListenSocket> = Vec::new();
     for (position, node) in list.iter().enumerate() {
         let Node::Map(given) = node else { continue };
@@ -68,7 +69,7 @@ pub(super) fn sockets(list: &[Node], mistakes: &mut Vec<Mistake>) -> Vec<ListenS
 }
 
 /// Writes the `sockets` field, unless it is empty.
-pub(super) fn write(sockets: &[ListenSocket]) -> Map<String, Value> {
+pub(crate) fn write(sockets: &[ListenSocket]) -> Map<String, Value> {
     let written = |socket: &ListenSocket| {
         let mut fields = Map::new();
         fields.insert("name".to_owned(), json!(socket.name));

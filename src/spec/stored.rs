@@ -5,9 +5,9 @@
 
 use serde_json::{Map, Value, json};
 
-use super::mistake::Mistakes;
-use super::tree::{Node, WRITTEN_LEN_MAX};
-use super::{
+use crate::mistake::Mistakes;
+use crate::tree::{Node, WRITTEN_LEN_MAX};
+use crate::{
     Constraints, OnChange, Place, Placement, RunMode, ServiceSpec, Updates, cron, execution, health, job, mounts,
     ports, sockets, volumes, yaml,
 };
@@ -77,7 +77,7 @@ impl ServiceSpec {
     /// environment, confinement and whether it runs under a lease. A revision that changes only other fields (replicas,
     /// nodes, grace period) leaves running instances alone.
     pub fn launch_hash_input(&self) -> Vec<u8> {
-        let variable = |variable: &super::EnvVar| match &variable.secret {
+        let variable = |variable: &crate::EnvVar| match &variable.secret {
             Some(secret) => json!([variable.name, "", secret.as_str()]),
             None => json!([variable.name, variable.value]),
         };
@@ -143,7 +143,7 @@ impl ServiceSpec {
     }
 
     /// The fields that differ from their defaults, in the order in which they are stored and shown.
-    pub(super) fn to_written(&self) -> Map<String, Value> {
+    pub(crate) fn to_written(&self) -> Map<String, Value> {
         let mut fields = Map::new();
         let mut put = |name: &str, value: Value| fields.insert(name.to_owned(), value);
         put("name", json!(self.name.as_str()));
@@ -164,7 +164,7 @@ impl ServiceSpec {
             put("preStart", json!(self.pre_start));
         }
         if !self.env.is_empty() {
-            let variable = |variable: &super::EnvVar| match &variable.secret {
+            let variable = |variable: &crate::EnvVar| match &variable.secret {
                 Some(secret) => json!({ "name": variable.name, "valueFromSecret": secret.as_str() }),
                 None => json!({ "name": variable.name, "value": variable.value }),
             };

@@ -2,8 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use super::tree::{TreeError, shortened};
-use crate::ids;
+use narun_core::ids;
+
+use crate::tree::{TreeError, shortened};
 
 /// Characters that have a special meaning at the start of a YAML scalar.
 const INDICATORS: [char; 8] = ['*', '&', '@', '`', '%', '!', '|', '>'];
@@ -17,7 +18,7 @@ struct Line<'a> {
 }
 
 /// Quotes the scalar that starts with the colon at which the parser stopped, such as `:8080` in `[--listen, :8080]`.
-pub(super) fn quoted_colon(text: &str, error: &serde_norway::Error) -> Option<String> {
+pub(crate) fn quoted_colon(text: &str, error: &serde_norway::Error) -> Option<String> {
     let (before, rest) = text.split_at_checked(error.location()?.index())?;
     let value = rest.strip_prefix(':')?;
     let is_in_flow = before.trim_end().ends_with(['[', '{', ',', ':']);
@@ -31,7 +32,7 @@ pub(super) fn quoted_colon(text: &str, error: &serde_norway::Error) -> Option<St
 }
 
 /// Converts a parser error to one that names its cause, or else keeps the parser's message.
-pub(super) fn explained(text: &str, error: &serde_norway::Error) -> TreeError {
+pub(crate) fn explained(text: &str, error: &serde_norway::Error) -> TreeError {
     let told = error.to_string();
     let cause = error.location().and_then(|place| cause(text, place.line(), place.column(), &told));
     cause.map_or(TreeError::Syntax(told), TreeError::Cause)
@@ -77,7 +78,7 @@ fn foreign_character(Line { number, text }: Line<'_>) -> Option<String> {
 }
 
 /// Finds a Unicode space or invisible character in the indentation or between a field and its value.
-pub(super) fn odd_space(text: &str) -> Option<char> {
+pub(crate) fn odd_space(text: &str) -> Option<char> {
     let is_odd = |c: char| {
         !c.is_ascii() && (c.is_whitespace() || matches!(c, '\u{200b}'..='\u{200d}' | '\u{2060}' | '\u{feff}'))
     };
@@ -118,7 +119,7 @@ fn missing_space(Line { number, text }: Line<'_>) -> Option<String> {
 }
 
 /// The name in `name:web`.
-pub(super) fn name_without_space(text: &str) -> Option<&str> {
+pub(crate) fn name_without_space(text: &str) -> Option<&str> {
     let text = text.trim_start().trim_start_matches("- ");
     let (name, value) = text.split_once(':')?;
     let is_name = !name.is_empty() && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
@@ -184,7 +185,7 @@ fn out_of_line(line: Line<'_>, above: Line<'_>, column: usize, told: &str) -> Op
 }
 
 /// The prefixes of the scalars tagged `!!binary`, which the parser returns undecoded.
-pub(super) fn marked_binary(text: &str) -> BTreeSet<&str> {
+pub(crate) fn marked_binary(text: &str) -> BTreeSet<&str> {
     text.split("!!binary")
         .skip(1)
         .map(|rest| base64_beginning(rest.trim_start_matches(|c: char| c.is_whitespace() || "|>-\"'".contains(c))))
@@ -193,7 +194,7 @@ pub(super) fn marked_binary(text: &str) -> BTreeSet<&str> {
 }
 
 /// The first characters of a base64 string: enough to distinguish it from others.
-pub(super) fn base64_beginning(text: &str) -> &str {
+pub(crate) fn base64_beginning(text: &str) -> &str {
     const LEN: usize = 12;
     let is_part = |byte: &u8| byte.is_ascii_alphanumeric() || matches!(byte, b'+' | b'/' | b'=');
     &text[..text.bytes().take(LEN).take_while(is_part).count()]

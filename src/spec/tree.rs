@@ -11,7 +11,7 @@ use serde::de::{
     self, Deserialize, DeserializeSeed, Deserializer, EnumAccess, IgnoredAny, MapAccess, SeqAccess, Visitor,
 };
 
-use super::{json, syntax};
+use crate::{json, syntax};
 
 /// Maximum size of a specification, in bytes. A large one (hundreds of variables) is a few dozen kilobytes. Every node
 /// stores and relays every specification, so it is not a place for data.
@@ -31,7 +31,7 @@ const COLONS_MAX: usize = 64;
 
 /// One node of the tree.
 #[derive(Clone, PartialEq, Debug)]
-pub(super) enum Node {
+pub(crate) enum Node {
     /// Equivalent to omitting the field.
     Null,
     /// `true` or `false`.
@@ -48,14 +48,14 @@ pub(super) enum Node {
 }
 
 /// The source text of a scalar that is not a string, if the format preserves it.
-pub(super) type AsWritten = Option<String>;
+pub(crate) type AsWritten = Option<String>;
 
 /// The fields of a map, in the order written.
-pub(super) type Fields = Vec<(String, Node)>;
+pub(crate) type Fields = Vec<(String, Node)>;
 
 /// Why a text cannot be parsed.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-pub(super) enum TreeError {
+pub(crate) enum TreeError {
     #[error("the specification is {0} bytes long; the limit is {WRITTEN_LEN_MAX}")]
     TooLong(usize),
     #[error("the specification is empty")]
@@ -74,7 +74,7 @@ pub(super) enum TreeError {
 impl Node {
     /// Parses YAML or JSON. Text that starts like JSON is parsed as JSON first, and then as YAML, which allows unquoted
     /// strings.
-    pub(super) fn read(text: &str) -> Result<Self, TreeError> {
+    pub(crate) fn read(text: &str) -> Result<Self, TreeError> {
         if text.len() > WRITTEN_LEN_MAX {
             return Err(TreeError::TooLong(text.len()));
         }
@@ -145,7 +145,7 @@ impl Node {
 
     /// Whether the tree contains a string that its source `text` tags as `!!binary`, which the library returns
     /// undecoded.
-    pub(super) fn has_binary(&self, text: &str) -> bool {
+    pub(crate) fn has_binary(&self, text: &str) -> bool {
         let marked = syntax::marked_binary(text);
         !marked.is_empty() && self.any_text(&|value| marked.contains(syntax::base64_beginning(value)))
     }
@@ -161,14 +161,14 @@ impl Node {
     }
 
     /// Parses only JSON: the stored form, and the few texts that are JSON but not YAML (escaped surrogate pairs).
-    pub(super) fn read_json(text: &str) -> Result<Self, TreeError> {
+    pub(crate) fn read_json(text: &str) -> Result<Self, TreeError> {
         let mut reader = serde_json::Deserializer::from_str(text);
         let tree = Seed { left: &Cell::new(TREE_SIZE_MAX) }.deserialize(&mut reader);
         tree.and_then(|tree| reader.end().map(|()| tree)).map_err(|e| TreeError::Syntax(e.to_string()))
     }
 
     /// The value of a string, or the source text of a number or boolean.
-    pub(super) fn text(&self) -> Option<&str> {
+    pub(crate) fn text(&self) -> Option<&str> {
         match self {
             Node::Text(text) => Some(text),
             Node::Flag(_, written) | Node::Whole(_, written) | Node::Fraction(_, written) => written.as_deref(),
@@ -177,7 +177,7 @@ impl Node {
     }
 
     /// Describes the node for a "found …" message.
-    pub(super) fn described(&self) -> String {
+    pub(crate) fn described(&self) -> String {
         match self {
             Node::Null => "nothing".to_owned(),
             Node::Flag(flag, written) => {
@@ -203,18 +203,18 @@ fn yaml_cost(text: &str) -> usize {
 }
 
 /// Whether `text` is within the cost limit for YAML.
-pub(super) fn is_cheap_yaml(text: &str) -> bool {
+pub(crate) fn is_cheap_yaml(text: &str) -> bool {
     yaml_cost(text) <= YAML_COST_MAX
 }
 
 /// The field `name`, if it is present and not null. Of duplicates, returns the first; the second has already been
 /// reported.
-pub(super) fn field<'a>(fields: &'a [(String, Node)], name: &str) -> Option<&'a Node> {
+pub(crate) fn field<'a>(fields: &'a [(String, Node)], name: &str) -> Option<&'a Node> {
     fields.iter().find(|(key, _)| key == name).map(|(_, node)| node).filter(|node| **node != Node::Null)
 }
 
 /// Escapes and truncates `text` for quoting in a message.
-pub(super) fn shortened(text: &str) -> String {
+pub(crate) fn shortened(text: &str) -> String {
     /// Long enough to recognise a value by, short enough for a line of a terminal.
     const QUOTED_LEN_MAX: usize = 40;
     let mut quoted: String = text.chars().take(QUOTED_LEN_MAX).flat_map(char::escape_debug).collect();

@@ -4,14 +4,15 @@ use std::path::Path;
 
 use serde_json::{Map, Value, json};
 
-use super::ServiceSpec;
-use super::mistake::Mistake;
-use super::mounts::{Mount, cleaned};
-use super::tree::{self, Node, shortened};
-use crate::ids::VolumeName;
+use narun_core::ids::VolumeName;
+
+use crate::ServiceSpec;
+use crate::mistake::Mistake;
+use crate::mounts::{Mount, cleaned};
+use crate::tree::{self, Node, shortened};
 
 /// Maximum number of volumes of one service. Each node reports all its volumes to every other node.
-pub(super) const VOLUMES_MAX: usize = 16;
+pub(crate) const VOLUMES_MAX: usize = 16;
 
 /// A volume of each instance.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -32,7 +33,7 @@ impl ServiceSpec {
 }
 
 /// Reads the volumes. Values that were already reported as invalid count as omitted.
-pub(super) fn volumes(list: &[Node], mounts: &[Mount], mistakes: &mut Vec<Mistake>) -> Vec<Volume> {
+pub(crate) fn volumes(list: &[Node], mounts: &[Mount], mistakes: &mut Vec<Mistake>) -> Vec<Volume> {
     let mut volumes: Vec<Volume> = Vec::new();
     for (position, node) in list.iter().enumerate() {
         let Node::Map(given) = node else { continue };
@@ -68,7 +69,7 @@ fn overlap(one: &str, other: &str) -> bool {
 }
 
 /// Writes the `volumes` field, unless it is empty.
-pub(super) fn write(volumes: &[Volume]) -> Map<String, Value> {
+pub(crate) fn write(volumes: &[Volume]) -> Map<String, Value> {
     let written = |volume: &Volume| {
         let mut fields = Map::new();
         fields.insert("name".to_owned(), json!(volume.name.as_str()));

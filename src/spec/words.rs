@@ -2,19 +2,20 @@
 
 use std::net::Ipv4Addr;
 
-use super::execution::SIGNALS;
-use super::fields::{STRING_LEN_MAX, TAG_LEN_MAX, TextRule};
-use super::mounts;
-use super::ports;
-use super::schedule::{EXPRESSION_LEN_MAX, Zone};
-use super::sockets;
-use super::tree::shortened;
-use crate::confinement::Capabilities;
-use crate::exec::terminal::Size;
-use crate::ids::{self, FileName, GivenNameError, NodeName, RESERVED_NODE_NAMES, SecretName, ServiceName, VolumeName};
+use narun_core::confinement::Capabilities;
+use narun_core::ids::{
+    self, FileName, GivenNameError, NodeName, RESERVED_NODE_NAMES, SecretName, ServiceName, VolumeName,
+};
+use narun_core::terminal::Size;
+
+use crate::execution::SIGNALS;
+use crate::fields::{STRING_LEN_MAX, TAG_LEN_MAX, TextRule};
+use crate::schedule::{EXPRESSION_LEN_MAX, Zone};
+use crate::tree::shortened;
+use crate::{mounts, ports, sockets};
 
 /// The value that means all capabilities.
-pub(super) const ALL_CAPABILITIES: &str = "all";
+pub(crate) const ALL_CAPABILITIES: &str = "all";
 
 /// Maximum path length: Linux's PATH_MAX without the terminating NUL.
 const PATH_LEN_MAX: usize = 4_095;
@@ -29,65 +30,65 @@ const fn rule(len_max: usize, pattern: Option<&'static str>, check: fn(&str) -> 
 }
 
 /// Any text.
-pub(super) const TEXT: TextRule = rule(STRING_LEN_MAX, None, |_| Ok(()));
+pub(crate) const TEXT: TextRule = rule(STRING_LEN_MAX, None, |_| Ok(()));
 /// The name of a service. `ids` checks both its length and its characters.
-pub(super) const SERVICE: TextRule =
+pub(crate) const SERVICE: TextRule =
     rule(STRING_LEN_MAX, Some(NAME_PATTERN), |text| ServiceName::new(text).map(drop).map_err(|e| e.to_string()));
 /// The name of a node, or a keyword for a set of nodes.
-pub(super) const NODE: TextRule = rule(STRING_LEN_MAX, Some(NAME_PATTERN), node);
+pub(crate) const NODE: TextRule = rule(STRING_LEN_MAX, Some(NAME_PATTERN), node);
 /// The size of a terminal, or empty.
-pub(super) const TERMINAL: TextRule = rule(LABEL_LEN_MAX, Some("^([0-9]+[xX][0-9]+)?$"), terminal);
+pub(crate) const TERMINAL: TextRule = rule(LABEL_LEN_MAX, Some("^([0-9]+[xX][0-9]+)?$"), terminal);
 /// The name of a volume.
-pub(super) const VOLUME: TextRule =
+pub(crate) const VOLUME: TextRule =
     rule(STRING_LEN_MAX, Some(NAME_PATTERN), |text| VolumeName::new(text).map(drop).map_err(|e| e.to_string()));
 /// The name of a port.
-pub(super) const PORT: TextRule = rule(LABEL_LEN_MAX, Some("^[a-z0-9]([a-z0-9-]*[a-z0-9])?$"), ports::check_name);
+pub(crate) const PORT: TextRule = rule(LABEL_LEN_MAX, Some("^[a-z0-9]([a-z0-9-]*[a-z0-9])?$"), ports::check_name);
 /// A version label.
-pub(super) const TAG: TextRule = rule(TAG_LEN_MAX, Some("^[A-Za-z0-9._+-]+$"), tag);
+pub(crate) const TAG: TextRule = rule(TAG_LEN_MAX, Some("^[A-Za-z0-9._+-]+$"), tag);
 /// The name of an environment variable.
-pub(super) const VARIABLE: TextRule = rule(STRING_LEN_MAX, Some("^[^\\s=]+$"), variable);
+pub(crate) const VARIABLE: TextRule = rule(STRING_LEN_MAX, Some("^[^\\s=]+$"), variable);
 /// A label key or value.
-pub(super) const LABEL: TextRule = rule(LABEL_LEN_MAX, Some("^[A-Za-z0-9._/-]*$"), label);
+pub(crate) const LABEL: TextRule = rule(LABEL_LEN_MAX, Some("^[A-Za-z0-9._/-]*$"), label);
 /// A system user.
-pub(super) const USER: TextRule = rule(LABEL_LEN_MAX, Some("^[^\\s:/]*$"), user);
+pub(crate) const USER: TextRule = rule(LABEL_LEN_MAX, Some("^[^\\s:/]*$"), user);
 /// A Linux capability, or `all`.
-pub(super) const CAPABILITY: TextRule = rule(LABEL_LEN_MAX, Some("^(CAP_)?[A-Z_]+$|^all$"), capability);
+pub(crate) const CAPABILITY: TextRule = rule(LABEL_LEN_MAX, Some("^(CAP_)?[A-Z_]+$|^all$"), capability);
 /// A cgroup path from the root of the hierarchy. Empty means omitted.
-pub(super) const GROUP: TextRule = rule(PATH_LEN_MAX, None, group);
+pub(crate) const GROUP: TextRule = rule(PATH_LEN_MAX, None, group);
 /// Any path.
-pub(super) const PATH: TextRule = rule(PATH_LEN_MAX, Some("^.+$"), not_empty);
+pub(crate) const PATH: TextRule = rule(PATH_LEN_MAX, Some("^.+$"), not_empty);
 /// An absolute path.
-pub(super) const ABSOLUTE: TextRule = rule(PATH_LEN_MAX, Some("^(/.*)?$"), absolute);
+pub(crate) const ABSOLUTE: TextRule = rule(PATH_LEN_MAX, Some("^(/.*)?$"), absolute);
 /// Where a file is placed: a path under the working directory, or an absolute one.
-pub(super) const TARGET: TextRule = rule(PATH_LEN_MAX, Some("^.+$"), target);
+pub(crate) const TARGET: TextRule = rule(PATH_LEN_MAX, Some("^.+$"), target);
 /// Permissions in octal. Empty means omitted.
-pub(super) const PERMISSIONS: TextRule = rule(LABEL_LEN_MAX, Some("^((0o)?0?[0-7]{3})?$"), permissions);
+pub(crate) const PERMISSIONS: TextRule = rule(LABEL_LEN_MAX, Some("^((0o)?0?[0-7]{3})?$"), permissions);
 /// The name of a shared file. Empty means omitted.
-pub(super) const FILE: TextRule = rule(STRING_LEN_MAX, Some("^[^/]*$"), |text| given_name(text, FileName::new));
+pub(crate) const FILE: TextRule = rule(STRING_LEN_MAX, Some("^[^/]*$"), |text| given_name(text, FileName::new));
 /// The name of a secret. Empty means omitted.
-pub(super) const SECRET: TextRule = rule(STRING_LEN_MAX, Some("^[^/]*$"), |text| given_name(text, SecretName::new));
+pub(crate) const SECRET: TextRule = rule(STRING_LEN_MAX, Some("^[^/]*$"), |text| given_name(text, SecretName::new));
 /// Landlock access: any combination of `rwxc`.
-pub(super) const LANDLOCK_MODES: TextRule = rule(4, Some("^[rwxc]+$"), landlock_modes);
+pub(crate) const LANDLOCK_MODES: TextRule = rule(4, Some("^[rwxc]+$"), landlock_modes);
 /// An operating system and a CPU architecture.
-pub(super) const PLATFORM: TextRule = rule(LABEL_LEN_MAX, Some("^([a-z0-9]+/[a-z0-9]+)?$"), platform);
+pub(crate) const PLATFORM: TextRule = rule(LABEL_LEN_MAX, Some("^([a-z0-9]+/[a-z0-9]+)?$"), platform);
 /// An operating system or a CPU architecture.
-pub(super) const PLATFORM_WORD: TextRule = rule(LABEL_LEN_MAX, Some("^[a-z0-9]*$"), platform_word);
+pub(crate) const PLATFORM_WORD: TextRule = rule(LABEL_LEN_MAX, Some("^[a-z0-9]*$"), platform_word);
 /// An IPv4 address.
-pub(super) const IP4: TextRule = rule(LABEL_LEN_MAX, None, ip4);
+pub(crate) const IP4: TextRule = rule(LABEL_LEN_MAX, None, ip4);
 /// `HOST:PORT` to listen on.
-pub(super) const LISTEN: TextRule =
+pub(crate) const LISTEN: TextRule =
     rule(LABEL_LEN_MAX, Some("^(.*:)?[0-9]+$"), |text| sockets::address(text).map(drop));
 /// The name of a signal.
-pub(super) const SIGNAL: TextRule = rule(LABEL_LEN_MAX, None, signal);
+pub(crate) const SIGNAL: TextRule = rule(LABEL_LEN_MAX, None, signal);
 /// What happens to running instances on a change.
-pub(super) const ON_CHANGE: TextRule =
+pub(crate) const ON_CHANGE: TextRule =
     rule(LABEL_LEN_MAX, Some("^(ignore|restart|reload|signal:(SIG)?[A-Z0-9]+)?$"), |text| {
         mounts::OnChange::parse(text).map(drop)
     });
 /// A time zone.
-pub(super) const TIMEZONE: TextRule = rule(LABEL_LEN_MAX, None, timezone);
+pub(crate) const TIMEZONE: TextRule = rule(LABEL_LEN_MAX, None, timezone);
 /// A cron expression. Empty means omitted.
-pub(super) const SCHEDULE: TextRule = rule(EXPRESSION_LEN_MAX, None, schedule);
+pub(crate) const SCHEDULE: TextRule = rule(EXPRESSION_LEN_MAX, None, schedule);
 
 fn not_empty(text: &str) -> Result<(), String> {
     if text.trim().is_empty() { Err("must not be empty".to_owned()) } else { Ok(()) }
@@ -138,13 +139,13 @@ fn label(text: &str) -> Result<(), String> {
 }
 
 /// Validates a label key, which is a non-empty label.
-pub(super) fn label_key(text: &str) -> Result<(), String> {
+pub(crate) fn label_key(text: &str) -> Result<(), String> {
     not_empty(text)?;
     label_value(text)
 }
 
 /// Checks the value of a label.
-pub(super) fn label_value(text: &str) -> Result<(), String> {
+pub(crate) fn label_value(text: &str) -> Result<(), String> {
     if text.len() > LABEL_LEN_MAX {
         return Err(format!("`{}` is {} bytes long, expected at most {LABEL_LEN_MAX}", shortened(text), text.len()));
     }
@@ -249,5 +250,5 @@ fn schedule(text: &str) -> Result<(), String> {
     if text.is_empty() {
         return Ok(());
     }
-    super::schedule::check(text).map_err(|e| e.to_string())
+    crate::schedule::check(text).map_err(|e| e.to_string())
 }

@@ -6,17 +6,18 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::fields::{ARGS_AND_ENV_LEN_MAX, FIELDS, REPLICAS_MAX, STRING_LEN_MAX};
-use super::mistake::{Mistake, Mistakes};
-use super::platform::{arch, os};
-use super::schedule::{self, ScheduleError, Zone};
-use super::tree::{self, Fields, Node};
-use super::{
+use narun_core::capacity::CgroupLayout;
+use narun_core::ids::{self, NodeName, SecretName, ServiceName};
+
+use crate::fields::{ARGS_AND_ENV_LEN_MAX, FIELDS, REPLICAS_MAX, STRING_LEN_MAX};
+use crate::mistake::{Mistake, Mistakes};
+use crate::platform::{arch, os};
+use crate::schedule::{self, ScheduleError, Zone};
+use crate::tree::{self, Fields, Node};
+use crate::{
     Constraints, CronScope, CronSpec, EnvVar, NamedPlace, Place, Placement, RunMode, ServiceSpec, check, cron,
     execution, health, job, mounts, ports, sockets, syntax, volumes,
 };
-use crate::capacity::CgroupLayout;
-use crate::ids::{self, NodeName, SecretName, ServiceName};
 
 impl ServiceSpec {
     /// Parses and validates a specification in YAML or JSON. Returns all errors, not only the first.
@@ -38,7 +39,7 @@ impl ServiceSpec {
 
     /// Validates and builds a tree from new user input. This is stricter than for stored specifications: earlier
     /// versions misinterpreted some values, and what they stored must keep its meaning.
-    pub(super) fn from_written(mut tree: Node) -> Result<Self, Mistakes> {
+    pub(crate) fn from_written(mut tree: Node) -> Result<Self, Mistakes> {
         let mut mistakes = Vec::new();
         if let Node::Map(top) = &mut tree {
             platforms_in_our_words(top);
@@ -58,7 +59,7 @@ impl ServiceSpec {
     }
 
     /// Validates a tree and builds the specification.
-    pub(super) fn from_tree(tree: &Node) -> Result<Self, Mistakes> {
+    pub(crate) fn from_tree(tree: &Node) -> Result<Self, Mistakes> {
         let Node::Map(top) = tree else {
             let hint = tree.text().and_then(meant_as_map).unwrap_or_default();
             let message = format!("found {}, expected a map of fields, such as `name: web`{hint}", tree.described());

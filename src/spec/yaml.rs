@@ -5,13 +5,13 @@
 
 use serde_json::{Map, Value};
 
-use super::tree;
+use crate::tree;
 
 /// The indentation of a nested map, list entry or block scalar.
 const INDENT: usize = 2;
 
 /// The fields as a YAML document.
-pub(super) fn write(fields: &Map<String, Value>) -> String {
+pub(crate) fn write(fields: &Map<String, Value>) -> String {
     let text = document(fields, false);
     // Brackets count towards the parser's cost limit even inside quotes, where they can be escaped.
     if tree::is_cheap_yaml(&text) { text } else { document(fields, true) }

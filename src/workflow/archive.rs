@@ -12,7 +12,7 @@ use glob::{MatchOptions, Pattern};
 use tar::{Archive, Builder};
 
 /// Returns the paths in the current directory that match the patterns, and the patterns without a match.
-pub(super) fn find(patterns: &[String]) -> Result<(Vec<PathBuf>, Vec<&str>), String> {
+pub(crate) fn find(patterns: &[String]) -> Result<(Vec<PathBuf>, Vec<&str>), String> {
     let (mut paths, mut missing) = (Vec::new(), Vec::new());
     for pattern in patterns {
         let found = matching(pattern).map_err(|error| format!("cannot search for `{pattern}`: {error}"))?;
@@ -27,7 +27,7 @@ pub(super) fn find(patterns: &[String]) -> Result<(Vec<PathBuf>, Vec<&str>), Str
 }
 
 /// Packs files and directories, given relative to the current directory.
-pub(super) fn pack(paths: &[PathBuf], archive: &Path) -> Result<(), String> {
+pub(crate) fn pack(paths: &[PathBuf], archive: &Path) -> Result<(), String> {
     let write = || -> io::Result<()> {
         let mut builder = Builder::new(BufWriter::new(File::create(archive)?));
         builder.follow_symlinks(false);
@@ -79,7 +79,7 @@ fn look(folder: &Path, pattern: &Pattern, found: &mut Vec<PathBuf>) {
 
 /// Unpacks all archives in `archives` into the current directory, in name order. Existing files are overwritten. A
 /// conflict between archives is an error, because one file would be lost silently.
-pub(super) fn unpack_all(archives: &Path) -> Result<(), String> {
+pub(crate) fn unpack_all(archives: &Path) -> Result<(), String> {
     let failed = |error: &io::Error| format!("cannot unpack the artifacts of earlier steps: {error}");
     let list = || fs::read_dir(archives)?.map(|entry| entry.map(|entry| entry.path())).collect::<io::Result<Vec<_>>>();
     let mut all = list().map_err(|error| failed(&error))?;

@@ -13,12 +13,12 @@ use nix::errno::Errno;
 use nix::fcntl::{Flock, FlockArg};
 use nix::sys::signal::Signal;
 
-use super::program::{self, End, Signals, Stop};
-use super::{Failure, say};
-use crate::spec::unescaped;
-use crate::spec::workflow::expression::filled;
-use crate::spec::workflow::recipe::{Checkout, Names};
-use crate::workflow::REPOSITORY_LOCK;
+use narun_spec::unescaped;
+use narun_spec::workflow::expression::filled;
+use narun_spec::workflow::recipe::{Checkout, Names};
+
+use crate::program::{self, End, Signals, Stop};
+use crate::{Failure, REPOSITORY_LOCK, say};
 
 /// Answers git's prompts for a user name and a password.
 const ASKPASS: &str = "#!/bin/sh
@@ -36,11 +36,11 @@ const ASK_AGAIN: Duration = Duration::from_millis(50);
 
 /// The directories of a step.
 #[derive(Clone, Copy)]
-pub(super) struct Own<'a> {
+pub(crate) struct Own<'a> {
     /// The step's private directory.
-    pub(super) folder: &'a Path,
+    pub(crate) folder: &'a Path,
     /// The repository cache from earlier checkouts. It may not exist.
-    pub(super) kept: &'a Path,
+    pub(crate) kept: &'a Path,
 }
 
 struct Git<'a> {
@@ -65,7 +65,7 @@ struct Wanted<'a> {
 
 /// Checks out a repository into the current directory or a subdirectory. Returns the key under which later steps find
 /// the commit, and the commit.
-pub(super) fn fetch(
+pub(crate) fn fetch(
     checkout: &Checkout,
     names: &Names<'_>,
     own: Own<'_>,

@@ -9,12 +9,13 @@ use std::time::{Duration, Instant};
 use nix::sys::signal::{SaFlags, SigAction, SigHandler, SigSet, Signal, killpg, sigaction};
 use nix::unistd::Pid;
 
-use super::Failure;
-use crate::spec::workflow::STEP_VARIABLES;
+use narun_spec::workflow::STEP_VARIABLES;
+
+use crate::Failure;
 
 /// How a program ended.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum End {
+pub(crate) enum End {
     /// The exit code, or 128 plus the signal number, as in shells.
     Code(u8),
     /// The program was stopped because it timed out.
@@ -25,14 +26,14 @@ pub(super) enum End {
 
 /// How a program is stopped.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Stop {
-    pub(super) signal: Signal,
+pub(crate) struct Stop {
+    pub(crate) signal: Signal,
     /// The grace period between the signal and SIGKILL.
-    pub(super) grace: Duration,
+    pub(crate) grace: Duration,
 }
 
 /// The signal that stops a step without its grace period and its cleanup scripts.
-pub(crate) const END_AT_ONCE: Signal = Signal::SIGQUIT;
+pub const END_AT_ONCE: Signal = Signal::SIGQUIT;
 
 /// The maximum grace period after that signal.
 const HURRIED_GRACE: Duration = Duration::from_secs(1);
@@ -52,16 +53,16 @@ extern "C" fn note_signal(number: libc::c_int) {
 
 /// The signals that this process waits for instead of being killed by them.
 #[derive(Debug)]
-pub(super) struct Signals {
+pub(crate) struct Signals {
     blocked: SigSet,
     is_cleaning_up: bool,
     /// Whether [`END_AT_ONCE`] was received.
-    pub(super) is_hurried: bool,
+    pub(crate) is_hurried: bool,
 }
 
 impl Signals {
     /// Installs the handlers and blocks the signals.
-    pub(super) fn take() -> Self {
+    pub(crate) fn take() -> Self {
         let note = SigAction::new(SigHandler::Handler(note_signal), SaFlags::SA_RESTART, SigSet::empty());
         for signal in ENDING {
             // SAFETY: the handler only stores to an atomic. The call cannot fail for a catchable signal.
@@ -104,7 +105,7 @@ impl Signals {
     }
 
     /// Waits until `until`. Returns true if a stop signal arrives first.
-    pub(super) fn is_asked_to_end(&mut self, until: Instant) -> bool {
+    pub(crate) fn is_asked_to_end(&mut self, until: Instant) -> bool {
         loop {
             match self.next(Some(until)) {
                 Some(Signal::SIGCHLD) => {}
@@ -114,13 +115,13 @@ impl Signals {
     }
 
     /// From now on, only [`END_AT_ONCE`] stops a program.
-    pub(super) fn begin_cleanup(&mut self) {
+    pub(crate) fn begin_cleanup(&mut self) {
         self.is_cleaning_up = true;
     }
 }
 
 /// Runs a program until it exits or `limit` is reached.
-pub(super) fn run(
+pub(crate) fn run(
     command: &mut Command,
     signals: &mut Signals,
     limit: Option<Instant>,

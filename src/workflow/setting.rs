@@ -3,31 +3,31 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use crate::spec::workflow::expression::filled;
-use crate::spec::workflow::recipe::{Context, Names, Recipe, interpreter, places};
-use crate::spec::workflow::variable;
+use narun_spec::workflow::expression::filled;
+use narun_spec::workflow::recipe::{Context, Names, Recipe, interpreter, places};
+use narun_spec::workflow::variable;
 
 /// The step's private directory under its root, for its scripts, outputs and report.
-pub(super) const FOLDER: &str = ".narun-step";
-pub(super) const CONTEXT_FILE: &str = ".narun-step/context.json";
-pub(super) const OUTPUTS_FILE: &str = ".narun-step/outputs";
+pub const FOLDER: &str = ".narun-step";
+pub const CONTEXT_FILE: &str = ".narun-step/context.json";
+pub const OUTPUTS_FILE: &str = ".narun-step/outputs";
 
 /// A step with its context and directory.
-pub(super) struct Setting<'a> {
-    pub(super) recipe: &'a Recipe,
-    pub(super) context: &'a Context,
+pub struct Setting<'a> {
+    pub recipe: &'a Recipe,
+    pub context: &'a Context,
     /// The step's root directory.
-    pub(super) root: &'a Path,
+    pub root: &'a Path,
 }
 
 impl Setting<'_> {
     /// The step's `command`, with expressions expanded.
-    pub(super) fn command(&self) -> Result<Vec<String>, String> {
+    pub fn command(&self) -> Result<Vec<String>, String> {
         self.recipe.command.iter().map(|word| filled(word, &self.names())).collect()
     }
 
     /// The path for a script and the command that runs it. Uses the interpreter from the shebang line, or else `sh -e`.
-    pub(super) fn script(&self, name: &str, text: &str) -> (PathBuf, Vec<String>) {
+    pub fn script(&self, name: &str, text: &str) -> (PathBuf, Vec<String>) {
         let path = self.root.join(FOLDER).join(name);
         let (program, argument) = interpreter(text).unwrap_or(("sh", Some("-e")));
         let words =
@@ -37,10 +37,7 @@ impl Setting<'_> {
 
     /// The environment variables that the step's programs get in addition to the job's. `of_job` looks up the job's
     /// variables.
-    pub(super) fn variables(
-        &self,
-        of_job: impl Fn(&str) -> Option<String>,
-    ) -> Result<BTreeMap<String, String>, String> {
+    pub fn variables(&self, of_job: impl Fn(&str) -> Option<String>) -> Result<BTreeMap<String, String>, String> {
         let Self { recipe, context, .. } = self;
         let mut variables = BTreeMap::new();
         let mut set = |name: String, value: &str| drop(variables.insert(name, value.to_owned()));

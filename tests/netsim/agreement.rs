@@ -11,16 +11,16 @@ use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
-use narun::ids::NodeKey;
-use narun::ledger::leader::Wants;
-use narun::ledger::question::Question;
-use narun::ledger::raft::network::{Broken, Channel, Wire};
-use narun::ledger::raft::store::{Store, WriterTask};
-use narun::ledger::raft::{self, Ledger, Settings, Stopped};
-use narun::ledger::voters::Candidate;
-use narun::node::agreement::{Questions, watch};
-use narun::node::engine::input::Input;
-use narun::node::shells::Agreement;
+use narun_core::ids::NodeKey;
+use narun_engine::input::Input;
+use narun_ledger::leader::Wants;
+use narun_ledger::question::Question;
+use narun_ledger::raft::network::{Broken, Channel, Wire};
+use narun_ledger::raft::store::{Store, WriterTask};
+use narun_ledger::raft::{self, Ledger, Settings, Stopped};
+use narun_ledger::voters::Candidate;
+use narun_node::ledger_shell::{Questions, watch};
+use narun_node::shells::Agreement;
 
 use crate::clock::SimClock;
 use crate::disk::{Platter, Speed};

@@ -8,11 +8,12 @@ use std::time::Duration;
 
 use tokio::sync::mpsc;
 
-use narun::blobs::plan::{Sweep, Urgency};
-use narun::ids::{BlobHash, NodeKey, RunId};
-use narun::node::engine::input::{BlobEvent, Input};
-use narun::node::layout::Layout;
-use narun::node::shells::Blobs;
+use narun_blobs::event::BlobEvent;
+use narun_blobs::plan::{Sweep, Urgency};
+use narun_core::ids::{BlobHash, NodeKey, RunId};
+use narun_core::layout::Layout;
+use narun_engine::input::Input;
+use narun_node::shells::Blobs;
 
 use crate::life::Life;
 use crate::network::Fabric;

@@ -6,8 +6,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use narun::ids::ServiceName;
-use narun::ledger::time::Slot;
+use narun_core::ids::ServiceName;
+use narun_ledger::time::Slot;
 
 use crate::clock::EPOCH_MS;
 use crate::disk::Speed;

@@ -6,8 +6,8 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use narun::node::shells::Clock;
-use narun::time::{Mono, Now, Wall};
+use narun_core::time::{Mono, Now, Wall};
+use narun_node::shells::Clock;
 
 /// When every world begins: 2026-01-01T00:00:00Z.
 pub(crate) const EPOCH_MS: i64 = 1_767_225_600_000;

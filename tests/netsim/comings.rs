@@ -9,9 +9,10 @@ use std::time::Duration;
 
 use rand::RngExt;
 
-use narun::crdt::admission::Role;
-use narun::node::engine::effect::Response;
-use narun::node::engine::input::{Admit, Request};
+use narun_crdt::admission::Role;
+use narun_engine::effect::Response;
+use narun_engine::input::Request;
+use narun_gossip::event::Admit;
 
 use crate::random::{self, Stream};
 use crate::world::World;

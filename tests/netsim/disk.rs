@@ -7,9 +7,9 @@ use std::time::Duration;
 use rand::RngExt;
 use tokio::time::Instant;
 
-use narun::node::engine::Stored;
-use narun::node::engine::effect::{Change, Committed, Table};
-use narun::node::shells::{Disk, DiskError};
+use narun_engine::Stored;
+use narun_engine::effect::{Change, Committed, Table};
+use narun_node::shells::{Disk, DiskError};
 
 use crate::life::{Fuse, Life};
 use crate::random::{self, Stream};

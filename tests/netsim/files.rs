@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use narun::crdt::secret::{Reader, Sealing};
-use narun::ids::{ServiceName, VolumeId};
-use narun::node::engine::input::{Data, FilesEvent, Input, SecretEvent};
-use narun::node::shells::Files;
+use narun_core::ids::{ServiceName, VolumeId};
+use narun_crdt::secret::{Reader, Sealing};
+use narun_engine::input::{Data, FilesEvent, Input, SecretEvent};
+use narun_node::shells::Files;
 
 use crate::outbox::Outbox;
 use crate::processes::Keeper;

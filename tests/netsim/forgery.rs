@@ -1,9 +1,9 @@
 //! A member that lies: it alters what others said of themselves before it passes it on. Pure.
 
-use narun::crdt::admission::Signed;
-use narun::crdt::roster::Record;
-use narun::gossip::message::{Message, News};
-use narun::ids::NodeKey;
+use narun_core::ids::NodeKey;
+use narun_crdt::admission::Signed;
+use narun_crdt::roster::Record;
+use narun_gossip::message::{Message, News};
 
 /// The message with every record of others than `forger` altered, under the signature of the true one; none when there was
 /// nothing to alter.

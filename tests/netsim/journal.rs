@@ -5,9 +5,10 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use tokio::time::Instant;
 
-use narun::ids::{NodeKey, ServiceName};
-use narun::node::engine::effect::{Refusal, RefusalCode, Response};
-use narun::node::engine::view::View;
+use narun_core::ids::{NodeKey, ServiceName};
+use narun_core::refusal::{Refusal, RefusalCode};
+use narun_engine::effect::Response;
+use narun_engine::view::View;
 
 use crate::trace::Trace;
 use crate::wish::{Deployment, Wish};

@@ -8,9 +8,9 @@ use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::{Context, Poll, Waker};
 
-use narun::crdt::trust::Gone;
-use narun::ledger::raft::runtime::{Gate, behind};
-use narun::node::shells::DiskError;
+use narun_crdt::trust::Gone;
+use narun_ledger::raft::runtime::{Gate, behind};
+use narun_node::shells::DiskError;
 
 /// Where a node's process is to end.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -2,7 +2,7 @@
 
 use tokio::sync::mpsc;
 
-use narun::node::engine::input::Input;
+use narun_engine::input::Input;
 
 /// One shell's way to one run of a node's process.
 #[derive(Clone)]

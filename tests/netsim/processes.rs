@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use tokio::sync::mpsc;
 
-use narun::confinement::Enforced;
-use narun::exec::plan::{Ended, Kept, LaunchPlan, PortProbe, ProcessEvent};
-use narun::ids::{RunId, ServiceName, VolumeId};
-use narun::node::engine::input::Input;
-use narun::node::shells::Processes;
-use narun::time::Mono;
+use narun_core::confinement::Enforced;
+use narun_core::ids::{RunId, ServiceName, VolumeId};
+use narun_core::plan::{Ended, Kept, LaunchPlan, PortProbe, ProcessEvent};
+use narun_core::time::Mono;
+use narun_engine::input::Input;
+use narun_node::shells::Processes;
 
 use crate::blobs::Shelf;
 use crate::clock::SimClock;

@@ -9,12 +9,9 @@ use rand::RngExt;
 use tokio::time::Instant;
 
 use crate::comings::{Comings, outsiders};
-use crate::faults;
-use crate::invariants;
 use crate::network::{Mode, Weather};
-use crate::random;
-use crate::workload;
 use crate::world::{Plan, World, simulate};
+use crate::{faults, invariants, random, workload};
 
 /// How many seeds the ordinary test run takes.
 const SEEDS: u64 = 200;

@@ -7,18 +7,17 @@ use std::time::Duration;
 use rand::RngExt;
 use tokio::time::Instant;
 
-use narun::node::engine::effect::Response;
-use narun::spec::{CatchUp, Concurrency, OnNodeLoss};
+use narun_engine::effect::Response;
+use narun_spec::{CatchUp, Concurrency, OnNodeLoss};
 
-use crate::faults;
 use crate::invariants::slots::{Spec, Tally, audit};
 use crate::network::Mode;
 use crate::program::Program;
 use crate::random::{self, Stream};
 use crate::random_seeds::{SEED_VARIABLE, heal_all, seed_asked, variable};
 use crate::wish::{Deployment, Wish, anywhere};
-use crate::workload;
 use crate::world::{Plan, World, simulate};
+use crate::{faults, workload};
 
 /// How many slots the ordinary test run looks at; with those of the ledger alone (`ledger::trial`) they are 20,000.
 const SLOTS: u64 = 6_000;

@@ -1,8 +1,8 @@
 //! Signatures of the simulator: keyed hashes. A node's secret follows from its key, which every test may know and no engine
 //! does; making one costs a hundredth of what ed25519 costs.
 
-use narun::crdt::admission::Signatures;
-use narun::ids::NodeKey;
+use narun_core::ids::NodeKey;
+use narun_crdt::admission::Signatures;
 
 /// The signatures of one node.
 pub(crate) struct SimSignatures(pub(crate) NodeKey);

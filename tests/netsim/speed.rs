@@ -6,9 +6,8 @@ use rand::RngExt;
 use tokio::time::Instant;
 
 use crate::network::Mode;
-use crate::random;
-use crate::workload;
 use crate::world::{Plan, World, simulate};
+use crate::{random, workload};
 
 /// As many hosts as in the cluster whose real nodes are measured.
 const HOSTS: usize = 10;

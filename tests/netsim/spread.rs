@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use rand::RngExt;
 
-use narun::gossip::dissemination::{Dissemination, Outbox};
-use narun::gossip::message::Message;
-use narun::ids::NodeKey;
-use narun::time::Mono;
+use narun_core::ids::NodeKey;
+use narun_core::time::Mono;
+use narun_gossip::dissemination::{Dissemination, Outbox};
+use narun_gossip::message::Message;
 
 use crate::host::key_of;
 use crate::random::{self, Stream};

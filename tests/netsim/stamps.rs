@@ -10,9 +10,9 @@ use std::time::Duration;
 use chrono::DateTime;
 use tokio::time::Instant;
 
-use narun::exec::plan::LaunchPlan;
-use narun::ids::ServiceName;
-use narun::ledger::time::Slot;
+use narun_core::ids::ServiceName;
+use narun_core::plan::LaunchPlan;
+use narun_ledger::time::Slot;
 
 use crate::trace::Trace;
 

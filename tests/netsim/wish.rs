@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
-use narun::blobs::image::Image;
-use narun::confinement::Confinement;
-use narun::ids::{BlobHash, NodeName, SecretName, ServiceName, VolumeName};
-use narun::node::engine::input::{Deploy, Request, Submission};
-use narun::platform::Platform;
-use narun::spec::schedule::Zone;
-use narun::spec::{
+use narun_core::confinement::Confinement;
+use narun_core::ids::{BlobHash, NodeName, SecretName, ServiceName, VolumeName};
+use narun_core::image::Image;
+use narun_core::platform::Platform;
+use narun_engine::input::{Deploy, Request, Submission};
+use narun_spec::schedule::Zone;
+use narun_spec::{
     Constraints, CronPolicy, CronScope, CronSpec, EnvVar, Health, JobSpec, NamedPlace, OnChange, OnNodeLoss, Place,
     Placement, Probe, Restart, RunMode, ServiceSpec, Supervision, Timing, Updates, Volume,
 };
@@ -20,7 +20,7 @@ use crate::program::Program;
 use crate::stamps;
 
 /// Most runs that are remembered of a spec: all of those of a world of some minutes.
-const HISTORY_LIMIT_MAX: u32 = narun::spec::HISTORY_LIMIT_MAX as u32;
+const HISTORY_LIMIT_MAX: u32 = narun_spec::HISTORY_LIMIT_MAX as u32;
 
 /// A wish.
 #[derive(Clone, PartialEq, Debug)]

@@ -5,9 +5,10 @@ use std::time::Duration;
 use rand::RngExt;
 use tokio::task::JoinHandle;
 
-use narun::ids::ServiceName;
-use narun::node::engine::effect::{Refusal, Response};
-use narun::node::engine::input::Request;
+use narun_core::ids::ServiceName;
+use narun_core::refusal::Refusal;
+use narun_engine::effect::Response;
+use narun_engine::input::Request;
 
 use crate::program::Program;
 use crate::random::{self, Stream};

@@ -14,23 +14,24 @@ use rand::RngExt;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
-use narun::crdt::admission::{ADMISSION_DOMAIN, Admission, Founding, Peer, Role, Signed, Welcome};
-use narun::node::engine::effect::{Refusal, Response};
-use narun::node::engine::input::{Admit, Request};
-use narun::node::engine::view::{NodeView, View};
-use narun::node::handle::NodeHandle;
+use narun_core::refusal::Refusal;
+use narun_crdt::admission::{ADMISSION_DOMAIN, Admission, Founding, Peer, Role, Signed, Welcome};
+use narun_engine::effect::Response;
+use narun_engine::input::Request;
+use narun_engine::view::{NodeView, View};
+use narun_gossip::event::Admit;
+use narun_node::handle::NodeHandle;
 
 use crate::blobs::Shelves;
 use crate::calm::Calm;
 use crate::host::{Host, Shared, key_of};
-use crate::invariants;
 use crate::journal::Journal;
 use crate::life::{End, Fuse};
 use crate::network::{Death, Fabric, Mode, Weather};
-use crate::random;
 use crate::signatures::SimSignatures;
 use crate::stamps::Stamps;
 use crate::trace::Trace;
+use crate::{invariants, random};
 
 /// How often the world looks after its nodes and its invariants.
 const STEP: Duration = Duration::from_millis(50);

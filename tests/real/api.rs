@@ -234,7 +234,7 @@ fn prometheus_finds_the_nodes_and_their_programs() {
     for host in 0..3 {
         hosts.node(host).answer_at("0.0.0.0:7471");
     }
-    let docs = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/monitoring");
+    let docs = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/guides/monitoring");
     let first = hosts.node(0);
     let script = "import http.server as h\nclass H(h.BaseHTTPRequestHandler):\n def do_GET(s):\n  s.send_response(200); s.end_headers(); s.wfile.write(b'own_figure 7\\n')\n \
                   def log_message(s, *a): pass\nh.HTTPServer(('127.0.0.1', 8000), H).serve_forever()";

@@ -13,10 +13,11 @@ use std::process::{Child, Command, Output, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
-use narun::exec::keeper;
-use narun::node::layout::Layout;
 use serde_json::Value;
 use tempfile::TempDir;
+
+use narun_core::layout::Layout;
+use narun_exec::keeper;
 
 use crate::host::{exe, is_root, lives};
 use crate::netns::Namespace;

@@ -9,7 +9,7 @@ use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use serde_json::Value;
 
-use narun::crdt::document::REVISIONS_MAX;
+use narun_crdt::document::REVISIONS_MAX;
 
 use crate::cluster::{Cluster, Node, eventually, narun_at, text};
 

@@ -4,9 +4,10 @@ use std::fs::{self, File};
 use std::io::Write;
 use std::path::{Path, PathBuf};
 
-use narun::exec::logs::Stream;
-use narun::node::shells::Processes;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
+
+use narun_exec::logs::Stream;
+use narun_node::shells::Processes;
 
 use crate::cluster::{Cluster, eventually};
 use crate::host::{self, Host, is_root};

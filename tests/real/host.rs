@@ -7,21 +7,22 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use narun::confinement::{Confinement, Enforced};
-use narun::exec::keeper;
-use narun::exec::keeper::client::KeeperClient;
-use narun::exec::logs::{LogLine, LogReader, Stream};
-use narun::exec::plan::{Ended, Kept, LaunchPlan, ProcessEvent, Stop};
-use narun::ids::{BlobHash, InstanceId, RunId, ServiceName};
-use narun::node::engine::input::Input;
-use narun::node::layout::Layout;
-use narun::node::shells::Processes;
-use narun::secrets::vault::Vault;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use nix::sys::socket::{self, AddressFamily, SockFlag, SockType, UnixAddr};
 use tempfile::TempDir;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
+
+use narun_core::confinement::{Confinement, Enforced};
+use narun_core::ids::{BlobHash, InstanceId, RunId, ServiceName};
+use narun_core::layout::Layout;
+use narun_core::plan::{Ended, Kept, LaunchPlan, ProcessEvent, Stop};
+use narun_engine::input::Input;
+use narun_exec::keeper;
+use narun_exec::keeper::client::KeeperClient;
+use narun_exec::logs::{LogLine, LogReader, Stream};
+use narun_node::shells::Processes;
+use narun_secrets::vault::Vault;
 
 use crate::skip::skip;
 
@@ -577,6 +578,6 @@ pub(crate) fn is_root() -> bool {
 }
 
 /// What this host offers, as a node reports it.
-pub(crate) fn capacity() -> narun::capacity::Capacity {
-    narun::node::host::capacity()
+pub(crate) fn capacity() -> narun_core::capacity::Capacity {
+    narun_node::host::capacity()
 }

@@ -11,14 +11,16 @@ use std::fs;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use narun::crdt::admission::Peer;
-use narun::crdt::ticket::Ticket;
-use narun::gossip::join;
-use narun::gossip::transport::{Protocol, Stream, Transport, TransportConfig};
-use narun::ids::{NodeKey, NodeName};
-use narun::node::engine::input::{Input, NetworkEvent};
-use narun::node::identity::Identity;
 use tokio::sync::mpsc;
+
+use narun_core::ids::{NodeKey, NodeName};
+use narun_crdt::admission::Peer;
+use narun_crdt::ticket::Ticket;
+use narun_engine::input::Input;
+use narun_gossip::event::NetworkEvent;
+use narun_gossip::join;
+use narun_gossip::transport::{Protocol, Stream, Transport, TransportConfig};
+use narun_identity::Identity;
 
 use crate::cluster::{Cluster, Node, WAIT_MAX, eventually, text};
 

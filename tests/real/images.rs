@@ -4,9 +4,10 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::process::Stdio;
 
-use narun::blobs::plan::{Holders, keepers};
-use narun::ids::{BlobHash, NodeKey};
 use serde_json::{Value, json};
+
+use narun_blobs::plan::{Holders, keepers};
+use narun_core::ids::{BlobHash, NodeKey};
 
 use crate::blobs::{MIB, program_of, receives_some, size_of, usage};
 use crate::cluster::{Cluster, Node, eventually, text};

@@ -18,8 +18,8 @@ fn pids(instances: &[Instance]) -> Vec<i32> {
 /// Waits until an instance's file has this many lines; gives them as numbers.
 fn numbers(node: &Node, instance: &str, count: usize) -> Vec<i32> {
     let instance = instance.rsplit_once('-').expect("a name and an index");
-    let id = narun::ids::InstanceId {
-        service: narun::ids::ServiceName::new(instance.0).unwrap(),
+    let id = narun_core::ids::InstanceId {
+        service: narun_core::ids::ServiceName::new(instance.0).unwrap(),
         index: instance.1.parse().unwrap(),
     };
     let path = node.layout.work_dir(&id, 0).join("pids");
@@ -91,7 +91,7 @@ fn busybox_serves_pages_and_runs_scripts() {
         lines.iter().any(|line| line.starts_with("2:")).then_some(lines)
     });
     let work_dir = cluster[0].layout.work_dir(
-        &narun::ids::InstanceId { service: narun::ids::ServiceName::new("busybox-sh").unwrap(), index: 0 },
+        &narun_core::ids::InstanceId { service: narun_core::ids::ServiceName::new("busybox-sh").unwrap(), index: 0 },
         0,
     );
     let work_dir = work_dir.to_str().unwrap();

@@ -4,11 +4,11 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::time::{Duration, Instant};
 
-use narun::confinement::{Namespaces, Reach};
-use narun::exec::keeper::{LOCK_NAME, sweep_leftovers};
-use narun::exec::logs::{LogLine, LogReader, Stream};
-use narun::exec::plan::ProcessEvent;
-use narun::node::shells::Processes;
+use narun_core::confinement::{Namespaces, Reach};
+use narun_core::plan::ProcessEvent;
+use narun_exec::keeper::{LOCK_NAME, sweep_leftovers};
+use narun_exec::logs::{LogLine, LogReader, Stream};
+use narun_node::shells::Processes;
 
 use crate::host::{self, Host, eventually, lives};
 use crate::skip::skip;
@@ -189,7 +189,7 @@ async fn instances_exits_and_output_outlive_the_node() {
 
     let mut node = host.node().await;
     assert_eq!(node.held.len(), 2, "{:#?}", node.held);
-    let found = |plan: &narun::exec::plan::LaunchPlan| node.held.iter().find(|kept| kept.plan == *plan).cloned();
+    let found = |plan: &narun_core::plan::LaunchPlan| node.held.iter().find(|kept| kept.plan == *plan).cloned();
     let (found_stays, found_ends) = (found(&stays).unwrap(), found(&ends).unwrap());
     assert_eq!((found_stays.pid.cast_signed(), found_stays.ended), (stays_pid, None));
     // Its process had ended; the keeper may have been about to see to what that leaves.
@@ -593,12 +593,12 @@ async fn there_is_one_keeper_for_a_data_directory() {
 async fn a_keeper_that_cannot_start_is_reported_with_its_last_words() {
     let host = Host::new();
     fs::create_dir(host.layout.root().join(LOCK_NAME)).unwrap();
-    let (inputs, _events) = tokio::sync::mpsc::channel(10);
+    let (inputs, _events) = tokio::sync::mpsc::channel::<narun_core::plan::ProcessEvent>(10);
     let exe = host::exe();
-    let started = narun::exec::keeper::client::KeeperClient::connect_or_start(
+    let started = narun_exec::keeper::client::KeeperClient::connect_or_start(
         &host.layout,
         exe,
-        narun::secrets::vault::Vault::generate().into(),
+        narun_secrets::vault::Vault::generate().into(),
         inputs,
     )
     .await;

@@ -7,12 +7,13 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use narun::confinement::{Limits, PIDS_MAX};
-use narun::exec::keeper::sweep_leftovers;
-use narun::exec::logs::Stream;
-use narun::exec::plan::{LaunchPlan, ProcessEvent};
-use narun::node::shells::Processes;
 use serde_json::Value;
+
+use narun_core::confinement::{Limits, PIDS_MAX};
+use narun_core::plan::{LaunchPlan, ProcessEvent};
+use narun_exec::keeper::sweep_leftovers;
+use narun_exec::logs::Stream;
+use narun_node::shells::Processes;
 
 use crate::cluster::{self, Cluster};
 use crate::host::{self, Host, Node, eventually, lives};

@@ -2,10 +2,11 @@
 
 use std::os::fd::AsRawFd;
 
-use narun::confinement::{Confinement, Limits};
-use narun::exec::plan::LaunchPlan;
-use narun::node::shells::Processes;
 use nix::sys::socket::{self, MsgFlags};
+
+use narun_core::confinement::{Confinement, Limits};
+use narun_core::plan::LaunchPlan;
+use narun_node::shells::Processes;
 
 use crate::host::{Host, eventually, lives};
 
@@ -68,11 +69,11 @@ async fn an_older_keeper_is_used_while_it_holds_something_and_then_replaced() {
     assert_eq!(host.keeper_pid(), Some(old), "until its exits were acknowledged");
     node.client.acknowledge(plain.run);
     node.client.acknowledge(held.run);
-    let again = LaunchPlan { run: narun::ids::RunId([99; 16]), ..limited(&plan) };
+    let again = LaunchPlan { run: narun_core::ids::RunId([99; 16]), ..limited(&plan) };
     let pid = node.launch(&again).await;
     assert!(lives(pid) && !lives(old));
     assert_ne!(host.keeper_pid(), Some(old));
-    assert_eq!(node.count(|event| *event == narun::exec::plan::ProcessEvent::KeeperLost), 0);
+    assert_eq!(node.count(|event| *event == narun_core::plan::ProcessEvent::KeeperLost), 0);
 }
 
 #[tokio::test]
@@ -94,7 +95,7 @@ async fn an_older_keeper_ends_when_it_is_told_to() {
     let held = host.script("held", "exec sleep 600");
     launch_as_an_older_node(&host, &held).await;
     let node = host.node().await;
-    node.client.shutdown(narun::exec::keeper::SHUTDOWN_GRACE_MAX).await;
+    node.client.shutdown(narun_exec::keeper::SHUTDOWN_GRACE_MAX).await;
     let pid = keeper.0.id().cast_signed();
     eventually("its end", || (!lives(pid)).then_some(())).await;
 }

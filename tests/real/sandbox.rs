@@ -5,9 +5,9 @@ mod identity;
 mod landlock;
 mod walls;
 
-use narun::confinement::{Capabilities, Landlock};
-use narun::exec::logs::Stream;
-use narun::exec::plan::LaunchPlan;
+use narun_core::confinement::{Capabilities, Landlock};
+use narun_core::plan::LaunchPlan;
+use narun_exec::logs::Stream;
 
 use crate::host::{self, Host, Node};
 
@@ -60,7 +60,7 @@ pub(crate) fn landlock_abi() -> Option<u32> {
 
 /// Rules that allow a dynamic program to begin, and nothing else.
 fn begins() -> Landlock {
-    Landlock { groups: vec![narun::confinement::Group::Shared], ..Landlock::default() }
+    Landlock { groups: vec![narun_core::confinement::Group::Shared], ..Landlock::default() }
 }
 
 /// All tests of these files again, as a user who may write to no control group.

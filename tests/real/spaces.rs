@@ -10,11 +10,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
 
-use narun::confinement::{Confinement, LocalPort, Namespaces, Network, Protocol};
-use narun::exec::logs::Stream;
-use narun::exec::plan::{LaunchPlan, ProcessEvent};
-use narun::node::shells::Processes;
 use nix::sys::socket::{self, AddressFamily, Backlog, SockFlag, SockType, SockaddrIn};
+
+use narun_core::confinement::{Confinement, LocalPort, Namespaces, Network, Protocol};
+use narun_core::plan::{LaunchPlan, ProcessEvent};
+use narun_exec::logs::Stream;
+use narun_node::shells::Processes;
 
 use crate::host::{self, Host, Node, eventually, lives};
 use crate::skip::skip;

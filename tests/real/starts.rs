@@ -6,9 +6,9 @@ use std::path::PathBuf;
 use std::process::Child;
 use std::time::Duration;
 
-use narun::confinement::{Confinement, Group, Landlock, Limits, Modes, Namespaces, PathRule, Reach};
-use narun::exec::plan::{LaunchPlan, ProcessEvent};
-use narun::node::shells::Processes;
+use narun_core::confinement::{Confinement, Group, Landlock, Limits, Modes, Namespaces, PathRule, Reach};
+use narun_core::plan::{LaunchPlan, ProcessEvent};
+use narun_node::shells::Processes;
 
 use crate::host::{self, Host, Node, eventually};
 use crate::sandbox::landlock_abi;

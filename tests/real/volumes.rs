@@ -3,10 +3,11 @@
 use std::fs;
 use std::path::PathBuf;
 
-use narun::exec::logs::Stream;
-use narun::exec::plan::GivenVolume;
-use narun::ids::{VolumeId, VolumeName};
 use serde_json::{Value, json};
+
+use narun_core::ids::{VolumeId, VolumeName};
+use narun_core::plan::GivenVolume;
+use narun_exec::logs::Stream;
 
 use crate::cluster::{Cluster, Node, eventually};
 use crate::host::{Host, is_root};

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use crate::api::wire::cron::Barred;
-use crate::node::engine::eligibility::{Bar, Obstacle, Told, Work, Worker, bar};
-use crate::node::engine::view::{NodeStatus, NodeView, ServiceView, View, clock_off};
-use crate::platform::Platform;
+use narun_client::wire::cron::Barred;
+use narun_core::platform::Platform;
+use narun_engine::services::eligibility::{Bar, Obstacle, Told, Work, Worker, bar};
+use narun_engine::view::{NodeStatus, NodeView, ServiceView, View, clock_off};
 
 /// The ineligible members: those that the engine's lease rules exclude, and those that are down.
 pub(super) fn barred(view: &View, service: &ServiceView) -> Vec<Barred> {
@@ -60,10 +60,11 @@ fn hindered(obstacles: &[Obstacle]) -> String {
 
 #[cfg(test)]
 mod tests {
+    use narun_core::ids::ServiceName;
+    use narun_crdt::admission::Role;
+
     use super::*;
-    use crate::api::tests::{drained, node, revision};
-    use crate::crdt::admission::Role;
-    use crate::ids::ServiceName;
+    use crate::testing::{drained, node, revision};
 
     fn told(spec: &str, node: NodeView) -> Option<String> {
         let current = revision(1, &format!("{{name: nightly, tag: v1, cronSchedule: '@daily', {spec}}}"));

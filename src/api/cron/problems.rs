@@ -2,16 +2,16 @@
 
 use std::time::Duration;
 
-use crate::api::ApiState;
-use crate::api::ledger::name_of;
-use crate::api::wire::Problem;
-use crate::ledger::question::{Answer, FailedJob, Question};
-use crate::node::engine::version_of;
-use crate::node::engine::view::{ServiceView, View};
-use crate::spec::RunMode;
+use narun_client::wire::Problem;
+use narun_engine::version_of;
+use narun_engine::view::{ServiceView, View};
+use narun_ledger::question::{Answer, FailedJob, Question};
+use narun_spec::RunMode;
 
 use super::barred::{barred, can_run};
 use super::{is_suspended, rows};
+use crate::ApiState;
+use crate::cluster::ledger::name_of;
 
 /// Timeout of the query for failed runs. It is short because the status request waits for it.
 const ASK_WITHIN: Duration = Duration::from_millis(1_500);
@@ -20,7 +20,7 @@ const ASK_WITHIN: Duration = Duration::from_millis(1_500);
 const FIRST_VERSION: (u64, u64) = (0, 5);
 
 /// Reports cron specs that no node can run, and, if the ledger `answers`, those whose last run failed.
-pub(in crate::api) async fn problems(state: &ApiState, view: &View, answers: bool) -> Vec<Problem> {
+pub(crate) async fn problems(state: &ApiState, view: &View, answers: bool) -> Vec<Problem> {
     let crons: Vec<&ServiceView> =
         view.services.iter().map(AsRef::as_ref).filter(|service| is_fired(service)).collect();
     let mut problems: Vec<Problem> = crons.iter().filter_map(|service| nobody(view, service)).collect();
@@ -68,10 +68,11 @@ fn failure(view: &View, FailedJob { job, run }: &FailedJob) -> Problem {
 
 #[cfg(test)]
 mod tests {
+    use narun_ledger::run::{Run, RunStatus};
+
     use super::*;
-    use crate::api::cron_tests::{ended, job, run};
-    use crate::api::tests::view;
-    use crate::ledger::run::{Run, RunStatus};
+    use crate::testing::cron::{ended, job, run};
+    use crate::testing::view;
 
     #[test]
     fn a_failed_run_is_told_with_its_cause() {

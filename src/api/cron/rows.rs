@@ -2,13 +2,13 @@
 
 use data_encoding::HEXLOWER;
 
-use crate::api::wire::cron::CronRow;
-use crate::ids::{NodeKey, RunId};
-use crate::ledger::question::Account;
-use crate::ledger::run::{Gap, GapReason, Run, RunEnd, RunStatus, Trigger};
-use crate::ledger::task::TaskState;
-use crate::ledger::time::Slot;
-use crate::node::engine::view::OwnRun;
+use narun_client::wire::cron::CronRow;
+use narun_core::ids::{NodeKey, RunId};
+use narun_engine::view::OwnRun;
+use narun_ledger::job::TaskState;
+use narun_ledger::question::Account;
+use narun_ledger::run::{Gap, GapReason, Run, RunEnd, RunStatus, Trigger};
+use narun_ledger::time::Slot;
 
 /// The rows of one cron job, newest first.
 pub(super) fn rows(account: &Account, name_of: &dyn Fn(&NodeKey) -> String) -> Vec<CronRow> {
@@ -178,11 +178,12 @@ fn seconds(slot: Slot) -> String {
 
 #[cfg(test)]
 mod tests {
+    use narun_core::time::Wall;
+    use narun_crdt::document::RevisionId;
+    use narun_ledger::run::{Fence, OnNodeLoss};
+    use narun_ledger::time::LedgerTime;
+
     use super::*;
-    use crate::crdt::document::RevisionId;
-    use crate::ledger::run::{Fence, OnNodeLoss};
-    use crate::ledger::time::LedgerTime;
-    use crate::time::Wall;
 
     fn run() -> Run {
         Run {

@@ -3,19 +3,20 @@
 use chrono::Utc;
 use serde::Serialize;
 
-use crate::api::words;
-use crate::spec::schedule::Schedule;
-use crate::spec::{RunMode, ServiceSpec};
-use crate::time::Wall;
+use narun_core::time::Wall;
+use narun_spec::schedule::Schedule;
+use narun_spec::{RunMode, ServiceSpec};
+
+use crate::explain::words;
 
 /// A due time, formatted for display.
 #[derive(Serialize, Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Slot {
+pub struct Slot {
     /// In UTC.
-    pub(crate) scheduled_at: String,
+    pub scheduled_at: String,
     /// In the spec's time zone.
-    pub(crate) local_time: String,
-    pub(crate) timezone: &'static str,
+    pub local_time: String,
+    pub timezone: &'static str,
 }
 
 impl Slot {
@@ -40,12 +41,12 @@ impl Slot {
 }
 
 /// The current time of this host's clock.
-pub(crate) fn now() -> Wall {
+pub fn now() -> Wall {
     Wall(u64::try_from(Utc::now().timestamp_millis()).unwrap_or_default())
 }
 
 /// The first `count` slots of a cron spec after `now`; empty for a service.
-pub(crate) fn slots(spec: &ServiceSpec, now: Wall, count: usize) -> Result<Vec<Slot>, String> {
+pub fn slots(spec: &ServiceSpec, now: Wall, count: usize) -> Result<Vec<Slot>, String> {
     let RunMode::Cron(cron) = &spec.mode else { return Ok(Vec::new()) };
     let schedule = cron.slots(spec.name.as_str()).map_err(|error| error.to_string())?;
     Ok(schedule.slots_between(now, Wall(u64::MAX), count).map(|slot| Slot::new(&schedule, slot)).collect())

@@ -12,14 +12,15 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout};
 use tokio_util::io::InspectReader;
 
-use crate::blobs::exchange::Exchange;
-use crate::blobs::frames::{self, frame};
-use crate::blobs::manifest::{MANIFEST_LEN_MAX, Manifest};
-use crate::blobs::part::{Part, Verdict};
-use crate::blobs::store::BlobError;
-use crate::blobs::swarm::{Event, Fault, Reply, Request, STALL_MAX};
-use crate::gossip::transport::{OpenError, Protocol, Stream};
-use crate::ids::{BlobHash, NodeKey};
+use narun_core::ids::{BlobHash, NodeKey};
+use narun_gossip::transport::{OpenError, Protocol, Stream};
+
+use crate::exchange::Exchange;
+use crate::frames::{self, frame};
+use crate::manifest::{MANIFEST_LEN_MAX, Manifest};
+use crate::part::{Part, Verdict};
+use crate::store::BlobError;
+use crate::swarm::{Event, Fault, Reply, Request, STALL_MAX};
 
 /// Interval at which arriving bytes are reported. On a slow link, one piece takes longer than [`STALL_MAX`].
 const HEARD_EVERY: Duration = Duration::from_secs(1);

@@ -8,18 +8,20 @@ use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::timeout;
 
+use narun_core::layout::Layout;
+use narun_crdt::admission::Peer;
+use narun_gossip::event::NetworkEvent;
+use narun_gossip::transport::{Protocol, Stream, Transport, TransportConfig};
+use narun_identity::Identity;
+use narun_sys::testing::noise;
+
 use super::*;
-use crate::blobs::limits::{Limit, Limits};
-use crate::blobs::plan::Sweep;
-use crate::blobs::shell::BlobShell;
-use crate::blobs::store::{BlobStore, MANIFESTS, PARTS, WHOLE};
-use crate::blobs::{noise, provide};
-use crate::crdt::admission::Peer;
-use crate::gossip::transport::{Protocol, Stream, Transport, TransportConfig};
-use crate::node::engine::input::{BlobEvent, Input};
-use crate::node::identity::Identity;
-use crate::node::layout::Layout;
-use crate::node::shells::Blobs;
+use crate::event::BlobEvent;
+use crate::limits::{Limit, Limits};
+use crate::plan::Sweep;
+use crate::provide;
+use crate::shell::{BlobShell, Blobs};
+use crate::store::{BlobStore, MANIFESTS, PARTS, WHOLE};
 
 const PATIENCE: Duration = Duration::from_secs(60);
 const MIB: usize = 1 << 20;
@@ -30,7 +32,7 @@ struct Node {
     exchange: Arc<Exchange>,
     /// How many times the node has misbehaved.
     tricks: Arc<AtomicUsize>,
-    inputs: mpsc::Receiver<Input>,
+    inputs: mpsc::Receiver<BlobEvent>,
 }
 
 /// How a member misbehaves.
@@ -61,7 +63,9 @@ impl Node {
         let (folder, identity) = (tempfile::tempdir().unwrap(), Identity::generate());
         let (sender, inputs) = mpsc::channel(256);
         let config = TransportConfig { identity: identity.clone(), listen: "127.0.0.1:0".parse().unwrap() };
-        let transport = Transport::start(config, sender.clone()).await.unwrap();
+        let (network, mut network_events) = mpsc::channel::<NetworkEvent>(256);
+        tokio::spawn(async move { while network_events.recv().await.is_some() {} });
+        let transport = Transport::start(config, network).await.unwrap();
         let store = BlobStore::open(&Layout::new(folder.path())).await.unwrap();
         // Slow enough that a repair would exceed the test's timeout.
         let limits = Limits { repair: Some(Limit::At(64 << 10)), ..Limits::default() };
@@ -117,18 +121,14 @@ impl Node {
     }
 
     async fn event(&mut self) -> BlobEvent {
-        loop {
-            if let Input::Blob(event) = timeout(PATIENCE, self.inputs.recv()).await.expect("an event in time").unwrap()
-            {
-                return event;
-            }
-        }
+        timeout(PATIENCE, self.inputs.recv()).await.expect("an event in time").unwrap()
     }
 
     /// Discards all state except the disk.
     async fn restart(&mut self) {
         let store = BlobStore::open(&Layout::new(self.folder.path())).await.unwrap();
-        self.exchange = Exchange::new(self.exchange.transport.clone(), store, Limits::default(), mpsc::channel(1).0);
+        self.exchange =
+            Exchange::new(self.exchange.transport.clone(), store, Limits::default(), mpsc::channel::<BlobEvent>(1).0);
     }
 }
 

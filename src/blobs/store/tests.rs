@@ -11,9 +11,9 @@ use tempfile::TempDir;
 use tokio::io::AsyncRead;
 use tokio::time::{Instant, sleep};
 
+use narun_sys::testing::{noise, skip};
+
 use super::*;
-use crate::blobs::noise;
-use crate::skip::skip;
 
 const PATIENCE: Duration = Duration::from_secs(30);
 const ANY_SIZE: u64 = u64::MAX;

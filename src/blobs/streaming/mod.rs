@@ -18,23 +18,24 @@ use iroh_blobs::store::IROH_BLOCK_SIZE;
 use tokio::io::AsyncWriteExt;
 use tokio::sync::watch;
 
+use narun_core::ids::{BlobHash, NodeKey};
+use narun_gossip::transport::{Protocol, Stream, StreamReader};
+
 use self::wire::{Receiver, Sender};
-use super::disk;
-use super::exchange::Exchange;
-use super::fetch::{FetchError, Order};
-use super::frames::invalid;
-use super::manifest::Manifest;
-use super::pipe::written_by;
-use super::plan::Urgency;
-use super::store::{BlobError, BlobStore, PARTS, TREES, WHOLE, file};
-use super::swarm::{Fault, STALL_MAX};
-use super::throttle::{TAKER_STALL_MAX, Throttle};
-use super::write_back::WriteBack;
-use crate::gossip::transport::{Protocol, Stream, StreamReader};
-use crate::ids::{BlobHash, NodeKey};
+use crate::disk;
+use crate::exchange::Exchange;
+use crate::fetch::{FetchError, Order};
+use crate::frames::invalid;
+use crate::manifest::Manifest;
+use crate::pipe::written_by;
+use crate::plan::Urgency;
+use crate::store::{BlobError, BlobStore, PARTS, TREES, WHOLE, file};
+use crate::swarm::{Fault, STALL_MAX};
+use crate::throttle::{TAKER_STALL_MAX, Throttle};
+use crate::write_back::WriteBack;
 
 /// Fetches a blob from one member, resuming where the last attempt stopped. The inner error is the member's fault.
-pub(super) async fn fetch(
+pub(crate) async fn fetch(
     exchange: &Exchange,
     from: NodeKey,
     hash: BlobHash,
@@ -120,7 +121,7 @@ fn broken(error: impl std::fmt::Display) -> Fault {
 }
 
 /// Serves one request. Closing the stream without a response means that the blob is not stored here.
-pub(super) async fn answer(exchange: Arc<Exchange>, stream: Stream) -> io::Result<()> {
+pub(crate) async fn answer(exchange: Arc<Exchange>, stream: Stream) -> io::Result<()> {
     let (reader, mut writer) = stream.split();
     let mut reader = Receiver::new(reader, TAKER_STALL_MAX);
     let (Request::Get(request), _) = Request::read_async(&mut reader).await? else {
@@ -163,7 +164,7 @@ fn encode(store: &BlobStore, hash: &BlobHash, ranges: &ChunkRanges, sink: &mut d
 }
 
 /// Returns whether `bytes` decodes as a member's blob request. Used by the fuzz targets.
-pub(crate) fn understands_request(bytes: &[u8]) -> bool {
+pub fn understands_request(bytes: &[u8]) -> bool {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build();
     runtime.is_ok_and(|runtime| {
         let mut reader = Receiver::new(bytes, TAKER_STALL_MAX);

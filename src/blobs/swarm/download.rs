@@ -8,9 +8,10 @@ use std::time::Duration;
 use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
+use narun_core::ids::NodeKey;
+
 use super::{PieceSet, Welcome};
-use crate::blobs::manifest::{piece_count, piece_len};
-use crate::ids::NodeKey;
+use crate::manifest::{piece_count, piece_len};
 
 /// Maximum interval between calls to [`Download::settle`].
 pub const TICK: Duration = Duration::from_millis(50);

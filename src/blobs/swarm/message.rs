@@ -4,9 +4,10 @@
 
 use std::ops::Range;
 
+use narun_core::ids::{BlobHash, NodeKey};
+
 use super::PieceSet;
-use crate::blobs::manifest::piece_range;
-use crate::ids::{BlobHash, NodeKey};
+use crate::manifest::piece_range;
 
 /// A message from the fetching node.
 #[derive(Clone, PartialEq, Eq, Debug, minicbor::Encode, minicbor::Decode)]

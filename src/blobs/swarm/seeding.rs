@@ -1,8 +1,9 @@
 //! The state of a seed while other nodes fetch one blob from it. Pure.
 
+use narun_core::ids::NodeKey;
+
 use super::{PieceSet, Welcome};
-use crate::blobs::manifest::piece_count;
-use crate::ids::NodeKey;
+use crate::manifest::piece_count;
 
 /// Up to this size a seed serves every node directly, which is faster than connecting them to each other.
 const DIRECT_LEN_MAX: u64 = 256 << 10;

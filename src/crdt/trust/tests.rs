@@ -1,7 +1,7 @@
 use proptest::prelude::*;
 
 use super::*;
-use crate::crdt::roster::tests::HashSignatures;
+use crate::testing::HashSignatures;
 
 fn key(node: u8) -> NodeKey {
     NodeKey([node; 32])

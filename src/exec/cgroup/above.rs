@@ -18,7 +18,7 @@ use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
 use super::files::{children, read, write};
-use crate::exec::usage::{keyed, number};
+use crate::usage::{keyed, number};
 
 /// Buffer size for `memory.events.local`, which has half a dozen short lines.
 const EVENTS_LEN_MAX: usize = 512;

@@ -7,6 +7,9 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
+use narun_core::confinement::Limits;
+use narun_core::plan::LaunchPlan;
+
 use super::above::Above;
 use super::delegation::{self, Delegated};
 use super::error::GroupError;
@@ -15,8 +18,6 @@ use super::group::Group;
 use super::hierarchy::{Controller, Hierarchies, Hierarchy, Version};
 use super::sweep::Record;
 use super::{base_name, run_name};
-use crate::confinement::Limits;
-use crate::exec::plan::LaunchPlan;
 
 /// The base cgroups of one data directory.
 #[derive(Debug)]

@@ -4,11 +4,12 @@
 
 use std::path::Path;
 
+use narun_core::confinement::{CPU_PERIOD_US, Limits};
+
 use super::files::read;
 use super::hierarchy::Version;
 use super::setting::Setting;
-use crate::confinement::{CPU_PERIOD_US, Limits};
-use crate::exec::usage::{Usage, keyed};
+use crate::usage::{Usage, keyed};
 
 pub(super) fn settings(limits: &Limits, version: Version) -> Vec<Setting> {
     if limits.cpu_millicores == 0 {

@@ -12,11 +12,12 @@ use std::path::{Path, PathBuf};
 
 use nix::unistd;
 
+use narun_sys::cause::why;
+
 use super::error::GroupError;
 use super::files::{make, make_all, read, remove_tree, write};
 use super::group::members;
 use super::hierarchy::{Controller, Hierarchy};
-use crate::exec::cause::why;
 
 /// The leaf cgroup for nodes and keepers, shared by all nodes in the same parent. Instances are never in it: their base
 /// cgroups have other names.

@@ -3,9 +3,10 @@
 use std::io;
 use std::path::PathBuf;
 
+use narun_sys::cause::why;
+
 use super::SWEEP_WAIT_MAX;
 use super::hierarchy::Controller;
-use crate::exec::cause::why;
 
 /// Cgroups are unavailable, or an operation on a cgroup failed.
 #[derive(Debug, thiserror::Error)]

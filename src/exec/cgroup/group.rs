@@ -9,15 +9,15 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
+use narun_core::confinement::Limits;
+use narun_core::plan::Memory;
+
 use super::above::{Above, Share};
 use super::base::Base;
 use super::error::GroupError;
 use super::files::{is_gone, make, make_all, read, remove_tree, write};
 use super::hierarchy::{Controller, Version};
-use super::memory;
-use super::sweep;
-use crate::confinement::Limits;
-use crate::exec::plan::Memory;
+use super::{memory, sweep};
 
 /// The cgroups of one run.
 #[derive(Debug)]

@@ -6,11 +6,12 @@
 
 use std::path::{Path, PathBuf};
 
+use narun_core::confinement::Limits;
+
 use super::files::read;
 use super::hierarchy::Version;
 use super::setting::Setting;
-use crate::confinement::Limits;
-use crate::exec::usage::{Usage, keyed, number};
+use crate::usage::{Usage, keyed, number};
 
 /// Cgroup v1 reports "no limit" as a near-maximum value rounded down to a page. No host has this much memory.
 const UNLIMITED_MIN: u64 = 1 << 60;

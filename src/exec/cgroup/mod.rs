@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use data_encoding::HEXLOWER;
 
-use crate::ids::{InstanceId, RunId};
+use narun_core::ids::{InstanceId, RunId};
 
 mod above;
 mod base;
@@ -40,7 +40,7 @@ pub(crate) use error::GroupError;
 pub(crate) use group::Group;
 use hierarchy::Hierarchies;
 pub(crate) use hierarchy::path_in_hierarchy;
-pub(crate) use reading::Reader;
+pub use reading::Reader;
 pub(crate) use sweep::sweep;
 
 /// The file in which the keeper records its base cgroups, for cleanup after it dies.
@@ -75,9 +75,8 @@ fn run_name(instance: &InstanceId, run: &RunId) -> String {
 
 /// The hierarchies as this process sees them.
 fn hierarchies() -> Result<Hierarchies, GroupError> {
-    let read = |path: &str| {
-        crate::exec::proc::read(path).map_err(|cause| GroupError::Read { path: PathBuf::from(path), cause })
-    };
+    let read =
+        |path: &str| crate::proc::read(path).map_err(|cause| GroupError::Read { path: PathBuf::from(path), cause });
     Ok(Hierarchies::parse(&read("/proc/self/cgroup")?, &read("/proc/self/mountinfo")?))
 }
 

@@ -3,10 +3,11 @@
 
 use std::path::Path;
 
+use narun_core::confinement::Limits;
+
 use super::files::read;
 use super::setting::Setting;
-use crate::confinement::Limits;
-use crate::exec::usage::{Usage, number};
+use crate::usage::{Usage, number};
 
 pub(super) fn settings(limits: &Limits) -> Vec<Setting> {
     vec![Setting::needed("pids.max", limits.pids_max)]

@@ -5,29 +5,30 @@
 
 use std::path::{Path, PathBuf};
 
+use narun_core::ids::{InstanceId, RunId};
+
 use super::error::GroupError;
 use super::files::read;
 use super::hierarchy::{Controller, Hierarchies, Hierarchy, Version, path_in_hierarchy, path_of_controller};
 use super::{cpu, is_base_name, memory, pids, run_name, sweep};
-use crate::exec::usage::{Pressure, Usage};
-use crate::ids::{InstanceId, RunId};
+use crate::usage::{Pressure, Usage};
 
 /// A reusable reader for this host's cgroups.
 #[derive(Debug)]
-pub(crate) struct Reader {
+pub struct Reader {
     hierarchies: Hierarchies,
 }
 
 impl Reader {
     /// Discovers the mounted hierarchies.
-    pub(crate) fn new() -> Result<Self, GroupError> {
+    pub fn new() -> Result<Self, GroupError> {
         Ok(Self { hierarchies: super::hierarchies()? })
     }
 
     /// The usage of the run whose first process is `pid`. Returns `None` if that process is not in the run's cgroup,
     /// because it has exited or is tracked without cgroups.
-    pub(crate) fn usage(&self, pid: u32, instance: &InstanceId, run: &RunId) -> Option<Usage> {
-        let groups = crate::exec::proc::read(format!("/proc/{pid}/cgroup")).ok()?;
+    pub fn usage(&self, pid: u32, instance: &InstanceId, run: &RunId) -> Option<Usage> {
+        let groups = crate::proc::read(format!("/proc/{pid}/cgroup")).ok()?;
         let name = run_name(instance, run);
         let folder = |hierarchy: Option<&Hierarchy>, path: Option<&str>| hierarchy?.folder(run_group(path?, &name)?);
         let unified = folder(self.hierarchies.unified.as_ref(), path_in_hierarchy(&groups))?;

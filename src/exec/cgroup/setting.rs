@@ -1,8 +1,9 @@
 //! Maps limits to control files, for all controllers. Pure.
 
+use narun_core::confinement::{Limits, PIDS_MAX};
+
 use super::hierarchy::{Controller, Version};
 use super::{cpu, memory, pids};
-use crate::confinement::{Limits, PIDS_MAX};
 
 /// A control file and the value to write to it.
 #[derive(PartialEq, Eq, Debug)]

@@ -14,7 +14,7 @@ use super::files::{children, remove_tree, write};
 use super::group::{is_unified, members, populated};
 use super::hierarchy::Controller;
 use super::{RECORD_NAME, SWEEP_INTERVAL, SWEEP_WAIT_MAX, base_name, delegation, hierarchies};
-use crate::exec::pidfd::PidFd;
+use crate::pidfd::PidFd;
 
 /// The maximum depth of the search for processes under a cgroup; deeper than any realistic nesting.
 const DEPTH_MAX: usize = 16;
@@ -132,7 +132,7 @@ pub(super) fn signal_members(path: &Path, number: i32, spared: Option<Pid>) {
 pub(super) fn names(path: &Path) -> Vec<String> {
     let mut names = Vec::new();
     walk(path, DEPTH_MAX, &mut |group| {
-        let name = |pid| crate::exec::proc::read(format!("/proc/{pid}/comm")).ok();
+        let name = |pid| crate::proc::read(format!("/proc/{pid}/comm")).ok();
         // Programs choose their own names, and control characters must not reach a terminal.
         let shown = members(group).into_iter().filter_map(name);
         names.extend(shown.map(|name| name.trim_end().replace(char::is_control, "?")));

@@ -31,20 +31,20 @@ pub use super::place::ClientError;
 use super::place::{Connected, Link, Place, send};
 use super::ports::Ports;
 pub use super::sessions::Beside;
+use narun_core::confinement::Confinement;
+use narun_core::ids::{InstanceId, RunId, ServiceName};
+use narun_core::layout::Layout;
+use narun_core::plan::{Identity, Kept, LaunchPlan, PortProbe, ProcessEvent};
+use narun_core::terminal::Size;
+use narun_core::time::Mono;
+use narun_secrets::vault::Vault;
+use narun_sys::events::EventSender;
+
 use super::sessions::Sessions;
 use super::socket::Socket;
-use crate::confinement::Confinement;
-use crate::exec::plan::{Identity, Kept, LaunchPlan, PortProbe, ProcessEvent};
-use crate::exec::sandbox::identity::{self, LookUpError};
-use crate::exec::systemd;
-use crate::exec::terminal::Size;
-use crate::exec::verified::{self, Sound, Verified};
-use crate::ids::{InstanceId, RunId, ServiceName};
-use crate::node::engine::input::Input;
-use crate::node::layout::Layout;
-use crate::node::shells::Processes;
-use crate::secrets::vault::Vault;
-use crate::time::Mono;
+use crate::sandbox::identity::{self, LookUpError};
+use crate::systemd;
+use crate::verified::{self, Sound, Verified};
 
 /// The first delay between attempts to start or reach a keeper. It doubles up to [`RETRY_LONGEST`].
 const RETRY_FIRST: Duration = Duration::from_millis(10);
@@ -63,7 +63,7 @@ const RETRY_LONGEST: Duration = Duration::from_secs(10);
 #[derive(Clone, Debug)]
 pub struct KeeperClient {
     asks: mpsc::UnboundedSender<Ask>,
-    inputs: mpsc::Sender<Input>,
+    inputs: EventSender<ProcessEvent>,
     keeper: watch::Receiver<Option<i32>>,
 }
 
@@ -93,8 +93,9 @@ impl KeeperClient {
         layout: &Layout,
         exe: PathBuf,
         vault: Arc<Vault>,
-        inputs: mpsc::Sender<Input>,
+        inputs: impl Into<EventSender<ProcessEvent>>,
     ) -> Result<(Self, JoinHandle<()>), ClientError> {
+        let inputs = inputs.into();
         let place = Place { data_dir: layout.root().to_owned(), log: layout.keeper_log(), exe };
         let connected = place.connect_or_start().await?;
         let (asks, queue) = mpsc::unbounded_channel();
@@ -178,6 +179,28 @@ impl KeeperClient {
     }
 }
 
+/// Owns processes.
+pub trait Processes {
+    /// Starts a process.
+    fn launch(&mut self, plan: LaunchPlan);
+    /// Checks whether a process could be started, without starting it. The result arrives as
+    /// [`ProcessEvent::Checked`](crate::exec::plan::ProcessEvent::Checked), unless the keeper is lost first.
+    fn check(&mut self, plan: LaunchPlan);
+    /// Probes the health of a running program. The result arrives as
+    /// [`ProcessEvent::Checked`](crate::exec::plan::ProcessEvent::Checked).
+    fn probe(&mut self, probe: PortProbe);
+    /// Sends a signal to the first process of a run, if the run exists. `why` is added to its log.
+    fn signal(&mut self, run: RunId, signal: i32, why: Option<String>);
+    /// Kills every process of a run.
+    fn kill(&mut self, run: RunId);
+    /// Lets the keeper forget a finished run.
+    fn acknowledge(&mut self, run: RunId);
+    /// Closes the listening sockets of all services except these.
+    fn keep_sockets(&mut self, services: Vec<ServiceName>);
+    /// Extends a run's lease, on the boot clock. At expiry the keeper kills the run, even if the node is gone.
+    fn extend(&mut self, run: RunId, until: Mono);
+}
+
 impl Processes for KeeperClient {
     fn launch(&mut self, plan: LaunchPlan) {
         self.ask(request_of(Box::new(plan)));
@@ -190,9 +213,9 @@ impl Processes for KeeperClient {
     fn probe(&mut self, probe: PortProbe) {
         let inputs = self.inputs.clone();
         tokio::spawn(async move {
-            let event = ProcessEvent::Checked { run: probe.name, error: probe.ask().await };
+            let event = ProcessEvent::Checked { run: probe.name, error: crate::probe::run(&probe).await };
             // The receiver is gone during node shutdown.
-            let _ = inputs.send(Input::Process(event)).await;
+            let _ = inputs.send(event).await;
         });
     }
 
@@ -235,7 +258,7 @@ struct Task {
     place: Place,
     /// Decrypts secrets.
     vault: Arc<Vault>,
-    inputs: mpsc::Sender<Input>,
+    inputs: EventSender<ProcessEvent>,
     number: watch::Sender<Option<i32>>,
     queue: mpsc::UnboundedReceiver<Ask>,
     /// The results of look-ups; at most one per pending launch.
@@ -625,7 +648,7 @@ impl Task {
             return;
         }
         // A node that is shutting down has stopped listening, but may still be waiting for its instances to exit.
-        let _ = self.inputs.send(Input::Process(event)).await;
+        let _ = self.inputs.send(event).await;
     }
 
     /// Delivers the reports of finished jobs. This must precede their exit events.

@@ -10,7 +10,7 @@ use std::fs;
 use nix::unistd::{self, Pid};
 
 use super::instance::Instance;
-use crate::exec::cgroup;
+use crate::cgroup;
 
 /// Escaped processes that were killed but not yet reaped. Their children become the keeper's children in turn.
 #[derive(Debug, Default)]
@@ -69,13 +69,13 @@ fn children() -> Vec<Pid> {
 }
 
 fn group_of(child: Pid) -> Option<String> {
-    let groups = crate::exec::proc::read(format!("/proc/{child}/cgroup")).ok()?;
+    let groups = crate::proc::read(format!("/proc/{child}/cgroup")).ok()?;
     cgroup::path_in_hierarchy(&groups).map(str::to_owned)
 }
 
 /// Whether the child is a zombie.
 fn has_ended(child: Pid) -> bool {
-    let stat = crate::exec::proc::read(format!("/proc/{child}/stat")).unwrap_or_default();
+    let stat = crate::proc::read(format!("/proc/{child}/stat")).unwrap_or_default();
     let state = stat.rsplit_once(')').and_then(|(_, rest)| rest.split_whitespace().next());
     state.is_none_or(|state| matches!(state, "Z" | "X"))
 }

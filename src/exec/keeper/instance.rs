@@ -16,23 +16,22 @@ use nix::sys::epoll::EpollFlags;
 use nix::sys::resource::rlim_t;
 use nix::unistd::Pid;
 
+use narun_core::confinement::Enforced;
+use narun_core::plan::{Ended, Kept, LaunchPlan, Probe, Stop};
+use narun_core::time::Wall;
+use narun_secrets::redact::{Redactor, Values};
+use narun_sys::cause::Cause;
+
 use super::report::{Report, Reported};
 use super::spawn::{self, Ends, Grouping, Means, SpawnError, Spawned, Tree, Watched};
 use super::told::Told;
-use crate::confinement::Enforced;
-use crate::exec::cause::Cause;
-use crate::exec::checks;
-use crate::exec::forward::Forward;
-use crate::exec::logs::frame::{CHUNK_LEN_MAX, Stream};
-use crate::exec::logs::writer::LogWriter;
-use crate::exec::namespace::SETTLES_WITHIN;
-use crate::exec::pidfd::PidFd;
-use crate::exec::plan::{Ended, Kept, LaunchPlan, Probe, Stop};
-use crate::exec::sandbox::namespaces;
-use crate::exec::systemd;
-use crate::secrets::redact::{Redactor, Values};
-use crate::time::Wall;
-use crate::workflow::plain;
+use crate::forward::Forward;
+use crate::logs::frame::{CHUNK_LEN_MAX, Stream};
+use crate::logs::writer::LogWriter;
+use crate::namespace::SETTLES_WITHIN;
+use crate::pidfd::PidFd;
+use crate::sandbox::namespaces;
+use crate::{checks, plain_step, systemd};
 
 /// The most bytes read from a pipe after the process tree is gone. This is the largest capacity that a program can give
 /// a pipe by default (pipe(7), /proc/sys/fs/pipe-max-size). The keeper does not wait for further output from an outside
@@ -176,7 +175,7 @@ impl Instance {
         // Under an init, the keeper does not see the program exit, so it could not stop the program's process group.
         let has_init =
             !matches!(means.grouping, Grouping::Groups { .. }) || !namespaces::asked(&plan.confinement).is_empty();
-        let shortcut = if has_init { None } else { plain::shortcut(&plan) };
+        let shortcut = if has_init { None } else { plain_step::shortcut(&plan) };
         let is_plain_step = shortcut.is_some();
         let Spawned { child, tree, ends, report, missing } = spawn::spawn(&plan, shortcut, own, means)?;
         let Ends { stdin, stdout, stderr } = ends;
@@ -287,7 +286,8 @@ impl Instance {
         if !self.is_plain_step || self.left_behind.is_some() {
             return ended;
         }
-        let (ended, report) = plain::conclude(&self.plan, ended, self.asked.is_some(), ended.at.since(self.started_at));
+        let (ended, report) =
+            plain_step::conclude(&self.plan, ended, self.asked.is_some(), ended.at.since(self.started_at));
         if let Some(error) = &report.error {
             self.notice.get_or_insert_default().push_str(&format!("error: {error}\n"));
         }

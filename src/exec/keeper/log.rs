@@ -120,6 +120,6 @@ fn standard_error() -> io::Result<File> {
 }
 
 /// The message about log lines that could not be written.
-pub(crate) fn lost_lines(lost: u64) -> String {
+pub fn lost_lines(lost: u64) -> String {
     format!("{lost} lines of this log could not be written and are lost\n")
 }

@@ -19,11 +19,11 @@
 
 use minicbor::{Decode, Encode};
 
-use crate::confinement::Enforced;
-use crate::exec::plan::{Ended, Kept, LaunchPlan};
-use crate::exec::terminal::Size;
-use crate::ids::{InstanceId, RunId, ServiceName};
-use crate::time::{Mono, Wall};
+use narun_core::confinement::Enforced;
+use narun_core::ids::{InstanceId, RunId, ServiceName};
+use narun_core::plan::{Ended, Kept, LaunchPlan};
+use narun_core::terminal::Size;
+use narun_core::time::{Mono, Wall};
 
 /// The oldest supported protocol version.
 pub(super) const VERSION_OLDEST: u32 = 1;
@@ -229,13 +229,13 @@ pub(super) enum Event {
 }
 
 /// Whether these bytes are a valid request or event. Used by the fuzz targets.
-pub(crate) fn understands(bytes: &[u8]) -> bool {
+pub fn understands(bytes: &[u8]) -> bool {
     minicbor::decode::<Request>(bytes).is_ok() | minicbor::decode::<Event>(bytes).is_ok()
 }
 
 /// Sample messages, each with a name.
-#[cfg(test)]
-pub(crate) fn samples() -> Vec<(&'static str, Vec<u8>)> {
+#[cfg(any(test, feature = "testing"))]
+pub fn samples() -> Vec<(&'static str, Vec<u8>)> {
     let run = RunId([7; 16]);
     vec![
         ("hello", minicbor::to_vec(Request::Hello { oldest: 1, newest: 1 }).unwrap()),

@@ -47,20 +47,20 @@ use nix::sys::stat::{Mode, umask};
 use nix::unistd::Pid;
 
 pub use log::KeeperLog;
-pub(crate) use log::lost_lines;
-#[cfg(test)]
-pub(crate) use message::samples;
-pub(crate) use message::understands;
+pub use log::lost_lines;
+#[cfg(any(test, feature = "testing"))]
+pub use message::samples;
+pub use message::understands;
 
-use super::cause::why;
-use super::cgroup::{self, GroupError};
-use super::ignored::Ignored;
-use super::namespace::{self, SweepError};
-use super::open_files;
-use super::own_file::is_replaced;
-use super::sandbox::cgroupfs::Closed;
-use super::sandbox::seccomp::LastFilter;
-use super::systemd;
+use narun_sys::cause::why;
+
+use crate::cgroup::{self, GroupError};
+use crate::ignored::Ignored;
+use crate::namespace::{self, SweepError};
+use crate::own_file::is_replaced;
+use crate::sandbox::cgroupfs::Closed;
+use crate::sandbox::seccomp::LastFilter;
+use crate::{open_files, systemd};
 use sockets::Sockets;
 use spawn::{Grouping, Means};
 

@@ -13,7 +13,7 @@ pub(super) enum PeerError {
     #[error("the peer is user {theirs}, expected {ours}")]
     User { ours: u32, theirs: u32 },
     #[error(transparent)]
-    Foreign(#[from] crate::exec::peer::PeerError),
+    Foreign(#[from] crate::peer::PeerError),
 }
 
 /// Checks the peer of a connection. Must be called in the keeper.
@@ -23,5 +23,5 @@ pub(super) fn check(socket: impl AsFd) -> Result<(), PeerError> {
     if peer.uid() != ours {
         return Err(PeerError::User { ours, theirs: peer.uid() });
     }
-    Ok(crate::exec::peer::check(peer.pid(), Some(unistd::getpid().as_raw()))?)
+    Ok(crate::peer::check(peer.pid(), Some(unistd::getpid().as_raw()))?)
 }

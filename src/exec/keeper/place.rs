@@ -10,14 +10,15 @@ use tokio::io::unix::AsyncFd;
 use tokio::process::{Child, Command};
 use tokio::time::{Instant, sleep, timeout};
 
+use narun_core::plan::Kept;
+use narun_sys::cause::why;
+
 use super::log::{self, LOG_LEN_MAX};
 use super::message::{Event, Request, VERSION_NEWEST, VERSION_OLDEST};
 use super::socket::{self, Socket};
 use super::{KeeperError, sweep_leftovers};
-use crate::exec::cause::why;
-use crate::exec::launch::close_others_on_exec;
-use crate::exec::open_files;
-use crate::exec::plan::Kept;
+use crate::launch::close_others_on_exec;
+use crate::open_files;
 
 /// How long a keeper may take to start responding. It must first clean up after its predecessor.
 const START_WAIT_MAX: Duration = Duration::from_secs(15);

@@ -6,10 +6,10 @@ use std::net::SocketAddrV4;
 use nix::errno::Errno;
 use nix::sys::socket::{AddressFamily, SockFlag, SockType, SockaddrIn, bind, setsockopt, socket, sockopt::ReuseAddr};
 
-use crate::confinement::Network;
-use crate::exec::plan::{Kept, LaunchPlan};
-use crate::exec::ports::choose;
-use crate::ids::RunId;
+use narun_core::confinement::Network;
+use narun_core::ids::RunId;
+use narun_core::plan::{Kept, LaunchPlan};
+use narun_core::ports::choose;
 
 /// The ports assigned to runs. They must be remembered because a program does not listen immediately.
 #[derive(Debug, Default)]
@@ -69,9 +69,10 @@ mod tests {
     use std::net::TcpListener;
     use std::path::Path;
 
+    use narun_core::ports::GivenPort;
+    use narun_core::testing::plan;
+
     use super::*;
-    use crate::exec::plan::tests::plan;
-    use crate::exec::ports::GivenPort;
 
     #[test]
     fn programs_get_ports_that_nobody_has() {

@@ -11,9 +11,10 @@ use nix::sys::socket::{
 };
 use nix::unistd::Pid;
 
-use crate::confinement::Enforced;
-use crate::exec::launch::{REPORT_ENFORCED, REPORT_FAILED, REPORT_LEN_MAX, REPORT_NOTIFY, REPORT_PORTS, REPORT_READY};
-use crate::exec::sandbox::network::PORTS_PART;
+use narun_core::confinement::Enforced;
+
+use crate::launch::{REPORT_ENFORCED, REPORT_FAILED, REPORT_LEN_MAX, REPORT_NOTIFY, REPORT_PORTS, REPORT_READY};
+use crate::sandbox::network::PORTS_PART;
 
 /// The socket on which a child reports the progress of its start.
 #[derive(Debug)]

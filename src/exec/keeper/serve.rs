@@ -12,18 +12,19 @@ use nix::sys::epoll::{Epoll, EpollCreateFlags, EpollEvent, EpollFlags, EpollTime
 use nix::sys::signalfd::SignalFd;
 use nix::unistd::Pid;
 
+use narun_core::ids::RunId;
+use narun_core::plan::Kept;
+use narun_core::time::Mono;
+
 use super::escape::Escapees;
 use super::instance::{Instance, Part};
 use super::message::{self, Event, Request};
 use super::node::Node;
 use super::spawn::{Grouping, Means, next_ended};
 use super::{KeeperError, Options, SHUTDOWN_GRACE_MAX, peer, socket};
-use crate::exec::forward::Forward;
-use crate::exec::logs::frame::Stream;
-use crate::exec::logs::writer::LogWriter;
-use crate::exec::plan::Kept;
-use crate::ids::RunId;
-use crate::time::Mono;
+use crate::forward::Forward;
+use crate::logs::frame::Stream;
+use crate::logs::writer::LogWriter;
 
 /// The maximum number of runs in the table. Each needs five file descriptors, and the hard limit is usually at least
 /// 20,000.

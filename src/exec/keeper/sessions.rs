@@ -5,8 +5,8 @@ use std::os::fd::OwnedFd;
 
 use tokio::sync::oneshot;
 
-use crate::exec::plan::{Ended, LaunchPlan};
-use crate::ids::{InstanceId, RunId};
+use narun_core::ids::{InstanceId, RunId};
+use narun_core::plan::{Ended, LaunchPlan};
 
 /// A command running alongside an instance.
 #[derive(Debug)]

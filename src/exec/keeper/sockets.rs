@@ -13,11 +13,12 @@ use nix::sys::socket::{
     AddressFamily, Backlog, SockFlag, SockType, SockaddrStorage, bind, listen, setsockopt, socket, sockopt::ReuseAddr,
 };
 
-use crate::confinement::Protocol;
-use crate::exec::cause::Cause;
-use crate::exec::plan::{GivenSocket, LaunchPlan};
-use crate::exec::systemd::SOCKETS_MAX;
-use crate::ids::ServiceName;
+use narun_core::confinement::Protocol;
+use narun_core::ids::ServiceName;
+use narun_core::plan::{GivenSocket, LaunchPlan};
+use narun_sys::cause::Cause;
+
+use crate::systemd::SOCKETS_MAX;
 
 /// The sockets of each service.
 #[derive(Debug, Default)]
@@ -172,9 +173,10 @@ mod tests {
     use std::net::{TcpListener, TcpStream};
     use std::path::Path;
 
+    use narun_core::plan::Check;
+    use narun_core::testing::plan;
+
     use super::*;
-    use crate::exec::plan::Check;
-    use crate::exec::plan::tests::plan;
 
     #[test]
     fn a_socket_stays_open_until_its_service_does_not_ask_for_it() {

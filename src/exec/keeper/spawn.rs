@@ -12,27 +12,25 @@ use nix::sched::CloneFlags;
 use nix::sys::resource::rlim_t;
 use nix::unistd::{self, Pid};
 
+use narun_core::confinement::Network;
+use narun_core::plan::LaunchPlan;
+use narun_sys::cause::Cause;
+
 use super::report::Report;
 use super::sockets::Sockets;
-use crate::confinement::Network;
-use crate::exec::borrow;
-use crate::exec::cause::Cause;
-use crate::exec::cgroup::{self, BaseGroup, Group, GroupError};
-use crate::exec::clone;
-use crate::exec::ignored::Ignored;
-use crate::exec::launch::{
+use crate::cgroup::{self, BaseGroup, Group, GroupError};
+use crate::ignored::Ignored;
+use crate::launch::{
     LaunchError, Start, calls_beside, capabilities_of, could_leave_its_group, run_order_or_exit, try_order,
 };
-use crate::exec::namespace::{self, Record};
-use crate::exec::plan::LaunchPlan;
-use crate::exec::program::{Binary, Invocation, is_near};
-use crate::exec::sandbox::capabilities;
-use crate::exec::sandbox::cgroupfs::Closed;
-use crate::exec::sandbox::namespaces::{self, User};
-use crate::exec::sandbox::seccomp::LastFilter;
-use crate::exec::shortcut::Shortcut;
-use crate::exec::systemd;
-use crate::exec::terminal;
+use crate::namespace::{self, Record};
+use crate::program::{Binary, Invocation, is_near};
+use crate::sandbox::capabilities;
+use crate::sandbox::cgroupfs::Closed;
+use crate::sandbox::namespaces::{self, User};
+use crate::sandbox::seccomp::LastFilter;
+use crate::shortcut::Shortcut;
+use crate::{borrow, clone, systemd, terminal};
 
 /// How the processes of an instance are tracked.
 #[derive(Debug)]

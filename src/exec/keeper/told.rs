@@ -5,7 +5,7 @@ use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::os::unix::net::UnixDatagram;
 use std::time::{Duration, Instant};
 
-use crate::exec::plan::Probe;
+use narun_core::plan::Probe;
 
 /// The maximum message length in bytes, as in systemd.
 const LEN_MAX: usize = 4096;
@@ -92,8 +92,9 @@ impl AsFd for Told {
 
 #[cfg(test)]
 mod tests {
+    use narun_core::ids::RunId;
+
     use super::*;
-    use crate::ids::RunId;
 
     #[test]
     fn a_program_says_how_it_is() {

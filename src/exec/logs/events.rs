@@ -291,10 +291,11 @@ mod tests {
 
     use futures::StreamExt;
 
+    use narun_core::ids::RunId;
+    use narun_core::terminal::Size;
+
     use super::super::writer::LogWriter;
     use super::*;
-    use crate::exec::terminal::Size;
-    use crate::ids::RunId;
 
     const RUN: RunId = RunId([1; 16]);
 

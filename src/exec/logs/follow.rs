@@ -12,10 +12,11 @@ use std::time::{Duration, Instant, SystemTime};
 use futures::Stream as FuturesStream;
 use futures::stream;
 
+use narun_core::ids::RunId;
+
 use super::LogLine;
 use super::frame::Stream;
 use super::reader::{Entry, LogReader};
-use crate::ids::RunId;
 
 /// A follower's polling interval: a barely noticeable delay, at ten cheap polls per second.
 const FOLLOW_INTERVAL: Duration = Duration::from_millis(100);

@@ -8,7 +8,7 @@
 //! Numbers are little-endian. `length` counts the bytes after `check`, and `check` is the first four bytes of their
 //! BLAKE3 hash. It detects a frame that was torn by a crash or is not yet fully written.
 
-use crate::ids::RunId;
+use narun_core::ids::RunId;
 
 /// The header of a segment. The last byte is the format version.
 pub const SEGMENT_HEADER: [u8; 9] = *b"narunlog\x01";

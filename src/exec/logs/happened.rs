@@ -1,6 +1,6 @@
 //! The events that a log records besides output: starts, exits and terminal sizes. Pure.
 
-use crate::exec::terminal::Size;
+use narun_core::terminal::Size;
 
 /// An event of a run. Its CBOR encoding is the payload of a [`Kind::Event`](super::frame::Kind::Event) frame.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, minicbor::Encode, minicbor::Decode)]

@@ -4,9 +4,10 @@
 
 use std::collections::BTreeMap;
 
+use narun_core::ids::RunId;
+
 use super::LINE_LEN_MAX;
 use super::frame::{Frame, Kind, Open, Stream};
-use crate::ids::RunId;
 
 /// One line of output.
 #[derive(Clone, PartialEq, Eq, Debug)]

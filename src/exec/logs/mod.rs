@@ -18,7 +18,7 @@ pub mod lines;
 pub mod writer;
 
 pub mod reader;
-mod segments;
+pub mod segments;
 
 pub mod follow;
 
@@ -48,7 +48,7 @@ fn segment_name(first_line: u64) -> String {
 }
 
 /// Lists the segments in a log directory by their first line numbers. A missing directory is an empty log.
-pub(crate) fn segments(dir: &std::path::Path) -> std::io::Result<Vec<u64>> {
+pub fn segments(dir: &std::path::Path) -> std::io::Result<Vec<u64>> {
     let entries = match std::fs::read_dir(dir) {
         Err(e) if e.kind() == std::io::ErrorKind::NotFound => return Ok(Vec::new()),
         entries => entries?,

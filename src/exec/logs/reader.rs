@@ -6,11 +6,12 @@ use std::collections::VecDeque;
 use std::io;
 use std::path::Path;
 
+use narun_core::ids::RunId;
+
 use super::LogLine;
 use super::frame::{Frame, Stream};
 use super::lines::Assembler;
 use super::segments::{Frames, Segments};
-use crate::ids::RunId;
 
 /// An item returned by a reader.
 #[derive(Clone, PartialEq, Eq, Debug)]

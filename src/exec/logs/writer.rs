@@ -14,11 +14,12 @@ use std::time::SystemTime;
 use nix::errno::Errno;
 use nix::fcntl::{FallocateFlags, fallocate};
 
+use narun_core::ids::RunId;
+use narun_sys::cause::why;
+
 use super::frame::{CHUNK_LEN_MAX, Frame, Kind, Open, Parsed, SEGMENT_HEADER, Stream};
 use super::happened::Happened;
 use super::{SEGMENT_LEN_MAX, SEGMENTS_MAX, lines, segment_name, segments};
-use crate::exec::cause::why;
-use crate::ids::RunId;
 
 /// The newest segment was written by a later version of narun, and is left untouched.
 #[derive(Debug, thiserror::Error)]

@@ -10,7 +10,7 @@ use nix::sys::prctl;
 use nix::sys::signal::{SigSet, Signal};
 use nix::unistd::{self, ForkResult};
 
-use crate::exec::{checks, proc};
+use crate::{checks, proc};
 
 /// The user namespace comes first, because it may grant the right to enter the others.
 const KINDS: [(&str, CloneFlags); 5] = [

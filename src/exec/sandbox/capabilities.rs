@@ -7,8 +7,8 @@
 use nix::errno::Errno;
 use nix::unistd;
 
-use crate::confinement::Capabilities;
-use crate::exec::cause::Cause;
+use narun_core::confinement::Capabilities;
+use narun_sys::cause::Cause;
 
 /// The capabilities that programs started as root commonly need: to change ownership, read other users' files, switch
 /// to their own user, signal their children, and bind low ports. It excludes everything that reaches beyond the

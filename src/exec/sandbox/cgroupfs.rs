@@ -14,8 +14,9 @@ use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sched::{CloneFlags, setns, unshare};
 use nix::unistd;
 
-use crate::exec::cause::Cause;
-use crate::exec::proc;
+use narun_sys::cause::Cause;
+
+use crate::proc;
 
 /// Applies mount_setattr(2) to all mounts under a path.
 const AT_RECURSIVE: libc::c_uint = 0x8000;

@@ -13,15 +13,16 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
+use narun_core::ids::{BlobHash, SecretName};
+use narun_core::plan::{GivenFile, Identity, LaunchPlan, Refresh, given_dir};
+use narun_folders::archive::{self, Item};
+use narun_folders::copy::{self, Marks};
+use narun_folders::held::{Folder, Owner, open_place};
+use narun_folders::managed_dir::{Ground, Stored};
+use narun_folders::remove::remove;
+use narun_sys::cause::why;
+
 use super::memory::{self, Memory};
-use crate::exec::cause::why;
-use crate::exec::plan::{GivenFile, Identity, LaunchPlan, Refresh, given_dir};
-use crate::folders::archive::{self, Item};
-use crate::folders::copy::{self, Marks};
-use crate::folders::ground::{Ground, Stored};
-use crate::folders::held::{Folder, Owner, open_place};
-use crate::folders::remove::remove;
-use crate::ids::{BlobHash, SecretName};
 
 /// The directory for copies that are mounted at absolute paths.
 const COPIES: &str = "copies";

@@ -10,9 +10,9 @@ use std::ffi::CString;
 use nix::errno::Errno;
 use nix::unistd::{self, Gid, Uid, User};
 
-use crate::confinement::Confinement;
-use crate::exec::cause::Cause;
-use crate::exec::plan::Identity;
+use narun_core::confinement::Confinement;
+use narun_core::plan::Identity;
+use narun_sys::cause::Cause;
 
 /// Why a user look-up failed.
 #[derive(Debug, thiserror::Error)]

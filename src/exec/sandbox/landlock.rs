@@ -27,9 +27,9 @@ use nix::errno::Errno;
 use nix::fcntl::{AT_FDCWD, OFlag, OpenHow, ResolveFlag, openat2};
 use nix::sys::stat::{SFlag, fstat};
 
-use crate::confinement::{Enforced, Landlock, Modes};
-use crate::exec::cause::Cause;
-use crate::exec::plan::{GivenFile, GivenVolume};
+use narun_core::confinement::{Enforced, Landlock, Modes};
+use narun_core::plan::{GivenFile, GivenVolume};
+use narun_sys::cause::Cause;
 
 use rights::{Lack, SOCKETS};
 

@@ -13,8 +13,8 @@ use nix::errno::Errno;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sched::{CloneFlags, setns};
 
-use crate::folders::held::{Folder, Owner, give};
-use crate::secrets::value::SecretValue;
+use narun_core::secret_value::SecretValue;
+use narun_folders::held::{Folder, Owner, give};
 
 const FLAGS: MsFlags = MsFlags::MS_NOSUID.union(MsFlags::MS_NODEV).union(MsFlags::MS_NOEXEC);
 

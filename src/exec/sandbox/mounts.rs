@@ -23,14 +23,15 @@ use nix::mount::{MsFlags, mount};
 use nix::sched::{CloneFlags, unshare};
 use nix::unistd;
 
-use crate::confinement::Group;
-use crate::exec::cause::Cause;
-use crate::exec::launch::{LaunchError, Start};
-use crate::exec::plan::GivenFile;
-use crate::exec::sandbox::cgroupfs::set_read_only;
-use crate::exec::sandbox::files::{FilesError, Outside, ToMount};
-use crate::exec::sandbox::memory::Memory;
-use crate::exec::sandbox::work_dir::WorkDirError;
+use narun_core::confinement::Group;
+use narun_core::plan::GivenFile;
+use narun_sys::cause::Cause;
+
+use crate::launch::{LaunchError, Start};
+use crate::sandbox::cgroupfs::set_read_only;
+use crate::sandbox::files::{FilesError, Outside, ToMount};
+use crate::sandbox::memory::Memory;
+use crate::sandbox::work_dir::WorkDirError;
 
 /// The directories hidden by an empty file system.
 const COVERED: [&str; 2] = ["/tmp", "/dev/shm"];

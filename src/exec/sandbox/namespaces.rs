@@ -10,9 +10,10 @@ use nix::errno::Errno;
 use nix::sched::CloneFlags;
 use nix::unistd::{self, Gid, Uid};
 
-use crate::confinement::{Confinement, Network};
-use crate::exec::cause::Cause;
-use crate::exec::launch::LaunchError;
+use narun_core::confinement::{Confinement, Network};
+use narun_sys::cause::Cause;
+
+use crate::launch::LaunchError;
 
 /// The supported namespaces and their names.
 const NAMES: [(CloneFlags, &str); 5] = [
@@ -92,8 +93,9 @@ impl User {
 
 #[cfg(test)]
 mod tests {
+    use narun_core::confinement::Namespaces;
+
     use super::*;
-    use crate::confinement::Namespaces;
 
     #[test]
     fn what_is_asked_for_becomes_namespaces() {

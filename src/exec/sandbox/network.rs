@@ -17,8 +17,9 @@ use nix::sched::{CloneFlags, setns};
 use nix::sys::socket::{self, AddressFamily, Backlog, ControlMessage, MsgFlags, SockFlag, SockType, UnixAddr};
 use nix::unistd;
 
-use crate::confinement::{LocalPort, Network, Protocol};
-use crate::exec::launch::{LaunchError, REPORT_PORTS, Start};
+use narun_core::confinement::{LocalPort, Network, Protocol};
+
+use crate::launch::{LaunchError, REPORT_PORTS, Start};
 
 /// The number of sockets per packet to the keeper, safely below the kernel's limit of 253 (unix(7)).
 pub(crate) const PORTS_PART: usize = 128;

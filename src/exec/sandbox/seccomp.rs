@@ -11,8 +11,8 @@ mod table;
 use libc::{sock_filter, sock_fprog};
 use nix::errno::Errno;
 
-use crate::confinement::Capabilities;
-use crate::exec::cause::Cause;
+use narun_core::confinement::Capabilities;
+use narun_sys::cause::Cause;
 
 pub(crate) use table::Beside;
 use table::Rule;

@@ -12,9 +12,10 @@ use nix::sys::prctl;
 use nix::sys::wait::waitpid;
 use nix::unistd::{ForkResult, fork, pipe};
 
+use narun_core::confinement::{Capabilities, Enforced, Group, Landlock, Modes, PathRule};
+
 use super::landlock::{Asked, restrict};
 use super::{capabilities, cgroupfs, seccomp, work_dir};
-use crate::confinement::{Capabilities, Enforced, Group, Landlock, Modes, PathRule};
 
 const ROUNDS: usize = 200;
 

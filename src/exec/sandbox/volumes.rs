@@ -10,13 +10,14 @@ use std::path::{Path, PathBuf};
 
 use nix::unistd::{getegid, geteuid};
 
+use narun_core::ids::VolumeName;
+use narun_core::plan::{GivenVolume, Identity, LaunchPlan};
+use narun_folders::held::{Folder, Owner, open_place, set_aside};
+use narun_folders::quota;
+use narun_folders::walk::walk;
+use narun_sys::cause::why;
+
 use super::files::Outside;
-use crate::exec::cause::why;
-use crate::exec::plan::{GivenVolume, Identity, LaunchPlan};
-use crate::folders::held::{Folder, Owner, open_place, set_aside};
-use crate::folders::quota;
-use crate::folders::walk::walk;
-use crate::ids::VolumeName;
 
 /// A volume's parent directories can be traversed but not listed by other users.
 const ABOVE_MODE: u32 = 0o711;
@@ -192,8 +193,9 @@ fn link(path: &Path, folder: &Path, owner: Owner) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
+    use narun_core::ids::{InstanceId, ServiceName, VolumeId};
+
     use super::*;
-    use crate::ids::{InstanceId, ServiceName, VolumeId};
 
     fn volume(path: &str, folder: &Path) -> GivenVolume {
         let instance = InstanceId { service: ServiceName::new("db").unwrap(), index: 0 };

@@ -14,8 +14,8 @@ use nix::fcntl::{AT_FDCWD, AtFlags};
 use nix::sys::stat::{Mode, fchmod};
 use nix::unistd::{self, AccessFlags, Gid, Uid};
 
-use crate::exec::cause::Cause;
-use crate::exec::plan::Identity;
+use narun_core::plan::Identity;
+use narun_sys::cause::Cause;
 
 /// Only the owner has access.
 const MODE: u32 = 0o700;

@@ -8,14 +8,15 @@ use tokio::sync::mpsc;
 use tokio::task::AbortHandle;
 use tokio::time::timeout;
 
+use narun_core::refusal::RefusalCode;
+use narun_core::time::Wall;
+use narun_crdt::admission::{ADMISSION_DOMAIN, Admission, Founding, Peer, Role, Signed, Welcome};
+use narun_crdt::ticket::Ticket;
+use narun_identity::Identity;
+
 use super::*;
-use crate::crdt::admission::{ADMISSION_DOMAIN, Admission, Founding, Peer, Role, Signed, Welcome};
-use crate::crdt::ticket::Ticket;
-use crate::gossip::transport::{OpenError, Protocol, Transport, TransportConfig};
-use crate::node::engine::effect::RefusalCode;
-use crate::node::engine::input::Admit;
-use crate::node::identity::Identity;
-use crate::time::Wall;
+use crate::event::Admit;
+use crate::transport::{OpenError, Protocol, Transport, TransportConfig};
 
 const SECRET: [u8; 32] = [9; 32];
 const PATIENCE: Duration = Duration::from_secs(30);
@@ -55,7 +56,7 @@ impl Maker {
         let identity = Identity::generate();
         let founding = founding(&identity);
         let config = TransportConfig { identity: identity.clone(), listen: "127.0.0.1:0".parse().unwrap() };
-        let transport = Transport::start(config, mpsc::channel(16).0).await.unwrap();
+        let transport = Transport::start(config, mpsc::channel::<crate::event::NetworkEvent>(16).0).await.unwrap();
         let asked = Arc::new(AtomicUsize::new(0));
         let door = {
             let (transport, identity, founding) = (transport.clone(), identity.clone(), founding.clone());

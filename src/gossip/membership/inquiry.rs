@@ -7,8 +7,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use crate::ids::NodeKey;
-use crate::time::Mono;
+use narun_core::ids::NodeKey;
+use narun_core::time::Mono;
 
 /// Delay before the first query, and interval between queries. Most members have sent a hello by then, and the state of
 /// the rest arrives long before a silent member is declared down.

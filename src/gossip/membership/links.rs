@@ -3,9 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use narun_core::ids::NodeKey;
+use narun_core::time::Mono;
+
 use super::Believed;
-use crate::ids::NodeKey;
-use crate::time::Mono;
 
 /// How long after the last connection to a member breaks before that counts as evidence. The transport reconnects
 /// within this time if the member responds.

@@ -45,9 +45,10 @@ use foca::{
 use rand::SeedableRng;
 use rand_chacha::ChaCha8Rng;
 
-use super::message::Message;
-use crate::ids::NodeKey;
-use crate::time::Mono;
+use narun_core::ids::NodeKey;
+use narun_core::time::Mono;
+
+use crate::message::Message;
 use health::{Health, LATE};
 use inquiry::Inquiry;
 use links::Links;

@@ -6,7 +6,7 @@
 use bytes::{Buf, BufMut};
 use foca::{Codec, Header, Incarnation, Member, PostcardCodec, State};
 
-use crate::ids::NodeKey;
+use narun_core::ids::NodeKey;
 
 /// A member's SWIM identity.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, serde::Serialize, serde::Deserialize)]

@@ -14,8 +14,8 @@ use libp2p::{Multiaddr, PeerId, identity};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use crate::crdt::admission::ADDRESSES_MAX;
-use crate::ids::NodeKey;
+use narun_core::ids::NodeKey;
+use narun_crdt::admission::ADDRESSES_MAX;
 
 /// Maximum number of addresses dialled for one member: those that it reports, those that users have set for it, and the
 /// last one that worked.
@@ -211,8 +211,9 @@ pub(super) fn root_cause(error: &dyn Error) -> String {
 
 #[cfg(test)]
 mod tests {
+    use narun_identity::Identity;
+
     use super::*;
-    use crate::node::identity::Identity;
 
     #[test]
     fn a_key_survives_the_way_to_libp2p_and_back() {

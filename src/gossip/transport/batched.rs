@@ -135,7 +135,7 @@ mod tests {
         let mut reader = Batched::new(listener.accept().await.unwrap().0);
         for lens in [&[1][..], &[FRAME_LEN], &[FRAME_LEN, 3, BATCH_LEN, 5], &[FRAME_LEN + 30; 500]] {
             let parts: Vec<_> =
-                lens.iter().zip((0..=255).cycle()).map(|(len, seed)| crate::blobs::noise(*len, seed)).collect();
+                lens.iter().zip((0..=255).cycle()).map(|(len, seed)| narun_sys::testing::noise(*len, seed)).collect();
             let mut read = vec![0; lens.iter().sum()];
             let writing = async {
                 for part in &parts {

@@ -100,7 +100,7 @@ counters! {
 
 /// Why a join request was rejected.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(in crate::gossip) enum DoorFault {
+pub(crate) enum DoorFault {
     Hurried,
     Pestered,
     Garbled,

@@ -15,11 +15,12 @@ use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::sync::mpsc;
 use tokio_rustls::TlsStream;
 
+use narun_core::ids::NodeKey;
+use narun_identity::Identity;
+
 use super::tls::Tls;
 use super::window::Window;
 use super::{INCOMING_MAX, tcp};
-use crate::ids::NodeKey;
-use crate::node::identity::Identity;
 
 /// What the dialler sends before TLS. libp2p's connections start with a different byte.
 const PREAMBLE: &[u8; 16] = b"/narun/direct/1\n";

@@ -11,14 +11,15 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader, B
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::ids::NodeKey;
-use crate::node::engine::input::{Input, NetworkEvent};
+use narun_core::ids::NodeKey;
+use narun_sys::events::EventSender;
 
 use super::Stream;
 use super::counters::{Tally, count};
 use super::greeting::{Answer, CopyFound, GREETING_LEN_MAX, Hello, Life, SignOfLife};
 use super::pace::{Pace, Verdict};
 use super::rest::{Rest, SILENCE_MIN};
+use crate::event::NetworkEvent;
 
 /// Maximum message length in bytes, which bounds the memory that one member can make another allocate. The full-state
 /// exchange of a large cluster is split into much smaller messages.
@@ -189,7 +190,7 @@ pub(super) async fn read(
     from: NodeKey,
     stream: Stream,
     life: Life,
-    inputs: mpsc::Sender<Input>,
+    inputs: EventSender<NetworkEvent>,
     tally: &Tally,
     rest: &Rest,
 ) -> ReadEnd {
@@ -206,7 +207,7 @@ pub(super) async fn read(
             Err(_) => return ReadEnd::Silent,
         };
         let verdict = pace.read(bytes.len(), Instant::now());
-        if !bytes.is_empty() && inputs.send(Input::Network(NetworkEvent::Message { from, bytes })).await.is_err() {
+        if !bytes.is_empty() && inputs.send(NetworkEvent::Message { from, bytes }).await.is_err() {
             return ReadEnd::Closed;
         }
         match verdict {

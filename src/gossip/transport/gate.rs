@@ -17,12 +17,12 @@ use libp2p::swarm::{ConnectionDenied, ConnectionId, FromSwarm, NetworkBehaviour,
 use libp2p::{Multiaddr, PeerId, Swarm, SwarmBuilder, noise, yamux};
 use tokio::time::Instant;
 
-use crate::ids::NodeKey;
-use crate::node::identity::Identity;
+use narun_core::ids::NodeKey;
+use narun_identity::Identity;
 
 use super::address::{node_key, root_cause};
+use super::bans::Conduct;
 use super::batched::Batched;
-use super::conduct::Conduct;
 use super::counters::{Tally, count};
 use super::direct::{DIVERTED, Diverter};
 use super::handler::{Arrived, Handler, OpenRequest};

@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use minicbor::{Decode, Encode};
 
-use crate::crdt::admission::{ADDRESSES_MAX, Signatures};
+use narun_crdt::admission::{ADDRESSES_MAX, Signatures};
 
 /// How long a process has to prove that it is alive. It responds within a round trip unless its host is overloaded. A
 /// node that restarted behind a dead connection is accepted after this long.
@@ -112,7 +112,7 @@ impl SignOfLife {
     }
 
     /// Whether a different process with `key` produced this sign in response to a query about `asked`.
-    pub(super) fn is_of(&self, signatures: &dyn Signatures, key: &crate::ids::NodeKey, asked: Life) -> bool {
+    pub(super) fn is_of(&self, signatures: &dyn Signatures, key: &narun_core::ids::NodeKey, asked: Life) -> bool {
         self.life != asked && signatures.verify(key, &signed(asked, self.life), &self.signature)
     }
 }
@@ -126,15 +126,15 @@ impl CopyFound {
 }
 
 /// Whether `bytes` decode to any greeting frame. Used by the fuzz targets.
-pub(crate) fn understands(bytes: &[u8]) -> bool {
+pub fn understands(bytes: &[u8]) -> bool {
     minicbor::decode::<Hello>(bytes).is_ok()
         | minicbor::decode::<Answer>(bytes).is_ok()
         | minicbor::decode::<SignOfLife>(bytes).is_ok()
 }
 
 /// One named sample of each frame.
-#[cfg(test)]
-pub(crate) fn samples() -> Vec<(&'static str, Vec<u8>)> {
+#[cfg(any(test, feature = "testing"))]
+pub fn samples() -> Vec<(&'static str, Vec<u8>)> {
     let (hello, sign) = (Hello::of(Life([1; 16])), SignOfLife { life: Life([2; 16]), signature: vec![3; 64] });
     let copy = Answer::Copy(CopyFound { sign: sign.clone(), addresses: vec!["10.0.0.1:7".to_owned()] });
     vec![
@@ -153,8 +153,9 @@ fn signed(asked: Life, life: Life) -> Vec<u8> {
 mod tests {
     use proptest::prelude::*;
 
+    use narun_identity::Identity;
+
     use super::*;
-    use crate::node::identity::Identity;
 
     #[test]
     fn only_another_life_of_the_same_key_can_say_that_one_is_a_copy() {

@@ -5,7 +5,7 @@ use std::sync::{Mutex, PoisonError};
 
 use tokio::sync::mpsc;
 
-use crate::ids::NodeKey;
+use narun_core::ids::NodeKey;
 
 use super::{Protocol, Stream};
 

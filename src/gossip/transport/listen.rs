@@ -105,14 +105,15 @@ mod tests {
 
     use tokio::sync::mpsc;
 
+    use narun_identity::Identity;
+
     use super::super::{Transport, TransportConfig};
     use super::*;
-    use crate::node::identity::Identity;
 
     #[tokio::test]
     async fn the_ipv6_wildcard_is_reached_by_both_families() {
         let config = || TransportConfig { identity: Identity::generate(), listen: "[::]:0".parse().unwrap() };
-        let (inputs, _events) = mpsc::channel(8);
+        let (inputs, _events) = mpsc::channel::<crate::event::NetworkEvent>(8);
         let transport = Transport::start(config(), inputs.clone()).await.unwrap();
         let port = transport.listen_address().port();
         TcpStream::connect((Ipv4Addr::LOCALHOST, port)).unwrap();
@@ -131,7 +132,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_transport_can_listen_later() {
-        let (inputs, _events) = mpsc::channel(8);
+        let (inputs, _events) = mpsc::channel::<crate::event::NetworkEvent>(8);
         let transport = Transport::start_silent(&Identity::generate(), inputs).await.unwrap();
         let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
         let missing = SocketAddr::from(([192, 0, 2, 1], port));

@@ -27,10 +27,10 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::{AbortHandle, JoinError, JoinSet};
 use tokio::time::{Instant, sleep, sleep_until};
 
-use crate::crdt::admission::Peer;
-use crate::ids::NodeKey;
-use crate::node::engine::input::{Input, NetworkEvent};
-use crate::node::identity::Identity;
+use narun_core::ids::NodeKey;
+use narun_crdt::admission::Peer;
+use narun_identity::Identity;
+use narun_sys::events::EventSender;
 
 use super::address::{Names, multiaddr, node_key, peer_id, root_cause};
 use super::counters::{Tally, count};
@@ -43,6 +43,7 @@ use super::incoming::Acceptors;
 use super::rest::Rest;
 use super::slots::Slots;
 use super::{AddressFailure, Notices, OpenError, Outboxes, Protocol, Stream, TransportError, direct, listen};
+use crate::event::NetworkEvent;
 
 /// Maximum number of streams waiting for a connection to one member. They wait for at most one dial, so more than this
 /// means that a caller is opening streams in a loop.
@@ -74,7 +75,7 @@ pub(super) struct Ends {
     pub(super) commands: mpsc::Receiver<Command>,
     pub(super) members: watch::Receiver<Vec<Peer>>,
     /// None for a transport that opens no gossip.
-    pub(super) inputs: Option<mpsc::Sender<Input>>,
+    pub(super) inputs: Option<EventSender<NetworkEvent>>,
     pub(super) acceptors: Arc<Acceptors>,
     pub(super) outboxes: Outboxes,
     pub(super) notices: watch::Sender<Notices>,
@@ -270,7 +271,7 @@ impl Mesh {
             permit = tell => {
                 // No permit means that the engine has stopped.
                 if let (Some(permit), Some(event)) = (permit, self.news.pop_front()) {
-                    permit.send(Input::Network(event));
+                    permit(event);
                 }
                 Happened::Told
             }

@@ -25,7 +25,7 @@ pub const ORIGINS_MAX: usize = 4096;
 /// The source of a connection: an IPv4 address, or the /64 prefix of an IPv6 address, since a host with one address in
 /// a /64 can use all of them.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(in crate::gossip) struct Origin(IpAddr);
+pub(crate) struct Origin(IpAddr);
 
 impl Origin {
     /// `None` if `address` contains no IP address, which cannot happen with TCP.

@@ -16,7 +16,7 @@ pub struct Rate {
 
 /// A token bucket. It starts full and refills at a constant rate.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::gossip) struct Bucket {
+pub(crate) struct Bucket {
     rate: Rate,
     /// Negative after a charge that exceeded the balance.
     tokens: f64,
@@ -24,12 +24,12 @@ pub(in crate::gossip) struct Bucket {
 }
 
 impl Bucket {
-    pub(in crate::gossip) fn new(rate: Rate, now: Instant) -> Self {
+    pub(crate) fn new(rate: Rate, now: Instant) -> Self {
         Self { rate, tokens: f64::from(rate.burst), at: now }
     }
 
     /// Takes one token, if available.
-    pub(in crate::gossip) fn takes(&mut self, now: Instant) -> bool {
+    pub(crate) fn takes(&mut self, now: Instant) -> bool {
         self.fill(now);
         let taken = self.tokens >= 1.0;
         if taken {
@@ -59,20 +59,20 @@ impl Bucket {
 
 /// One bucket per key, for a bounded number of keys.
 #[derive(Debug)]
-pub(in crate::gossip) struct Buckets<K> {
+pub(crate) struct Buckets<K> {
     rate: Rate,
     remembered_max: usize,
     buckets: BTreeMap<K, Bucket>,
 }
 
 impl<K: Ord> Buckets<K> {
-    pub(in crate::gossip) fn new(rate: Rate, remembered_max: usize) -> Self {
+    pub(crate) fn new(rate: Rate, remembered_max: usize) -> Self {
         Self { rate, remembered_max, buckets: BTreeMap::new() }
     }
 
     /// Takes one token from the bucket of `key`, if available. Refuses new keys while the table is full of keys whose
     /// buckets have not refilled yet.
-    pub(in crate::gossip) fn takes(&mut self, key: K, now: Instant) -> bool {
+    pub(crate) fn takes(&mut self, key: K, now: Instant) -> bool {
         if self.buckets.len() >= self.remembered_max && !self.buckets.contains_key(&key) {
             self.buckets.retain(|_, bucket| !bucket.is_full(now));
             if self.buckets.len() >= self.remembered_max {

@@ -97,7 +97,7 @@ impl Stream {
     }
 
     /// The origin of an inbound stream. `None` if this node opened the stream.
-    pub(in crate::gossip) fn origin(&self) -> Option<Origin> {
+    pub(crate) fn origin(&self) -> Option<Origin> {
         self.origin
     }
 

@@ -8,7 +8,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::{Instant, sleep};
 
 use super::*;
-use crate::node::engine::input::NetworkEvent;
+use crate::event::NetworkEvent;
 
 /// Longer than any wait that succeeds on a loaded machine; a test that waits this long has failed.
 const PATIENCE: Duration = Duration::from_secs(30);
@@ -16,7 +16,7 @@ const PATIENCE: Duration = Duration::from_secs(30);
 struct Node {
     identity: Identity,
     transport: Transport,
-    inputs: mpsc::Receiver<Input>,
+    inputs: mpsc::Receiver<NetworkEvent>,
 }
 
 impl Node {
@@ -25,7 +25,7 @@ impl Node {
     }
 
     async fn start_as(identity: Identity, listen: &str) -> Self {
-        let (sender, inputs) = mpsc::channel(1024);
+        let (sender, inputs) = mpsc::channel::<crate::event::NetworkEvent>(1024);
         let config = TransportConfig { identity: identity.clone(), listen: listen.parse().unwrap() };
         let transport = Transport::start(config, sender).await.unwrap();
         Self { identity, transport, inputs }
@@ -45,7 +45,7 @@ impl Node {
 
     async fn event(&mut self) -> NetworkEvent {
         match timeout(PATIENCE, self.inputs.recv()).await.expect("no event in time") {
-            Some(Input::Network(event)) => event,
+            Some(event) => event,
             other => panic!("unexpected input {other:?}"),
         }
     }
@@ -70,8 +70,7 @@ impl Node {
 
     /// Whether the only recent events are that this node reached peers and was treated as a non-member.
     fn is_only_shut_out(&mut self) -> bool {
-        let is_shut_out =
-            |input| matches!(input, Input::Network(NetworkEvent::ShutOut(_) | NetworkEvent::Reached { .. }));
+        let is_shut_out = |input| matches!(input, NetworkEvent::ShutOut(_) | NetworkEvent::Reached { .. });
         std::iter::from_fn(|| self.inputs.try_recv().ok()).all(is_shut_out)
     }
 
@@ -322,7 +321,7 @@ async fn a_port_in_use_is_named() {
     let one = Node::start().await;
     let address = one.transport.listen_address();
     let config = TransportConfig { identity: Identity::generate(), listen: address };
-    let error = Transport::start(config, mpsc::channel(1).0).await.unwrap_err();
+    let error = Transport::start(config, mpsc::channel::<crate::event::NetworkEvent>(1).0).await.unwrap_err();
     assert!(matches!(&error, TransportError::Listen { cause, .. } if cause.kind() == io::ErrorKind::AddrInUse));
     assert!(error.to_string().contains(&address.to_string()), "{error}");
     assert!(error.to_string().contains("--listen"), "{error}");
@@ -404,7 +403,7 @@ async fn a_member_that_does_not_read_costs_a_bounded_queue() {
     let mut one = Node::start().await;
     let slow = Identity::generate();
     // The slow node's engine consumes nothing, so its reader stops reading.
-    let (sender, mut inputs) = mpsc::channel(1);
+    let (sender, mut inputs) = mpsc::channel::<crate::event::NetworkEvent>(1);
     let config = TransportConfig { identity: slow.clone(), listen: "127.0.0.1:0".parse().unwrap() };
     let transport = Transport::start(config, sender).await.unwrap();
     let peer = Peer { key: slow.key(), addresses: vec![transport.listen_address().to_string()] };
@@ -424,7 +423,7 @@ async fn a_member_that_does_not_read_costs_a_bounded_queue() {
     // The queued messages arrive once reading resumes. The newest was dropped.
     let mut arrived = 0;
     while let Ok(Some(input)) = timeout(Duration::from_millis(500), inputs.recv()).await {
-        arrived += usize::from(matches!(input, Input::Network(NetworkEvent::Message { .. })));
+        arrived += usize::from(matches!(input, NetworkEvent::Message { .. }));
     }
     assert!(arrived >= OUTBOX_MAX && arrived < sent, "{arrived} of {sent}");
 }

@@ -23,9 +23,9 @@ use rustls::{
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
 
-use crate::crdt::admission::Signatures;
-use crate::ids::NodeKey;
-use crate::node::identity::Identity;
+use narun_core::ids::NodeKey;
+use narun_crdt::admission::Signatures;
+use narun_identity::Identity;
 
 /// The DER before the 32 bytes of an Ed25519 key in a `SubjectPublicKeyInfo` (RFC 8410).
 const KEY_PREFIX: [u8; 12] = [0x30, 0x2a, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x03, 0x21, 0x00];

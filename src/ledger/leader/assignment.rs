@@ -6,13 +6,14 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use narun_core::ids::NodeKey;
+use narun_core::time::Mono;
+
 use super::clocks::{ClockStatus, Clocks};
 use super::renewals::Renewals;
 use super::{PROPOSE_AGAIN, Wanted, Wants, is_to_propose};
-use crate::ids::NodeKey;
-use crate::ledger::command::{Command, JobKey, LeaseKey, SessionId};
-use crate::ledger::machine::Machine;
-use crate::time::Mono;
+use crate::command::{Command, JobKey, LeaseKey, SessionId};
+use crate::machine::Machine;
 
 /// Maximum leases moved per round. 10,000 leases move within half a second, in batches of a few hundred kilobytes.
 const GRANTS_MAX: usize = 2_000;

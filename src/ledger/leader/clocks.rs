@@ -7,9 +7,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use crate::ids::NodeKey;
-use crate::ledger::time::Slot;
-use crate::time::{Mono, Wall};
+use narun_core::ids::NodeKey;
+use narun_core::time::{Mono, Wall};
+
+use crate::time::Slot;
 
 /// Maximum distance of a clock from the median. Synchronised clocks differ by milliseconds, and a slow renewal adds at
 /// most this much, so no slot is decided more than two seconds early.

@@ -6,12 +6,13 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 
+use narun_core::time::Mono;
+
 use super::PROPOSE_AGAIN;
 use super::renewals::Renewals;
-use crate::ledger::command::{Command, SessionId};
-use crate::ledger::machine::Machine;
-use crate::ledger::task::{Offer, TaskClass, TaskGrant};
-use crate::time::Mono;
+use crate::command::{Command, SessionId};
+use crate::job::{Offer, TaskClass, TaskGrant};
+use crate::machine::Machine;
 
 /// Maximum jobs assigned by one command: a few tens of kilobytes in the log.
 const GRANTS_MAX: usize = 1_000;

@@ -19,17 +19,18 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use narun_core::ids::NodeKey;
+use narun_core::time::{Mono, Now, Wall};
+
 use self::assignment::Assignment;
 use self::clocks::Clocks;
 use self::distribution::Distribution;
 use self::progress::Progress;
 use self::renewals::Renewals;
-use super::command::{Command, LeaseKey, SessionId};
-use super::machine::Machine;
-use super::task::Offer;
-use super::time::{LedgerTime, Slot};
-use crate::ids::NodeKey;
-use crate::time::{Mono, Now, Wall};
+use crate::command::{Command, LeaseKey, SessionId};
+use crate::job::Offer;
+use crate::machine::Machine;
+use crate::time::{LedgerTime, Slot};
 
 pub use self::renewals::SESSION_TTL;
 

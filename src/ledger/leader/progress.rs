@@ -2,11 +2,12 @@
 //!
 //! The next steps follow from the state machine alone, so a new leader continues where the previous one stopped.
 
+use narun_core::time::Mono;
+
 use super::PROPOSE_AGAIN;
-use crate::ledger::command::Command;
-use crate::ledger::flow::FlowMoves;
-use crate::ledger::machine::Machine;
-use crate::time::Mono;
+use crate::command::Command;
+use crate::machine::Machine;
+use crate::workflow_run::FlowMoves;
 
 /// Soft limit on the steps that one command starts. The same command submits their jobs.
 const STEPS_MAX: usize = 1_000;

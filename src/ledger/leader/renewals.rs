@@ -3,10 +3,11 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use narun_core::time::Mono;
+
 use super::is_to_propose;
-use crate::ledger::command::{Command, SessionId};
-use crate::ledger::machine::Machine;
-use crate::time::Mono;
+use crate::command::{Command, SessionId};
+use crate::machine::Machine;
 
 /// How long a session lasts without a renewal. Four renewals may be lost or late before a node loses its leases, and a
 /// failed node blocks its cron jobs for at most two seconds.

@@ -1,11 +1,12 @@
 //! Tests that drive a leader directly.
 
+use narun_core::ids::{RunId, ServiceName};
+
 use super::*;
-use crate::ids::{RunId, ServiceName};
-use crate::ledger::command::{Claim, Decide, JobKey, Reply, Stamped};
-use crate::ledger::machine::{FORGET_AFTER, ORPHAN_GRACE};
-use crate::ledger::run::{OnNodeLoss, Overlap, RunEnd, RunStatus, Trigger};
-use crate::ledger::task::{NewTask, QueueSettings, TaskBody, TaskClass, TaskReport};
+use crate::command::{Claim, Decide, JobKey, Reply, Stamped};
+use crate::job::{NewTask, QueueSettings, TaskBody, TaskClass, TaskReport};
+use crate::machine::{FORGET_AFTER, ORPHAN_GRACE};
+use crate::run::{OnNodeLoss, Overlap, RunEnd, RunStatus, Trigger};
 
 fn node(number: u8) -> NodeKey {
     NodeKey([number; 32])
@@ -391,7 +392,7 @@ fn an_orphan_that_nobody_speaks_of_is_given_up_in_time() {
         run: RunId([1; 16]),
         trigger: Trigger::Slot(Slot(101)),
         scheduled: Wall(101_000),
-        revision: crate::crdt::document::RevisionId { number: 1, hash: [1; 4] },
+        revision: narun_crdt::document::RevisionId { number: 1, hash: [1; 4] },
         overlap: Overlap::Skip,
         attempts_max: 1,
         on_node_loss: OnNodeLoss::Fail,

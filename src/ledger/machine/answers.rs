@@ -1,14 +1,15 @@
 //! Read-only queries of the state machine: updates for nodes, history for users, facts for the leader. Pure.
 
+use narun_core::ids::NodeKey;
+use narun_core::time::Wall;
+
 use super::Machine;
 use super::state::Job;
 use super::watch::Watch;
-use crate::ids::NodeKey;
-use crate::ledger::command::{Command, JobKey, LeaseKey, SessionId};
-use crate::ledger::question::{Account, FAILED_MAX, FailedJob, JobUpdate, NodeUpdate};
-use crate::ledger::run::RunStatus;
-use crate::ledger::time::LedgerTime;
-use crate::time::Wall;
+use crate::command::{Command, JobKey, LeaseKey, SessionId};
+use crate::question::{Account, FAILED_MAX, FailedJob, JobUpdate, NodeUpdate};
+use crate::run::RunStatus;
+use crate::time::LedgerTime;
 
 impl Machine {
     /// The index of the last applied entry.

@@ -2,12 +2,13 @@
 //!
 //! A report counts only if it carries the fence of the run's current attempt.
 
+use narun_core::ids::RunId;
+use narun_core::time::Wall;
+
 use super::state::Job;
 use super::{Entry, Machine};
-use crate::ids::RunId;
-use crate::ledger::command::{CommandError, JobKey, Reply, SessionId};
-use crate::ledger::run::{Fence, Run, RunEnd, RunStatus};
-use crate::time::Wall;
+use crate::command::{CommandError, JobKey, Reply, SessionId};
+use crate::run::{Fence, Run, RunEnd, RunStatus};
 
 impl Machine {
     pub(super) fn started(

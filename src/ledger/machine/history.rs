@@ -2,7 +2,7 @@
 
 use super::Entry;
 use super::state::Job;
-use crate::ledger::run::{Gap, RunEnd, RunStatus};
+use crate::run::{Gap, RunEnd, RunStatus};
 
 /// Maximum finished runs, and gaps, that a cron job keeps regardless of its claims: the largest valid `historyLimit`.
 const HISTORY_MAX: u32 = 1_000;

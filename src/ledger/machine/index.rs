@@ -5,13 +5,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::flows::FlowIndex;
+use narun_core::ids::{NodeKey, RunId, ServiceName};
+
+use super::job_index::{TaskIndex, take};
 use super::state::{Job, State};
-use super::task_index::{TaskIndex, take};
 use super::watch::Watch;
-use crate::ids::{NodeKey, RunId, ServiceName};
-use crate::ledger::command::{JobKey, LeaseKey, SessionId};
-use crate::ledger::time::LedgerTime;
+use super::workflow_runs::FlowIndex;
+use crate::command::{JobKey, LeaseKey, SessionId};
+use crate::time::LedgerTime;
 
 #[derive(Clone, PartialEq, Debug, Default)]
 pub(super) struct Index {

@@ -3,13 +3,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use narun_core::ids::ServiceName;
+
 use super::index::Facets;
 use super::state::Job;
 use super::{Entry, Machine};
-use crate::ids::ServiceName;
-use crate::ledger::command::{CommandError, JobKey, LeaseKey, Reply, SessionId};
-use crate::ledger::run::RunStatus;
-use crate::ledger::time::{LedgerTime, Slot};
+use crate::command::{CommandError, JobKey, LeaseKey, Reply, SessionId};
+use crate::run::RunStatus;
+use crate::time::{LedgerTime, Slot};
 
 /// How long a cron job's cursor is kept after its spec is deleted. If the spec is deployed again within that time, no
 /// slot is claimed twice, even if a clock is off by hours.

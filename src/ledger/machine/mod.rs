@@ -15,20 +15,20 @@
 
 mod answers;
 mod attempts;
-mod flows;
+mod clock_rollback;
+mod events;
 mod history;
 mod index;
+mod job_answers;
+mod job_index;
+mod jobs;
 mod leases;
-mod news;
 mod sessions;
-mod set_back;
 mod slots;
 mod snapshot;
 mod state;
-mod task_answers;
-mod task_index;
-mod tasks;
 mod watch;
+mod workflow_runs;
 
 #[cfg(test)]
 mod tests;
@@ -39,13 +39,14 @@ pub use self::leases::FORGET_AFTER;
 pub use self::sessions::ORPHAN_GRACE;
 pub use self::snapshot::{Frozen, SnapshotError};
 
+use narun_core::ids::NodeKey;
+use narun_core::time::Wall;
+
+use self::events::News;
 use self::index::{Facets, Index};
-use self::news::News;
 use self::state::{Job, State};
-use super::command::{Command, CommandError, JobKey, Reply, SessionId, Stamped};
-use super::time::{LedgerTime, Slot};
-use crate::ids::NodeKey;
-use crate::time::Wall;
+use crate::command::{Command, CommandError, JobKey, Reply, SessionId, Stamped};
+use crate::time::{LedgerTime, Slot};
 
 /// The ledger's state machine.
 #[derive(Clone, Debug, Default)]

@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
+use narun_core::ids::{NodeKey, RunId};
+
 use super::state::{Job, Session};
 use super::{Entry, Machine};
-use crate::ids::{NodeKey, RunId};
-use crate::ledger::command::{CommandError, LeaseKey, Reply, SessionId};
-use crate::ledger::run::{OnNodeLoss, Run, RunStatus};
+use crate::command::{CommandError, LeaseKey, Reply, SessionId};
+use crate::run::{OnNodeLoss, Run, RunStatus};
 
 /// How long the ledger waits for an unreachable node to report on a run that it has started. A node process restarts
 /// much faster. A service's instance is moved after the same time.

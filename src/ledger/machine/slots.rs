@@ -1,13 +1,14 @@
 //! Decides which slots get a run. This module guarantees that a slot runs at most once. Pure.
 
+use narun_core::ids::{NodeKey, RunId};
+use narun_core::time::Wall;
+
 use super::state::Job;
 use super::{Entry, Machine};
-use crate::ids::{NodeKey, RunId};
-use crate::ledger::command::{Claim, CommandError, Decide, JobKey, Reply};
-use crate::ledger::question::RunRequest;
-use crate::ledger::run::{Fence, Gap, GapReason, Overlap, RunStatus, Trigger};
-use crate::ledger::time::Slot;
-use crate::time::Wall;
+use crate::command::{Claim, CommandError, Decide, JobKey, Reply};
+use crate::question::RunRequest;
+use crate::run::{Fence, Gap, GapReason, Overlap, RunStatus, Trigger};
+use crate::time::Slot;
 
 /// Maximum gaps in one command. Consecutive slots missed for the same reason form one gap, and reasons rarely change.
 const GAPS_MAX: usize = 256;

@@ -5,8 +5,8 @@
 use std::collections::BTreeSet;
 
 use super::Machine;
+use super::events::News;
 use super::index::Index;
-use super::news::News;
 use super::state::State;
 
 /// The format version. New fields do not change it: readers skip fields that they do not know.

@@ -3,14 +3,15 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use crate::ids::{NodeKey, RunId, ServiceName};
-use crate::ledger::command::{JobKey, SessionId};
-use crate::ledger::flow::Flow;
-use crate::ledger::question::RunRequest;
-use crate::ledger::run::{Fence, Gap, Run};
-use crate::ledger::task::{QueueSettings, Task};
-use crate::ledger::time::{LedgerTime, Slot};
-use crate::time::Wall;
+use narun_core::ids::{NodeKey, RunId, ServiceName};
+use narun_core::time::Wall;
+
+use crate::command::{JobKey, SessionId};
+use crate::job::{QueueSettings, Task};
+use crate::question::RunRequest;
+use crate::run::{Fence, Gap, Run};
+use crate::time::{LedgerTime, Slot};
+use crate::workflow_run::Flow;
 
 /// The history limit of a cron job before its first claim: the default of `historyLimit`.
 const HISTORY_DEFAULT: u32 = 20;

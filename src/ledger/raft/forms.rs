@@ -8,10 +8,10 @@ use openraft::entry::RaftEntry;
 use openraft::vote::RaftVote;
 use openraft::{EntryPayload, StoredMembership as OpenraftStored};
 
-use crate::ids::NodeKey;
-use crate::ledger::command::Stamped;
+use narun_core::ids::NodeKey;
 
 use super::types::{Entry, LogId, Membership, SnapshotMeta, StoredMembership, TypeConfig, Vote, log_id};
+use crate::command::Stamped;
 
 /// An openraft value with an encoded form.
 pub(super) trait Form: Sized {

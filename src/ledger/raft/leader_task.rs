@@ -18,13 +18,8 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::MissedTickBehavior;
 use tokio_util::sync::CancellationToken;
 
-use crate::ids::NodeKey;
-use crate::ledger::command::{Command, SessionId, Stamped};
-use crate::ledger::leader::{self, Leader, Wants};
-use crate::ledger::question::{Answer, LedgerStatus, NodeUpdate, Question};
-use crate::ledger::task::Offer;
-use crate::ledger::voters::Candidate;
-use crate::time::{Now, Wall};
+use narun_core::ids::NodeKey;
+use narun_core::time::{Now, Wall};
 
 use super::network::Wire;
 use super::rollback::RollbackGuard;
@@ -33,6 +28,11 @@ use super::store::MachineStore;
 use super::types::TypeConfig;
 use super::voter_changes::VoterChanges;
 use super::{Clock, Stopped};
+use crate::command::{Command, SessionId, Stamped};
+use crate::job::Offer;
+use crate::leader::{self, Leader, Wants};
+use crate::question::{Answer, LedgerStatus, NodeUpdate, Question};
+use crate::voters::Candidate;
 
 /// Interval of the leader's periodic work. An expired session is detected within a tenth of its TTL.
 const TICK: Duration = Duration::from_millis(200);

@@ -12,7 +12,7 @@
 
 mod forms;
 #[cfg(test)]
-pub(in crate::ledger) mod gate;
+pub(crate) mod gate;
 mod leader_task;
 pub mod network;
 mod ordered;
@@ -42,14 +42,13 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::CancellationToken;
 
-use crate::ids::NodeKey;
-use crate::time::Now;
+use narun_core::ids::NodeKey;
+use narun_core::time::Now;
 
-use super::command::JobKey;
-use super::leader::Wants;
-use super::question::{Account, Answer, LedgerStatus, Question};
-use super::voters::Candidate;
-
+use crate::command::JobKey;
+use crate::leader::Wants;
+use crate::question::{Account, Answer, LedgerStatus, Question};
+use crate::voters::Candidate;
 use leader_task::{LeaderTask, Submission, SubmissionResult};
 use network::{Broken, Channel, Network, Wire};
 use rollback::{DiskState, RollbackCheck, RollbackGuard};
@@ -60,7 +59,7 @@ use store::{Log, MachineStore};
 use types::TypeConfig;
 use wire::{QUESTION_LEN_MAX, Request, Response};
 
-pub(crate) use wire::understands;
+pub use wire::understands;
 
 /// How long a request looks for a leader before failing: longer than an election takes.
 pub const ASK_WITHIN: Duration = Duration::from_secs(5);
@@ -279,7 +278,7 @@ impl Ledger {
     }
 
     #[cfg(test)]
-    pub(in crate::ledger) fn machine(&self) -> super::machine::Machine {
+    pub(crate) fn machine(&self) -> crate::machine::Machine {
         self.shared.machines.applied().machine.clone()
     }
 

@@ -15,7 +15,7 @@ use openraft::raft::{
     VoteRequest, VoteResponse,
 };
 
-use crate::ids::NodeKey;
+use narun_core::ids::NodeKey;
 
 use super::forms::{Form, Unreadable};
 use super::rollback::RollbackGuard;

@@ -42,16 +42,15 @@ use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
-use crate::ids::NodeKey;
-use crate::ledger::question::Answer;
-use crate::ledger::voters::Candidate;
+use narun_core::ids::NodeKey;
 
 use super::Clock;
 use super::network::{Channel, Wire};
-use super::store::recover;
-use super::store::{Log, MachineStore, Position};
+use super::store::{Log, MachineStore, Position, recover};
 use super::types::{ELECTION_MIN, LogId, TypeConfig};
 use super::wire::{Request, Response, decode, encode};
+use crate::question::Answer;
+use crate::voters::Candidate;
 
 /// How long this voter waits for the others' responses once the members are known. Running nodes respond as soon as
 /// they are connected, and no election starts earlier than this.

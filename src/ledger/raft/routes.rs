@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::ids::NodeKey;
+use narun_core::ids::NodeKey;
 
 /// How long an unresponsive node is tried last. Messages to it may be lost while its own arrive, so it can look
 /// healthy.

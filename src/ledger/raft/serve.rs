@@ -12,9 +12,8 @@ use openraft::errors::RaftError;
 use openraft::raft::{AppendEntriesResponse, TransferLeaderRequest, VoteResponse};
 use tokio::time::Instant;
 
-use crate::ids::NodeKey;
-use crate::ledger::machine::Machine;
-use crate::time::Wall;
+use narun_core::ids::NodeKey;
+use narun_core::time::Wall;
 
 use super::Clock;
 use super::forms::{Form, Unreadable};
@@ -23,6 +22,7 @@ use super::store::{MachineStore, Position};
 use super::types::{LogId, Snapshot, SnapshotMeta, TypeConfig, Vote};
 use super::validate::{Reason, read_append, read_part, read_vote};
 use super::wire::{Append, Appended, Part, Request, Response, VoteWanted};
+use crate::machine::Machine;
 
 pub(super) struct RaftServer {
     raft: Raft<TypeConfig, MachineStore>,

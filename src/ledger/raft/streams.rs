@@ -15,8 +15,8 @@ use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout, timeout_at};
 
-use crate::gossip::transport::{OpenError, Protocol, Stream, Transport};
-use crate::ids::NodeKey;
+use narun_core::ids::NodeKey;
+use narun_gossip::transport::{OpenError, Protocol, Stream, Transport};
 
 use super::Ledger;
 use super::network::{Broken, Channel, Wire};

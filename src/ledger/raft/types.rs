@@ -9,10 +9,10 @@ use std::time::Duration;
 use openraft::impls::leader_id_std;
 use openraft::{Config, SnapshotPolicy};
 
-use crate::ids::NodeKey;
-use crate::ledger::command::{Reply, Stamped};
+use narun_core::ids::NodeKey;
 
 use super::runtime::SeededRuntime;
+use crate::command::{Reply, Stamped};
 
 openraft::declare_raft_types!(
     /// One entry for each command. A term has at most one leader, as in the Raft paper, so that term and index identify

@@ -17,14 +17,14 @@ use openraft::{AsyncRuntime, ChangeMembers, Raft};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
-use crate::ids::NodeKey;
-use crate::ledger::voters::{self, Candidate, VoterChange};
+use narun_core::ids::NodeKey;
 
 use super::network::Wire;
 use super::runtime::SeededRuntime;
 use super::status_of;
 use super::store::MachineStore;
 use super::types::TypeConfig;
+use crate::voters::{self, Candidate, VoterChange};
 
 /// How long a node may take to catch up, allowing for a large snapshot over a slow link. After that, another node is
 /// tried.

@@ -5,11 +5,11 @@
 
 use minicbor::bytes::ByteVec;
 
-use crate::ids::NodeKey;
-use crate::ledger::question::{Answer, Question};
+use narun_core::ids::NodeKey;
 
 use super::forms::{EntryForm, LogIdForm, MetaForm, VoteForm};
 use super::store::Position;
+use crate::question::{Answer, Question};
 
 /// The protocol's name on a connection between members.
 pub const PROTOCOL: &str = "/narun/ledger/1";
@@ -185,22 +185,23 @@ pub(super) fn decode<T: for<'b> minicbor::Decode<'b, ()>>(bytes: &[u8]) -> Resul
 }
 
 /// Whether a node accepts these bytes as a request or a response. Used by the fuzz decoders.
-pub(crate) fn understands(bytes: &[u8]) -> bool {
+pub fn understands(bytes: &[u8]) -> bool {
     decode::<Request>(bytes).is_ok_and(|request| super::validate::is_valid(&request))
         | decode::<Response>(bytes).is_ok()
 }
 
 /// Messages of every kind with their names; the corpus of the fuzz targets.
-#[cfg(test)]
-pub(crate) fn samples() -> Vec<(&'static str, Vec<u8>)> {
+#[cfg(any(test, feature = "testing"))]
+pub fn samples() -> Vec<(&'static str, Vec<u8>)> {
     use openraft::entry::RaftEntry;
     use openraft::vote::RaftVote;
 
+    use narun_core::time::Wall;
+
     use super::forms::Form;
     use super::types::{Entry, Membership, SnapshotMeta, StoredMembership, TypeConfig, Vote, log_id};
-    use crate::ledger::command::{Command, Stamped};
-    use crate::ledger::time::LedgerTime;
-    use crate::time::Wall;
+    use crate::command::{Command, Stamped};
+    use crate::time::LedgerTime;
 
     let leader = openraft::alias::LeaderIdOf::<TypeConfig> { term: 2, voted_for: NodeKey([1; 32]) };
     let leading = Vote::from_leader_id(leader, true).form();
@@ -249,7 +250,7 @@ pub(crate) fn samples() -> Vec<(&'static str, Vec<u8>)> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ledger::raft::validate::is_valid;
+    use crate::raft::validate::is_valid;
 
     #[test]
     fn messages_survive_the_wire() {

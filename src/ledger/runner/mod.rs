@@ -11,11 +11,11 @@
 //!
 //! `jobs` runs the jobs that users submit. The leader assigns them to this node, so there is nothing to claim.
 
+mod jobs;
 mod questions;
 mod runs;
 mod session;
 mod slots;
-mod tasks;
 mod under_way;
 mod updates;
 
@@ -30,19 +30,20 @@ use rand_chacha::ChaCha8Rng;
 pub use self::runs::{HeldAttempt, Permit, attempt_of};
 pub use self::slots::JobSpec;
 
+use narun_core::ids::{NodeKey, RunId, ServiceName};
+use narun_core::time::{Mono, Now, Wall};
+use narun_spec::{Concurrency, OnNodeLoss as LossPolicy};
+
+use self::jobs::TaskRunner;
 use self::questions::{Questions, UnclearDecision};
 use self::runs::{Attempt, Grant};
 use self::session::{ASK_AGAIN, SessionRenewal};
-use self::tasks::TaskRunner;
 use self::under_way::UnderWay;
-use super::command::{Command, CommandError, Decide, JobKey, LeaseKey, Reply};
-use super::question::{Answer, Question, RunRequest};
-use super::run::{Fence, OnNodeLoss, Overlap, Run, Trigger};
-use super::task::Task;
-use super::time::{LedgerTime, Slot};
-use crate::ids::{NodeKey, RunId, ServiceName};
-use crate::spec::{Concurrency, OnNodeLoss as LossPolicy};
-use crate::time::{Mono, Now, Wall};
+use crate::command::{Command, CommandError, Decide, JobKey, LeaseKey, Reply};
+use crate::job::Task;
+use crate::question::{Answer, Question, RunRequest};
+use crate::run::{Fence, OnNodeLoss, Overlap, Run, Trigger};
+use crate::time::{LedgerTime, Slot};
 
 /// The existing cron specs.
 pub trait Specs {
@@ -458,9 +459,9 @@ impl JobView {
 
 impl JobSpec {
     /// A claim for a run of this spec.
-    fn claim(&self, run: RunId, trigger: Trigger, scheduled: Wall) -> super::command::Claim {
+    fn claim(&self, run: RunId, trigger: Trigger, scheduled: Wall) -> crate::command::Claim {
         let policy = &self.policy;
-        super::command::Claim {
+        crate::command::Claim {
             run,
             trigger,
             scheduled,

@@ -19,10 +19,11 @@
 
 use std::collections::BTreeMap;
 
-use crate::ids::RunId;
-use crate::ledger::command::Decide;
-use crate::ledger::run::Fence;
-use crate::time::Mono;
+use narun_core::ids::RunId;
+use narun_core::time::Mono;
+
+use crate::command::Decide;
+use crate::run::Fence;
 
 /// The state of the last request about one topic. `C` is what the topic's requests claim.
 #[derive(Debug, Default)]

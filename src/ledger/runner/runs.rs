@@ -6,15 +6,16 @@ use std::time::Duration;
 use rand::RngExt;
 use rand_chacha::ChaCha8Rng;
 
+use narun_core::ids::{RunId, ServiceName};
+use narun_core::plan::Ended;
+use narun_core::time::{Mono, Now, Wall};
+use narun_spec::workflow::recipe::{Archive, Report};
+
 use super::session::ASK_AGAIN;
 use super::{Act, JobRunner, JobSpec, Topic, earlier};
-use crate::exec::plan::Ended;
-use crate::ids::{RunId, ServiceName};
-use crate::ledger::command::{Command, CommandError, JobKey, Reply};
-use crate::ledger::question::Answer;
-use crate::ledger::run::{Fence, Run, RunEnd, RunStatus};
-use crate::spec::workflow::recipe::{Archive, Report};
-use crate::time::{Mono, Now, Wall};
+use crate::command::{Command, CommandError, JobKey, Reply};
+use crate::question::Answer;
+use crate::run::{Fence, Run, RunEnd, RunStatus};
 
 /// How long a grant may be used after its last confirmation: the TTL of the session under which it was given. After
 /// that the ledger may have recorded the run as lost, so the grant must be confirmed first.

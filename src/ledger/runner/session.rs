@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
+use narun_core::time::{Mono, Now};
+
 use super::{Act, JobRunner, Topic};
-use crate::ledger::command::{Command, Reply, SessionId};
-use crate::ledger::leader::SESSION_TTL;
-use crate::ledger::question::{Answer, Question};
-use crate::time::{Mono, Now};
+use crate::command::{Command, Reply, SessionId};
+use crate::leader::SESSION_TTL;
+use crate::question::{Answer, Question};
 
 /// Four renewals per session TTL.
 const RENEW_EVERY: Duration = Duration::from_millis(500);

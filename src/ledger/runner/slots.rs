@@ -2,15 +2,16 @@
 
 use std::time::Duration;
 
+use narun_core::ids::RunId;
+use narun_core::time::Wall;
+use narun_crdt::document::RevisionId;
+use narun_spec::schedule::Schedule;
+use narun_spec::{CatchUp, Concurrency, CronPolicy};
+
 use super::under_way::UnderWay;
-use crate::crdt::document::RevisionId;
-use crate::ids::RunId;
-use crate::ledger::question::RunRequest;
-use crate::ledger::run::{Gap, GapReason, Trigger};
-use crate::ledger::time::Slot;
-use crate::spec::schedule::Schedule;
-use crate::spec::{CatchUp, Concurrency, CronPolicy};
-use crate::time::Wall;
+use crate::question::RunRequest;
+use crate::run::{Gap, GapReason, Trigger};
+use crate::time::Slot;
 
 /// Maximum slots counted at once. More slots are decided by several commands, so that none of them stalls the node.
 const COUNT_MAX: u64 = 2_000;

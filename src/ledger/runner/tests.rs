@@ -7,19 +7,20 @@ use std::time::Duration;
 use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
+use narun_core::ids::{NodeKey, RunId, ServiceName};
+use narun_core::plan::Ended;
+use narun_core::time::{Mono, Now, Wall};
+use narun_crdt::document::RevisionId;
+use narun_spec::schedule::{Schedule, Zone};
+use narun_spec::{CatchUp, Concurrency, CronPolicy, OnNodeLoss};
+
 use super::{Act, HeldAttempt, JobRunner, JobSpec, Specs};
-use crate::crdt::document::RevisionId;
-use crate::exec::plan::Ended;
-use crate::ids::{NodeKey, RunId, ServiceName};
-use crate::ledger::command::{Command, JobKey, LeaseKey, Reply, SessionId, Stamped};
-use crate::ledger::leader::{Leader, Wanted, Wants};
-use crate::ledger::machine::Machine;
-use crate::ledger::question::{Answer, JobUpdate, NodeUpdate, Question};
-use crate::ledger::run::{Fence, GapReason, Run, RunEnd, RunStatus, Trigger};
-use crate::ledger::time::{LedgerTime, Slot};
-use crate::spec::schedule::{Schedule, Zone};
-use crate::spec::{CatchUp, Concurrency, CronPolicy, OnNodeLoss};
-use crate::time::{Mono, Now, Wall};
+use crate::command::{Command, JobKey, LeaseKey, Reply, SessionId, Stamped};
+use crate::leader::{Leader, Wanted, Wants};
+use crate::machine::Machine;
+use crate::question::{Answer, JobUpdate, NodeUpdate, Question};
+use crate::run::{Fence, GapReason, Run, RunEnd, RunStatus, Trigger};
+use crate::time::{LedgerTime, Slot};
 
 /// The start of a test, in Unix seconds.
 const BEGIN: u64 = 1_800_000_000;
@@ -327,7 +328,7 @@ impl World {
         }
         // Attempts of one run do not overlap, unless the user allows it.
         for launch in &self.launches {
-            let may_overlap = launch.run.on_node_loss == crate::ledger::run::OnNodeLoss::Rerun;
+            let may_overlap = launch.run.on_node_loss == crate::run::OnNodeLoss::Rerun;
             for other in self.launches.iter().filter(|other| other.run.id == launch.run.id && other.at > launch.at) {
                 assert!(
                     may_overlap || launch.ended_at.is_some_and(|end| end <= other.at),

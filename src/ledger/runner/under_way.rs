@@ -5,10 +5,11 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use crate::ids::RunId;
-use crate::ledger::run::Run;
-use crate::ledger::time::Slot;
-use crate::time::Wall;
+use narun_core::ids::RunId;
+use narun_core::time::Wall;
+
+use crate::run::Run;
+use crate::time::Slot;
 
 /// Maximum finished runs remembered. Pending slots are decided one by one, and each run may block the slots that follow
 /// it.

@@ -2,12 +2,13 @@
 
 use std::collections::BTreeSet;
 
+use narun_core::ids::RunId;
+use narun_core::time::Mono;
+
 use super::{JobRunner, JobView};
-use crate::ids::RunId;
-use crate::ledger::command::{JobKey, LeaseKey};
-use crate::ledger::question::{JobUpdate, NodeUpdate};
-use crate::ledger::run::Fence;
-use crate::time::Mono;
+use crate::command::{JobKey, LeaseKey};
+use crate::question::{JobUpdate, NodeUpdate};
+use crate::run::Fence;
 
 /// Minimum change of a clock offset, in milliseconds, before it is reported again. Renewal latency makes the offset
 /// vary, and each change is sent to every member.

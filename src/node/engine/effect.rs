@@ -4,26 +4,26 @@
 //! [`Pending`] only with proof that its changes are durable, and only the disk creates that proof.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use super::references::{Reference, Referred};
-use crate::blobs::inventory::Inventory;
-use crate::blobs::plan::{Sweep, Urgency};
-use crate::crdt::admission::{Peer, Signed};
-use crate::crdt::secret::{Reader, Sealing};
-use crate::crdt::trust::Gone;
-use crate::exec::plan::{LaunchPlan, PortProbe};
-use crate::ids::{BlobHash, NodeKey, NodeName, RunId, ServiceName, VolumeId};
-use crate::ledger::leader::Wants;
-use crate::ledger::question::Question;
-use crate::ledger::task::NewTask;
-use crate::ledger::voters::Candidate;
-use crate::time::{Mono, Wall};
+use narun_blobs::inventory::Inventory;
+use narun_blobs::plan::{Sweep, Urgency};
+use narun_core::ids::{BlobHash, NodeKey, NodeName, RunId, ServiceName, VolumeId};
+use narun_core::plan::{LaunchPlan, PortProbe};
+use narun_core::time::{Mono, Wall};
+use narun_crdt::admission::{Peer, Signed};
+use narun_crdt::secret::{Reader, Sealing};
+use narun_crdt::trust::Gone;
+use narun_ledger::job::NewTask;
+use narun_ledger::leader::Wants;
+use narun_ledger::question::Question;
+use narun_ledger::voters::Candidate;
 
-use super::input::Data;
-use super::view::OwnRun;
+use crate::blobs::references::{Reference, Referred};
+use crate::input::Data;
+use crate::view::OwnRun;
+pub(crate) use narun_core::refusal::Refusal;
 
 /// An action for the runtime to carry out.
 #[derive(Clone, PartialEq, Debug)]
@@ -193,7 +193,7 @@ pub enum Response {
         changed: bool,
     },
     /// The ticket was created.
-    Ticket(crate::crdt::ticket::Ticket),
+    Ticket(narun_crdt::ticket::Ticket),
     /// The token was created.
     TokenMade { expires: Wall },
     /// The instance is restarting.
@@ -203,7 +203,7 @@ pub enum Response {
     /// The ticket or token is revoked.
     Revoked,
     /// The joining node was admitted. Holds what it needs to start.
-    Admitted(Box<crate::crdt::admission::Welcome>),
+    Admitted(Box<narun_crdt::admission::Welcome>),
     /// The node was removed from the cluster.
     Removed {
         /// False if it was not a member.
@@ -224,69 +224,6 @@ pub struct Obstacle {
     pub node: String,
     /// A human-readable reason.
     pub reason: String,
-}
-
-/// Why a request was rejected. Nothing was changed.
-#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-#[error("{message}")]
-pub struct Refusal {
-    /// A machine-readable code.
-    pub code: RefusalCode,
-    /// A human-readable message that names the subject.
-    pub message: String,
-    /// How to fix the problem, if that is not obvious.
-    pub hint: Option<String>,
-}
-
-impl Refusal {
-    /// A refusal without a hint.
-    pub fn new(code: RefusalCode, message: impl fmt::Display) -> Self {
-        Self { code, message: message.to_string(), hint: None }
-    }
-
-    /// Adds a hint.
-    #[must_use]
-    pub fn hint(mut self, hint: impl fmt::Display) -> Self {
-        self.hint = Some(hint.to_string());
-        self
-    }
-}
-
-/// The kinds of refusal. These are stable error codes of the API.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum RefusalCode {
-    /// The resource does not exist.
-    NotFound,
-    /// The request conflicts with the current state.
-    Conflict,
-    /// The request is malformed or impossible.
-    Invalid,
-    /// A named limit is reached.
-    Limit,
-    /// The client lacks permission.
-    NotAllowed,
-    /// The client is not authenticated.
-    NoToken,
-    /// The change is stored on this node, but too few nodes confirmed it in time.
-    TimedOut,
-    /// The request cannot be served right now.
-    Unavailable,
-}
-
-impl RefusalCode {
-    /// The code in the API's error responses.
-    pub fn word(self) -> &'static str {
-        match self {
-            Self::NotFound => "not_found",
-            Self::Conflict => "conflict",
-            Self::Invalid => "invalid",
-            Self::Limit => "limit",
-            Self::NotAllowed => "not_allowed",
-            Self::NoToken => "no_token",
-            Self::TimedOut => "timed_out",
-            Self::Unavailable => "unavailable",
-        }
-    }
 }
 
 /// The tables on disk that hold the engine's state. The numbers are part of the disk format.

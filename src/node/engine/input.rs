@@ -5,21 +5,24 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use super::references::Release;
-use crate::blobs::image::Image;
-use crate::blobs::inventory::Cleanup;
-use crate::crdt::access::Right;
-use crate::crdt::admission::{Role, Signed};
-use crate::crdt::roster::Trouble;
-use crate::crdt::secret::Reader;
-use crate::exec::plan::ProcessEvent;
-use crate::exec::terminal::Size;
-use crate::ids::{
-    BlobHash, FileName, InstanceId, NodeKey, NodeName, RunId, SecretName, ServiceName, VolumeId, VolumeName,
+use narun_blobs::event::BlobEvent;
+use narun_blobs::inventory::Cleanup;
+use narun_core::ids::{
+    BlobHash, FileName, InstanceId, NodeKey, NodeName, SecretName, ServiceName, VolumeId, VolumeName,
 };
-use crate::ledger::question::{Answer, LedgerStatus};
-use crate::ledger::task::TaskBody;
-use crate::spec::ServiceSpec;
+use narun_core::image::Image;
+use narun_core::plan::ProcessEvent;
+use narun_core::terminal::Size;
+use narun_crdt::access::Right;
+use narun_crdt::admission::{Role, Signed};
+use narun_crdt::roster::Trouble;
+use narun_crdt::secret::Reader;
+use narun_gossip::event::{Admit, NetworkEvent};
+use narun_ledger::job::TaskBody;
+use narun_ledger::question::{Answer, LedgerStatus};
+use narun_spec::ServiceSpec;
+
+use crate::blobs::references::Release;
 
 /// An event for the engine.
 #[derive(Clone, Debug)]
@@ -48,53 +51,22 @@ pub enum Input {
     },
 }
 
-/// What the transport reports. Only messages from members arrive this way.
-#[derive(Clone, Debug)]
-pub enum NetworkEvent {
-    /// A connection to this member is established.
-    Connected(NodeKey),
-    /// The last connection to this member broke. This is evidence, not proof, that the member is down.
-    Broken(NodeKey),
-    /// This node dialled a member successfully.
-    Reached {
-        node: NodeKey,
-        /// The address as `HOST:PORT`: as given, then as resolved if that differs.
-        addresses: Vec<String>,
-    },
-    /// This host's addresses have changed to these, best first.
-    Moved(Vec<String>),
-    /// This member responded, but treats this node as a non-member.
-    ShutOut(NodeKey),
-    /// Unverified statements about this node's membership, returned by a member's join server.
-    Standing(Vec<Signed>),
-    /// A raw message from a member.
-    Message {
-        /// Authenticated by the connection.
-        from: NodeKey,
-        /// Not yet decoded or validated.
-        bytes: Vec<u8>,
-    },
+impl From<ProcessEvent> for Input {
+    fn from(event: ProcessEvent) -> Self {
+        Self::Process(event)
+    }
 }
 
-/// What the blob store reports.
-#[derive(Clone, Debug)]
-pub enum BlobEvent {
-    /// All complete blobs on this node's disk at startup, oldest first.
-    Holding(Vec<(BlobHash, u64)>),
-    /// This blob is complete, verified and durable on this node. The size is in bytes.
-    Stored(BlobHash, u64),
-    /// Like `Stored`, for a blob that a user uploaded, or would have uploaded had it not been present.
-    Uploaded(BlobHash, u64),
-    /// This blob is no longer on the disk: it was corrupt or removed externally.
-    Lost(BlobHash),
-    /// A fetch failed for the given reason. Verified pieces are kept for the next attempt.
-    FetchFailed(BlobHash, String),
-    /// The blob's executable is ready to run at `bin/<hash>`.
-    Executable(BlobHash),
-    /// The executable could not be created, for the given reason.
-    ExecutableFailed(BlobHash, String),
-    /// The result of storing an archive as a blob: its hash and size in bytes, or the error.
-    ArchiveStored(RunId, Result<(BlobHash, u64), String>),
+impl From<BlobEvent> for Input {
+    fn from(event: BlobEvent) -> Self {
+        Self::Blob(event)
+    }
+}
+
+impl From<NetworkEvent> for Input {
+    fn from(event: NetworkEvent) -> Self {
+        Self::Network(event)
+    }
 }
 
 /// The results of file system operations on this host.
@@ -468,18 +440,6 @@ pub struct NewDeed {
     pub from: String,
     pub action: String,
     pub subject: String,
-}
-
-/// A request to become a member.
-#[derive(Clone, Debug)]
-pub struct Admit {
-    /// Authenticated by the connection.
-    pub key: NodeKey,
-    /// The requested name.
-    pub name: NodeName,
-    pub addresses: Vec<String>,
-    /// The secret from the node's ticket.
-    pub secret: [u8; 32],
 }
 
 /// A job that is to be submitted.

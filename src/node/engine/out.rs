@@ -1,12 +1,14 @@
 //! Collects a turn's effects and changes while the engine applies inputs and settles. Pure.
 
-use super::effect::{Change, Effect, Pending, Refusal, Response, Table, Turn};
-use crate::gossip::message::Message;
-use crate::ids::NodeKey;
+use narun_core::ids::NodeKey;
+use narun_core::refusal::Refusal;
+use narun_gossip::message::Message;
+
+use crate::effect::{Change, Effect, Pending, Response, Table, Turn};
 
 /// A turn under construction.
 #[derive(Debug, Default)]
-pub(super) struct Out {
+pub(crate) struct Out {
     now: Vec<Effect>,
     changes: Vec<Change>,
     gated: Vec<Effect>,
@@ -14,61 +16,61 @@ pub(super) struct Out {
 
 impl Out {
     /// Adds an immediate effect.
-    pub(super) fn act(&mut self, effect: Effect) {
+    pub(crate) fn act(&mut self, effect: Effect) {
         self.now.push(effect);
     }
 
     /// Adds several immediate effects.
-    pub(super) fn act_all(&mut self, effects: impl IntoIterator<Item = Effect>) {
+    pub(crate) fn act_all(&mut self, effects: impl IntoIterator<Item = Effect>) {
         self.now.extend(effects);
     }
 
     /// Adds an effect that waits until this turn's changes are durable.
-    pub(super) fn act_when_durable(&mut self, effect: Effect) {
+    pub(crate) fn act_when_durable(&mut self, effect: Effect) {
         self.gated.push(effect);
     }
 
     /// Sends a message immediately.
-    pub(super) fn send(&mut self, to: NodeKey, message: &Message) {
+    pub(crate) fn send(&mut self, to: NodeKey, message: &Message) {
         self.now.push(Effect::Send { to, bytes: message.encode() });
     }
 
     /// Sends a message once this turn's changes are durable.
-    pub(super) fn send_when_durable(&mut self, to: NodeKey, message: &Message) {
+    pub(crate) fn send_when_durable(&mut self, to: NodeKey, message: &Message) {
         self.gated.push(Effect::Send { to, bytes: message.encode() });
     }
 
     /// Writes a row.
-    pub(super) fn put(&mut self, table: Table, key: &[u8], value: Vec<u8>) {
+    pub(crate) fn put(&mut self, table: Table, key: &[u8], value: Vec<u8>) {
         self.changes.push(Change { table, key: key.to_vec(), value: Some(value) });
     }
 
     /// Removes a row.
-    pub(super) fn remove(&mut self, table: Table, key: &[u8]) {
+    pub(crate) fn remove(&mut self, table: Table, key: &[u8]) {
         self.changes.push(Change { table, key: key.to_vec(), value: None });
     }
 
     /// Responds once this turn's changes are durable. For responses that may promise something.
-    pub(super) fn reply(&mut self, id: u64, response: Result<Response, Refusal>) {
+    pub(crate) fn reply(&mut self, id: u64, response: Result<Response, Refusal>) {
         self.gated.push(Effect::Reply { id, response });
     }
 
     /// Responds immediately. For responses that promise nothing.
-    pub(super) fn answer(&mut self, id: u64, response: Result<Response, Refusal>) {
+    pub(crate) fn answer(&mut self, id: u64, response: Result<Response, Refusal>) {
         self.now.push(Effect::Reply { id, response });
     }
 
-    pub(super) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.now.is_empty() && self.changes.is_empty() && self.gated.is_empty()
     }
 
-    pub(super) fn append(&mut self, mut other: Out) {
+    pub(crate) fn append(&mut self, mut other: Out) {
         self.now.append(&mut other.now);
         self.changes.append(&mut other.changes);
         self.gated.append(&mut other.gated);
     }
 
-    pub(super) fn into_turn(self) -> Turn {
+    pub(crate) fn into_turn(self) -> Turn {
         Turn { now: self.now, pending: Pending::new(self.changes, self.gated) }
     }
 }

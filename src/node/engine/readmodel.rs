@@ -6,35 +6,36 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::Engine;
-use super::placement::Seat;
-use super::services::{Rev, Service};
-use super::view::{
+use narun_blobs::plan::COPIES;
+use narun_core::confinement::Enforced;
+use narun_core::ids::{BlobHash, NodeKey, NodeName, ServiceName};
+use narun_crdt::admission::Admission;
+use narun_crdt::roster::{Facts, InstanceReport, PendingRevision, State};
+
+use crate::Engine;
+use crate::instances::supervisor::ENDED_WELL;
+use crate::services::placement::Seat;
+use crate::services::{Rev, Service};
+use crate::view::{
     CopiesView, InstanceState, InstanceView, Me, NodeStatus, NodeView, Problem, ProblemCode, RevisionView, ServiceView,
     View, WantedView, clock_off,
 };
-use crate::blobs::plan::COPIES;
-use crate::confinement::Enforced;
-use crate::crdt::admission::Admission;
-use crate::crdt::roster::{Facts, InstanceReport, PendingRevision, State};
-use crate::exec::supervisor::ENDED_WELL;
-use crate::ids::{BlobHash, NodeKey, NodeName, ServiceName};
 
 /// How long an overridden deletion or a rolled-back update is reported: long enough for a user to run `narun status`.
 const OUTLIVED_SHOWN: Duration = Duration::from_secs(24 * 3600);
 
 /// The latest view. Unchanged sections keep their allocation.
 #[derive(Debug)]
-pub(super) struct ReadModel {
+pub(crate) struct ReadModel {
     view: Arc<View>,
 }
 
 impl ReadModel {
-    pub(super) fn new(me: Arc<Me>) -> Self {
+    pub(crate) fn new(me: Arc<Me>) -> Self {
         Self { view: Arc::new(View { me, ..View::default() }) }
     }
 
-    pub(super) fn view(&self) -> Arc<View> {
+    pub(crate) fn view(&self) -> Arc<View> {
         self.view.clone()
     }
 
@@ -107,7 +108,7 @@ fn keep<T: PartialEq>(old: &Arc<T>, new: Arc<T>) -> Arc<T> {
 
 impl Engine {
     /// Rebuilds the sections of the view that may have changed. Returns true if any did.
-    pub(super) fn show(&mut self) -> bool {
+    pub(crate) fn show(&mut self) -> bool {
         let dirty = &mut self.dirty;
         let all = std::mem::take(&mut dirty.view);
         let rows = std::mem::take(&mut dirty.rows);
@@ -157,7 +158,7 @@ impl Engine {
         self.read_model.update(view)
     }
 
-    pub(super) fn name_of(&self, key: &NodeKey) -> Option<&NodeName> {
+    pub(crate) fn name_of(&self, key: &NodeKey) -> Option<&NodeName> {
         self.cluster.members().get(key).map(|member| &member.name)
     }
 

@@ -2,33 +2,35 @@
 
 use std::collections::BTreeSet;
 
-use super::Engine;
-use super::addresses::to_dial;
-use super::effect::{Refusal, RefusalCode, Response};
-use super::eligibility::held_against;
-use super::files::{FILES_SINCE, same_files};
-use super::input::{Deploy, NewFile, Request};
-use super::out::Out;
-use super::programs::{self, PATH_LEN_MAX, PROGRAMS_MAX};
-use super::services::Service;
-use super::tickets::Grant;
-use super::volumes::VOLUMES_SINCE;
-use crate::blobs::image::Image;
-use crate::crdt::admission::ADDRESSES_MAX;
-use crate::crdt::catalog::{DocKey, Entry};
-use crate::crdt::document::RevisionId;
-use crate::crdt::revision::{Revision, WISH_LEN_MAX};
-use crate::crdt::roster::{InstanceReport, State};
-use crate::crdt::shared_file::Pinned;
-use crate::crdt::ticket::Ticket;
-use crate::ids::{InstanceId, NodeKey, NodeName, ServiceName};
-use crate::spec::{NamedPlace, Place, Placement, REPLICAS_MAX, RunMode, ServiceSpec};
-use crate::time::Mono;
+use narun_core::ids::{InstanceId, NodeKey, NodeName, ServiceName};
+use narun_core::image::Image;
+use narun_core::refusal::{Refusal, RefusalCode};
+use narun_core::time::Mono;
+use narun_crdt::admission::ADDRESSES_MAX;
+use narun_crdt::catalog::{DocKey, Entry};
+use narun_crdt::document::RevisionId;
+use narun_crdt::revision::{Revision, WISH_LEN_MAX};
+use narun_crdt::roster::{InstanceReport, State};
+use narun_crdt::shared_file::Pinned;
+use narun_crdt::ticket::Ticket;
+use narun_spec::{NamedPlace, Place, Placement, REPLICAS_MAX, RunMode, ServiceSpec};
+
+use crate::Engine;
+use crate::cluster::addresses::to_dial;
+use crate::cluster::tickets::Grant;
+use crate::data::files::{FILES_SINCE, same_files};
+use crate::data::volumes::VOLUMES_SINCE;
+use crate::effect::Response;
+use crate::input::{Deploy, NewFile, Request};
+use crate::out::Out;
+use crate::services::Service;
+use crate::services::eligibility::held_against;
+use crate::services::programs::{self, PATH_LEN_MAX, PROGRAMS_MAX};
 
 /// The maximum number of services in a cluster.
-pub(super) const SERVICES_MAX: usize = 10_000;
+pub(crate) const SERVICES_MAX: usize = 10_000;
 
-pub(super) type Answer = Result<Response, Refusal>;
+pub(crate) type Answer = Result<Response, Refusal>;
 
 /// The first version with the field `reach`.
 const REACH_SINCE: (u32, u32) = (0, 5);
@@ -69,7 +71,7 @@ fn number_of(version: &str) -> Option<(u32, u32)> {
 }
 
 impl Engine {
-    pub(super) fn apply_request(&mut self, id: u64, request: Request, out: &mut Out) {
+    pub(crate) fn apply_request(&mut self, id: u64, request: Request, out: &mut Out) {
         let is_reading = request.is_reading();
         if let Some(refusal) = self.why_unwritable().filter(|_| !is_reading) {
             return out.answer(id, Err(refusal));
@@ -218,7 +220,7 @@ impl Engine {
     }
 
     /// Validates a deploy. Returns the files that it mounts.
-    pub(super) fn check_deploy(
+    pub(crate) fn check_deploy(
         &self,
         spec: &mut ServiceSpec,
         images: &[Image],
@@ -300,7 +302,7 @@ impl Engine {
 
     /// Rejects a feature that some member does not support. That member would treat the whole specification as
     /// unreadable.
-    pub(super) fn all_know(&self, what: &str, since: (u32, u32)) -> Result<(), Refusal> {
+    pub(crate) fn all_know(&self, what: &str, since: (u32, u32)) -> Result<(), Refusal> {
         let is_older = |key: &NodeKey| {
             let version = self.known.facts(key).and_then(|facts| number_of(&facts.version));
             version.is_some_and(|version| version < since)
@@ -368,7 +370,7 @@ impl Engine {
         Err(Refusal::new(RefusalCode::Invalid, text).hint("add a binary for that platform"))
     }
 
-    pub(super) fn existing(&self, name: &ServiceName) -> Result<&Service, Refusal> {
+    pub(crate) fn existing(&self, name: &ServiceName) -> Result<&Service, Refusal> {
         if self.services.unreadable().contains(name) {
             let text = format!("`{name}` was written by a newer version of narun, which this node cannot read");
             return Err(Refusal::new(RefusalCode::Unavailable, text).hint("upgrade narun on this node"));
@@ -511,13 +513,13 @@ impl Engine {
     }
 
     /// Writes a revision.
-    pub(super) fn revise(
+    pub(crate) fn revise(
         &mut self,
         spec: &ServiceSpec,
         draft: Draft,
         acknowledge: bool,
         out: &mut Out,
-    ) -> (Response, crate::gossip::message::NewsId) {
+    ) -> (Response, narun_gossip::message::NewsId) {
         let key = DocKey::service(&spec.name);
         // A service that is recreated after a deletion has no parent revision, so its slots count from now.
         let alive = self.catalog.get(&key).filter(|entry| entry.content().deleted_at.is_none());
@@ -530,7 +532,7 @@ impl Engine {
     }
 
     /// Builds a revision that has no number yet.
-    pub(super) fn revision(&self, spec: &ServiceSpec, draft: Draft, parent: Option<RevisionId>) -> Revision {
+    pub(crate) fn revision(&self, spec: &ServiceSpec, draft: Draft, parent: Option<RevisionId>) -> Revision {
         Revision {
             number: 0,
             parent,
@@ -567,25 +569,25 @@ impl Engine {
 }
 
 /// The parts of a new revision other than its specification.
-pub(super) struct Draft {
-    pub(super) images: Vec<Image>,
-    pub(super) stopped: bool,
-    pub(super) generation: u32,
-    pub(super) reloads: u32,
-    pub(super) cause: &'static str,
-    pub(super) keep_data: bool,
-    pub(super) files: Vec<Pinned>,
+pub(crate) struct Draft {
+    pub(crate) images: Vec<Image>,
+    pub(crate) stopped: bool,
+    pub(crate) generation: u32,
+    pub(crate) reloads: u32,
+    pub(crate) cause: &'static str,
+    pub(crate) keep_data: bool,
+    pub(crate) files: Vec<Pinned>,
     /// `None` keeps the service's origin, or starts a new one if the service does not exist.
-    pub(super) origin: Option<u32>,
+    pub(crate) origin: Option<u32>,
     /// Why narun created the revision, if no user did.
-    pub(super) reason: Option<String>,
+    pub(crate) reason: Option<String>,
     /// The number of the revision that this one rolls back to.
-    pub(super) like: Option<u32>,
+    pub(crate) like: Option<u32>,
 }
 
 impl Draft {
     /// The draft of a job, which has no history.
-    pub(super) fn of_job(images: Vec<Image>, files: Vec<Pinned>) -> Self {
+    pub(crate) fn of_job(images: Vec<Image>, files: Vec<Pinned>) -> Self {
         Self {
             images,
             stopped: false,
@@ -600,7 +602,7 @@ impl Draft {
         }
     }
 
-    pub(super) fn like(service: &Service, cause: &'static str) -> Self {
+    pub(crate) fn like(service: &Service, cause: &'static str) -> Self {
         let Revision { images, files, generation, reloads, .. } = service.current.revision.clone();
         Self {
             images,
@@ -621,7 +623,7 @@ fn generation(service: &Service) -> u32 {
     service.current.revision.generation
 }
 
-pub(super) fn reloads(service: &Service) -> u32 {
+pub(crate) fn reloads(service: &Service) -> u32 {
     service.current.revision.reloads
 }
 
@@ -634,7 +636,7 @@ fn same_images(one: &[Image], other: &[Image]) -> bool {
     content(one) == content(other)
 }
 
-pub(super) fn unchanged(service: &Service) -> Response {
+pub(crate) fn unchanged(service: &Service) -> Response {
     Response::Revised { revision: service.current.revision.number, changed: false }
 }
 

@@ -3,27 +3,28 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use super::cluster::Standing;
-use super::copies::Need;
-use super::demand::Use;
-use super::eligibility::Fit;
-use super::input::BlobEvent;
-use super::instances::{Concerns, Surroundings};
-use super::launch::{Program, Stock};
-use super::out::Out;
-use super::placement::{Candidate, Drain, Seat, seats};
-use super::services::{Rev, Service};
-use super::{Dirty, Engine};
-use crate::blobs::image::Image;
-use crate::blobs::plan::{Holders, keepers};
-use crate::crdt::catalog::DocKey;
-use crate::crdt::roster::{Facts, Holdings, Report, Subject};
-use crate::crdt::shared_file::{Content, Pinned};
-use crate::exec::plan::ProcessEvent;
-use crate::gossip::sync;
-use crate::ids::{BlobHash, NodeKey, ServiceName};
-use crate::spec::Placement;
-use crate::spec::schedule::Zone;
+use narun_blobs::event::BlobEvent;
+use narun_blobs::plan::{Holders, keepers};
+use narun_core::ids::{BlobHash, NodeKey, ServiceName};
+use narun_core::image::Image;
+use narun_core::plan::ProcessEvent;
+use narun_crdt::catalog::DocKey;
+use narun_crdt::roster::{Facts, Holdings, Report, Subject};
+use narun_crdt::shared_file::{Content, Pinned};
+use narun_gossip::sync;
+use narun_spec::Placement;
+use narun_spec::schedule::Zone;
+
+use crate::blobs::copies::Need;
+use crate::blobs::demand::Use;
+use crate::cluster::Standing;
+use crate::instances::launch::{Program, Stock};
+use crate::instances::{Concerns, Surroundings};
+use crate::out::Out;
+use crate::services::eligibility::Fit;
+use crate::services::placement::{Candidate, Drain, Seat, seats};
+use crate::services::{Rev, Service};
+use crate::{Dirty, Engine};
 
 /// How many times one service may be settled in one turn. Every round after the first is caused by a change of this
 /// node's own report. A handful suffices; more means that the rules contradict each other.
@@ -31,10 +32,10 @@ const ROUNDS_MAX: usize = 16;
 
 /// How long a starting node waits to reach a member before it starts any program. A node that was removed in the
 /// meantime, or is a copy, learns that from the member. Reachable members respond within milliseconds.
-pub(super) const HEARS_FIRST: Duration = Duration::from_secs(2);
+pub(crate) const HEARS_FIRST: Duration = Duration::from_secs(2);
 
 impl Engine {
-    pub(super) fn settle(&mut self, out: &mut Out) {
+    pub(crate) fn settle(&mut self, out: &mut Out) {
         self.settle_gossip(out);
         self.look_at_store();
         self.settle_cluster(out);
@@ -69,7 +70,7 @@ impl Engine {
 
     /// Settles everything, regardless of the dirty flags, right after a normal settle. It should find nothing to do. If
     /// it does, a dirty flag is missing somewhere: the miss is counted, reported and corrected.
-    pub(super) fn settle_everything(&mut self, out: &mut Out) {
+    pub(crate) fn settle_everything(&mut self, out: &mut Out) {
         let mut found = Out::default();
         let names = self.services.iter().map(|service| &service.name);
         let names = names.chain(self.known.reported_services()).chain(self.instances.services()).cloned().collect();
@@ -136,7 +137,7 @@ impl Engine {
     }
 
     /// The facts that this node reports about itself.
-    pub(super) fn facts(&self) -> Facts {
+    pub(crate) fn facts(&self) -> Facts {
         Facts {
             addresses: self.config.addresses.clone(),
             platform: self.config.platform.clone(),
@@ -172,7 +173,7 @@ impl Engine {
         self.dirty.copies |= self.copies.take_due(now);
     }
 
-    pub(super) fn settle_services(&mut self, out: &mut Out) {
+    pub(crate) fn settle_services(&mut self, out: &mut Out) {
         let mut rounds: BTreeMap<ServiceName, usize> = BTreeMap::new();
         self.settle_drains();
         while !self.dirty.services.is_empty() || self.dirty.copies {
@@ -216,9 +217,9 @@ impl Engine {
         }
     }
 
-    pub(super) fn seats_of(&self, service: &Service) -> Vec<Seat> {
+    pub(crate) fn seats_of(&self, service: &Service) -> Vec<Seat> {
         let now = self.now.mono;
-        let candidate = |(key, member): (&NodeKey, &crate::crdt::admission::Admission)| Candidate {
+        let candidate = |(key, member): (&NodeKey, &narun_crdt::admission::Admission)| Candidate {
             key: *key,
             name: member.name.clone(),
             standing: self.cluster.standing(now, key),
@@ -269,7 +270,7 @@ impl Engine {
     }
 
     /// The members that can hold replicas.
-    pub(super) fn blob_holders(&self) -> Holders {
+    pub(crate) fn blob_holders(&self) -> Holders {
         let standing = |key: &NodeKey| self.cluster.standing(self.now.mono, key) > Standing::Gone;
         let members = self.cluster.members().iter().filter(|(_, member)| member.role.carries_work());
         let (spared, open) =
@@ -294,7 +295,7 @@ impl Engine {
     }
 
     /// All blobs that retained revisions, waiting attempts and shared files refer to.
-    pub(super) fn needs(&self) -> BTreeMap<BlobHash, Need> {
+    pub(crate) fn needs(&self) -> BTreeMap<BlobHash, Need> {
         let mut needs: BTreeMap<BlobHash, Need> = BTreeMap::new();
         for (hash, uses) in self.demand.blobs() {
             let holders = uses.authors().copied().collect();
@@ -391,7 +392,7 @@ impl Engine {
 
     /// The indices that belong on other nodes but keep running here until they are ready there. This applies when this
     /// node is drained or no longer eligible: the instances are healthy, and the service should not lose them.
-    pub(super) fn lingering(&self, name: &ServiceName) -> BTreeSet<u32> {
+    pub(crate) fn lingering(&self, name: &ServiceName) -> BTreeSet<u32> {
         let leaves = |service: &&Service| {
             let is_drained = self.drain_of(&self.me) != Drain::No;
             // A singleton must never run twice.
@@ -409,7 +410,7 @@ impl Engine {
         self.seats.get(name).into_iter().flatten().filter(elsewhere).map(|seat| seat.index).collect()
     }
 
-    pub(super) fn apply_process(&mut self, event: ProcessEvent, out: &mut Out) {
+    pub(crate) fn apply_process(&mut self, event: ProcessEvent, out: &mut Out) {
         let Some(event) = self.apply_attempt(event, out) else { return };
         let Some(event) = self.apply_trial(event, out) else { return };
         let is_failed_launch = matches!(event, ProcessEvent::LaunchFailed { .. });
@@ -440,7 +441,7 @@ impl Engine {
         }
     }
 
-    pub(super) fn apply_blob(&mut self, event: BlobEvent) {
+    pub(crate) fn apply_blob(&mut self, event: BlobEvent) {
         let event = match event {
             BlobEvent::ArchiveStored(attempt, stored) => {
                 let here = stored.as_ref().ok().copied();
@@ -450,7 +451,7 @@ impl Engine {
             }
             BlobEvent::FetchFailed(hash, error) => {
                 // The store knows nodes only by their keys.
-                let named = |text: String, (key, member): (&NodeKey, &crate::crdt::admission::Admission)| {
+                let named = |text: String, (key, member): (&NodeKey, &narun_crdt::admission::Admission)| {
                     text.replace(&format!("node {}", key.short()), &format!("node `{}`", member.name))
                 };
                 BlobEvent::FetchFailed(hash, self.cluster.members().iter().fold(error, named))

@@ -2,48 +2,51 @@
 
 use std::time::Duration;
 
-use super::effect::{Effect, Refusal, Response};
-use super::input::{BlobEvent, Input, LedgerEvent};
-use super::tests::{BINARY, Node};
-use crate::exec::plan::{Ended, LaunchPlan, ProcessEvent};
-use crate::ids::{RunId, ServiceName};
-use crate::ledger::command::{Command, JobKey, Stamped};
-use crate::ledger::leader::{Leader, Wants};
-use crate::ledger::machine::Machine;
-use crate::ledger::question::{Account, Answer, LedgerStatus, NodeUpdate, Question};
-use crate::ledger::voters::Candidate;
-use crate::time::Mono;
+use narun_blobs::event::BlobEvent;
+use narun_core::ids::{RunId, ServiceName};
+use narun_core::plan::{Ended, LaunchPlan, ProcessEvent};
+use narun_core::refusal::Refusal;
+use narun_core::time::Mono;
+use narun_ledger::command::{Command, JobKey, Stamped};
+use narun_ledger::leader::{Leader, Wants};
+use narun_ledger::machine::Machine;
+use narun_ledger::question::{Account, Answer, LedgerStatus, NodeUpdate, Question};
+use narun_ledger::voters::Candidate;
+
+use crate::effect::{Effect, Response};
+use crate::input::{Input, LedgerEvent};
+use crate::tests::{BINARY, Node};
 
 /// The length of one time step.
-pub(super) const STEP: Duration = Duration::from_millis(50);
+pub(crate) const STEP: Duration = Duration::from_millis(50);
 
 /// A node and its ledger.
-pub(super) struct SoloCluster {
-    pub(super) node: Node,
-    pub(super) machine: Machine,
+pub(crate) struct SoloCluster {
+    pub(crate) node: Node,
+    pub(crate) machine: Machine,
     leader: Leader,
     index: u64,
-    pub(super) wants: Wants,
-    pub(super) members: Vec<Candidate>,
+    pub(crate) wants: Wants,
+    pub(crate) members: Vec<Candidate>,
     /// The status that the ledger reports.
-    pub(super) standing: LedgerStatus,
+    pub(crate) standing: LedgerStatus,
     /// Whether the ledger is unreachable.
-    pub(super) is_dark: bool,
+    pub(crate) is_dark: bool,
     /// Whether executables can be created.
-    pub(super) has_binary: bool,
-    pub(super) launched: Vec<LaunchPlan>,
-    pub(super) signals: Vec<(RunId, i32)>,
-    pub(super) killed: Vec<RunId>,
-    pub(super) forgotten: Vec<RunId>,
-    pub(super) extended: Vec<(RunId, Mono)>,
+    pub(crate) has_binary: bool,
+    pub(crate) launched: Vec<LaunchPlan>,
+    pub(crate) signals: Vec<(RunId, i32)>,
+    pub(crate) killed: Vec<RunId>,
+    pub(crate) forgotten: Vec<RunId>,
+    pub(crate) extended: Vec<(RunId, Mono)>,
 }
 
-pub(super) fn name(text: &str) -> ServiceName {
+pub(crate) fn name(text: &str) -> ServiceName {
     ServiceName::new(text).unwrap()
 }
 
 impl SoloCluster {
-    pub(super) fn new(node: Node) -> Self {
+    pub(crate) fn new(node: Node) -> Self {
         let machine = Machine::default();
         let leader = Leader::begin(node.now.mono, &machine);
         let me = node.engine.me;
@@ -66,13 +69,13 @@ impl SoloCluster {
     }
 
     /// A single node with a binary and this spec deployed.
-    pub(super) fn with(yaml: &str) -> Self {
+    pub(crate) fn with(yaml: &str) -> Self {
         let mut solo = Self::new(Node::founder());
         solo.node.deploy(yaml).unwrap();
         solo
     }
 
-    pub(super) fn wait(&mut self, span: Duration) {
+    pub(crate) fn wait(&mut self, span: Duration) {
         let until = self.node.now.mono + span;
         while self.node.now.mono < until {
             self.node.wait(STEP);
@@ -81,7 +84,7 @@ impl SoloCluster {
     }
 
     /// Responds to all ledger requests and records all effects.
-    pub(super) fn settle(&mut self) {
+    pub(crate) fn settle(&mut self) {
         let now = self.node.now;
         if self.is_dark {
             self.leader.beat(now.mono);
@@ -128,7 +131,7 @@ impl SoloCluster {
         for plan in launched {
             self.launched.push(plan.clone());
             let at = self.node.now.wall;
-            let enforced = crate::confinement::Enforced::default();
+            let enforced = narun_core::confinement::Enforced::default();
             self.node.input(Input::Process(ProcessEvent::Launched {
                 run: plan.run,
                 pid: 7,
@@ -180,7 +183,7 @@ impl SoloCluster {
         }
     }
 
-    pub(super) fn apply(&mut self, command: Command) -> crate::ledger::command::Reply {
+    pub(crate) fn apply(&mut self, command: Command) -> narun_ledger::command::Reply {
         self.index += 1;
         let now = self.node.now;
         let at = self.leader.stamp(now.mono, &self.machine);
@@ -188,24 +191,24 @@ impl SoloCluster {
     }
 
     /// Makes a program exit.
-    pub(super) fn end(&mut self, run: RunId, code: i32) {
+    pub(crate) fn end(&mut self, run: RunId, code: i32) {
         let ended = Ended { code: Some(code), signal: None, at: self.node.now.wall, ..Ended::default() };
         self.node.input(Input::Process(ProcessEvent::Exited { run, ended }));
         self.settle();
     }
 
-    pub(super) fn answers_to(&mut self, request: u64) -> Vec<Result<Response, Refusal>> {
+    pub(crate) fn answers_to(&mut self, request: u64) -> Vec<Result<Response, Refusal>> {
         self.node.take(|effect| match effect {
             Effect::Reply { id, response } if *id == request => Some(response.clone()),
             _ => None,
         })
     }
 
-    pub(super) fn account(&self, job: &str) -> Account {
+    pub(crate) fn account(&self, job: &str) -> Account {
         self.machine.account(&JobKey { name: name(job), node: None }).unwrap()
     }
 
-    pub(super) fn problems(&self) -> Vec<String> {
+    pub(crate) fn problems(&self) -> Vec<String> {
         self.node.engine.view().problems.iter().map(|problem| problem.message.clone()).collect()
     }
 }

@@ -1,32 +1,35 @@
 //! Tests with manually driven engines: a single node, and two nodes that exchange messages. Whole clusters are tested
 //! in `tests/netsim/`.
 
-use crate::crdt::admission::Role;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use super::effect::{Effect, RefusalCode, Response, Table};
-use super::input::{Admit, BlobEvent, Deploy, FilesEvent, NetworkEvent, Request};
-use super::view::{InstanceState, RevisionStatus};
-use super::*;
-use crate::blobs::image::Image;
-use crate::capacity::tests::some_capacity;
-use crate::confinement::Enforced;
-use crate::crdt::roster::tests::HashSignatures;
-use crate::exec::plan::{Ended, Kept, LaunchPlan, ProcessEvent};
-use crate::gossip::membership::{Believed, Liveness};
-use crate::gossip::message::Message;
-use crate::ids::BlobHash;
-use crate::node::engine::effect::Committed;
-use crate::spec::ServiceSpec;
+use narun_blobs::event::BlobEvent;
+use narun_core::confinement::Enforced;
+use narun_core::ids::BlobHash;
+use narun_core::image::Image;
+use narun_core::plan::{Ended, Kept, LaunchPlan, ProcessEvent};
+use narun_core::refusal::RefusalCode;
+use narun_core::testing::some_capacity;
+use narun_crdt::admission::Role;
+use narun_crdt::testing::HashSignatures;
+use narun_gossip::event::{Admit, NetworkEvent};
+use narun_gossip::membership::{Believed, Liveness};
+use narun_gossip::message::Message;
+use narun_spec::ServiceSpec;
 
-pub(super) const BINARY: BlobHash = BlobHash([7; 32]);
+use crate::effect::{Committed, Effect, Response, Table};
+use crate::input::{Deploy, FilesEvent, Request};
+use crate::view::{InstanceState, RevisionStatus};
+use crate::*;
+
+pub(crate) const BINARY: BlobHash = BlobHash([7; 32]);
 
 /// An engine with a disk that commits immediately, and the effects that it has emitted.
-pub(super) struct Node {
-    pub(super) engine: Engine,
-    pub(super) stored: Stored,
-    pub(super) now: Now,
+pub(crate) struct Node {
+    pub(crate) engine: Engine,
+    pub(crate) stored: Stored,
+    pub(crate) now: Now,
     effects: VecDeque<Effect>,
     requests: u64,
 }
@@ -57,12 +60,12 @@ fn config(node: u8, welcome: Option<Welcome>) -> EngineConfig {
 }
 
 impl Node {
-    pub(super) fn start(node: u8, welcome: Option<Welcome>, stored: Stored, mono: u64) -> Self {
+    pub(crate) fn start(node: u8, welcome: Option<Welcome>, stored: Stored, mono: u64) -> Self {
         Self::start_with(node, welcome, stored, mono, vec![])
     }
 
     /// Starts a node whose keeper holds `kept`.
-    pub(super) fn start_with(
+    pub(crate) fn start_with(
         node: u8,
         welcome: Option<Welcome>,
         mut stored: Stored,
@@ -79,7 +82,7 @@ impl Node {
     }
 
     /// Removes and returns the effects for which `wanted` returns a value.
-    pub(super) fn take<T>(&mut self, wanted: impl Fn(&Effect) -> Option<T>) -> Vec<T> {
+    pub(crate) fn take<T>(&mut self, wanted: impl Fn(&Effect) -> Option<T>) -> Vec<T> {
         let mut taken = Vec::new();
         self.effects.retain(|effect| match wanted(effect) {
             Some(found) => {
@@ -91,11 +94,11 @@ impl Node {
         taken
     }
 
-    pub(super) fn founder() -> Self {
+    pub(crate) fn founder() -> Self {
         Self::start(1, None, Stored::new(), 0)
     }
 
-    pub(super) fn input(&mut self, input: Input) {
+    pub(crate) fn input(&mut self, input: Input) {
         let turn = self.engine.handle(self.now, vec![input]);
         self.effects.extend(turn.now);
         let mut pending = turn.pending;
@@ -108,7 +111,7 @@ impl Node {
         self.effects.extend(pending.release(&Committed::after_sync()));
     }
 
-    pub(super) fn wait(&mut self, span: Duration) {
+    pub(crate) fn wait(&mut self, span: Duration) {
         let end = self.now.mono + span;
         loop {
             let next = self.engine.next_deadline().min(end).max(self.now.mono);
@@ -122,12 +125,12 @@ impl Node {
     }
 
     /// Advances time in one jump, as on a host that was suspended.
-    pub(super) fn jump(&mut self, span: Duration) {
+    pub(crate) fn jump(&mut self, span: Duration) {
         self.now = Now { mono: self.now.mono + span, wall: self.now.wall.plus(span) };
         self.input(Input::Tick);
     }
 
-    pub(super) fn request(&mut self, request: Request) -> Result<Response, effect::Refusal> {
+    pub(crate) fn request(&mut self, request: Request) -> Result<Response, effect::Refusal> {
         self.requests += 1;
         let id = self.requests;
         self.input(Input::Request { id, request });
@@ -138,7 +141,7 @@ impl Node {
         }
     }
 
-    pub(super) fn deploy(&mut self, yaml: &str) -> Result<Response, effect::Refusal> {
+    pub(crate) fn deploy(&mut self, yaml: &str) -> Result<Response, effect::Refusal> {
         self.input(Input::Blob(BlobEvent::Stored(BINARY, 100)));
         let image =
             Image { platform: Platform::new("linux", "amd64"), hash: BINARY, size: 100, file_name: "app".into() };
@@ -157,12 +160,12 @@ impl Node {
 
     /// Carries out the engine's requests to the store and the keeper until there are none. Returns the launches.
     /// Messages stay queued.
-    pub(super) fn obey(&mut self) -> Vec<LaunchPlan> {
+    pub(crate) fn obey(&mut self) -> Vec<LaunchPlan> {
         self.obey_keeping(|_| false)
     }
 
     /// Like `obey`, but leaves the effects selected by `is_kept` queued.
-    pub(super) fn obey_keeping(&mut self, is_kept: impl Fn(&Effect) -> bool) -> Vec<LaunchPlan> {
+    pub(crate) fn obey_keeping(&mut self, is_kept: impl Fn(&Effect) -> bool) -> Vec<LaunchPlan> {
         let (mut launched, mut to_send) = (Vec::new(), Vec::new());
         while let Some(effect) = self.effects.pop_front() {
             match effect {
@@ -194,7 +197,7 @@ impl Node {
         launched
     }
 
-    pub(super) fn states(&self) -> Vec<(String, InstanceState)> {
+    pub(crate) fn states(&self) -> Vec<(String, InstanceState)> {
         let view = self.engine.view();
         view.instances.iter().map(|one| (format!("{}-{}", one.service, one.index), one.state)).collect()
     }
@@ -328,7 +331,7 @@ fn a_restarted_node_finds_its_instances_again() {
     let kept: Vec<_> = plans
         .iter()
         .zip(0..)
-        .map(|(plan, n)| crate::exec::plan::Kept {
+        .map(|(plan, n)| narun_core::plan::Kept {
             plan: plan.clone(),
             pid: 100 + n,
             started_at: Wall(5),
@@ -359,7 +362,7 @@ fn a_restarted_node_finds_its_instances_again() {
 }
 
 /// Delivers messages between two nodes until there are none.
-pub(super) fn exchange(a: &mut Node, b: &mut Node) {
+pub(crate) fn exchange(a: &mut Node, b: &mut Node) {
     let mut quiet = 0;
     while quiet < 2 {
         let from_a = take_messages(a, b.engine.me);
@@ -386,7 +389,7 @@ fn take_messages(node: &mut Node, to: NodeKey) -> Vec<Vec<u8>> {
     messages
 }
 
-pub(super) fn two_nodes() -> (Node, Node) {
+pub(crate) fn two_nodes() -> (Node, Node) {
     let mut a = Node::founder();
     let request = Request::CreateTicket { ttl: Duration::from_secs(60), uses: 1, role: Role::MEMBER, secret: [5; 32] };
     let Ok(Response::Ticket(ticket)) = a.request(request) else { panic!("no ticket") };
@@ -410,7 +413,7 @@ pub(super) fn two_nodes() -> (Node, Node) {
 }
 
 /// Connects two nodes and delivers their messages.
-pub(super) fn connect(a: &mut Node, b: &mut Node) {
+pub(crate) fn connect(a: &mut Node, b: &mut Node) {
     let (one, two) = (a.engine.me, b.engine.me);
     a.input(Input::Network(NetworkEvent::Connected(two)));
     b.input(Input::Network(NetworkEvent::Connected(one)));
@@ -493,12 +496,12 @@ fn acknowledgements_are_counted_and_missing_ones_are_told() {
 #[test]
 fn a_forged_record_is_counted_against_its_sender() {
     let (mut a, b) = two_nodes();
-    let mut signed = b.engine.roster.signed(&NodeKey([2; 32]), &crate::crdt::roster::Subject::facts()).unwrap().clone();
-    let mut record: crate::crdt::roster::Record = minicbor::decode(&signed.body).unwrap();
+    let mut signed = b.engine.roster.signed(&NodeKey([2; 32]), &narun_crdt::roster::Subject::facts()).unwrap().clone();
+    let mut record: narun_crdt::roster::Record = minicbor::decode(&signed.body).unwrap();
     record.stamp.version += 10;
     signed.body = minicbor::to_vec(&record).unwrap();
-    let news = crate::gossip::message::News::Record(signed).encode();
-    let bytes = crate::gossip::message::Message::News { news, acknowledge: false }.encode();
+    let news = narun_gossip::message::News::Record(signed).encode();
+    let bytes = narun_gossip::message::Message::News { news, acknowledge: false }.encode();
     a.input(Input::Network(NetworkEvent::Message { from: NodeKey([2; 32]), bytes }));
     let view = a.engine.view();
     assert!(view.problems.iter().any(|problem| problem.subject == "n2" && problem.message.contains("tampered")));
@@ -506,7 +509,7 @@ fn a_forged_record_is_counted_against_its_sender() {
 
 #[test]
 fn what_an_earlier_life_said_of_its_connections_is_taken_back() {
-    use crate::crdt::roster::{Links, Record, Roster, Stamp, Subject};
+    use narun_crdt::roster::{Links, Record, Roster, Stamp, Subject};
 
     let (mut a, b) = two_nodes();
     let (me, other) = (a.engine.me, b.engine.me);
@@ -514,23 +517,23 @@ fn what_an_earlier_life_said_of_its_connections_is_taken_back() {
     let earlier = Stamp { boot: a.engine.boot_before, version: 9 };
     let signatures = a.engine.config.signatures.clone();
     let signed = Roster::default().write(&*signatures, Subject::links(), earlier, Some(&missing)).unwrap();
-    let news = crate::gossip::message::News::Record(signed).encode();
-    let bytes = crate::gossip::message::Message::News { news, acknowledge: false }.encode();
+    let news = narun_gossip::message::News::Record(signed).encode();
+    let bytes = narun_gossip::message::Message::News { news, acknowledge: false }.encode();
     a.input(Input::Network(NetworkEvent::Message { from: other, bytes }));
     let said: Record = minicbor::decode(&a.engine.roster.signed(&me, &Subject::links()).unwrap().body).unwrap();
     assert!(said.content.is_empty() && said.stamp.boot == a.engine.boot, "{said:?}");
 }
 
 /// Makes `a` learn that `b` runs this version.
-pub(super) fn hear_version(a: &mut Node, b: &Node, version: &str) {
-    use crate::crdt::roster::{Facts, Roster, Stamp, Subject};
+pub(crate) fn hear_version(a: &mut Node, b: &Node, version: &str) {
+    use narun_crdt::roster::{Facts, Roster, Stamp, Subject};
 
     let facts = Facts { version: version.into(), ..b.engine.facts() };
     let stamp = Stamp { boot: b.engine.boot, version: 1_000 };
     let signatures = b.engine.config.signatures.clone();
     let signed = Roster::default().write(&*signatures, Subject::facts(), stamp, Some(&facts)).unwrap();
-    let news = crate::gossip::message::News::Record(signed).encode();
-    let bytes = crate::gossip::message::Message::News { news, acknowledge: false }.encode();
+    let news = narun_gossip::message::News::Record(signed).encode();
+    let bytes = narun_gossip::message::Message::News { news, acknowledge: false }.encode();
     a.input(Input::Network(NetworkEvent::Message { from: b.engine.me, bytes }));
 }
 
@@ -585,7 +588,7 @@ fn histories_and_tombstones_end_when_all_have_agreed_for_long() {
     for tag in 0..120 {
         node.deploy(&format!("{{name: web, tag: v{tag}}}")).unwrap();
     }
-    let web = crate::crdt::catalog::DocKey::service(&ServiceName::new("web").unwrap());
+    let web = narun_crdt::catalog::DocKey::service(&ServiceName::new("web").unwrap());
     for _ in 0..2 {
         node.jump(2 * minute);
     }
@@ -689,7 +692,7 @@ fn a_node_that_was_set_back_speaks_on_above_what_members_know() {
     b.obey();
     exchange(&mut a, &mut b);
     assert_eq!(a.engine.roots(), b.engine.roots());
-    let stands = |node: &Node| node.engine.view().nodes.iter().all(|one| one.status == super::view::NodeStatus::Alive);
+    let stands = |node: &Node| node.engine.view().nodes.iter().all(|one| one.status == crate::view::NodeStatus::Alive);
     assert!(stands(&a) && stands(&b), "{:?}", a.engine.view().nodes);
 }
 

@@ -5,19 +5,19 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use crate::blobs::image::Image;
-use crate::capacity::Capacity;
-use crate::confinement::Enforced;
-use crate::crdt::access::Token;
-use crate::crdt::admission::Role;
-use crate::crdt::roster::{Deed, PendingRevision};
-use crate::crdt::shared_file::Content;
-use crate::crdt::workflow_file::WorkflowFile;
-use crate::exec::ports::GivenPort;
-use crate::ids::{BlobHash, ClusterId, FileName, NodeKey, NodeName, RunId, SecretName, ServiceName, VolumeId};
-use crate::ledger::run::Run;
-use crate::spec::ServiceSpec;
-use crate::time::Wall;
+use narun_core::capacity::Capacity;
+use narun_core::confinement::Enforced;
+use narun_core::ids::{BlobHash, ClusterId, FileName, NodeKey, NodeName, RunId, SecretName, ServiceName, VolumeId};
+use narun_core::image::Image;
+use narun_core::ports::GivenPort;
+use narun_core::time::Wall;
+use narun_crdt::access::Token;
+use narun_crdt::admission::Role;
+use narun_crdt::roster::{Deed, PendingRevision};
+use narun_crdt::shared_file::Content;
+use narun_crdt::workflow_file::WorkflowFile;
+use narun_ledger::run::Run;
+use narun_spec::ServiceSpec;
 
 /// A snapshot of everything that can be read from a node.
 #[derive(Clone, Debug, Default)]
@@ -320,7 +320,7 @@ pub struct InstanceView {
     /// How often the instance was restarted after exiting by itself, since its revision first started on that node.
     pub restarts: u32,
     /// How the last run exited, if one has.
-    pub exit: Option<crate::exec::plan::Ended>,
+    pub exit: Option<narun_core::plan::Ended>,
     /// Why the instance is not running, if something failed.
     pub error: Option<String>,
     /// When the next attempt is due, during a backoff.

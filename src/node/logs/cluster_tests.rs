@@ -11,18 +11,19 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::AbortHandle;
 use tokio_util::sync::CancellationToken;
 
+use narun_core::ids::{NodeKey, NodeName, RunId};
+use narun_core::layout::Layout;
+use narun_core::refusal::RefusalCode;
+use narun_core::time::Wall;
+use narun_engine::view::{NodeStatus, NodeView, View};
+use narun_exec::logs::Stream as Kept;
+use narun_exec::logs::writer::LogWriter;
+
 use super::disk::DiskLogs;
 use super::gather::Gather;
 use super::serve::LogServer;
 use super::{Duplex, LocalLogs, LogItem, LogPeers, LogQuery, Stream, parse_instance};
-use crate::exec::logs::Stream as Kept;
-use crate::exec::logs::writer::LogWriter;
-use crate::ids::{NodeKey, NodeName, RunId};
-use crate::node::engine::effect::RefusalCode;
-use crate::node::engine::view::{NodeStatus, NodeView, View};
-use crate::node::handle::NodeHandle;
-use crate::node::layout::Layout;
-use crate::time::Wall;
+use crate::handle::NodeHandle;
 
 /// The timeout for everything here, reached only on failure.
 const WITHIN: Duration = Duration::from_secs(30);
@@ -81,7 +82,7 @@ fn member(index: usize, status: NodeStatus) -> NodeView {
         status,
         since: Wall(0),
         is_me: index == 0,
-        role: crate::crdt::admission::Role::MEMBER,
+        role: narun_crdt::admission::Role::MEMBER,
         os: None,
         arch: None,
         version: None,

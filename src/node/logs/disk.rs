@@ -6,9 +6,9 @@ use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 
-use crate::exec::logs as kept;
-use crate::ids::InstanceId;
-use crate::node::layout::Layout;
+use narun_core::ids::InstanceId;
+use narun_core::layout::Layout;
+use narun_exec::logs as kept;
 
 use super::{LocalItem, LocalLine, LocalLogs, Start, Stream, parse_instance};
 

@@ -14,16 +14,16 @@ use futures::stream::BoxStream;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
-use crate::ids::{NodeKey, NodeName};
-use crate::node::engine::effect::{Refusal, RefusalCode};
-use crate::node::engine::view::{NodeStatus, View};
-use crate::node::handle::NodeHandle;
+use narun_core::ids::{NodeKey, NodeName};
+use narun_core::refusal::{Refusal, RefusalCode};
+use narun_engine::view::{NodeStatus, View};
 
 use super::heard::Heard;
 use super::local::{Gone, history, received};
 use super::serve::{StreamError, ask, read_frame};
 use super::wire::{Frame, Question};
 use super::{ITEMS_MAX, LocalLogs, LogItem, LogPeers, LogQuery, TAIL_MAX, local};
+use crate::handle::NodeHandle;
 
 /// How long a member may take to open a stream. Sized for a dial over a slow link.
 const OPEN_WITHIN: Duration = Duration::from_secs(5);

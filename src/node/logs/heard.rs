@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::ids::{InstanceId, RunId};
+use narun_core::ids::{InstanceId, RunId};
 
 use super::wire::Position;
 use super::{LogItem, Stream};

@@ -11,8 +11,8 @@ use futures::StreamExt;
 use futures::stream::BoxStream;
 use tokio::sync::mpsc;
 
-use crate::exec::logs::LINE_LEN_MAX;
-use crate::ids::{InstanceId, NodeName, RunId};
+use narun_core::ids::{InstanceId, NodeName, RunId};
+use narun_exec::logs::LINE_LEN_MAX;
 
 use super::merge::{Merge, Next};
 use super::wire::Question;

@@ -90,9 +90,10 @@ mod tests {
 
     use proptest::prelude::*;
 
+    use narun_core::ids::{InstanceId, NodeName, RunId, ServiceName};
+
     use super::super::{LocalLine, Stream};
     use super::*;
-    use crate::ids::{InstanceId, NodeName, RunId, ServiceName};
 
     fn record(source: usize, seq: u64, at_ns: u64) -> LogRecord {
         LogRecord {

@@ -21,7 +21,7 @@ use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use tokio::io::{AsyncRead, AsyncWrite};
 
-use crate::ids::{InstanceId, NodeKey, NodeName, RunId, ServiceName, job_digits};
+use narun_core::ids::{InstanceId, NodeKey, NodeName, RunId, ServiceName, job_digits};
 
 /// How many items may be queued between a log reader and its consumer: enough that neither waits on every line, and few
 /// enough that lines of maximum length take only a few megabytes.
@@ -133,7 +133,7 @@ impl LogQuery {
 const RUN_DIGITS: usize = 24;
 
 /// Whether `digits` is a prefix of the run, or of the cron run that this attempt belongs to.
-pub(crate) fn is_of_run(run: RunId, digits: &str) -> bool {
+pub fn is_of_run(run: RunId, digits: &str) -> bool {
     let digits = digits.get(..RUN_DIGITS).unwrap_or(digits);
     run.to_string().starts_with(digits)
 }

@@ -9,7 +9,7 @@ use futures::StreamExt;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::sync::Semaphore;
 
-use crate::ids::NodeName;
+use narun_core::ids::NodeName;
 
 use super::wire::{self, Frame, Question, WireError};
 use super::{Duplex, LocalLogs, local};
@@ -90,7 +90,7 @@ async fn serve(
 }
 
 /// Reads one frame.
-pub(in crate::node) async fn read_frame<T: for<'b> minicbor::Decode<'b, ()>>(
+pub(crate) async fn read_frame<T: for<'b> minicbor::Decode<'b, ()>>(
     stream: &mut (impl AsyncRead + Unpin),
 ) -> Result<T, StreamError> {
     let mut header = [0; 4];

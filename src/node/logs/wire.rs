@@ -3,7 +3,7 @@
 //! Every frame is a length (four bytes, big-endian) and a CBOR value. A response that stops without [`Frame::End`] was
 //! interrupted, and the client resumes from the last positions that it received.
 
-use crate::ids::InstanceId;
+use narun_core::ids::InstanceId;
 
 use super::{LogItem, LogQuery};
 
@@ -89,9 +89,10 @@ pub fn decode<T: for<'b> minicbor::Decode<'b, ()>>(body: &[u8]) -> Result<T, Wir
 mod tests {
     use proptest::prelude::*;
 
+    use narun_core::ids::{NodeName, RunId, ServiceName};
+
     use super::super::{LocalLine, LogRecord, Stream};
     use super::*;
-    use crate::ids::{NodeName, RunId, ServiceName};
 
     fn instance() -> InstanceId {
         InstanceId { service: ServiceName::new("web").unwrap(), index: 2 }

@@ -14,15 +14,15 @@ use futures::future::BoxFuture;
 use futures::stream::{self, BoxStream, StreamExt};
 use tokio::io::{AsyncWriteExt, ReadHalf, WriteHalf};
 
-use crate::exec::logs::Stream;
-use crate::exec::logs::events::{From, LogEvent};
-use crate::exec::terminal::Size;
-use crate::ids::{InstanceId, NodeKey};
-use crate::ledger::task::TaskBody;
+use narun_core::ids::{InstanceId, NodeKey};
+use narun_core::terminal::Size;
+use narun_exec::logs::Stream;
+use narun_exec::logs::events::{From, LogEvent};
+use narun_ledger::job::TaskBody;
 
-use super::logs::Duplex;
-use super::logs::serve::read_frame;
-use super::logs::wire::encode;
+use crate::logs::Duplex;
+use crate::logs::serve::read_frame;
+use crate::logs::wire::encode;
 
 /// The request that opens a session.
 #[derive(Clone, PartialEq, Eq, Debug, minicbor::Encode, minicbor::Decode)]

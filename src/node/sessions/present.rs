@@ -6,8 +6,8 @@
 
 use std::collections::BTreeMap;
 
-use crate::exec::terminal::Size;
-use crate::ids::InstanceId;
+use narun_core::ids::InstanceId;
+use narun_core::terminal::Size;
 
 /// The clients attached to the terminals of this node's jobs.
 #[derive(Debug, Default)]
@@ -93,8 +93,9 @@ fn is_report(keys: &[u8]) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use narun_core::ids::ServiceName;
+
     use super::*;
-    use crate::ids::ServiceName;
 
     #[test]
     fn one_terminal_answers_and_gives_the_size() {

@@ -11,24 +11,24 @@ use tokio::sync::{Semaphore, oneshot};
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 
-use crate::exec::ends::End;
-use crate::exec::keeper::client::{Beside, KeeperClient};
-use crate::exec::logs::Stream as Output;
-use crate::exec::logs::events::{LogEvent, What, events};
-use crate::exec::logs::growth::Growth;
-use crate::exec::logs::happened::Happened;
-use crate::exec::plan::Ended;
-use crate::exec::terminal;
-use crate::ids::{InstanceId, RunId};
-use crate::node::engine::effect::Response;
-use crate::node::engine::input::{Exec, Request};
-use crate::node::handle::NodeHandle;
-use crate::node::layout::Layout;
-use crate::node::logs::serve::{StreamError, read_frame};
-use crate::node::logs::wire::encode;
+use narun_core::ids::{InstanceId, RunId};
+use narun_core::layout::Layout;
+use narun_core::plan::Ended;
+use narun_engine::effect::Response;
+use narun_engine::input::{Exec, Request};
+use narun_exec::ends::End;
+use narun_exec::keeper::client::{Beside, KeeperClient};
+use narun_exec::logs::Stream as Output;
+use narun_exec::logs::events::{LogEvent, What, events};
+use narun_exec::logs::growth::Growth;
+use narun_exec::logs::happened::Happened;
+use narun_exec::terminal;
 
 use super::present::Present;
 use super::{Answer, Question, Typed};
+use crate::handle::NodeHandle;
+use crate::logs::serve::{StreamError, read_frame};
+use crate::logs::wire::encode;
 
 /// How long a client may take to send its request.
 const QUESTION_WITHIN: Duration = Duration::from_secs(5);
@@ -157,7 +157,10 @@ impl SessionServer {
                 (Input::Pipe(Some(stdin.clone())), outputs)
             }
             _ => {
-                return Ok(Answer::Refused("the keeper did not return the command's input and output".to_owned(), None));
+                return Ok(Answer::Refused(
+                    "the keeper did not return the command's input and output".to_owned(),
+                    None,
+                ));
             }
         };
         // The input is closed only once all references to it are dropped.

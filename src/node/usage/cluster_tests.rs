@@ -7,18 +7,19 @@ use futures::future::BoxFuture;
 use tokio::io::DuplexStream;
 use tokio::sync::{mpsc, watch};
 
+use narun_core::confinement::Enforced;
+use narun_core::ids::{NodeKey, NodeName, RunId, ServiceName};
+use narun_core::layout::Layout;
+use narun_core::time::Wall;
+use narun_engine::view::{InstanceState, InstanceView, NodeStatus, NodeView, View};
+
 use super::disk::DiskUse;
 use super::gather::UsageGather;
 use super::past::Past;
 use super::serve::UsageServer;
 use super::{Known, ServiceUsage, UsagePeers};
-use crate::confinement::Enforced;
-use crate::ids::{NodeKey, NodeName, RunId, ServiceName};
-use crate::node::engine::view::{InstanceState, InstanceView, NodeStatus, NodeView, View};
-use crate::node::handle::NodeHandle;
-use crate::node::layout::Layout;
-use crate::node::logs::Duplex;
-use crate::time::Wall;
+use crate::handle::NodeHandle;
+use crate::logs::Duplex;
 
 /// The behaviour of the other end of a connection.
 #[derive(Clone)]
@@ -70,7 +71,7 @@ fn view(of: u8) -> View {
         status: if index == 4 { NodeStatus::Down } else { NodeStatus::Alive },
         since: Wall(0),
         is_me: index == of,
-        role: crate::crdt::admission::Role::MEMBER,
+        role: narun_crdt::admission::Role::MEMBER,
         os: None,
         arch: None,
         version: None,

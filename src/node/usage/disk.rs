@@ -9,10 +9,10 @@ use std::time::{Duration, Instant};
 
 use tokio::time::timeout;
 
-use crate::folders::quota::{self, Quota};
-use crate::folders::remove::size;
-use crate::ids::{InstanceId, VolumeId};
-use crate::node::layout::Layout;
+use narun_core::ids::{InstanceId, VolumeId};
+use narun_core::layout::Layout;
+use narun_folders::quota::{self, Quota};
+use narun_folders::remove::size;
 
 /// How long a measurement is cached.
 const GOOD_FOR: Duration = Duration::from_secs(10 * 60);
@@ -104,8 +104,9 @@ impl DiskUse {
 
 #[cfg(test)]
 mod tests {
+    use narun_core::ids::ServiceName;
+
     use super::*;
-    use crate::ids::ServiceName;
 
     #[tokio::test]
     async fn an_instance_is_measured_once_in_a_while() {

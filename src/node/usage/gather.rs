@@ -12,16 +12,16 @@ use futures::future::BoxFuture;
 use tokio::io::AsyncWriteExt;
 use tokio::time::{Instant, timeout_at};
 
-use crate::exec::usage::Usage;
-use crate::ids::{InstanceId, NodeKey, NodeName, ServiceName};
-use crate::node::engine::view::{NodeStatus, View};
-use crate::node::handle::NodeHandle;
-use crate::node::logs::serve::read_frame;
-use crate::node::logs::wire::encode;
+use narun_core::ids::{InstanceId, NodeKey, NodeName, ServiceName};
+use narun_engine::view::{NodeStatus, View};
+use narun_exec::usage::Usage;
 
 use super::past::merged;
 use super::wire::{Answer, Question};
 use super::{Known, ServiceUsage, UsagePeers, local};
+use crate::handle::NodeHandle;
+use crate::logs::serve::read_frame;
+use crate::logs::wire::encode;
 
 /// How long all nodes have to respond. A user is waiting.
 const ANSWERS_WITHIN: Duration = Duration::from_secs(2);

@@ -1,9 +1,9 @@
 //! The resource usage of this node's instances and volumes. Shell.
 
-use crate::exec::cgroup::Reader;
-use crate::exec::usage::Usage;
-use crate::ids::{InstanceId, RunId, ServiceName, VolumeId};
-use crate::node::engine::view::View;
+use narun_core::ids::{InstanceId, RunId, ServiceName, VolumeId};
+use narun_engine::view::View;
+use narun_exec::cgroup::Reader;
+use narun_exec::usage::Usage;
 
 use super::disk::Room;
 use super::wire::{Answer, INSTANCES_MAX, VOLUMES_MAX};

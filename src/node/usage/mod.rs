@@ -17,10 +17,10 @@ mod cluster_tests;
 
 use futures::future::BoxFuture;
 
-use crate::exec::usage::Usage;
-use crate::ids::{NodeKey, NodeName, RunId, VolumeId};
+use narun_core::ids::{NodeKey, NodeName, RunId, VolumeId};
+use narun_exec::usage::Usage;
 
-use super::logs::Duplex;
+use crate::logs::Duplex;
 use disk::DiskUse;
 use past::{Past, Sample};
 

@@ -7,13 +7,13 @@ use std::time::Duration;
 
 use tokio::time::{MissedTickBehavior, interval};
 
-use crate::exec::usage::Usage;
-use crate::ids::{InstanceId, ServiceName};
-use crate::node::clock::SystemClock;
-use crate::node::handle::NodeHandle;
-use crate::node::shells::Clock;
+use narun_core::ids::{InstanceId, ServiceName};
+use narun_exec::usage::Usage;
 
 use super::local;
+use crate::clock::SystemClock;
+use crate::handle::NodeHandle;
+use crate::shells::Clock;
 
 /// The sampling interval.
 const EVERY: Duration = Duration::from_secs(60);

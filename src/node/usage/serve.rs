@@ -7,12 +7,11 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::sync::Semaphore;
 
-use crate::node::handle::NodeHandle;
-use crate::node::logs::serve::{StreamError, read_frame};
-use crate::node::logs::wire::encode;
-
 use super::wire::Question;
 use super::{Known, local};
+use crate::handle::NodeHandle;
+use crate::logs::serve::{StreamError, read_frame};
+use crate::logs::wire::encode;
 
 /// The timeout for a whole request and its response. Longer than any client waits.
 const ANSWER_WITHIN: Duration = Duration::from_secs(5);

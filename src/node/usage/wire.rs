@@ -2,9 +2,10 @@
 //!
 //! Framed like the log protocol: a length (four bytes, big-endian) and a CBOR value.
 
+use narun_core::ids::ServiceName;
+
 use super::past::Sample;
 use super::{InstanceUsage, VolumeUsage};
-use crate::ids::ServiceName;
 
 /// The protocol's name on a connection between members.
 pub const PROTOCOL: &str = "/narun/usage/1";
@@ -43,10 +44,11 @@ pub struct Answer {
 
 #[cfg(test)]
 mod tests {
+    use narun_core::ids::{InstanceId, RunId, VolumeId, VolumeName};
+    use narun_exec::usage::{Pressure, Usage};
+
     use super::*;
-    use crate::exec::usage::{Pressure, Usage};
-    use crate::ids::{InstanceId, RunId, VolumeId, VolumeName};
-    use crate::node::logs::wire::{FRAME_LEN_MAX, encode};
+    use crate::logs::wire::{FRAME_LEN_MAX, encode};
 
     #[test]
     fn the_largest_answer_fits_a_frame() {

@@ -1,7 +1,8 @@
 //! Mach-O: macOS, thin (one platform) and fat (several). Numbers from `mach-o/loader.h` and `mach-o/fat.h`. Pure.
 
+use narun_core::platform::Platform;
+
 use super::{Detected, Endian, Head, PlatformError};
-use crate::platform::Platform;
 
 /// Maximum number of slices in a fat file. A Java class has the same magic, and has its version, 45 or more, where a
 /// fat file has its count. No fat file comes close to that.

@@ -1,8 +1,9 @@
 //! Scripts: the `#!` line as the kernel reads it, execve(2). Pure.
 
+use narun_core::platform::Platform;
+
 use super::{Detected, PlatformError};
-use crate::platform::Platform;
-use crate::spec::tree::shortened;
+use crate::tree::shortened;
 
 /// How many bytes the kernel reads for the `#!` line (BINPRM_BUF_SIZE), including the `#!`.
 const LINE_LEN_MAX: usize = 256;

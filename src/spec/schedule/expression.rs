@@ -10,7 +10,7 @@ use croner::CronPattern;
 use super::calendar::{Calendar, Numbers};
 use super::dates::{self, Dates, DaysOfMonth};
 use super::{PERIOD_SECONDS_MAX, ScheduleError, foreign, hashed};
-use crate::spec::tree::shortened;
+use crate::tree::shortened;
 
 /// One of the six fields.
 struct Part {

@@ -4,7 +4,7 @@
 
 use super::ScheduleError;
 use super::expression::WEEKDAYS;
-use crate::spec::tree::shortened;
+use crate::tree::shortened;
 
 /// The shorthands of systemd.time(7), whose weeks start on Monday.
 const CALENDAR_WORDS: [(&str, &str); 9] = [

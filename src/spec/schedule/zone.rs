@@ -13,7 +13,7 @@ use chrono::{DateTime, FixedOffset, SecondsFormat, Utc};
 use tz::TimeZone;
 
 use super::{ScheduleError, names};
-use crate::spec::tree::shortened;
+use crate::tree::shortened;
 
 /// A bound on all UTC offsets since 1970, in seconds. Current offsets range from -12 h to +14 h.
 pub(super) const OFFSET_MAX: i64 = 16 * 3_600;

@@ -1,11 +1,11 @@
 //! The manual names every field that a specification can have.
 
-use crate::spec::fields::{FIELDS, Field, NOT_YET, Shape};
+use crate::fields::{FIELDS, Field, NOT_YET, Shape};
 
 const PAGES: [&str; 3] = [
-    include_str!("../../../docs/specification.md"),
-    include_str!("../../../docs/cron.md"),
-    include_str!("../../../docs/jobs.md"),
+    include_str!("../../../docs/reference/specification.md"),
+    include_str!("../../../docs/guides/schedules.md"),
+    include_str!("../../../docs/guides/jobs.md"),
 ];
 
 /// Collects the names of fields, and of the nested fields that this version implements.
@@ -33,5 +33,8 @@ fn every_field_is_in_the_manual() {
     let mut fields = Vec::new();
     names(FIELDS, "", &mut fields);
     let missing: Vec<_> = fields.into_iter().filter(|name| !words.contains(name)).collect();
-    assert!(missing.is_empty(), "not in docs/specification.md, docs/cron.md or docs/jobs.md: {missing:?}");
+    assert!(
+        missing.is_empty(),
+        "not in docs/reference/specification.md, docs/guides/schedules.md or docs/guides/jobs.md: {missing:?}"
+    );
 }

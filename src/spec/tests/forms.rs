@@ -1,17 +1,18 @@
 use proptest::prelude::*;
 
-use super::{parsed, refused};
-use crate::capacity::CgroupLayout;
-use crate::confinement::{
+use narun_core::capacity::CgroupLayout;
+use narun_core::confinement::{
     Capabilities, Confinement, Group, Landlock, Limits, LocalPort, Modes, Namespaces, Network, PathRule, Protocol,
     Reach,
 };
-use crate::ids::{FileName, NodeName, SecretName, ServiceName, VolumeName};
-use crate::spec::execution::SIGNALS;
-use crate::spec::fields::{FIELDS, Field, Shape};
-use crate::spec::schedule::Zone;
-use crate::spec::tree::Node;
-use crate::spec::{
+use narun_core::ids::{FileName, NodeName, SecretName, ServiceName, VolumeName};
+
+use super::{parsed, refused};
+use crate::execution::SIGNALS;
+use crate::fields::{FIELDS, Field, Shape};
+use crate::schedule::Zone;
+use crate::tree::Node;
+use crate::{
     CatchUp, Concurrency, Constraints, CronPolicy, CronScope, CronSpec, EnvVar, Health, ListenSocket, Metrics, Mount,
     NamedPlace, OnChange, OnNodeLoss, Place, Placement, Port, Probe, Restart, RunMode, SECONDS_MAX, ServiceSpec,
     Source, StoredError, Supervision, Timing, Updates, Volume, WRITTEN_LEN_MAX, json_schema,

@@ -7,7 +7,7 @@ mod refused;
 mod taken;
 mod text;
 
-use super::{Mistakes, ServiceSpec};
+use crate::{Mistakes, ServiceSpec};
 
 /// Parses `text`, which must be valid.
 fn parsed(text: &str) -> ServiceSpec {

@@ -1,6 +1,7 @@
+use narun_core::ids::NodeName;
+
 use super::{parsed, refused};
-use crate::ids::NodeName;
-use crate::spec::{Flags, ServiceSpec};
+use crate::{Flags, ServiceSpec};
 
 /// Asserts that a service with `lines` after its name and tag is rejected with exactly this one error.
 fn one_mistake(lines: &str, expected: &str) {
@@ -580,11 +581,11 @@ fn weekdays_that_are_counted_in_two_ways_are_refused() {
 
 #[test]
 fn an_empty_schedule_on_the_command_line_makes_no_service() {
-    let flags = crate::spec::Flags {
+    let flags = crate::Flags {
         name: Some("a".into()),
         tag: Some("v1".into()),
         cron_schedule: Some(String::new()),
-        ..crate::spec::Flags::default()
+        ..crate::Flags::default()
     };
     let mistakes = ServiceSpec::from_flags(&flags).unwrap_err().to_string();
     assert!(mistakes.contains("--cron-schedule"), "{mistakes}");

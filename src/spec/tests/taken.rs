@@ -1,8 +1,9 @@
+use narun_core::capacity::CgroupLayout;
+use narun_core::ids::NodeName;
+
 use super::parsed;
-use crate::capacity::CgroupLayout;
-use crate::ids::NodeName;
-use crate::spec::schedule::Zone;
-use crate::spec::{
+use crate::schedule::Zone;
+use crate::{
     CatchUp, Concurrency, Constraints, CronPolicy, CronScope, CronSpec, EnvVar, Flags, NamedPlace, OnNodeLoss, Place,
     Placement, RunMode, ServiceSpec,
 };

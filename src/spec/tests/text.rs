@@ -1,5 +1,5 @@
 use super::{parsed, refused};
-use crate::spec::WRITTEN_LEN_MAX;
+use crate::WRITTEN_LEN_MAX;
 
 #[test]
 fn what_is_no_map_of_fields_is_refused_whole() {

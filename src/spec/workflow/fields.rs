@@ -1,8 +1,7 @@
 //! The fields of a workflow file. Pure.
 
-use crate::spec::fields::{Absent, FIELDS, Field, RETRIES_MAX, Shape, field};
-use crate::spec::words;
-
+use crate::fields::{Absent, FIELDS, Field, RETRIES_MAX, Shape, field};
+use crate::words;
 use Absent::{Empty, Flag as Otherwise, Refused, Unlike, Whole as Number};
 use Shape::{Flag, Own, Text, Whole};
 
@@ -157,10 +156,10 @@ const SHARED: [&str; 30] = [
 ];
 
 /// A duration. Empty means omitted.
-const DURATION: crate::spec::fields::TextRule = crate::spec::fields::TextRule {
+const DURATION: crate::fields::TextRule = crate::fields::TextRule {
     len_max: 32,
     pattern: Some("^([0-9]+(ms|s|m|h|d)?)*$"),
-    check: |text| if text.is_empty() { Ok(()) } else { crate::time::duration(text).map(drop) },
+    check: |text| if text.is_empty() { Ok(()) } else { narun_core::time::duration(text).map(drop) },
 };
 
 const INPUTS_SCHEMA: &str =

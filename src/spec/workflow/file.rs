@@ -8,19 +8,20 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Value, json};
 
+use narun_core::ids::ServiceName;
+
 use self::inputs::variable_name;
 use super::expression::{self, Expression};
 use super::fields::{TOP, is_shared, of_steps};
 use super::graph::Link;
 use super::recipe::{LAST_SCRIPT_SECONDS, Recipe};
 use super::{Input, STEP_COMMAND, STEP_PROGRAM, Step, Work, Workflow, triggers};
-use crate::ids::ServiceName;
-use crate::spec::check::{self, joined, plain};
-use crate::spec::execution::{Supervision, signal_number};
-use crate::spec::fields::Field;
-use crate::spec::mistake::{MISTAKES_MAX, Mistake, Mistakes};
-use crate::spec::tree::{self, Fields, Node, shortened};
-use crate::spec::{ServiceSpec, schema};
+use crate::check::{self, joined, plain};
+use crate::execution::{Supervision, signal_number};
+use crate::fields::Field;
+use crate::mistake::{MISTAKES_MAX, Mistake, Mistakes};
+use crate::tree::{self, Fields, Node, shortened};
+use crate::{ServiceSpec, schema};
 
 /// Maximum number of steps in a workflow, counting each matrix combination.
 pub const STEPS_MAX: usize = 1_000;
@@ -380,7 +381,7 @@ impl Reader {
             _ => None,
         };
         let timeout = text(&step, "timeout");
-        let timeout = crate::time::duration(timeout).map_or(0, |limit| limit.as_millis().div_ceil(1_000) as u64);
+        let timeout = narun_core::time::duration(timeout).map_or(0, |limit| limit.as_millis().div_ceil(1_000) as u64);
         let grace = number("stopGraceSeconds").unwrap_or(10);
         let stop_signal =
             signal_number(text(&step, "stopSignal")).filter(|signal| *signal != Supervision::default().stop_signal);

@@ -18,16 +18,17 @@ mod tests;
 
 use std::collections::BTreeMap;
 
-pub use crate::exec::plan::{STEP_COMMAND, STEP_VARIABLES};
 pub use file::{STEPS_MAX, variable, workflow_schema};
+pub use narun_core::plan::{STEP_COMMAND, STEP_VARIABLES};
 pub use triggers::{Given, Triggers};
+
+use narun_core::ids::ServiceName;
 
 use self::graph::Link;
 use self::recipe::Recipe;
-use super::ServiceSpec;
-use super::mistake::{Mistake, Mistakes};
-use super::tree::shortened;
-use crate::ids::ServiceName;
+use crate::ServiceSpec;
+use crate::mistake::{Mistake, Mistakes};
+use crate::tree::shortened;
 
 /// The program that runs a step: narun itself, in the version of the node's keeper.
 pub const STEP_PROGRAM: &str = "/proc/self/exe";
@@ -201,7 +202,7 @@ impl Input {
 
 /// The known name closest to a misspelt one, if any is close.
 fn nearest<'a>(name: &str, known: impl Iterator<Item = &'a str>) -> Option<&'a str> {
-    let meant = super::check::plain(name);
-    let distance = |known: &str| strsim::osa_distance(&super::check::plain(known), &meant);
+    let meant = crate::check::plain(name);
+    let distance = |known: &str| strsim::osa_distance(&crate::check::plain(known), &meant);
     known.min_by_key(|known| distance(known)).filter(|best| distance(best) <= meant.len() / 3)
 }

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use serde_json::{Map, Value};
 
 use super::recipe::{OUTPUTS_LEN_MAX, OUTPUTS_MAX};
-use crate::spec::encoding;
-use crate::spec::tree::shortened;
+use crate::encoding;
+use crate::tree::shortened;
 
 /// Parses a step's output file. The error is human-readable.
 pub fn read(bytes: &[u8]) -> Result<BTreeMap<String, String>, String> {

@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use narun_core::ids::{BlobHash, NodeKey};
+
 use super::expression::Scope;
 use super::graph::Outcome;
-use crate::ids::{BlobHash, NodeKey};
 
 /// Maximum size of one step's outputs in bytes, including their names. Larger data belongs in a file.
 pub const OUTPUTS_LEN_MAX: usize = 16 << 10;

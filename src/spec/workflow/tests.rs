@@ -172,7 +172,7 @@ fn inputs_are_checked() {
 #[test]
 fn the_schema_takes_what_the_reader_takes() {
     let schema = jsonschema::validator_for(&workflow_schema()).unwrap();
-    let value = serde_json::Value::Object(crate::spec::object(RELEASE).unwrap());
+    let value = serde_json::Value::Object(crate::object(RELEASE).unwrap());
     // The other spelling of `on-cancel` is accepted, but is not in the schema.
     let value: serde_json::Value = serde_json::from_str(&value.to_string().replace("onCancel", "on-cancel")).unwrap();
     let errors: Vec<String> = schema.iter_errors(&value).map(|error| error.to_string()).collect();

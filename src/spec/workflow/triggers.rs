@@ -4,15 +4,16 @@ use std::collections::BTreeMap;
 
 use serde_json::Value;
 
+use narun_core::ids::ServiceName;
+
 use super::expression::{self, Scope};
 use super::fields::{EVENTS, ON, WEBHOOK, of_cron};
 use super::file::{in_our_spelling, texts};
 use super::{Input, STEP_PROGRAM, nearest};
-use crate::ids::ServiceName;
-use crate::spec::check::{self, joined};
-use crate::spec::mistake::Mistake;
-use crate::spec::tree::{self, Fields, Node, shortened};
-use crate::spec::{CronSpec, RunMode, ServiceSpec};
+use crate::check::{self, joined};
+use crate::mistake::Mistake;
+use crate::tree::{self, Fields, Node, shortened};
+use crate::{CronSpec, RunMode, ServiceSpec};
 
 /// What starts a workflow automatically.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -224,7 +225,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::spec::workflow::Workflow;
+    use crate::workflow::Workflow;
 
     fn parsed(on: &str) -> Result<Triggers, String> {
         let text = format!("name: w\ninputs: {{ref: main}}\non: {on}\nsteps: [{{run: a}}]\n");
@@ -237,7 +238,7 @@ mod tests {
         assert_eq!(cron.schedule, "0 3 * * *");
         let cron =
             parsed("{cron: {schedule: 0 3 * * *, timezone: Europe/Berlin, catchUp: none}}").unwrap().cron.unwrap();
-        assert_eq!((cron.timezone.name(), cron.policy.catch_up), ("Europe/Berlin", crate::spec::CatchUp::None));
+        assert_eq!((cron.timezone.name(), cron.policy.catch_up), ("Europe/Berlin", crate::CatchUp::None));
         assert_eq!(parsed("{events: [node-down, job]}").unwrap().events, ["node-down", "job"]);
         let triggers = parsed("{webhook: {inputs: {ref: 'refs/${{ body.push.0.ref }}'}}}").unwrap();
         let filled = triggers.webhook.unwrap().filled("body", &json!({"push": [{"ref": "v1"}]})).unwrap();

@@ -1,13 +1,13 @@
 //! Three shelves on one network, no engine.
 
-use super::*;
 use std::sync::Arc;
 
 use tokio::time::timeout;
 
-use narun::crdt::admission::Peer;
-use narun::node::shells::Network;
+use narun_crdt::admission::Peer;
+use narun_node::shells::Network;
 
+use super::*;
 use crate::network::{Death, Mode, SimNetwork};
 use crate::random;
 

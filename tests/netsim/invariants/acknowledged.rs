@@ -1,7 +1,7 @@
 //! What was acknowledged is kept: through the crash of the node that took it, and in the end everywhere. What was deleted does
 //! not come back.
 
-use narun::node::engine::view::View;
+use narun_engine::view::View;
 
 use crate::journal::Journal;
 use crate::world::World;

@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use narun::ids::ServiceName;
-use narun::node::engine::effect::Table;
-use narun::node::engine::view::{NodeStatus, NodeView, RevisionStatus, View};
+use narun_core::ids::ServiceName;
+use narun_engine::effect::Table;
+use narun_engine::view::{NodeStatus, NodeView, RevisionStatus, View};
 
 use crate::world::World;
 
@@ -83,7 +83,7 @@ pub(crate) fn settings_agree(world: &World) -> Result<(), String> {
 }
 
 fn said(view: &View) -> BTreeMap<ServiceName, Said> {
-    let service = |service: &narun::node::engine::view::ServiceView| {
+    let service = |service: &narun_engine::view::ServiceView| {
         let history = service.history.iter().map(|revision| (revision.id.clone(), word(revision.status)));
         let current = &service.current;
         (service.name.clone(), (current.id.clone(), current.stopped, history.collect()))

@@ -1,6 +1,6 @@
 //! On one host, one instance has one run at a time; two while one takes over from the other, where its service asks for that.
 
-use narun::exec::plan::{Kept, LaunchPlan};
+use narun_core::plan::{Kept, LaunchPlan};
 
 /// The variable of services whose instances start before those are stopped that they replace.
 pub(crate) const STARTS_FIRST: &str = "STARTS_FIRST";

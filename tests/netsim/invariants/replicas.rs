@@ -3,10 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use narun::exec::plan::Kept;
-use narun::ids::{InstanceId, ServiceName};
-use narun::node::engine::view::{InstanceState, InstanceView, ServiceView, View};
-use narun::spec::{Place, Placement, RunMode};
+use narun_core::ids::{InstanceId, ServiceName};
+use narun_core::plan::Kept;
+use narun_engine::view::{InstanceState, InstanceView, ServiceView, View};
+use narun_spec::{Place, Placement, RunMode};
 
 use crate::program::Program;
 use crate::world::World;

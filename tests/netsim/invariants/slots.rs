@@ -6,12 +6,12 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use narun::ledger::command::JobKey;
-use narun::ledger::question::{Account, Answer, Question};
-use narun::ledger::run::{GapReason, Run, RunStatus, Trigger};
-use narun::ledger::time::Slot;
-use narun::spec::{CatchUp, CronScope};
-use narun::time::Wall;
+use narun_core::time::Wall;
+use narun_ledger::command::JobKey;
+use narun_ledger::question::{Account, Answer, Question};
+use narun_ledger::run::{GapReason, Run, RunStatus, Trigger};
+use narun_ledger::time::Slot;
+use narun_spec::{CatchUp, CronScope};
 
 use crate::calm::is_drained;
 use crate::stamps::Stamp;

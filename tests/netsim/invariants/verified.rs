@@ -1,6 +1,6 @@
 //! A process is started only from the verified executable of a blob that is whole on its host.
 
-use narun::exec::plan::LaunchPlan;
+use narun_core::plan::LaunchPlan;
 
 use crate::blobs::Shelf;
 

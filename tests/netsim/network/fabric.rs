@@ -11,19 +11,19 @@ use tokio::sync::mpsc;
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::time::Instant;
 
-use narun::crdt::admission::{Peer, Signed};
-use narun::ids::NodeKey;
-use narun::ledger::raft::Ledger;
-use narun::node::engine::effect::Response;
-use narun::node::engine::input::{Input, NetworkEvent, Request};
-use narun::node::handle::NodeHandle;
-
-use crate::life::Life;
-use crate::random::Stream;
-use crate::trace::Trace;
+use narun_core::ids::NodeKey;
+use narun_crdt::admission::{Peer, Signed};
+use narun_engine::effect::Response;
+use narun_engine::input::{Input, Request};
+use narun_gossip::event::NetworkEvent;
+use narun_ledger::raft::Ledger;
+use narun_node::handle::NodeHandle;
 
 use super::wire::{Parcel, Wire, dial_after, give_up_after};
 use super::{Mode, Weather, word};
+use crate::life::Life;
+use crate::random::Stream;
+use crate::trace::Trace;
 
 /// Largest message that a node may send: the binary's frame limit.
 const MESSAGE_LEN_MAX: usize = 4 << 20;

@@ -13,9 +13,9 @@ mod wire;
 
 use std::sync::Arc;
 
-use narun::crdt::admission::{Peer, Signed};
-use narun::ids::NodeKey;
-use narun::node::shells::Network;
+use narun_core::ids::NodeKey;
+use narun_crdt::admission::{Peer, Signed};
+use narun_node::shells::Network;
 
 use crate::forgery;
 use crate::life::Life;

@@ -1,16 +1,16 @@
 //! The network by itself: two or three ends, no engine.
 
-use super::*;
 use std::sync::Arc;
-
 use std::time::Duration;
 
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, timeout};
 
-use narun::node::engine::input::{Input, NetworkEvent};
-use narun::node::handle::NodeHandle;
+use narun_engine::input::Input;
+use narun_gossip::event::NetworkEvent;
+use narun_node::handle::NodeHandle;
 
+use super::*;
 use crate::random;
 
 struct Bench {

@@ -6,11 +6,10 @@ use std::time::Duration;
 use rand::RngExt;
 use tokio::time::Instant;
 
-use narun::node::engine::input::NetworkEvent;
-
-use crate::random::{self, Stream};
+use narun_gossip::event::NetworkEvent;
 
 use super::Weather;
+use crate::random::{self, Stream};
 
 /// Most messages on their way in one direction: what the queue to one member holds in the binary, and its socket buffers.
 /// Beyond it the newest are dropped.

@@ -1,12 +1,13 @@
 //! The keeper by itself.
 
-use super::*;
-
-use narun::confinement::Confinement;
-use narun::exec::plan::Stop;
-use narun::ids::{BlobHash, InstanceId, ServiceName};
-use narun::node::layout::Layout;
 use tokio::time::timeout;
+
+use narun_core::confinement::Confinement;
+use narun_core::ids::{BlobHash, InstanceId, ServiceName};
+use narun_core::layout::Layout;
+use narun_core::plan::Stop;
+
+use super::*;
 
 struct Bench {
     keeper: Keeper,

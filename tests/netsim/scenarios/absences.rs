@@ -1,12 +1,11 @@
 //! Hosts that come back after a long time.
 
+use narun_core::ids::BlobHash;
+use narun_crdt::catalog::DocKey;
+use narun_engine::effect::Table;
+use narun_gossip::sync::REPAIR_BYTES_MAX;
+
 use super::*;
-
-use narun::crdt::catalog::DocKey;
-use narun::gossip::sync::REPAIR_BYTES_MAX;
-use narun::ids::BlobHash;
-use narun::node::engine::effect::Table;
-
 use crate::wish::{anywhere, on};
 use crate::workload::submit;
 

@@ -1,10 +1,9 @@
 //! Hosts that get other addresses.
 
+use narun_engine::input::Request;
+use narun_engine::view::NodeStatus;
+
 use super::*;
-
-use narun::node::engine::input::Request;
-use narun::node::engine::view::NodeStatus;
-
 use crate::host::Host;
 
 /// Longer than every node tries before it takes the others for down.

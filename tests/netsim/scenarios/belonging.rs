@@ -1,12 +1,12 @@
 //! Who belongs to the cluster: removal, leaving, names that two want.
 
+use narun_core::refusal::Refusal;
+use narun_crdt::admission::Role;
+use narun_crdt::trust::GoneCause;
+use narun_engine::input::Request;
+use narun_gossip::event::Admit;
+
 use super::*;
-
-use narun::crdt::admission::Role;
-use narun::crdt::trust::GoneCause;
-use narun::node::engine::effect::Refusal;
-use narun::node::engine::input::{Admit, Request};
-
 use crate::host::Host;
 use crate::wish::{anywhere, everywhere, on};
 
@@ -182,7 +182,7 @@ fn of_two_hosts_let_in_under_one_name_on_two_sides_the_later_one_goes() {
             let ttl = Duration::from_secs(60);
             let ticket = Request::CreateTicket { ttl, uses: 1, role: Role::MEMBER, secret };
             world.ask(member, ticket).await.expect("it answers").expect("a ticket");
-            let name = narun::ids::NodeName::new("twin").expect("a good name");
+            let name = narun_core::ids::NodeName::new("twin").expect("a good name");
             let admit = Admit { key, name, addresses: Vec::new(), secret };
             world.ask(member, Request::Admit(admit)).await.expect("it answers").expect("nobody there has that name");
             world.run_for(Duration::from_secs(2)).await;

@@ -1,7 +1,6 @@
 //! Clocks that are wrong.
 
 use super::*;
-
 use crate::wish::anywhere;
 
 #[test]

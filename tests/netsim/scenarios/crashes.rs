@@ -1,7 +1,6 @@
 //! Nodes that end at the worst moment.
 
 use super::*;
-
 use crate::disk::Speed;
 use crate::life::Fuse;
 use crate::program::Program;

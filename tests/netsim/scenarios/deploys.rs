@@ -1,10 +1,9 @@
 //! Deploys, and what follows from them, in a cluster that is well.
 
+use narun_engine::view::InstanceState;
+use narun_spec::Restart;
+
 use super::*;
-
-use narun::node::engine::view::InstanceState;
-use narun::spec::Restart;
-
 use crate::program::Program;
 use crate::wish::{anywhere, everywhere, on};
 

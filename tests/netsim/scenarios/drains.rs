@@ -1,13 +1,12 @@
 //! Hosts that are to be empty, and services that are bound to labels.
 
-use super::*;
-
 use std::collections::BTreeSet;
 
-use narun::exec::supervisor::READY_AFTER;
-use narun::node::engine::input::Request;
-use narun::node::engine::view::DrainView;
+use narun_engine::input::Request;
+use narun_engine::instances::supervisor::READY_AFTER;
+use narun_engine::view::DrainView;
 
+use super::*;
 use crate::wish::{anywhere, everywhere, on};
 
 /// How long a drain may take: a binary is fetched, started, and must be up for a second; then the old instance stops.

@@ -1,13 +1,12 @@
 //! Who notices that a node is gone, how soon, and who is wrongly thought to be.
 
-use super::*;
-
 use std::collections::BTreeSet;
 
 use tokio::time::Instant;
 
-use narun::node::engine::view::NodeStatus;
+use narun_engine::view::NodeStatus;
 
+use super::*;
 use crate::network::Weather;
 use crate::random;
 

@@ -1,12 +1,11 @@
 //! Documents that are changed for ever, and deletions that meet changes from elsewhere.
 
+use narun_crdt::document::{DOCUMENT_LEN_MAX, KEPT_LEN_MAX};
+use narun_engine::effect::Table;
+use narun_engine::view::ServiceView;
+use narun_spec::ARGS_AND_ENV_LEN_MAX;
+
 use super::*;
-
-use narun::crdt::document::{DOCUMENT_LEN_MAX, KEPT_LEN_MAX};
-use narun::node::engine::effect::Table;
-use narun::node::engine::view::ServiceView;
-use narun::spec::ARGS_AND_ENV_LEN_MAX;
-
 use crate::random_seeds::variable;
 use crate::wish::anywhere;
 

@@ -1,11 +1,10 @@
 //! Hosts that die, pause and return.
 
-use super::*;
-
 use tokio::time::Instant;
 
-use narun::node::engine::view::NodeStatus;
+use narun_engine::view::NodeStatus;
 
+use super::*;
 use crate::wish::{anywhere, everywhere, on};
 
 /// How long nobody may take over the indices of a host that went: it may only be slow.

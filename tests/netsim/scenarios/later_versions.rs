@@ -1,19 +1,18 @@
 //! What a later version of narun says passes through nodes of this one unharmed.
 
-use super::*;
-
 use automerge::transaction::Transactable;
 use automerge::{AutoCommit, ROOT, ReadDoc};
 
-use narun::crdt::admission::Signed;
-use narun::crdt::catalog::{DocDelta, DocKey};
-use narun::crdt::document::{Actor, Document, Epoch, RevisionId};
-use narun::crdt::revision::Revision;
-use narun::crdt::roster::{RECORD_DOMAIN, Stamp};
-use narun::gossip::message::{Message, News, Stretch};
-use narun::ids::NodeKey;
-use narun::node::engine::effect::Table;
+use narun_core::ids::NodeKey;
+use narun_crdt::admission::Signed;
+use narun_crdt::catalog::{DocDelta, DocKey};
+use narun_crdt::document::{Actor, Document, Epoch, RevisionId};
+use narun_crdt::revision::Revision;
+use narun_crdt::roster::{RECORD_DOMAIN, Stamp};
+use narun_engine::effect::Table;
+use narun_gossip::message::{Message, News, Stretch};
 
+use super::*;
 use crate::signatures::SimSignatures;
 use crate::wish::anywhere;
 

@@ -26,15 +26,15 @@ use std::collections::BTreeMap;
 use std::future::Future;
 use std::time::Duration;
 
-use narun::ids::RunId;
-use narun::node::engine::effect::{RefusalCode, Response};
+use narun_core::ids::RunId;
+use narun_core::refusal::RefusalCode;
+use narun_engine::effect::Response;
 
-use crate::invariants;
 use crate::network::Mode;
 use crate::random_seeds::{REST, SEED_VARIABLE, seeds};
 use crate::wish::{Deployment, Wish, service_name};
-use crate::workload;
 use crate::world::{Plan, World, simulate};
+use crate::{invariants, workload};
 
 /// Cuts some hosts off from all others.
 fn split(world: &World, side: &[usize]) {

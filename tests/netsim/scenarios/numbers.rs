@@ -1,7 +1,6 @@
 //! More instances, and fewer.
 
 use super::*;
-
 use crate::wish::{anywhere, on};
 
 fn scale(replicas: u32) -> Wish {

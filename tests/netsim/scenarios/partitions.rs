@@ -1,10 +1,9 @@
 //! Networks that fall apart.
 
+use narun_core::time::Wall;
+use narun_engine::view::{NodeStatus, Problem, RevisionStatus};
+
 use super::*;
-
-use narun::node::engine::view::{NodeStatus, Problem, RevisionStatus};
-use narun::time::Wall;
-
 use crate::network::Weather;
 use crate::wish::{anywhere, everywhere, on};
 

@@ -1,12 +1,13 @@
 //! Large clusters: what they do, how long it takes them, and how much they say to one another. They print what they measure.
 
-use super::*;
-
-use narun::crdt::admission::Role;
-use narun::node::engine::effect::Response;
-use narun::node::engine::input::{Admit, Request};
 use tokio::time::Instant;
 
+use narun_crdt::admission::Role;
+use narun_engine::effect::Response;
+use narun_engine::input::Request;
+use narun_gossip::event::Admit;
+
+use super::*;
 use crate::host::Host;
 use crate::wish::{anywhere, on};
 use crate::workload::submit;

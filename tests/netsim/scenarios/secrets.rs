@@ -1,11 +1,10 @@
 //! Secrets: whoever runs a program can read what it is given, whatever happens to the others.
 
+use narun_core::ids::SecretName;
+use narun_engine::input::{NewSecret, Request, SealedSecret};
+
 use super::scale::{large, nodes};
 use super::*;
-
-use narun::ids::SecretName;
-use narun::node::engine::input::{NewSecret, Request, SealedSecret};
-
 use crate::files::sealed_for;
 use crate::wish::{anywhere, everywhere};
 

@@ -1,7 +1,6 @@
 //! Binaries on their way.
 
 use super::*;
-
 use crate::wish::{everywhere, on};
 
 /// Seconds of transfer between two hosts.

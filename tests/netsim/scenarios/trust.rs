@@ -1,13 +1,12 @@
 //! Members that lie.
 
+use narun_core::ids::NodeName;
+use narun_crdt::admission::{ADMISSION_DOMAIN, Admission, Role, Signed};
+use narun_crdt::catalog::{DocDelta, DocKey};
+use narun_crdt::document::{Actor, Document};
+use narun_gossip::message::{Message, News};
+
 use super::*;
-
-use narun::crdt::admission::{ADMISSION_DOMAIN, Admission, Role, Signed};
-use narun::crdt::catalog::{DocDelta, DocKey};
-use narun::crdt::document::{Actor, Document};
-use narun::gossip::message::{Message, News};
-use narun::ids::NodeName;
-
 use crate::host::key_of;
 use crate::signatures::SimSignatures;
 use crate::wish::{anywhere, everywhere};

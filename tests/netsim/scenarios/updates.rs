@@ -1,9 +1,8 @@
 //! What an update costs: an instance is stopped once its successor is there and can start, and not before.
 
+use narun_engine::view::InstanceView;
+
 use super::*;
-
-use narun::node::engine::view::InstanceView;
-
 use crate::program::Program;
 use crate::wish::{anywhere, on};
 

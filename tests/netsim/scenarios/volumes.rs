@@ -1,9 +1,8 @@
 //! Volumes: an instance never starts without its data, until its user gives that up.
 
+use narun_engine::input::{Request, WhichVolumes};
+
 use super::*;
-
-use narun::node::engine::input::{Request, WhichVolumes};
-
 use crate::wish::anywhere;
 
 /// The hosts on which instances of `db` live.

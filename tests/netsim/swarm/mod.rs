@@ -5,8 +5,9 @@ mod transfer;
 
 use std::time::Duration;
 
-use narun::blobs::swarm::{Fault, Outcome, STALL_MAX};
 use rand::RngExt;
+
+use narun_blobs::swarm::{Fault, Outcome, STALL_MAX};
 
 use self::links::{FAST, Tree};
 use self::transfer::{Host, Transfer, Trick};

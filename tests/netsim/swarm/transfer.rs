@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use narun::blobs::manifest::{piece_count, piece_len};
-use narun::blobs::swarm::{Action, Download, Event, Fault, OFFER_EVERY, Outcome, PieceSet, Seeding, TICK, Welcome};
-use narun::ids::NodeKey;
+use narun_blobs::manifest::{piece_count, piece_len};
+use narun_blobs::swarm::{Action, Download, Event, Fault, OFFER_EVERY, Outcome, PieceSet, Seeding, TICK, Welcome};
+use narun_core::ids::NodeKey;
 
 use super::links::{Route, Tree};
 

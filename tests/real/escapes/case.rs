@@ -4,8 +4,8 @@ use std::fmt;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use narun::confinement::Confinement;
-use narun::spec::ServiceSpec;
+use narun_core::confinement::Confinement;
+use narun_spec::ServiceSpec;
 
 /// One case.
 pub(super) struct Case {

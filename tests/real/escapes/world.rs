@@ -9,12 +9,13 @@ use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
-use narun::exec::plan::LaunchPlan;
 use tempfile::{NamedTempFile, TempDir};
+
+use narun_core::plan::LaunchPlan;
+use narun_exec::logs::Stream;
 
 use super::case::{As, Case, Control, Need, Outcome};
 use crate::host::{self, Host, Node, is_root};
-use narun::exec::logs::Stream;
 
 /// What a case says by its exit code.
 const ESCAPED: i32 = 0;

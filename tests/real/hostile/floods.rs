@@ -2,11 +2,12 @@
 
 use std::time::{Duration, Instant};
 
-use narun::crdt::admission::Signed;
-use narun::crdt::roster::Record;
-use narun::gossip::message::{Message, News};
-use narun::gossip::transport::{BAR_MIN, FRAME_LEN_MAX, Protocol};
 use tokio::io::AsyncWriteExt;
+
+use narun_crdt::admission::Signed;
+use narun_crdt::roster::Record;
+use narun_gossip::message::{Message, News};
+use narun_gossip::transport::{BAR_MIN, FRAME_LEN_MAX, Protocol};
 
 use super::{Attacker, Victim, attack, memory};
 use crate::cluster::WAIT_MAX;

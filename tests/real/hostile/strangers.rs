@@ -6,14 +6,15 @@ use std::time::{Duration, Instant};
 
 use libp2p::core::upgrade::OutboundConnectionUpgrade;
 use libp2p::noise;
-use narun::gossip::join;
-use narun::gossip::transport::{
-    HANDSHAKES_FROM_ONE_MAX, Protocol, STRANGER_STAY_MAX, STRANGERS_FROM_ONE_MAX, Transport,
-};
-use narun::ids::NodeName;
-use narun::node::identity::Identity;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio_util::compat::TokioAsyncReadCompatExt;
+
+use narun_core::ids::NodeName;
+use narun_gossip::join;
+use narun_gossip::transport::{
+    HANDSHAKES_FROM_ONE_MAX, Protocol, STRANGER_STAY_MAX, STRANGERS_FROM_ONE_MAX, Transport,
+};
+use narun_identity::Identity;
 
 use super::{Attacker, Victim, attack};
 use crate::cluster::{WAIT_MAX, eventually};

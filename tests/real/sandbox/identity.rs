@@ -5,9 +5,9 @@ use std::fs;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};
 use std::path::Path;
 
-use narun::confinement::{Capabilities, Confinement, Reach};
-use narun::exec::logs::Stream;
-use narun::exec::plan::{Identity, LaunchPlan};
+use narun_core::confinement::{Capabilities, Confinement, Reach};
+use narun_core::plan::{Identity, LaunchPlan};
+use narun_exec::logs::Stream;
 
 use super::{capabilities, expect, probe};
 use crate::host::{Host, Node, is_root};
@@ -163,8 +163,8 @@ async fn a_user_that_cannot_be_had_is_refused_by_name() {
 
 #[tokio::test]
 async fn a_launch_that_is_killed_while_its_user_is_looked_up_is_answered() {
-    use narun::exec::plan::ProcessEvent;
-    use narun::node::shells::Processes;
+    use narun_core::plan::ProcessEvent;
+    use narun_node::shells::Processes;
     let mut host = Host::new();
     let mut node = host.node().await;
     let mut plan = host.script("hasty", "exec sleep 600");

@@ -6,7 +6,7 @@ use std::os::linux::net::SocketAddrExt;
 use std::os::unix::fs::{PermissionsExt, symlink};
 use std::os::unix::net::{SocketAddr, UnixListener};
 
-use narun::confinement::{Group, Landlock, Modes, PathRule, Reach};
+use narun_core::confinement::{Group, Landlock, Modes, PathRule, Reach};
 
 use super::{begins, expect, landlock_abi, probe};
 use crate::host::Host;

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use narun::exec::logs::Stream;
+use narun_exec::logs::Stream;
 
 use super::{PROBE, capabilities, expect, probe};
 use crate::cluster::{self, Cluster};
@@ -148,7 +148,7 @@ async fn a_program_bears_its_own_name_and_sees_what_is_mounted_in_its_directory(
     host.listens().await;
     let mut node = host.node().await;
     assert_eq!(node.run(&plan).await, (Some(0), None), "{:?}", host.log(&plan));
-    assert_eq!(host.text(&plan, narun::exec::logs::Stream::Stdout), ["precious", "keep-it.sh", "keep-it.sh"]);
+    assert_eq!(host.text(&plan, narun_exec::logs::Stream::Stdout), ["precious", "keep-it.sh", "keep-it.sh"]);
     node.client.shutdown(std::time::Duration::from_secs(1)).await;
     keeper.wait().unwrap();
 }

@@ -9,8 +9,9 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-use narun::spec::ServiceSpec;
 use serde_json::Value;
+
+use narun_spec::ServiceSpec;
 
 use crate::cluster::{Cluster, eventually, narun};
 

@@ -5,18 +5,19 @@ use std::time::{Duration, Instant};
 
 use nix::sys::epoll::{Epoll, EpollEvent};
 
+use narun_core::confinement::Confinement;
+use narun_core::ids::{InstanceId, RunId};
+use narun_core::plan::{LaunchPlan, Stop};
+use narun_core::terminal::Size;
+
 use super::{ECHO_HELD, HANDED_GRACE, INSTANCES_MAX, Keeper, RETELL_EVERY, Token};
-use crate::confinement::Confinement;
-use crate::exec::checks;
-use crate::exec::keeper::instance::{Instance, News, Part};
-use crate::exec::keeper::message::{Event, VERSION_CONFINES};
-use crate::exec::keeper::spawn::Grouping;
-use crate::exec::logs::frame::Stream;
-use crate::exec::logs::happened::Happened;
-use crate::exec::logs::writer::{LaterVersion, LogWriter};
-use crate::exec::plan::{LaunchPlan, Stop};
-use crate::exec::terminal::{self, Size};
-use crate::ids::{InstanceId, RunId};
+use crate::keeper::instance::{Instance, News, Part};
+use crate::keeper::message::{Event, VERSION_CONFINES};
+use crate::keeper::spawn::Grouping;
+use crate::logs::frame::Stream;
+use crate::logs::happened::Happened;
+use crate::logs::writer::{LaterVersion, LogWriter};
+use crate::{checks, terminal};
 
 /// The response to a failed launch or check.
 fn not_started(run: RunId, is_check: bool, error: String) -> Event {

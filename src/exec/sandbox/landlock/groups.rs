@@ -4,7 +4,7 @@
 //! secrets: not /etc, not /etc/ssl with its private keys, and not /proc with other processes' data. File descriptors 0
 //! to 2 and `/dev/fd/1` need no rule, because open files stay usable and pipes have no path in the file system.
 
-use crate::confinement::{Group, Modes};
+use narun_core::confinement::{Group, Modes};
 
 const R: Modes = Modes { read: true, write: false, execute: false, create: false };
 const RW: Modes = Modes { read: true, write: true, execute: false, create: false };

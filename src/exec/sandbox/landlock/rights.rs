@@ -4,7 +4,7 @@ use std::fmt;
 
 use landlock::{AccessFs, BitFlags, make_bitflags};
 
-use crate::confinement::{Landlock, Modes};
+use narun_core::confinement::{Landlock, Modes};
 
 /// The rights that `modes` grant on a directory tree or on a single file.
 ///

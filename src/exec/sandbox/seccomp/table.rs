@@ -7,7 +7,7 @@
 
 use libc::{c_long, c_ulong};
 
-use crate::confinement::Capabilities;
+use narun_core::confinement::Capabilities;
 
 /// The `AUDIT_ARCH_*` value from linux/audit.h for the target architecture, if it is supported.
 pub(super) const ARCHITECTURE: Option<u32> = if cfg!(target_arch = "x86_64") {

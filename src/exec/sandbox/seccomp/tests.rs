@@ -1,7 +1,7 @@
 use libc::{SECCOMP_RET_ALLOW, SECCOMP_RET_ERRNO, SECCOMP_RET_KILL_PROCESS, c_long};
 
 use super::*;
-use crate::exec::sandbox::capabilities::DEFAULT_OF_ROOT;
+use crate::sandbox::capabilities::DEFAULT_OF_ROOT;
 
 /// A `seccomp_data` structure as 32-bit words.
 fn seen(architecture: u32, call: u32, args: [u64; 6]) -> Vec<u32> {

@@ -15,7 +15,7 @@ use libp2p::swarm::ConnectionId;
 use libp2p::swarm::dial_opts::{DialOpts, PeerCondition};
 use tokio::time::Instant;
 
-use crate::ids::NodeKey;
+use narun_core::ids::NodeKey;
 
 use super::super::OpenError;
 use super::super::address::multiaddr;

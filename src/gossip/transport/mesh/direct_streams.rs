@@ -5,6 +5,8 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 
+use narun_core::ids::NodeKey;
+
 use super::super::counters::count;
 use super::super::direct::{Connection, dial};
 use super::super::tcp::socket_address;
@@ -12,7 +14,6 @@ use super::super::tls::Tls;
 use super::super::{Protocol, Stream};
 use super::bulk::{DIAL_MAX, RETRY_AFTER};
 use super::{Done, Mesh};
-use crate::ids::NodeKey;
 
 /// The direct streams with one member. Dropping this closes them.
 #[derive(Debug, Default)]

@@ -14,8 +14,7 @@ use libp2p::swarm::{ConnectionId, SwarmEvent};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, timeout};
 
-use crate::ids::NodeKey;
-use crate::node::engine::input::NetworkEvent;
+use narun_core::ids::NodeKey;
 
 use super::super::address::{peer_id, root_cause};
 use super::super::counters::count;
@@ -26,6 +25,7 @@ use super::super::greeting::{CopyFound, Hello, Life, SIGN_OF_LIFE_MAX, SignOfLif
 use super::super::handler::OpenRequest;
 use super::super::{Displaced, OUTBOX_MAX, OpenError, Protocol, Stream};
 use super::{CONNECTIONS_OF_ONE_MAX, Done, Link, Member, Mesh, Refused, chance};
+use crate::event::NetworkEvent;
 
 /// A new process with the key of a process that is already connected.
 #[derive(Debug)]

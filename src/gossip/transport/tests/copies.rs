@@ -43,7 +43,7 @@ async fn frozen_member(one: &Node) -> Identity {
             let config = TransportConfig { identity: member, listen: "127.0.0.1:0".parse().unwrap() };
             let transport = Transport::start(config, sender).await.unwrap();
             transport.set_members(vec![peer]);
-            while !matches!(inputs.recv().await, Some(Input::Network(NetworkEvent::Connected(_)))) {}
+            while !matches!(inputs.recv().await, Some(NetworkEvent::Connected(_))) {}
             std::mem::forget(transport);
         });
         // Its sockets stay open for as long as this program runs.

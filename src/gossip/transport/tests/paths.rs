@@ -134,7 +134,7 @@ async fn both_links_move_to_a_newer_connection_when_the_old_one_is_forgotten() {
         one.send(&two, "there?");
         two.send(&one, "there?");
         sleep(Duration::from_millis(50)).await;
-        let is_message = |input| matches!(input, Input::Network(NetworkEvent::Message { .. }));
+        let is_message = |input| matches!(input, NetworkEvent::Message { .. });
         one_hears |= std::iter::from_fn(|| one.inputs.try_recv().ok()).any(is_message);
         two_hears |= std::iter::from_fn(|| two.inputs.try_recv().ok()).any(is_message);
     }

@@ -1,7 +1,6 @@
 //! A state machine with a log that tests write directly.
 
 mod attempts;
-mod flows;
 mod leases;
 mod model;
 mod nonsense;
@@ -10,17 +9,19 @@ mod size;
 mod slots;
 mod snapshots;
 mod watching;
+mod workflow_runs;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use narun_core::ids::{RunId, ServiceName};
+use narun_crdt::document::RevisionId;
+
 use super::*;
-use crate::crdt::document::RevisionId;
-use crate::ids::{RunId, ServiceName};
-use crate::ledger::command::{Claim, Decide, LeaseKey};
-use crate::ledger::question::{Account, JobUpdate};
-use crate::ledger::run::{Fence, Gap, GapReason, OnNodeLoss, Overlap, Run, RunEnd, RunStatus, Trigger};
-use crate::ledger::time::Slot;
+use crate::command::{Claim, Decide, LeaseKey};
+use crate::question::{Account, JobUpdate};
+use crate::run::{Fence, Gap, GapReason, OnNodeLoss, Overlap, Run, RunEnd, RunStatus, Trigger};
+use crate::time::Slot;
 
 /// The cursor of a new cron job in most tests.
 const BEGIN: Slot = Slot(100);

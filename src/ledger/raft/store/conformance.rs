@@ -7,19 +7,8 @@ use openraft::StorageError;
 use openraft::testing::log::{StoreBuilder, Suite};
 use redb::backends::InMemoryBackend;
 
-use crate::ids::NodeKey;
-use crate::ledger::raft::types::TypeConfig;
-
 use super::{Log, MachineStore, Store, WriterTask};
-
-/// The suite identifies nodes by number.
-impl From<u64> for NodeKey {
-    fn from(number: u64) -> Self {
-        let mut key = [0; 32];
-        key[..8].copy_from_slice(&number.to_be_bytes());
-        Self(key)
-    }
-}
+use crate::raft::types::TypeConfig;
 
 /// A file with a writer thread.
 struct OnFile;

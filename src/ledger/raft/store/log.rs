@@ -10,10 +10,9 @@ use openraft::EntryPayload;
 use openraft::entry::RaftEntry;
 use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
 
-use crate::ledger::raft::types::{Entry, LogId, StoredMembership, TypeConfig, Vote};
-
 use super::rows::{LogContents, Write, encode};
 use super::writer::WriteQueue;
+use crate::raft::types::{Entry, LogId, StoredMembership, TypeConfig, Vote};
 
 /// Maximum bytes of entries in one message, unless it has a single entry. With some overhead they fit in a frame
 /// (`raft::wire::FRAME_LEN_MAX`).

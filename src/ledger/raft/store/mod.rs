@@ -17,7 +17,7 @@ mod writer;
 #[cfg(test)]
 mod conformance;
 #[cfg(test)]
-pub(in crate::ledger) mod faulty;
+pub(crate) mod faulty;
 #[cfg(test)]
 mod torn;
 
@@ -26,7 +26,7 @@ use std::sync::Arc;
 
 use redb::StorageBackend;
 
-use crate::database::{self, Room, StoreError};
+use narun_database::{Room, StoreError};
 
 use seal::Seal;
 
@@ -54,7 +54,8 @@ pub struct StoreReader {
 impl StoreReader {
     /// Writes the current contents to a new database.
     pub fn copy_to(&self, path: &Path) -> Result<(), StoreError> {
-        rows::copy(&self.database, &database::open(path)?).map_err(|error| database::failure(&self.path, error))
+        rows::copy(&self.database, &narun_database::open(path)?)
+            .map_err(|error| narun_database::failure(&self.path, error))
     }
 }
 
@@ -79,7 +80,7 @@ impl Store {
     /// Opens a file whose origin is known.
     pub fn open_of(path: &Path, origin: Origin) -> Result<Self, StoreError> {
         let is_new = !path.exists();
-        let (database, room) = database::open_patient(path)?;
+        let (database, room) = narun_database::open_patient(path)?;
         let store = Self::read(database, path)?;
         let io = |error: std::io::Error| StoreError::Io { path: seal::path_beside(path), cause: error.to_string() };
         let (mut seal, sealed) = Seal::open(path).map_err(io)?;
@@ -95,7 +96,7 @@ impl Store {
 
     /// Opens a database on another backend. `name` is shown in errors.
     pub fn open_on(backend: impl StorageBackend, name: &Path) -> Result<Self, StoreError> {
-        Self::read(database::open_on(backend, name)?, name)
+        Self::read(narun_database::open_on(backend, name)?, name)
     }
 
     fn read(database: redb::Database, path: &Path) -> Result<Self, StoreError> {
@@ -111,7 +112,7 @@ impl Store {
     /// the others have removed it from the voters and added it back.
     pub fn set_back(&mut self) -> Result<(), StoreError> {
         let written = rows::write(&self.database, [rows::Write::SetBack(true)].iter());
-        let commits = written.map_err(|error| database::failure(&self.path, error))?;
+        let commits = written.map_err(|error| narun_database::failure(&self.path, error))?;
         self.seal.iter_mut().for_each(|seal| seal.note(commits));
         self.contents.log.is_set_back = true;
         Ok(())

@@ -12,19 +12,17 @@ use openraft::alias::LeaderIdOf;
 use openraft::vote::RaftVote;
 use redb::Database;
 
-use crate::database::{self, StoreError, failure};
-use crate::ids::NodeKey;
-use crate::ledger::command::{Command, Stamped};
-use crate::ledger::machine::Machine;
-use crate::ledger::raft::types::{
-    LogId, Membership, Snapshot, SnapshotMeta, StoredMembership, TypeConfig, Vote, log_id,
-};
-use crate::ledger::time::Slot;
-use crate::time::Wall;
+use narun_core::ids::NodeKey;
+use narun_core::time::Wall;
+use narun_database::{StoreError, failure};
 
 use super::rows::{self, Contents, Write};
 use super::seal::{self, Seal};
 use super::{Log, MachineStore};
+use crate::command::{Command, Stamped};
+use crate::machine::Machine;
+use crate::raft::types::{LogId, Membership, Snapshot, SnapshotMeta, StoredMembership, TypeConfig, Vote, log_id};
+use crate::time::Slot;
 
 /// The amount by which terms and log indices are raised: more than the years of elections and claims that this node may
 /// have missed.
@@ -46,7 +44,7 @@ pub fn remains(path: &Path) -> Result<Option<Remains>, StoreError> {
     if !path.exists() {
         return Ok(None);
     }
-    let contents = rows::read(&database::open(path)?, path)?;
+    let contents = rows::read(&narun_database::open(path)?, path)?;
     let Some(whole) = Whole::of(contents) else { return Ok(None) };
     let voters = whole.membership.membership().voter_ids().collect();
     Ok(Some(Remains { last: whole.last, jobs: whole.machine.jobs().count(), voters }))
@@ -55,7 +53,7 @@ pub fn remains(path: &Path) -> Result<Option<Remains>, StoreError> {
 /// Makes `own` the only voter of a new group that continues from the database at `path`, in one transaction. If the
 /// database is empty, the ledger starts from scratch, and slots before `now` count as decided.
 pub fn recover(path: &Path, own: NodeKey, now: Wall) -> Result<(), StoreError> {
-    let commits = recover_in(&database::open(path)?, path, own, now)?;
+    let commits = recover_in(&narun_database::open(path)?, path, own, now)?;
     // The seal may still hold the count of an earlier database.
     let io = |error: std::io::Error| StoreError::Io { path: seal::path_beside(path), cause: error.to_string() };
     Seal::open(path).map_err(io)?.0.note(commits);
@@ -63,7 +61,7 @@ pub fn recover(path: &Path, own: NodeKey, now: Wall) -> Result<(), StoreError> {
 }
 
 /// Like `recover`, for an open database. `path` is shown in errors.
-pub(in crate::ledger::raft) fn recover_in(
+pub(in crate::raft) fn recover_in(
     database: &Database,
     path: &Path,
     own: NodeKey,
@@ -88,7 +86,7 @@ pub(in crate::ledger::raft) fn recover_in(
 /// Recovers a running ledger whose disk was rolled back. Returns a snapshot that makes `own` the only voter, and a vote
 /// with which Raft accepts it as if a leader had sent it. Decisions after the rolled-back state are lost, so slots up
 /// to `now` are skipped.
-pub(in crate::ledger::raft) fn alone(log: &Log, machines: &MachineStore, own: NodeKey, now: Wall) -> (Vote, Snapshot) {
+pub(in crate::raft) fn alone(log: &Log, machines: &MachineStore, own: NodeKey, now: Wall) -> (Vote, Snapshot) {
     let mut whole = Whole::running(log, machines).unwrap_or_else(|| Whole::anew(now));
     let last = whole.raised();
     whole.machine.pass_over(last.index, now);

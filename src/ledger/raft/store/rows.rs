@@ -8,12 +8,12 @@ use std::path::Path;
 use bytes::Bytes;
 use redb::{Database, ReadableDatabase, ReadableTable, TableDefinition};
 
-use crate::database::{FORMAT, StoreError, failure};
-use crate::ledger::machine::Machine;
-use crate::ledger::raft::forms::Form;
-use crate::ledger::raft::types::{Entry, LogId, SnapshotMeta, Vote};
+use narun_database::{FORMAT, StoreError, failure};
 
 use super::Cause;
+use crate::machine::Machine;
+use crate::raft::forms::Form;
+use crate::raft::types::{Entry, LogId, SnapshotMeta, Vote};
 
 /// Single rows by name.
 const META: TableDefinition<'static, &str, &[u8]> = TableDefinition::new("meta");

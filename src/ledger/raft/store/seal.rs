@@ -69,10 +69,11 @@ fn read(bytes: &[u8; LEN]) -> Option<u64> {
 
 #[cfg(test)]
 mod tests {
+    use narun_core::ids::NodeKey;
+
     use super::*;
-    use crate::ids::NodeKey;
-    use crate::ledger::raft::store::{Store, rows};
-    use crate::ledger::raft::types::Vote;
+    use crate::raft::store::{Store, rows};
+    use crate::raft::types::Vote;
 
     /// The vote in a database, or the error if it cannot be opened.
     fn vote(path: &Path) -> Result<Option<Vote>, String> {

@@ -12,12 +12,11 @@ use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
 use redb::Database;
 use tokio::sync::watch;
 
-use crate::ledger::command::Reply;
-use crate::ledger::machine::{Frozen, Machine};
-use crate::ledger::raft::types::{LogId, Snapshot, SnapshotMeta, StoredMembership, TypeConfig};
-
 use super::rows::{self, Write};
 use super::writer::WriteQueue;
+use crate::command::Reply;
+use crate::machine::{Frozen, Machine};
+use crate::raft::types::{LogId, Snapshot, SnapshotMeta, StoredMembership, TypeConfig};
 
 /// The state after all applied entries.
 #[derive(Default)]

@@ -16,16 +16,16 @@ use openraft::vote::RaftVote;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
-use crate::ids::{NodeKey, ServiceName};
-use crate::ledger::command::{Command, JobKey, Stamped};
-use crate::ledger::machine::Machine;
-use crate::ledger::raft::types::{Entry, LogId, Membership, SnapshotMeta, StoredMembership, TypeConfig, Vote, log_id};
-use crate::ledger::time::LedgerTime;
-use crate::time::Wall;
+use narun_core::ids::{NodeKey, ServiceName};
+use narun_core::time::Wall;
 
 use super::Store;
 use super::faulty::Disk;
 use super::rows::{self, Write, encode};
+use crate::command::{Command, JobKey, Stamped};
+use crate::machine::Machine;
+use crate::raft::types::{Entry, LogId, Membership, SnapshotMeta, StoredMembership, TypeConfig, Vote, log_id};
+use crate::time::LedgerTime;
 
 /// What the database should hold.
 #[derive(Clone, Default, PartialEq, Debug)]
@@ -67,7 +67,7 @@ impl Expected {
         held
     }
 
-    fn read(disk: &Disk) -> Result<Self, crate::database::StoreError> {
+    fn read(disk: &Disk) -> Result<Self, narun_database::StoreError> {
         let store = Store::open_on(disk.clone(), Path::new("ledger.redb"))?;
         let rows::Contents { log, snapshot, .. } = store.contents;
         let entries = log.entries.into_iter().map(|(index, (entry, _))| (index, entry)).collect();

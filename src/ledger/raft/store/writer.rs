@@ -12,10 +12,9 @@ use redb::Database;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
 
-use crate::ledger::raft::types::TypeConfig;
-
 use super::rows::{self, Write};
 use super::seal::Seal;
+use crate::raft::types::TypeConfig;
 
 /// Maximum queued batches. They all go into one commit, so this is reached only if one sync takes longer than a
 /// thousand appends. Raft then waits.

@@ -7,17 +7,17 @@ use std::sync::Arc;
 
 use tokio::sync::mpsc;
 
-use crate::crdt::admission::Peer;
-use crate::gossip::transport::TransportConfig;
-use crate::ledger::command::{Command, Reply};
-use crate::ledger::question::{Answer, Question};
-use crate::ledger::raft::store::Store;
-use crate::ledger::raft::{Running, Settings};
-use crate::ledger::voters::Candidate;
-use crate::node::identity::Identity;
-use crate::time::{Mono, Now, Wall};
+use narun_core::time::{Mono, Now, Wall};
+use narun_crdt::admission::Peer;
+use narun_gossip::transport::TransportConfig;
+use narun_identity::Identity;
 
 use super::*;
+use crate::command::{Command, Reply};
+use crate::question::{Answer, Question};
+use crate::raft::store::Store;
+use crate::raft::{Running, Settings};
+use crate::voters::Candidate;
 
 /// Longer than any wait that succeeds on a loaded machine.
 const PATIENCE: Duration = Duration::from_secs(30);
@@ -28,7 +28,7 @@ struct Node {
     ledger: Ledger,
     running: Running,
     _dir: tempfile::TempDir,
-    _inputs: mpsc::Receiver<crate::node::engine::input::Input>,
+    _inputs: mpsc::Receiver<narun_gossip::event::NetworkEvent>,
 }
 
 async fn start(seed: u64) -> Node {

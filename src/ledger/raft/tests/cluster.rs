@@ -11,23 +11,23 @@ use rand::{RngExt, SeedableRng};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
-use crate::crdt::document::RevisionId;
-use crate::database;
-use crate::ids::{NodeKey, RunId, ServiceName};
-use crate::ledger::command::{Claim, Command, Decide, JobKey, LeaseKey, Reply, SessionId};
-use crate::ledger::leader::{Wanted, Wants};
-use crate::ledger::question::{Answer, LedgerStatus, Question};
-use crate::ledger::raft::gate::Gate;
-use crate::ledger::raft::runtime::scope;
-use crate::ledger::raft::store::faulty::Disk;
-use crate::ledger::raft::store::recover::recover_in;
-use crate::ledger::raft::store::{Store, WriterTask};
-use crate::ledger::raft::{Ledger, Running, Settings, Stopped};
-use crate::ledger::run::{OnNodeLoss, Overlap, Trigger};
-use crate::ledger::time::Slot;
-use crate::ledger::trial::fabric::Fabric;
-use crate::ledger::voters::Candidate;
-use crate::time::{Mono, Now, Wall};
+use narun_core::ids::{NodeKey, RunId, ServiceName};
+use narun_core::time::{Mono, Now, Wall};
+use narun_crdt::document::RevisionId;
+
+use crate::command::{Claim, Command, Decide, JobKey, LeaseKey, Reply, SessionId};
+use crate::leader::{Wanted, Wants};
+use crate::question::{Answer, LedgerStatus, Question};
+use crate::raft::gate::Gate;
+use crate::raft::runtime::scope;
+use crate::raft::store::faulty::Disk;
+use crate::raft::store::recover::recover_in;
+use crate::raft::store::{Store, WriterTask};
+use crate::raft::{Ledger, Running, Settings, Stopped};
+use crate::run::{OnNodeLoss, Overlap, Trigger};
+use crate::sim::fabric::Fabric;
+use crate::time::Slot;
+use crate::voters::Candidate;
 
 /// The wall clock time at the start of every test.
 const EPOCH: Wall = Wall(1_700_000_000_000);
@@ -142,7 +142,7 @@ impl TestCluster {
         let disk = &self.hosts[number].disk;
         disk.restart(None);
         let name = Path::new("ledger.redb");
-        let database = database::open_on(disk.clone(), name).unwrap();
+        let database = narun_database::open_on(disk.clone(), name).unwrap();
         recover_in(&database, name, node(number), now).unwrap();
     }
 

@@ -5,17 +5,17 @@
 
 mod cluster;
 mod recovered;
-mod set_back;
+mod rolled_back;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use crate::ledger::command::{Command, CommandError, Reply};
-use crate::ledger::leader::SESSION_TTL;
-use crate::ledger::question::{Answer, Question};
-use crate::time::Wall;
+use narun_core::time::Wall;
 
 use super::types::{ELECTION_MAX, ELECTION_MIN};
+use crate::command::{Command, CommandError, Reply};
+use crate::leader::SESSION_TTL;
+use crate::question::{Answer, Question};
 use cluster::{TestCluster, claim, job, node, seeded};
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -470,7 +470,7 @@ async fn nobody_speaks_for_another() {
         assert_eq!(cluster.ledger(2).ask(Question::Propose(other)).await, Answer::NotAllowed);
         assert_eq!(cluster.ledger(2).ask(Question::Propose(Command::Close { session })).await, Answer::NotAllowed);
         assert_eq!(cluster.ledger(2).ask(Question::Propose(Command::Tick)).await, Answer::NotAllowed);
-        let wall = crate::time::Wall(0);
+        let wall = narun_core::time::Wall(0);
         assert_eq!(
             cluster.ledger(2).ask(Question::Renew { session, known: 0, wall, offer: None }).await,
             Answer::NoSession

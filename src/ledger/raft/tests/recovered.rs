@@ -2,8 +2,8 @@
 
 use super::cluster::{TestCluster, claim, node, seeded};
 use super::{ELECTED_WITHIN, SECOND, is_granted};
-use crate::ledger::command::{CommandError, Reply};
-use crate::ledger::question::Answer;
+use crate::command::{CommandError, Reply};
+use crate::question::Answer;
 
 fn fence(answer: &Answer) -> u64 {
     match answer {

@@ -2,13 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use super::super::Engine;
-use super::super::eligibility::{Fit, Obstacle};
-use super::super::placement::Drain;
-use super::super::services::Service;
-use super::super::view::{DrainView, InstanceState, InstanceView, LeftView, NodeStatus};
-use crate::ids::{NodeKey, ServiceName};
-use crate::spec::Placement;
+use narun_core::ids::{NodeKey, ServiceName};
+use narun_spec::Placement;
+
+use crate::Engine;
+use crate::services::Service;
+use crate::services::eligibility::{Fit, Obstacle};
+use crate::services::placement::Drain;
+use crate::view::{DrainView, InstanceState, InstanceView, LeftView, NodeStatus};
 
 const BEING_STOPPED: &str = "it is being stopped";
 
@@ -107,7 +108,7 @@ impl Engine {
     }
 
     /// Why no node other than `but` takes an instance of a service, with the number of nodes for each reason.
-    pub(in crate::node::engine) fn obstacles(&self, service: &Service, but: Option<&NodeKey>) -> String {
+    pub(crate) fn obstacles(&self, service: &Service, but: Option<&NodeKey>) -> String {
         let nodes: Vec<&NodeKey> = self.cluster.members().keys().filter(|node| Some(*node) != but).collect();
         if nodes.is_empty() {
             return "there is no other node".to_owned();

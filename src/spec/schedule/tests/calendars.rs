@@ -13,7 +13,7 @@ use jiff::tz::TimeZone;
 
 use super::oracle::{Days, Plain, changes};
 use super::*;
-use crate::spec::schedule::zone::OFFSET_MAX;
+use crate::schedule::zone::OFFSET_MAX;
 
 /// 2000-01-01 and 2038-01-01.
 const SPAN: Range<i64> = 946_684_800..2_145_916_800;

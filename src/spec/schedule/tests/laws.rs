@@ -1,9 +1,10 @@
 //! Properties that hold for every schedule in every zone at every time.
 
+use jiff::tz::TimeZone;
+
 use super::oracle::{Plain, at, changes};
 use super::*;
-use crate::spec::schedule::zone::WINDOW;
-use jiff::tz::TimeZone;
+use crate::schedule::zone::WINDOW;
 
 /// From 2000 to the end of 2037, in seconds.
 const SPAN: std::ops::Range<i64> = 946_684_800..2_145_916_800;

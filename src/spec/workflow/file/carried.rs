@@ -1,13 +1,13 @@
 //! The files that steps receive and pass on: source code, plans, artifacts and workspaces. Pure.
 
+use narun_core::ids::ServiceName;
+
 use super::{Draft, Reader, in_our_spelling, text, texts};
-use crate::ids::ServiceName;
-use crate::spec::check::{self, joined};
-use crate::spec::tree::{self, Fields, Node, shortened};
-use crate::spec::workflow::expression;
-use crate::spec::workflow::fields::{CHECKOUT, PLAN};
-use crate::spec::workflow::nearest;
-use crate::spec::workflow::recipe::{Checkout, PlanFile};
+use crate::check::{self, joined};
+use crate::tree::{self, Fields, Node, shortened};
+use crate::workflow::fields::{CHECKOUT, PLAN};
+use crate::workflow::recipe::{Checkout, PlanFile};
+use crate::workflow::{expression, nearest};
 
 impl Reader {
     pub(super) fn checkout(&mut self, given: Option<&Node>, path: &str, draft: &mut Draft) -> Option<Checkout> {

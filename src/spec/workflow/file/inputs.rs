@@ -1,10 +1,10 @@
 //! The inputs of a workflow file. Pure.
 
 use super::{Reader, in_our_spelling, texts, variable};
-use crate::spec::check::{self, joined};
-use crate::spec::tree::{self, Node, shortened};
-use crate::spec::workflow::fields::INPUT;
-use crate::spec::workflow::{Input, Kind};
+use crate::check::{self, joined};
+use crate::tree::{self, Node, shortened};
+use crate::workflow::fields::INPUT;
+use crate::workflow::{Input, Kind};
 
 impl Reader {
     pub(super) fn read_inputs(&mut self, given: Option<&Node>) -> Vec<Input> {

@@ -3,11 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Draft, Reader, at, texts};
-use crate::spec::check::joined;
-use crate::spec::mistake::Mistake;
-use crate::spec::tree::{self, Fields, Node, shortened};
-use crate::spec::workflow::graph::{Link, Outcome, steps_before};
-use crate::spec::workflow::{Work, nearest};
+use crate::check::joined;
+use crate::mistake::Mistake;
+use crate::tree::{self, Fields, Node, shortened};
+use crate::workflow::graph::{Link, Outcome, steps_before};
+use crate::workflow::{Work, nearest};
 
 impl Reader {
     /// Resolves each step's dependencies.

@@ -8,9 +8,9 @@ use std::time::Duration;
 use rand::RngExt;
 use tokio::sync::oneshot;
 
-use narun::ids::NodeKey;
-use narun::ledger::raft::Ledger;
-use narun::ledger::raft::network::Broken;
+use narun_core::ids::NodeKey;
+use narun_ledger::raft::Ledger;
+use narun_ledger::raft::network::Broken;
 
 use super::{Fabric, Mode, Weather};
 

@@ -1,11 +1,11 @@
 //! Jobs, which the same ledger gives out: each runs once, and none is forgotten.
 
-use super::*;
+use narun_ledger::command::{Command, Reply};
+use narun_ledger::job::{TaskQuery, TaskState};
+use narun_ledger::question::{Answer, Question};
+use narun_spec::{JobSpec, OnNodeLoss, QUEUE_DEFAULT};
 
-use narun::ledger::command::{Command, Reply};
-use narun::ledger::question::{Answer, Question};
-use narun::ledger::task::{TaskQuery, TaskState};
-use narun::spec::{JobSpec, OnNodeLoss, QUEUE_DEFAULT};
+use super::*;
 
 /// How many jobs, and how far apart they are submitted.
 const JOBS: u64 = 40;
@@ -76,7 +76,7 @@ async fn settled(world: &mut World, jobs: &[RunId]) -> BTreeMap<TaskState, usize
             if task.state() != TaskState::Succeeded {
                 eprintln!("not succeeded: {:?}, {stamps:?}", task.run);
             }
-            if task.run.on_node_loss == narun::ledger::run::OnNodeLoss::Fail {
+            if task.run.on_node_loss == narun_ledger::run::OnNodeLoss::Fail {
                 assert!(stamps.len() <= 1, "it ran more than once: {stamps:?}");
             }
             if task.state() == TaskState::Succeeded {

@@ -1,8 +1,8 @@
 //! Who votes, as members come, die and leave.
 
-use super::*;
+use narun_engine::input::Request;
 
-use narun::node::engine::input::Request;
+use super::*;
 
 #[test]
 fn voters_grow_with_the_cluster_and_a_dead_one_is_replaced_after_a_minute() {

@@ -8,17 +8,16 @@ mod policies;
 mod setbacks;
 mod takeovers;
 
-use super::*;
-
 use std::collections::BTreeSet;
 
-use narun::ids::NodeKey;
-use narun::ledger::command::JobKey;
-use narun::ledger::question::{Account, LedgerStatus};
-use narun::ledger::run::RunStatus;
-use narun::ledger::time::Slot;
-use narun::time::Wall;
+use narun_core::ids::NodeKey;
+use narun_core::time::Wall;
+use narun_ledger::command::JobKey;
+use narun_ledger::question::{Account, LedgerStatus};
+use narun_ledger::run::RunStatus;
+use narun_ledger::time::Slot;
 
+use super::*;
 use crate::clock::EPOCH_MS;
 use crate::invariants::slots::{Spec, Tally, account, audit};
 use crate::program::Program;

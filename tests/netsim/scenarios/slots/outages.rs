@@ -1,8 +1,8 @@
 //! Nobody could fire for a while: what is caught up.
 
-use super::*;
+use narun_spec::{CatchUp, CronPolicy};
 
-use narun::spec::{CatchUp, CronPolicy};
+use super::*;
 
 /// How long all hosts are without power: ten slots.
 const OUTAGE: Duration = Duration::from_secs(300);

@@ -1,10 +1,9 @@
 //! What becomes of runs that overlap, fail, take too long or are not wanted, and of specs that change.
 
+use narun_ledger::run::GapReason;
+use narun_spec::{Concurrency, CronPolicy};
+
 use super::*;
-
-use narun::ledger::run::GapReason;
-use narun::spec::{Concurrency, CronPolicy};
-
 use crate::wish::Wish;
 
 fn concurrency(name: &str, concurrency: Concurrency) -> Deployment {

@@ -1,11 +1,10 @@
 //! The node that holds a lease dies, is paused or cut off, or is drained: another one goes on.
 
+use narun_engine::input::Request;
+use narun_ledger::run::Run;
+use narun_spec::{Concurrency, CronPolicy, OnNodeLoss};
+
 use super::*;
-
-use narun::ledger::run::Run;
-use narun::node::engine::input::Request;
-use narun::spec::{Concurrency, CronPolicy, OnNodeLoss};
-
 use crate::wish::Wish;
 
 /// How late the next slot may be where the holder is lost.

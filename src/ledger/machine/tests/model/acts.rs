@@ -4,7 +4,7 @@ use proptest::prelude::*;
 use proptest::sample::{Index as Pick, select};
 
 use super::{JOBS, NODES};
-use crate::ledger::run::{OnNodeLoss, Overlap, RunStatus};
+use crate::run::{OnNodeLoss, Overlap, RunStatus};
 
 /// The next event. Its numbers select among the existing objects.
 #[derive(Clone, Debug)]

@@ -1,0 +1,56 @@
+//! `GET /v1/identity`: this node's proof of membership (see `narun_client::proof`). Wiring.
+
+use std::sync::Arc;
+
+use axum::Json;
+use axum::extract::State;
+use axum::extract::connect_info::ConnectInfo;
+
+use narun_client::proof;
+use narun_client::wire::access::{Identity, Nonce};
+use narun_crdt::admission::{Founding, Signatures};
+use narun_engine::effect::Response;
+use narun_engine::input::Request;
+
+use crate::ApiState;
+use crate::server::error::{ApiError, Params, invalid};
+use crate::server::peer::{Caller, Origin};
+use crate::services::unexpected;
+
+/// Maximum nonce length, in bytes.
+const NONCE_LEN_MAX: usize = 64;
+
+/// What a node needs to prove its membership.
+pub struct OwnIdentity {
+    /// Signs with the node's key.
+    pub signatures: Arc<dyn Signatures>,
+    /// The cluster's founding record.
+    pub founding: Founding,
+}
+
+/// `GET /v1/identity`
+pub(crate) async fn identity(
+    State(state): State<ApiState>,
+    ConnectInfo(caller): ConnectInfo<Caller>,
+    Params(Nonce { nonce }): Params<Nonce>,
+) -> Result<Json<Identity>, ApiError> {
+    if nonce.len() > NONCE_LEN_MAX {
+        return Err(invalid(format!("the nonce is {} bytes long: the limit is {NONCE_LEN_MAX}", nonce.len())).into());
+    }
+    let statements = match state.node.request(Request::Prove).await? {
+        Response::Standing(statements) => statements,
+        other => return Err(unexpected(&other).into()),
+    };
+    let certificate = match caller.origin {
+        Origin::Elsewhere(connection) => connection.certificate,
+        Origin::Host(_) => None,
+    };
+    let OwnIdentity { signatures, founding } = &*state.identity;
+    let me = state.node.view().me.clone();
+    Ok(Json(Identity {
+        node: me.name.as_ref().map(ToString::to_string),
+        key: me.key.to_string(),
+        cluster: me.cluster.to_string(),
+        proof: proof::create(&**signatures, founding, statements, certificate, nonce),
+    }))
+}

@@ -1,0 +1,261 @@
+//! Browser sign-in, with a single-use link or a token. Wiring.
+//!
+//! A session is a token split into two halves. One is a cookie, which no script can read. The web UI stores the other,
+//! which no other site or port can read. Neither half is useful alone. Nodes therefore keep no session state, every
+//! node accepts the session, and revoking the token ends it.
+
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use axum::extract::State;
+use axum::http::header::{CACHE_CONTROL, COOKIE, ORIGIN, SEC_WEBSOCKET_PROTOCOL, SET_COOKIE};
+use axum::http::{HeaderMap, StatusCode};
+use axum::response::{IntoResponse, Response};
+use axum::{Extension, Json};
+use data_encoding::HEXLOWER;
+use tokio::time::Instant;
+
+use narun_client::wire::Hidden;
+use narun_client::wire::access::{EndOfSession, MadeLink, MadeSession, NewLink, NewSession, Session};
+use narun_core::ids::ClusterId;
+use narun_core::refusal::{Refusal, RefusalCode};
+use narun_crdt::access::{Bearer, Token};
+use narun_engine::input::Request;
+use narun_node::clock::SystemClock;
+use narun_node::shells::Clock;
+
+use super::{Access, Subject, known};
+use crate::ApiState;
+use crate::server::error::{ApiError, Body, Params, invalid};
+
+/// Lifetime of a link: long enough for a browser to start.
+const GOOD_FOR: Duration = Duration::from_secs(60);
+
+/// Maximum number of unused links.
+const LINKS_MAX: usize = 100;
+
+/// The header that carries the web UI's half of a session.
+pub(crate) const KEY_HEADER: &str = "narun-key";
+
+/// Prefix of the subprotocol that carries that half for a WebSocket, on which browsers can set no other header.
+const KEY_PROTOCOL: &str = "narun-key.";
+
+/// The WebSocket subprotocol that nodes accept.
+pub(crate) const PROTOCOL: &str = "narun";
+
+/// The unused links issued by this node.
+#[derive(Default)]
+pub struct Links(Mutex<Vec<Link>>);
+
+struct Link {
+    /// BLAKE3 of its code.
+    hash: blake3::Hash,
+    token: Bearer,
+    is_temporary: bool,
+    until: Instant,
+}
+
+impl Links {
+    fn add(&self, link: Link) -> Result<(), Refusal> {
+        let mut links = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        links.retain(|link| link.until > Instant::now());
+        if links.len() >= LINKS_MAX {
+            return Err(Refusal::new(
+                RefusalCode::Limit,
+                format!("too many unused sign-in links: the limit is {LINKS_MAX} links"),
+            ));
+        }
+        links.push(link);
+        Ok(())
+    }
+
+    /// Consumes the link with this code, if it has not expired.
+    fn take(&self, code: &str) -> Option<Link> {
+        let hash = blake3::hash(code.trim().as_bytes());
+        let mut links = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let place = links.iter().position(|link| link.hash == hash && link.until > Instant::now())?;
+        Some(links.swap_remove(place))
+    }
+}
+
+/// `POST /v1/links`
+pub(crate) async fn create_link(
+    State(state): State<ApiState>,
+    Body(asked): Body<NewLink>,
+) -> Result<(Extension<Subject>, Json<MadeLink>), ApiError> {
+    let token: Bearer = asked.token.expose().parse().map_err(invalid)?;
+    let (id, known) = known(&state.node.view(), &token, SystemClock.now().wall).map_err(invalid)?;
+    let code = HEXLOWER.encode(&random::<16>()?);
+    let until = Instant::now() + GOOD_FOR;
+    state.links.add(Link { hash: blake3::hash(code.as_bytes()), token, is_temporary: asked.temporary, until })?;
+    let subject = Subject(Some(format!("{id} for {}", known.holder)));
+    Ok((Extension(subject), Json(MadeLink { code, url: state.page.clone(), good_for_seconds: GOOD_FOR.as_secs() })))
+}
+
+/// `POST /v1/session`: requires only a valid link or token
+pub(crate) async fn sign_in(
+    State(state): State<ApiState>,
+    headers: HeaderMap,
+    Body(asked): Body<NewSession>,
+) -> Result<Response, ApiError> {
+    if is_from_another_site(&headers) {
+        return Err(Refusal::new(RefusalCode::NotAllowed, "cross-site requests are not allowed").into());
+    }
+    let (token, temporary) = match (&asked.code, &asked.token) {
+        (Some(code), None) => match state.links.take(code) {
+            Some(link) => (link.token, link.is_temporary),
+            None => {
+                let refusal =
+                    Refusal::new(RefusalCode::NoToken, "this link was already used, or is more than a minute old");
+                return Err(refusal.hint("`narun ui` creates a new one").into());
+            }
+        },
+        (None, Some(token)) => (token.expose().parse().map_err(refused)?, false),
+        _ => return Err(invalid("expected either the `code` of a link or a `token`").into()),
+    };
+    let now = SystemClock.now().wall;
+    let (id, known) = known(&state.node.view(), &token, now).map_err(refused)?;
+    let key = random::<32>()?;
+    let cookie = HEXLOWER.encode(&joined(&token.secret, &key));
+    let age = known.expires.0.saturating_sub(now.0) / 1_000;
+    // Browsers do not send a `Secure` cookie over plain HTTP.
+    let is_secure = headers.get(ORIGIN).is_some_and(|origin| origin.as_bytes().starts_with(b"https:"));
+    let secure = if is_secure { "; Secure" } else { "" };
+    let name = cookie_name(token.cluster);
+    // Without a `Path`, the cookie is sent only to the API, under whatever prefix a proxy serves it.
+    let cookie = format!("{name}={cookie}; HttpOnly; SameSite=Strict; Max-Age={age}{secure}");
+    let made = MadeSession {
+        key: Hidden::new(HEXLOWER.encode(&key)),
+        temporary,
+        session: session_of(&known.holder, Some((&id, &known))),
+    };
+    Ok(([(SET_COOKIE, cookie), (CACHE_CONTROL, "no-store".to_owned())], Json(made)).into_response())
+}
+
+fn refused(why: impl std::fmt::Display) -> Refusal {
+    Refusal::new(RefusalCode::NoToken, why)
+}
+
+/// `GET /v1/session`: the caller's identity and rights
+pub(crate) async fn show(Extension(access): Extension<Access>) -> Json<Session> {
+    Json(session_of(&access.who, access.token_id.as_deref().zip(access.token.as_deref())))
+}
+
+/// `DELETE /v1/session`
+pub(crate) async fn sign_out(
+    State(state): State<ApiState>,
+    Extension(access): Extension<Access>,
+    Params(asked): Params<EndOfSession>,
+) -> Result<Response, ApiError> {
+    if let (true, Some(id)) = (asked.revoke, &access.token_id) {
+        state.node.request(Request::RevokeToken { id: id.clone() }).await?;
+    }
+    let name = cookie_name(state.node.view().me.cluster);
+    let cookie = format!("{name}=; HttpOnly; SameSite=Strict; Max-Age=0");
+    Ok((StatusCode::NO_CONTENT, [(SET_COOKIE, cookie)]).into_response())
+}
+
+fn session_of(who: &str, known: Option<(&str, &Token)>) -> Session {
+    let token = known.map(|(_, token)| token);
+    Session {
+        id: known.map(|(id, _)| id.to_owned()),
+        holder: token.map_or_else(|| who.to_owned(), |token| token.holder.clone()),
+        role: token.map_or("admin", |token| token.right.word()).to_owned(),
+        run_as: token.map(|token| token.run_as.iter().cloned().collect()).unwrap_or_default(),
+        expires: token.map(|token| token.expires.to_string()),
+    }
+}
+
+/// Browsers send a host's cookies to all its ports, so the name includes the cluster.
+fn cookie_name(cluster: ClusterId) -> String {
+    format!("narun-{}", cluster.short())
+}
+
+/// Reassembles a session's token from its two halves.
+pub(crate) fn bearer_of(headers: &HeaderMap, cluster: ClusterId) -> Option<Bearer> {
+    if is_from_another_site(headers) {
+        return None;
+    }
+    let bytes = |text: &str| <[u8; 32]>::try_from(HEXLOWER.decode(text.trim().as_bytes()).ok()?).ok();
+    let name = cookie_name(cluster);
+    let cookies = headers.get_all(COOKIE).into_iter().filter_map(|value| value.to_str().ok());
+    let mut pairs = cookies.flat_map(|text| text.split(';')).filter_map(|pair| pair.trim().split_once('='));
+    let cookie = pairs.find_map(|(key, value)| if key == name { bytes(value) } else { None })?;
+    let text = |name| headers.get(name).and_then(|value| value.to_str().ok());
+    let protocols =
+        || text(SEC_WEBSOCKET_PROTOCOL.as_str())?.split(',').find_map(|one| one.trim().strip_prefix(KEY_PROTOCOL));
+    let key = bytes(text(KEY_HEADER).or_else(protocols)?)?;
+    Some(Bearer { cluster, secret: joined(&cookie, &key) })
+}
+
+/// Whether the browser reports that another site initiated the request (Fetch Metadata Request Headers, 2.1).
+fn is_from_another_site(headers: &HeaderMap) -> bool {
+    headers.get("sec-fetch-site").is_some_and(|site| ["cross-site", "same-site"].iter().any(|other| site == other))
+}
+
+fn joined(one: &[u8; 32], other: &[u8; 32]) -> [u8; 32] {
+    std::array::from_fn(|at| one[at] ^ other[at])
+}
+
+fn random<const LEN: usize>() -> Result<[u8; LEN], Refusal> {
+    let mut bytes = [0; LEN];
+    getrandom::fill(&mut bytes)
+        .map_err(|error| Refusal::new(RefusalCode::Unavailable, format!("cannot generate random bytes: {error}")))?;
+    Ok(bytes)
+}
+
+/// The URL of the web UI for local users, if it is served.
+pub type PageUrl = Option<Arc<str>>;
+
+#[cfg(test)]
+mod tests {
+    use axum::http::HeaderValue;
+
+    use super::*;
+
+    const CLUSTER: ClusterId = ClusterId([0xab; 32]);
+
+    fn headers(pairs: &[(&'static str, String)]) -> HeaderMap {
+        pairs.iter().map(|(name, value)| (name.parse().unwrap(), HeaderValue::try_from(value).unwrap())).collect()
+    }
+
+    #[test]
+    fn both_halves_of_a_session_are_needed() {
+        let (secret, key) = ([7; 32], [9; 32]);
+        let name = cookie_name(CLUSTER);
+        let cookie = ("cookie", format!("other=1; {name}={}", HEXLOWER.encode(&joined(&secret, &key))));
+        let half = HEXLOWER.encode(&key);
+        let bearer = |pairs: &[(&'static str, String)]| bearer_of(&headers(pairs), CLUSTER).map(|found| found.secret);
+        assert_eq!(bearer(&[cookie.clone(), (KEY_HEADER, half.clone())]), Some(secret));
+        let protocols = ("sec-websocket-protocol", format!("narun, {KEY_PROTOCOL}{half}"));
+        assert_eq!(bearer(&[cookie.clone(), protocols]), Some(secret));
+        assert_eq!(bearer(std::slice::from_ref(&cookie)), None);
+        assert_eq!(bearer(&[(KEY_HEADER, half.clone())]), None);
+        let foreign = ("sec-fetch-site", "cross-site".to_owned());
+        assert_eq!(bearer(&[cookie.clone(), (KEY_HEADER, half.clone()), foreign]), None);
+        let other = bearer_of(&headers(&[cookie, (KEY_HEADER, half)]), ClusterId([1; 32]));
+        assert_eq!(other, None, "another cluster's cookie");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_link_is_good_once_and_for_a_minute() {
+        let links = Links::default();
+        let link = |code: &str| Link {
+            hash: blake3::hash(code.as_bytes()),
+            token: Bearer { cluster: CLUSTER, secret: [1; 32] },
+            is_temporary: true,
+            until: Instant::now() + GOOD_FOR,
+        };
+        links.add(link("a")).unwrap();
+        assert!(links.take("b").is_none());
+        assert!(links.take("a\n").is_some(), "it may be typed");
+        assert!(links.take("a").is_none(), "it was used");
+        links.add(link("c")).unwrap();
+        tokio::time::advance(GOOD_FOR).await;
+        assert!(links.take("c").is_none(), "it is too old");
+        for number in 0..LINKS_MAX {
+            links.add(link(&number.to_string())).unwrap();
+        }
+        assert!(links.add(link("d")).unwrap_err().message.contains("100 links"));
+    }
+}

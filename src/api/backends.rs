@@ -1,0 +1,195 @@
+//! The backend traits through which the API uses the rest of the node. The wiring implements them.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use futures::stream::BoxStream;
+use tokio::sync::mpsc;
+use tokio_util::sync::CancellationToken;
+
+use narun_blobs::exchange::Traffic;
+use narun_blobs::inventory::Cleanup;
+use narun_blobs::manifest::Manifest;
+use narun_blobs::part::Part;
+use narun_client::Content;
+use narun_core::ids::{BlobHash, InstanceId, NodeKey, ServiceName};
+use narun_core::refusal::{Refusal, RefusalCode};
+use narun_exec::usage::Usage;
+use narun_gossip::transport::{AddressFailure, Remark, Transport};
+use narun_ledger::question::{Answer, LedgerStatus, Question};
+use narun_ledger::raft::{AWAITED_WITHIN, Ledger};
+use narun_node::backup::{BackupError, Original};
+use narun_node::logs::gather::Gather;
+use narun_node::logs::{LogItem, LogQuery};
+use narun_node::stores::StoreReport;
+use narun_node::usage::ServiceUsage;
+use narun_node::usage::gather::UsageGather;
+
+/// The blob store, as used by the API.
+pub trait BlobDoor: Send + Sync {
+    /// Stores `content`, and returns its hash and size in bytes once it is durable. If `content` fails or the disk is
+    /// full, nothing is left behind.
+    fn import(&self, content: BoxStream<'static, io::Result<Bytes>>)
+    -> BoxFuture<'_, Result<(BlobHash, u64), Refusal>>;
+    /// Fails if uploads of these sizes would exceed the store's limit.
+    fn check_limit(&self, sizes: BTreeMap<BlobHash, u64>) -> BoxFuture<'_, Result<(), Refusal>>;
+    /// Opens the partial blob that a piecewise upload fills. Returns `None` if the blob is already complete.
+    fn open_part(&self, manifest: Manifest) -> BoxFuture<'_, Result<Option<Arc<Part>>, Refusal>>;
+    /// Turns a part that has all its pieces into a blob.
+    fn finish(&self, part: Arc<Part>) -> BoxFuture<'_, Result<(), Refusal>>;
+    /// Makes a node remove blobs and report the remaining ones. The error is a message for users.
+    fn clean(&self, node: NodeKey, cleanup: Cleanup) -> BoxFuture<'_, Result<StoreReport, String>>;
+    /// This node's blob traffic with other members.
+    fn traffic(&self) -> Traffic;
+    /// The size of a blob in bytes, or `None` if it is not complete on this node.
+    fn size(&self, hash: BlobHash) -> BoxFuture<'_, Result<Option<u64>, Refusal>>;
+    /// The content of a blob. A missing blob is first fetched from the members in `from`.
+    fn read(&self, hash: BlobHash, size: u64, from: Vec<NodeKey>) -> BoxFuture<'_, Result<Content, Refusal>>;
+}
+
+/// Backs up the node.
+pub trait BackupDoor: Send + Sync {
+    /// Copies the node into an empty directory, and returns the number of binaries copied.
+    fn copy_to<'a>(&'a self, to: &'a Path) -> BoxFuture<'a, Result<usize, Refusal>>;
+}
+
+impl BackupDoor for Original {
+    fn copy_to<'a>(&'a self, to: &'a Path) -> BoxFuture<'a, Result<usize, Refusal>> {
+        Box::pin(async move {
+            let copied = Original::copy_to(self, to).await;
+            copied.map_err(|error| {
+                let code = match error {
+                    BackupError::NotEmpty(_) | BackupError::Inside(_) => RefusalCode::Conflict,
+                    _ => RefusalCode::Unavailable,
+                };
+                let text = error.to_string();
+                match text.split_once('\n') {
+                    Some((message, hint)) => Refusal::new(code, message).hint(hint),
+                    None => Refusal::new(code, text),
+                }
+            })
+        })
+    }
+}
+
+/// The logs of all nodes.
+pub trait LogDoor: Send + Sync {
+    /// The matching items; dropping the stream ends the query. Once `over` is cancelled, a query that follows returns
+    /// what is left and ends.
+    fn query(&self, query: LogQuery, over: CancellationToken) -> Result<BoxStream<'static, LogItem>, Refusal>;
+}
+
+impl LogDoor for Gather {
+    fn query(&self, query: LogQuery, over: CancellationToken) -> Result<BoxStream<'static, LogItem>, Refusal> {
+        Gather::query(self, query, over)
+    }
+}
+
+/// The resource usage of instances on all nodes.
+pub trait UsageDoor: Send + Sync {
+    /// The usage of one service's instances, from all nodes that run any.
+    fn query<'a>(&'a self, service: &'a ServiceName) -> BoxFuture<'a, ServiceUsage>;
+    /// The usage of this node's instances.
+    fn own(&self) -> BoxFuture<'_, Vec<(InstanceId, Usage)>> {
+        Box::pin(std::future::ready(Vec::new()))
+    }
+}
+
+impl UsageDoor for UsageGather {
+    fn query<'a>(&'a self, service: &'a ServiceName) -> BoxFuture<'a, ServiceUsage> {
+        Box::pin(UsageGather::query(self, service))
+    }
+
+    fn own(&self) -> BoxFuture<'_, Vec<(InstanceId, Usage)>> {
+        Box::pin(UsageGather::own(self))
+    }
+}
+
+/// The ledger, as used by the API.
+pub trait LedgerDoor: Send + Sync {
+    /// Sends a request to a voter that can serve it, retrying for a few seconds. [`Answer::NotLeader`] means that no
+    /// voter could, and that nothing was done.
+    fn ask(&self, question: Question) -> BoxFuture<'_, Answer>;
+    /// Like `ask`, with an explicit timeout.
+    fn ask_within(&self, question: Question, within: Duration) -> BoxFuture<'_, Answer> {
+        let _ = within;
+        self.ask(question)
+    }
+    /// The voters and the leader, as this node sees them. The voters are empty if this node is not one.
+    fn standing(&self) -> LedgerStatus;
+}
+
+impl LedgerDoor for Ledger {
+    fn ask(&self, question: Question) -> BoxFuture<'_, Answer> {
+        Box::pin(Ledger::ask(self, question))
+    }
+
+    fn ask_within(&self, question: Question, within: Duration) -> BoxFuture<'_, Answer> {
+        Box::pin(Ledger::ask_within(self, question, within.min(AWAITED_WITHIN)))
+    }
+
+    fn standing(&self) -> LedgerStatus {
+        Ledger::status(self).borrow().clone()
+    }
+}
+
+/// The transport's diagnostics.
+pub trait NetworkDoor: Send + Sync {
+    /// Named counters of what was refused, dropped or lost since the start, including zero counters.
+    fn counted(&self) -> Vec<(&'static str, u64)>;
+    /// Members that speak a newer major version of the protocol than this node.
+    fn newer(&self) -> Vec<NodeKey>;
+    /// Members without a connection, each with the failures of its addresses.
+    fn unreachable(&self) -> Vec<(NodeKey, String)> {
+        Vec::new()
+    }
+    /// Why other nodes cannot reach this node, if known.
+    fn remark(&self) -> Option<Remark> {
+        None
+    }
+}
+
+impl NetworkDoor for Transport {
+    fn counted(&self) -> Vec<(&'static str, u64)> {
+        self.counters().named().collect()
+    }
+
+    fn newer(&self) -> Vec<NodeKey> {
+        self.notices().newer.into_iter().collect()
+    }
+
+    fn unreachable(&self) -> Vec<(NodeKey, String)> {
+        let causes = |failures: Vec<AddressFailure>| match &failures[..] {
+            [] => "no known address".to_owned(),
+            some => some.iter().map(AddressFailure::to_string).collect::<Vec<_>>().join("; "),
+        };
+        self.notices().unreachable.into_iter().map(|(key, failures)| (key, causes(failures))).collect()
+    }
+
+    fn remark(&self) -> Option<Remark> {
+        Transport::remark(self)
+    }
+}
+
+/// Asks the node to stop its instances and its keeper, and to exit.
+#[derive(Clone, Debug)]
+pub struct StopSender(mpsc::Sender<()>);
+
+impl StopSender {
+    /// The sender, and the receiver for the node.
+    pub fn new() -> (Self, mpsc::Receiver<()>) {
+        let (sender, receiver) = mpsc::channel(1);
+        (Self(sender), receiver)
+    }
+
+    /// Requests the stop. Idempotent.
+    pub(crate) fn stop(&self) {
+        // A full channel already holds the request, and a closed one means that the node is stopping.
+        let _ = self.0.try_send(());
+    }
+}

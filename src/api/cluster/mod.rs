@@ -1,0 +1,6 @@
+//! Routes for the cluster itself: status, nodes, tickets and the ledger.
+
+pub(crate) mod ledger;
+pub(crate) mod nodes;
+pub(crate) mod status;
+pub(crate) mod tickets;

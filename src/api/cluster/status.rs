@@ -1,0 +1,155 @@
+//! Health, status, stop and backup of the node. Wiring.
+
+use std::time::Duration;
+
+use axum::Json;
+use axum::extract::State;
+use axum::http::StatusCode;
+
+use narun_client::wire::cron::Ledger;
+use narun_client::wire::{API_VERSION, BackedUp, Backup, Health, Problem, ServiceCount, Status, Version};
+use narun_engine::view::{InstanceState, ServiceView, View};
+use narun_gossip::transport::{PROTOCOL_MAJOR, Remark};
+use narun_node::clock::SystemClock;
+use narun_node::shells::Clock;
+
+use super::ledger::ledger;
+use super::nodes::node_of;
+use crate::ApiState;
+use crate::backends::NetworkDoor;
+use crate::cron::is_suspended;
+use crate::cron::problems::problems;
+use crate::explain::wait::counts;
+use crate::server::error::{ApiError, Body, invalid};
+use crate::services::mode_word;
+
+/// `GET /health`: whether the node process is alive; requires no token
+pub(crate) async fn health() -> Json<Health> {
+    Json(Health { status: "ok".to_owned() })
+}
+
+/// `GET /ready`: whether the node should receive requests; requires no token
+pub(crate) async fn ready(State(state): State<ApiState>) -> (StatusCode, Json<Health>) {
+    let view = state.node.view();
+    let me = view.nodes.iter().find(|node| node.is_me);
+    let (code, status) = match me {
+        Some(me) if me.drain.is_some() => (StatusCode::SERVICE_UNAVAILABLE, "drained"),
+        Some(_) => (StatusCode::OK, "ready"),
+        None => (StatusCode::SERVICE_UNAVAILABLE, "starting"),
+    };
+    (code, Json(Health { status: status.to_owned() }))
+}
+
+/// `GET /v1/version`
+pub(crate) async fn version() -> Json<Version> {
+    Json(Version { version: env!("CARGO_PKG_VERSION").to_owned(), api: API_VERSION })
+}
+
+/// `GET /v1/status`
+pub(crate) async fn status(State(state): State<ApiState>) -> Json<Status> {
+    Json(now(&state).await)
+}
+
+pub(crate) async fn now(state: &ApiState) -> Status {
+    let ledger = ledger(state).await;
+    let view = state.node.view();
+    let of_crons = problems(state, &view, ledger.fires).await;
+    let mut status = status_of(&view, &*state.network, ledger);
+    status.problems.extend(of_crons);
+    status
+}
+
+/// `POST /v1/stop`: responds first, then stops the instances, the keeper and the node
+pub(crate) async fn stop(State(state): State<ApiState>) -> StatusCode {
+    state.stop.stop();
+    StatusCode::ACCEPTED
+}
+
+/// `POST /v1/backup`: backs up this node into a directory on its host
+pub(crate) async fn backup(
+    State(state): State<ApiState>,
+    Body(wanted): Body<Backup>,
+) -> Result<Json<BackedUp>, ApiError> {
+    if !wanted.to.is_absolute() {
+        return Err(invalid(format!("`{}` is not an absolute path", wanted.to.display())).into());
+    }
+    let binaries = state.backup.copy_to(&wanted.to).await?;
+    Ok(Json(BackedUp { to: wanted.to, binaries }))
+}
+
+/// Current binaries and shared files that no member has, not even one that is down.
+fn lost_blobs(view: &View) -> impl Iterator<Item = Problem> {
+    /// The update about a deploy may arrive before the one about its upload.
+    const HEARD_WITHIN: Duration = Duration::from_secs(5);
+    let now = SystemClock.now().wall;
+    let is_lost = move |hash, stored_at| view.copies.of(hash).is_empty() && now.since(stored_at) > HEARD_WITHIN;
+    let services = view
+        .services
+        .iter()
+        .filter(move |one| one.current.images.iter().any(|image| is_lost(&image.hash, one.current.at)));
+    let files = view.files.iter().filter(move |file| is_lost(&file.content.hash, file.content.at));
+    let services = services.map(|service| (service.name.to_string(), "its binary", "deploy the same file again"));
+    let files = files.map(|file| (file.name.to_string(), "this shared file", "add or deploy it again"));
+    services.chain(files).map(|(subject, what, hint)| Problem {
+        subject,
+        message: format!("no node has {what}"),
+        hint: hint.to_owned(),
+    })
+}
+
+fn status_of(view: &View, network: &dyn NetworkDoor, ledger: Ledger) -> Status {
+    let problems = view.problems.iter().map(|problem| Problem {
+        subject: problem.subject.clone(),
+        message: problem.message.clone(),
+        hint: problem.hint.clone(),
+    });
+    let newer = network.newer().into_iter().filter_map(|key| {
+        let node = view.nodes.iter().find(|node| node.key == key)?;
+        Some(Problem {
+            subject: node.name.to_string(),
+            message: format!("speaks a newer version of narun's protocol than this node ({PROTOCOL_MAJOR})"),
+            hint: "upgrade narun on this node".to_owned(),
+        })
+    });
+    let unreachable = network.unreachable().into_iter().filter_map(|(key, causes)| {
+        let node = view.nodes.iter().find(|node| node.key == key)?;
+        Some(Problem {
+            subject: node.name.to_string(),
+            message: format!("cannot connect: {causes}"),
+            hint: format!("if its address has changed, set it with `narun node address {} HOST:PORT`", node.name),
+        })
+    });
+    let remark = network.remark().into_iter().map(|Remark { message, hint }| Problem {
+        subject: view.me.name.as_ref().map(ToString::to_string).unwrap_or_default(),
+        message,
+        hint,
+    });
+    let counted = network.counted().into_iter().filter(|(_, count)| *count > 0);
+    Status {
+        node: view.me.name.as_ref().map(ToString::to_string),
+        key: view.me.key.to_string(),
+        cluster: view.me.cluster.to_string(),
+        boot: view.me.boot,
+        version: env!("CARGO_PKG_VERSION").to_owned(),
+        nodes: view.nodes.iter().map(|node| node_of(node)).collect(),
+        services: view.services.iter().map(|service| count(view, service)).collect(),
+        problems: newer.chain(remark).chain(unreachable).chain(problems).chain(lost_blobs(view)).collect(),
+        network: counted.map(|(name, count)| (name.to_owned(), count)).collect(),
+        cron_fires: ledger.fires,
+        ledger,
+    }
+}
+
+fn count(view: &View, service: &ServiceView) -> ServiceCount {
+    let wanted = || view.instances_of(&service.name).iter().filter(|instance| instance.wanted);
+    let number = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
+    ServiceCount {
+        service: service.name.to_string(),
+        mode: mode_word(&service.current.spec.mode).to_owned(),
+        stopped: service.current.stopped || is_suspended(&service.current),
+        desired: service.wanted.iter().map(|wanted| wanted.desired).sum(),
+        running: number(wanted().filter(|instance| instance.state == InstanceState::Running).count()),
+        // Includes instances of earlier revisions, which keep serving until they are replaced.
+        ready: number(wanted().filter(|instance| counts(instance)).count()),
+    }
+}

@@ -1,0 +1,377 @@
+//! Cron routes: history, manual runs, pause and resume. Wiring.
+//!
+//! The catalog holds the cron spec and the ledger holds its history. If no voter is reachable, the history falls back
+//! to this node's own runs. Invariant: a response that may be stale states its age, and a response that does not come
+//! from the ledger names its source.
+
+mod barred;
+pub(crate) mod problems;
+mod rows;
+pub mod slots;
+#[cfg(test)]
+mod tests;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Json;
+use axum::extract::{Path, State};
+use axum::response::IntoResponse;
+use data_encoding::HEXLOWER;
+use futures::{StreamExt, TryStreamExt};
+use tokio::time::Instant;
+
+use narun_client::wire::cron::{Cron, CronHistory, CronJob, CronRow, CronsWanted, HistoryWanted, RunAsked, RunNow};
+use narun_client::wire::{Part, Revised};
+use narun_core::ids::{NodeKey, NodeName, ServiceName};
+use narun_core::refusal::{Refusal, RefusalCode};
+use narun_engine::effect::Response;
+use narun_engine::input::Request;
+use narun_engine::view::{NodeView, OwnRun, RevisionView, ServiceView, View};
+use narun_ledger::command::{Command, CommandError, JobKey, Reply};
+use narun_ledger::question::{Account, Answer, Question};
+use narun_node::clock::SystemClock;
+use narun_node::shells::Clock;
+use narun_spec::{CronScope, RunMode};
+
+use crate::ApiState;
+use crate::cluster::ledger::{ledger, name_of};
+use crate::server::error::{ApiError, Body, Params, invalid};
+use crate::server::pagination::part;
+use crate::services::{find, revise, service_name, unexpected};
+
+/// Maximum number of cron jobs queried concurrently. Each query is one message to a voter.
+pub(crate) const JOBS_AT_ONCE: usize = 16;
+
+/// Maximum attempts of a run request whose outcome is unknown. The ledger deduplicates by request ID.
+const RUN_TURNS: usize = 3;
+
+/// No attempt starts after this time: each takes up to [`ASK_WITHIN`](crate::ledger::raft::ASK_WITHIN), and the
+/// client's timeout is 15 s.
+const RUN_AGAIN_WITHIN: Duration = Duration::from_secs(5);
+
+/// `GET /v1/cron/{name}/history`
+pub(crate) async fn history(
+    State(state): State<ApiState>,
+    Path(name): Path<String>,
+    Params(wanted): Params<HistoryWanted>,
+) -> Result<Json<CronHistory>, ApiError> {
+    let view = state.node.view();
+    let name = service_name(&name)?;
+    // The ledger keeps the history of a deleted spec for a day.
+    let there = find(&view, name.as_str());
+    let node = wanted.node.as_deref().map(|node| member(&view, node)).transpose()?;
+    let jobs = match &there {
+        Ok(service) => jobs_of(&view, service, node)?,
+        Err(_) => vec![JobKey { name: name.clone(), node: node.map(|node| node.key) }],
+    };
+    let asked = jobs.into_iter().map(|job| account(&state, job));
+    let accounts: Result<Vec<(JobKey, Option<Account>)>, Answer> =
+        futures::stream::iter(asked).buffered(JOBS_AT_ONCE).try_collect().await;
+    let mut history = match accounts {
+        Ok(accounts) => told(&view, &name, &there, &accounts)?,
+        Err(answer) => own(&state, &view, &name, there.is_ok(), node, &answer).await?,
+    };
+    history.rows.truncate(wanted.limit.and_then(|limit| usize::try_from(limit).ok()).unwrap_or(usize::MAX));
+    if let Ok(service) = there {
+        history.barred = barred::barred(&view, service);
+    }
+    Ok(Json(history))
+}
+
+/// Maximum number of runs per cron spec in the list. More would not fit on a screen.
+const RUNS_MAX: usize = 50;
+
+/// Number of upcoming due times listed per cron spec.
+const NEXT: usize = 3;
+
+/// Time allowed for all ledger queries of a list. Specs that are not answered in time are listed without runs.
+const LIST_WITHIN: Duration = Duration::from_secs(3);
+
+/// `GET /v1/cron`
+pub(crate) async fn list(
+    State(state): State<ApiState>,
+    Params(wanted): Params<CronsWanted>,
+) -> Result<impl IntoResponse, ApiError> {
+    let view = state.node.view();
+    let crons: Vec<Arc<ServiceView>> =
+        view.services.iter().filter(|service| matches!(service.current.spec.mode, RunMode::Cron(_))).cloned().collect();
+    let asked = Part { after: wanted.after, limit: wanted.limit };
+    let (part, next) = part(&asked, &crons, |service| service.name.as_str());
+    let part: Vec<Arc<ServiceView>> = part.into_iter().cloned().collect();
+    let runs = wanted.runs.map_or(1, |runs| usize::try_from(runs).unwrap_or(RUNS_MAX)).min(RUNS_MAX);
+    let deadline = Instant::now() + LIST_WITHIN;
+    let rows = part.clone().into_iter().map(|service| {
+        let (state, view) = (state.clone(), view.clone());
+        async move {
+            let told = tokio::time::timeout_at(deadline, last_rows(&state, &view, &service, runs)).await;
+            told.ok().flatten()
+        }
+    });
+    let rows: Vec<Option<Vec<CronRow>>> = futures::stream::iter(rows).buffered(JOBS_AT_ONCE).collect().await;
+    let crons: Vec<Cron> = part.iter().zip(rows).map(|(service, rows)| cron_of(service, rows)).collect();
+    Ok((next, Json(crons)))
+}
+
+async fn last_rows(state: &ApiState, view: &View, service: &ServiceView, count: usize) -> Option<Vec<CronRow>> {
+    let mut accounts = Vec::new();
+    for job in jobs_of(view, service, None).ok()? {
+        accounts.push(account(state, job).await.ok()?);
+    }
+    let name_of = |key: &NodeKey| name_of(view, key);
+    let mut rows: Vec<CronRow> = accounts
+        .iter()
+        .filter_map(|(_, account)| account.as_ref())
+        .flat_map(|account| rows::rows(account, &name_of))
+        .collect();
+    rows.sort_by(|one, other| other.scheduled_at.cmp(&one.scheduled_at));
+    rows.truncate(count);
+    Some(rows)
+}
+
+fn cron_of(service: &ServiceView, rows: Option<Vec<CronRow>>) -> Cron {
+    let spec = &service.current.spec;
+    let (schedule, zone) = match &spec.mode {
+        RunMode::Cron(cron) => (cron.schedule.clone(), cron.timezone.name().to_owned()),
+        RunMode::Service | RunMode::Job(_) => Default::default(),
+    };
+    let suspended = is_suspended(&service.current);
+    let next = if suspended { Vec::new() } else { slots::slots(spec, slots::now(), NEXT).unwrap_or_default() };
+    Cron {
+        service: service.name.to_string(),
+        cron_schedule: schedule,
+        timezone: zone,
+        suspended,
+        next: next.into_iter().map(|slot| slot.scheduled_at).collect(),
+        rows,
+    }
+}
+
+/// Builds a history from the ledger's responses.
+fn told(
+    view: &View,
+    name: &ServiceName,
+    there: &Result<&ServiceView, Refusal>,
+    accounts: &[(JobKey, Option<Account>)],
+) -> Result<CronHistory, Refusal> {
+    if let Err(refusal) = there
+        && accounts.iter().all(|(_, account)| account.is_none())
+    {
+        return Err(refusal.clone());
+    }
+    let name_of = |key: &NodeKey| name_of(view, key);
+    let mut history = CronHistory { service: name.to_string(), ..CronHistory::default() };
+    for (job, account) in accounts {
+        let node = job.node.as_ref().map(name_of);
+        history.jobs.push(job_of(node.clone(), account.as_ref(), &name_of));
+        let rows = account.iter().flat_map(|account| rows::rows(account, &name_of));
+        history.rows.extend(rows.map(|mut row| {
+            row.node = row.node.or_else(|| node.clone());
+            row
+        }));
+    }
+    // The sort is stable, so each node's order is kept for equal due times. The timestamps sort chronologically.
+    history.rows.sort_by(|one, other| other.scheduled_at.cmp(&one.scheduled_at));
+    Ok(history)
+}
+
+/// Builds a history from this node's own runs when no voter responded. Fails if the request is about another node, or
+/// if this node knows nothing of the name.
+async fn own(
+    state: &ApiState,
+    view: &View,
+    name: &ServiceName,
+    is_there: bool,
+    node: Option<&NodeView>,
+    answer: &Answer,
+) -> Result<CronHistory, Refusal> {
+    let is_silent = matches!(answer, Answer::NotLeader { .. } | Answer::Unknown);
+    let runs = if is_silent && node.is_none_or(|node| node.is_me) { Some(own_runs(state, name).await?) } else { None };
+    match runs.filter(|runs| is_there || !runs.is_empty()) {
+        Some(runs) => Ok(CronHistory {
+            service: name.to_string(),
+            rows: rows::own_rows(&runs, &|key| name_of(view, key)),
+            only_node: Some(view.me.name.as_ref().map_or_else(|| view.me.key.short(), ToString::to_string)),
+            ..CronHistory::default()
+        }),
+        None => {
+            let why = unanswered(state, answer).await;
+            let text = format!("cannot read the history of `{name}`: {why}");
+            Err(Refusal::new(RefusalCode::Unavailable, text).hint(LEDGER_HINT))
+        }
+    }
+}
+
+pub(crate) async fn own_runs(state: &ApiState, name: &ServiceName) -> Result<Vec<OwnRun>, Refusal> {
+    match state.node.request(Request::OwnRuns { cron: name.clone() }).await? {
+        Response::OwnRuns(runs) => Ok(runs),
+        other => Err(unexpected(&other)),
+    }
+}
+
+/// How long to wait for a node to take the lease of a newly deployed spec, and the polling interval.
+const LEASED_WITHIN: Duration = Duration::from_secs(3);
+const LOOK_EVERY: Duration = Duration::from_millis(100);
+
+/// `POST /v1/cron/{name}/run`
+pub(crate) async fn run(
+    State(state): State<ApiState>,
+    Path(name): Path<String>,
+    Body(asked): Body<RunNow>,
+) -> Result<Json<RunAsked>, ApiError> {
+    let view = state.node.view();
+    let service = find(&view, &name)?;
+    let node = asked.node.as_deref().map(|node| member(&view, node)).transpose()?;
+    if scope(service)? == CronScope::Node && node.is_none() {
+        let text = format!("`{name}` has `cronScope: node`: each node runs it independently");
+        return Err(Refusal::new(RefusalCode::Invalid, text).hint("select a node with `--node NAME`").into());
+    }
+    let job = jobs_of(&view, service, node)?.remove(0);
+    let mut request = [0; 16];
+    getrandom::fill(&mut request).map_err(|error| {
+        let text = format!("cannot generate a random request ID: {error}");
+        Refusal::new(RefusalCode::Unavailable, text)
+    })?;
+    let command = Command::Ask { job, request, at: SystemClock.now().wall };
+    let (again_until, leased_until) = (Instant::now() + RUN_AGAIN_WITHIN, Instant::now() + LEASED_WITHIN);
+    let mut answer = Answer::Unknown;
+    for _ in 0..RUN_TURNS {
+        answer = state.ledger.ask(Question::Propose(command.clone())).await;
+        // A newly deployed spec has a cron job only once a node holds its lease.
+        while matches!(answer, Answer::Applied { reply: Reply::Refused(CommandError::NoJob), .. })
+            && Instant::now() < leased_until
+        {
+            tokio::time::sleep(LOOK_EVERY).await;
+            answer = state.ledger.ask(Question::Propose(command.clone())).await;
+        }
+        if answer != Answer::Unknown || Instant::now() >= again_until {
+            break;
+        }
+    }
+    match answer {
+        Answer::Applied { reply: Reply::Done, .. } => Ok(Json(RunAsked {
+            service: name,
+            node: node.map(|node| node.name.to_string()),
+            request: HEXLOWER.encode(&request),
+        })),
+        answer => Err(not_asked(&state, &name, &answer).await.into()),
+    }
+}
+
+/// `POST /v1/cron/{name}/pause`
+pub(crate) async fn pause(state: State<ApiState>, name: Path<String>) -> Result<Json<Revised>, ApiError> {
+    suspend(state, name, true).await
+}
+
+/// `POST /v1/cron/{name}/resume`
+pub(crate) async fn resume(state: State<ApiState>, name: Path<String>) -> Result<Json<Revised>, ApiError> {
+    suspend(state, name, false).await
+}
+
+async fn suspend(
+    State(state): State<ApiState>,
+    Path(name): Path<String>,
+    suspended: bool,
+) -> Result<Json<Revised>, ApiError> {
+    let service = service_name(&name)?;
+    revise(&state, service.clone(), Request::Suspend { service, suspended }).await
+}
+
+/// The spec's `cronScope`. Fails if it is not a cron spec.
+fn scope(service: &ServiceView) -> Result<CronScope, Refusal> {
+    match &service.current.spec.mode {
+        RunMode::Cron(cron) => Ok(cron.scope),
+        RunMode::Service | RunMode::Job(_) => {
+            let text = format!("`{}` is a service: only cron specs have slots and runs", service.name);
+            Err(Refusal::new(RefusalCode::Invalid, text).hint(format!("see `narun service info {}`", service.name)))
+        }
+    }
+}
+
+/// The cron jobs of a spec; at least one.
+pub(crate) fn jobs_of(view: &View, service: &ServiceView, node: Option<&NodeView>) -> Result<Vec<JobKey>, Refusal> {
+    let key = |node: Option<NodeKey>| JobKey { name: service.name.clone(), node };
+    match (scope(service)?, node) {
+        (CronScope::Cluster, None) => Ok(vec![key(None)]),
+        (CronScope::Cluster, Some(_)) => {
+            let text = format!("`{}` has `cronScope: cluster`: one node runs it for the whole cluster", service.name);
+            Err(Refusal::new(RefusalCode::Invalid, text).hint("omit `--node`"))
+        }
+        (CronScope::Node, Some(node)) => Ok(vec![key(Some(node.key))]),
+        (CronScope::Node, None) => Ok(view.nodes.iter().map(|node| key(Some(node.key))).collect()),
+    }
+}
+
+fn member<'a>(view: &'a View, name: &str) -> Result<&'a NodeView, Refusal> {
+    let name = NodeName::new(name).map_err(invalid)?;
+    crate::cluster::nodes::find(view, name.as_str())
+}
+
+/// The ledger's record of a cron job, if it has one. Any other response is returned as the error.
+async fn account(state: &ApiState, job: JobKey) -> Result<(JobKey, Option<Account>), Answer> {
+    match state.ledger.ask(Question::History { job: job.clone() }).await {
+        Answer::History(account) => Ok((job, account)),
+        answer => Err(answer),
+    }
+}
+
+pub(crate) const LEDGER_HINT: &str = "`narun status` shows the ledger's voters and which of them are down";
+
+/// Explains why a run request failed.
+async fn not_asked(state: &ApiState, name: &str, answer: &Answer) -> Refusal {
+    match answer {
+        Answer::Applied { reply: Reply::Refused(CommandError::NoJob), .. } => {
+            let text = format!("the ledger does not know `{name}` yet: no node holds its lease");
+            Refusal::new(RefusalCode::Unavailable, text)
+                .hint(format!("`narun why {name}` shows what it is waiting for"))
+        }
+        Answer::Applied { reply: Reply::Refused(CommandError::Full), .. } => {
+            let text = format!("too many runs of `{name}` are already waiting to start");
+            Refusal::new(RefusalCode::Limit, text).hint(format!("`narun why {name}` shows what they are waiting for"))
+        }
+        Answer::Unknown => {
+            let text = format!("the ledger did not respond: the run of `{name}` may or may not have been requested");
+            Refusal::new(RefusalCode::TimedOut, text).hint(format!("`narun cron history {name}` shows whether it was"))
+        }
+        answer => {
+            let why = unanswered(state, answer).await;
+            let text = format!("cannot request a run of `{name}`: {why}");
+            Refusal::new(RefusalCode::Unavailable, text).hint(LEDGER_HINT)
+        }
+    }
+}
+
+/// Explains why a ledger request did not get the expected response.
+pub(crate) async fn unanswered(state: &ApiState, answer: &Answer) -> String {
+    match answer {
+        Answer::NotLeader { .. } | Answer::Unknown => {
+            let why = ledger(state).await.why;
+            why.unwrap_or_else(|| "the ledger's voters do not respond to this node".to_owned())
+        }
+        other => {
+            tracing::error!(?other, "unexpected response from the ledger");
+            "unexpected response from the ledger; see this node's log".to_owned()
+        }
+    }
+}
+
+fn job_of(node: Option<String>, account: Option<&Account>, name_of: &dyn Fn(&NodeKey) -> String) -> CronJob {
+    let Some(account) = account else { return CronJob { node, ..CronJob::default() } };
+    CronJob {
+        node,
+        known: true,
+        holder: account.holder.as_ref().map(name_of),
+        decided_until: Some(account.cursor.to_string()),
+        last_success: account.last_success.map(|run| run.to_string()),
+        asked: account.asked.len() as u64,
+        as_of: account.as_of.map(|at| at.to_string()),
+    }
+}
+
+/// Whether a revision is paused or stopped, so that no slot fires.
+pub(crate) fn is_suspended(revision: &RevisionView) -> bool {
+    match &revision.spec.mode {
+        RunMode::Cron(cron) => revision.stopped || cron.policy.suspend,
+        RunMode::Service | RunMode::Job(_) => false,
+    }
+}

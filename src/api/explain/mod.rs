@@ -1,0 +1,5 @@
+//! Explains the state of services, cron jobs and nodes to users.
+
+pub mod wait;
+pub mod why;
+pub mod words;

@@ -1,0 +1,241 @@
+//! Rollout progress of a revision, which `--wait` waits for. Pure.
+//!
+//! A revision is done when all its instances are ready at that revision and its binaries have enough copies. It has
+//! failed when an instance cannot start or is in a crash loop, or when another revision replaced it; narun keeps
+//! retrying regardless. With `restart: never`, it is done when all instances have exited with code 0.
+
+use std::collections::BTreeMap;
+
+use narun_core::ids::{NodeName, ServiceName};
+use narun_crdt::roster::PendingRevision;
+use narun_engine::services::rollbacks::ROLLBACK;
+use narun_engine::view::{InstanceState, InstanceView, RevisionView, ServiceView, View};
+use narun_spec::{Restart, RunMode};
+
+/// The state of a rollout.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Verdict {
+    Done,
+    Waiting,
+    Failed,
+}
+
+impl Verdict {
+    /// The word in JSON.
+    pub fn word(&self) -> &'static str {
+        match self {
+            Self::Done => "done",
+            Self::Waiting => "waiting",
+            Self::Failed => "failed",
+        }
+    }
+}
+
+/// The progress of a rollout.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Progress {
+    pub verdict: Verdict,
+    /// Number of desired instances.
+    pub desired: u32,
+    /// Number of desired instances that are ready.
+    pub ready: u32,
+    /// With `restart: never`, the number of running instances.
+    pub running: Option<u32>,
+    /// What is missing, or what failed.
+    pub reasons: Vec<String>,
+}
+
+impl Progress {
+    fn failed(reason: String) -> Self {
+        Self { verdict: Verdict::Failed, desired: 0, ready: 0, running: None, reasons: vec![reason] }
+    }
+}
+
+/// The progress of revision `revision` of `name` in `view`.
+pub fn progress(view: &View, name: &ServiceName, revision: u32) -> Progress {
+    let Some(service) = view.service(name.as_str()) else {
+        return Progress::failed(format!("service `{name}` was deleted"));
+    };
+    let current = &service.current;
+    if current.number > revision
+        && let Some(reason) = undone(service, revision)
+    {
+        return Progress::failed(reason);
+    }
+    if current.number > revision {
+        let (number, author) = (current.number, &current.author);
+        return Progress::failed(format!(
+            "revision {revision} of `{name}` was replaced by revision {number} from `{author}`"
+        ));
+    }
+    let mut reasons = Vec::new();
+    if current.number < revision {
+        reasons.push(format!("revision {revision} has not reached this node"));
+    }
+    let instances = || view.instances_of(name).iter();
+    if current.stopped {
+        let left = instances().filter(|instance| has_process(instance.state));
+        reasons.extend(left.map(|instance| format!("instance {} is {}", place(instance), instance.state.word())));
+        return finish(0, 0, reasons, Vec::new());
+    }
+    reasons.extend(missing_copies(view, name, current));
+    if matches!(current.spec.mode, RunMode::Cron(_)) {
+        return finish(0, 0, reasons, Vec::new());
+    }
+
+    let is_once = current.spec.supervision.restart == Restart::Never;
+    let mut failed = Vec::new();
+    let mut running = 0;
+    let mut ready: BTreeMap<&NodeName, u32> = BTreeMap::new();
+    for instance in instances().filter(|instance| instance.wanted) {
+        if is_once && instance.current && has_process(instance.state) {
+            running += 1;
+            reasons.push(format!("instance {} is {}", place(instance), instance.state.word()));
+        } else if is_ready(instance) {
+            *ready.entry(&instance.node).or_default() += 1;
+        } else if has_failed(instance, current.number) && !is_undone_soon(service, instance) {
+            failed.push(describe(instance));
+        } else {
+            reasons.push(describe(instance));
+        }
+    }
+    // Surplus instances must have exited too.
+    let surplus = instances().filter(|instance| !instance.wanted && has_process(instance.state));
+    reasons.extend(surplus.map(|instance| format!("instance {} has not exited", place(instance))));
+    reasons.extend(short(view, service, &ready));
+    let desired = service.wanted.iter().map(|wanted| wanted.desired).sum();
+    Progress { running: is_once.then_some(running), ..finish(desired, ready.values().sum(), reasons, failed) }
+}
+
+fn finish(desired: u32, ready: u32, missing: Vec<String>, failed: Vec<String>) -> Progress {
+    let (verdict, reasons) = match (missing.is_empty(), failed.is_empty()) {
+        (_, false) => (Verdict::Failed, failed),
+        (false, true) => (Verdict::Waiting, missing),
+        (true, true) => (Verdict::Done, Vec::new()),
+    };
+    Progress { verdict, desired, ready, running: None, reasons }
+}
+
+/// Whether an instance counts as ready: it is running and ready, or has finished successfully and is not restarted.
+pub(crate) fn counts(instance: &InstanceView) -> bool {
+    instance.ready && matches!(instance.state, InstanceState::Running | InstanceState::Finished)
+}
+
+/// Whether an instance is ready at the current revision.
+fn is_ready(instance: &InstanceView) -> bool {
+    instance.current && counts(instance)
+}
+
+/// The failure message for a revision that narun rolled back automatically.
+fn undone(service: &ServiceView, revision: u32) -> Option<String> {
+    let next = service.history.iter().rev().find(|later| later.number > revision)?;
+    let (reason, like) = (next.reason.as_ref()?, next.like?);
+    let name = &service.name;
+    Some(format!(
+        "revision {revision} of `{name}` was rolled back, revision {} restores revision {like}: {reason}",
+        next.number
+    ))
+}
+
+/// Whether the instance's revision will be rolled back at its deadline. Until then the instance is retried.
+fn is_undone_soon(service: &ServiceView, instance: &InstanceView) -> bool {
+    let current = &service.current;
+    instance.replaced && instance.pending.is_none() && current.spec.rolls_back() && current.cause != ROLLBACK
+}
+
+/// Whether an instance has failed at this revision, so that waiting longer is pointless.
+fn has_failed(instance: &InstanceView, revision: u32) -> bool {
+    if let Some(pending) = &instance.pending {
+        return pending.cannot_start && pending.revision == revision;
+    }
+    match instance.state {
+        _ if !instance.current => false,
+        InstanceState::CrashLoop => true,
+        InstanceState::Finished => !instance.ready,
+        _ => false,
+    }
+}
+
+/// Whether a process of the instance may exist.
+pub(crate) fn has_process(state: InstanceState) -> bool {
+    matches!(state, InstanceState::Starting | InstanceState::Running | InstanceState::Stopping)
+}
+
+/// Describes desired instances that no node reports, not even as pending.
+fn short(view: &View, service: &ServiceView, ready: &BTreeMap<&NodeName, u32>) -> Vec<String> {
+    let on = |node: &NodeName| {
+        view.instances_of(&service.name).iter().filter(|instance| instance.wanted && instance.node == *node).count()
+    };
+    let mut reasons = Vec::new();
+    for wanted in &service.wanted {
+        match &wanted.node {
+            None if wanted.desired > 0 => {
+                let why = wanted.why.as_ref().map(|why| format!(": {why}")).unwrap_or_default();
+                reasons.push(format!("no node can take {} of the instances{why}", wanted.desired));
+            }
+            None => {}
+            Some(node) => {
+                let listed = on(node);
+                let up = ready.get(node).copied().unwrap_or_default();
+                if up < wanted.desired && listed < wanted.desired as usize {
+                    reasons.push(format!("{up} of {} instances are ready on node `{node}`", wanted.desired));
+                }
+            }
+        }
+    }
+    reasons
+}
+
+fn missing_copies(view: &View, name: &ServiceName, revision: &RevisionView) -> Vec<String> {
+    let wanted = view.copies.wanted;
+    let copies = revision.images.iter().map(|image| (image, view.copies.of(&image.hash).len()));
+    copies
+        .filter(|(_, count)| (*count as u64) < u64::from(wanted))
+        .map(|(image, count)| {
+            format!("{count} of {wanted} copies of `{}` are stored", image.object_name(name, &revision.spec.tag))
+        })
+        .collect()
+}
+
+fn place(instance: &InstanceView) -> String {
+    format!("`{}-{}` on node `{}`", instance.service, instance.index, instance.node)
+}
+
+fn describe(instance: &InstanceView) -> String {
+    let mut text = format!("instance {} is {}", place(instance), instance.state.word());
+    match (instance.state, instance.current, instance.ready) {
+        (InstanceState::Running, false, _) => text.push_str(&format!(" at revision {}", instance.revision)),
+        (InstanceState::Running, true, false) => match &instance.unhealthy {
+            Some(wrong) => text.push_str(&format!(", but not healthy yet: {wrong}")),
+            None => text.push_str(", but not ready yet"),
+        },
+        _ => {}
+    }
+    if let Some(error) = &instance.error {
+        text.push_str(&format!(": {error}"));
+    }
+    if let Some(PendingRevision { revision, cannot_start, reason }) = &instance.pending {
+        let what = if *cannot_start { "cannot start" } else { awaited(reason.as_deref()) };
+        text.push_str(&format!("; revision {revision} {what} there"));
+        text.extend(reason.iter().map(|reason| format!(": {reason}")));
+    }
+    text
+}
+
+/// Whether a reason concerns a program that was started.
+fn is_of_program(reason: &str) -> bool {
+    ["exited with code", "ended by signal", "not healthy", "port ", "`/", "it has not said", "`preStart`", "it says"]
+        .iter()
+        .any(|start| reason.starts_with(start))
+}
+
+/// Classifies what an instance is waiting for, from the reason that its node reports.
+pub(crate) fn awaited(reason: Option<&str>) -> &'static str {
+    match reason {
+        Some(reason) if reason.contains("secret `") => "waits for its secrets",
+        Some(reason) if reason.contains("the shared file `") => "waits for its files",
+        Some(reason) if reason.contains("`preDeploy`") => "waits for its command",
+        Some(reason) if is_of_program(reason) => "does not work yet",
+        _ => "waits for its binary",
+    }
+}

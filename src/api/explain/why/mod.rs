@@ -1,0 +1,346 @@
+//! The messages of `narun why`: what blocks a service, an instance or a node, and what to do about it. Pure, except for
+//! the ledger query.
+//!
+//! Nothing is diagnosed here. Each node records its own causes, and this module only formats them.
+
+mod cron;
+
+use axum::Json;
+use axum::extract::{Path, State};
+use serde::Serialize;
+
+use narun_client::wire::cron::{CronHistory, HistoryWanted};
+use narun_client::wire::{Instance, Node, Problem, Service, Status};
+use narun_core::refusal::{Refusal, RefusalCode};
+
+use super::wait::awaited;
+use super::words;
+use crate::ApiState;
+use crate::cluster::status;
+use crate::cron::slots;
+use crate::server::error::{ApiError, Params};
+use crate::services::{nearest, service_of};
+
+pub use cron::{only, outcome};
+
+/// `GET /v1/why/{thing}`: explains the state of a service, a cron spec, an instance or a node
+pub(crate) async fn explain(
+    State(state): State<ApiState>,
+    Path(thing): Path<String>,
+) -> Result<Json<Vec<Finding>>, ApiError> {
+    let status = status::now(&state).await;
+    let view = state.node.view();
+    let services: Vec<Service> = view.services.iter().map(|service| service_of(&view, service)).collect();
+    let history = match services.iter().any(|service| service.service == thing && service.revision.mode == "cron") {
+        true => {
+            let told = crate::cron::history(State(state), Path(thing.clone()), Params(HistoryWanted::default())).await;
+            Some(told.map(|Json(history)| history).map_err(|ApiError(refusal)| refusal.message))
+        }
+        false => None,
+    };
+    match findings(&thing, &Known { status: &status, services: &services, history }) {
+        findings if findings.is_empty() => {
+            let refusal = Refusal::new(RefusalCode::NotFound, format!("no service, instance or node `{thing}`"));
+            Err(meant(&thing, &status, &services)
+                .map(|near| format!("did you mean `{near}`?"))
+                .into_iter()
+                .fold(refusal, Refusal::hint)
+                .into())
+        }
+        findings => Ok(Json(findings)),
+    }
+}
+
+/// The closest existing name to an unknown one.
+pub fn meant<'a>(thing: &str, status: &'a Status, services: &'a [Service]) -> Option<&'a str> {
+    let instances = services.iter().flat_map(|service| &service.instances).map(|one| one.instance.as_str());
+    let named = services.iter().map(|service| service.service.as_str()).chain(instances);
+    nearest(thing, named.chain(status.nodes.iter().map(|node| node.name.as_str())))
+}
+
+/// One finding about a service, cron spec, instance or node.
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[derive(Serialize, Clone, PartialEq, Eq, Debug)]
+pub struct Finding {
+    /// The name of the object.
+    pub subject: String,
+    /// `service`, `cron`, `instance` or `node`.
+    pub(crate) kind: &'static str,
+    /// A short state label.
+    pub(crate) state: String,
+    /// Whether this is the desired state.
+    pub(crate) well: bool,
+    /// The state and its cause.
+    pub message: String,
+    /// What to do; null if no action is needed.
+    pub hint: Option<String>,
+}
+
+/// The cluster state that findings are derived from.
+pub struct Known<'a> {
+    pub status: &'a Status,
+    pub services: &'a [Service],
+    /// For a cron spec, its history or why that is unavailable.
+    pub history: Option<Result<CronHistory, String>>,
+}
+
+/// All findings about a name.
+pub fn findings(thing: &str, known: &Known<'_>) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    if let Some(service) = known.services.iter().find(|service| service.service == thing) {
+        findings.extend(of_service(service, known));
+    }
+    let instances = known.services.iter().flat_map(|service| &service.instances);
+    for instance in instances.filter(|instance| instance.instance == thing) {
+        findings.push(of_instance(instance, known));
+    }
+    if findings.first().is_some_and(|first| first.kind == "instance" && !first.well) {
+        findings.extend(known.problems(thing, "instance"));
+    }
+    if let Some(node) = known.status.nodes.iter().find(|node| node.name == thing) {
+        findings.extend(of_node(node, known));
+    }
+    findings
+}
+
+/// Findings about the service, its problems, and each instance that is not healthy.
+fn of_service(service: &Service, known: &Known<'_>) -> Vec<Finding> {
+    let name = &service.service;
+    let finding = |state: &str, well, message: String, hint: Option<&str>| Finding {
+        subject: name.clone(),
+        kind: "service",
+        state: state.to_owned(),
+        well,
+        message,
+        hint: hint.map(str::to_owned),
+    };
+    if let ("cron", Some(history)) = (service.revision.mode.as_str(), &known.history) {
+        let cron = cron::Known { service, ledger: &known.status.ledger, history, now: slots::now() };
+        let mut problems = known.problems(name, "cron");
+        // The history has more detail about the last run.
+        problems.retain(|problem| history.is_err() || !problem.message.starts_with("the last run, "));
+        return [problems, cron::findings(&cron)].concat();
+    }
+    if service.revision.stopped {
+        let (author, at) = (&service.revision.author, words::seconds(&service.revision.at));
+        let hint = format!("`narun service start {name}` starts it");
+        return vec![finding("stopped", true, format!("stopped by a user on node {author} at {at}"), Some(&hint))];
+    }
+    let count = known.status.services.iter().find(|count| count.service == *name);
+    let (ready, desired) = count.map_or((0, 0), |count| (count.ready, count.desired));
+    let well = ready >= desired;
+    let message = format!("{ready} of {} ready", words::count(desired as usize, "instance"));
+    let mut findings = vec![finding(if well { "as wanted" } else { "short" }, well, message, None)];
+    findings.extend(known.problems(name, "service"));
+    findings.extend(service.instances.iter().map(|one| of_instance(one, known)).filter(|finding| !finding.well));
+    findings
+}
+
+impl Known<'_> {
+    /// The problems that the responding node reports for a subject.
+    fn problems(&self, subject: &str, kind: &'static str) -> Vec<Finding> {
+        let own = self.status.problems.iter().filter(|problem| problem.subject == subject);
+        own.map(|Problem { subject, message, hint }| Finding {
+            subject: subject.clone(),
+            kind,
+            state: "problem".to_owned(),
+            well: false,
+            message: message.clone(),
+            hint: Some(hint.clone()).filter(|hint| !hint.is_empty()),
+        })
+        .collect()
+    }
+
+    /// Whether a service runs a program installed on the host instead of a deployed binary.
+    fn runs_in_place(&self, service: &str) -> bool {
+        self.services.iter().any(|found| found.service == service && found.revision.images.is_empty())
+    }
+
+    /// When a node entered its current status.
+    fn since(&self, node: &str) -> String {
+        let found = self.status.nodes.iter().find(|found| found.name == node);
+        found.map_or_else(|| "an unknown time".to_owned(), |node| words::seconds(&node.since))
+    }
+}
+
+fn of_instance(instance: &Instance, known: &Known<'_>) -> Finding {
+    let Instance { instance: name, service, node, .. } = instance;
+    let error = instance.error.as_deref();
+    let because = |what: &str| match error {
+        Some(error) => format!("{what}: {error}"),
+        None => what.to_owned(),
+    };
+    let mut output = format!("`narun logs --instance {name} --tail 20` shows its last output");
+    if instance.enforced.landlock_abi.is_some() {
+        output += "; a `Permission denied` there may come from its sandbox: `landlock` in the specification grants access to paths";
+    }
+    let restarts = words::count(instance.restarts as usize, "restart");
+    let (well, message, hint) = match instance.state.as_str() {
+        state if instance.pending.is_some() => {
+            let pending = instance.pending.as_ref().map(words::pending).unwrap_or_default();
+            let hint = format!(
+                "narun keeps revision {} running and retries; a new deploy replaces both revisions",
+                instance.revision
+            );
+            (
+                false,
+                format!("{} at revision {}: {pending}", because(&format!("is {state}")), instance.revision),
+                Some(hint),
+            )
+        }
+        "running" if !instance.wanted => {
+            (false, "is no longer assigned to this node: it is being moved, or is about to be stopped".into(), None)
+        }
+        "running" if !instance.current => {
+            // The same revision may resolve to different files or secrets by now.
+            let message = format!(
+                "was started before the latest change, with revision {}: it is replaced once the preceding instances are ready",
+                instance.revision
+            );
+            (false, message, None)
+        }
+        "running" if !instance.ready => {
+            let why = match &instance.unhealthy {
+                Some(wrong) => format!("is running, but is not healthy yet: {wrong}"),
+                None => "is running, but is not ready yet".to_owned(),
+            };
+            (false, why, None)
+        }
+        "running" if error.is_some_and(|error| error.starts_with("cannot give it new files")) => {
+            let hint = "narun retries every 10 s; `narun logs` shows the output of the `reload` command";
+            (false, because("is running with outdated files"), Some(hint.to_owned()))
+        }
+        "running" => (true, ran(instance), None),
+        "finished" if instance.ready => {
+            let at = instance.exit.as_ref().map(|exit| words::seconds(&exit.at)).unwrap_or_default();
+            let what = format!("exited with code 0 at {at}, and its restart policy does not restart it");
+            (true, because(&what), Some(format!("`narun service restart {service}` runs it again")))
+        }
+        "finished" => {
+            let what = "has failed, and its restart policy is `never`";
+            (false, because(what), Some(format!("{output}; `narun service restart {service}` runs it again")))
+        }
+        "pending" => {
+            let message = format!("node {node}, which is {}, has not reported it yet", instance.node_status);
+            (false, message, Some(format!("`narun why {node}` shows the node's state")))
+        }
+        "fetching" if known.runs_in_place(service) => {
+            let hint = format!("install it on {node}, which checks again automatically, or deploy to other nodes");
+            (false, because("waits for its program"), error.map(|_| hint))
+        }
+        "fetching" => {
+            let what = awaited(instance.error.as_deref());
+            let hint = match what {
+                "waits for its secrets" => {
+                    "`narun secret list` lists the secrets; the instance starts as soon as they are available"
+                }
+                _ => "`narun list-images` shows which nodes hold the binary, `narun image usage` how much has arrived",
+            };
+            (false, because(what), error.map(|_| hint.to_owned()))
+        }
+        "starting" => (false, "is starting".into(), None),
+        "stopping" => (false, "was asked to stop, and is killed when its grace period expires".into(), None),
+        "backoff" => {
+            let at = instance.retry_at.as_deref().map(words::seconds);
+            let until = at.map(|at| format!(" until {at}")).unwrap_or_default();
+            let what = format!("is in backoff{until}, after {restarts}");
+            (false, because(&what), Some(format!("narun restarts it automatically; {output}")))
+        }
+        "crash-loop" => {
+            let at = instance.retry_at.as_deref().map(words::seconds);
+            let next = at.map(|at| format!(", and is retried at {at}")).unwrap_or_default();
+            let hint = format!("{output}; `narun service start {service}` retries immediately");
+            (false, because(&format!("keeps failing ({restarts}){next}")), Some(hint))
+        }
+        "unreachable" => {
+            let message = format!(
+                "node {node} has been down since {}: the instance may or may not be running",
+                known.since(node)
+            );
+            (false, message, Some(format!("`narun why {node}` shows the node's state")))
+        }
+        "stopped" => {
+            let hint = format!("`narun node info {node}` shows the node's labels, and whether it is drained");
+            (false, because(&format!("must not run on node {node} for now")), Some(hint))
+        }
+        // A state added by a later version.
+        other => (false, because(&format!("is {other}")), None),
+    };
+    let subject = format!("{name} on {node}");
+    Finding { subject, kind: "instance", state: instance.state.clone(), well, message, hint }
+}
+
+/// Describes a healthy instance.
+fn ran(instance: &Instance) -> String {
+    let since = instance.started_at.as_deref().map(words::seconds).unwrap_or_default();
+    let mut text = format!("running since {since}");
+    if instance.restarts > 0 {
+        let restarts = words::count(instance.restarts as usize, "restart");
+        text.push_str(&format!(", after {restarts}; it last exited with {}", last_exit(instance)));
+    }
+    for missing in &instance.enforced.missing {
+        text.push_str(&format!("; not enforced: {missing}"));
+    }
+    text
+}
+
+fn of_node(node: &Node, known: &Known<'_>) -> Vec<Finding> {
+    let name = &node.name;
+    let since = words::seconds(&node.since);
+    let finding = |state: &str, well, message: String, hint: Option<String>| Finding {
+        subject: name.clone(),
+        kind: "node",
+        state: state.to_owned(),
+        well,
+        message,
+        hint,
+    };
+    let runs = words::count(node.instances as usize, "instance");
+    let mut findings = vec![match node.status.as_str() {
+        "alive" => finding("alive", true, format!("reachable since {since}, running {runs}"), None),
+        "suspect" => {
+            finding("suspect", false, format!("has not responded since {since}, and will be marked down shortly"), None)
+        }
+        "down" => {
+            let hint = "check that the host is up and reachable; `narun start` on that host restarts the node";
+            finding("down", false, format!("out of reach since {since}"), Some(hint.to_owned()))
+        }
+        other => finding(other, false, "not seen since the responding node started".to_owned(), None),
+    }];
+    if node.role == "operator-only" {
+        let message = "is an operator-only member, and runs no workloads".to_owned();
+        findings.push(finding("operator-only", true, message, None));
+    }
+    if let Some(drain) = &node.drain {
+        let at = words::seconds(&drain.since);
+        let message = format!("{}, requested on node {} at {at}: it receives no new work", drain.state, drain.asked_at);
+        findings.push(finding(
+            &drain.state,
+            true,
+            message,
+            Some(format!("`narun node uncordon {name}` makes it available again")),
+        ));
+        let left = drain.left.iter();
+        findings.extend(left.map(|left| {
+            let message = format!("{} is still there: {}", left.instance, left.reason);
+            finding(&drain.state, false, message, None)
+        }));
+    }
+    // The first finding already says that the node is down.
+    let told = known.problems(name, "node").into_iter();
+    findings.extend(told.filter(|problem| node.status != "down" || !problem.message.starts_with("out of reach")));
+    let here = known.services.iter().flat_map(|service| &service.instances).filter(|one| one.node == *name);
+    findings.extend(here.map(|one| of_instance(one, known)).filter(|finding| !finding.well));
+    findings
+}
+
+/// Describes how an instance last exited.
+pub fn last_exit(instance: &Instance) -> String {
+    let Some(exit) = &instance.exit else { return String::new() };
+    let how = match (exit.code, exit.signal) {
+        (Some(code), _) => format!("code {code}"),
+        (None, Some(signal)) => format!("signal {signal}"),
+        (None, None) => String::new(),
+    };
+    if exit.oom_kills > 0 { format!("{how} (out of memory)") } else { how }
+}

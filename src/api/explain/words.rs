@@ -1,0 +1,60 @@
+//! Text formatting that the CLI and the API share. Pure.
+
+use chrono::{DateTime, SecondsFormat};
+
+use narun_client::wire::PendingRevision;
+
+use super::wait::awaited;
+
+/// Explains why a revision has not replaced an instance yet.
+pub fn pending(pending: &PendingRevision) -> String {
+    let PendingRevision { revision, cannot_start, reason } = pending;
+    match (cannot_start, reason) {
+        (true, Some(reason)) => format!("revision {revision} cannot start here: {reason}"),
+        (false, Some(reason)) => format!("revision {revision} {}: {reason}", awaited(Some(reason))),
+        (_, None) => format!("revision {revision} replaces it once the binary has arrived"),
+    }
+}
+
+/// Truncates an API timestamp to seconds. Other text is returned unchanged.
+pub fn seconds(moment: &str) -> String {
+    match DateTime::parse_from_rfc3339(moment) {
+        Ok(moment) => moment.to_utc().to_rfc3339_opts(SecondsFormat::Secs, true),
+        Err(_) => moment.to_owned(),
+    }
+}
+
+/// `1 instance`, `2 instances`.
+pub fn count(number: usize, noun: &str) -> String {
+    match number {
+        1 => format!("1 {noun}"),
+        _ => format!("{number} {noun}s"),
+    }
+}
+
+/// The short form of an ID.
+pub fn short(text: &str) -> &str {
+    text.get(..10).unwrap_or(text)
+}
+
+/// A size in binary units: `9.5 MiB`.
+pub fn size(bytes: u64) -> String {
+    const STEP: f64 = 1024.0;
+    if bytes < 1024 {
+        return format!("{bytes} B");
+    }
+    // The precision loss is invisible at one decimal place.
+    #[expect(clippy::cast_precision_loss)]
+    let mut number = bytes as f64 / STEP;
+    let mut units = ["KiB", "MiB", "GiB", "TiB"].into_iter().peekable();
+    let mut unit = "KiB";
+    while let Some(next) = units.next() {
+        unit = next;
+        // What would be shown as 1024.0 belongs to the next unit.
+        if number < STEP - 0.05 || units.peek().is_none() {
+            break;
+        }
+        number /= STEP;
+    }
+    format!("{number:.1} {unit}")
+}

@@ -1,0 +1,340 @@
+//! Follows a job across all its attempts and nodes. A shell.
+//!
+//! The ledger identifies the node of each attempt, and that node's log provides the events. A client thus receives
+//! output as soon as it is written, and also learns that a job has ended when its node is gone.
+
+use std::io;
+use std::pin::pin;
+use std::time::Duration;
+
+use futures::stream::BoxStream;
+use futures::{FutureExt, StreamExt};
+use tokio::sync::mpsc;
+use tokio::task::JoinSet;
+use tokio::time::Instant;
+
+use narun_client::wire::sessions::JobEvents;
+use narun_core::ids::{InstanceId, NodeKey, job_service};
+use narun_core::refusal::RefusalCode;
+use narun_exec::logs::events::{From, LogEvent, What};
+use narun_exec::logs::happened::Happened;
+use narun_ledger::job::{Task, Watched};
+use narun_ledger::question::Question;
+use narun_ledger::raft::AWAITED_WITHIN;
+use narun_node::sessions::{Answer, Question as Ask, Session, SessionDoor, Typed};
+
+use super::{find, waits_for};
+use crate::ApiState;
+use crate::cluster::ledger::name_of;
+
+/// Maximum number of events buffered for a slow reader.
+const EVENTS_MAX: usize = 16;
+
+/// Pause before retrying a node that did not respond, or the ledger.
+const AGAIN_AFTER: Duration = Duration::from_millis(500);
+
+/// How long a job may be queued before the client is told why. Longer than nodes take to report what they can run.
+const WAITS_SILENTLY: Duration = Duration::from_secs(2);
+
+/// Number of nodes queried concurrently for the log of an earlier attempt.
+const ASKED_AT_ONCE: usize = 16;
+
+/// An update about a followed job.
+pub(crate) enum Heard {
+    /// An event of an attempt.
+    Event(u32, LogEvent),
+    /// A notice for the user.
+    Notice(String),
+    /// The following events are live.
+    Live,
+    /// The job's state; the last update.
+    Over(Box<Task>),
+}
+
+/// Follows a job until dropped.
+pub(crate) struct Followed {
+    heard: mpsc::Receiver<Heard>,
+    _task: JoinSet<()>,
+}
+
+impl Followed {
+    /// Starts following a job. Input from `keys` goes to the running attempt.
+    pub(crate) fn begin(state: ApiState, task: Task, wanted: JobEvents, keys: mpsc::Receiver<Typed>) -> Self {
+        let (tell, heard) = mpsc::channel(EVENTS_MAX);
+        let mut follower = Follower { state, task, wanted, tell, keys };
+        let mut running = JoinSet::new();
+        running.spawn(async move {
+            if let Err(Stop::Forgotten) = follower.run().await {
+                let text = "the job has finished, and its record is no longer kept";
+                // The client may have disconnected.
+                let _ = follower.tell(Heard::Notice(text.to_owned())).await;
+            }
+        });
+        Self { heard, _task: running }
+    }
+
+    /// The next update.
+    pub(crate) async fn next(&mut self) -> Option<Heard> {
+        self.heard.recv().await
+    }
+}
+
+struct Follower {
+    state: ApiState,
+    /// The last known state of the job.
+    task: Task,
+    wanted: JobEvents,
+    tell: mpsc::Sender<Heard>,
+    keys: mpsc::Receiver<Typed>,
+}
+
+/// Why following stopped.
+enum Stop {
+    /// The client has disconnected.
+    NobodyListens,
+    /// The ledger has dropped the job.
+    Forgotten,
+}
+
+/// The result of following an attempt on its node.
+enum Look {
+    /// All events were delivered.
+    Whole,
+    /// Events after this number may be missing.
+    Until(u64),
+}
+
+impl Follower {
+    async fn run(&mut self) -> Result<(), Stop> {
+        let first = if self.wanted.tail.is_some() { self.task.run.attempt } else { 1 };
+        let mut attempt = self.wanted.attempt.or(self.wanted.first_attempt).unwrap_or(first).max(1);
+        let JobEvents { after, since_ns, tail, .. } = self.wanted;
+        let mut from = From { after, since_ns, tail };
+        while self.has_begun(attempt).await? {
+            self.show(attempt, from).await?;
+            if self.wanted.attempt.is_some() {
+                break;
+            }
+            attempt += 1;
+            (from.after, from.tail) = (0, None);
+        }
+        if self.wanted.follow {
+            while self.wanted.attempt.is_none() && self.task.run.end.is_none() {
+                self.await_change().await?;
+            }
+        }
+        self.tell(Heard::Over(Box::new(self.task.clone()))).await
+    }
+
+    async fn tell(&self, heard: Heard) -> Result<(), Stop> {
+        self.tell.send(heard).await.map_err(|_| Stop::NobodyListens)
+    }
+
+    /// Whether the attempt exists. When following, waits for it until the job has finished.
+    async fn has_begun(&mut self, attempt: u32) -> Result<bool, Stop> {
+        let mut told = None;
+        loop {
+            if self.task.run.attempt >= attempt {
+                return Ok(true);
+            }
+            if !self.wanted.follow || self.task.run.end.is_some() {
+                return Ok(false);
+            }
+            let known = self.task.clone();
+            let change = changed(&self.state, &known);
+            // Most jobs are assigned immediately.
+            let patience = tokio::time::sleep(WAITS_SILENTLY);
+            self.task = tokio::select! {
+                task = change => task?,
+                () = patience => {
+                    let why = waits_for(&self.state, &known).await;
+                    if let Some(why) = why.filter(|why| told.as_ref() != Some(why)) {
+                        self.tell(Heard::Notice(format!("the job is waiting for {why}"))).await?;
+                        told = Some(why);
+                    }
+                    changed(&self.state, &known).await?
+                }
+                () = self.tell.closed() => return Err(Stop::NobodyListens),
+            };
+        }
+    }
+
+    /// Waits until the job changes in the ledger, or for a timeout.
+    async fn await_change(&mut self) -> Result<(), Stop> {
+        self.task = changed(&self.state, &self.task).await?;
+        Ok(())
+    }
+
+    /// The node of an attempt, if the ledger still records it.
+    fn node_of(&self, attempt: u32) -> Option<NodeKey> {
+        self.task.run.node.filter(|_| self.task.run.attempt == attempt)
+    }
+
+    fn question(&self, attempt: u32, from: From, follow: bool) -> Ask {
+        let instance = InstanceId { service: job_service(self.task.run.id), index: attempt - 1 };
+        Ask::Attempt { instance, from, follow }
+    }
+
+    /// Sends the events of an attempt; when following, until the attempt ends.
+    async fn show(&mut self, attempt: u32, mut from: From) -> Result<(), Stop> {
+        let mut was_told = false;
+        while let Some(node) = self.node_of(attempt).filter(|_| self.wanted.follow && self.task.run.end.is_none()) {
+            match self.look(attempt, node, from).await? {
+                Ok(Look::Whole) => return Ok(()),
+                Ok(Look::Until(number)) => from.after = from.after.max(number),
+                Err(why) => {
+                    if !std::mem::replace(&mut was_told, true) {
+                        let name = name_of(&self.state.node.view(), &node);
+                        self.tell(Heard::Notice(format!("cannot follow the job's output on node `{name}`: {why}")))
+                            .await?;
+                    }
+                    tokio::time::sleep(AGAIN_AFTER).await;
+                    self.await_change().await?;
+                }
+            }
+        }
+        self.show_rest(attempt, from).await
+    }
+
+    /// Follows an attempt on its node until the log ends, or the ledger reports that the attempt is over.
+    async fn look(&mut self, attempt: u32, node: NodeKey, from: From) -> Result<Result<Look, String>, Stop> {
+        let question = self.question(attempt, from, true);
+        let Session { mut answers, keys: mut way_in } = match Session::ask(&*self.state.sessions, node, &question).await
+        {
+            Ok(session) => session,
+            Err(why) => return Ok(Err(why)),
+        };
+        let Self { state, task, tell, keys, .. } = self;
+        let mut last = from.after;
+        // A program that does not read its input must not block its output.
+        let mut typing = pin!(async {
+            while let Some(typed) = keys.recv().await {
+                if way_in.send(&typed).await.is_err() {
+                    break;
+                }
+            }
+            std::future::pending::<()>().await;
+        });
+        loop {
+            let known = task.clone();
+            let mut news = pin!(changed(state, &known));
+            let new: Task = loop {
+                tokio::select! {
+                    answer = answers.next() => match answer {
+                        Some(Ok(Answer::Event(LogEvent { what: What::Live, .. }))) => {
+                            tell.send(Heard::Live).await.map_err(|_| Stop::NobodyListens)?;
+                        }
+                        Some(Ok(Answer::Event(event))) => {
+                            last = event.number;
+                            let is_end = matches!(event.what, What::Happened(Happened::Ended(..)));
+                            tell.send(Heard::Event(attempt, event)).await.map_err(|_| Stop::NobodyListens)?;
+                            if is_end {
+                                return Ok(Ok(Look::Whole));
+                            }
+                        }
+                        Some(Ok(Answer::Refused(why, _))) => return Ok(Err(why)),
+                        Some(Ok(Answer::Alive)) => {}
+                        Some(Ok(Answer::End) | Err(_)) | None => return Ok(Ok(Look::Until(last))),
+                    },
+                    new = &mut news => break new?,
+                    () = &mut typing => {}
+                    () = tell.closed() => return Err(Stop::NobodyListens),
+                }
+            };
+            *task = new;
+            if task.run.end.is_some() || task.run.attempt != attempt || task.run.node != Some(node) {
+                return Ok(Ok(Look::Until(last)));
+            }
+        }
+    }
+
+    /// Sends the remaining events of a finished attempt, from whichever node has them.
+    async fn show_rest(&mut self, attempt: u32, from: From) -> Result<(), Stop> {
+        let view = self.state.node.view();
+        let known = self.node_of(attempt);
+        let door = &*self.state.sessions;
+        let question = self.question(attempt, from, false);
+        let found = match known {
+            // No other node has this attempt.
+            Some(node) => vec![(node, first_answer(door, node, &question).await)],
+            None => {
+                let ask = async |node: NodeKey| (node, first_answer(door, node, &question).await);
+                let asked: Vec<_> = view.nodes.iter().map(|node| ask(node.key).boxed()).collect();
+                let mut answers = futures::stream::iter(asked).buffer_unordered(ASKED_AT_ONCE);
+                let mut found = Vec::new();
+                while let Some((node, answer)) = answers.next().await {
+                    let is_it = matches!(answer, Ok(Some(_)));
+                    found.push((node, answer));
+                    if is_it {
+                        break;
+                    }
+                }
+                found
+            }
+        };
+        let mut silent = Vec::new();
+        let mut it = None;
+        for (node, answer) in found {
+            match answer {
+                Ok(Some(answer)) => it = Some(answer),
+                Ok(None) => {}
+                Err(why) => silent.push(format!("`{}` ({why})", name_of(&view, &node))),
+            }
+        }
+        let Some((first, mut answers)) = it else {
+            return match silent.is_empty() {
+                true => Ok(()),
+                false => {
+                    let text =
+                        format!("the output of attempt {attempt} is missing; no response from {}", silent.join(", "));
+                    self.tell(Heard::Notice(text)).await
+                }
+            };
+        };
+        let mut next = Some(first);
+        while let Some(event) = next {
+            self.tell(Heard::Event(attempt, event)).await?;
+            next = match answers.next().await {
+                Some(Ok(Answer::Event(event))) => Some(event),
+                Some(Ok(Answer::End)) | None => None,
+                Some(Ok(Answer::Refused(why, _))) => return self.tell(Heard::Notice(why)).await,
+                Some(Ok(Answer::Alive)) => None,
+                Some(Err(error)) => {
+                    return self.tell(Heard::Notice(format!("the rest of the job's output is missing: {error}"))).await;
+                }
+            };
+        }
+        Ok(())
+    }
+}
+
+/// The first event of an attempt and the stream of the rest, or `None` if the node has no log of it.
+type Found = Option<(LogEvent, BoxStream<'static, io::Result<Answer>>)>;
+
+/// Queries a node for its log of an attempt. The error is a message for users.
+async fn first_answer(door: &dyn SessionDoor, node: NodeKey, question: &Ask) -> Result<Found, String> {
+    let Session { mut answers, keys } = Session::ask(door, node, question).await?;
+    Ok(match answers.next().await {
+        // Keep the input half open: the node would treat its closing as a disconnect.
+        Some(Ok(Answer::Event(first))) => Some((first, answers.map(move |answer| (&keys, answer).1).boxed())),
+        Some(Err(error)) => return Err(error.to_string()),
+        _ => None,
+    })
+}
+
+/// Waits until a job changes in the ledger, or for a timeout, and returns its state.
+async fn changed(state: &ApiState, task: &Task) -> Result<Task, Stop> {
+    let begun = Instant::now();
+    let question = Question::Await { watched: Watched::One(task.run.id), since: task.changed };
+    // The job is read again regardless of the response.
+    drop(state.ledger.ask_within(question, AWAITED_WITHIN).await);
+    let new = match find(state, &task.run.id.to_string()).await {
+        Ok(new) if new.changed != task.changed => return Ok(new),
+        Ok(new) => new,
+        Err(refusal) if refusal.code == RefusalCode::NotFound => return Err(Stop::Forgotten),
+        Err(_) => task.clone(),
+    };
+    // Avoid a busy loop if the ledger failed immediately.
+    tokio::time::sleep_until(begun + AGAIN_AFTER).await;
+    Ok(new)
+}

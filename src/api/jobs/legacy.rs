@@ -1,0 +1,224 @@
+//! The srun-compatible API, `/api/jobs`. Each shell command runs as a job. Wiring.
+
+use std::pin::pin;
+use std::time::Duration;
+
+use axum::extract::ws::rejection::WebSocketUpgradeRejection;
+use axum::extract::ws::{Message, WebSocketUpgrade};
+use axum::extract::{Path, State};
+use axum::http::{HeaderMap, StatusCode};
+use axum::response::Response;
+use axum::{Extension, Json};
+use futures::{SinkExt, StreamExt};
+use serde_json::json;
+use tokio::sync::mpsc;
+use tokio::time::Instant;
+
+use narun_client::wire::jobs::NewJob;
+use narun_client::wire::legacy_jobs::{Command, NewCommand, Version};
+use narun_client::wire::sessions::JobEvents;
+use narun_core::refusal::{Refusal, RefusalCode};
+use narun_exec::logs::events::What;
+use narun_ledger::job::{PAGE_MAX, Task, TaskQuery, TaskState, Watched};
+use narun_ledger::question::{Answer, Question};
+
+use super::follow::{Followed, Heard};
+use super::{find, spec_of};
+use crate::access::Access;
+use crate::cron::unanswered;
+use crate::server::error::{ApiError, Body, invalid};
+use crate::server::stream::gone;
+use crate::{ApiState, Ending};
+
+/// The job name that identifies jobs submitted through this API.
+const NAME: &str = "command";
+
+/// Maximum number of jobs listed. srun clients do not paginate.
+const LISTED_MAX: usize = 1_000;
+
+/// How long a deleted job may take to exit: the default grace period plus a margin.
+const ENDS_WITHIN: Duration = Duration::from_secs(20);
+
+/// `GET /api/version`
+pub(crate) async fn version() -> Json<Version> {
+    Json(Version {
+        version: env!("CARGO_PKG_VERSION").to_owned(),
+        git_commit: String::new(),
+        build_date: String::new(),
+    })
+}
+
+/// `GET /api/jobs`, newest first
+pub(crate) async fn list(State(state): State<ApiState>) -> Result<Json<Vec<Command>>, ApiError> {
+    let mut query = TaskQuery { limit: PAGE_MAX, ..TaskQuery::default() };
+    let mut commands = Vec::new();
+    loop {
+        let page = match state.ledger.ask(Question::Tasks(query.clone())).await {
+            Answer::Tasks(page) => page,
+            answer => {
+                let why = unanswered(&state, &answer).await;
+                return Err(Refusal::new(RefusalCode::Unavailable, format!("cannot list jobs: {why}")).into());
+            }
+        };
+        commands.extend(page.tasks.iter().filter_map(command_of));
+        query.before = page.next;
+        if page.next.is_none() || commands.len() >= LISTED_MAX {
+            return Ok(Json(commands));
+        }
+    }
+}
+
+/// `POST /api/jobs`
+pub(crate) async fn run(
+    State(state): State<ApiState>,
+    Extension(access): Extension<Access>,
+    Body(new): Body<NewCommand>,
+) -> Result<(StatusCode, Json<Command>), ApiError> {
+    if new.command.trim().is_empty() {
+        return Err(invalid("`command` is empty").into());
+    }
+    let mut spec =
+        json!({ "name": NAME, "tag": "v1", "runMode": "job", "command": "/bin/sh", "args": ["-c", new.command] });
+    // srun clients cannot specify a user.
+    if let Some(user) = access.only_user() {
+        spec["user"] = json!(user);
+    }
+    let job = NewJob { spec: spec.to_string(), ..NewJob::default() };
+    let Json(submitted) = super::submit(State(state.clone()), Extension(access), HeaderMap::new(), Body(job)).await?;
+    let task = find(&state, &submitted.job_id).await?;
+    Ok((StatusCode::CREATED, Json(shown(&task)?)))
+}
+
+/// `GET /api/jobs/{id}`
+pub(crate) async fn info(State(state): State<ApiState>, Path(id): Path<String>) -> Result<Json<Command>, ApiError> {
+    let task = find(&state, &id).await?;
+    Ok(Json(shown(&task)?))
+}
+
+/// `POST /api/jobs/{id}/stop`
+pub(crate) async fn stop(State(state): State<ApiState>, Path(id): Path<String>) -> Result<Json<Command>, ApiError> {
+    drop(super::cancel(State(state.clone()), Path(id.clone())).await?);
+    info(State(state), Path(id)).await
+}
+
+/// `POST /api/jobs/{id}/restart`: stops the job if it is running, and submits its command as a new job
+pub(crate) async fn restart(
+    State(state): State<ApiState>,
+    Extension(access): Extension<Access>,
+    Path(id): Path<String>,
+) -> Result<Json<Command>, ApiError> {
+    if find(&state, &id).await?.run.end.is_none() {
+        drop(super::cancel(State(state.clone()), Path(id.clone())).await?);
+    }
+    let Json(again) = super::retry(State(state.clone()), Extension(access), Path(id)).await?;
+    info(State(state), Path(again.job_id)).await
+}
+
+/// `DELETE /api/jobs/{id}`: stops the job if it is running, and deletes it
+pub(crate) async fn delete(State(state): State<ApiState>, Path(id): Path<String>) -> Result<StatusCode, ApiError> {
+    let mut task = find(&state, &id).await?;
+    if task.run.end.is_none() {
+        drop(super::cancel(State(state.clone()), Path(id.clone())).await?);
+        let deadline = Instant::now() + ENDS_WITHIN;
+        while task.run.end.is_none() && Instant::now() < deadline {
+            let question = Question::Await { watched: Watched::One(task.run.id), since: task.changed };
+            drop(state.ledger.ask_within(question, ENDS_WITHIN).await);
+            task = find(&state, &id).await?;
+        }
+    }
+    drop(super::delete(State(state), Path(id)).await?);
+    Ok(StatusCode::NO_CONTENT)
+}
+
+/// `GET /api/jobs/{id}/logs`: a WebSocket that streams the output, and closes when the job finishes.
+pub(crate) async fn logs(
+    State(state): State<ApiState>,
+    Extension(Ending(ending)): Extension<Ending>,
+    Path(id): Path<String>,
+    upgrade: Result<WebSocketUpgrade, WebSocketUpgradeRejection>,
+) -> Result<Response, ApiError> {
+    let upgrade = upgrade
+        .map_err(|rejection| invalid(format!("this endpoint requires a WebSocket: {}", rejection.body_text())))?;
+    let task = find(&state, &id).await?;
+    Ok(upgrade.on_upgrade(async move |socket| {
+        let (mut out, told) = socket.split();
+        let mut left = pin!(gone(told));
+        let (_, keys) = mpsc::channel(1);
+        let wanted = JobEvents { follow: true, ..JobEvents::default() };
+        let mut followed = Followed::begin(state, task, wanted, keys);
+        let mut rest = Vec::new();
+        loop {
+            let heard = tokio::select! {
+                heard = followed.next() => heard,
+                () = ending.cancelled() => None,
+                () = &mut left => return,
+            };
+            let text = match heard {
+                Some(Heard::Event(_, event)) => match event.what {
+                    What::Output(_, bytes) => text_of(&mut rest, &bytes),
+                    _ => continue,
+                },
+                Some(Heard::Notice(_) | Heard::Live) => continue,
+                Some(Heard::Over(_)) | None => break,
+            };
+            if !text.is_empty() && out.send(Message::Text(text.into())).await.is_err() {
+                return;
+            }
+        }
+        // The client may have disconnected.
+        let _ = out.close().await;
+    }))
+}
+
+/// Decodes the next bytes as UTF-8. An incomplete character is kept in `rest`.
+fn text_of(rest: &mut Vec<u8>, bytes: &[u8]) -> String {
+    rest.extend_from_slice(bytes);
+    let whole = match std::str::from_utf8(rest) {
+        Err(error) if error.error_len().is_none() => error.valid_up_to(),
+        _ => rest.len(),
+    };
+    let text = String::from_utf8_lossy(&rest[..whole]).into_owned();
+    rest.drain(..whole);
+    text
+}
+
+fn shown(task: &Task) -> Result<Command, Refusal> {
+    let not_found = || format!("job `{}` was not submitted through this API", task.run.id);
+    command_of(task).ok_or_else(|| Refusal::new(RefusalCode::NotFound, not_found()))
+}
+
+/// Converts a job to srun's format. Returns `None` for jobs that were not submitted through this API.
+fn command_of(task: &Task) -> Option<Command> {
+    let spec = spec_of(&task.new.body).ok().filter(|spec| spec.name.as_str() == NAME)?;
+    let status = match task.state() {
+        TaskState::Queued | TaskState::Running => "running",
+        TaskState::Succeeded => "completed",
+        TaskState::Cancelled => "stopped",
+        _ => "failed",
+    };
+    let run = &task.run;
+    Some(Command {
+        id: run.id.to_string(),
+        command: spec.args.get(1).cloned().unwrap_or_default(),
+        status: status.to_owned(),
+        pid: 0,
+        started_at: run.started.unwrap_or(task.new.at).to_string(),
+        completed_at: run.end.as_ref().map(|end| end.at.to_string()),
+        exit_code: run.end.as_ref().and_then(|end| end.code),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn characters_stay_whole() {
+        let mut rest = Vec::new();
+        let text: Vec<String> = [&b"a\xc3"[..], b"\xa9b", b"\xff\n", b"\xe2\x82", b"\xac"]
+            .iter()
+            .map(|some| text_of(&mut rest, some))
+            .collect();
+        assert_eq!(text, ["a", "éb", "\u{fffd}\n", "", "€"]);
+    }
+}

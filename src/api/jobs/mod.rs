@@ -1,0 +1,532 @@
+//! Job and queue routes: submit, show, cancel and delete. Wiring.
+//!
+//! The engine validates a job and prepares what a node needs to run it; from then on the ledger owns the job. Queries
+//! go to the ledger's leader, so that a job is visible as soon as it is submitted.
+
+pub(crate) mod follow;
+pub(crate) mod legacy;
+pub(crate) mod screen;
+pub(crate) mod sessions;
+pub(crate) mod submits;
+
+use std::time::Duration;
+
+use axum::extract::{Path, State};
+use axum::http::HeaderMap;
+use axum::http::header::{HeaderName, LINK};
+use axum::response::{IntoResponse, Response};
+use axum::{Extension, Json};
+
+use narun_client::wire::jobs::{CHANGED_HEADER, Job, JobDeleted, JobWait, Jobs, NewJob, Queue, QueueChange, Submitted};
+use narun_client::wire::{ImageRef, NewFile};
+use narun_core::ids::{RunId, ServiceName};
+use narun_core::image::Image;
+use narun_core::refusal::{Refusal, RefusalCode};
+use narun_crdt::revision::Revision;
+use narun_crdt::shared_file::Pinned;
+use narun_engine::effect;
+use narun_engine::input::{Request, Submission};
+use narun_engine::view::{NodeStatus, View};
+use narun_ledger::command::{Command, CommandError, Reply};
+use narun_ledger::job::{NewTask, PAGE_MAX, QueueSettings, Task, TaskBody, TaskQuery, TaskState, Watched};
+use narun_ledger::question::{Answer, Question};
+use narun_ledger::run::RunEnd;
+use narun_spec::workflow::recipe::Recipe;
+use narun_spec::workflow::{STEP_COMMAND, STEP_PROGRAM};
+use narun_spec::{RunMode, ServiceSpec};
+
+use crate::access::Access;
+use crate::cluster::ledger::name_of;
+use crate::cron::{LEDGER_HINT, unanswered};
+use crate::data::files::new_file;
+use crate::server::error::{ApiError, Body, Params, invalid};
+use crate::server::idempotency::key_of;
+use crate::services::{expect_blob, images_of, service_name, unexpected};
+use crate::{ApiState, Ending};
+use submits::TURNS;
+
+/// Default number of jobs listed.
+const LIMIT_DEFAULT: u32 = 50;
+
+/// Maximum length of `owner`, `request_id`, and each key and value of `metadata`.
+const TEXT_LEN_MAX: usize = 256;
+
+/// Maximum number of pairs in `metadata`.
+const METADATA_MAX: usize = 32;
+
+/// Maximum length of a command line in a list. No screen is wider.
+const COMMAND_LEN_MAX: usize = 1_000;
+
+/// `POST /v1/jobs`
+pub(crate) async fn submit(
+    State(state): State<ApiState>,
+    Extension(access): Extension<Access>,
+    headers: HeaderMap,
+    Body(mut asked): Body<NewJob>,
+) -> Result<Json<Submitted>, ApiError> {
+    asked.request_id = asked.request_id.or(key_of(&headers)?);
+    let spec = ServiceSpec::parse(&asked.spec).map_err(invalid)?;
+    access.may_run(&spec)?;
+    let images = images_of(&asked.images)?;
+    check_texts(&asked)?;
+    let like = match &asked.retry_of {
+        Some(id) => Some(with_blobs_here(&state, find(&state, id).await?).await?),
+        None => None,
+    };
+    for image in &images {
+        expect_blob(&state, image).await?;
+    }
+    let files = asked.files.iter().map(new_file).collect::<Result<_, _>>()?;
+    let submission = Submission { spec, images, files };
+    let task = match state.node.request(Request::Submit(Box::new(submission))).await? {
+        effect::Response::ToSubmit(task) => *task,
+        other => return Err(unexpected(&other).into()),
+    };
+    let request = match &asked.request_id {
+        Some(text) => first_half(blake3::hash(text.as_bytes()).as_bytes()),
+        None => task.request,
+    };
+    let owner = if asked.owner.is_empty() { access.holder() } else { asked.owner };
+    let task = NewTask { request, like, owner, metadata: asked.metadata, ..task };
+    submitted(&state, task).await
+}
+
+async fn submitted(state: &ApiState, task: NewTask) -> Result<Json<Submitted>, ApiError> {
+    let (own, body) = (task.id, task.body.clone());
+    match state.submits.submit(&*state.ledger, task).await {
+        Ok(id) if id != own && spec_of(&find(state, &id.to_string()).await?.new.body)? != spec_of(&body)? => {
+            let text = format!("`request_id` was already used for job `{id}`, with a different specification");
+            Err(Refusal::new(RefusalCode::Conflict, text).into())
+        }
+        Ok(id) => Ok(Json(Submitted { job_id: id.to_string() })),
+        Err(answer) => Err(refused(state, &answer, "the job was not submitted").await.into()),
+    }
+}
+
+/// Fetches the job's blobs that this node lacks, and returns the job's ID.
+async fn with_blobs_here(state: &ApiState, task: Task) -> Result<RunId, Refusal> {
+    for blob in &task.new.blobs {
+        if state.blobs.size(blob.hash).await?.is_none() {
+            let view = state.node.view();
+            let others = view.nodes.iter().map(|node| node.key).filter(|node| *node != blob.author);
+            let from = std::iter::once(blob.author).chain(others).collect();
+            drop(state.blobs.read(blob.hash, blob.size, from).await?);
+        }
+    }
+    Ok(task.run.id)
+}
+
+/// `GET /v1/jobs/{id}/spec`: the job as it was submitted
+pub(crate) async fn spec(State(state): State<ApiState>, Path(id): Path<String>) -> Result<Json<NewJob>, ApiError> {
+    let task = find(&state, &id).await?;
+    let (revision, spec) = (revision_of(&task.new.body)?, spec_of(&task.new.body)?);
+    let image = |image: &Image| ImageRef {
+        os: image.platform.os.clone(),
+        arch: image.platform.arch.clone(),
+        hash: image.hash.to_string(),
+        size: image.size,
+        file_name: image.file_name.clone(),
+    };
+    let file = |file: &Pinned| NewFile {
+        name: file.name.to_string(),
+        hash: file.content.hash.to_string(),
+        size: file.content.size,
+        directory: file.content.is_folder,
+        executable: file.content.is_executable,
+        original_filename: String::new(),
+        services: None,
+    };
+    Ok(Json(NewJob {
+        spec: spec.to_yaml(),
+        images: revision.images.iter().map(image).collect(),
+        files: revision.files.iter().map(file).collect(),
+        request_id: None,
+        owner: task.new.owner,
+        metadata: task.new.metadata,
+        retry_of: Some(task.run.id.to_string()),
+    }))
+}
+
+fn unreadable() -> Refusal {
+    Refusal::new(RefusalCode::Unavailable, "this version of narun cannot read the job's specification")
+}
+
+fn revision_of(body: &TaskBody) -> Result<Revision, Refusal> {
+    minicbor::decode(&body.0).map_err(|_| unreadable())
+}
+
+/// Decodes a job's specification.
+pub(crate) fn spec_of(body: &TaskBody) -> Result<ServiceSpec, Refusal> {
+    ServiceSpec::from_stored(&revision_of(body)?.spec).map_err(|_| unreadable())
+}
+
+pub(crate) fn first_half(bytes: &[u8; 32]) -> [u8; 16] {
+    *bytes.first_chunk().expect("sixteen of thirty-two")
+}
+
+fn check_texts(asked: &NewJob) -> Result<(), Refusal> {
+    let pairs = asked.metadata.iter().flat_map(|(key, value)| [("metadata", key), ("metadata", value)]);
+    let texts = pairs.chain([("owner", &asked.owner)]).chain(asked.request_id.iter().map(|id| ("request_id", id)));
+    for (name, text) in texts {
+        if text.len() > TEXT_LEN_MAX {
+            return Err(invalid(format!(
+                "a value of `{name}` is {} bytes long: the limit is {TEXT_LEN_MAX}",
+                text.len()
+            )));
+        }
+    }
+    if asked.metadata.len() > METADATA_MAX {
+        return Err(invalid(format!("`metadata` has {} pairs: the limit is {METADATA_MAX}", asked.metadata.len())));
+    }
+    Ok(())
+}
+
+/// `GET /v1/jobs`
+pub(crate) async fn list(State(state): State<ApiState>, Params(asked): Params<Jobs>) -> Result<Response, ApiError> {
+    let query = query_of(&asked)?;
+    let mut page = page(&state, query.clone()).await?;
+    if let Some(since) = asked.changed_after.filter(|_| page.tasks.is_empty() && asked.timeout_ms > 0) {
+        let question = Question::Await { watched: Watched::All, since: since.max(page.changed) };
+        // The jobs are read again regardless of the response.
+        drop(state.ledger.ask_within(question, Duration::from_millis(asked.timeout_ms)).await);
+        page = self::page(&state, query).await?;
+    }
+    let changed = [(HeaderName::from_static(CHANGED_HEADER), page.changed.to_string())];
+    let view = state.node.view();
+    let jobs: Vec<Job> = page.tasks.iter().map(|task| job_of(&view, task)).collect();
+    let next = page.next.map(|before| {
+        let texts =
+            [("state", &asked.state), ("queue", &asked.queue), ("owner", &asked.owner), ("metadata", &asked.metadata)];
+        let mut pairs: Vec<(&str, String)> =
+            texts.into_iter().filter_map(|(key, value)| Some((key, value.clone()?))).collect();
+        pairs.extend(asked.limit.map(|limit| ("limit", limit.to_string())));
+        pairs.push(("before", before.to_string()));
+        let pairs: Vec<(&str, &String)> = pairs.iter().map(|(key, value)| (*key, value)).collect();
+        format!("<?{}>; rel=\"next\"", narun_client::query_text(&pairs))
+    });
+    Ok(match next {
+        Some(link) => (changed, [(LINK, link)], Json(jobs)).into_response(),
+        None => (changed, Json(jobs)).into_response(),
+    })
+}
+
+fn query_of(asked: &Jobs) -> Result<TaskQuery, Refusal> {
+    let state = |word: &str| {
+        TaskState::ALL.into_iter().find(|state| state.word() == word).ok_or_else(|| {
+            let all: Vec<String> = TaskState::ALL.iter().map(|state| format!("`{}`", state.word())).collect();
+            invalid(format!("invalid job state `{word}`: expected one of {}", all.join(", ")))
+        })
+    };
+    let pair = |text: &str| {
+        let (key, value) = text
+            .split_once('=')
+            .ok_or_else(|| invalid(format!("invalid `metadata` filter `{text}`: expected `KEY=VALUE`")))?;
+        Ok::<_, Refusal>((key.to_owned(), value.to_owned()))
+    };
+    fn parts(text: &Option<String>) -> impl Iterator<Item = &str> {
+        text.iter().flat_map(|text| text.split(',')).map(str::trim).filter(|part| !part.is_empty())
+    }
+    Ok(TaskQuery {
+        id: None,
+        states: parts(&asked.state).map(state).collect::<Result<_, _>>()?,
+        queue: asked.queue.as_deref().map(service_name).transpose()?,
+        owner: asked.owner.clone(),
+        metadata: parts(&asked.metadata).map(pair).collect::<Result<_, _>>()?,
+        before: asked.before,
+        changed_after: asked.changed_after,
+        limit: asked.limit.unwrap_or(LIMIT_DEFAULT).clamp(1, PAGE_MAX),
+    })
+}
+
+async fn page(state: &ApiState, query: TaskQuery) -> Result<narun_ledger::job::TaskPage, Refusal> {
+    match state.ledger.ask(Question::Tasks(query)).await {
+        Answer::Tasks(page) => Ok(page),
+        answer => Err(refused(state, &answer, "cannot look up jobs").await),
+    }
+}
+
+/// Finds the job with this ID prefix.
+pub(crate) async fn find(state: &ApiState, digits: &str) -> Result<Task, Refusal> {
+    let digits = digits.trim().to_ascii_lowercase();
+    if digits.is_empty() || digits.len() > 32 || !digits.bytes().all(|digit| digit.is_ascii_hexdigit()) {
+        return Err(invalid(format!("invalid job ID `{digits}`: expected up to 32 hexadecimal digits"))
+            .hint("`narun job list` lists the jobs"));
+    }
+    let query = TaskQuery { id: Some(digits.clone()), limit: 2, ..TaskQuery::default() };
+    let mut found = page(state, query).await?.tasks;
+    match (found.pop(), found.pop()) {
+        (Some(task), None) => Ok(task),
+        (Some(_), Some(_)) => {
+            Err(Refusal::new(RefusalCode::Conflict, format!("several job IDs start with `{digits}`"))
+                .hint("give more digits"))
+        }
+        (None, _) => Err(Refusal::new(RefusalCode::NotFound, format!("no job `{digits}`"))
+            .hint("`narun job list` lists the retained jobs")),
+    }
+}
+
+/// `GET /v1/jobs/{id}`
+pub(crate) async fn info(State(state): State<ApiState>, Path(id): Path<String>) -> Result<Json<Job>, ApiError> {
+    let task = find(&state, &id).await?;
+    let waits_for = waits_for(&state, &task).await;
+    let argv = words_of(&task.new.body).unwrap_or_default();
+    Ok(Json(Job { waits_for, argv, ..job_of(&state.node.view(), &task) }))
+}
+
+/// A job's command and arguments.
+fn words_of(body: &TaskBody) -> Result<Vec<String>, Refusal> {
+    let (revision, spec) = (revision_of(body)?, spec_of(body)?);
+    let program = revision.images.first().map(|image| image.file_name.clone());
+    Ok(spec.command.into_iter().chain(program).chain(spec.args).collect())
+}
+
+/// Describes what a queued job is waiting for.
+pub(crate) async fn waits_for(state: &ApiState, task: &Task) -> Option<String> {
+    if task.state() != TaskState::Queued {
+        return None;
+    }
+    let queue = task.new.queue.as_str();
+    let is_paused = all_queues(state).await.is_ok_and(|all| all.iter().any(|one| one.queue == queue && one.paused));
+    if is_paused {
+        return Some(format!("the queue `{queue}`, which is paused"));
+    }
+    if let Some(pin) = task.pin {
+        let view = state.node.view();
+        let node = view.nodes.iter().find(|node| node.key == pin.node);
+        let trouble = match node {
+            Some(node) if node.status != NodeStatus::Alive => format!(" and is {}", node.status.word()),
+            Some(node) => node.drain.as_ref().map(|drain| format!(" and is {}", drain.word())).unwrap_or_default(),
+            None => " but is no longer a member".to_owned(),
+        };
+        return Some(format!("node `{}`, which holds its workspace{trouble}", name_of(&view, &pin.node)));
+    }
+    match state.node.request(Request::WhyWaits(task.new.body.clone())).await {
+        Ok(effect::Response::Waits(Some(why))) => Some(format!("a node that can run it: {why}")),
+        _ if task.run.attempt > 0 => Some("the next attempt".to_owned()),
+        _ => Some("free capacity on a node".to_owned()),
+    }
+}
+
+/// `GET /v1/jobs/{id}/wait`
+pub(crate) async fn wait(
+    State(state): State<ApiState>,
+    Extension(Ending(ending)): Extension<Ending>,
+    Path(id): Path<String>,
+    Params(asked): Params<JobWait>,
+) -> Result<Json<Job>, ApiError> {
+    let task = find(&state, &id).await?;
+    let is_news = task.changed > asked.since || task.run.end.is_some();
+    if !is_news {
+        let question = Question::Await { watched: Watched::One(task.run.id), since: asked.since };
+        let changed = state.ledger.ask_within(question, Duration::from_millis(asked.timeout_ms));
+        // The job is read again regardless of the response.
+        if ending.run_until_cancelled(changed).await.is_some() {
+            let task = find(&state, &id).await?;
+            return Ok(Json(job_of(&state.node.view(), &task)));
+        }
+    }
+    Ok(Json(job_of(&state.node.view(), &task)))
+}
+
+/// `POST /v1/jobs/{id}/cancel`
+pub(crate) async fn cancel(State(state): State<ApiState>, Path(id): Path<String>) -> Result<Json<Job>, ApiError> {
+    let task = find(&state, &id).await?;
+    propose(&state, Command::Cancel { task: task.run.id }, "the job was not cancelled").await?;
+    let task = find(&state, &task.run.id.to_string()).await?;
+    Ok(Json(job_of(&state.node.view(), &task)))
+}
+
+/// `POST /v1/jobs/{id}/retry`: resubmits the job
+pub(crate) async fn retry(
+    State(state): State<ApiState>,
+    Extension(access): Extension<Access>,
+    Path(id): Path<String>,
+) -> Result<Json<Submitted>, ApiError> {
+    let task = find(&state, &id).await?;
+    access.may_run(&spec_of(&task.new.body)?)?;
+    let (like, at) = (Some(task.run.id), narun_node::shells::Clock::now(&narun_node::clock::SystemClock).wall);
+    let id = RunId(random()?);
+    submitted(&state, NewTask { id, request: id.0, at, like, ..task.new }).await
+}
+
+pub(crate) fn random() -> Result<[u8; 16], Refusal> {
+    let mut bytes = [0; 16];
+    getrandom::fill(&mut bytes)
+        .map_err(|error| Refusal::new(RefusalCode::Unavailable, format!("cannot generate a random ID: {error}")))?;
+    Ok(bytes)
+}
+
+/// `DELETE /v1/jobs/{id}`
+pub(crate) async fn delete(
+    State(state): State<ApiState>,
+    Path(id): Path<String>,
+) -> Result<Json<JobDeleted>, ApiError> {
+    let task = match find(&state, &id).await {
+        Ok(task) => task,
+        Err(refusal) if refusal.code == RefusalCode::NotFound => {
+            return Ok(Json(JobDeleted { job_id: id, existed: false }));
+        }
+        Err(refusal) => return Err(refusal.into()),
+    };
+    let job_id = task.run.id.to_string();
+    if task.run.end.is_none() {
+        let text = format!("job `{job_id}` is {}", task.state().word());
+        return Err(Refusal::new(RefusalCode::Conflict, text)
+            .hint(format!("`narun job cancel {job_id}` cancels it"))
+            .into());
+    }
+    propose(&state, Command::Discard { task: task.run.id }, "the job was not deleted").await?;
+    Ok(Json(JobDeleted { job_id, existed: true }))
+}
+
+/// `GET /v1/queues`
+pub(crate) async fn queues(State(state): State<ApiState>) -> Result<Json<Vec<Queue>>, ApiError> {
+    Ok(Json(all_queues(&state).await?))
+}
+
+async fn all_queues(state: &ApiState) -> Result<Vec<Queue>, Refusal> {
+    let queues = match state.ledger.ask(Question::Queues).await {
+        Answer::Queues(queues) => queues,
+        answer => return Err(refused(state, &answer, "cannot look up queues").await),
+    };
+    let queue = |counts: narun_ledger::job::QueueCounts| Queue {
+        queue: counts.name.to_string(),
+        paused: counts.settings.is_paused,
+        queued: counts.queued,
+        running: counts.running,
+        ended: counts.ended,
+        keep: counts.settings.kept_max,
+        keep_seconds: counts.settings.kept_seconds,
+    };
+    Ok(queues.into_iter().map(queue).collect())
+}
+
+/// `POST /v1/queues/{name}`
+pub(crate) async fn change_queue(
+    State(state): State<ApiState>,
+    Path(name): Path<String>,
+    Body(asked): Body<QueueChange>,
+) -> Result<Json<Queue>, ApiError> {
+    let queue: ServiceName = service_name(&name)?;
+    let before = all_queues(&state).await?.into_iter().find(|known| known.queue == name);
+    let before = before.map_or_else(QueueSettings::default, |known| QueueSettings {
+        is_paused: known.paused,
+        kept_max: known.keep,
+        kept_seconds: known.keep_seconds,
+    });
+    let settings = QueueSettings {
+        is_paused: asked.paused.unwrap_or(before.is_paused),
+        kept_max: asked.keep.unwrap_or(before.kept_max),
+        kept_seconds: asked.keep_seconds.unwrap_or(before.kept_seconds),
+    };
+    propose(&state, Command::SetQueue { queue, settings }, "the queue was not changed").await?;
+    let changed = all_queues(&state).await?.into_iter().find(|known| known.queue == name);
+    changed.map(Json).ok_or_else(|| Refusal::new(RefusalCode::NotFound, format!("no queue `{name}`")).into())
+}
+
+/// Proposes an idempotent command to the ledger, retrying while the outcome is unknown.
+pub(crate) async fn propose(state: &ApiState, command: Command, failed: &str) -> Result<(), Refusal> {
+    let mut answer = Answer::Unknown;
+    for _ in 0..TURNS {
+        answer = state.ledger.ask(Question::Propose(command.clone())).await;
+        if answer != Answer::Unknown {
+            break;
+        }
+    }
+    match answer {
+        Answer::Applied { reply: Reply::Done, .. } => Ok(()),
+        answer => Err(refused(state, &answer, failed).await),
+    }
+}
+
+pub(crate) async fn refused(state: &ApiState, answer: &Answer, failed: &str) -> Refusal {
+    match answer {
+        Answer::Applied { reply: Reply::Refused(CommandError::Full), .. } => {
+            Refusal::new(RefusalCode::Limit, format!("{failed}: the ledger has reached its limit of jobs or queues"))
+                .hint("`narun queue set --keep` sets how many finished jobs are kept")
+        }
+        Answer::Applied { reply: Reply::Refused(error), .. } => {
+            Refusal::new(RefusalCode::Conflict, format!("{failed}: {error}"))
+        }
+        answer => {
+            let why = unanswered(state, answer).await;
+            Refusal::new(RefusalCode::Unavailable, format!("{failed}: {why}")).hint(LEDGER_HINT)
+        }
+    }
+}
+
+/// Converts a job to its wire form.
+pub(crate) fn job_of(view: &View, task: &Task) -> Job {
+    let run = &task.run;
+    let revision = minicbor::decode::<Revision>(&task.new.body.0).ok();
+    let spec = revision.as_ref().and_then(|revision| ServiceSpec::from_stored(&revision.spec).ok());
+    let images = revision.as_ref().map_or(&[][..], |revision| &revision.images);
+    let end: Option<&RunEnd> = run.end.as_ref().or(run.last_failure.as_ref());
+    let state = task.state();
+    Job {
+        job_id: run.id.to_string(),
+        name: spec.as_ref().map(|spec| spec.name.to_string()).unwrap_or_default(),
+        state: state.word().to_owned(),
+        cancelled: task.is_cancelled,
+        queue: task.new.queue.to_string(),
+        priority: task.new.priority,
+        command: spec.as_ref().map(|spec| command_of(spec, images)).unwrap_or_default(),
+        argv: Vec::new(),
+        owner: task.new.owner.clone(),
+        metadata: task.new.metadata.clone(),
+        node: run.node.as_ref().map(|node| name_of(view, node)),
+        attempt: run.attempt,
+        attempts_max: run.attempts_allowed(),
+        exit_code: end.and_then(|end| end.code),
+        signal: end.and_then(|end| end.signal),
+        error: end.and_then(|end| end.error.clone()),
+        waits_for: None,
+        submitted_at: task.new.at.to_string(),
+        started_at: run.started.map(|at| at.to_string()),
+        ended_at: run.end.as_ref().map(|end| end.at.to_string()),
+        retry_of: task.new.like.map(|like| like.to_string()),
+        terminal: spec.as_ref().is_some_and(|spec| matches!(&spec.mode, RunMode::Job(job) if job.terminal.is_some())),
+        number: task.number,
+        changed: task.changed,
+    }
+}
+
+/// The command of a workflow step, or the first line of its script that is neither blank nor a comment.
+fn of_step(spec: &ServiceSpec) -> Option<Vec<String>> {
+    let is_step = spec.command.as_deref() == Some(STEP_PROGRAM) && spec.args.first()? == STEP_COMMAND;
+    let recipe = spec.args.get(1).filter(|_| is_step)?;
+    let recipe: Recipe = serde_json::from_str(recipe).ok()?;
+    if !recipe.command.is_empty() {
+        return Some(recipe.command);
+    }
+    let mut lines = recipe.run.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#'));
+    Some(lines.next().into_iter().map(str::to_owned).collect())
+}
+
+/// A command line for display, truncated to `COMMAND_LEN_MAX`.
+fn command_of(spec: &ServiceSpec, images: &[Image]) -> String {
+    let step = of_step(spec);
+    if let Some([line]) = step.as_deref() {
+        return line.clone();
+    }
+    let program = images.first().map(|image| image.file_name.as_str());
+    let words = spec.command.as_deref().into_iter().chain(program).chain(spec.args.iter().map(String::as_str));
+    let words: Vec<&str> =
+        step.as_ref().map_or_else(|| words.collect(), |step| step.iter().map(String::as_str).collect());
+    let mut line = String::new();
+    for word in words {
+        if !line.is_empty() {
+            line.push(' ');
+        }
+        let is_plain = !word.is_empty() && word.chars().all(|c| c.is_alphanumeric() || "-_./=:,+%@".contains(c));
+        match is_plain {
+            true => line.push_str(word),
+            false => line.push_str(&format!("'{}'", word.replace('\'', r"'\''"))),
+        }
+    }
+    if line.len() > COMMAND_LEN_MAX {
+        line.truncate(line.floor_char_boundary(COMMAND_LEN_MAX));
+        line.push('…');
+    }
+    line
+}

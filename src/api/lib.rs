@@ -1,0 +1,154 @@
+//! The API: HTTP/1.1 and JSON, over the local socket and over HTTPS. The CLI and all other clients use it. Wiring.
+//!
+//! `routes` lists all routes with the role that each requires, `access` enforces the roles, and the HTTPS listener
+//! admits remote clients. Each resource has its own file. Reads are served from the node's view, and writes go through
+//! the node's handle; nothing is decided here beyond whether a request is well-formed. `client` is the typed client.
+//! The types in `wire` are a contract: keys are added, never renamed.
+//!
+//! Invariant: a write is acknowledged only after the node has confirmed it.
+
+pub mod access;
+pub mod backends;
+pub(crate) mod cluster;
+pub mod data;
+pub mod explain;
+pub mod monitoring;
+pub mod server;
+#[cfg(any(test, feature = "testing"))]
+pub mod testing;
+
+pub mod cron;
+mod jobs;
+pub mod services;
+mod web_ui;
+pub mod workflows;
+
+#[cfg(test)]
+mod tests;
+
+use std::future::Future;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::extract::{Request, State};
+use axum::http::StatusCode;
+use axum::middleware;
+use axum::response::{IntoResponse, Response};
+use axum::{Extension, Router};
+use tokio::sync::oneshot;
+use tokio_util::sync::CancellationToken;
+
+use narun_core::refusal::{Refusal, RefusalCode};
+use narun_node::handle::NodeHandle;
+use narun_node::sessions::SessionDoor;
+use narun_secrets::vault::Vault;
+
+use access::identity::OwnIdentity;
+use access::sign_in::{Links, PageUrl};
+use access::{Deeds, Gate};
+use backends::{BackupDoor, BlobDoor, LedgerDoor, LogDoor, NetworkDoor, StopSender, UsageDoor};
+use data::uploads;
+pub use jobs::submits::Submits;
+use monitoring::events::Journal;
+pub use monitoring::metrics::Metrics;
+use server::error::ApiError;
+use server::peer::{Caller, Doorkeeper};
+use server::routes;
+
+/// The state shared by all handlers.
+#[derive(Clone)]
+pub struct ApiState {
+    /// The engine.
+    pub node: NodeHandle,
+    pub blobs: Arc<dyn BlobDoor>,
+    /// Uploads that are waiting for their content.
+    pub uploads: Arc<uploads::Uploads>,
+    pub backup: Arc<dyn BackupDoor>,
+    /// All nodes' logs.
+    pub logs: Arc<dyn LogDoor>,
+    /// The resource usage of instances on all nodes.
+    pub usage: Arc<dyn UsageDoor>,
+    pub ledger: Arc<dyn LedgerDoor>,
+    pub network: Arc<dyn NetworkDoor>,
+    /// The key with which this node decrypts secrets.
+    pub vault: Arc<Vault>,
+    /// Opens sessions to programs on any node.
+    pub sessions: Arc<dyn SessionDoor>,
+    /// Jobs waiting to be proposed to the ledger.
+    pub submits: Arc<Submits>,
+    /// The cached list of services.
+    pub listed: Arc<services::Listed>,
+    pub metrics: Arc<Metrics>,
+    /// The audit queue.
+    pub deeds: Deeds,
+    /// What the node needs to prove its identity.
+    pub identity: Arc<OwnIdentity>,
+    /// The event journal and the audit log.
+    pub journal: Journal,
+    /// Unused sign-in links.
+    pub links: Arc<Links>,
+    /// The URL of the web UI.
+    pub page: PageUrl,
+    /// Stops the node.
+    pub stop: StopSender,
+}
+
+/// How long responses in flight may take at shutdown. Enough for everything except endless streams.
+const LAST_ANSWERS_WITHIN: Duration = Duration::from_secs(1);
+
+/// Serves the API until `shutdown` completes, then briefly waits for responses in flight. After this returns, no client
+/// can connect, which `narun stop` takes to mean that the node has stopped.
+pub async fn serve(
+    listener: Doorkeeper,
+    state: ApiState,
+    shutdown: impl Future<Output = ()> + Send + 'static,
+) -> io::Result<()> {
+    let last = Ending(CancellationToken::new());
+    let service = router(state).layer(Extension(last.clone())).into_make_service_with_connect_info::<Caller>();
+    let (ending, ended) = oneshot::channel::<()>();
+    let shutdown = async move {
+        shutdown.await;
+        // Fails only if the server has already stopped.
+        let _ = ending.send(());
+    };
+    let out_of_time = async {
+        // An error means that the server stopped by itself. Its result must win the `select!`.
+        if ended.await.is_err() {
+            std::future::pending::<()>().await;
+        }
+        tokio::time::sleep(LAST_ANSWERS_WITHIN).await;
+    };
+    let _last = last.0.drop_guard();
+    tokio::select! {
+        served = axum::serve(listener, service).with_graceful_shutdown(shutdown) => served,
+        () = out_of_time => Ok(()),
+    }
+}
+
+/// Cancelled when the API has stopped, so that endless streams end and release the node.
+#[derive(Clone)]
+struct Ending(CancellationToken);
+
+fn router(state: ApiState) -> Router {
+    let (table, rules) = routes::table();
+    let (node, deeds) = (state.node.clone(), state.deeds.clone());
+    let gate = Gate { rules: Arc::new(rules), node, deeds, failures: Arc::default(), repeats: Arc::default() };
+    table
+        .fallback(no_such_resource)
+        .method_not_allowed_fallback(no_such_method)
+        .layer(middleware::from_fn_with_state(gate, access::guard))
+        .with_state(state)
+}
+
+async fn no_such_resource(State(_): State<ApiState>, request: Request) -> ApiError {
+    Refusal::new(RefusalCode::NotFound, format!("no resource `{}`", request.uri().path())).into()
+}
+
+async fn no_such_method(State(_): State<ApiState>, request: Request) -> Response {
+    let (method, path) = (request.method(), request.uri().path());
+    let refusal = Refusal::new(RefusalCode::Invalid, format!("`{method}` cannot be used on `{path}`"));
+    let mut response = ApiError::from(refusal).into_response();
+    *response.status_mut() = StatusCode::METHOD_NOT_ALLOWED;
+    response
+}

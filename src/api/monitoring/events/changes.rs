@@ -1,0 +1,346 @@
+//! Derives events from the difference between two views of the cluster. Pure.
+//!
+//! Every node sees the whole cluster and derives the events itself, so no other node needs to be queried or available.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use narun_client::wire::events::Event;
+use narun_core::ids::ServiceName;
+use narun_engine::view::{InstanceState, InstanceView, NodeStatus, NodeView, RevisionView, ServiceView, View};
+use narun_spec::RunMode;
+
+use crate::explain::wait::{counts, has_process};
+
+/// The stage of a revision's rollout.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+enum Stage {
+    Accepted,
+    /// At least one instance of the revision has started.
+    Rolling,
+    /// All desired instances are ready.
+    Healthy,
+}
+
+/// Compares views.
+#[derive(Debug, Default)]
+pub(super) struct Changes {
+    /// The furthest stage that each service's current revision has reached. A later failure does not lower it.
+    stages: BTreeMap<ServiceName, (String, Stage)>,
+}
+
+fn event(kind: &str, subject: impl ToString, message: String) -> Event {
+    Event { kind: kind.to_owned(), subject: subject.to_string(), message, ..Event::default() }
+}
+
+impl Changes {
+    /// Starts from the current state, which produces no events.
+    pub(super) fn since(view: &View) -> Self {
+        let mut changes = Self::default();
+        for service in view.services.iter() {
+            changes.stages.insert(
+                service.name.clone(),
+                (service.current.id.clone(), stage(service, view.instances_of(&service.name))),
+            );
+        }
+        changes
+    }
+
+    /// The events between two views, in a sensible order. Events without a timestamp happened just now.
+    pub(super) fn between(&mut self, before: &View, after: &View) -> Vec<Event> {
+        let mut events = of_nodes(&before.nodes, &after.nodes);
+        let mut touched = self.of_services(before, after, &mut events);
+        of_instances(&before.instances, &after.instances, &mut touched, &mut events);
+        for name in &touched {
+            events.extend(
+                after.service(name.as_str()).and_then(|service| self.advance(service, after.instances_of(name))),
+            );
+        }
+        let named = |noun: &str, before: BTreeMap<String, String>, after: BTreeMap<String, String>| {
+            of_names(noun, &before, &after)
+        };
+        let secrets = |view: &View| {
+            view.secrets.iter().map(|one| (one.name.to_string(), format!("version {}", one.version))).collect()
+        };
+        events.extend(named("secret", secrets(before), secrets(after)));
+        let files = |view: &View| {
+            view.files
+                .iter()
+                .map(|one| (one.name.to_string(), format!("blake3:{}", one.content.hash.short())))
+                .collect()
+        };
+        events.extend(named("file", files(before), files(after)));
+        let tokens = |view: &View| {
+            view.tokens
+                .iter()
+                .map(|one| (one.id.clone(), format!("`{}` for {}", one.token.right.word(), one.token.holder)))
+                .collect()
+        };
+        events.extend(named("token", tokens(before), tokens(after)));
+        let tickets = |view: &View| {
+            view.tickets.iter().map(|one| (one.id.clone(), format!("valid until {}", one.expires))).collect()
+        };
+        events.extend(named("ticket", tickets(before), tickets(after)));
+        events
+    }
+
+    /// Adds events for new revisions and deleted services, and returns the services that changed.
+    fn of_services(&mut self, before: &View, after: &View, events: &mut Vec<Event>) -> BTreeSet<ServiceName> {
+        let mut touched = BTreeSet::new();
+        if std::sync::Arc::ptr_eq(&before.services, &after.services) {
+            return touched;
+        }
+        let mut old = before.services.iter().peekable();
+        for service in after.services.iter() {
+            while let Some(gone) = old.next_if(|one| one.name < service.name) {
+                events.push(self.deleted(gone));
+            }
+            let known = old.next_if(|one| one.name == service.name);
+            if known.is_some_and(|known| std::sync::Arc::ptr_eq(known, service)) {
+                continue;
+            }
+            touched.insert(service.name.clone());
+            let Some(known) = known else {
+                events.push(accepted(service, &service.current));
+                continue;
+            };
+            // Several revisions may have been added between two views.
+            let new = service.history.iter().filter(|one| one.number > known.current.number);
+            let new = new.filter(|one| one.number < service.current.number);
+            let is_new = known.current.id != service.current.id;
+            let mut new: Vec<_> = new.chain(is_new.then_some(&service.current)).collect();
+            new.sort_by_key(|one| one.number);
+            events.extend(new.into_iter().map(|revision| accepted(service, revision)));
+        }
+        for gone in old {
+            events.push(self.deleted(gone));
+        }
+        touched
+    }
+
+    fn deleted(&mut self, service: &ServiceView) -> Event {
+        self.stages.remove(&service.name);
+        let message = format!("`{}` was deleted", service.name);
+        Event { service: Some(service.name.to_string()), ..event("service-deleted", &service.name, message) }
+    }
+
+    /// Returns an event if the revision has reached a new stage.
+    fn advance(&mut self, service: &ServiceView, instances: &[InstanceView]) -> Option<Event> {
+        let (now, RevisionView { id, number, .. }) = (stage(service, instances), &service.current);
+        let known = self.stages.entry(service.name.clone()).or_insert_with(|| (id.clone(), Stage::Accepted));
+        if known.0 != *id {
+            *known = (id.clone(), Stage::Accepted);
+        }
+        if now <= known.1 {
+            return None;
+        }
+        known.1 = now;
+        let (kind, what) = match now {
+            Stage::Accepted => return None,
+            Stage::Rolling => ("revision-rolling", "is rolling out"),
+            Stage::Healthy => ("revision-healthy", "is healthy"),
+        };
+        Some(of_revision(
+            service,
+            service.current.number,
+            event(kind, &service.name, format!("revision {number} of `{}` {what}", service.name)),
+        ))
+    }
+}
+
+fn of_revision(service: &ServiceView, number: u32, event: Event) -> Event {
+    Event { service: Some(service.name.to_string()), revision: Some(number), ..event }
+}
+
+fn accepted(service: &ServiceView, revision: &RevisionView) -> Event {
+    let RevisionView { number, cause, author, reason, like, .. } = revision;
+    let name = &service.name;
+    let told = match (reason, like) {
+        (Some(reason), Some(like)) => {
+            event("revision-rolled-back", name, format!("`{name}` was rolled back to revision {like}: {reason}"))
+        }
+        _ => event("revision-accepted", name, format!("revision {number} of `{name}`: {cause} via `{author}`")),
+    };
+    of_revision(service, *number, told)
+}
+
+fn stage(service: &ServiceView, instances: &[InstanceView]) -> Stage {
+    let desired: u32 = service.wanted.iter().map(|wanted| wanted.desired).sum();
+    if service.current.stopped || service.current.spec.mode != RunMode::Service || desired == 0 {
+        return Stage::Accepted;
+    }
+    let current = || instances.iter().filter(|one| one.wanted && one.current);
+    match current().filter(|one| counts(one)).count() {
+        ready if ready as u64 >= u64::from(desired) => Stage::Healthy,
+        _ if current().any(|one| has_process(one.state)) => Stage::Rolling,
+        _ => Stage::Accepted,
+    }
+}
+
+fn of_nodes(before: &[std::sync::Arc<NodeView>], after: &[std::sync::Arc<NodeView>]) -> Vec<Event> {
+    let mut old: BTreeMap<_, _> = before.iter().map(|node| (node.key, node)).collect();
+    let mut events = Vec::new();
+    let mut tell = |kind: &str, node: &NodeView, what: &str| {
+        let told = event(kind, &node.name, format!("node `{}` {what}", node.name));
+        events.push(Event { node: Some(node.name.to_string()), ..told });
+    };
+    for node in after {
+        match (old.remove(&node.key).map(|known| known.status), node.status) {
+            (None, _) => tell("node-joined", node, "joined the cluster"),
+            (Some(known), status) if known == status => {}
+            (_, NodeStatus::Alive) => tell("node-up", node, "is up"),
+            (_, NodeStatus::Suspect) => tell("node-suspect", node, "is not responding"),
+            (_, NodeStatus::Down) => tell("node-down", node, "is down"),
+            _ => {}
+        }
+    }
+    for node in old.into_values() {
+        tell("node-left", node, "left the cluster");
+    }
+    events
+}
+
+/// Both slices are sorted by service, index and node.
+fn of_instances(
+    before: &[InstanceView],
+    after: &[InstanceView],
+    touched: &mut BTreeSet<ServiceName>,
+    events: &mut Vec<Event>,
+) {
+    let key = |one: &InstanceView| (one.service.clone(), one.index, one.node.clone());
+    let mut old = before.iter().peekable();
+    for new in after {
+        while let Some(gone) =
+            old.next_if(|one| (&one.service, one.index, &one.node) < (&new.service, new.index, &new.node))
+        {
+            events.extend(stopped(gone));
+        }
+        let known = old.next_if(|one| key(one) == key(new));
+        if known == Some(new) {
+            continue;
+        }
+        touched.insert(new.service.clone());
+        of_instance(known, new, events);
+    }
+    events.extend(old.filter_map(stopped));
+}
+
+/// The event for an instance that disappeared from the view without a reported exit.
+fn stopped(gone: &InstanceView) -> Option<Event> {
+    has_process(gone.state).then(|| {
+        let name = format!("{}-{}", gone.service, gone.index);
+        let message = format!("`{name}` on `{}` was stopped", gone.node);
+        Event {
+            node: Some(gone.node.to_string()),
+            service: Some(gone.service.to_string()),
+            revision: Some(gone.revision),
+            run: gone.run.map(|run| run.to_string()),
+            ..event("instance-exited", &name, message)
+        }
+    })
+}
+
+fn of_instance(known: Option<&InstanceView>, new: &InstanceView, events: &mut Vec<Event>) {
+    let name = format!("{}-{}", new.service, new.index);
+    let tell = |kind: &str, message: String| Event {
+        node: Some(new.node.to_string()),
+        service: Some(new.service.to_string()),
+        revision: Some(new.revision),
+        run: new.run.map(|run| run.to_string()),
+        ..event(kind, &name, message)
+    };
+    let place = format!("`{name}` on `{}`", new.node);
+    if let Some(exit) = new.exit.filter(|exit| known.is_none_or(|known| known.exit != Some(*exit))) {
+        let how = match (exit.code, exit.signal) {
+            (Some(code), _) => format!("exited with code {code}"),
+            (None, Some(signal)) => format!("was terminated by signal {signal}"),
+            (None, None) => "exited".to_owned(),
+        };
+        let (kind, why) = match exit.oom_kills {
+            0 => ("instance-exited", ""),
+            _ => ("instance-out-of-memory", ", out of memory"),
+        };
+        events.push(Event {
+            timestamp: exit.at.to_string(),
+            run: known.and_then(|known| known.run).map(|run| run.to_string()),
+            exit_code: exit.code,
+            signal: exit.signal,
+            ..tell(kind, format!("{place} {how}{why}"))
+        });
+    }
+    let is_new_run =
+        new.run.is_some() && known.is_none_or(|known| known.run != new.run || known.started_at != new.started_at);
+    if let Some(at) = new.started_at.filter(|_| is_new_run && new.state == InstanceState::Running) {
+        events.push(Event { timestamp: at.to_string(), ..tell("instance-started", format!("{place} was started")) });
+    }
+    let waits = |state| matches!(state, InstanceState::Backoff | InstanceState::CrashLoop);
+    if waits(new.state) && known.is_none_or(|known| !waits(known.state)) {
+        let until = new.retry_at.map(|at| format!(" until {at}")).unwrap_or_default();
+        let why = new.error.as_ref().map(|error| format!(": {error}")).unwrap_or_default();
+        events.push(tell("instance-backing-off", format!("{place} is in backoff{until}{why}")));
+    }
+}
+
+/// Events for named objects. Each map's value describes the part of the object that may change.
+fn of_names(noun: &str, before: &BTreeMap<String, String>, after: &BTreeMap<String, String>) -> Vec<Event> {
+    let changed = after.iter().filter(|(name, what)| before.get(*name) != Some(what));
+    let changed =
+        changed.map(|(name, what)| event(&format!("{noun}-changed"), name, format!("{noun} `{name}`: {what}")));
+    let gone = before.keys().filter(|name| !after.contains_key(*name));
+    let gone = gone.map(|name| event(&format!("{noun}-deleted"), name, format!("{noun} `{name}` was removed")));
+    changed.chain(gone).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use narun_core::plan::Ended;
+    use narun_core::time::Wall;
+
+    use super::*;
+    use crate::testing::{node, revision, settled, view};
+
+    fn kinds(events: &[Event]) -> Vec<(&str, &str)> {
+        events.iter().map(|event| (event.kind.as_str(), event.subject.as_str())).collect()
+    }
+
+    #[test]
+    fn an_update_is_told_from_its_beginning_to_its_end() {
+        let before = settled();
+        let mut changes = Changes::since(&before);
+        assert_eq!(changes.between(&before, &before), []);
+        let mut updated = before.clone();
+        let service = Arc::make_mut(&mut Arc::make_mut(&mut updated.services)[0]);
+        service.current = revision(3, "name: web\ntag: v2\nnodes: [{name: n1, replicas: 2}]\n");
+        Arc::make_mut(&mut updated.instances).iter_mut().for_each(|one| one.current = false);
+        assert_eq!(kinds(&changes.between(&before, &updated)), [("revision-accepted", "web")]);
+        let mut half = updated.clone();
+        Arc::make_mut(&mut half.instances)[0].current = true;
+        assert_eq!(kinds(&changes.between(&updated, &half)), [("revision-rolling", "web")]);
+        let mut whole = half.clone();
+        Arc::make_mut(&mut whole.instances)[1].current = true;
+        assert_eq!(kinds(&changes.between(&half, &whole)), [("revision-healthy", "web")]);
+        assert_eq!(kinds(&changes.between(&whole, &half)), [], "that it was healthy is told once");
+        let gone = View { services: Arc::default(), instances: Arc::default(), ..whole.clone() };
+        assert_eq!(
+            kinds(&changes.between(&whole, &gone)),
+            [("service-deleted", "web"), ("instance-exited", "web-0"), ("instance-exited", "web-1")]
+        );
+    }
+
+    #[test]
+    fn instances_and_nodes_come_and_go() {
+        let before = view();
+        let mut after = before.clone();
+        Arc::make_mut(&mut after.nodes)[1] = Arc::new(node("n2", NodeStatus::Alive));
+        let one = &mut Arc::make_mut(&mut after.instances)[0];
+        one.exit = Some(Ended { code: None, signal: Some(9), at: Wall(5_000), oom_kills: 1, ..Ended::default() });
+        (one.state, one.error) = (InstanceState::Backoff, Some("ended by signal 9".into()));
+        let events = Changes::since(&before).between(&before, &after);
+        assert_eq!(
+            kinds(&events),
+            [("node-up", "n2"), ("instance-out-of-memory", "web-0"), ("instance-backing-off", "web-0")]
+        );
+        assert_eq!((events[1].signal, events[1].timestamp.as_str()), (Some(9), "1970-01-01T00:00:05.000Z"));
+    }
+}

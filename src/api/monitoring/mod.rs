@@ -1,0 +1,5 @@
+//! Routes for monitoring: events, metrics and scrape targets.
+
+pub mod events;
+pub(crate) mod metrics;
+pub(crate) mod targets;

@@ -1,0 +1,152 @@
+//! Log lines from all nodes, as a stream of JSON lines. Wiring.
+
+use axum::Extension;
+use axum::extract::State;
+use axum::response::Response;
+use chrono::{DateTime, SecondsFormat, Utc};
+use data_encoding::BASE64;
+use futures::StreamExt;
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
+
+use narun_client::wire::{self, LogEvent, LogLine};
+use narun_core::ids::{NodeName, ServiceName, job_digits};
+use narun_core::refusal::Refusal;
+use narun_node::logs::{LogItem, LogQuery, LogRecord, Stream, parse_instance};
+
+use super::runs::{self, Seen};
+use crate::server::error::{ApiError, Params, invalid};
+use crate::server::stream::{Form, Piece};
+use crate::{ApiState, Ending};
+
+/// Maximum length of a search string. No line is longer.
+const GREP_LEN_MAX: usize = 64 * 1024;
+
+/// How far back a resumed stream starts, because lines from several nodes do not arrive in exact time order.
+const MARGIN_NS: u64 = 2_000_000_000;
+
+/// `GET /v1/logs`: the last event is `end`
+pub(crate) async fn query(
+    State(state): State<ApiState>,
+    Extension(Ending(ending)): Extension<Ending>,
+    Params(asked): Params<wire::Logs>,
+    form: Form,
+) -> Result<Response, ApiError> {
+    let mut query = query_of(&asked)?;
+    if let Some(last) = &form.last {
+        let last: u64 = last.parse().map_err(|_| invalid(format!("invalid log line ID `{last}`")))?;
+        (query.since_ns, query.tail) = (Some(last.saturating_sub(MARGIN_NS)), None);
+    }
+    let unknown = query.service.clone().or_else(|| query.instance.as_ref().map(|instance| instance.service.clone()));
+    let unknown =
+        unknown.filter(|name| state.node.view().service(name.as_str()).is_none() && job_digits(name).is_none());
+    // Logs outlive their service, so an unknown service gets a notice and not an error.
+    let notice = unknown.map(|name| LogEvent::Notice {
+        message: format!("no service `{name}` in the catalog; showing its retained output"),
+    });
+    // Following a run ends with the run.
+    let followed = Some(query.clone()).filter(|query| query.follow && query.run.is_some());
+    let over = CancellationToken::new();
+    let (seen, shown) = watch::channel(Seen::default());
+    let items = state.logs.query(query, over.clone())?.filter_map(move |item| {
+        seen.send_if_modified(|seen| seen.take(&item));
+        std::future::ready(event_of(item))
+    });
+    let end = futures::stream::once(async move {
+        let message = runs::over(&state, followed.as_ref()?, shown).await;
+        over.cancel();
+        message.map(|message| LogEvent::Notice { message })
+    });
+    let items = futures::stream::select(items, end.filter_map(std::future::ready));
+    let events = futures::stream::iter(notice).chain(items).chain(futures::stream::iter([LogEvent::End]));
+    let pieces = events.map(|event| {
+        let id = match &event {
+            LogEvent::Line(line) => ns_of(&line.timestamp).map(|at_ns| at_ns.to_string()),
+            _ => None,
+        };
+        Piece(id, event)
+    });
+    Ok(form.answer(pieces, ending))
+}
+
+fn ns_of(timestamp: &str) -> Option<u64> {
+    let moment = DateTime::parse_from_rfc3339(timestamp).ok()?;
+    u64::try_from(moment.timestamp_nanos_opt()?).ok()
+}
+
+fn query_of(asked: &wire::Logs) -> Result<LogQuery, Refusal> {
+    let instance = asked.instance.as_deref().map(|text| {
+        parse_instance(text)
+            .ok_or_else(|| invalid(format!("invalid instance name `{text}`: expected `<service>-<index>`")))
+    });
+    let stream = asked.stream.as_deref().map(|word| {
+        Stream::of_word(word)
+            .ok_or_else(|| invalid(format!("invalid stream `{word}`: expected `stdout`, `stderr` or `narun`")))
+    });
+    let run = asked.run.as_deref().map(|digits| match digits {
+        "" => Err(invalid("the run ID is empty: expected an ID or a prefix of one")),
+        _ if digits.len() <= 32 && digits.bytes().all(|digit| digit.is_ascii_hexdigit()) => {
+            Ok(digits.to_ascii_lowercase())
+        }
+        _ => Err(invalid(format!("invalid run ID `{digits}`: expected up to 32 hexadecimal digits"))),
+    });
+    if asked.grep.as_ref().is_some_and(|text| text.len() > GREP_LEN_MAX) {
+        return Err(invalid(format!("the search string is too long: the limit is {GREP_LEN_MAX} bytes")));
+    }
+    Ok(LogQuery {
+        service: asked.app.as_deref().map(ServiceName::new).transpose().map_err(invalid)?,
+        node: asked.node.as_deref().map(NodeName::new).transpose().map_err(invalid)?,
+        instance: instance.transpose()?,
+        run: run.transpose()?,
+        stream: stream.transpose()?,
+        since_ns: asked.since_ns,
+        until_ns: asked.until_ns,
+        tail: asked.tail,
+        grep: asked.grep.clone(),
+        follow: asked.follow,
+    })
+}
+
+/// Converts an item to its wire form. Positions are used only between nodes.
+fn event_of(item: LogItem) -> Option<LogEvent> {
+    match item {
+        LogItem::Line(record) => Some(LogEvent::Line(line_of(record))),
+        LogItem::Missed(node, instance, lines) => {
+            Some(LogEvent::Missed { node_id: node.to_string(), instance_id: instance.to_string(), lines })
+        }
+        LogItem::Notice(message) => Some(LogEvent::Notice { message }),
+        // The remainder follows in a later line.
+        LogItem::Piece(record) => Some(LogEvent::Line(line_of(record))),
+        LogItem::Live => Some(LogEvent::Live),
+        LogItem::Position(..) => None,
+    }
+}
+
+fn line_of(record: LogRecord) -> LogLine {
+    let line = record.line;
+    let (message, message_base64) = match String::from_utf8(line.bytes) {
+        Ok(text) => (text, None),
+        Err(error) => {
+            let bytes = error.into_bytes();
+            (String::from_utf8_lossy(&bytes).into_owned(), Some(BASE64.encode(&bytes)))
+        }
+    };
+    LogLine {
+        timestamp: time_of(line.at_ns),
+        app_name: record.instance.service.to_string(),
+        instance_id: record.instance.to_string(),
+        node_id: record.node.to_string(),
+        run_id: line.run.to_string(),
+        stream: line.stream.word().to_owned(),
+        seq: line.seq,
+        message,
+        message_base64,
+        cut: line.cut,
+    }
+}
+
+/// RFC 3339 in UTC, with nanoseconds.
+pub(crate) fn time_of(at_ns: u64) -> String {
+    let nanos = i64::try_from(at_ns).unwrap_or(i64::MAX);
+    DateTime::<Utc>::from_timestamp_nanos(nanos).to_rfc3339_opts(SecondsFormat::Nanos, true)
+}

@@ -1,0 +1,456 @@
+//! Services and cron specs: reading, deploying, scaling, stopping, waiting. Wiring.
+
+pub(crate) mod endpoints;
+pub(crate) mod instances;
+pub(crate) mod logs;
+pub(crate) mod runs;
+pub(crate) mod usage;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::extract::{Path, State};
+use axum::http::header::CONTENT_TYPE;
+use axum::response::IntoResponse;
+use axum::{Extension, Json};
+use bytes::Bytes;
+
+use narun_client::wire::{self, Deleted, Instance, Part, Placement, Revised, Revision, Service, Waited};
+use narun_core::ids::{BlobHash, NodeKey, NodeName, ServiceName};
+use narun_core::image::Image;
+use narun_core::platform::Platform;
+use narun_core::refusal::{Refusal, RefusalCode};
+use narun_engine::effect::{Obstacle, Response};
+use narun_engine::input::{self, Request};
+use narun_engine::view::{InstanceState, InstanceView, RevisionStatus, RevisionView, ServiceView, View};
+use narun_spec::{RunMode, ServiceSpec};
+
+use crate::ApiState;
+use crate::access::{Access, Subject};
+use crate::data::files;
+use crate::explain::wait;
+use crate::server::error::{ApiError, Body, Params, invalid};
+use crate::server::pagination::part;
+
+/// Maximum duration of a long poll. A client that wants to wait longer repeats the request.
+pub(crate) const WAIT_MAX: Duration = Duration::from_secs(60);
+
+/// Maximum time that a deploy waits for other nodes to store it. A node that has not responded by then is unreachable.
+const ACKS_TIMEOUT_MAX: Duration = Duration::from_secs(600);
+
+/// The serialized list of services, cached with its view. Clients poll the list, and it seldom changes.
+#[derive(Default)]
+pub struct Listed(tokio::sync::Mutex<Option<(Arc<View>, Bytes)>>);
+
+impl Listed {
+    async fn json(&self, view: Arc<View>) -> Bytes {
+        let mut last = self.0.lock().await;
+        let is_same = |old: &View| {
+            Arc::ptr_eq(&old.services, &view.services)
+                && Arc::ptr_eq(&old.instances, &view.instances)
+                && Arc::ptr_eq(&old.nodes, &view.nodes)
+        };
+        if let Some((_, json)) = last.as_ref().filter(|(old, _)| is_same(old)) {
+            return json.clone();
+        }
+        let all: Vec<Service> = view.services.iter().map(|service| service_of(&view, service)).collect();
+        let json = Bytes::from(serde_json::to_vec(&all).expect("services can be written as JSON"));
+        *last = Some((view, json.clone()));
+        json
+    }
+}
+
+/// `GET /v1/services`
+pub(crate) async fn list(State(state): State<ApiState>, Params(asked): Params<Part>) -> axum::response::Response {
+    let view = state.node.view();
+    if asked == Part::default() {
+        return ([(CONTENT_TYPE, "application/json")], state.listed.json(view).await).into_response();
+    }
+    let (part, next) = part(&asked, &view.services, |service| service.name.as_str());
+    let part: Vec<Service> = part.into_iter().map(|service| service_of(&view, service)).collect();
+    (next, Json(part)).into_response()
+}
+
+/// `GET /v1/services/{name}`
+pub(crate) async fn info(State(state): State<ApiState>, Path(name): Path<String>) -> Result<Json<Service>, ApiError> {
+    let view = state.node.view();
+    Ok(Json(service_of(&view, find(&view, &name)?)))
+}
+
+/// `GET /v1/services/{name}/history`, newest first
+pub(crate) async fn history(
+    State(state): State<ApiState>,
+    Path(name): Path<String>,
+) -> Result<Json<Vec<Revision>>, ApiError> {
+    let view = state.node.view();
+    Ok(Json(find(&view, &name)?.history.iter().map(revision_of).collect()))
+}
+
+/// `POST /v1/services`
+pub(crate) async fn deploy(
+    State(state): State<ApiState>,
+    Extension(access): Extension<Access>,
+    Body(asked): Body<wire::Deploy>,
+) -> Result<(Extension<Subject>, Json<Revised>), ApiError> {
+    let spec = ServiceSpec::parse(&asked.spec).map_err(invalid)?;
+    access.may_run(&spec)?;
+    let images = images_of(&asked.images)?;
+    if asked.acks == 0 {
+        return Err(invalid("`acks` must be at least 1: the node that accepts the deploy counts as one").into());
+    }
+    let service = spec.name.clone();
+    let files: Vec<_> = asked.files.iter().map(|file| own_file(file, &service)).collect::<Result<_, _>>()?;
+    if asked.dry_run {
+        let sizes = images.iter().map(|image| (image.hash, image.size));
+        state.blobs.check_limit(sizes.chain(files.iter().map(|file| (file.hash, file.size))).collect()).await?;
+    } else {
+        for image in &images {
+            expect_blob(&state, image).await?;
+        }
+    }
+    let request = Request::Deploy(Box::new(input::Deploy {
+        spec,
+        images,
+        acks: asked.acks,
+        acks_timeout: Duration::from_millis(asked.timeout_ms).min(ACKS_TIMEOUT_MAX),
+        dry_run: asked.dry_run,
+        first_lines: asked
+            .first_lines
+            .iter()
+            .filter_map(|(hash, line)| Some((hash.parse().ok()?, line.clone())))
+            .collect(),
+        stopped: asked.stopped,
+        files,
+    }));
+    let subject = Extension(Subject((!asked.dry_run).then(|| service.to_string())));
+    Ok((subject, revise(&state, service, request).await?))
+}
+
+/// A file that is stored for one service.
+fn own_file(asked: &wire::NewFile, service: &ServiceName) -> Result<input::NewFile, Refusal> {
+    Ok(input::NewFile { service: Some(service.clone()), ..files::new_file(asked)? })
+}
+
+/// `DELETE /v1/services/{name}`
+pub(crate) async fn delete(
+    State(state): State<ApiState>,
+    Path(name): Path<String>,
+    Params(wire::Deletion { keep_data }): Params<wire::Deletion>,
+) -> Result<Json<Deleted>, ApiError> {
+    let service = service_name(&name)?;
+    match state.node.request(Request::Delete { service: service.clone(), keep_data }).await? {
+        Response::Deleted { existed } => Ok(Json(Deleted { service: service.to_string(), existed })),
+        other => Err(unexpected(&other).into()),
+    }
+}
+
+/// `POST /v1/services/{name}/scale`
+pub(crate) async fn scale(
+    State(state): State<ApiState>,
+    Path(name): Path<String>,
+    Body(asked): Body<wire::Scale>,
+) -> Result<Json<Revised>, ApiError> {
+    let service = service_name(&name)?;
+    let node = asked.node.as_deref().map(NodeName::new).transpose().map_err(invalid)?;
+    let request = Request::Scale { service: service.clone(), node, replicas: asked.replicas };
+    revise(&state, service, request).await
+}
+
+/// `POST /v1/services/{name}/stop`
+pub(crate) async fn stop(State(state): State<ApiState>, Path(name): Path<String>) -> Result<Json<Revised>, ApiError> {
+    let service = service_name(&name)?;
+    revise(&state, service.clone(), Request::Stop { service }).await
+}
+
+/// `POST /v1/services/{name}/start`
+pub(crate) async fn start(State(state): State<ApiState>, Path(name): Path<String>) -> Result<Json<Revised>, ApiError> {
+    let service = service_name(&name)?;
+    revise(&state, service.clone(), Request::Start { service }).await
+}
+
+/// `POST /v1/services/{name}/restart`
+pub(crate) async fn restart(
+    State(state): State<ApiState>,
+    Path(name): Path<String>,
+) -> Result<Json<Revised>, ApiError> {
+    let service = service_name(&name)?;
+    revise(&state, service.clone(), Request::Restart { service }).await
+}
+
+/// `POST /v1/services/{name}/reload`
+pub(crate) async fn reload(State(state): State<ApiState>, Path(name): Path<String>) -> Result<Json<Revised>, ApiError> {
+    let service = service_name(&name)?;
+    revise(&state, service.clone(), Request::Reload { service }).await
+}
+
+/// `POST /v1/services/{name}/restore`: restores a deleted service
+pub(crate) async fn restore(
+    State(state): State<ApiState>,
+    Path(name): Path<String>,
+    Body(wire::Restoration { revision }): Body<wire::Restoration>,
+) -> Result<Json<Revised>, ApiError> {
+    let service = service_name(&name)?;
+    revise(&state, service.clone(), Request::Restore { service, revision }).await
+}
+
+/// `POST /v1/services/{name}/rollback`: rolls back to an earlier revision
+pub(crate) async fn roll_back(
+    State(state): State<ApiState>,
+    Path(name): Path<String>,
+    Body(wire::Rollback { revision }): Body<wire::Rollback>,
+) -> Result<Json<Revised>, ApiError> {
+    let service = service_name(&name)?;
+    revise(&state, service.clone(), Request::RollBack { service, revision }).await
+}
+
+/// `GET /v1/services/{name}/wait`: responds when the revision has rolled out or failed, or when the timeout expires
+pub(crate) async fn wait(
+    State(state): State<ApiState>,
+    Path(name): Path<String>,
+    Params(asked): Params<wire::WaitFor>,
+) -> Result<Json<Waited>, ApiError> {
+    let service = service_name(&name)?;
+    let look = |view: &View| wait::progress(view, &service, asked.revision);
+    let settled = state.node.when(|view| Some(look(view)).filter(|found| found.verdict != wait::Verdict::Waiting));
+    let timeout = Duration::from_millis(asked.timeout_ms).min(WAIT_MAX);
+    let progress = match tokio::time::timeout(timeout, settled).await {
+        Ok(Some(progress)) => progress,
+        Ok(None) => return Err(Refusal::new(RefusalCode::Unavailable, "this node is stopping").into()),
+        Err(_) => look(&state.node.view()),
+    };
+    let wait::Progress { verdict, desired, ready, running, reasons } = progress;
+    Ok(Json(Waited { outcome: verdict.word().to_owned(), desired, ready, running, reasons }))
+}
+
+pub(crate) async fn revise(
+    state: &ApiState,
+    service: ServiceName,
+    request: Request,
+) -> Result<Json<Revised>, ApiError> {
+    match state.node.request(request).await? {
+        Response::Revised { revision, changed } => {
+            Ok(Json(Revised { service: service.to_string(), revision, changed, obstacles: Vec::new() }))
+        }
+        Response::Checked { revision, changed, obstacles } => {
+            let obstacle = |Obstacle { node, reason }| wire::Obstacle { node, reason };
+            let obstacles = obstacles.into_iter().map(obstacle).collect();
+            Ok(Json(Revised { service: service.to_string(), revision, changed, obstacles }))
+        }
+        other => Err(unexpected(&other).into()),
+    }
+}
+
+/// The engine sent a response of the wrong type. That is a bug, but no reason to stop the node.
+pub(crate) fn unexpected(response: &Response) -> Refusal {
+    tracing::error!(?response, "unexpected response from the engine");
+    Refusal::new(RefusalCode::Unavailable, "internal error: unexpected response; see the node's log")
+}
+
+pub(crate) fn service_name(text: &str) -> Result<ServiceName, Refusal> {
+    ServiceName::new(text).map_err(invalid)
+}
+
+pub(crate) fn find<'a>(view: &'a View, name: &str) -> Result<&'a ServiceView, Refusal> {
+    view.service(name).ok_or_else(|| {
+        let refusal = Refusal::new(RefusalCode::NotFound, format!("no service `{name}`"));
+        let names = view.services.iter().map(|service| service.name.as_str());
+        match nearest(name, names) {
+            Some(near) => refusal.hint(format!("did you mean `{near}`?")),
+            None => refusal.hint("`narun service list` shows all services"),
+        }
+    })
+}
+
+/// The closest name, for a "did you mean" hint.
+pub(crate) fn nearest<'a>(name: &str, names: impl Iterator<Item = &'a str>) -> Option<&'a str> {
+    // Allow one or two typos: transposed, extra or missing letters.
+    let close = (name.chars().count() / 3).clamp(1, 2);
+    let distances = names.map(|near| (strsim::damerau_levenshtein(name, near), near));
+    distances.filter(|(distance, _)| *distance <= close).min().map(|(_, near)| near)
+}
+
+pub(crate) fn images_of(asked: &[wire::ImageRef]) -> Result<Vec<Image>, Refusal> {
+    let mut images: Vec<Image> = Vec::with_capacity(asked.len());
+    for image in asked {
+        let platform = Platform::new(&image.os, &image.arch);
+        if let Some(same) = images.iter().find(|other| other.platform == platform) {
+            let (first, second) = (&same.file_name, &image.file_name);
+            return Err(invalid(format!(
+                "`{first}` and `{second}` are both for {platform}: only one binary per platform is allowed"
+            )));
+        }
+        let hash: BlobHash = image.hash.parse().map_err(invalid)?;
+        images.push(Image { platform, hash, size: image.size, file_name: image.file_name.clone() });
+    }
+    Ok(images)
+}
+
+/// Ensures that this node has an image's complete content, with the declared size. Another node may have it from an
+/// earlier revision.
+pub(crate) async fn expect_blob(state: &ApiState, image: &Image) -> Result<(), Refusal> {
+    match state.blobs.size(image.hash).await? {
+        Some(size) if size == image.size => return Ok(()),
+        Some(size) => return Err(invalid(format!("`{}` has {size} bytes, expected {}", image.file_name, image.size))),
+        None => {}
+    }
+    let view = state.node.view();
+    let holders = view.copies.of(&image.hash);
+    let holders: Vec<NodeKey> =
+        view.nodes.iter().filter(|node| holders.contains(&node.name)).map(|node| node.key).collect();
+    match holders.is_empty() {
+        // `read` stores the whole blob before it returns the stream.
+        false => state.blobs.read(image.hash, image.size, holders).await.map(drop),
+        true => Err(Refusal::new(
+            RefusalCode::NotFound,
+            format!("the content of `{}`, blob `{}`, is not on this node", image.file_name, image.hash.short()),
+        )
+        .hint("upload it to this node before the deploy")),
+    }
+}
+
+pub(crate) fn service_of(view: &View, service: &ServiceView) -> Service {
+    let own = view.instances_of(&service.name).iter();
+    Service {
+        service: service.name.to_string(),
+        revision: revision_of(&service.current),
+        placements: placements(view, service),
+        instances: own.map(|instance| instance_of(service, instance)).collect(),
+    }
+}
+
+/// Desired and running instances per node: first the nodes with desired instances, then those with only surplus
+/// instances, then the instances that no node can take.
+fn placements(view: &View, service: &ServiceView) -> Vec<Placement> {
+    let mut running: BTreeMap<&NodeName, Vec<String>> = BTreeMap::new();
+    for instance in view.instances_of(&service.name) {
+        if matches!(instance.state, InstanceState::Running | InstanceState::Stopping) {
+            let ids = running.entry(&instance.node).or_default();
+            ids.push(format!("{}-{}", instance.service, instance.index));
+        }
+    }
+    let mut rows = Vec::new();
+    for wanted in service.wanted.iter().filter(|wanted| wanted.node.is_some()) {
+        let ids = wanted.node.as_ref().and_then(|node| running.remove(node)).unwrap_or_default();
+        rows.push(placement(view, wanted.node.as_ref(), wanted.desired, true, ids));
+    }
+    for (node, ids) in running {
+        rows.push(placement(view, Some(node), 0, false, ids));
+    }
+    for wanted in service.wanted.iter().filter(|wanted| wanted.node.is_none() && wanted.desired > 0) {
+        rows.push(placement(view, None, wanted.desired, true, Vec::new()));
+    }
+    rows
+}
+
+fn placement(view: &View, name: Option<&NodeName>, desired: u32, in_spec: bool, ids: Vec<String>) -> Placement {
+    let node = name.and_then(|name| view.nodes.iter().find(|node| node.name == *name));
+    let platform = node.and_then(|node| Some(format!("{}/{}", node.os.as_ref()?, node.arch.as_ref()?)));
+    Placement {
+        node: name.map(ToString::to_string),
+        node_status: node.map(|node| node.status.word().to_owned()),
+        node_platform: platform,
+        desired,
+        in_spec,
+        running: u32::try_from(ids.len()).unwrap_or(u32::MAX),
+        instance_ids: ids,
+    }
+}
+
+fn revision_of(revision: &RevisionView) -> Revision {
+    let cron = match &revision.spec.mode {
+        RunMode::Service | RunMode::Job(_) => None,
+        RunMode::Cron(cron) => Some(cron.schedule.clone()),
+    };
+    Revision {
+        revision: revision.number,
+        id: revision.id.clone(),
+        status: match revision.status {
+            RevisionStatus::Current => "current",
+            RevisionStatus::Past => "past",
+            RevisionStatus::Superseded => "superseded",
+        }
+        .to_owned(),
+        tag: revision.spec.tag.clone(),
+        mode: mode_word(&revision.spec.mode).to_owned(),
+        cron_schedule: cron,
+        stopped: revision.stopped,
+        cause: revision.cause.clone(),
+        author: revision.author.clone(),
+        at: revision.at.to_string(),
+        images: revision.images.iter().map(image_ref).collect(),
+        spec: revision.spec.to_yaml(),
+        released: revision.is_released,
+        suspended: crate::cron::is_suspended(revision),
+        reason: revision.reason.clone(),
+        like: revision.like,
+    }
+}
+
+pub(crate) fn mode_word(mode: &RunMode) -> &'static str {
+    match mode {
+        RunMode::Service => "service",
+        RunMode::Cron(_) => "cron",
+        RunMode::Job(_) => "job",
+    }
+}
+
+fn image_ref(image: &Image) -> wire::ImageRef {
+    wire::ImageRef {
+        os: image.platform.os.clone(),
+        arch: image.platform.arch.clone(),
+        hash: image.hash.to_string(),
+        size: image.size,
+        file_name: image.file_name.clone(),
+    }
+}
+
+/// The tag that an instance was started with, or `None` if its revision is no longer kept.
+fn tag_of(service: &ServiceView, instance: &InstanceView) -> Option<String> {
+    if instance.current {
+        return Some(service.current.spec.tag.clone());
+    }
+    let by_number = service.history.iter().filter(|revision| revision.number == instance.revision);
+    // Revisions from two sides of a partition can have the same number.
+    let others = by_number.filter(|revision| revision.status != RevisionStatus::Current);
+    others.map(|revision| revision.spec.tag.clone()).next()
+}
+
+fn instance_of(service: &ServiceView, instance: &InstanceView) -> Instance {
+    Instance {
+        instance: format!("{}-{}", instance.service, instance.index),
+        service: instance.service.to_string(),
+        index: instance.index,
+        node: instance.node.to_string(),
+        node_status: instance.node_status.word().to_owned(),
+        state: instance.state.word().to_owned(),
+        ready: instance.ready,
+        revision: instance.revision,
+        current: instance.current,
+        wanted: instance.wanted,
+        run: instance.run.map(|run| run.to_string()),
+        pid: instance.pid,
+        started_at: instance.started_at.map(|at| at.to_string()),
+        restarts: instance.restarts,
+        exit: instance.exit.map(|ended| wire::Exit {
+            code: ended.code,
+            signal: ended.signal,
+            at: ended.at.to_string(),
+            oom_kills: ended.oom_kills,
+        }),
+        error: instance.error.clone(),
+        retry_at: instance.retry_at.map(|at| at.to_string()),
+        pending: instance.pending.as_ref().map(|pending| wire::PendingRevision {
+            revision: pending.revision,
+            cannot_start: pending.cannot_start,
+            reason: pending.reason.clone(),
+        }),
+        enforced: wire::Enforced {
+            landlock_abi: instance.enforced.landlock_abi,
+            missing: instance.enforced.missing.clone(),
+        },
+        tag: tag_of(service, instance),
+        unhealthy: instance.unhealthy.clone(),
+        ports: instance.ports.iter().filter_map(|port| Some((port.name.clone(), port.port?))).collect(),
+    }
+}

@@ -1,0 +1,24 @@
+//! What the blob store reports to the engine. Pure.
+
+use narun_core::ids::{BlobHash, RunId};
+
+/// What the blob store reports.
+#[derive(Clone, Debug)]
+pub enum BlobEvent {
+    /// All complete blobs on this node's disk at startup, oldest first.
+    Holding(Vec<(BlobHash, u64)>),
+    /// This blob is complete, verified and durable on this node. The size is in bytes.
+    Stored(BlobHash, u64),
+    /// Like `Stored`, for a blob that a user uploaded, or would have uploaded had it not been present.
+    Uploaded(BlobHash, u64),
+    /// This blob is no longer on the disk: it was corrupt or removed externally.
+    Lost(BlobHash),
+    /// A fetch failed for the given reason. Verified pieces are kept for the next attempt.
+    FetchFailed(BlobHash, String),
+    /// The blob's executable is ready to run at `bin/<hash>`.
+    Executable(BlobHash),
+    /// The executable could not be created, for the given reason.
+    ExecutableFailed(BlobHash, String),
+    /// The result of storing an archive as a blob: its hash and size in bytes, or the error.
+    ArchiveStored(RunId, Result<(BlobHash, u64), String>),
+}

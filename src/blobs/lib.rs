@@ -1,0 +1,46 @@
+//! Content-addressed storage.
+//!
+//! Pure: `image` names a binary by service, tag and platform; `plan` decides which nodes store which blob; `manifest`
+//! splits a blob into pieces and chunks; `swarm` decides which node sends which piece where; `limits` defines a node's
+//! disk and bandwidth limits; `inventory` decides what to evict first.
+//!
+//! On disk: `store` holds complete blobs, `part` holds those still arriving, and `reuse` fills a part from similar
+//! blobs. `import` stores uploads, `executable` creates verified executables, and `migrate` converts 0.4.0 stores.
+//! `write_back` keeps these writes from saturating the disk.
+//!
+//! Between hosts: `exchange` owns all transfers of a node, `fetch` and `provide` are their two sides, and `streaming`
+//! serves 0.4.0 nodes. `shell` connects all of this to the runtime.
+
+#[cfg_attr(not(test), deny(clippy::disallowed_methods, clippy::disallowed_types))]
+pub mod event;
+#[cfg_attr(not(test), deny(clippy::disallowed_methods, clippy::disallowed_types))]
+pub mod inventory;
+#[cfg_attr(not(test), deny(clippy::disallowed_methods, clippy::disallowed_types))]
+pub mod limits;
+#[cfg_attr(not(test), deny(clippy::disallowed_methods, clippy::disallowed_types))]
+pub mod manifest;
+#[cfg_attr(not(test), deny(clippy::disallowed_methods, clippy::disallowed_types))]
+pub mod plan;
+#[cfg_attr(not(test), deny(clippy::disallowed_methods, clippy::disallowed_types))]
+pub mod swarm;
+
+pub mod exchange;
+pub mod executable;
+pub mod fetch;
+pub mod part;
+pub mod shell;
+pub mod store;
+
+pub mod frames;
+pub mod pipe;
+
+mod disk;
+mod import;
+mod migrate;
+mod provide;
+mod reuse;
+mod streaming;
+mod throttle;
+mod write_back;
+
+pub use streaming::understands_request;

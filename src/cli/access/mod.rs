@@ -1,0 +1,5 @@
+//! Commands for access to the API: tokens, the audit log and the web UI.
+
+pub(crate) mod audit;
+pub(crate) mod token;
+pub(crate) mod ui;

@@ -1,0 +1,112 @@
+//! `narun ui`: opens the web UI in a browser. Wiring.
+
+use std::fs::OpenOptions;
+use std::io::Write;
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::PathBuf;
+use std::process::{Command, Stdio};
+use std::time::Duration;
+
+use clap::Args;
+use nix::unistd::{Uid, User};
+use serde_json::json;
+
+use narun_api::access::PAGE_SUFFIX;
+use narun_client::Client;
+use narun_client::wire::Hidden;
+use narun_client::wire::access::{NewLink, NewToken};
+
+use crate::connection::Reach;
+use crate::console::failure::Failure;
+use crate::console::output::{Output, note};
+use crate::console::words;
+
+/// The default session lifetime: a working day.
+const TTL_DEFAULT: Duration = Duration::from_secs(12 * 3600);
+
+/// Open the web UI in a browser
+///
+/// Prints a sign-in link that can be used once, within one minute. On a desktop, the link opens automatically.
+///
+/// The web UI shows the whole cluster live and offers the same operations as the commands. --role sets its permissions.
+/// If NARUN_TOKEN is set and none of --role, --run-as and --ttl is given, the session has that token's permissions.
+/// JSON keys: url, good_for_seconds.
+#[derive(Args, Debug)]
+#[command(after_long_help = "\
+Examples:
+  narun ui
+  narun ui --role read --ttl 30d       for a wall display
+  ssh -L 7471:127.0.0.1:7471 n1        makes n1's link work on your own host")]
+pub(crate) struct Ui {
+    /// Role of the session: read, operate, approve or admin [default: admin]
+    #[arg(long, value_name = "ROLE", ignore_case = true, value_parser = ["read", "operate", "approve", "admin"])]
+    role: Option<String>,
+    /// User that an `operate` session may run programs as; can be repeated
+    #[arg(long, value_name = "USER")]
+    run_as: Vec<String>,
+    /// How long the session stays signed in [default: 12h]
+    #[arg(long, value_name = "TIME", value_parser = words::duration)]
+    ttl: Option<Duration>,
+    /// Print the link without opening a browser
+    #[arg(long)]
+    no_open: bool,
+}
+
+impl Ui {
+    pub(crate) async fn run(self, reach: &Reach, output: &mut Output) -> Result<(), Failure> {
+        let client = reach.client()?;
+        let no_open = self.no_open || reach.wants_json();
+        let link = client.create_link(&self.token(&client).await?).await?;
+        let url = client.page().or_else(|| link.url.as_ref().map(ToString::to_string)).ok_or_else(|| {
+            Failure::failed("the web UI is unavailable: this node has no HTTP listener")
+                .hint("enable it with `narun start --http 127.0.0.1:7471`; choose another port if that one is in use")
+        })?;
+        let url = format!("{url}#code={}", link.code);
+        output.answer(&json!({ "url": url, "good_for_seconds": link.good_for_seconds }), || format!("{url}\n"))?;
+        if !no_open && let Some(why) = open(&url) {
+            note(why);
+        }
+        Ok(())
+    }
+
+    /// The token for the browser: the caller's token, or a new one for this session only.
+    async fn token(self, client: &Client) -> Result<NewLink, Failure> {
+        let is_plain = self.role.is_none() && self.run_as.is_empty() && self.ttl.is_none();
+        if let Some(token) = client.token().filter(|_| is_plain) {
+            return Ok(NewLink { token: Hidden::new(token), temporary: false });
+        }
+        let user =
+            User::from_uid(Uid::effective()).ok().flatten().map_or_else(|| "somebody".to_owned(), |user| user.name);
+        let new = NewToken {
+            holder: format!("{user}{PAGE_SUFFIX}"),
+            role: self.role.unwrap_or_else(|| "admin".to_owned()),
+            run_as: self.run_as,
+            ttl_seconds: self.ttl.unwrap_or(TTL_DEFAULT).as_secs().max(1),
+        };
+        Ok(NewLink { token: Hidden::new(client.create_token(&new).await?.token), temporary: true })
+    }
+}
+
+/// Opens a browser if there is a desktop session. Returns a message if that fails.
+///
+/// Every user of the host can read command-line arguments, and the link signs in its first visitor. The browser
+/// therefore gets a private file that redirects to the link.
+fn open(url: &str) -> Option<String> {
+    let has = |name: &str| std::env::var_os(name).is_some_and(|value| !value.is_empty());
+    let folder = PathBuf::from(std::env::var_os("XDG_RUNTIME_DIR")?);
+    if !(has("DISPLAY") || has("WAYLAND_DISPLAY")) || Uid::effective().is_root() {
+        return None;
+    }
+    let path = folder.join("narun-ui.html");
+    let page =
+        format!("<!doctype html><meta http-equiv=\"refresh\" content=\"0;url={url}\"><a href=\"{url}\">narun</a>\n");
+    // An existing file may have different permissions.
+    drop(std::fs::remove_file(&path));
+    let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&path);
+    if let Err(error) = file.and_then(|mut file| file.write_all(page.as_bytes())) {
+        return Some(format!("cannot open a browser: {}: {error}", path.display()));
+    }
+    let opened =
+        Command::new("xdg-open").arg(&path).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).spawn();
+    opened.err().map(|error| format!("cannot open a browser: `xdg-open`: {error}"))
+}

@@ -1,0 +1,12 @@
+//! Commands that start, stop and manage nodes.
+
+pub(crate) mod drain;
+pub(crate) mod keeper;
+pub(crate) mod ledger;
+pub(crate) mod node;
+pub(crate) mod node_text;
+pub(crate) mod remove;
+pub(crate) mod service_manager;
+pub(crate) mod start;
+pub(crate) mod stop;
+pub(crate) mod ticket;

@@ -1,0 +1,255 @@
+//! Attaches to a program on any node: prints its output and forwards local input to it. Shell.
+
+use std::cell::{Cell, RefCell};
+use std::io::{self, IsTerminal, Write};
+
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::sync::mpsc;
+
+use narun_client::sessions::{Come, FromProgram, Line, ToProgram};
+use narun_client::wire::jobs::Job;
+use narun_client::wire::sessions::{JobEvent, Told};
+use narun_core::terminal::Size;
+
+use super::failure::Failure;
+use super::output::{note, plain};
+use super::own_terminal::{self, Leaving, Raw};
+use super::screen_state::ScreenState;
+use crate::job::run::EXIT_NARUN_FAILED;
+
+/// A shell reports a command that was killed by a signal as this value plus the signal number.
+const SIGNAL_BASE: i32 = 128;
+
+/// The byte that Ctrl-C produces in raw mode.
+const CTRL_C: u8 = 0x03;
+
+/// Capacity of the queue of control messages for the program's node. Keyboard input does not use this queue.
+const TOLD_MAX: usize = 4;
+
+/// Options for attaching to a program.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Manner {
+    /// The program has a terminal, and so does this command.
+    pub(crate) has_terminal: bool,
+    /// Forward this command's input to the program.
+    pub(crate) takes_input: bool,
+    /// The program keeps running without this command, so the user may detach.
+    pub(crate) may_leave: bool,
+    /// Print the program's standard output to standard error, for example to keep JSON output clean.
+    pub(crate) all_to_stderr: bool,
+    /// The stream starts with a replay of old output.
+    pub(crate) begins_old: bool,
+    /// Wait for the program to exit even if the local output has no reader.
+    pub(crate) awaits_end: bool,
+}
+
+/// Why the session ended.
+pub(crate) enum End {
+    /// The command exited, with its exit code or signal.
+    Command(Option<i32>, Option<i32>),
+    /// The job's state at the end of its output.
+    Job(Box<Job>),
+    /// The user detached.
+    Left,
+    /// The user pressed Ctrl-C before the program started.
+    Interrupted,
+}
+
+/// State shared between the output loop and the input loop.
+struct Between {
+    screen: RefCell<ScreenState>,
+    has_begun: Cell<bool>,
+    tell: mpsc::Sender<Told>,
+}
+
+/// Stays attached until the program exits or the user detaches.
+pub(crate) async fn stay(line: Line, manner: Manner) -> Result<End, Failure> {
+    let Line { from, mut to } = line;
+    let raw = if manner.has_terminal { Raw::begin() } else { None };
+    let is_raw = raw.is_some();
+    let (tell, told) = mpsc::channel(TOLD_MAX);
+    let between = Between { screen: RefCell::default(), has_begun: Cell::new(false), tell };
+    let ended = tokio::select! {
+        shown = show(from, manner, is_raw, &between) => shown,
+        left = type_in(&mut to, manner, told, &between) => left,
+        () = told_to_end(), if is_raw => {
+            Err(Failure::Ended(u8::try_from(SIGNAL_BASE + libc::SIGTERM).unwrap_or(1)))
+        }
+    };
+    let undone = between.screen.borrow_mut().undone();
+    if !undone.is_empty() {
+        // The reader may have exited.
+        let _ = write(&undone, true);
+    }
+    drop(raw);
+    if is_raw && matches!(ended, Ok(End::Left | End::Interrupted)) {
+        note("");
+    }
+    ended
+}
+
+/// Waits for SIGTERM or SIGHUP, so that the terminal can be restored before this command exits.
+async fn told_to_end() {
+    let (Ok(mut term), Ok(mut hangup)) = (signal(SignalKind::terminate()), signal(SignalKind::hangup())) else {
+        return std::future::pending().await;
+    };
+    tokio::select! {
+        _ = term.recv() => {}
+        _ = hangup.recv() => {}
+    }
+}
+
+/// Prints the program's output and handles its events.
+async fn show(mut from: FromProgram, manner: Manner, is_raw: bool, between: &Between) -> Result<End, Failure> {
+    let say = |text: String| match is_raw {
+        // In raw mode, a line feed does not return the cursor to the first column.
+        true => drop(write(format!("\r\nnarun: {}\r\n", plain(&text)).as_bytes(), false)),
+        false => note(format!("narun: {text}")),
+    };
+    let has_screen = manner.has_terminal || io::stdout().is_terminal();
+    let mut is_old = manner.begins_old;
+    let (mut has_reader, mut has_gap) = ([true; 2], false);
+    let mut last = None;
+    loop {
+        let come = match from.next().await {
+            Ok(Some(come)) => come,
+            Ok(None) => break,
+            // The final event was already received.
+            Err(_) if last.is_some() => break,
+            Err(broken) => return Err(broken.into()),
+        };
+        match come {
+            Come::Output(3, text) => say(String::from_utf8_lossy(&text).trim_end().to_owned()),
+            Come::Output(stream, bytes) => {
+                between.has_begun.set(true);
+                let bytes = if has_screen { between.screen.borrow_mut().pass(&bytes, is_old) } else { bytes };
+                let reader = &mut has_reader[usize::from(stream == 2)];
+                if !*reader {
+                    continue;
+                }
+                match write(&bytes, stream == 1 && !manner.all_to_stderr) {
+                    Err(Failure::NoReader) if manner.awaits_end => {
+                        *reader = false;
+                        // The output stream reports the program's exit.
+                        let _ = between.tell.try_send(Told::NoReader { stream });
+                    }
+                    written => written?,
+                }
+            }
+            Come::Event(event) => match *event {
+                JobEvent::End { exit_code, signal, .. } => last = Some(End::Command(exit_code, signal)),
+                JobEvent::Job { job } if has_gap && manner.awaits_end && job.state == "succeeded" => {
+                    return Err(Failure::Said {
+                        code: EXIT_NARUN_FAILED,
+                        message: "the job succeeded, but the output shown is incomplete: it was not read fast enough"
+                            .to_owned(),
+                        hint: Some(
+                            "write large output to a file, or use `narun exec`, which blocks until the output is read"
+                                .to_owned(),
+                        ),
+                    });
+                }
+                JobEvent::Job { job } => return Ok(End::Job(job)),
+                JobEvent::Live => {
+                    is_old = false;
+                    if let Some(size) = own_terminal::size().filter(|_| manner.begins_old && manner.has_terminal) {
+                        // Full-screen programs redraw when the terminal size changes.
+                        for rows in [size.rows.saturating_sub(1).max(1), size.rows] {
+                            let _ = between.tell.try_send(Told::Resize { columns: size.columns, rows });
+                        }
+                    }
+                }
+                JobEvent::Notice { message } => say(message),
+                JobEvent::Missed { events, .. } => {
+                    has_gap = true;
+                    say(format!("some output was lost ({events} events): the log was full"));
+                }
+                JobEvent::Refused { message, hint } => {
+                    return Err(Failure::Said { code: 1, message, hint });
+                }
+                JobEvent::Start { .. } => between.has_begun.set(true),
+                JobEvent::Resize { .. } | JobEvent::Output { .. } | JobEvent::Screen { .. } => {}
+            },
+        }
+    }
+    last.ok_or_else(|| Failure::failed("lost the connection to the node"))
+}
+
+pub(crate) fn write(bytes: &[u8], is_stdout: bool) -> Result<(), Failure> {
+    let written = match is_stdout {
+        true => {
+            let mut stdout = io::stdout().lock();
+            stdout.write_all(bytes).and_then(|()| stdout.flush())
+        }
+        false => io::stderr().lock().write_all(bytes),
+    };
+    written.map_err(|error| match error.kind() {
+        io::ErrorKind::BrokenPipe => Failure::NoReader,
+        _ => Failure::failed(format!("cannot write the output: {error}")),
+    })
+}
+
+/// Forwards input to the program until the user detaches.
+async fn type_in(
+    to: &mut ToProgram,
+    manner: Manner,
+    mut told: mpsc::Receiver<Told>,
+    between: &Between,
+) -> Result<End, Failure> {
+    let mut resized = signal(SignalKind::window_change()).ok().filter(|_| manner.has_terminal);
+    if manner.has_terminal {
+        // The program may have been started with a different size.
+        resize(to, own_terminal::size()).await;
+    }
+    let mut keys = manner.takes_input.then(own_terminal::input);
+    let mut leaving = Leaving::default();
+    loop {
+        let next_key = async {
+            match &mut keys {
+                Some(keys) => keys.recv().await,
+                None => std::future::pending().await,
+            }
+        };
+        let next_size = async {
+            match &mut resized {
+                Some(resized) => drop(resized.recv().await),
+                None => std::future::pending().await,
+            }
+        };
+        tokio::select! {
+            typed = next_key => match typed {
+                Some(typed) => {
+                    if manner.may_leave && leaving.is_asked(&typed, std::time::Instant::now()) {
+                        return Ok(End::Left);
+                    }
+                    if manner.has_terminal && manner.awaits_end && !between.has_begun.get() && typed.contains(&CTRL_C) {
+                        return Ok(End::Interrupted);
+                    }
+                    // The output stream reports the program's exit.
+                    if to.write(typed).await.is_err() {
+                        std::future::pending::<()>().await;
+                    }
+                }
+                None => {
+                    keys = None;
+                    let _ = to.tell(&Told::Eof).await;
+                }
+            },
+            Some(told) = told.recv() => drop(to.tell(&told).await),
+            () = next_size => resize(to, own_terminal::size()).await,
+        }
+    }
+}
+
+async fn resize(to: &mut ToProgram, size: Option<Size>) {
+    if let Some(Size { columns, rows }) = size {
+        // The output stream reports the program's exit.
+        let _ = to.tell(&Told::Resize { columns, rows }).await;
+    }
+}
+
+/// The exit code of a program, by shell convention.
+pub(crate) fn exit_code(code: Option<i32>, signal: Option<i32>) -> u8 {
+    let code = signal.map_or(code.unwrap_or(1), |signal| SIGNAL_BASE + signal);
+    u8::try_from(code).unwrap_or(u8::MAX)
+}

@@ -1,0 +1,11 @@
+//! Output, prompts, tables and the user's terminal.
+
+pub(crate) mod attach;
+pub(crate) mod confirm;
+pub(crate) mod failure;
+pub(crate) mod output;
+pub(crate) mod own_terminal;
+pub(crate) mod progress;
+pub(crate) mod screen_state;
+pub(crate) mod table;
+pub(crate) mod words;

@@ -1,0 +1,146 @@
+//! `narun cron run`: starts an unscheduled run and waits for its result. Wiring.
+
+use std::time::Duration;
+
+use clap::Args;
+use serde_json::json;
+use tokio::time::Instant;
+
+use narun_api::explain::why::outcome;
+use narun_client::wire::cron::{CronHistory, CronRow, HistoryWanted, RunAsked, RunNow};
+use narun_client::{Client, ClientError};
+
+use crate::connection::Reach;
+use crate::console::failure::Failure;
+use crate::console::output::{Output, note};
+use crate::console::words;
+
+/// The polling interval for the history: short enough to feel immediate, and cheap for a voter.
+const LOOK_EVERY: Duration = Duration::from_millis(250);
+
+/// Run a cron spec now
+///
+/// The node that holds the lease starts the run immediately. If an earlier run is in progress, `concurrencyPolicy`
+/// applies. This also works for a paused cron spec. With --wait, the command waits until the run finishes (or --timeout
+/// expires) and exits with 0 on success, otherwise 1. JSON keys: service, node, request, run (a row of `narun cron
+/// history`; null without --wait).
+#[derive(Args, Debug)]
+#[command(after_long_help = "Example:\n  narun cron run nightly\n  narun cron run nightly --wait --timeout 10m")]
+pub(crate) struct Run {
+    /// Name of the cron spec
+    #[arg(value_name = "NAME")]
+    cron: String,
+    /// Node to run on; required with `cronScope: node`, not allowed otherwise
+    #[arg(long, value_name = "NAME")]
+    node: Option<String>,
+    /// Wait for the run to finish and exit with its result
+    #[arg(long)]
+    wait: bool,
+}
+
+impl Run {
+    pub(crate) async fn run(self, reach: &Reach, output: &mut Output) -> Result<(), Failure> {
+        let client = reach.client()?;
+        let asked = client.cron_run(&self.cron, &RunNow { node: self.node }).await?;
+        let RunAsked { service, node, request } = &asked;
+        if !self.wait {
+            let value = json!({ "service": service, "node": node, "request": request, "run": null });
+            return output.answer(&value, || {
+                format!("requested a run of `{service}`; see `narun cron history {service}` for the result\n")
+            });
+        }
+        let row = followed(reach, &client, &asked).await?;
+        let id = row.run_id.as_deref().map(words::short).unwrap_or_default();
+        let value = json!({ "service": service, "node": node, "request": request, "run": row });
+        if row.status == "success" {
+            return output.answer(&value, || format!("run {id} of `{service}` ended: {}\n", outcome(&row)));
+        }
+        output.answer(&value, String::new)?;
+        output.flush()?;
+        let failure = Failure::failed(format!("run {id} of `{service}` ended: {}", outcome(&row)));
+        Err(failure.hint(format!("`narun logs {service} --run {id}` shows its output")))
+    }
+}
+
+/// Waits until the requested run has finished.
+async fn followed(reach: &Reach, client: &Client, asked: &RunAsked) -> Result<CronRow, Failure> {
+    let deadline = reach.timeout().map(|within| (within, Instant::now() + within));
+    let wanted = HistoryWanted { node: asked.node.clone(), limit: None };
+    let mut said = String::new();
+    loop {
+        let stands = match client.cron_history(&asked.service, &wanted).await {
+            // Only the ledger's result is authoritative.
+            Ok(CronHistory { only_node: Some(node), .. }) => format!("node {node} cannot reach any ledger voter"),
+            Ok(history) => match run_of(&history, &asked.request) {
+                Some(row) if row.ended_at.is_some() => return Ok(row.clone()),
+                Some(row) => {
+                    let on = row.node.as_ref().map(|node| format!(" on {node}")).unwrap_or_default();
+                    let id = row.run_id.as_deref().map(words::short).unwrap_or_default();
+                    format!("run {id}{on} is {}", outcome(row))
+                }
+                None if is_gone(client, &asked.service).await? => {
+                    return Err(Failure::failed(format!("`{}` was deleted before its run started", asked.service)));
+                }
+                None => waits(&history),
+            },
+            // The ledger is electing a leader, or the node is looking for a voter. The run is not affected.
+            Err(ClientError::Refused(words)) if words.code == "unavailable" => words.message,
+            Err(error) => return Err(error.into()),
+        };
+        if let Some((within, _)) = deadline.filter(|(_, deadline)| *deadline <= Instant::now()) {
+            let within = words::span(within);
+            let failure =
+                Failure::failed(format!("the run of `{}` has not finished after {within}: {stands}", asked.service));
+            return Err(failure.hint(format!("the run continues; see `narun cron history {}`", asked.service)));
+        }
+        if said != stands {
+            note(format!("waiting for `{}`: {stands}", asked.service));
+            said = stands;
+        }
+        let until = Instant::now() + LOOK_EVERY;
+        tokio::time::sleep_until(deadline.map_or(until, |(_, deadline)| deadline.min(until))).await;
+    }
+}
+
+/// Returns true if the cron spec was deleted, in which case its pending requests never run.
+async fn is_gone(client: &Client, cron: &str) -> Result<bool, Failure> {
+    match client.service(cron).await {
+        Ok(_) => Ok(false),
+        Err(error) if error.is_not_found() => Ok(true),
+        Err(error) => Err(error.into()),
+    }
+}
+
+fn run_of<'a>(history: &'a CronHistory, request: &str) -> Option<&'a CronRow> {
+    history.rows.iter().find(|row| row.request.as_deref() == Some(request))
+}
+
+/// Explains what an unclaimed request is waiting for.
+fn waits(history: &CronHistory) -> String {
+    let is_open = |row: &&CronRow| row.run_id.is_some() && row.ended_at.is_none();
+    if let Some(open) = history.rows.iter().find(is_open) {
+        let id = open.run_id.as_deref().map(words::short).unwrap_or_default();
+        return format!("run {id} is in progress and may have to finish first");
+    }
+    match history.jobs.iter().find_map(|job| job.holder.as_ref()) {
+        Some(holder) => format!("node {holder} holds the lease and has not started the run yet"),
+        None => format!("no node holds the lease; see `narun why {}`", history.service),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use narun_api::testing::samples::{nightly, run};
+
+    use super::*;
+
+    #[test]
+    fn what_a_request_waits_for_is_told() {
+        assert_eq!(waits(&nightly(vec![run("success", 1)])), "node n1 holds the lease and has not started the run yet");
+        let open = CronRow { ended_at: None, ..run("running", 1) };
+        assert_eq!(waits(&nightly(vec![open])), "run ababababab is in progress and may have to finish first");
+        let mut idle = nightly(Vec::new());
+        idle.jobs[0].holder = None;
+        assert_eq!(waits(&idle), "no node holds the lease; see `narun why nightly`");
+    }
+}

@@ -1,0 +1,113 @@
+//! The format of `narun export` and `narun import`: a tar archive.
+//!
+//! | entry | content |
+//! |---|---|
+//! | `catalog.json` | a [`Catalog`]: services, workflows, shared files, and secrets without their values |
+//! | `catalog.b3` | the BLAKE3 hash of `catalog.json`; remove it after editing the catalog by hand |
+//! | `secrets.age` | the secret values, encrypted with `age`: a JSON array of names and base64 values |
+//! | `blobs/HASH` | binaries and shared files by BLAKE3 hash; directories as tar archives |
+
+use serde::{Deserialize, Serialize};
+
+use narun_client::wire::{ImageRef, Secret, Service, SharedFile};
+
+/// The format version. Adding a key does not change it; changing the meaning of a key does.
+pub(crate) const FORMAT: u32 = 1;
+
+pub(crate) const CATALOG: &str = "catalog.json";
+pub(crate) const DIGEST: &str = "catalog.b3";
+pub(crate) const SECRETS: &str = "secrets.age";
+pub(crate) const BLOBS: &str = "blobs/";
+
+/// The size limit of `catalog.json`, in bytes: enough for more than ten thousand typical services.
+pub(crate) const CATALOG_LEN_MAX: u64 = 512 << 20;
+
+/// The desired state of a cluster.
+#[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
+pub(crate) struct Catalog {
+    pub(crate) format: u32,
+    /// The version of narun that wrote the export.
+    pub(crate) narun: String,
+    pub(crate) at: String,
+    pub(crate) services: Vec<ExportedService>,
+    pub(crate) files: Vec<ExportedFile>,
+    pub(crate) secrets: Vec<ExportedSecret>,
+    /// Absent in exports from versions without workflows, which also ignore this key.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) workflows: Vec<ExportedWorkflow>,
+}
+
+#[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
+pub(crate) struct ExportedWorkflow {
+    pub(crate) name: String,
+    /// The text of the workflow file.
+    pub(crate) spec: String,
+    #[serde(default)]
+    pub(crate) paused: bool,
+}
+
+#[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
+pub(crate) struct ExportedService {
+    pub(crate) name: String,
+    /// In YAML.
+    pub(crate) spec: String,
+    pub(crate) stopped: bool,
+    pub(crate) images: Vec<ImageRef>,
+}
+
+#[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
+pub(crate) struct ExportedFile {
+    pub(crate) name: String,
+    pub(crate) hash: String,
+    pub(crate) size: u64,
+    pub(crate) directory: bool,
+    pub(crate) executable: bool,
+    pub(crate) original_filename: String,
+    /// The service that the file was deployed with.
+    pub(crate) service: Option<String>,
+    /// The services that may mount the file; empty means all.
+    #[serde(default)]
+    pub(crate) services: Vec<String>,
+}
+
+#[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
+pub(crate) struct ExportedSecret {
+    pub(crate) name: String,
+    pub(crate) description: String,
+    pub(crate) services: Vec<String>,
+    pub(crate) nodes: Vec<String>,
+}
+
+impl From<&Service> for ExportedService {
+    fn from(service: &Service) -> Self {
+        let revision = &service.revision;
+        Self {
+            name: service.service.clone(),
+            spec: revision.spec.clone(),
+            stopped: revision.stopped,
+            images: revision.images.clone(),
+        }
+    }
+}
+
+impl From<&SharedFile> for ExportedFile {
+    fn from(file: &SharedFile) -> Self {
+        Self {
+            name: file.name.clone(),
+            hash: file.digest.trim_start_matches("blake3:").to_owned(),
+            size: file.size,
+            directory: file.directory,
+            executable: file.executable,
+            original_filename: file.original_filename.clone(),
+            service: file.service.clone(),
+            services: file.services.clone(),
+        }
+    }
+}
+
+impl From<&Secret> for ExportedSecret {
+    fn from(secret: &Secret) -> Self {
+        let Secret { name, description, services, nodes, .. } = secret.clone();
+        Self { name, description, services, nodes }
+    }
+}

@@ -1,0 +1,499 @@
+//! `narun import`. Wiring; `export_format` defines the file format.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::File;
+use std::io::{self, Read, Seek, SeekFrom};
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, PoisonError};
+
+use clap::Args;
+use serde::Serialize;
+use zeroize::Zeroizing;
+
+use narun_client::Client;
+use narun_client::wire::export::PlainSecret;
+use narun_client::wire::workflows::NewWorkflow;
+use narun_client::wire::{Deploy, NewFile, NewSecret, Service, SharedFile};
+use narun_core::ids::{BlobHash, NodeName};
+use narun_secrets::export::{Key, unlock, wants_passphrase};
+use narun_spec::ServiceSpec;
+
+use super::export::passphrase;
+use super::export_format::{
+    BLOBS, CATALOG, CATALOG_LEN_MAX, Catalog, DIGEST, ExportedFile, ExportedSecret, ExportedService, ExportedWorkflow,
+    FORMAT, SECRETS,
+};
+use crate::connection::{Reach, TIMEOUT_DEFAULT};
+use crate::console::confirm::confirmed;
+use crate::console::failure::Failure;
+use crate::console::output::{Output, note};
+use crate::console::table::table;
+use crate::deploy::send::{Sending, Source};
+use crate::deploy::upload::copy;
+
+/// Import services, workflows, files and secrets from an export
+///
+/// Shows the planned changes first. Objects that are not in the export are left alone. Services that cannot be deployed
+/// are listed at the end; the others are imported. If a service names nodes, this cluster must have nodes with those
+/// names; use `--node OLD=NEW` to map them. JSON is an array of objects with the keys kind, name, change, note and
+/// error. The change is `new`, `changed`, `unchanged`, or `unknown` for a secret whose value is compared only during
+/// the import.
+#[derive(Args, Debug)]
+#[command(after_long_help = "\
+Examples:
+  narun import cluster.tar --dry-run
+  narun import cluster.tar --node old1=new1 --node old2=any
+  narun import cluster.tar --stopped                start nothing yet, to copy data first
+  narun import cluster.tar --identity key.txt -y")]
+pub(crate) struct Import {
+    /// File created by `narun export`; `-` is standard input
+    #[arg(value_name = "FILE")]
+    from: PathBuf,
+    /// Show what would change, without importing
+    #[arg(long, alias = "dryRun")]
+    dry_run: bool,
+    /// Do not ask for confirmation
+    #[arg(short, long)]
+    yes: bool,
+    /// Move everything bound to node OLD to node NEW, or to `any`; can be repeated
+    #[arg(long = "node", value_name = "OLD=NEW")]
+    nodes: Vec<String>,
+    /// Import new services stopped and new workflows paused; activate them with `service start` and `workflow resume`
+    #[arg(long)]
+    stopped: bool,
+    /// Decrypt secrets with the age key in this file
+    #[arg(short, long, value_name = "PATH", conflicts_with_all = ["passphrase_file", "no_secrets"])]
+    identity: Option<PathBuf>,
+    /// Decrypt secrets with the passphrase in this file
+    #[arg(long, value_name = "PATH", conflicts_with = "no_secrets")]
+    passphrase_file: Option<PathBuf>,
+    /// Do not import secrets
+    #[arg(long)]
+    no_secrets: bool,
+}
+
+/// An opened and indexed export.
+struct Package {
+    file: File,
+    catalog: Catalog,
+    secrets: Option<Vec<u8>>,
+    /// The offset and size of each blob in the file.
+    blobs: BTreeMap<String, (u64, u64)>,
+}
+
+/// The planned or applied change to one object.
+#[derive(Serialize, Clone, PartialEq, Eq, Debug)]
+struct Change {
+    kind: &'static str,
+    name: String,
+    change: &'static str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    note: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    error: Option<String>,
+}
+
+impl Import {
+    pub(crate) async fn run(self, reach: &Reach, output: &mut Output) -> Result<(), Failure> {
+        let client = reach.client()?;
+        let mut package = Package::open(&self.from)?;
+        if self.no_secrets {
+            package.catalog.secrets.clear();
+        }
+        let nodes = Nodes::read(&self.nodes)?;
+        nodes.apply(&mut package.catalog)?;
+        let mut changes = self.changes(&client, &package.catalog).await?;
+        if self.dry_run {
+            // Secrets can be checked only with a key.
+            if self.identity.is_some() || self.passphrase_file.is_some() || package.secrets.is_none() {
+                self.values(&package)?;
+            }
+            output.answer(&changes, || text(&changes))?;
+            return failed(&changes, "would not be imported");
+        }
+        let counted = changes.iter().filter(|change| change.change != "unchanged").count();
+        if counted == 0 {
+            note("nothing to import: the cluster is up to date");
+            return output.answer(&changes, || text(&changes));
+        }
+        if !self.yes {
+            note(text(&changes).trim_end());
+        }
+        if !confirmed(&format!("Import {counted} of {}?", changes.len()), self.yes)? {
+            note("nothing was changed");
+            return Ok(());
+        }
+        let values = self.values(&package)?;
+        self.carry_out(reach, &client, &mut package, &values, &mut changes).await?;
+        output.answer(&changes, || text(&changes))?;
+        failed(&changes, "could not be imported")
+    }
+
+    /// Computes the changes that the import would make.
+    async fn changes(&self, client: &Client, catalog: &Catalog) -> Result<Vec<Change>, Failure> {
+        let (services, files, secrets) = (client.services().await?, client.files().await?, client.secrets().await?);
+        let members: Vec<String> = client.nodes().await?.into_iter().map(|node| node.name).collect();
+        let of = |kind, name: &String, is_there: bool, is_same: bool| {
+            let change = match (is_there, is_same) {
+                (false, _) => "new",
+                (true, false) => "changed",
+                (true, true) => "unchanged",
+            };
+            Change { kind, name: name.clone(), change, note: None, error: None }
+        };
+        let file = |file: &ExportedFile| {
+            let there = files.iter().find(|there| there.name == file.name);
+            of("file", &file.name, there.is_some(), there.is_some_and(|there| is_same_file(file, there)))
+        };
+        let secret = |secret: &ExportedSecret| {
+            let there = secrets.iter().find(|there| there.name == secret.name).map(ExportedSecret::from);
+            let change = of("secret", &secret.name, there.is_some(), false);
+            match there {
+                // The value cannot be compared until it is decrypted.
+                Some(there) if there == *secret => Change { change: "unknown", ..change },
+                Some(there) => Change { note: limits(&there, secret), ..change },
+                None => change,
+            }
+        };
+        let service = |service: &ExportedService| {
+            let there = services.iter().find(|there| there.service == service.name);
+            let change = of(
+                "service",
+                &service.name,
+                there.is_some(),
+                there.is_some_and(|there| is_same_service(service, there)),
+            );
+            Change { error: missing_node(service, &members).filter(|_| change.change != "unchanged"), ..change }
+        };
+        let mut there = BTreeMap::new();
+        for one in &catalog.workflows {
+            // A workflow that is not found is new.
+            if let Ok(workflow) = client.workflow(&one.name).await {
+                there.insert(&one.name, workflow.spec);
+            }
+        }
+        let workflow = |one: &ExportedWorkflow| {
+            let there = there.get(&one.name);
+            let is_same = there.is_some_and(|there| there.as_ref() == Some(&one.spec));
+            let change = of("workflow", &one.name, there.is_some(), is_same);
+            let is_paused = (self.stopped || one.paused) && there.is_none();
+            Change { note: is_paused.then(|| "enable its triggers with `narun workflow resume`".to_owned()), ..change }
+        };
+        let files = catalog.files.iter().map(file);
+        let others = files.chain(catalog.secrets.iter().map(secret)).chain(catalog.services.iter().map(service));
+        Ok(others.chain(catalog.workflows.iter().map(workflow)).collect())
+    }
+
+    /// Decrypts the secret values.
+    fn values(&self, package: &Package) -> Result<Vec<PlainSecret>, Failure> {
+        if package.catalog.secrets.is_empty() {
+            return Ok(Vec::new());
+        }
+        if package.secrets.as_ref().is_some_and(|sealed| self.identity.is_none() && !wants_passphrase(sealed)) {
+            return Err(Failure::failed("the secrets are encrypted to age keys")
+                .hint("pass a key file with `--identity PATH`, or skip the secrets with `--no-secrets`"));
+        }
+        let Some(sealed) = &package.secrets else {
+            return Err(Failure::failed("the export contains secret names but no values")
+                .hint("import the rest with --no-secrets, and store the secrets with `narun secret set`"));
+        };
+        let key = match &self.identity {
+            Some(path) => {
+                let text = std::fs::read_to_string(path).map(Zeroizing::new);
+                Key::Identities(text.map_err(|e| Failure::failed(format!("cannot read `{}`: {e}", path.display())))?)
+            }
+            None => Key::Passphrase(passphrase(self.passphrase_file.as_deref(), false)?),
+        };
+        let plain = unlock(sealed, &key);
+        let plain = plain.map_err(|error| Failure::failed(format!("cannot decrypt the secrets: {error}")))?;
+        serde_json::from_slice(&plain).map_err(|error| Failure::failed(format!("the secrets are corrupt: {error}")))
+    }
+
+    async fn carry_out(
+        &self,
+        reach: &Reach,
+        client: &Client,
+        package: &mut Package,
+        values: &[PlainSecret],
+        changes: &mut [Change],
+    ) -> Result<(), Failure> {
+        let timeout = reach.timeout().unwrap_or(TIMEOUT_DEFAULT);
+        let timeout_ms = u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX);
+        let catalog = package.catalog.clone();
+        let there = client.services().await?;
+        for change in changes.iter_mut().filter(|change| change.change != "unchanged" && change.error.is_none()) {
+            let done = match change.kind {
+                "file" => {
+                    let file = catalog.files.iter().find(|file| file.name == change.name).expect("it was listed");
+                    match &file.service {
+                        // The file is stored when its service is deployed.
+                        Some(_) => package.upload(client, &file.hash).await,
+                        None => store(client, package, file).await,
+                    }
+                }
+                "secret" => {
+                    let secret = catalog.secrets.iter().find(|one| one.name == change.name).expect("it was listed");
+                    let stored = set(client, secret, values).await;
+                    if let (Ok(false), "unknown") = (&stored, change.change) {
+                        change.change = "unchanged";
+                    }
+                    stored.map(drop)
+                }
+                "workflow" => {
+                    let workflow = catalog.workflows.iter().find(|one| one.name == change.name).expect("it was listed");
+                    // An existing workflow keeps its paused state.
+                    let paused = (change.change == "new").then_some(self.stopped || workflow.paused);
+                    let new = NewWorkflow { spec: workflow.spec.clone(), dry_run: false, paused };
+                    client.deploy_workflow(&new).await.map(drop).map_err(Failure::from)
+                }
+                _ => {
+                    let service = catalog.services.iter().find(|one| one.name == change.name).expect("it was listed");
+                    let files = catalog.files.iter().filter(|file| file.service.as_ref() == Some(&service.name));
+                    let deploy = Deploy {
+                        spec: service.spec.clone(),
+                        images: service.images.clone(),
+                        acks: 1,
+                        timeout_ms,
+                        dry_run: false,
+                        first_lines: BTreeMap::new(),
+                        files: files.map(new_file).collect(),
+                        // An existing service keeps its stopped state.
+                        stopped: there
+                            .iter()
+                            .find(|there| there.service == service.name)
+                            .map_or(service.stopped || self.stopped, |there| there.revision.stopped),
+                    };
+                    deploy_all(client, package, &deploy).await
+                }
+            };
+            change.error = match done {
+                Ok(()) => None,
+                // If the node is unreachable, the remaining changes would fail too.
+                Err(failure) if failure.is_out_of_reach() => return Err(failure),
+                Err(failure) => Some(failure.message()),
+            };
+        }
+        Ok(())
+    }
+}
+
+async fn store(client: &Client, package: &mut Package, file: &ExportedFile) -> Result<(), Failure> {
+    package.upload(client, &file.hash).await?;
+    client.add_file(&new_file(file)).await?;
+    Ok(())
+}
+
+/// Stores a secret. Returns true if its value changed.
+async fn set(client: &Client, secret: &ExportedSecret, values: &[PlainSecret]) -> Result<bool, Failure> {
+    let ExportedSecret { name, description, services, nodes } = secret.clone();
+    let value = values.iter().find(|value| value.name == name);
+    let value = value.ok_or_else(|| Failure::failed("the export has no value for this secret"))?;
+    let new = NewSecret {
+        name,
+        value: None,
+        value_base64: Some(value.value_base64.clone()),
+        description: Some(description),
+        services: Some(services),
+        nodes: Some(nodes),
+    };
+    Ok(client.set_secret(&new).await?.changed)
+}
+
+async fn deploy_all(client: &Client, package: &mut Package, deploy: &Deploy) -> Result<(), Failure> {
+    let hashes: BTreeSet<&String> =
+        deploy.images.iter().map(|image| &image.hash).chain(deploy.files.iter().map(|file| &file.hash)).collect();
+    for hash in hashes {
+        package.upload(client, hash).await?;
+    }
+    client.deploy(deploy).await?;
+    Ok(())
+}
+
+fn new_file(file: &ExportedFile) -> NewFile {
+    let ExportedFile { name, hash, size, directory, executable, original_filename, services, .. } = file.clone();
+    NewFile { name, hash, size, directory, executable, original_filename, services: Some(services) }
+}
+
+fn is_same_file(file: &ExportedFile, there: &SharedFile) -> bool {
+    let there = ExportedFile::from(there);
+    (&file.hash, file.directory, file.executable) == (&there.hash, there.directory, there.executable)
+}
+
+fn is_same_service(service: &ExportedService, there: &Service) -> bool {
+    let there = ExportedService::from(there);
+    let hashes = |service: &ExportedService| -> BTreeSet<String> {
+        service.images.iter().map(|image| image.hash.clone()).collect()
+    };
+    service.spec == there.spec && hashes(service) == hashes(&there)
+}
+
+/// Describes how a secret's allowed services and nodes would change.
+fn limits(there: &ExportedSecret, new: &ExportedSecret) -> Option<String> {
+    let names = |names: &[String]| if names.is_empty() { "all".to_owned() } else { names.join(", ") };
+    let differs = |what, there: &[String], new: &[String]| {
+        (there != new).then(|| format!("{what}: {} -> {}", names(there), names(new)))
+    };
+    let all = [differs("services", &there.services, &new.services), differs("nodes", &there.nodes, &new.nodes)];
+    let all: Vec<String> = all.into_iter().flatten().collect();
+    (!all.is_empty()).then(|| all.join("; "))
+}
+
+/// Returns an error message if the specification names a node that is not a member.
+fn missing_node(service: &ExportedService, members: &[String]) -> Option<String> {
+    let spec = ServiceSpec::from_yaml(&service.spec).ok()?;
+    let missing = spec.named_nodes().find(|name| !members.iter().any(|member| member == name.as_str()))?;
+    Some(format!("there is no node `{missing}` in this cluster; use `--node {missing}=NEW` to choose another"))
+}
+
+/// Maps old node names to new ones. `None` means any node.
+struct Nodes(Vec<(NodeName, Option<NodeName>)>);
+
+impl Nodes {
+    fn read(given: &[String]) -> Result<Self, Failure> {
+        let one = |given: &String| {
+            let wrong = || Failure::usage(format!("`--node {given}`: expected two names, as in `--node old=new`"));
+            let (old, new) = given.split_once('=').ok_or_else(wrong)?;
+            let name = |name: &str| NodeName::new(name).map_err(|_| wrong());
+            Ok((name(old)?, if new == "any" { None } else { Some(name(new)?) }))
+        };
+        given.iter().map(one).collect::<Result<_, Failure>>().map(Self)
+    }
+
+    fn apply(&self, catalog: &mut Catalog) -> Result<(), Failure> {
+        for service in &mut catalog.services {
+            let Ok(mut spec) = ServiceSpec::from_yaml(&service.spec) else { continue };
+            let mut nodes = self.0.iter();
+            let moved = nodes.try_fold(false, |moved, (old, new)| Ok(spec.move_node(old, new.as_ref())? | moved));
+            if moved.map_err(|error: String| Failure::failed(format!("service `{}`: {error}", service.name)))? {
+                service.spec = spec.to_yaml();
+            }
+        }
+        for name in catalog.secrets.iter_mut().flat_map(|secret| &mut secret.nodes) {
+            let new = self.0.iter().find(|(old, _)| old.as_str() == name);
+            if let Some((_, Some(new))) = new {
+                *name = new.to_string();
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Package {
+    fn open(path: &Path) -> Result<Self, Failure> {
+        let failed = |error: io::Error| Failure::failed(format!("cannot read `{}`: {error}", path.display()));
+        let mut file = match path.as_os_str() == "-" {
+            true => spooled(io::stdin().lock()).map_err(failed)?,
+            false => File::open(path).map_err(failed)?,
+        };
+        let len = file.metadata().map_err(failed)?.len();
+        let cut_off = || {
+            Failure::failed(format!("`{}` is truncated: nothing was imported", path.display()))
+                .hint("copy the whole file, or export again")
+        };
+        let (mut catalog, mut digest, mut secrets, mut blobs) = (None, None, None, BTreeMap::new());
+        let mut archive = tar::Archive::new(io::BufReader::new(file.try_clone().map_err(failed)?));
+        for entry in archive.entries_with_seek().map_err(failed)? {
+            let mut entry = entry.map_err(|_| match catalog {
+                Some(_) => cut_off(),
+                None => Failure::failed(format!("`{}` is not a narun export, or is truncated", path.display())),
+            })?;
+            let name = entry.path().map_err(failed)?.to_string_lossy().into_owned();
+            // Users repack the archive with `tar cf x.tar .`.
+            let name = name.trim_start_matches("./");
+            // The entry extends past the end of the file.
+            if entry.raw_file_position() + entry.size() > len {
+                return Err(cut_off());
+            }
+            let mut whole = Vec::new();
+            match name {
+                CATALOG | SECRETS | DIGEST => {
+                    (&mut entry).take(CATALOG_LEN_MAX).read_to_end(&mut whole).map_err(failed)?;
+                    *match name {
+                        CATALOG => &mut catalog,
+                        SECRETS => &mut secrets,
+                        _ => &mut digest,
+                    } = Some(whole);
+                }
+                name => {
+                    if let Some(hash) = name.strip_prefix(BLOBS) {
+                        blobs.insert(hash.to_owned(), (entry.raw_file_position(), entry.size()));
+                    }
+                }
+            }
+        }
+        let catalog = catalog.ok_or_else(|| {
+            Failure::failed(format!("`{}` is not a narun export: it has no `{CATALOG}`", path.display()))
+        })?;
+        if digest.is_some_and(|digest| digest.trim_ascii_end() != blake3::hash(&catalog).to_string().as_bytes()) {
+            let text = format!("`{CATALOG}` in `{}` was modified or corrupted after it was exported", path.display());
+            return Err(Failure::failed(text).hint(format!("if you edited it, remove `{DIGEST}` from the archive")));
+        }
+        let damaged = |error| Failure::failed(format!("`{CATALOG}` in `{}` is corrupt: {error}", path.display()));
+        let catalog: serde_json::Value = serde_json::from_slice(&catalog).map_err(damaged)?;
+        if catalog["format"].as_u64().is_some_and(|format| format > u64::from(FORMAT)) {
+            let version = catalog["narun"].as_str().unwrap_or("a later version");
+            return Err(Failure::failed(format!(
+                "the export was written by narun {version}, and this version cannot read it"
+            ))
+            .hint("upgrade narun"));
+        }
+        file.seek(SeekFrom::Start(0)).map_err(failed)?;
+        let catalog: Catalog = serde_json::from_value(catalog).map_err(damaged)?;
+        let images = catalog.services.iter().flat_map(|service| &service.images).map(|image| &image.hash);
+        let mut needed = images.chain(catalog.files.iter().map(|file| &file.hash));
+        if !needed.all(|hash| blobs.contains_key(hash)) {
+            return Err(cut_off());
+        }
+        Ok(Self { file, catalog, secrets, blobs })
+    }
+
+    /// Uploads a blob unless the node already has it.
+    async fn upload(&mut self, client: &Client, hash: &str) -> Result<(), Failure> {
+        let key: BlobHash = hash.parse().map_err(Failure::failed)?;
+        if client.blob(key).await?.is_some() {
+            return Ok(());
+        }
+        let missing = || Failure::failed(format!("the export is truncated: the blob {hash} is missing"));
+        let (at, len) = *self.blobs.get(hash).ok_or_else(missing)?;
+        let file = Mutex::new(self.file.try_clone().map_err(Failure::failed)?);
+        let source: Source = Arc::new(move |sink| {
+            // An interrupted attempt may still be reading.
+            let mut file = file.lock().unwrap_or_else(PoisonError::into_inner);
+            file.seek(SeekFrom::Start(at))?;
+            copy(Read::take(&*file, len), sink)
+        });
+        match (Sending { name: &key.short(), hash: key, size: len, source }).send(client).await? {
+            true => Ok(()),
+            false => Err(Failure::failed(format!("the blob {hash} in the export is corrupt"))),
+        }
+    }
+}
+
+/// Copies piped input to an unlinked temporary file.
+fn spooled(mut from: impl Read) -> io::Result<File> {
+    let path = std::env::temp_dir().join(format!(".narun-import-{}", std::process::id()));
+    let mut file = File::options().read(true).write(true).create_new(true).open(&path)?;
+    std::fs::remove_file(&path)?;
+    io::copy(&mut from, &mut file)?;
+    file.seek(SeekFrom::Start(0))?;
+    Ok(file)
+}
+
+/// Returns an error if any change failed.
+fn failed(changes: &[Change], what: &str) -> Result<(), Failure> {
+    let failure = |change: &Change| Some(format!("\n  {} `{}`: {}", change.kind, change.name, change.error.as_ref()?));
+    let failures: Vec<String> = changes.iter().filter_map(failure).collect();
+    match failures.len() {
+        0 => Ok(()),
+        count => Err(Failure::failed(format!("{count} of the items {what}:{}", failures.concat()))
+            .hint("fix the errors and import the file again; items already imported are left unchanged")),
+    }
+}
+
+fn text(changes: &[Change]) -> String {
+    let row = |change: &Change| {
+        let what = if change.error.is_some() { "failed" } else { change.change };
+        [what.to_owned(), change.kind.to_owned(), change.name.clone(), change.note.clone().unwrap_or_default()]
+    };
+    table(["CHANGE", "KIND", "NAME", "NOTE"], changes.iter().map(row))
+}

@@ -1,0 +1,10 @@
+//! Commands for stored data: files, secrets, volumes, images, backups and exports.
+
+pub(crate) mod backup;
+pub(crate) mod export;
+pub(crate) mod export_format;
+pub(crate) mod files;
+pub(crate) mod image;
+pub(crate) mod import;
+pub(crate) mod secret;
+pub(crate) mod volume;

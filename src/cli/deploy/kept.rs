@@ -1,0 +1,220 @@
+//! Settings that a deploy inherits when it does not specify them: those set by `service scale`, or by an earlier
+//! deploy's options such as `--node`. Pure.
+
+use std::collections::BTreeSet;
+
+use narun_client::wire::Revision;
+use narun_spec::{Placement, RunMode, ServiceSpec};
+
+/// Which settings a deploy specifies explicitly.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct Given {
+    /// The placement: `--node`, or `nodes` in a file.
+    pub(crate) place: bool,
+    /// The replica count: `--replicas`, or `replicas` or `nodes` in a file.
+    pub(crate) replicas: bool,
+    /// The run mode: `--run-mode` or `--cron-schedule`.
+    pub(crate) mode: bool,
+    /// The specification comes from a file. A file is complete: omitted fields take their defaults, unless the service
+    /// has been scaled.
+    pub(crate) by_file: bool,
+}
+
+/// Fills in the settings that `spec` inherits from the current revision. Returns notes on inherited or overridden
+/// settings that the user might not expect.
+pub(crate) fn keep(spec: &mut ServiceSpec, given: Given, history: &[Revision]) -> Vec<String> {
+    let Some(current) = history.iter().find(|revision| revision.status == "current") else { return Vec::new() };
+    let Ok(before) = ServiceSpec::from_yaml(&current.spec) else { return Vec::new() };
+    let mut notes = Vec::new();
+    if !given.by_file {
+        notes.extend(keep_schedule(spec, given, &before));
+        notes.extend(dropped(spec, &before, current.revision));
+    }
+    notes.extend(keep_places(spec, given, history, current, before));
+    notes
+}
+
+/// A cron spec that becomes a service starts immediately and restarts forever, so that change must be explicit.
+fn keep_schedule(spec: &mut ServiceSpec, given: Given, before: &ServiceSpec) -> Option<String> {
+    if given.mode || !matches!((&before.mode, &spec.mode), (RunMode::Cron(_), RunMode::Service)) {
+        return None;
+    }
+    spec.mode = before.mode.clone();
+    if !given.place && !given.replicas {
+        spec.placement = before.placement.clone();
+    }
+    Some(format!("`{}` keeps its schedule; use `--run-mode service` to turn it into a long-running service", spec.name))
+}
+
+/// Warns about the fields of the current specification that a deploy from options drops.
+fn dropped(spec: &ServiceSpec, before: &ServiceSpec, revision: u32) -> Option<String> {
+    let still: BTreeSet<String> = spec.given_fields().chain(PLACES.map(str::to_owned)).collect();
+    let gone: Vec<String> =
+        before.given_fields().filter(|field| !still.contains(field)).map(|field| format!("`{field}`")).collect();
+    (!gone.is_empty()).then(|| {
+        format!(
+            "the options replace the whole specification: {} of revision {revision} no longer apply to `{}`",
+            gone.join(", "),
+            spec.name
+        )
+    })
+}
+
+/// The fields that [`keep_places`] handles.
+const PLACES: [&str; 2] = ["nodes", "replicas"];
+
+fn keep_places(
+    spec: &mut ServiceSpec,
+    given: Given,
+    history: &[Revision],
+    current: &Revision,
+    before: ServiceSpec,
+) -> Vec<String> {
+    if !matches!((&before.mode, &spec.mode), (RunMode::Service, RunMode::Service)) || before.singleton || spec.singleton
+    {
+        return Vec::new();
+    }
+    let mut notes = Vec::new();
+    if current.stopped {
+        notes.push(format!("`{}` was stopped; this deploy starts it", spec.name));
+    }
+    let is_scaled = was_scaled(current, history);
+    let (is, was) = (count(&spec.placement), count(&before.placement));
+    let asked = spec.placement.clone();
+    if !given.place && !given.replicas && (is_scaled || !given.by_file) {
+        spec.placement = before.placement;
+    } else if !given.place && !given.by_file {
+        spec.placement = before.placement;
+        set(&mut spec.placement, is);
+    } else if given.place && !given.replicas && is_scaled && same_places(&spec.placement, &before.placement) {
+        spec.placement = before.placement;
+    }
+    let name = &spec.name;
+    if spec.placement != asked && is_scaled && count(&spec.placement) == was {
+        notes.push(format!(
+            "`{name}` keeps {was} instances, as set by `narun service scale`; set `replicas` to override"
+        ));
+    } else if is_scaled && is != was {
+        notes.push(format!("`{name}` was scaled to {was} instances by `narun service scale`; this deploy sets {is}"));
+    }
+    notes
+}
+
+/// Whether the current replica count was set by `service scale`, even if later deploys inherited it.
+fn was_scaled(current: &Revision, history: &[Revision]) -> bool {
+    let counted = |one: &Revision| ServiceSpec::from_yaml(&one.spec).ok().map(|spec| count(&spec.placement));
+    let is = counted(current);
+    let mut since: Vec<&Revision> = history.iter().filter(|one| one.revision <= current.revision).collect();
+    since.sort_by_key(|one| std::cmp::Reverse(one.revision));
+    since.iter().take_while(|one| counted(one) == is).any(|one| one.cause == "scale")
+}
+
+/// The number of desired instances. For `EachNode`, the number per node.
+fn count(placement: &Placement) -> u32 {
+    match placement {
+        Placement::Named(places) => places.iter().map(|place| place.replicas).sum(),
+        Placement::Cluster { replicas } | Placement::EachNode { replicas } => *replicas,
+    }
+}
+
+fn set(placement: &mut Placement, wanted: u32) {
+    match placement {
+        Placement::Named(places) => places.iter_mut().for_each(|place| place.replicas = wanted),
+        Placement::Cluster { replicas } | Placement::EachNode { replicas } => *replicas = wanted,
+    }
+}
+
+fn same_places(one: &Placement, other: &Placement) -> bool {
+    match (one, other) {
+        (Placement::Named(one), Placement::Named(other)) => {
+            one.iter().map(|place| &place.node).eq(other.iter().map(|place| &place.node))
+        }
+        (Placement::Cluster { .. }, Placement::Cluster { .. })
+        | (Placement::EachNode { .. }, Placement::EachNode { .. }) => true,
+        _ => false,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn revision(number: u32, cause: &str, spec: &str) -> Revision {
+        Revision {
+            revision: number,
+            id: format!("{number}-00000000"),
+            status: "past".into(),
+            tag: "v1".into(),
+            mode: "service".into(),
+            cron_schedule: None,
+            stopped: false,
+            cause: cause.into(),
+            author: "n1".into(),
+            at: String::new(),
+            images: Vec::new(),
+            spec: spec.into(),
+            suspended: false,
+            released: false,
+            reason: None,
+            like: None,
+        }
+    }
+
+    fn after(mut revisions: Vec<Revision>, spec: &str, given: Given) -> (Placement, usize) {
+        revisions.last_mut().unwrap().status = "current".into();
+        let mut spec = ServiceSpec::parse(spec).unwrap();
+        let notes = keep(&mut spec, given, &revisions);
+        (spec.placement, notes.len())
+    }
+
+    const FILE: Given = Given { place: false, replicas: false, mode: false, by_file: true };
+
+    #[test]
+    fn what_was_scaled_stays_scaled_where_the_deploy_says_nothing_of_it() {
+        let scaled = || {
+            vec![revision(1, "deploy", "{name: a, tag: v1}"), revision(2, "scale", "{name: a, tag: v1, replicas: 3}")]
+        };
+        assert_eq!(after(scaled(), "{name: a, tag: v2}", FILE), (Placement::Cluster { replicas: 3 }, 1));
+        // The count also survives a second deploy.
+        let mut kept = scaled();
+        kept.push(revision(3, "deploy", "{name: a, tag: v2, replicas: 3}"));
+        assert_eq!(after(kept, "{name: a, tag: v2}", FILE), (Placement::Cluster { replicas: 3 }, 1));
+        let given = Given { replicas: true, ..FILE };
+        assert_eq!(after(scaled(), "{name: a, tag: v2, replicas: 2}", given), (Placement::Cluster { replicas: 2 }, 1));
+        // An earlier file's count is not inherited: the new file is the desired state.
+        let deployed = vec![revision(1, "deploy", "{name: a, tag: v1, replicas: 3}")];
+        assert_eq!(after(deployed, "{name: a, tag: v2}", FILE), (Placement::Cluster { replicas: 1 }, 0));
+    }
+
+    #[test]
+    fn options_keep_a_schedule_and_tell_what_they_drop() {
+        let mut there = revision(1, "deploy", "{name: a, tag: v1, cronSchedule: '@daily', env: [{name: A, value: b}]}");
+        there.status = "current".into();
+        let kept = |given: Given| {
+            let mut spec = ServiceSpec::parse("{name: a, tag: v2, nodes: [{name: local}]}").unwrap();
+            let notes = keep(&mut spec, Given { by_file: false, ..given }, std::slice::from_ref(&there));
+            (
+                matches!(spec.mode, RunMode::Cron(_)),
+                spec.placement == Placement::Cluster { replicas: 1 },
+                notes.join("; "),
+            )
+        };
+        let (is_cron, is_anywhere, notes) = kept(FILE);
+        assert!(
+            is_cron && is_anywhere && notes.contains("keeps its schedule") && notes.contains(": `env` of revision 1")
+        );
+        let (is_cron, is_anywhere, notes) = kept(Given { mode: true, ..FILE });
+        assert!(!is_cron && !is_anywhere && notes.contains("`cronSchedule`"), "{notes}");
+    }
+
+    #[test]
+    fn options_without_a_node_move_nothing() {
+        let there = || vec![revision(1, "deploy", "{name: a, tag: v1, nodes: [{name: n1, replicas: 2}]}")];
+        let options = Given { by_file: false, ..FILE };
+        let local = "{name: a, tag: v2, nodes: [{name: local, replicas: 1}]}";
+        let stays = ServiceSpec::parse("{name: a, tag: v1, nodes: [{name: n1, replicas: 2}]}").unwrap().placement;
+        assert_eq!(after(there(), local, options), (stays, 0));
+        let one = ServiceSpec::parse("{name: a, tag: v1, nodes: [{name: n1, replicas: 1}]}").unwrap().placement;
+        assert_eq!(after(there(), local, Given { replicas: true, ..options }).0, one);
+    }
+}

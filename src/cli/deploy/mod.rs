@@ -1,0 +1,349 @@
+//! `narun deploy`: creates a revision from a specification and its binaries. Wiring; `binaries` reads the files.
+//!
+//! Validation comes first: the CLI checks the specification and the files, and the node checks the whole deploy in a
+//! dry run. The CLI then uploads the blobs that the node lacks and creates the revision with one request. A deploy that
+//! fails before that request leaves the service unchanged.
+
+pub(crate) mod binaries;
+pub(crate) mod kept;
+pub(crate) mod plan;
+pub(crate) mod send;
+pub(crate) mod spec;
+pub(crate) mod upload;
+pub(crate) mod wait;
+
+use std::path::{Path, PathBuf};
+
+use clap::{ArgAction, Args};
+use serde_json::json;
+
+use narun_api::cron::slots::{self, Slot};
+use narun_client::ClientError;
+use narun_client::wire::{self, ImageRef};
+use narun_core::ids::{FileName, NodeName};
+use narun_engine::services::programs::of_host;
+use narun_spec::{Flags, RunMode, ServiceSpec};
+
+use crate::connection::{Reach, TIMEOUT_DEFAULT};
+use crate::console::failure::Failure;
+use crate::console::output::{Output, note};
+use crate::cron;
+use crate::data::files;
+use binaries::Binary;
+use kept::Given;
+use plan::Plan;
+use spec::{indented, parsed, text_of};
+use upload::Content;
+use wait::WaitArgs;
+
+/// Deploy a service or a cron spec
+///
+/// The specification comes from a file (--config) or from the options below. Pass one binary per platform; narun
+/// detects the platform from the binary. Nothing changes unless everything is valid.
+///
+/// If the new revision cannot start on a node, narun prints the reason and keeps the instance that is running there;
+/// --wait and --dry-run then fail. For a cron spec, the next due times are printed. JSON keys: service, revision,
+/// changed, dry_run, images, desired, ready, next (as in `narun cron next`), obstacles (node and reason). A dry run
+/// adds changes (field, before, after) and replaces (whether running instances would be replaced).
+#[derive(Args, Debug)]
+#[command(after_long_help = "\
+Examples:
+  narun deploy --config web.yaml ./web-amd64 ./web-arm64
+  narun deploy --name web --tag v1 --replicas 2 --env PORT=8080 --arg --verbose ./web --wait
+  narun deploy --config nightly.yaml ./backup.sh
+  narun deploy --name web --tag v1 --file ./web.conf --arg --config=web.conf ./web
+  narun deploy --name nightly --tag v1 --run-mode cron --cron-schedule '0 2 * * *' ./backup.sh
+
+Scripts that start with `#!` run on every platform. `--node` is `local` (the node that receives the deploy), `any`, `all` or a
+node name.")]
+pub(crate) struct Deploy {
+    /// Programs to deploy, one per platform; omit if `command` in FILE is the path of a program installed on the hosts
+    #[arg(required_unless_present = "config", value_name = "BINARY")]
+    binaries: Vec<PathBuf>,
+    /// Specification file, in YAML or JSON; `-` is standard input
+    #[arg(long, value_name = "FILE")]
+    #[arg(conflicts_with_all = ["name", "tag", "node", "replicas", "run_mode", "cron_schedule", "timezone", "job_max_retries", "job_timeout_seconds", "user", "arg", "env"])]
+    config: Option<PathBuf>,
+    /// Name of the service
+    #[arg(long, required_unless_present = "config", help_heading = "Specification")]
+    name: Option<String>,
+    /// Version label of the binaries
+    #[arg(long, required_unless_present = "config", help_heading = "Specification")]
+    tag: Option<String>,
+    /// Where to run: `local`, `any`, `all` or a node name [default: unchanged; local for a new service, any for a cron
+    /// spec]
+    #[arg(long, help_heading = "Specification")]
+    node: Option<String>,
+    /// Number of instances [default: unchanged; 1 for a new service]
+    #[arg(long, value_name = "N", help_heading = "Specification", allow_hyphen_values = true)]
+    replicas: Option<String>,
+    /// `service` (kept running) or `cron` (run at due times) [default: service]
+    #[arg(long, alias = "runMode", value_name = "MODE", help_heading = "Specification")]
+    run_mode: Option<String>,
+    /// Schedule of a cron spec, such as `0 2 * * *` or `@every 5m`
+    #[arg(long, alias = "cronSchedule", value_name = "EXPRESSION", help_heading = "Specification")]
+    cron_schedule: Option<String>,
+    /// Time zone of the schedule, such as `Europe/Berlin` [default: UTC]
+    #[arg(long, value_name = "ZONE", help_heading = "Specification")]
+    timezone: Option<String>,
+    /// Number of retries for a failed cron run [default: 0]
+    #[arg(long, alias = "jobMaxRetries", value_name = "N", help_heading = "Specification", allow_hyphen_values = true)]
+    job_max_retries: Option<String>,
+    /// Stop a cron run after this many seconds [default: 0, never]
+    #[arg(
+        long,
+        alias = "jobTimeoutSeconds",
+        value_name = "N",
+        help_heading = "Specification",
+        allow_hyphen_values = true
+    )]
+    job_timeout_seconds: Option<String>,
+    /// User to run as [default: the node's user]
+    #[arg(long, help_heading = "Specification")]
+    user: Option<String>,
+    /// Argument for the program; can be repeated
+    #[arg(long, value_name = "ARG", action = ArgAction::Append, help_heading = "Specification", allow_hyphen_values = true)]
+    arg: Vec<String>,
+    /// Environment variable for the program; can be repeated
+    #[arg(long, value_name = "NAME=VALUE", action = ArgAction::Append, help_heading = "Specification")]
+    env: Vec<String>,
+    /// File or directory to place in the working directory, or at TARGET; can be repeated
+    #[arg(long, value_name = "PATH[:TARGET]", action = ArgAction::Append)]
+    file: Vec<String>,
+    #[command(flatten)]
+    wait: WaitArgs,
+    /// Validate and show what would change, without deploying
+    #[arg(long, alias = "dryRun", visible_alias = "diff")]
+    dry_run: bool,
+    /// Number of nodes that must have stored the revision before the command returns
+    #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..))]
+    acks: u32,
+}
+
+impl Deploy {
+    pub(crate) async fn run(self, reach: &Reach, output: &mut Output) -> Result<(), Failure> {
+        // Read the file only once, because it may be a pipe.
+        let text = self.config.as_deref().map(text_of).transpose()?;
+        let mut spec = self.spec(text.as_deref())?;
+        self.no_arguments()?;
+        let given = given_files(&self.file, &mut spec)?;
+        let client = reach.client()?;
+        let history = match client.history(spec.name.as_str()).await {
+            Ok(history) => history,
+            // A new service has no history.
+            Err(ClientError::Refused(_)) => Vec::new(),
+            Err(error) => return Err(error.into()),
+        };
+        let notes = kept::keep(&mut spec, self.given(text.as_deref()), &history);
+        notes.into_iter().for_each(|text| note(format!("note: {text}")));
+        if self.binaries.is_empty() && of_host(&spec, &[]).is_none() {
+            let text = format!("no binary was given for `{}`", spec.name);
+            let hint = match spec.command.as_deref().is_some_and(|command| command.contains(' ')) {
+                true => {
+                    "`command` must be the absolute path of a program, such as `/usr/bin/python3`; put its arguments in `args`"
+                }
+                false => "pass a binary, or give the absolute path of a program on the hosts: `command: /usr/bin/...`",
+            };
+            return Err(Failure::usage(text).hint(hint));
+        }
+        let binaries = binaries::look_at(&self.binaries, spec.command.is_some())?;
+        let acks_timeout = reach.timeout().unwrap_or(TIMEOUT_DEFAULT);
+        let request = wire::Deploy {
+            spec: spec.to_yaml(),
+            images: binaries.iter().flat_map(images_of).collect(),
+            acks: self.acks,
+            timeout_ms: u64::try_from(acks_timeout.as_millis()).unwrap_or(u64::MAX),
+            dry_run: true,
+            first_lines: binaries
+                .iter()
+                .filter_map(|one| Some((one.hash.to_string(), one.first_line.clone()?)))
+                .collect(),
+            stopped: false,
+            files: given.iter().map(|(name, content)| files::named(name.to_string(), content)).collect(),
+        };
+        let checked = client.deploy(&request).await?;
+        if let RunMode::Cron(cron) = &spec.mode {
+            cron::note_firing(&client, spec.name.as_str(), cron.policy.suspend).await?;
+        }
+        let next = slots::slots(&spec, slots::now(), cron::NEXT).map_err(Failure::failed)?;
+        let obstacles = &checked.obstacles;
+        if self.dry_run {
+            let mut named = spec.clone();
+            if let Some(node) = client.status().await?.node.and_then(|name| NodeName::new(&name).ok()) {
+                named.resolve_local(&node).map_err(|mistakes| Failure::usage(indented(&mistakes)))?;
+            }
+            let plan = Plan::of(&named, &request, &history, checked.changed);
+            if !obstacles.is_empty() {
+                note(plan.text().trim_end());
+                let text =
+                    format!("service `{}` could not start; nothing was changed:{}", checked.service, listed(obstacles));
+                return Err(Failure::failed(text)
+                    .hint("a deploy would store the revision and keep the current instances until it can start"));
+            }
+            let mut value = answer(&checked, &request, None, &next);
+            value["changes"] = json!(plan.changes);
+            value["replaces"] = json!(plan.replaces);
+            return output.answer(&value, || {
+                let done = format!("service `{}` would be deployed; nothing was changed\n", checked.service);
+                done + &plan.text() + &due(&next)
+            });
+        }
+        for content in binaries.iter().map(Binary::content).chain(given.into_iter().map(|(_, content)| content)) {
+            content.upload(&client).await?;
+        }
+        let request = wire::Deploy { dry_run: false, ..request };
+        let revised = wire::Revised { obstacles: obstacles.clone(), ..client.deploy(&request).await? };
+        if !obstacles.is_empty() {
+            let (service, revision) = (&revised.service, revised.revision);
+            note(format!("warning: revision {revision} of `{service}` cannot start yet:{}", listed(obstacles)));
+        }
+        let confinement = &spec.confinement;
+        if revised.changed && revised.revision == 1 && confinement.user.is_none() && confinement.landlock.is_none() {
+            note(format!(
+                "note: `{}` runs as the node's user, with network access and read and write access to that user's files; set `user` or \
+                 `mode: landlock` in the specification to restrict it",
+                revised.service
+            ));
+        }
+        let is_bound = self.config.is_none() && self.node.is_none() && matches!(spec.mode, RunMode::Service);
+        if revised.changed && revised.revision == 1 && is_bound {
+            note(format!(
+                "note: `{}` runs on this node only; use `--node any` to let it fail over to another node",
+                revised.service
+            ));
+        }
+        let arrived = self.wait.arrived(reach, &client, &revised.service, revised.revision).await?;
+        output.answer(&answer(&revised, &request, arrived.as_ref(), &next), || {
+            let (service, revision) = (&revised.service, revised.revision);
+            let done = match revised.changed {
+                true => format!("service `{service}` deployed: revision {revision}"),
+                false => format!("service `{service}` is unchanged: revision {revision}"),
+            };
+            match &arrived {
+                Some(arrived) if arrived.desired > 0 => {
+                    format!("{done}, {} of {} instances ready\n", arrived.ready, arrived.desired)
+                }
+                _ => format!("{done}\n{}", due(&next)),
+            }
+        })
+    }
+
+    /// Reports whether the user specified the placement, the replica count and the run mode.
+    fn given(&self, text: Option<&str>) -> Given {
+        let Some(text) = text else {
+            let mode = self.run_mode.is_some() || self.cron_schedule.is_some();
+            return Given { place: self.node.is_some(), replicas: self.replicas.is_some(), mode, by_file: false };
+        };
+        let place = ServiceSpec::mentions(text, "nodes");
+        Given { place, replicas: place || ServiceSpec::mentions(text, "replicas"), mode: true, by_file: true }
+    }
+
+    /// Rejects program arguments that were passed as binaries, for example after `--`.
+    fn no_arguments(&self) -> Result<(), Failure> {
+        let is_argument = |path: &PathBuf| path.as_os_str().as_encoded_bytes().starts_with(b"-") && !path.exists();
+        let Some(first) = self.binaries.iter().position(is_argument) else { return Ok(()) };
+        let args: Vec<_> = self.binaries[first..].iter().map(|path| format!("--arg {}", path.display())).collect();
+        Err(Failure::usage(format!("`{}` is not a binary", self.binaries[first].display()))
+            .hint(format!("pass arguments to the program with `--arg`: `{}`", args.join(" "))))
+    }
+
+    /// Builds and validates the specification from the file or from the options.
+    fn spec(&self, text: Option<&str>) -> Result<ServiceSpec, Failure> {
+        if let (Some(text), Some(file)) = (text, &self.config) {
+            return parsed(text, file);
+        }
+        let flags = Flags {
+            name: self.name.clone(),
+            tag: self.tag.clone(),
+            node: self.node.clone(),
+            replicas: self.replicas.clone(),
+            run_mode: self.run_mode.clone(),
+            cron_schedule: self.cron_schedule.clone(),
+            timezone: self.timezone.clone(),
+            job_max_retries: self.job_max_retries.clone(),
+            job_timeout_seconds: self.job_timeout_seconds.clone(),
+            user: self.user.clone(),
+            args: self.arg.clone(),
+            env: self.env.clone(),
+        };
+        ServiceSpec::from_flags(&flags)
+            .map_err(|mistakes| Failure::usage(format!("invalid specification options:\n{}", indented(&mistakes))))
+    }
+}
+
+/// Inspects each `--file`, chooses the name to store it under, and adds its mount to the specification.
+pub(crate) fn given_files(all: &[String], spec: &mut ServiceSpec) -> Result<Vec<(FileName, Content)>, Failure> {
+    let mut files = Vec::new();
+    for given in all {
+        let (path, target) = path_and_target(given);
+        let content = Content::look_at(Path::new(path))?;
+        let wrong = |why: &dyn std::fmt::Display| Failure::usage(format!("`--file {given}`: {why}"));
+        let target = match target {
+            // A trailing slash means a directory, as in `cp`.
+            Some(folder) if folder.ends_with('/') => format!("{folder}{}", content.file_name),
+            Some(target) => target.to_owned(),
+            None => content.file_name.clone(),
+        };
+        // Files may share a name but not a target, so derive the stored name from the target.
+        let place = target.trim_matches('/').replace('/', ".");
+        let name = FileName::new(&format!("{}.{place}", spec.name)).map_err(|error| wrong(&error))?;
+        spec.mount(&target, name.clone()).map_err(|error| wrong(&error))?;
+        if files.iter().any(|(other, _)| *other == name) {
+            return Err(wrong(&"its target conflicts with that of another `--file`")
+                .hint("store them with `narun files add` and mount them"));
+        }
+        files.push((name, content));
+    }
+    Ok(files)
+}
+
+/// Splits `PATH:TARGET`. If the whole string is an existing path, there is no target.
+fn path_and_target(given: &str) -> (&str, Option<&str>) {
+    match given.rsplit_once(':') {
+        Some((path, target)) if !target.is_empty() && !Path::new(given).exists() => (path, Some(target)),
+        _ => (given, None),
+    }
+}
+
+pub(crate) fn images_of(binary: &Binary) -> Vec<ImageRef> {
+    let image = |platform: &narun_core::platform::Platform| ImageRef {
+        os: platform.os.clone(),
+        arch: platform.arch.clone(),
+        hash: binary.hash.to_string(),
+        size: binary.size,
+        file_name: binary.file_name.clone(),
+    };
+    binary.platforms.iter().map(image).collect()
+}
+
+fn answer(
+    revised: &wire::Revised,
+    request: &wire::Deploy,
+    arrived: Option<&wait::Arrived>,
+    next: &[Slot],
+) -> serde_json::Value {
+    json!({
+        "service": revised.service,
+        "revision": revised.revision,
+        "changed": revised.changed,
+        "dry_run": request.dry_run,
+        "images": request.images,
+        "desired": arrived.map(|arrived| arrived.desired),
+        "ready": arrived.map(|arrived| arrived.ready),
+        "next": next,
+        "obstacles": revised.obstacles,
+    })
+}
+
+/// Lists why nodes cannot start the revision, one line per node.
+fn listed(obstacles: &[wire::Obstacle]) -> String {
+    let line = |wire::Obstacle { node, reason }: &wire::Obstacle| {
+        format!("\n  on node `{node}`: {}", reason.replace('\n', "\n    "))
+    };
+    obstacles.iter().map(line).collect()
+}
+
+/// The next due times, printed after the deploy result.
+fn due(next: &[Slot]) -> String {
+    if next.is_empty() { String::new() } else { format!("\nNext due\n{}", cron::text(next)) }
+}

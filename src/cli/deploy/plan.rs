@@ -1,0 +1,118 @@
+//! The diff of a deploy: the specification by field, and binaries and files by content. Pure.
+
+use serde_json::{Value, json};
+
+use narun_client::wire::{Deploy, ImageRef, Revision};
+use narun_spec::{Change, ServiceSpec};
+
+use crate::console::words;
+
+/// What a deploy would change.
+pub(crate) struct Plan {
+    /// Changed fields, then binaries and files. Empty for a new service.
+    pub(crate) changes: Vec<Change>,
+    /// Whether running instances would be replaced.
+    pub(crate) replaces: bool,
+    is_new: bool,
+    /// How many instances are replaced at once.
+    at_once: u32,
+}
+
+impl Plan {
+    /// `changed` is the result of the node's dry run, which also compares the files.
+    pub(crate) fn of(spec: &ServiceSpec, deploy: &Deploy, history: &[Revision], changed: bool) -> Self {
+        let current = history.iter().find(|revision| revision.status == "current");
+        let before = current.and_then(|current| Some((current, ServiceSpec::from_yaml(&current.spec).ok()?)));
+        let at_once = spec.updates.max_unavailable;
+        let Some((current, before)) = before else {
+            return Self { changes: Vec::new(), replaces: false, is_new: true, at_once };
+        };
+        let mut changes = spec.changes_since(&before);
+        let binaries = binaries(&current.images, &deploy.images);
+        let replaces = !current.stopped && (spec.replaces(&before) || !binaries.is_empty());
+        changes.extend(binaries);
+        // Starting a stopped service also sets `changed`.
+        let has_other_files = changed && changes.is_empty() && !current.stopped;
+        if has_other_files {
+            changes.push(Change { field: "files".to_owned(), before: None, after: Some(json!("new content")) });
+        }
+        Self { changes, replaces: replaces || has_other_files, is_new: false, at_once }
+    }
+
+    pub(crate) fn text(&self) -> String {
+        if self.is_new {
+            return "  the service is new\n".to_owned();
+        }
+        let value = |value: &Option<Value>| match value {
+            Some(Value::String(text)) if !text.is_empty() => text.escape_debug().to_string(),
+            Some(value) => value.to_string(),
+            None => "-".to_owned(),
+        };
+        let line =
+            |change: &Change| format!("  {}: {} -> {}\n", change.field, value(&change.before), value(&change.after));
+        let lines: String = self.changes.iter().map(line).collect();
+        lines
+            + &match (self.changes.is_empty(), self.replaces, self.at_once) {
+                (true, ..) => "  nothing would change\n".to_owned(),
+                (_, true, 1) => "  running instances would be replaced, one at a time\n".to_owned(),
+                (_, true, count) => format!("  running instances would be replaced, {count} at a time\n"),
+                (_, false, _) => "  running instances would not be replaced\n".to_owned(),
+            }
+    }
+}
+
+/// The platforms whose binary changed.
+fn binaries(before: &[ImageRef], after: &[ImageRef]) -> Vec<Change> {
+    let platform = |image: &ImageRef| format!("binary[{}/{}]", image.os, image.arch);
+    let digest = |images: &[ImageRef], name: &str| {
+        let image = images.iter().find(|image| platform(image) == name)?;
+        Some(json!(format!("blake3:{}", words::short(&image.hash))))
+    };
+    let mut names: Vec<String> = before.iter().chain(after).map(platform).collect();
+    names.sort_unstable();
+    names.dedup();
+    let change = |field: String| Change { before: digest(before, &field), after: digest(after, &field), field };
+    names.into_iter().map(change).filter(|change| change.before != change.after).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use narun_api::testing::samples::web;
+
+    use super::*;
+
+    #[test]
+    fn a_plan_says_what_would_change_and_what_that_costs() {
+        let current = web().revision;
+        let plan = |spec: &str, hash: &str, changed: bool| {
+            let image = ImageRef { hash: hash.repeat(32), ..current.images[0].clone() };
+            let deploy = Deploy {
+                spec: String::new(),
+                images: vec![image],
+                acks: 1,
+                timeout_ms: 0,
+                dry_run: true,
+                first_lines: [].into(),
+                files: Vec::new(),
+                stopped: false,
+            };
+            Plan::of(&ServiceSpec::parse(spec).unwrap(), &deploy, std::slice::from_ref(&current), changed).text()
+        };
+        assert_eq!(
+            plan("{name: web, tag: v1}", "ab", true),
+            "  files: - -> new content\n  running instances would be replaced, one at a time\n"
+        );
+        assert_eq!(plan("{name: web, tag: v1}", "ab", false), "  nothing would change\n");
+        assert_eq!(
+            plan("{name: web, tag: v1, replicas: 3}", "ab", true),
+            "  replicas: 1 -> 3\n  running instances would not be replaced\n"
+        );
+        assert_eq!(
+            plan("{name: web, tag: v2}", "cd", true),
+            "  tag: v1 -> v2\n  binary[linux/amd64]: blake3:ababababab -> blake3:cdcdcdcdcd\n  \
+             running instances would be replaced, one at a time\n"
+        );
+        let new = Plan { changes: Vec::new(), replaces: false, is_new: true, at_once: 1 };
+        assert_eq!(new.text(), "  the service is new\n");
+    }
+}

@@ -1,0 +1,100 @@
+//! Uploads files and directories to a node. Shell.
+
+use std::io::{self, Read, Write};
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures::StreamExt;
+use futures::stream::BoxStream;
+use tokio::io::{AsyncRead, AsyncReadExt};
+
+use narun_client::Client;
+use narun_core::ids::BlobHash;
+use narun_folders::archive;
+
+use super::send::{Sending, Source};
+use crate::console::failure::Failure;
+
+/// The size of one read from a file.
+const PIECE_LEN: usize = 256 * 1024;
+
+/// An inspected file or directory.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct Content {
+    pub(crate) path: PathBuf,
+    /// The file name without its directory.
+    pub(crate) file_name: String,
+    pub(crate) is_folder: bool,
+    pub(crate) is_executable: bool,
+    pub(crate) hash: BlobHash,
+    /// In bytes. For a directory, the size of its archive.
+    pub(crate) size: u64,
+}
+
+impl Content {
+    /// Reads and hashes all the content, so that read errors are found before anything is sent.
+    pub(crate) fn look_at(path: &Path) -> Result<Self, Failure> {
+        let failed = |error: io::Error| match error.kind() {
+            io::ErrorKind::NotFound => Failure::failed(format!("`{}` does not exist", path.display())),
+            _ => Failure::failed(format!("cannot read `{}`: {error}", path.display())),
+        };
+        let found = std::fs::metadata(path).map_err(failed)?;
+        let mut hasher = blake3::Hasher::new();
+        if found.is_dir() {
+            archive::pack(path, &mut hasher)
+                .map_err(|error| Failure::failed(format!("cannot archive the directory: {error}")))?;
+        } else if found.is_file() {
+            hasher.update_reader(std::fs::File::open(path).map_err(failed)?).map_err(failed)?;
+        } else {
+            return Err(Failure::failed(format!("`{}` is neither a file nor a directory", path.display())));
+        }
+        // `.` and `..` have no file name until they are resolved.
+        let named = path.file_name().map(ToOwned::to_owned);
+        let named = named.or_else(|| std::fs::canonicalize(path).ok()?.file_name().map(ToOwned::to_owned));
+        Ok(Self {
+            path: path.to_owned(),
+            file_name: named.map(|name| name.to_string_lossy().into_owned()).unwrap_or_default(),
+            is_folder: found.is_dir(),
+            is_executable: found.is_file() && found.mode() & 0o111 != 0,
+            hash: BlobHash(*hasher.finalize().as_bytes()),
+            size: hasher.count(),
+        })
+    }
+
+    /// Uploads the parts that the node lacks.
+    pub(crate) async fn upload(&self, client: &Client) -> Result<(), Failure> {
+        let (shown, path) = (self.path.display(), self.path.clone());
+        let source: Source = match self.is_folder {
+            true => Arc::new(move |sink| archive::pack(&path, sink)),
+            false => Arc::new(move |sink| copy(std::fs::File::open(&path)?, sink)),
+        };
+        match (Sending { name: &self.file_name, hash: self.hash, size: self.size, source }).send(client).await {
+            Ok(true) => Ok(()),
+            Ok(false) => {
+                Err(Failure::failed(format!("{shown} changed while it was being uploaded; nothing was deployed"))
+                    .hint("try again once it has stopped changing"))
+            }
+            Err(Failure::Said { code, message, hint }) => {
+                Err(Failure::Said { code, message: format!("cannot upload {shown}: {message}"), hint })
+            }
+            Err(other) => Err(other),
+        }
+    }
+}
+
+/// Copies all of `reader` to `sink`.
+pub(crate) fn copy(reader: impl Read, sink: &mut dyn Write) -> io::Result<()> {
+    io::copy(&mut io::BufReader::with_capacity(PIECE_LEN, reader), sink).map(drop)
+}
+
+/// Turns a reader into a stream of chunks.
+pub(crate) fn pieces(reader: impl AsyncRead + Send + Unpin + 'static) -> BoxStream<'static, io::Result<Bytes>> {
+    futures::stream::try_unfold(reader, async |mut reader| {
+        let mut piece = bytes::BytesMut::with_capacity(PIECE_LEN);
+        let len = reader.read_buf(&mut piece).await?;
+        Ok(if len == 0 { None } else { Some((piece.freeze(), reader)) })
+    })
+    .boxed()
+}

@@ -1,0 +1,5 @@
+//! Local files that commands read and write.
+
+pub(crate) mod home;
+pub(crate) mod input_file;
+pub(crate) mod output_file;

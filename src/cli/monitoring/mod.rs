@@ -1,0 +1,5 @@
+//! Commands that report the state of the cluster.
+
+pub(crate) mod events;
+pub(crate) mod status;
+pub(crate) mod why;

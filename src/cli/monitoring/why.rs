@@ -1,0 +1,236 @@
+//! `narun why`: diagnoses a service, an instance or a node. Wiring; the API provides the texts.
+
+use clap::Args;
+
+use narun_api::explain::why::{Finding, Known, findings, meant};
+use narun_client::wire::cron::{CronHistory, HistoryWanted};
+use narun_client::{Client, ClientError};
+
+use crate::connection::Reach;
+use crate::console::failure::Failure;
+use crate::console::output::Output;
+
+/// Explain why something is not running as specified, and how to fix it
+///
+/// THING is a service, a cron spec, an instance such as `web-0`, or a node. JSON is an array of objects with the keys
+/// subject, kind (service, cron, instance or node), state, well, message and hint.
+#[derive(Args, Debug)]
+#[command(after_long_help = "Example:\n  narun why web\n  narun why nightly\n  narun why web-0\n  narun why n1")]
+pub(crate) struct Why {
+    /// A service, a cron spec, an instance or a node
+    thing: String,
+}
+
+/// A word with at least this many hexadecimal digits may be a job ID.
+const JOB_DIGITS_MIN: usize = 6;
+
+impl Why {
+    pub(crate) async fn run(self, reach: &Reach, output: &mut Output) -> Result<(), Failure> {
+        let client = reach.client()?;
+        let (status, services) = (client.status().await?, client.services().await?);
+        let cron = services.iter().find(|service| service.service == self.thing && service.revision.mode == "cron");
+        let history = match cron {
+            Some(cron) => Some(history(&client, &cron.service).await?),
+            None => None,
+        };
+        let findings = findings(&self.thing, &Known { status: &status, services: &services, history });
+        if findings.is_empty() {
+            let refusal = Failure::failed(format!("no service, instance or node `{}`", self.thing));
+            let is_job = self.thing.len() >= JOB_DIGITS_MIN && self.thing.bytes().all(|byte| byte.is_ascii_hexdigit());
+            return Err(refusal.hint(match (is_job, meant(&self.thing, &status, &services)) {
+                (_, Some(near)) => format!("did you mean `{near}`?"),
+                (true, None) => {
+                    let id = &self.thing;
+                    format!("for a job or a workflow run, use `narun job info {id}` or `narun workflow info {id}`")
+                }
+                (false, None) => "see `narun service list` and `narun node list`".to_owned(),
+            }));
+        }
+        output.answer(&findings, || text(&findings))
+    }
+}
+
+/// A cron spec's history, or the node's refusal. The other findings do not depend on it.
+async fn history(client: &Client, cron: &str) -> Result<Result<CronHistory, String>, Failure> {
+    match client.cron_history(cron, &HistoryWanted::default()).await {
+        Ok(history) => Ok(Ok(history)),
+        Err(ClientError::Refused(words)) => Ok(Err(words.message)),
+        Err(error) => Err(error.into()),
+    }
+}
+
+fn text(findings: &[Finding]) -> String {
+    let mut out = String::new();
+    for Finding { subject, message, hint, .. } in findings {
+        out += &format!("{subject}: {message}\n");
+        if let Some(hint) = hint {
+            out += &format!("  {hint}\n");
+        }
+    }
+    out
+}
+
+#[cfg(test)]
+mod tests {
+    use narun_api::testing::samples::{instance, web};
+    use narun_client::wire::cron::Ledger;
+    use narun_client::wire::{
+        Drain, Enforced, Instance, Left, Node, PendingRevision, Problem, Service, ServiceCount, Status,
+    };
+
+    use super::*;
+    use crate::cluster::node_text::tests::node;
+
+    fn told(thing: &str, instances: Vec<Instance>, nodes: Vec<Node>) -> String {
+        let service = Service { instances, ..web() };
+        let status = Status {
+            node: Some("n1".into()),
+            key: String::new(),
+            cluster: String::new(),
+            boot: 1,
+            version: "0.1.0".into(),
+            nodes,
+            services: vec![ServiceCount {
+                service: "web".into(),
+                mode: "service".into(),
+                stopped: false,
+                desired: 3,
+                running: 1,
+                ready: 1,
+            }],
+            problems: vec![
+                Problem { subject: "web".into(), message: "1 instances have no node".into(), hint: "add one".into() },
+                Problem { subject: "n2".into(), message: "out of reach since then".into(), hint: "see".into() },
+            ],
+            cron_fires: false,
+            network: [].into(),
+            ledger: Ledger::default(),
+        };
+        text(&findings(thing, &Known { status: &status, services: &[service], history: None }))
+    }
+
+    fn nodes() -> Vec<Node> {
+        vec![node("n1", "alive"), node("n2", "down")]
+    }
+
+    fn failing(state: &str, error: &str) -> Instance {
+        let error = Some(error.to_owned()).filter(|error| !error.is_empty());
+        Instance { state: state.into(), ready: false, restarts: 5, error, ..instance("web-1", "n1", true) }
+    }
+
+    #[test]
+    fn a_service_says_what_is_missing_and_why() {
+        let waits = Instance {
+            retry_at: Some("2026-11-21T10:31:00.250Z".into()),
+            ..failing("backoff", "cannot join the network namespace `/run/netns/a`: no such file or directory")
+        };
+        assert_eq!(
+            told("web", vec![instance("web-0", "n1", true), waits], nodes()),
+            "\
+web: 1 of 3 instances ready
+web: 1 instances have no node
+  add one
+web-1 on n1: waits until 2026-11-21T10:31:00Z to be started again, after 5 restarts: cannot join the network namespace \
+`/run/netns/a`: no such file or directory
+  it is tried again by itself; `narun logs --instance web-1 --tail 20` shows its last output
+"
+        );
+    }
+
+    #[test]
+    fn each_state_of_an_instance_has_its_cause() {
+        for (one, words) in [
+            (failing("crash-loop", "exited with code 3"), "fails again and again (5 restarts): exited with code 3\n"),
+            (failing("crash-loop", ""), "`narun service start web` tries it at once"),
+            (
+                Instance {
+                    pending: Some(PendingRevision {
+                        revision: 3,
+                        cannot_start: true,
+                        reason: Some("cannot run as `nosuch`".into()),
+                    }),
+                    ..instance("web-1", "n1", true)
+                },
+                "is running at revision 2: revision 3 cannot start here: cannot run as `nosuch`\n",
+            ),
+            (failing("finished", "exited with code 3"), "restart policy is `never`: exited with code 3\n"),
+            (failing("fetching", "no node in reach holds it"), "waits for its binary: no node in reach holds it\n"),
+            (failing("stopped", "the node is drained"), "must not run on node n1 for now: the node is drained\n"),
+            (failing("pending", ""), "node n1, which is alive, has not said anything of it yet\n"),
+            (failing("later", "who knows"), "is later: who knows\n"),
+            (Instance { node: "n2".into(), ..failing("unreachable", "") }, "n2 is down since 2026-11-21T10:00:00Z"),
+            (
+                Instance { current: false, ..instance("web-1", "n1", true) },
+                "was started before the latest change, with revision 2: it is replaced once",
+            ),
+            (Instance { state: "finished".into(), ..instance("web-1", "n1", true) }, "has ended with code 0 at 2026"),
+        ] {
+            let text = told("web-1", vec![one], nodes());
+            assert!(text.contains(words), "`{words}` is not in: {text}");
+        }
+        let weakened = Instance {
+            enforced: Enforced { landlock_abi: Some(2), missing: vec!["TCP rules need version 4".into()] },
+            ..instance("web-1", "n1", true)
+        };
+        assert_eq!(
+            told("web-1", vec![weakened], nodes()),
+            "web-1 on n1: runs since 2026-11-21T10:30:00Z, after 1 restart; it ended last with signal 9; not enforced: TCP rules \
+             need version 4\n"
+        );
+    }
+
+    #[test]
+    fn a_node_says_since_when_it_is_down_or_drained() {
+        assert_eq!(
+            told("n2", Vec::new(), nodes()),
+            "\
+n2: out of reach since 2026-11-21T10:00:00Z
+  see whether the host is up and can be reached; `narun start` there resumes it
+"
+        );
+        let left = vec![Left { instance: "web-0".into(), reason: "no other node can take it".into() }];
+        let drain =
+            Drain { state: "draining".into(), since: "2026-11-21T09:00:00.000Z".into(), asked_at: "n2".into(), left };
+        assert_eq!(
+            told("n1", Vec::new(), vec![Node { drain: Some(drain), ..node("n1", "alive") }]),
+            "\
+n1: answers since 2026-11-21T10:00:00Z, and runs 3 instances
+n1: draining, as asked at node n2 at 2026-11-21T09:00:00Z: it gets nothing new
+  `narun node uncordon n1` ends that
+n1: web-0 is still there: no other node can take it
+"
+        );
+        assert_eq!(told("n3", Vec::new(), nodes()), "");
+    }
+
+    fn told_of(service: Service) -> String {
+        let status: Status = serde_json::from_value(serde_json::json!({
+            "node": null, "key": "", "cluster": "", "boot": 1, "version": "", "nodes": [], "services": [], "problems": [],
+            "cron_fires": false,
+        }))
+        .unwrap();
+        text(&findings("web", &Known { status: &status, services: &[service], history: None }))
+    }
+
+    #[test]
+    fn a_service_without_a_binary_waits_for_its_program() {
+        let mut service = web();
+        service.revision.images.clear();
+        service.instances = vec![failing("fetching", "this host does not have `/opt/app`")];
+        let text = told_of(service);
+        assert!(
+            text.contains("waits for its program: this host does not have `/opt/app`\n  install it on n1"),
+            "{text}"
+        );
+    }
+
+    #[test]
+    fn what_is_stopped_says_who_stopped_it() {
+        let mut service = web();
+        service.revision.stopped = true;
+        assert_eq!(
+            told_of(service),
+            "web: stopped by its user, on node n1 at 2026-11-21T10:30:00Z\n  `narun service start web` starts it\n"
+        );
+    }
+}

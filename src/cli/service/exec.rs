@@ -1,0 +1,87 @@
+//! `narun exec`. Wiring.
+
+use clap::{ArgAction, Args};
+
+use narun_client::wire::sessions::NewExec;
+
+use crate::connection::Reach;
+use crate::console::attach::{self, End, Manner};
+use crate::console::failure::Failure;
+use crate::console::own_terminal;
+
+/// The exit code for a failure of narun, as opposed to a failure of the program.
+const EXIT_NARUN_FAILED: u8 = 125;
+
+/// Run a command in the environment of an instance or a job
+///
+/// The command runs on the instance's node, with the instance's working directory, environment, user, limits and
+/// sandbox. If you are on a terminal, the command gets one too, so shells and editors work; otherwise input and output
+/// are piped. The command stops when you disconnect. Use a job (`narun job run --tty`) for work that must keep running.
+///
+/// Exits with the command's exit code, with 128 plus the signal number if a signal killed it, or with 125 if it could
+/// not be run.
+#[derive(Args, Debug)]
+#[command(after_long_help = "\
+Examples:
+  narun exec web-0 -- sh
+  narun exec db-0 -- pg_dump shop > shop.sql
+  tar c site | narun exec web-1 -- tar x -C public
+  narun exec 3fa9c1 -- ps aux                      in a running job")]
+pub(crate) struct Exec {
+    /// Instance name, such as `web-0`, or a job ID or prefix
+    #[arg(value_name = "INSTANCE")]
+    instance: String,
+    /// Command and its arguments
+    #[arg(value_name = "COMMAND", required = true, trailing_var_arg = true, allow_hyphen_values = true)]
+    command: Vec<String>,
+    /// Node of the instance, if several nodes have an instance with that name
+    #[arg(long, value_name = "NAME")]
+    node: Option<String>,
+    /// Environment variable; can be repeated
+    #[arg(short, long, value_name = "NAME=VALUE", action = ArgAction::Append)]
+    env: Vec<String>,
+    /// Do not allocate a terminal, even if this command has one
+    #[arg(short = 'T', long, conflicts_with = "tty")]
+    no_tty: bool,
+    /// Allocate a terminal, even if this command has none
+    #[arg(short, long, visible_alias = "terminal")]
+    tty: bool,
+    /// Accepted for compatibility with other tools; input is always forwarded
+    #[arg(short, long, hide = true)]
+    interactive: bool,
+}
+
+impl Exec {
+    pub(crate) async fn run(self, reach: &Reach) -> Result<(), Failure> {
+        let mut new = NewExec { instance: self.instance, node: self.node, command: self.command, ..NewExec::default() };
+        for text in &self.env {
+            let (name, value) = text
+                .split_once('=')
+                .filter(|(name, _)| !name.is_empty())
+                .ok_or_else(|| Failure::usage(format!("`--env`: `{text}` must be NAME=VALUE")))?;
+            new.env.insert(name.to_owned(), value.to_owned());
+        }
+        let has_terminal = self.tty || (!self.no_tty && own_terminal::is_there());
+        if has_terminal {
+            new.terminal = Some(own_terminal::size().unwrap_or_default().to_string());
+            if let Ok(kind) = std::env::var("TERM") {
+                new.env.entry("TERM".to_owned()).or_insert(kind);
+            }
+        }
+        let manner = Manner { has_terminal, takes_input: true, awaits_end: true, ..Manner::default() };
+        let done = async {
+            let line = reach.client()?.exec(new).await?;
+            attach::stay(line, manner).await
+        };
+        match done.await {
+            Ok(End::Command(Some(0), None)) | Ok(End::Left | End::Job(_)) => Ok(()),
+            Ok(End::Interrupted) => Err(Failure::Ended(attach::exit_code(None, Some(libc::SIGINT)))),
+            Ok(End::Command(code, signal)) => Err(Failure::Ended(attach::exit_code(code, signal))),
+            // Keep narun's own failures distinct from the command's exit codes.
+            Err(Failure::Said { code: 1, message, hint }) => {
+                Err(Failure::Said { code: EXIT_NARUN_FAILED, message, hint })
+            }
+            Err(other) => Err(other),
+        }
+    }
+}

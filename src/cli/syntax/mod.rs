@@ -1,0 +1,7 @@
+//! The command line as text: accepted spellings, suggestions, shell completion and manual pages.
+
+pub(crate) mod complete;
+pub(crate) mod completion;
+pub(crate) mod dashes;
+pub(crate) mod man;
+pub(crate) mod mistyped;

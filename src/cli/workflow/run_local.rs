@@ -1,0 +1,455 @@
+//! `narun workflow run-local`: runs a workflow file on this host, without a cluster. Shell.
+//!
+//! The same code orders the steps and the same program runs them as in a cluster.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::io::{BufRead, BufReader, Read, Write};
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::sync::mpsc;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use chrono::Utc;
+use clap::Args;
+use nix::sys::signal::{SigSet, Signal, kill};
+use nix::unistd::Pid;
+
+use narun_client::wire::workflows::{WorkflowPhase, WorkflowPlan, WorkflowRun, WorkflowStep};
+use narun_core::plan::REPORT_FILE;
+use narun_daemon::SLOTS_MIN;
+use narun_secrets::redact::{Redactor, Values};
+use narun_spec::workflow::graph::{Link, Now, Outcome, next, steps_before};
+use narun_spec::workflow::recipe::{Context, LOCAL_RUN, Recipe, Report, Seen};
+use narun_spec::workflow::{self, STEP_COMMAND, STEP_VARIABLES, Step, Work, title};
+use narun_spec::{RunMode, ServiceSpec};
+
+use super::text::drawing;
+use super::{of_file, pair};
+use crate::console::confirm::ask;
+use crate::console::failure::Failure;
+use crate::console::output::{Output, note};
+
+/// Run a workflow file on this host, in the current directory
+///
+/// No cluster is needed. Steps run as your user, without a sandbox or limits. `checkout` is skipped, and the current
+/// directory is used instead. Secrets are read from your environment variables. Exits with 0 if the run succeeds,
+/// otherwise 1. With --dry-run, nothing runs: every step succeeds unless --fail names it.
+#[derive(Args, Debug)]
+#[command(after_long_help = "\
+Examples:
+  narun workflow run-local release.yaml --input version=1.2
+  narun workflow run-local release.yaml --dry-run --fail test --step-output build.version=7")]
+pub(crate) struct Local {
+    /// Workflow file, in YAML or JSON; `-` is standard input
+    #[arg(value_name = "FILE")]
+    file: PathBuf,
+    /// Input value; can be repeated
+    #[arg(short, long = "input", value_name = "NAME=VALUE", value_parser = pair)]
+    inputs: Vec<(String, String)>,
+    #[command(flatten)]
+    trial: Trial,
+}
+
+/// The options of a dry run.
+#[derive(Args, Debug, Default)]
+pub(crate) struct Trial {
+    /// Show what would run, without running anything
+    #[arg(long)]
+    pub(crate) dry_run: bool,
+    /// Step to simulate as failed in a dry run; can be repeated
+    #[arg(long, value_name = "STEP", requires = "dry_run")]
+    fail: Vec<String>,
+    /// Simulated step output for a dry run; can be repeated
+    #[arg(long = "step-output", value_name = "STEP.NAME=VALUE", requires = "dry_run", value_parser = pair)]
+    outputs: Vec<(String, String)>,
+}
+
+/// The result of a step.
+#[derive(Clone, Debug, Default)]
+struct Done {
+    outcome: Option<Outcome>,
+    started: Option<chrono::DateTime<Utc>>,
+    ended: Option<chrono::DateTime<Utc>>,
+    code: Option<i32>,
+    report: Report,
+}
+
+/// Whether the run is cancelled, and the process IDs of the running steps, by step number.
+type Running = Arc<Mutex<(bool, BTreeMap<u32, i32>)>>;
+
+impl Local {
+    pub(crate) fn run(self, output: &mut Output) -> Result<(), Failure> {
+        let (parsed, _) = of_file(&self.file)?;
+        self.trial.run(&parsed, &self.inputs.into_iter().collect(), output)
+    }
+}
+
+impl Trial {
+    /// Runs a workflow on this host, or only shows what would run.
+    pub(crate) fn run(
+        &self,
+        parsed: &workflow::Workflow,
+        given: &BTreeMap<String, String>,
+        output: &mut Output,
+    ) -> Result<(), Failure> {
+        let inputs = parsed.inputs_of(given);
+        let inputs = inputs.map_err(|mistakes| Failure::usage(mistakes.to_string()))?;
+        self.check_names(parsed)?;
+        let begun = Utc::now();
+        let links: Vec<&Link> = parsed.steps.iter().map(|step| &step.link).collect();
+        let mut done = vec![Done::default(); parsed.steps.len()];
+        let mut open = vec![false; parsed.steps.len()];
+        let running: Running = Arc::default();
+        if !self.dry_run {
+            watch_signals(running.clone());
+        }
+        let scratch =
+            tempfile::tempdir().map_err(|error| Failure::failed(format!("cannot create a directory: {error}")))?;
+        let (told, ended) = mpsc::channel();
+        let (mut queue, mut busy) = (VecDeque::new(), 0);
+        let places = std::thread::available_parallelism().map_or(1, usize::from).max(SLOTS_MIN as usize);
+        let outcome = loop {
+            let now = done.iter().zip(&open).map(|(done, is_open)| match done.outcome {
+                Some(outcome) => Now::Over(outcome),
+                None if *is_open => Now::Open,
+                None => Now::Waiting,
+            });
+            let now: Vec<Now> = now.collect();
+            let is_cancelled = running.lock().unwrap_or_else(PoisonError::into_inner).0;
+            let context = |step: u32| context_of(&parsed.steps, &links, &done, &inputs, step);
+            let moves = next(&links, &now, is_cancelled, &context);
+            for number in &moves.skips {
+                done[*number as usize].outcome = Some(Outcome::Skipped);
+            }
+            for number in &moves.starts {
+                open[*number as usize] = true;
+                queue.push_back(*number);
+            }
+            if let Some(outcome) = moves.end {
+                break outcome;
+            }
+            while busy < places
+                && let Some(number) = queue.pop_front()
+            {
+                let step = &parsed.steps[number as usize];
+                match &step.work {
+                    _ if self.dry_run => done[number as usize] = self.faked(step),
+                    _ if is_cancelled && !step.link.is_always => {
+                        done[number as usize].outcome = Some(Outcome::Cancelled);
+                    }
+                    Work::Approval(question) => {
+                        for before in steps_before(&links, number) {
+                            if let Some(plan) = &done[before as usize].report.plan {
+                                note(format!(
+                                    "plan of {}:\n{}",
+                                    parsed.steps[before as usize].title(),
+                                    plan.text.trim_end()
+                                ));
+                            }
+                        }
+                        done[number as usize] = approved(&step.title(), question)?;
+                    }
+                    Work::Uses { workflow, .. } => {
+                        let text = format!("the step `{}` uses `{workflow}`, which requires a cluster", step.name);
+                        return Err(Failure::failed(text).hint("use `--dry-run` to check the other steps"));
+                    }
+                    Work::Job { recipe, .. } if !recipe.image.is_empty() => {
+                        let text =
+                            format!("the step `{}` runs `{}`, which is stored in a cluster", step.name, recipe.image);
+                        return Err(Failure::failed(text).hint("use `--dry-run` to check the other steps"));
+                    }
+                    Work::Job { spec, recipe } => {
+                        let context = context_of(&parsed.steps, &links, &done, &inputs, number);
+                        let root = scratch.path().join(number.to_string());
+                        let job = Job::new(step, spec, recipe, &context, root)?;
+                        let (told, running) = (told.clone(), running.clone());
+                        busy += 1;
+                        std::thread::spawn(move || {
+                            // The send fails only if `run` has already returned.
+                            drop(told.send((number, job.run(number, &running))));
+                        });
+                    }
+                }
+            }
+            if busy > 0
+                && let Ok((number, result)) = ended.recv()
+            {
+                busy -= 1;
+                let title = parsed.steps[number as usize].title();
+                note(format!("{title}: {}", result.outcome.map_or("lost", Outcome::word)));
+                done[number as usize] = result;
+            }
+        };
+        let run = shown(parsed, &inputs, &done, (begun, outcome));
+        output.answer(&run, || drawing(&run, Utc::now()))?;
+        output.flush()?;
+        match outcome {
+            Outcome::Succeeded => Ok(()),
+            outcome => Err(Failure::failed(format!("the run ended: {}", outcome.word()))),
+        }
+    }
+
+    fn check_names(&self, parsed: &workflow::Workflow) -> Result<(), Failure> {
+        let outputs = self.outputs.iter().map(|(name, _)| name.split('.').next().unwrap_or_default());
+        for name in self.fail.iter().map(String::as_str).chain(outputs) {
+            if !parsed.steps.iter().any(|step| step.name == name) {
+                let mut names: Vec<&str> = parsed.steps.iter().map(|step| step.name.as_str()).collect();
+                names.dedup();
+                let text = format!("unknown step `{name}`");
+                return Err(Failure::usage(text).hint(format!("the steps are `{}`", names.join("`, `"))));
+            }
+        }
+        match self.outputs.iter().find(|(name, _)| !name.contains('.')) {
+            Some((name, _)) => Err(Failure::usage(format!("invalid step output `{name}`: expected `STEP.NAME=VALUE`"))),
+            None => Ok(()),
+        }
+    }
+
+    /// The simulated result of a step in a dry run.
+    fn faked(&self, step: &Step) -> Done {
+        let outputs = self.outputs.iter().filter_map(|(name, value)| {
+            let (of, name) = name.split_once('.')?;
+            (of == step.name).then(|| (name.to_owned(), value.clone()))
+        });
+        let has_failed = self.fail.contains(&step.name);
+        let outcome = match (&step.work, has_failed) {
+            (_, false) => Outcome::Succeeded,
+            (Work::Approval(_), true) => Outcome::Rejected,
+            (Work::Job { .. } | Work::Uses { .. }, true) => Outcome::Failed,
+        };
+        Done {
+            outcome: Some(outcome),
+            report: Report { outputs: outputs.collect(), ..Report::default() },
+            ..Done::default()
+        }
+    }
+}
+
+/// Converts the results to the form that the API reports.
+fn shown(
+    parsed: &workflow::Workflow,
+    inputs: &BTreeMap<String, String>,
+    done: &[Done],
+    (begun, outcome): (chrono::DateTime<Utc>, Outcome),
+) -> WorkflowRun {
+    let at = |at: Option<chrono::DateTime<Utc>>| at.map(|at| at.to_rfc3339_opts(chrono::SecondsFormat::Millis, true));
+    let step = |(step, done): (&Step, &Done)| WorkflowStep {
+        step: step.name.clone(),
+        matrix: step.link.matrix.clone(),
+        needs: step.link.needs.clone(),
+        state: done.outcome.map_or("pending", Outcome::word).to_owned(),
+        question: if let Work::Approval(question) = &step.work { Some(question.clone()) } else { None },
+        job_id: None,
+        node: None,
+        exit_code: done.code,
+        error: done.report.error.clone(),
+        waits_for: None,
+        started_at: at(done.started),
+        ended_at: at(done.ended),
+        decided_by: None,
+        outputs: done.report.outputs.clone(),
+        phases: done
+            .report
+            .phases
+            .iter()
+            .map(|phase| WorkflowPhase {
+                phase: phase.name.clone(),
+                state: if phase.is_done { "succeeded" } else { "failed" }.to_owned(),
+                took_ms: phase.millis,
+            })
+            .collect(),
+        artifacts_size: None,
+        plan: done.report.plan.as_ref().map(|plan| WorkflowPlan { hash: plan.hash.clone(), text: plan.text.clone() }),
+    };
+    WorkflowRun {
+        run_id: LOCAL_RUN.to_owned(),
+        workflow: parsed.name.to_string(),
+        revision: 0,
+        state: outcome.word().to_owned(),
+        cancelled: outcome == Outcome::Cancelled,
+        inputs: inputs.clone(),
+        owner: String::new(),
+        begun_at: at(Some(begun)).unwrap_or_default(),
+        ended_at: at(Some(Utc::now())),
+        retry_of: None,
+        steps_total: parsed.steps.len() as u32,
+        steps_ended: parsed.steps.len() as u32,
+        question: None,
+        steps: parsed.steps.iter().zip(done).map(step).collect(),
+        number: 0,
+        changed: 0,
+    }
+}
+
+fn context_of(steps: &[Step], links: &[&Link], done: &[Done], inputs: &BTreeMap<String, String>, of: u32) -> Context {
+    let mut seen: BTreeMap<String, Seen> = BTreeMap::new();
+    for before in steps_before(links, of) {
+        let (step, done) = (&steps[before as usize], &done[before as usize]);
+        let Some(outcome) = done.outcome else { continue };
+        seen.entry(step.name.clone()).or_default().add(outcome, &done.report.outputs);
+    }
+    Context { run: LOCAL_RUN.to_owned(), inputs: inputs.clone(), steps: seen, ..Context::default() }
+}
+
+/// Prompts for approval on the terminal.
+fn approved(title: &str, question: &str) -> Result<Done, Failure> {
+    let question = format!("{title}: {question} Type `yes` to continue: ");
+    let answer = ask(&mut std::io::stdin().lock(), &mut std::io::stderr(), &question)?;
+    let outcome = if answer == "yes" { Outcome::Succeeded } else { Outcome::Rejected };
+    Ok(Done { outcome: Some(outcome), ..Done::default() })
+}
+
+/// Forwards termination signals to the steps, so that they can run their cleanup scripts. A second Ctrl-C stops the
+/// cleanup too.
+fn watch_signals(running: Running) {
+    let signals: SigSet = [Signal::SIGINT, Signal::SIGTERM, Signal::SIGHUP].into_iter().collect();
+    // Blocking cannot fail for a valid signal set.
+    let _ = signals.thread_block();
+    std::thread::spawn(move || {
+        while let Ok(received) = signals.wait() {
+            let mut running = running.lock().unwrap_or_else(PoisonError::into_inner);
+            let signal = match (running.0, received) {
+                (false, _) => {
+                    note("cancelling; press Ctrl-C again to stop the running steps without cleanup");
+                    Signal::SIGTERM
+                }
+                (true, Signal::SIGINT) => narun_workflow::END_AT_ONCE,
+                // Closing a terminal sends SIGHUP more than once.
+                (true, Signal::SIGHUP) => continue,
+                (true, _) => Signal::SIGTERM,
+            };
+            running.0 = true;
+            for pid in running.1.values() {
+                // The process may have exited.
+                let _ = kill(Pid::from_raw(*pid), signal);
+            }
+        }
+    });
+}
+
+/// A step that is ready to run.
+struct Job {
+    title: String,
+    recipe: String,
+    context: String,
+    env: Vec<(String, String)>,
+    /// The step's secret values, which are redacted from its output.
+    secrets: Option<Arc<Values>>,
+    attempts: u32,
+    is_always: bool,
+    root: PathBuf,
+}
+
+impl Job {
+    fn new(
+        step: &Step,
+        spec: &ServiceSpec,
+        recipe: &Recipe,
+        context: &Context,
+        root: PathBuf,
+    ) -> Result<Self, Failure> {
+        let title = title(&step.name, &step.link.matrix);
+        for variable in spec.env.iter().filter(|variable| variable.secret.is_some()) {
+            if std::env::var_os(&variable.name).is_none() {
+                let text = format!("the step `{title}` needs the secret in `{}`", variable.name);
+                return Err(Failure::failed(text)
+                    .hint(format!("set the variable: `{}=... narun workflow run-local`", variable.name)));
+            }
+        }
+        if recipe.checkout.is_some() {
+            note(format!("{title}: skipping the checkout and using the current directory"));
+        }
+        let recipe = Recipe { checkout: None, ..recipe.clone() };
+        let secrets = recipe.secrets.iter();
+        let secrets = secrets.filter_map(|(variable, name)| Some((name.as_str(), std::env::var(variable).ok()?)));
+        let secrets: Vec<(&str, String)> = secrets.collect();
+        let plain = spec.env.iter().filter(|variable| variable.secret.is_none());
+        let retries = if let RunMode::Job(job) = &spec.mode { job.max_retries } else { 0 };
+        Ok(Self {
+            title,
+            recipe: serde_json::to_string(&recipe).unwrap_or_default(),
+            context: serde_json::to_string(context).unwrap_or_default(),
+            env: plain.map(|variable| (variable.name.clone(), variable.value.clone())).collect(),
+            secrets: Values::of(secrets.iter().map(|(name, value)| (*name, value.as_bytes()))),
+            attempts: retries + 1,
+            is_always: step.link.is_always,
+            root,
+        })
+    }
+
+    fn run(&self, number: u32, running: &Running) -> Done {
+        let mut done = Done::default();
+        for _ in 0..self.attempts {
+            done = self.attempt(number, running);
+            let is_cancelled = running.lock().unwrap_or_else(PoisonError::into_inner).0;
+            if done.outcome != Some(Outcome::Failed) || is_cancelled {
+                break;
+            }
+        }
+        done
+    }
+
+    fn attempt(&self, number: u32, running: &Running) -> Done {
+        let started = Some(Utc::now());
+        let failed = |error: String| {
+            let report = Report { error: Some(error), ..Report::default() };
+            Done { outcome: Some(Outcome::Failed), started, ended: Some(Utc::now()), report, code: None }
+        };
+        if let Err(error) = std::fs::create_dir_all(&self.root) {
+            return failed(format!("cannot create a directory: {error}"));
+        }
+        let mut command = Command::new("/proc/self/exe");
+        command.args([STEP_COMMAND, &self.recipe]).envs(self.env.iter().cloned());
+        command
+            .env(STEP_VARIABLES[0], &self.context)
+            .env("NARUN_INSTANCE_ROOT", &self.root)
+            .stdin(Stdio::null())
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped());
+        // Hold the lock until the process ID is recorded, so that no signal misses the process.
+        let mut known = running.lock().unwrap_or_else(PoisonError::into_inner);
+        if known.0 && !self.is_always {
+            return Done { outcome: Some(Outcome::Cancelled), ..Done::default() };
+        }
+        let mut child = match command.spawn() {
+            Ok(child) => child,
+            Err(error) => return failed(format!("cannot start narun for the step: {error}")),
+        };
+        let pid = i32::try_from(child.id()).unwrap_or_default();
+        known.1.insert(number, pid);
+        drop(known);
+        let (stdout, stderr) = (child.stdout.take(), child.stderr.take());
+        std::thread::scope(|scope| {
+            scope.spawn(|| self.copy(stdout, std::io::stdout()));
+            scope.spawn(|| self.copy(stderr, std::io::stderr()));
+        });
+        let status = child.wait();
+        running.lock().unwrap_or_else(PoisonError::into_inner).1.remove(&number);
+        let report = std::fs::read_to_string(self.root.join(Path::new(REPORT_FILE)));
+        let report = report.ok().and_then(|text| Report::read(&text)).unwrap_or_default();
+        let code = status.ok().and_then(|status| status.code());
+        let is_cancelled = running.lock().unwrap_or_else(PoisonError::into_inner).0;
+        let outcome =
+            report.own_outcome(code).unwrap_or(if is_cancelled { Outcome::Cancelled } else { Outcome::Failed });
+        Done { outcome: Some(outcome), started, ended: Some(Utc::now()), code, report }
+    }
+
+    /// Prints the step's output, with the step's title before each line.
+    fn copy(&self, from: Option<impl Read>, mut to: impl Write) {
+        let Some(from) = from else { return };
+        let mut from = BufReader::new(from);
+        let mut line = Vec::new();
+        while from.read_until(b'\n', &mut line).is_ok_and(|len| len > 0) {
+            if let Some(values) = &self.secrets {
+                let mut redactor = Redactor::new(values.clone());
+                let mut hidden = redactor.push(&line);
+                hidden.extend(redactor.finish());
+                line = hidden;
+            }
+            let text = [self.title.as_bytes(), b" | ", line.trim_ascii_end(), b"\n"].concat();
+            // The reader may have exited.
+            let _ = to.write_all(&text);
+            line.clear();
+        }
+    }
+}

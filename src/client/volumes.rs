@@ -1,0 +1,41 @@
+//! Client methods for volumes, endpoints, rollback and restore.
+
+use hyper::Method;
+
+use crate::wire::volumes::{Volume, VolumeDeletion, VolumesDeleted};
+use crate::wire::{Endpoint, Restoration, Revised, Rollback};
+use crate::{Client, ClientError, decode, empty, query_text, service_path};
+
+impl Client {
+    /// All volumes.
+    pub async fn volumes(&self) -> Result<Vec<Volume>, ClientError> {
+        self.awaiting("other nodes").get("/v1/volumes").await
+    }
+
+    /// Deletes volumes of a service.
+    pub async fn delete_volumes(&self, service: &str, which: &VolumeDeletion) -> Result<VolumesDeleted, ClientError> {
+        let VolumeDeletion { index, volume, node, unused } = which;
+        let index = index.map(|index| index.to_string());
+        let unused = unused.then(|| "true".to_owned());
+        let pairs = [("index", &index), ("volume", volume), ("node", node), ("unused", &unused)];
+        let pairs: Vec<(&str, &String)> =
+            pairs.iter().filter_map(|(key, value)| Some((*key, value.as_ref()?))).collect();
+        let path = format!("/v1/volumes/{}?{}", crate::escaped(service), query_text(&pairs));
+        decode(&self.send(Method::DELETE, &path, empty()).await?)
+    }
+
+    /// The ports of a service's ready instances.
+    pub async fn endpoints(&self, name: &str) -> Result<Vec<Endpoint>, ClientError> {
+        self.get(&service_path(name, "/endpoints")).await
+    }
+
+    /// Rolls a service back to an earlier revision.
+    pub async fn roll_back(&self, name: &str, rollback: Rollback) -> Result<Revised, ClientError> {
+        self.post(&service_path(name, "/rollback"), &rollback).await
+    }
+
+    /// Restores a deleted service.
+    pub async fn restore_service(&self, name: &str, restoration: Restoration) -> Result<Revised, ClientError> {
+        self.post(&service_path(name, "/restore"), &restoration).await
+    }
+}

@@ -1,0 +1,48 @@
+//! The types of the srun-compatible API, `/api/jobs`. Pure, plain data.
+
+use serde::{Deserialize, Serialize};
+
+/// `GET /api/version`
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
+#[serde(rename_all = "camelCase")]
+#[cfg_attr(feature = "schema", schemars(rename = "CommandVersion"))]
+pub struct Version {
+    /// The node's narun version.
+    pub version: String,
+    /// Always empty.
+    pub git_commit: String,
+    /// Always empty.
+    pub build_date: String,
+}
+
+/// `POST /api/jobs`
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
+pub struct NewCommand {
+    /// The command, run with `sh -c`.
+    pub command: String,
+}
+
+/// A command. `GET /api/jobs`
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
+#[serde(rename_all = "camelCase")]
+pub struct Command {
+    /// The job ID.
+    pub id: String,
+    /// The command, run with `sh -c`.
+    pub command: String,
+    /// `running`, `completed`, `failed` or `stopped`.
+    pub status: String,
+    /// Always 0, because the command may run on any node.
+    pub pid: u32,
+    /// When the command started or, while it is queued, when it was submitted.
+    pub started_at: String,
+    /// When the command finished.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub completed_at: Option<String>,
+    /// The exit code.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub exit_code: Option<i32>,
+}

@@ -1,0 +1,20 @@
+//! Basic types that every other crate shares, valid by construction. Pure.
+
+#![cfg_attr(not(test), deny(clippy::disallowed_methods, clippy::disallowed_types))]
+
+pub mod backoff;
+pub mod capacity;
+pub mod confinement;
+pub mod ids;
+pub mod image;
+pub mod layout;
+pub mod plan;
+pub mod platform;
+pub mod ports;
+pub mod refusal;
+pub mod secret_value;
+pub mod terminal;
+pub mod time;
+
+#[cfg(any(test, feature = "testing"))]
+pub mod testing;

@@ -1,0 +1,28 @@
+//! The state that the cluster replicates without consensus. Pure.
+//!
+//! - `catalog` holds one Automerge document per named object. `revision`, `node_settings`, `shared_file`, `secret` and
+//!   `workflow_file` define the content of those documents.
+//! - `roster` holds the signed single-writer records that nodes report.
+//! - `tree` is the hash tree that lets two nodes find their differences cheaply.
+//! - `admission` defines the membership statements, and `trust` derives the members from them.
+//! - `ticket` lets nodes join, and `access` defines the API tokens.
+
+#![cfg_attr(not(test), deny(clippy::disallowed_methods, clippy::disallowed_types))]
+
+pub mod access;
+pub mod admission;
+pub mod catalog;
+pub mod document;
+pub mod node_settings;
+mod past;
+pub mod revision;
+pub mod roster;
+pub mod secret;
+pub mod shared_file;
+pub mod ticket;
+pub mod tree;
+pub mod trust;
+pub mod workflow_file;
+
+#[cfg(any(test, feature = "testing"))]
+pub mod testing;

@@ -1,0 +1,78 @@
+//! Recent events about slots, runs and jobs, for clients that follow them. Pure.
+//!
+//! Events are not part of the state: a restarted voter knows only those of the entries applied since its snapshot.
+
+use std::collections::VecDeque;
+
+use narun_core::ids::RunId;
+
+use super::{Entry, Machine};
+use crate::command::{Claim, Decide, JobKey, Reply};
+use crate::question::{Happened, Happening, HappeningPage};
+use crate::run::{Gap, GapReason, Run, Trigger};
+
+/// Maximum events kept, about 200 bytes each.
+const KEPT_MAX: usize = 10_000;
+
+/// Maximum events per page, plus the remaining events of the last log entry.
+const PAGE_MAX: usize = 500;
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct News {
+    all: VecDeque<Happening>,
+    /// Events up to this log index may be missing.
+    floor: u64,
+}
+
+impl News {
+    pub(super) fn since(floor: u64) -> Self {
+        Self { all: VecDeque::new(), floor }
+    }
+
+    pub(super) fn tell(&mut self, entry: Entry, what: Happened) {
+        if self.all.len() == KEPT_MAX
+            && let Some(oldest) = self.all.pop_front()
+        {
+            self.floor = self.floor.max(oldest.index);
+        }
+        self.all.push_back(Happening { index: entry.index, at: entry.wall, what });
+    }
+
+    /// Records the events of a cron job's decision.
+    pub(super) fn tell_decision(&mut self, entry: Entry, decide: &Decide, reply: &Reply) {
+        for gap in &decide.gaps {
+            self.tell(entry, Happened::Passed { job: decide.job.clone(), gap: gap.clone() });
+        }
+        match (&decide.claim, reply) {
+            (Some(Claim { run, trigger, .. }), Reply::Granted(_)) => {
+                self.tell(entry, Happened::Claimed { job: decide.job.clone(), run: *run, trigger: *trigger });
+            }
+            (Some(Claim { trigger: Trigger::Slot(slot), .. }), Reply::Skipped(open)) => {
+                let gap = Gap { first: *slot, last: *slot, count: 1, reason: GapReason::Skipped(*open) };
+                self.tell(entry, Happened::Passed { job: decide.job.clone(), gap });
+            }
+            _ => {}
+        }
+    }
+
+    /// Records the runs of a cron job that finished after the run `last`.
+    pub(super) fn tell_ended(&mut self, entry: Entry, job: &JobKey, ended: &VecDeque<Run>, last: Option<RunId>) {
+        let new = ended.iter().rev().take_while(|run| Some(run.id) != last).count();
+        for run in ended.iter().skip(ended.len() - new) {
+            self.tell(entry, Happened::RunEnded { job: Some(job.clone()), run: Box::new(run.clone()) });
+        }
+    }
+}
+
+impl Machine {
+    /// Returns the events after log index `since`.
+    pub fn happened(&self, since: u64) -> HappeningPage {
+        let first = self.news.all.partition_point(|one| one.index <= since);
+        let rest = self.news.all.range(first..);
+        let cut = rest.clone().nth(PAGE_MAX).map(|one| one.index);
+        // One entry may produce many events, which are returned together.
+        let told: Vec<Happening> = rest.take_while(|one| cut.is_none_or(|cut| one.index <= cut)).cloned().collect();
+        let upto = cut.unwrap_or(self.state.applied);
+        HappeningPage { told, upto, is_whole: since >= self.news.floor || since > self.state.applied }
+    }
+}

@@ -1,0 +1,208 @@
+//! Indexes derived from the jobs, so that nothing has to scan all of them. Pure.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+
+use narun_core::ids::{BlobHash, NodeKey, RunId, ServiceName};
+
+use super::watch::Watch;
+use crate::job::{Task, TaskBlob, TaskClass};
+use crate::time::LedgerTime;
+
+/// The sort key of a queued job: priority, then submission order.
+pub(super) type Place = (Reverse<i32>, u64, RunId);
+
+#[derive(Clone, PartialEq, Debug, Default)]
+pub(super) struct TaskIndex {
+    pub(super) requests: BTreeMap<[u8; 16], RunId>,
+    /// Jobs in submission order.
+    pub(super) numbers: BTreeMap<u64, RunId>,
+    pub(super) queues: BTreeMap<ServiceName, QueueIndex>,
+    /// Jobs that are backing off after a failure, and until when.
+    pub(super) delayed: BTreeSet<(LedgerTime, RunId)>,
+    /// Jobs whose node has no session, and since when.
+    pub(super) orphans: BTreeSet<(LedgerTime, RunId)>,
+    /// Finished jobs, by the time at which they are removed.
+    pub(super) expiring: BTreeSet<(LedgerTime, RunId)>,
+    /// The jobs of each node.
+    pub(super) on: BTreeMap<NodeKey, BTreeSet<RunId>>,
+    /// The queued jobs pinned to each node.
+    pub(super) pinned: BTreeMap<NodeKey, BTreeSet<RunId>>,
+    /// The blobs that jobs need, each with its reference count.
+    pub(super) blobs: BTreeMap<BlobHash, (TaskBlob, usize)>,
+    pub(super) bodies_len: usize,
+    /// The changes for each node.
+    pub(super) watches: BTreeMap<NodeKey, Watch<RunId>>,
+    /// The log index of the last change to any job, to the blobs, and to each node's jobs.
+    pub(super) changed: u64,
+    pub(super) blobs_changed: u64,
+    pub(super) told: BTreeMap<NodeKey, u64>,
+    /// Recently seen job classes, and the log index at which the last new one appeared.
+    classes: BTreeSet<TaskClass>,
+    pub(super) classes_changed: u64,
+}
+
+/// Maximum classes remembered. Beyond that, nodes are woken for some classes that they already know.
+const CLASSES_MAX: usize = 4_096;
+
+#[derive(Clone, PartialEq, Debug, Default)]
+pub(super) struct QueueIndex {
+    /// Jobs that are ready to be assigned.
+    pub(super) waiting: BTreeMap<TaskClass, BTreeSet<Place>>,
+    /// All jobs without a node, including those that are backing off.
+    pub(super) queued: usize,
+    pub(super) running: usize,
+    /// Finished jobs, by the log index of their last change, which was their end.
+    pub(super) ended: BTreeSet<(u64, RunId)>,
+}
+
+impl QueueIndex {
+    fn is_empty(&self) -> bool {
+        self.queued == 0 && self.running == 0 && self.ended.is_empty()
+    }
+}
+
+impl TaskIndex {
+    /// Adds a new job.
+    pub(super) fn add(&mut self, at: u64, task: &Task) {
+        self.requests.insert(task.new.request, task.run.id);
+        self.numbers.insert(task.number, task.run.id);
+        self.bodies_len += task.new.body.0.len();
+        for blob in &task.new.blobs {
+            let (_, count) = self.blobs.entry(blob.hash).or_insert_with(|| {
+                self.blobs_changed = at;
+                (*blob, 0)
+            });
+            *count += 1;
+        }
+        self.enter(at, task);
+    }
+
+    /// Removes a job.
+    pub(super) fn remove(&mut self, at: u64, task: &Task) {
+        self.leave(task);
+        self.changed = at;
+        self.requests.remove(&task.new.request);
+        self.numbers.remove(&task.number);
+        self.bodies_len -= task.new.body.0.len();
+        for blob in &task.new.blobs {
+            if let Some((_, count)) = self.blobs.get_mut(&blob.hash) {
+                *count -= 1;
+                if *count == 0 {
+                    self.blobs.remove(&blob.hash);
+                    self.blobs_changed = at;
+                }
+            }
+        }
+        if self.queues.get(&task.new.queue).is_some_and(QueueIndex::is_empty) {
+            self.queues.remove(&task.new.queue);
+        }
+    }
+
+    /// Indexes the state of a new or changed job.
+    pub(super) fn enter(&mut self, at: u64, task: &Task) {
+        let id = task.run.id;
+        self.changed = at;
+        let queue = self.queues.entry(task.new.queue.clone()).or_default();
+        match (&task.run.end, task.node()) {
+            (Some(_), _) if task.is_surplus => {}
+            (Some(_), _) => {
+                queue.ended.insert((task.changed, id));
+            }
+            (None, Some(node)) => {
+                queue.running += 1;
+                self.on.entry(node).or_default().insert(id);
+            }
+            (None, None) => {
+                queue.queued += 1;
+                if task.waits() {
+                    queue.waiting.entry(task.class()).or_default().insert(place(task));
+                    self.see_class(at, task.class());
+                }
+                if let Some(pin) = task.pin {
+                    self.pinned.entry(pin.node).or_default().insert(id);
+                }
+            }
+        }
+        self.delayed.extend(task.not_before.map(|until| (until, id)));
+        self.orphans.extend(task.run.orphaned.map(|since| (since, id)));
+        self.expiring.extend(task.expires.map(|due| (due, id)));
+    }
+
+    /// Removes the index entries of a job that is about to change.
+    pub(super) fn leave(&mut self, task: &Task) {
+        let id = task.run.id;
+        if let Some(queue) = self.queues.get_mut(&task.new.queue) {
+            match (&task.run.end, task.node()) {
+                (Some(_), _) if task.is_surplus => {}
+                (Some(_), _) => {
+                    queue.ended.remove(&(task.changed, id));
+                }
+                (None, Some(node)) => {
+                    queue.running -= 1;
+                    take(&mut self.on, &node, &id);
+                }
+                (None, None) => {
+                    queue.queued -= 1;
+                    take(&mut queue.waiting, &task.class(), &place(task));
+                    if let Some(pin) = task.pin {
+                        take(&mut self.pinned, &pin.node, &id);
+                    }
+                }
+            }
+        }
+        task.not_before.map(|until| self.delayed.remove(&(until, id)));
+        task.run.orphaned.map(|since| self.orphans.remove(&(since, id)));
+        task.expires.map(|due| self.expiring.remove(&(due, id)));
+    }
+
+    fn see_class(&mut self, at: u64, class: TaskClass) {
+        if self.classes.contains(&class) {
+            return;
+        }
+        if self.classes.len() == CLASSES_MAX {
+            self.classes.clear();
+        }
+        self.classes.insert(class);
+        self.classes_changed = at;
+    }
+
+    /// Records a change for the nodes that have or had the job. The node that reported the change is not woken.
+    pub(super) fn tell(
+        &mut self,
+        at: u64,
+        id: &RunId,
+        [before, after]: [Option<NodeKey>; 2],
+        reporter: Option<&NodeKey>,
+    ) {
+        for node in before.filter(|_| before != after).into_iter().chain(after) {
+            let watch = self.watches.entry(node).or_insert_with(|| Watch::since(at.saturating_sub(1)));
+            watch.note(at, id, after == Some(node));
+            if reporter != Some(&node) {
+                self.told.insert(node, at);
+            }
+        }
+    }
+
+    /// Drops the state of a node without a session, once it has no jobs.
+    pub(super) fn drop_idle(&mut self, node: &NodeKey) {
+        if !self.on.contains_key(node) {
+            self.watches.remove(node);
+            self.told.remove(node);
+        }
+    }
+}
+
+fn place(task: &Task) -> Place {
+    (Reverse(task.new.priority), task.number, task.run.id)
+}
+
+/// Removes an element from one of the sets, and the set once it is empty.
+pub(super) fn take<K: Ord, T: Ord>(sets: &mut BTreeMap<K, BTreeSet<T>>, key: &K, one: &T) {
+    if let Some(set) = sets.get_mut(key) {
+        set.remove(one);
+        if set.is_empty() {
+            sets.remove(key);
+        }
+    }
+}

@@ -1,0 +1,738 @@
+//! The lifecycle of workflow runs: start, progress, end and removal. Pure.
+//!
+//! A step starts on the leader's command, and the same log entry submits its job. The entry that ends the job also ends
+//! the step. No step is therefore started twice, whichever node leads.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound::{Excluded, Unbounded};
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+use std::time::Duration;
+
+use narun_core::ids::{BlobHash, NodeKey, RunId, ServiceName};
+use narun_spec::workflow::flat::{name_in, seen_from};
+use narun_spec::workflow::graph::{Link, Moves, Now, Outcome, next, steps_before};
+use narun_spec::workflow::recipe::{Archive, Context, Report, Seen};
+use narun_spec::workflow::{INPUTS_LEN_MAX, STEPS_MAX, title};
+
+use super::{Entry, Machine};
+use crate::command::{CommandError, Reply};
+use crate::job::{PAGE_MAX, Pin, Task, TaskBlob};
+use crate::question::Happened;
+use crate::run::{Overlap, RunStatus};
+use crate::time::{LedgerTime, Slot};
+use crate::workflow_run::{
+    Flow, FlowEnd, FlowMoves, FlowPage, FlowQuery, FlowStep, NewFlow, Ruling, StepEnd, TEXT_LEN_MAX, texts_len,
+};
+
+/// Maximum number of unfinished workflow runs.
+const OPEN_MAX: usize = 1_000;
+
+/// Maximum total size of all workflow runs, in bytes. Finished runs are evicted to make space for new ones.
+const ALL_LEN_MAX: usize = 64 << 20;
+
+/// Maximum total size of a run's step outputs, in bytes, so that they fit on a later step's command line.
+const OUTPUTS_LEN_MAX: usize = 48 << 10;
+
+/// How long a finished run is kept.
+const KEPT: Duration = Duration::from_secs(30 * 24 * 3_600);
+
+/// How long the archives of a finished run are kept: long enough for a retry after a weekend.
+const ARCHIVES_KEPT: Duration = Duration::from_secs(3 * 24 * 3_600);
+
+/// Maximum number of archives across all runs. The full list is sent to every node.
+const ARCHIVES_MAX: usize = 1_024;
+
+/// How long the steps of a run may take to arrive. After that, the sending node is assumed lost.
+const ARRIVES_WITHIN: Duration = Duration::from_secs(60);
+
+/// Indexes derived from the workflow runs.
+#[derive(Clone, PartialEq, Debug, Default)]
+pub(super) struct FlowIndex {
+    requests: BTreeMap<[u8; 16], RunId>,
+    /// Runs by sequence number.
+    numbers: BTreeMap<u64, RunId>,
+    /// The sequence numbers of each workflow's runs.
+    of_workflows: BTreeMap<ServiceName, BTreeSet<u64>>,
+    /// Unfinished runs, by the log index of their last change.
+    open: BTreeSet<(u64, RunId)>,
+    /// Finished runs, in the order in which they finished.
+    ended: BTreeSet<(u64, RunId)>,
+    expiring: BTreeSet<(LedgerTime, RunId)>,
+    /// The size of each run and the total, in bytes, so that the end of one step does not scan a thousand steps.
+    sums: BTreeMap<RunId, Sums>,
+    len: usize,
+    /// The log index of the last change to any run.
+    changed: u64,
+    /// The archives of all steps, each with the number of steps that produced it.
+    archives: BTreeMap<BlobHash, (Archive, usize)>,
+    /// The log index of the last change to `archives`.
+    pub(super) archives_changed: u64,
+    /// Finished runs with archives, in the order in which they finished.
+    archived: BTreeSet<(u64, RunId)>,
+}
+
+/// The size of a run, in bytes.
+#[derive(Clone, Copy, PartialEq, Debug, Default)]
+struct Sums {
+    all: usize,
+    outputs: usize,
+}
+
+impl Sums {
+    fn of_step(step: &FlowStep) -> Self {
+        Self { all: step.len(), outputs: step.outputs_len() }
+    }
+}
+
+/// The data about its workflow run that a step receives when it starts.
+pub(super) struct Told {
+    /// The results of other steps, as JSON.
+    pub(super) context: String,
+    /// The plan that the step applies, with its name.
+    pub(super) plan: Option<(String, String)>,
+    /// Each archive with the name of the step that produced it.
+    pub(super) archives: Vec<(String, Archive)>,
+    pub(super) workspace: String,
+}
+
+impl FlowIndex {
+    pub(super) fn add(&mut self, flow: &Flow) {
+        self.requests.insert(flow.new.request, flow.new.id);
+        self.numbers.insert(flow.number, flow.new.id);
+        self.of_workflows.entry(flow.new.workflow.clone()).or_default().insert(flow.number);
+        self.enter(flow);
+        self.weigh(flow);
+        self.keep_archives(flow.changed, &[], &flow.archives().collect::<Vec<_>>());
+    }
+
+    /// Recomputes the size of a run.
+    fn weigh(&mut self, flow: &Flow) {
+        let outputs = flow.steps.iter().map(FlowStep::outputs_len).sum();
+        self.put_sums(&flow.new.id, Some(Sums { all: flow.len(), outputs }));
+    }
+
+    fn put_sums(&mut self, id: &RunId, sums: Option<Sums>) {
+        let before = match sums {
+            Some(sums) => self.sums.insert(*id, sums),
+            None => self.sums.remove(id),
+        };
+        self.len += sums.unwrap_or_default().all;
+        self.len -= before.unwrap_or_default().all;
+    }
+
+    /// Records that a run's archives changed at log index `at`.
+    fn keep_archives(&mut self, at: u64, before: &[Archive], after: &[Archive]) {
+        if before == after {
+            return;
+        }
+        for archive in after {
+            self.archives.entry(archive.hash).or_insert((*archive, 0)).1 += 1;
+        }
+        for archive in before {
+            if let Some((_, count)) = self.archives.get_mut(&archive.hash) {
+                *count -= 1;
+                if *count == 0 {
+                    self.archives.remove(&archive.hash);
+                }
+            }
+        }
+        self.archives_changed = at;
+    }
+
+    /// The blobs of all archives.
+    pub(super) fn archives(&self) -> impl Iterator<Item = TaskBlob> {
+        self.archives.values().map(|(Archive { hash, size, author }, _)| TaskBlob {
+            hash: *hash,
+            size: *size,
+            author: *author,
+        })
+    }
+
+    fn enter(&mut self, flow: &Flow) {
+        let of = if flow.end.is_some() { &mut self.ended } else { &mut self.open };
+        of.insert((flow.changed, flow.new.id));
+        self.expiring.extend(flow.expires.into_iter().chain(flow.archives_until).map(|due| (due, flow.new.id)));
+        if flow.archives_until.is_some() {
+            self.archived.insert((flow.changed, flow.new.id));
+        }
+        self.changed = self.changed.max(flow.changed);
+    }
+
+    fn leave(&mut self, flow: &Flow) {
+        let of = if flow.end.is_some() { &mut self.ended } else { &mut self.open };
+        of.remove(&(flow.changed, flow.new.id));
+        for due in flow.expires.into_iter().chain(flow.archives_until) {
+            self.expiring.remove(&(due, flow.new.id));
+        }
+        self.archived.remove(&(flow.changed, flow.new.id));
+    }
+}
+
+impl Machine {
+    pub(super) fn begin_flow(&mut self, entry: Entry, new: &NewFlow) -> Result<Reply, CommandError> {
+        let known = self.index.flows.requests.get(&new.request).copied();
+        if let Some(id) = known.or(self.state.flows.all.contains_key(&new.id).then_some(new.id)) {
+            if id == new.id || self.flow(&id).is_some_and(|flow| flow.is_whole) {
+                return Ok(Reply::Submitted(vec![id]));
+            }
+            // The request is being repeated, and the node that first sent it may be lost.
+            self.remove_flow(&id);
+        }
+        if new.text.len() > TEXT_LEN_MAX || texts_len(&new.inputs) > INPUTS_LEN_MAX {
+            return Err(CommandError::Malformed);
+        }
+        if self.index.flows.open.len() >= OPEN_MAX {
+            return Err(CommandError::Full);
+        }
+        if let Some(slot) = new.slot {
+            self.is_next_slot(&new.workflow, slot)?;
+            if let Some(open) = self.open_slot(&new.workflow).filter(|_| new.overlap == Overlap::Skip) {
+                self.state.flows.slots.insert(new.workflow.clone(), slot);
+                return Ok(Reply::Skipped(open));
+            }
+        }
+        self.state.flows.count += 1;
+        let flow = Flow {
+            new: new.clone(),
+            number: self.state.flows.count,
+            steps: Vec::new(),
+            is_whole: false,
+            is_cancelled: false,
+            end: None,
+            expires: Some(entry.time + ARRIVES_WITHIN),
+            changed: entry.index,
+            brief: None,
+            workspaces: BTreeMap::new(),
+            archives_until: None,
+        };
+        self.index.flows.add(&flow);
+        self.state.flows.all.insert(new.id, Arc::new(flow));
+        self.make_room_for_flows();
+        Ok(Reply::Submitted(vec![new.id]))
+    }
+
+    fn is_next_slot(&self, workflow: &ServiceName, slot: Slot) -> Result<(), CommandError> {
+        let last = self.state.flows.slots.get(workflow).copied().filter(|last| *last >= slot);
+        last.map_or(Ok(()), |last| Err(CommandError::Cursor(last)))
+    }
+
+    /// Returns an open scheduled run of the workflow.
+    fn open_slot(&self, workflow: &ServiceName) -> Option<RunId> {
+        let mut open = self.index.flows.open.iter().filter_map(|(_, id)| self.flow(id));
+        let is_it = |flow: &&Flow| flow.is_whole && flow.new.slot.is_some() && flow.new.workflow == *workflow;
+        open.find(is_it).map(|flow| flow.new.id)
+    }
+
+    /// Decides the slot of a run whose last steps are arriving. This cannot happen earlier: the sending node may be
+    /// lost partway, and another node then starts the same slot. If the run is skipped, removes it and returns the open
+    /// run that caused the skip.
+    fn take_slot(&mut self, entry: Entry, id: &RunId) -> Result<Option<RunId>, CommandError> {
+        let Some((workflow, slot, overlap)) =
+            self.flow(id).and_then(|flow| Some((flow.new.workflow.clone(), flow.new.slot?, flow.new.overlap)))
+        else {
+            return Ok(None);
+        };
+        if let Err(error) = self.is_next_slot(&workflow, slot) {
+            self.remove_flow(id);
+            return Err(error);
+        }
+        self.state.flows.slots.insert(workflow.clone(), slot);
+        match (self.open_slot(&workflow), overlap) {
+            (Some(open), Overlap::Skip) => {
+                self.remove_flow(id);
+                return Ok(Some(open));
+            }
+            (Some(open), Overlap::Replace) => drop(self.cancel_flow(entry, &open)),
+            (_, Overlap::Allow) | (None, _) => {}
+        }
+        Ok(None)
+    }
+
+    /// Adds steps to an incomplete run. Steps that the run already has are skipped, so a repeated command counts once.
+    pub(super) fn add_steps(
+        &mut self,
+        entry: Entry,
+        id: &RunId,
+        from: u32,
+        steps: &[FlowStep],
+        is_last: bool,
+    ) -> Result<Reply, CommandError> {
+        let flow = self.flow(id).ok_or(CommandError::NoTask)?;
+        let (from, count) = (from as usize, flow.steps.len());
+        if flow.is_whole {
+            return Ok(Reply::Done);
+        }
+        let known = count.checked_sub(from).ok_or(CommandError::Malformed)?;
+        let all = from + steps.len();
+        let is_sound = |step: &FlowStep| {
+            (step.task.is_some() || step.question.is_some() || step.end.is_some())
+                && step.run.is_none()
+                && step.begun.is_none()
+        };
+        if all > STEPS_MAX || !steps.iter().all(is_sound) {
+            return Err(CommandError::Malformed);
+        }
+        if is_last && let Some(open) = self.take_slot(entry, id)? {
+            return Ok(Reply::Skipped(open));
+        }
+        self.change_flow(entry, id, |flow| {
+            flow.steps.extend(steps.iter().skip(known).cloned());
+            flow.is_whole = is_last;
+            if is_last {
+                flow.expires = None;
+            }
+        });
+        self.make_room_for_flows();
+        Ok(Reply::Done)
+    }
+
+    /// Applies the leader's decisions. They may be based on stale state, so those that do not apply any more are
+    /// skipped.
+    pub(super) fn advance(&mut self, entry: Entry, moves: &[FlowMoves]) -> Reply {
+        for FlowMoves { flow: id, starts, skips, end } in moves {
+            let Some(flow) = self.flow(id).filter(|flow| flow.is_whole && flow.end.is_none()) else { continue };
+            let is_waiting = |number: &&u32| flow.steps.get(**number as usize).is_some_and(FlowStep::waits);
+            // The run may have been cancelled since.
+            let may_begin = |number: &&u32| {
+                !flow.is_cancelled || flow.steps[**number as usize].link.is_always || bug!(StepsOutliveCancel)
+            };
+            let starts: Vec<u32> = starts.iter().filter(is_waiting).filter(may_begin).copied().collect();
+            let skips: Vec<u32> = skips.iter().filter(is_waiting).copied().collect();
+            let (starts, overtaken): (Vec<u32>, Vec<u32>) =
+                starts.into_iter().partition(|number| self.may_apply(flow, &flow.steps[*number as usize]));
+            let tasks = starts.iter().filter_map(|number| flow.steps[*number as usize].task.as_deref().cloned());
+            let tasks: Vec<_> = tasks.collect();
+            let applies = starts.iter().any(|number| flow.steps[*number as usize].applies.is_some());
+            let applies = applies.then(|| flow.new.workflow.clone());
+            let mut asked = Vec::new();
+            // If there is no space for the jobs, the leader retries.
+            if !tasks.is_empty() && self.submit(entry, &tasks).is_err() {
+                continue;
+            }
+            if let Some(workflow) = applies {
+                self.state.flows.applied.insert(workflow, (entry.index, *id));
+            }
+            let pins: Vec<(RunId, Pin)> =
+                starts.iter().filter_map(|number| flow_pin(self.flow(id)?, *number)).collect();
+            pins.into_iter().for_each(|(task, pin)| self.pin_task(entry, &task, pin));
+            self.change_flow(entry, id, |flow| {
+                for number in starts {
+                    let step = &mut flow.steps[number as usize];
+                    step.run = step.task.take().map(|task| task.id);
+                    step.begun = Some(entry.wall);
+                    if step.question.is_some() {
+                        asked.push(step.question.clone());
+                    }
+                }
+                for number in overtaken {
+                    let step = &mut flow.steps[number as usize];
+                    let error = Some(
+                        "another plan was applied after this one was made: use `narun workflow run` to plan again"
+                            .to_owned(),
+                    );
+                    (step.task, step.end) =
+                        (None, Some(StepEnd { error, ..StepEnd::new(Outcome::Failed, entry.wall) }));
+                }
+                for number in skips {
+                    let step = &mut flow.steps[number as usize];
+                    (step.task, step.end) = (None, Some(StepEnd::new(Outcome::Skipped, entry.wall)));
+                }
+                if let Some(outcome) = end.filter(|_| flow.steps.iter().all(|step| step.end.is_some())) {
+                    flow.end = Some(FlowEnd { outcome, at: entry.wall });
+                    flow.expires = Some(entry.time + KEPT);
+                    let has_archives = flow.archives().next().is_some();
+                    flow.archives_until = has_archives.then(|| entry.time + ARCHIVES_KEPT);
+                }
+            });
+            self.tell_flow(entry, id, !asked.is_empty());
+        }
+        self.make_room_for_flows();
+        Reply::Done
+    }
+
+    /// Whether the plan that a step applies is still valid: no other run has applied a plan since it was made.
+    fn may_apply(&self, flow: &Flow, step: &FlowStep) -> bool {
+        let plan = step.applies.and_then(|plan| flow.steps.get(plan as usize)?.end.as_ref());
+        let last = self.state.flows.applied.get(&flow.new.workflow);
+        plan.zip(last).is_none_or(|(plan, (at, by))| *by == flow.new.id || *at < plan.index)
+    }
+
+    /// Emits an event if the run is waiting for approval or has finished.
+    fn tell_flow(&mut self, entry: Entry, id: &RunId, asks: bool) {
+        let Some(flow) = self.flow(id).filter(|flow| asks || flow.end.is_some()) else { return };
+        let (workflow, state) = (flow.new.workflow.clone(), flow.brief().state);
+        self.news.tell(entry, Happened::Flow { run: *id, workflow, state });
+    }
+
+    /// Records a user's decision on an approval step.
+    pub(super) fn rule(&mut self, entry: Entry, ruling: &Ruling) -> Result<Reply, CommandError> {
+        let flow = self.flow(&ruling.flow).ok_or(CommandError::NoTask)?;
+        let step = flow.steps.get(ruling.step as usize).ok_or(CommandError::NoTask)?;
+        if step.question.is_none() || step.begun.is_none() || step.end.is_some() {
+            return Err(CommandError::PassedOver);
+        }
+        self.change_flow(entry, &ruling.flow, |flow| {
+            let outcome = if ruling.is_approved { Outcome::Succeeded } else { Outcome::Rejected };
+            let end = StepEnd { by: Some(ruling.by.clone()), ..StepEnd::new(outcome, ruling.at) };
+            flow.steps[ruling.step as usize].end = Some(end);
+        });
+        Ok(Reply::Done)
+    }
+
+    /// Cancels a run. Running steps are stopped, including those marked to run always. Such steps that have not started
+    /// yet still start.
+    pub(super) fn cancel_flow(&mut self, entry: Entry, id: &RunId) -> Result<Reply, CommandError> {
+        let flow = self.flow(id).ok_or(CommandError::NoTask)?;
+        if flow.end.is_some() {
+            return Ok(Reply::Done);
+        }
+        let open = flow.steps.iter().filter(|step| step.end.is_none()).filter_map(|step| step.run);
+        let open: Vec<RunId> = open.collect();
+        self.change_flow(entry, id, |flow| {
+            flow.is_cancelled = true;
+            // Cancel pending approvals.
+            let asks = |step: &&mut FlowStep| step.question.is_some() && step.begun.is_some() && step.end.is_none();
+            for step in flow.steps.iter_mut().filter(asks) {
+                step.end = Some(StepEnd::new(Outcome::Cancelled, entry.wall));
+            }
+        });
+        for task in open {
+            // Cannot fail: an open step has an open job.
+            let _ = self.cancel(entry, &task);
+        }
+        Ok(Reply::Done)
+    }
+
+    pub(super) fn discard_flow(&mut self, id: &RunId) -> Result<Reply, CommandError> {
+        if self.flow(id).ok_or(CommandError::NoTask)?.end.is_none() {
+            return Err(CommandError::NotEnded);
+        }
+        self.remove_flow(id);
+        Ok(Reply::Done)
+    }
+
+    /// Called when a job finishes. Ends the job's workflow step, if it has one.
+    pub(super) fn step_has_ended(&mut self, entry: Entry, id: &RunId) {
+        let Some((of, end)) = self.task(id).and_then(|task| Some((task.new.step?, end_of_step(task)?))) else { return };
+        let is_its = |flow: &Flow| {
+            let step = flow.steps.get(of.step as usize);
+            step.is_some_and(|step| step.run == Some(*id) && step.end.is_none())
+        };
+        if !self.flow(&of.flow).is_some_and(is_its) || bug!(StepEndForgotten) {
+            return;
+        }
+        self.make_room_for_archives();
+        let has_room = self.index.flows.archives.len() < ARCHIVES_MAX;
+        let end = if has_room || end.report.archive.is_none() { end } else { without_archive(end) };
+        self.end_step(entry, &of.flow, of.step, end);
+    }
+
+    /// Removes expired runs and archives.
+    pub(super) fn settle_flows(&mut self, entry: Entry) {
+        while let Some((due, id)) = self.index.flows.expiring.first().copied()
+            && due <= entry.time
+        {
+            match self.flow(&id).and_then(|flow| flow.expires).is_none_or(|expires| expires <= entry.time) {
+                true => self.remove_flow(&id),
+                false => self.drop_archives(&id),
+            }
+        }
+    }
+
+    /// Evicts the archives of finished runs, which only a retry needs, to make space for new ones.
+    fn make_room_for_archives(&mut self) {
+        while self.index.flows.archives.len() >= ARCHIVES_MAX
+            && let Some((_, id)) = self.index.flows.archived.first().copied()
+        {
+            self.drop_archives(&id);
+        }
+    }
+
+    fn drop_archives(&mut self, id: &RunId) {
+        let Some(flow) = self.state.flows.all.get_mut(id).map(Arc::make_mut) else { return };
+        let (index, before) = (&mut self.index.flows, flow.archives().collect::<Vec<_>>());
+        index.leave(flow);
+        flow.archives_until = None;
+        flow.steps.iter_mut().filter_map(|step| step.end.as_mut()).for_each(|end| end.report.archive = None);
+        index.enter(flow);
+        index.keep_archives(self.state.applied, &before, &[]);
+    }
+
+    /// Records that a step starts on `node`. If the step has a workspace, the workspace is bound to that node.
+    pub(super) fn note_workspace(&mut self, entry: Entry, task: &RunId, node: NodeKey) {
+        let Some(of) = self.task(task).and_then(|task| task.new.step) else { return };
+        let Some(flow) = self.flow(&of.flow) else { return };
+        let workspace = flow.steps.get(of.step as usize).map_or("", |step| &step.link.workspace);
+        if workspace.is_empty() || flow.workspaces.get(workspace) == Some(&node) {
+            return;
+        }
+        let workspace = workspace.to_owned();
+        self.change_flow(entry, &of.flow, |flow| {
+            flow.workspaces.insert(workspace, node);
+        });
+    }
+
+    /// Whether any run in this ID range is unfinished.
+    pub(super) fn is_flow_open(&self, ids: RangeInclusive<RunId>) -> bool {
+        self.state.flows.all.range(ids).any(|(_, flow)| flow.end.is_none())
+    }
+
+    fn make_room_for_flows(&mut self) {
+        while self.index.flows.len > ALL_LEN_MAX
+            && let Some((_, id)) = self.index.flows.ended.first().copied()
+        {
+            self.remove_flow(&id);
+        }
+    }
+
+    fn remove_flow(&mut self, id: &RunId) {
+        let Some(flow) = self.state.flows.all.remove(id) else { return };
+        let index = &mut self.index.flows;
+        index.leave(&flow);
+        index.put_sums(id, None);
+        index.keep_archives(self.state.applied, &flow.archives().collect::<Vec<_>>(), &[]);
+        index.requests.remove(&flow.new.request);
+        index.numbers.remove(&flow.number);
+        if let Some(numbers) = index.of_workflows.get_mut(&flow.new.workflow) {
+            numbers.remove(&flow.number);
+            if numbers.is_empty() {
+                index.of_workflows.remove(&flow.new.workflow);
+            }
+        }
+        index.changed = self.state.applied;
+    }
+
+    /// All changes to a run go through here, which keeps the index up to date.
+    fn change_flow(&mut self, entry: Entry, id: &RunId, change: impl FnOnce(&mut Flow)) {
+        let Some(flow) = self.state.flows.all.get_mut(id).map(Arc::make_mut) else { return };
+        let (index, before) = (&mut self.index.flows, flow.archives().collect::<Vec<_>>());
+        index.leave(flow);
+        change(flow);
+        flow.changed = entry.index;
+        index.enter(flow);
+        index.weigh(flow);
+        index.keep_archives(entry.index, &before, &flow.archives().collect::<Vec<_>>());
+    }
+
+    /// Ends a step and updates the index incrementally, because this happens once for every step.
+    fn end_step(&mut self, entry: Entry, id: &RunId, number: u32, end: StepEnd) {
+        let Some(flow) = self.state.flows.all.get_mut(id).map(Arc::make_mut) else { return };
+        let index = &mut self.index.flows;
+        let sums = index.sums.get(id).copied().unwrap_or_default();
+        index.leave(flow);
+        let step = &mut flow.steps[number as usize];
+        let before = Sums::of_step(step);
+        step.end = Some(StepEnd { index: entry.index, ..bounded(end, sums.outputs) });
+        let after = Sums::of_step(step);
+        let archive: Vec<Archive> = step.end.iter().filter_map(|end| end.report.archive).collect();
+        flow.changed = entry.index;
+        index.enter(flow);
+        let (all, outputs) = (sums.all - before.all + after.all, sums.outputs + after.outputs);
+        index.put_sums(id, Some(Sums { all, outputs }));
+        index.keep_archives(entry.index, &[], &archive);
+    }
+
+    fn flow(&self, id: &RunId) -> Option<&Flow> {
+        self.state.flows.all.get(id).map(|flow| &**flow)
+    }
+
+    /// The open runs that changed after log index `since`, each with its next moves.
+    pub fn next_moves(&self, since: u64) -> impl Iterator<Item = (u64, FlowMoves)> {
+        let changed = self.index.flows.open.range((Excluded((since, RunId([u8::MAX; 16]))), Unbounded));
+        changed.filter_map(|(at, id)| Some((*at, self.flow(id)?.moves()?)))
+    }
+
+    /// The log index of the last change to the given run, or to any run.
+    pub fn last_change_of_flow(&self, id: Option<&RunId>) -> u64 {
+        match id {
+            // Removal counts as a change.
+            Some(id) => self.flow(id).map_or(self.state.applied, |flow| flow.changed),
+            None => self.index.flows.changed,
+        }
+    }
+
+    /// The workflow data for a job that is a step and has not started yet.
+    pub(super) fn told_to(&self, task: &Task) -> Option<Told> {
+        let of = task.new.step.filter(|_| !task.run.is_started && task.run.end.is_none())?;
+        let flow = self.flow(&of.flow)?;
+        let step = flow.steps.get(of.step as usize)?;
+        let archive_of = |from: &u32| {
+            let from = flow.steps.get(*from as usize)?;
+            Some((title(&from.name, &from.link.matrix), from.end.as_ref()?.report.archive?))
+        };
+        let archives = step.takes.iter().filter_map(archive_of).collect();
+        let planned = step.applies.and_then(|plan| flow.steps.get(plan as usize));
+        let plan = planned.and_then(|step| step.end.as_ref()?.report.plan.as_ref());
+        let plan = plan.map(|plan| (plan.name.clone(), plan.sealed.clone()));
+        let context = serde_json::to_string(&flow.context(of.step)).ok()?;
+        Some(Told { context, plan, archives, workspace: step.link.workspace.clone() })
+    }
+
+    /// Lists workflow runs, newest first.
+    pub fn flows(&self, query: &FlowQuery) -> FlowPage {
+        let limit = usize::try_from(query.limit.clamp(1, PAGE_MAX)).unwrap_or(usize::MAX);
+        let mut page = FlowPage { changed: self.index.flows.changed, ..FlowPage::default() };
+        if query.with_slots {
+            page.slots.clone_from(&self.state.flows.slots);
+        }
+        let index = &self.index.flows;
+        let found = |number: &u64| self.flow(index.numbers.get(number)?);
+        if query.is_newest {
+            let newest = index.of_workflows.values().filter_map(|numbers| found(numbers.last()?));
+            page.flows = newest.map(|flow| self.told(flow, false)).collect();
+            // The inputs of all runs would not fit in one message.
+            page.flows.iter_mut().for_each(|flow| flow.new.inputs.clear());
+            return page;
+        }
+        let upto = (Unbounded, Excluded(query.before.unwrap_or(u64::MAX)));
+        let none = BTreeSet::new();
+        let numbers: Box<dyn Iterator<Item = &u64>> = match &query.workflow {
+            Some(workflow) => Box::new(index.of_workflows.get(workflow).unwrap_or(&none).range(upto).rev()),
+            None => Box::new(index.numbers.range(upto).rev().map(|(number, _)| number)),
+        };
+        for number in numbers {
+            let Some(flow) = found(number).filter(|flow| query.wants(flow)) else { continue };
+            if page.flows.len() == limit {
+                page.next = Some(number + 1);
+                break;
+            }
+            page.flows.push(self.told(flow, query.id.is_some()));
+        }
+        page
+    }
+
+    /// Copies a run for a response. If `is_whole`, adds the node of each running step; otherwise omits steps and texts.
+    fn told(&self, flow: &Flow, is_whole: bool) -> Flow {
+        if !is_whole {
+            let new = NewFlow { text: String::new(), ..flow.new.clone() };
+            let Flow { number, is_whole, is_cancelled, end, expires, changed, .. } = *flow;
+            let (steps, brief) = (Vec::new(), Some(flow.brief()));
+            let (workspaces, archives_until) = (BTreeMap::new(), None);
+            return Flow {
+                new,
+                number,
+                steps,
+                is_whole,
+                is_cancelled,
+                end,
+                expires,
+                changed,
+                brief,
+                workspaces,
+                archives_until,
+            };
+        }
+        let mut flow = flow.clone();
+        for step in &mut flow.steps {
+            if let Some(task) = step.run.filter(|_| step.end.is_none()).and_then(|run| self.task(&run)) {
+                (step.node, step.started) = (task.run.node, task.run.started);
+            }
+            step.task = None;
+        }
+        flow
+    }
+}
+
+impl FlowQuery {
+    fn wants(&self, flow: &Flow) -> bool {
+        let Self { id, workflow, states, before: _, limit: _, with_slots: _, is_newest: _ } = self;
+        id.as_ref().is_none_or(|digits| flow.new.id.to_string().starts_with(digits))
+            && workflow.as_ref().is_none_or(|name| *name == flow.new.workflow)
+            && (states.is_empty() || states.contains(&flow.brief().state))
+    }
+}
+
+impl FlowStep {
+    fn waits(&self) -> bool {
+        self.begun.is_none() && self.end.is_none()
+    }
+}
+
+impl Flow {
+    /// The next moves, or `None` if there is nothing to do.
+    fn moves(&self) -> Option<FlowMoves> {
+        if !self.is_whole || self.end.is_some() {
+            return None;
+        }
+        let links: Vec<&Link> = self.steps.iter().map(|step| &step.link).collect();
+        let now = |step: &FlowStep| match &step.end {
+            Some(end) => Now::Over(end.outcome),
+            None if step.begun.is_some() && bug!(StepBegunEarly) => Now::Over(Outcome::Succeeded),
+            None if step.begun.is_some() => Now::Open,
+            None => Now::Waiting,
+        };
+        let now: Vec<Now> = self.steps.iter().map(now).collect();
+        let is_cancelled = self.is_cancelled && !bug!(StepsOutliveCancel);
+        let Moves { starts, skips, end } = next(&links, &now, is_cancelled, &|step| self.context(step));
+        let is_nothing = starts.is_empty() && skips.is_empty() && end.is_none();
+        (!is_nothing).then_some(FlowMoves { flow: self.new.id, starts, skips, end })
+    }
+
+    /// The context that is visible to a step.
+    fn context(&self, number: u32) -> Context {
+        let links: Vec<&Link> = self.steps.iter().map(|step| &step.link).collect();
+        let before = steps_before(&links, number);
+        let whole = |prefix: &str| {
+            let mut steps: BTreeMap<String, Seen> = BTreeMap::new();
+            let mut commits = BTreeMap::new();
+            for step in before.iter().map(|before| &self.steps[*before as usize]) {
+                for (key, commit) in step.end.iter().flat_map(|end| &end.report.commits) {
+                    commits.entry(key.clone()).or_insert_with(|| commit.clone());
+                }
+                if let (Some(end), Some(name)) = (&step.end, name_in(&step.name, prefix)) {
+                    steps.entry(name.to_owned()).or_default().add(end.outcome, &end.report.outputs);
+                }
+            }
+            Context { run: self.new.id.to_string(), inputs: self.new.inputs.clone(), steps, commits, is_off: false }
+        };
+        let scope = self.steps.get(number as usize).map_or(0, |step| step.scope);
+        seen_from(&self.new.scopes, scope, &whole)
+    }
+}
+
+/// The job of a starting step and the node that has its workspace, if any.
+fn flow_pin(flow: &Flow, number: u32) -> Option<(RunId, Pin)> {
+    let step = flow.steps.get(number as usize)?;
+    let node = *flow.workspaces.get(&step.link.workspace).filter(|_| !bug!(StepLeavesWorkspace))?;
+    Some((step.task.as_ref()?.id, Pin { node, is_loose: step.link.is_always }))
+}
+
+/// Turns the end of a step into a failure because there is no space for its archive.
+fn without_archive(end: StepEnd) -> StepEnd {
+    let error = Some(format!("too many archives: the limit is {ARCHIVES_MAX} across all runs"));
+    StepEnd { outcome: Outcome::Failed, error, report: Report { archive: None, ..end.report }, ..end }
+}
+
+/// The result of a step whose job has finished.
+fn end_of_step(task: &Task) -> Option<StepEnd> {
+    let end = task.run.end.as_ref()?;
+    let report = task.report.clone().unwrap_or_default();
+    let outcome = match end.status {
+        RunStatus::Success => Outcome::Succeeded,
+        RunStatus::Timeout => Outcome::TimedOut,
+        RunStatus::Cancelled | RunStatus::Replaced | RunStatus::Aborted => Outcome::Cancelled,
+        RunStatus::Lost | RunStatus::Dead => Outcome::Lost,
+        RunStatus::Failure | RunStatus::FailureToStart => Outcome::Failed,
+    };
+    Some(StepEnd {
+        started: task.run.started,
+        node: task.run.node,
+        code: end.code,
+        error: end.error.clone().or_else(|| report.error.clone()),
+        report,
+        ..StepEnd::new(outcome, end.at)
+    })
+}
+
+/// Drops the step's outputs and fails the step if they exceed the run's limit.
+fn bounded(end: StepEnd, before: usize) -> StepEnd {
+    let len = before + texts_len(&end.report.outputs);
+    if len <= OUTPUTS_LEN_MAX {
+        return end;
+    }
+    let error = format!("the outputs of all steps take {len} bytes: the limit is {OUTPUTS_LEN_MAX}");
+    let outcome = if end.outcome == Outcome::Succeeded { Outcome::Failed } else { end.outcome };
+    let report = Report { outputs: BTreeMap::new(), ..end.report };
+    StepEnd { outcome, error: Some(error), report, ..end }
+}

@@ -1,0 +1,121 @@
+//! Checks the workflow runs: each finishes, its steps run in order, and their records match the outcomes of their jobs.
+
+use std::collections::BTreeMap;
+
+use narun_core::ids::RunId;
+use narun_spec::workflow::graph::Outcome;
+
+use super::Evidence;
+use super::starts::is_host_troubled;
+use crate::job::{TaskQuery, TaskState};
+use crate::machine::Machine;
+use crate::sim::history::{Cause, Moment, Start};
+use crate::sim::workflow_runs::Begun;
+use crate::workflow_run::{Flow, FlowQuery};
+
+/// How long after a cancellation a node may still start a job that it was assigned earlier. A node that was paused or
+/// cut off may do so later.
+const STOPS_WITHIN: Moment = 4_000;
+
+pub(super) fn check(evidence: &Evidence<'_>, machine: &Machine, violations: &mut Vec<String>) {
+    let mut starts: BTreeMap<RunId, Vec<&Start>> = BTreeMap::new();
+    for start in &evidence.history.starts {
+        starts.entry(start.run.id).or_default().push(start);
+    }
+    for begun in evidence.history.flows.iter().filter(|flow| flow.is_whole) {
+        let query = FlowQuery { id: Some(begun.id.to_string()), limit: 1, ..FlowQuery::default() };
+        match machine.flows(&query).flows.first() {
+            Some(flow) => check_flow(evidence, machine, flow, begun, &starts, violations),
+            None => violations.push(format!("flow {} was begun, and is forgotten", begun.id)),
+        }
+    }
+}
+
+/// Steps that share a workspace run one after another, on the workspace's node.
+fn check_workspaces(flow: &Flow, begun: &Begun, starts: &BTreeMap<RunId, Vec<&Start>>, violations: &mut Vec<String>) {
+    let shares = |number: &usize| !flow.steps[*number].link.workspace.is_empty();
+    let outcome = |number: usize| flow.steps[number].end.as_ref().map(|end| end.outcome);
+    let sharing: Vec<usize> = (0..flow.steps.len()).filter(shares).collect();
+    // A lost step may keep running unobserved, and cleanup steps then start elsewhere.
+    if sharing.iter().any(|number| outcome(*number) == Some(Outcome::Lost)) {
+        return;
+    }
+    let started = |number: &usize| {
+        let task = begun.steps[*number].task.as_ref().expect("every step is a task").id;
+        starts.get(&task).into_iter().flatten().map(|start| (*number, *start)).collect::<Vec<_>>()
+    };
+    let mut all: Vec<(usize, &Start)> = sharing.iter().flat_map(started).collect();
+    all.sort_by_key(|(_, start)| start.at);
+    for pair in all.windows(2) {
+        let [(before, first), (after, second)] = pair else { continue };
+        if before == after || first.end.is_none_or(|end| end.cause != Cause::Itself) {
+            continue;
+        }
+        if first.end.is_some_and(|end| end.at > second.at) {
+            violations
+                .push(format!("flow {}: the steps {before} and {after} were in their workspace at once", begun.id));
+        }
+        let is_cleaning = flow.steps[*after].link.is_always;
+        if first.host != second.host && !is_cleaning {
+            violations.push(format!("flow {}: step {after} was not in the workspace of step {before}", begun.id));
+        }
+    }
+}
+
+fn check_flow(
+    evidence: &Evidence<'_>,
+    machine: &Machine,
+    flow: &Flow,
+    begun: &Begun,
+    starts: &BTreeMap<RunId, Vec<&Start>>,
+    violations: &mut Vec<String>,
+) {
+    let id = begun.id;
+    if flow.end.is_none() {
+        let steps: Vec<_> = flow.steps.iter().map(|step| (&step.run, &step.end)).collect();
+        violations.push(format!("flow {id} has no end: {steps:?}"));
+    }
+    check_workspaces(flow, begun, starts, violations);
+    for (number, step) in flow.steps.iter().enumerate() {
+        let planned = begun.steps[number].task.as_ref().expect("every step is a task");
+        let of_step = starts.get(&planned.id).map_or(&[][..], Vec::as_slice);
+        let cancelled = begun.cancelled.filter(|_| !step.link.is_always);
+        let is_late = |start: &&&Start| {
+            cancelled.is_some_and(|at| {
+                start.at > at + STOPS_WITHIN && !is_host_troubled(evidence.history, start.host, at, start.at)
+            })
+        };
+        if let Some(start) = of_step.iter().find(is_late) {
+            violations.push(format!("flow {id} was cancelled, and step {number} was started at {}", start.at));
+        }
+        let Some(end) = &step.end else { continue };
+        if (end.outcome == Outcome::Skipped) != step.run.is_none() || (step.run.is_none() && !of_step.is_empty()) {
+            violations.push(format!("flow {id}: step {number} is {:?}, and was started {of_step:?}", end.outcome));
+        }
+        // Jobs that finished long ago may have been removed.
+        let query = TaskQuery { id: step.run.map(|run| run.to_string()), limit: 1, ..TaskQuery::default() };
+        let task = machine.tasks(&query).tasks.into_iter().next().filter(|_| step.run.is_some());
+        let is_same = |state: TaskState| match end.outcome {
+            Outcome::Succeeded => state == TaskState::Succeeded,
+            Outcome::Failed => state == TaskState::Failed,
+            Outcome::TimedOut => state == TaskState::TimedOut,
+            Outcome::Cancelled => state == TaskState::Cancelled,
+            Outcome::Lost => matches!(state, TaskState::Lost | TaskState::Dead),
+            Outcome::Skipped | Outcome::Rejected => false,
+        };
+        if let Some(task) = task.filter(|task| !is_same(task.state())) {
+            violations.push(format!("flow {id}: step {number} is {:?}, and its task {:?}", end.outcome, task.state()));
+        }
+        for need in &step.link.needs {
+            let needed = begun.steps[*need as usize].task.as_ref().expect("every step is a task").id;
+            let before = starts.get(&needed).and_then(|starts| starts.last());
+            let is_over = |before: &Start| before.end.is_some_and(|end| of_step.iter().all(|one| one.at >= end.at));
+            // A lost step may keep running unobserved.
+            let was_seen = flow.steps[*need as usize].end.as_ref().is_some_and(|end| end.outcome != Outcome::Lost);
+            let by_itself = before.is_some_and(|start| start.end.is_some_and(|end| end.cause == Cause::Itself));
+            if was_seen && by_itself && !before.is_some_and(|before| is_over(before)) {
+                violations.push(format!("flow {id}: step {number} was started before step {need} had ended"));
+            }
+        }
+    }
+}

@@ -1,0 +1,137 @@
+//! Users submit jobs, and cancel some.
+
+use std::time::Duration;
+
+use rand::RngExt;
+use tokio::time::sleep;
+
+use super::{Event, SimCluster};
+use crate::command::{Command, Reply};
+use crate::question::{Answer, Question};
+use crate::raft::Ledger;
+use crate::sim::history::Moment;
+use crate::sim::jobs::{Submitted, draw};
+use crate::sim::workflow_runs::{self, Begun};
+use crate::workflow_run::FlowStep;
+
+/// The interval between two submissions, in milliseconds.
+const EVERY: std::ops::Range<Moment> = 20..600;
+
+/// The interval between two workflow runs, in milliseconds.
+const FLOW_EVERY: std::ops::Range<Moment> = 200..2_500;
+
+/// How many times a user tries if no response arrives.
+const TRIES: usize = 30;
+
+impl SimCluster {
+    pub(super) async fn submit(&mut self) {
+        let after = self.random.random_range(EVERY);
+        self.note(after, Event::Submit);
+        let first = draw(&mut self.random, super::super::EPOCH);
+        // Some scripts are started twice, and submit the same request to different hosts.
+        let is_double = self.random.random_range(0..10) == 0;
+        let second = is_double.then(|| {
+            let again = draw(&mut self.random, super::super::EPOCH);
+            crate::job::NewTask { id: again.id, ..first.clone() }
+        });
+        for new in [Some(first), second].into_iter().flatten() {
+            let task = self.lock().tasks.len();
+            self.lock().tasks.push(Submitted { new: new.clone(), id: None, cancelled: None });
+            let history = self.history.clone();
+            self.ask_until(Command::Submit { tasks: vec![new] }, move |reply, _| {
+                if let Reply::Submitted(ids) = reply {
+                    history.lock().unwrap_or_else(std::sync::PoisonError::into_inner).tasks[task].id =
+                        ids.first().copied();
+                }
+            });
+            if self.random.random_range(0..8) == 0 {
+                let after = self.random.random_range(5..4_000);
+                self.note(after, Event::Cancel { task });
+            }
+        }
+    }
+
+    pub(super) fn cancel(&mut self, task: usize) {
+        let Some(id) = self.lock().tasks[task].id else { return };
+        let history = self.history.clone();
+        self.ask_until(Command::Cancel { task: id }, move |reply, at| {
+            if matches!(reply, Reply::Done) {
+                history.lock().unwrap_or_else(std::sync::PoisonError::into_inner).tasks[task].cancelled = Some(at);
+            }
+        });
+    }
+
+    /// Starts a workflow run as a node does for a user: first the run, then its steps in two parts.
+    pub(super) fn begin_flow(&mut self) {
+        let after = self.random.random_range(FLOW_EVERY);
+        self.note(after, Event::Begin);
+        let (new, steps) = workflow_runs::draw(&mut self.random, super::super::EPOCH);
+        if self.random.random_range(0..6) == 0 {
+            let after = self.random.random_range(5..6_000);
+            let flow = self.lock().flows.len();
+            self.note(after, Event::CancelFlow { flow });
+        }
+        let flow = new.id;
+        let place = self.lock().flows.len();
+        self.lock().flows.push(Begun { id: flow, steps: steps.clone(), is_whole: false, cancelled: None });
+        let (first, rest) = steps.split_at(steps.len() / 2);
+        let add = |from: usize, steps: &[FlowStep], is_last| {
+            let from = u32::try_from(from).expect("a small number");
+            Command::AddSteps { flow, from, steps: steps.to_vec(), is_last }
+        };
+        let commands = [Command::BeginFlow(Box::new(new)), add(0, first, false), add(first.len(), rest, true)];
+        let mut ledgers: Vec<Ledger> = self.fabric.ledgers();
+        if ledgers.is_empty() {
+            return;
+        }
+        let first = self.random.random_range(0..ledgers.len());
+        ledgers.rotate_left(first);
+        let history = self.history.clone();
+        tokio::spawn(async move {
+            for command in commands {
+                // A command with an unknown outcome is sent again.
+                let reply = given(&ledgers, command).await;
+                if !matches!(reply, Some(Reply::Done | Reply::Submitted(_))) {
+                    return;
+                }
+            }
+            history.lock().unwrap_or_else(std::sync::PoisonError::into_inner).flows[place].is_whole = true;
+        });
+    }
+
+    pub(super) fn cancel_flow(&mut self, flow: usize) {
+        let id = self.lock().flows[flow].id;
+        let history = self.history.clone();
+        self.ask_until(Command::CancelFlow { flow: id }, move |reply, at| {
+            if matches!(reply, Reply::Done) {
+                history.lock().unwrap_or_else(std::sync::PoisonError::into_inner).flows[flow].cancelled = Some(at);
+            }
+        });
+    }
+
+    /// Sends a command to one host after another until its result is known, as users and their scripts do.
+    pub(super) fn ask_until(&mut self, command: Command, done: impl FnOnce(&Reply, Moment) + Send + 'static) {
+        let mut ledgers: Vec<Ledger> = self.fabric.ledgers();
+        if ledgers.is_empty() {
+            return;
+        }
+        let first = self.random.random_range(0..ledgers.len());
+        ledgers.rotate_left(first);
+        let began = self.fabric.began;
+        tokio::spawn(async move {
+            if let Some(reply) = given(&ledgers, command).await {
+                done(&reply, u64::try_from(began.elapsed().as_millis()).expect("a trial ends"));
+            }
+        });
+    }
+}
+
+async fn given(ledgers: &[Ledger], command: Command) -> Option<Reply> {
+    for ledger in ledgers.iter().cycle().take(TRIES) {
+        if let Answer::Applied { reply, .. } = ledger.ask(Question::Propose(command.clone())).await {
+            return Some(reply);
+        }
+        sleep(Duration::from_millis(200)).await;
+    }
+    None
+}

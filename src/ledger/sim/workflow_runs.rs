@@ -1,0 +1,62 @@
+//! The workflow runs of a simulation: graphs of jobs that users start and sometimes cancel.
+
+use std::collections::BTreeMap;
+
+use rand::RngExt;
+use rand::rngs::StdRng;
+
+use narun_core::ids::{RunId, ServiceName};
+use narun_core::time::Wall;
+use narun_spec::workflow::graph::Link;
+
+use super::history::Moment;
+use super::jobs;
+use crate::job::NewTask;
+use crate::run::Overlap;
+use crate::workflow_run::{FlowStep, NewFlow, StepOf};
+
+/// Maximum steps per workflow run.
+const STEPS_MAX: u32 = 8;
+
+/// A workflow run as a user knows it.
+pub(super) struct Begun {
+    pub(super) id: RunId,
+    pub(super) steps: Vec<FlowStep>,
+    /// Whether the ledger has accepted all its steps.
+    pub(super) is_whole: bool,
+    /// When the ledger accepted the cancellation.
+    pub(super) cancelled: Option<Moment>,
+}
+
+pub(super) fn draw(random: &mut StdRng, at: Wall) -> (NewFlow, Vec<FlowStep>) {
+    let id = RunId(random.random());
+    let new = NewFlow {
+        id,
+        request: id.0,
+        workflow: ServiceName::new("flow").expect("it is a name"),
+        revision: 1,
+        text: String::new(),
+        inputs: BTreeMap::new(),
+        at,
+        owner: String::new(),
+        like: None,
+        slot: None,
+        overlap: Overlap::Allow,
+        person: String::new(),
+        scopes: Vec::new(),
+        causes: Vec::new(),
+    };
+    let count = random.random_range(1..=STEPS_MAX);
+    let step = |number: u32, random: &mut StdRng| {
+        let needs = (0..number).filter(|_| random.random_range(0..3) == 0).collect();
+        // Every fourth run has a workspace, which half of its steps share.
+        let has_workspace = id.0[0].is_multiple_of(4) && number.is_multiple_of(2);
+        let workspace = if has_workspace { "workspace".to_owned() } else { String::new() };
+        let link = Link { needs, is_always: random.random_range(0..6) == 0, workspace, ..Link::default() };
+        let step = Some(StepOf { flow: id, step: number });
+        let task = Some(Box::new(NewTask { step, ..jobs::draw(random, at) }));
+        FlowStep { task, ..FlowStep::new(&format!("s{number}"), link) }
+    };
+    let steps = (0..count).map(|number| step(number, random)).collect();
+    (new, steps)
+}

@@ -1,0 +1,357 @@
+//! This node's blobs: which are stored, which must be fetched, and which can be removed. Pure.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Display;
+use std::time::Duration;
+
+use rand_chacha::ChaCha8Rng;
+
+use narun_blobs::event::BlobEvent;
+use narun_blobs::inventory::{Item, Reason};
+use narun_blobs::plan::{Sweep, Urgency};
+use narun_core::backoff::Backoff;
+use narun_core::ids::{BlobHash, NodeKey};
+use narun_core::time::Mono;
+
+use crate::effect::Effect;
+
+/// How long an unreferenced blob is kept. An upload precedes the revision that refers to it, and a service deleted by
+/// mistake is soon deployed again.
+const SWEEP_AFTER: Duration = Duration::from_secs(15 * 60);
+
+/// How long an upload is protected from the size limit and `narun image gc`, unless its deploy or job arrives sooner.
+const UPLOAD_SAFE_FOR: Duration = Duration::from_secs(10 * 60);
+
+/// The cluster's demand for one blob.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Need {
+    /// Size in bytes.
+    pub(crate) size: u64,
+    /// Whether an instance on this node runs the blob or is about to.
+    pub(crate) to_run: bool,
+    /// Members that hold the blob or received its upload.
+    pub(crate) holders: BTreeSet<NodeKey>,
+}
+
+#[derive(Debug)]
+struct Held {
+    size: u64,
+    /// The value of [`Copies::uses`] when the blob was stored or last needed by a local program.
+    last_use: u64,
+    unreferenced_since: Option<Mono>,
+    /// Set until the first reference after an upload.
+    uploaded_at: Option<Mono>,
+}
+
+#[derive(Debug)]
+struct Fetch {
+    urgency: Urgency,
+    backoff: Backoff,
+    /// The holders that the store was told to fetch from. Empty while no fetch is in progress.
+    asked: BTreeSet<NodeKey>,
+    not_before: Mono,
+    /// Holders that failed in the last attempt and have stayed reachable since. The backoff applies only to them.
+    in_vain: BTreeSet<NodeKey>,
+    error: Option<String>,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+enum Executable {
+    Asked,
+    Ready,
+    Failed { again_at: Mono, error: String },
+}
+
+/// How long to wait before retrying to create an executable, for example after a full disk or a removed directory.
+const EXECUTABLE_AGAIN: Duration = Duration::from_secs(5);
+
+/// This node's blobs.
+#[derive(Debug, Default)]
+pub(crate) struct Copies {
+    /// False until the store has reported its contents.
+    known: bool,
+    /// The time up to which deadlines have been handled.
+    looked_at: Mono,
+    held: BTreeMap<BlobHash, Held>,
+    /// Counts uses of blobs, to order them.
+    uses: u64,
+    /// The blobs that were referenced at the last settle; `None` until this node has caught up. Any other blob is new,
+    /// and a client may be waiting for its first replicas.
+    referred: Option<BTreeSet<BlobHash>>,
+    fetches: BTreeMap<BlobHash, Fetch>,
+    executables: BTreeMap<BlobHash, Executable>,
+}
+
+impl Copies {
+    /// Applies an event from the blob store.
+    pub(crate) fn apply(&mut self, now: Mono, event: BlobEvent, rng: &mut ChaCha8Rng) {
+        match event {
+            BlobEvent::Holding(blobs) => {
+                self.known = true;
+                blobs.into_iter().for_each(|(hash, size)| self.hold(hash, size, None));
+            }
+            // A fetch that was given more holders just as it finished is reported twice.
+            BlobEvent::Stored(hash, _) if self.holds(&hash) => {}
+            BlobEvent::Stored(hash, size) | BlobEvent::Uploaded(hash, size) => {
+                let is_for_user = self.fetches.remove(&hash).is_none();
+                self.hold(hash, size, is_for_user.then_some(now));
+            }
+            BlobEvent::Lost(hash) => {
+                self.held.remove(&hash);
+                self.executables.remove(&hash);
+            }
+            BlobEvent::FetchFailed(hash, error) => {
+                if let Some(fetch) = self.fetches.get_mut(&hash) {
+                    fetch.in_vain = std::mem::take(&mut fetch.asked);
+                    fetch.not_before = now + fetch.backoff.next_delay(rng);
+                    fetch.error = Some(error);
+                }
+            }
+            // The blob was swept while its executable was being created.
+            BlobEvent::Executable(hash) if self.known && !self.holds(&hash) => {}
+            BlobEvent::Executable(hash) => {
+                self.executables.insert(hash, Executable::Ready);
+            }
+            BlobEvent::ArchiveStored(..) => {}
+            BlobEvent::ExecutableFailed(hash, error) => {
+                self.executables.insert(hash, Executable::Failed { again_at: now + EXECUTABLE_AGAIN, error });
+            }
+        }
+    }
+
+    fn hold(&mut self, hash: BlobHash, size: u64, uploaded_at: Option<Mono>) {
+        self.uses += 1;
+        self.held.insert(hash, Held { size, last_use: self.uses, unreferenced_since: None, uploaded_at });
+    }
+
+    /// Called when a program failed to start. Its executable is checked again, and recreated if it is missing.
+    pub(crate) fn doubt(&mut self, hash: &BlobHash) {
+        if self.executables.get(hash) == Some(&Executable::Ready) {
+            self.executables.remove(hash);
+        }
+    }
+
+    /// Whether a blob is completely stored on this node.
+    pub(crate) fn holds(&self, hash: &BlobHash) -> bool {
+        self.held.contains_key(hash)
+    }
+
+    /// All completely stored blobs, in hash order.
+    pub(crate) fn held(&self) -> impl Iterator<Item = BlobHash> {
+        self.held.keys().copied()
+    }
+
+    /// All stored blobs with the reason for keeping each, least recently used first.
+    pub(crate) fn items(&self, reason: impl Fn(&BlobHash) -> Reason) -> Vec<Item> {
+        let item = |(hash, held): (&BlobHash, &Held)| Item {
+            hash: *hash,
+            size: held.size,
+            has_executable: self.is_executable(hash),
+            reason: reason(hash),
+        };
+        let mut items: Vec<Item> = self.held.iter().map(item).collect();
+        items.sort_by_cached_key(|item| self.held[&item.hash].last_use);
+        items
+    }
+
+    /// Total size of blobs and executables, in bytes.
+    pub(crate) fn size(&self) -> u64 {
+        self.held.iter().map(|(hash, held)| held.size * (1 + u64::from(self.is_executable(hash)))).sum()
+    }
+
+    /// Whether the blob is a recent upload whose deploy or job may still arrive.
+    pub(crate) fn is_fresh_upload(&self, now: Mono, hash: &BlobHash) -> bool {
+        self.held.get(hash).and_then(|held| held.uploaded_at).is_some_and(|at| now.since(at) < UPLOAD_SAFE_FOR)
+    }
+
+    /// Whether the store has reported its contents.
+    pub(crate) fn is_known(&self) -> bool {
+        self.known
+    }
+
+    /// Whether a verified executable of the blob exists.
+    pub(crate) fn is_executable(&self, hash: &BlobHash) -> bool {
+        self.executables.get(hash) == Some(&Executable::Ready)
+    }
+
+    /// Why the executable is not ready. `what` describes the blob to users.
+    pub(crate) fn trouble(&self, hash: &BlobHash, what: &dyn Display) -> Option<String> {
+        if let Some(Executable::Failed { error, .. }) = self.executables.get(hash) {
+            return Some(error.clone());
+        }
+        let fetch = self.fetches.get(hash)?;
+        match &fetch.error {
+            Some(error) => Some(format!("cannot fetch {what}: {error}")),
+            None if fetch.asked.is_empty() => Some(format!("no reachable node holds {what}")),
+            None => None,
+        }
+    }
+
+    /// Starts the fetches and creates the executables that are due. `needs` holds all referenced blobs; `is_keeper`
+    /// selects those of which this node should hold a replica.
+    pub(crate) fn settle(
+        &mut self,
+        now: Mono,
+        needs: &BTreeMap<BlobHash, Need>,
+        is_keeper: impl Fn(&BlobHash) -> bool,
+        is_caught_up: bool,
+    ) -> Vec<Effect> {
+        if !self.known {
+            return Vec::new();
+        }
+        let (mut effects, mut wanted) = (Vec::new(), BTreeSet::new());
+        for (hash, need) in needs {
+            let is_new = self.referred.as_ref().is_some_and(|referred| !referred.contains(hash));
+            if let Some(held) = self.held.get_mut(hash) {
+                self.uses += 1;
+                held.last_use = if need.to_run { self.uses } else { held.last_use };
+                held.uploaded_at.take_if(|_| is_new);
+                effects.extend(self.settle_executable(now, hash, need));
+            } else if need.to_run || is_keeper(hash) {
+                wanted.insert(*hash);
+                let fetch = self.fetches.entry(*hash).or_insert_with(|| Fetch::new(now));
+                effects.extend(fetch.settle(now, hash, need, need.to_run || is_new));
+            }
+        }
+        self.fetches.retain(|hash, fetch| wanted.contains(hash) || fetch.is_under_way());
+        let unneeded = self.fetches.extract_if(.., |hash, _| !needs.contains_key(hash));
+        effects.extend(unneeded.map(|(hash, _)| Effect::CancelFetch(hash)));
+        effects.extend(self.next_repair(now, needs));
+        for (hash, held) in &mut self.held {
+            held.unreferenced_since = held.unreferenced_since.or(Some(now)).filter(|_| !needs.contains_key(hash));
+        }
+        self.referred = is_caught_up.then(|| needs.keys().copied().collect());
+        effects
+    }
+
+    fn settle_executable(&mut self, now: Mono, hash: &BlobHash, need: &Need) -> Option<Effect> {
+        let due = match self.executables.get(hash) {
+            None => true,
+            Some(Executable::Failed { again_at, .. }) => *again_at <= now,
+            Some(Executable::Asked | Executable::Ready) => false,
+        };
+        (need.to_run && due).then(|| {
+            self.executables.insert(*hash, Executable::Asked);
+            Effect::MakeExecutable(*hash)
+        })
+    }
+
+    /// Lost replicas are replaced one at a time, starting with the blob that has the fewest.
+    fn next_repair(&mut self, now: Mono, needs: &BTreeMap<BlobHash, Need>) -> Option<Effect> {
+        if self.fetches.values().any(|fetch| fetch.urgency == Urgency::Repair && fetch.is_under_way()) {
+            return None;
+        }
+        let waiting = self.fetches.iter_mut().filter_map(|(hash, fetch)| Some((hash, fetch, needs.get(hash)?)));
+        let due = waiting.filter(|(_, fetch, need)| fetch.is_due(now, need));
+        // A failing repair must not block the others.
+        let (hash, fetch, need) = due.min_by_key(|(_, fetch, need)| {
+            (fetch.error.as_ref().map(|_| fetch.not_before), need.holders.len(), need.size)
+        })?;
+        Some(fetch.ask(hash, need))
+    }
+
+    /// Removes the blobs that have been unreferenced for [`SWEEP_AFTER`].
+    pub(crate) fn sweep_unused(&mut self, now: Mono) -> Vec<Effect> {
+        let is_due = |held: &Held| held.unreferenced_since.is_some_and(|since| now.since(since) >= SWEEP_AFTER);
+        let due: Vec<BlobHash> = self.held.iter().filter(|(_, held)| is_due(held)).map(|(hash, _)| *hash).collect();
+        due.into_iter().map(|hash| self.sweep(hash, Sweep::Blob)).collect()
+    }
+
+    /// Removes a blob or its executable.
+    pub(crate) fn sweep(&mut self, hash: BlobHash, what: Sweep) -> Effect {
+        self.executables.remove(&hash);
+        if what == Sweep::Blob {
+            self.held.remove(&hash);
+        }
+        Effect::Sweep(hash, what)
+    }
+
+    /// Whether time alone has given [`Copies::settle`] work since the last call.
+    pub(crate) fn take_due(&mut self, now: Mono) -> bool {
+        let due = self.next_deadline(self.looked_at).is_some_and(|due| due <= now);
+        self.looked_at = now;
+        due
+    }
+
+    /// When [`Copies::settle`] next has work without any input.
+    pub(crate) fn next_deadline(&self, now: Mono) -> Option<Mono> {
+        let fetches = self.fetches.values().filter(|fetch| fetch.asked.is_empty()).map(|fetch| fetch.not_before);
+        let executables = self.executables.values().filter_map(|executable| match executable {
+            Executable::Failed { again_at, .. } => Some(*again_at),
+            Executable::Asked | Executable::Ready => None,
+        });
+        let sweeps = self.held.values().filter_map(|held| Some(held.unreferenced_since? + SWEEP_AFTER));
+        fetches.chain(executables).chain(sweeps).filter(|due| *due > now).min()
+    }
+}
+
+impl Fetch {
+    fn new(now: Mono) -> Self {
+        let (backoff, asked, in_vain) = Default::default();
+        Self { urgency: Urgency::Repair, backoff, asked, not_before: now, in_vain, error: None }
+    }
+
+    /// Starts the fetch if something is waiting for the blob, or passes changed holders or urgency to the store.
+    fn settle(&mut self, now: Mono, hash: &BlobHash, need: &Need, is_awaited: bool) -> Option<Effect> {
+        self.in_vain.retain(|node| need.holders.contains(node));
+        // Without holders, "no reachable node" is more informative than the last error.
+        self.error.take_if(|_| need.holders.is_empty());
+        let is_raised = is_awaited && std::mem::replace(&mut self.urgency, Urgency::Awaited) == Urgency::Repair;
+        let asks = match self.is_under_way() {
+            true => is_raised || self.is_due(now, need),
+            false => self.urgency == Urgency::Awaited && self.is_due(now, need),
+        };
+        asks.then(|| self.ask(hash, need))
+    }
+
+    fn is_under_way(&self) -> bool {
+        !self.asked.is_empty()
+    }
+
+    /// Whether there is a holder to ask now.
+    fn is_due(&self, now: Mono, need: &Need) -> bool {
+        let pauses = !self.is_under_way() && now < self.not_before && need.holders.is_subset(&self.in_vain);
+        !need.holders.is_subset(&self.asked) && !pauses
+    }
+
+    fn ask(&mut self, hash: &BlobHash, need: &Need) -> Effect {
+        self.asked.extend(&need.holders);
+        Effect::Fetch {
+            hash: *hash,
+            size: need.size,
+            from: need.holders.iter().copied().collect(),
+            urgency: self.urgency,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rand::SeedableRng;
+
+    use super::Urgency::{Awaited, Repair};
+    use super::*;
+
+    #[test]
+    fn repairs_go_one_at_a_time_and_hold_up_nothing_that_is_awaited() {
+        let (mut copies, mut rng, now) = (Copies::default(), ChaCha8Rng::seed_from_u64(1), Mono(0));
+        let blob = |number| BlobHash([number; 32]);
+        let need = |holders| Need { size: 1, to_run: false, holders: (0..holders).map(|n| NodeKey([n; 32])).collect() };
+        let mut fetched = |event: Option<BlobEvent>, needs: &BTreeMap<BlobHash, Need>, is_keeper| -> Vec<_> {
+            event.into_iter().for_each(|event| copies.apply(now, event, &mut rng));
+            let fetch = |effect| {
+                if let Effect::Fetch { hash, urgency, .. } = effect { Some((hash.0[0], urgency)) } else { None }
+            };
+            copies.settle(now, needs, |_| is_keeper, true).into_iter().filter_map(fetch).collect()
+        };
+        let mut needs = BTreeMap::from([(blob(1), need(2)), (blob(2), need(1)), (blob(3), need(2))]);
+        assert_eq!(fetched(Some(BlobEvent::Holding(Vec::new())), &needs, false), []);
+        assert_eq!(fetched(None, &needs, true), [(2, Repair)], "the last copy first");
+        needs.insert(blob(4), need(1));
+        assert_eq!(fetched(None, &needs, true), [(4, Awaited)], "a deploy");
+        assert_eq!(fetched(Some(BlobEvent::FetchFailed(blob(2), String::new())), &needs, true), [(1, Repair)]);
+        needs.insert(blob(1), Need { to_run: true, ..need(2) });
+        assert_eq!(fetched(None, &needs, true), [(1, Awaited), (3, Repair)]);
+        assert_eq!(fetched(None, &needs, true), []);
+    }
+}

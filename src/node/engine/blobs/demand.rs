@@ -1,0 +1,151 @@
+//! The blobs that services refer to. Tracked per service, so that one change does not rescan ten thousand services.
+//! Pure.
+
+use std::collections::BTreeMap;
+
+use narun_core::ids::{BlobHash, NodeKey, ServiceName};
+
+/// A reference to a blob from one retained revision of a service.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct Use {
+    pub(crate) hash: BlobHash,
+    /// Size in bytes.
+    pub(crate) size: u64,
+    /// The node that received the upload.
+    pub(crate) author: NodeKey,
+    /// Whether this node runs the blob or is about to.
+    pub(crate) to_run: bool,
+}
+
+/// All references to one blob.
+#[derive(Debug, Default)]
+pub(crate) struct Uses {
+    size: u64,
+    count: usize,
+    to_run: usize,
+    authors: BTreeMap<NodeKey, usize>,
+}
+
+/// The blob references of all services and jobs.
+#[derive(Debug, Default)]
+pub(crate) struct Demand {
+    /// References by service. The key `None` holds those of all jobs.
+    services: BTreeMap<Option<ServiceName>, Vec<Use>>,
+    blobs: BTreeMap<BlobHash, Uses>,
+    knows_jobs: bool,
+}
+
+impl Demand {
+    /// Replaces a service's references.
+    pub(crate) fn set(&mut self, name: &ServiceName, uses: Vec<Use>) {
+        self.replace(Some(name.clone()), uses);
+    }
+
+    /// Replaces the references of all jobs.
+    pub(crate) fn set_jobs(&mut self, uses: Vec<Use>) {
+        self.knows_jobs = true;
+        self.replace(None, uses);
+    }
+
+    /// Whether the ledger has reported the blobs that jobs refer to.
+    pub(crate) fn knows_jobs(&self) -> bool {
+        self.knows_jobs
+    }
+
+    /// The references of all jobs.
+    pub(crate) fn of_jobs(&self) -> &[Use] {
+        self.services.get(&None).map_or(&[], Vec::as_slice)
+    }
+
+    fn replace(&mut self, name: Option<ServiceName>, uses: Vec<Use>) {
+        let before = self.services.get(&name).map_or(&[][..], Vec::as_slice);
+        if before == uses {
+            return;
+        }
+        for gone in self.services.remove(&name).into_iter().flatten() {
+            self.remove(&gone);
+        }
+        for new in &uses {
+            self.blobs.entry(new.hash).or_default().add(new);
+        }
+        if !uses.is_empty() {
+            self.services.insert(name, uses);
+        }
+    }
+
+    /// All referenced blobs.
+    pub(crate) fn blobs(&self) -> impl Iterator<Item = (&BlobHash, &Uses)> {
+        self.blobs.iter()
+    }
+
+    fn remove(&mut self, gone: &Use) {
+        let Some(uses) = self.blobs.get_mut(&gone.hash) else { return };
+        uses.count -= 1;
+        uses.to_run -= usize::from(gone.to_run);
+        if let Some(count) = uses.authors.get_mut(&gone.author) {
+            *count -= 1;
+        }
+        uses.authors.retain(|_, count| *count > 0);
+        if uses.count == 0 {
+            self.blobs.remove(&gone.hash);
+        }
+    }
+}
+
+impl Uses {
+    fn add(&mut self, new: &Use) {
+        self.size = new.size;
+        self.count += 1;
+        self.to_run += usize::from(new.to_run);
+        *self.authors.entry(new.author).or_default() += 1;
+    }
+
+    /// Size in bytes.
+    pub(crate) fn size(&self) -> u64 {
+        self.size
+    }
+
+    /// Whether this node runs the blob or is about to.
+    pub(crate) fn is_to_run(&self) -> bool {
+        self.to_run > 0
+    }
+
+    /// The nodes that received the upload.
+    pub(crate) fn authors(&self) -> impl Iterator<Item = &NodeKey> {
+        self.authors.keys()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn name(text: &str) -> ServiceName {
+        ServiceName::new(text).unwrap()
+    }
+
+    fn of(blob: u8, author: u8, to_run: bool) -> Use {
+        Use { hash: BlobHash([blob; 32]), size: u64::from(blob), author: NodeKey([author; 32]), to_run }
+    }
+
+    fn shown(demand: &Demand) -> Vec<(u8, bool, Vec<u8>)> {
+        let blobs = demand.blobs();
+        blobs
+            .map(|(hash, uses)| (hash.0[0], uses.is_to_run(), uses.authors().map(|author| author.0[0]).collect()))
+            .collect()
+    }
+
+    #[test]
+    fn a_blob_is_asked_for_as_long_as_one_service_asks_for_it() {
+        let mut demand = Demand::default();
+        demand.set(&name("a"), vec![of(1, 7, true), of(2, 7, false)]);
+        demand.set(&name("b"), vec![of(1, 8, false), of(1, 7, false)]);
+        assert_eq!(shown(&demand), [(1, true, vec![7, 8]), (2, false, vec![7])]);
+        demand.set(&name("a"), vec![]);
+        assert_eq!(shown(&demand), [(1, false, vec![7, 8])]);
+        demand.set(&name("b"), vec![of(1, 7, false)]);
+        assert_eq!(shown(&demand), [(1, false, vec![7])]);
+        demand.set(&name("b"), vec![]);
+        assert_eq!((shown(&demand).len(), demand.services.len()), (0, 0));
+    }
+}

@@ -1,0 +1,6 @@
+//! Which blobs this node needs, keeps and removes. Pure.
+
+pub(crate) mod copies;
+pub(crate) mod demand;
+pub mod references;
+pub(crate) mod retention;

@@ -1,0 +1,219 @@
+//! Cluster-wide references to blobs, and how users release the blobs of old revisions. Pure.
+//!
+//! A *released* revision stays in its service's history, but retains no blobs and cannot be rolled back to.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+
+use narun_core::ids::{BlobHash, FileName, ServiceName};
+use narun_core::refusal::{Refusal, RefusalCode};
+use narun_crdt::catalog::DocKey;
+use narun_crdt::document::RevisionId;
+
+use crate::Engine;
+use crate::effect::Response;
+use crate::out::Out;
+use crate::requests::Answer;
+use crate::services::{Rev, Service};
+
+/// The first version with released revisions. Earlier versions would roll back to them.
+const RELEASES_SINCE: (u32, u32) = (0, 12);
+
+/// One reason why the cluster keeps a blob.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Reference {
+    /// A revision runs or mounts the blob.
+    Revision(ServiceName, RevisionId, Role),
+    /// The blob is the content of a shared file.
+    File(FileName),
+    /// The ledger retains a job or a workflow run that uses the blob.
+    Job,
+}
+
+/// Why a revision is retained.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Role {
+    /// The current revision.
+    Current,
+    /// Instances still run this revision, or roll back to it if their update fails.
+    Running,
+    /// For `narun service rollback`.
+    Past,
+    /// For `narun service restore`.
+    Deleted,
+}
+
+/// A blob that the cluster keeps.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Referred {
+    /// In bytes.
+    pub size: u64,
+    /// Its names as an image.
+    pub images: BTreeSet<String>,
+    /// Its names as a shared file.
+    pub files: BTreeSet<String>,
+    pub references: BTreeSet<Reference>,
+}
+
+/// Which revisions to release.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Release {
+    /// All revisions that refer to these blobs. Rejected if anything else refers to them.
+    Of(BTreeSet<BlobHash>),
+    /// For each service, all but the current version and this many before it. Revisions with the same blobs count as
+    /// one version.
+    AllBut(u32),
+}
+
+impl Reference {
+    /// The machine-readable kind of the reference.
+    pub fn word(&self) -> &'static str {
+        match self {
+            Self::Revision(.., Role::Current) => "current",
+            Self::Revision(.., Role::Running) => "running",
+            Self::Revision(.., Role::Past) => "rollback",
+            Self::Revision(.., Role::Deleted) => "restore",
+            Self::File(_) => "file",
+            Self::Job => "job",
+        }
+    }
+
+    /// What a user must do first, or `None` if the reference can be released.
+    fn remedy(&self) -> Option<String> {
+        match self {
+            Self::Revision(.., Role::Past | Role::Deleted) => None,
+            Self::Revision(name, _, Role::Current) => Some(format!(
+                "deploy another version or delete `{name}` first; `narun image gc --keep N` removes earlier ones"
+            )),
+            Self::Revision(name, _, Role::Running) => Some(format!("wait for the update: `narun why {name}`")),
+            Self::File(name) => Some(format!("`narun files delete {name}` deletes the file")),
+            Self::Job => Some("it is kept as long as the job or run is; `narun job delete` deletes a job".to_owned()),
+        }
+    }
+}
+
+impl fmt::Display for Reference {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Revision(name, RevisionId { number, .. }, role) => match role {
+                Role::Current => write!(f, "the current revision {number} of `{name}`"),
+                Role::Running => write!(f, "revision {number} of `{name}`, which is being replaced"),
+                Role::Past => write!(f, "a rollback to revision {number} of `{name}`"),
+                Role::Deleted => write!(f, "a restore of the deleted service `{name}` at revision {number}"),
+            },
+            Self::File(name) => write!(f, "the shared file `{name}`"),
+            Self::Job => f.write_str("a job or a workflow run"),
+        }
+    }
+}
+
+impl Engine {
+    /// All blobs that the cluster keeps.
+    pub(crate) fn references(&self) -> BTreeMap<BlobHash, Referred> {
+        let mut all: BTreeMap<BlobHash, Referred> = BTreeMap::new();
+        let mut add = |hash, size, image: Option<String>, file: Option<&FileName>, reference| {
+            let referred = all.entry(hash).or_default();
+            referred.size = size;
+            referred.images.extend(image);
+            referred.files.extend(file.map(FileName::to_string));
+            referred.references.insert(reference);
+        };
+        let names = self.catalog.iter().filter_map(|(key, _)| key.as_service());
+        let deleted: Vec<Rev> = names.flat_map(|name| self.restorable(&name)).collect();
+        let kept = self.services.iter().flat_map(|service| service.kept().map(|rev| (rev, self.role(service, rev))));
+        for (rev, role) in kept.chain(deleted.iter().map(|rev| (rev, Role::Deleted))) {
+            let reference = || Reference::Revision(rev.spec.name.clone(), rev.id, role);
+            for image in &rev.revision.images {
+                add(image.hash, image.size, Some(image.object_name(&rev.spec.name, &rev.spec.tag)), None, reference());
+            }
+            for file in &rev.files {
+                add(file.content.hash, file.content.size, None, Some(&file.name), reference());
+            }
+        }
+        for (name, file) in self.files.iter() {
+            add(file.content.hash, file.content.size, None, Some(name), Reference::File(name.clone()));
+        }
+        for one in self.demand.of_jobs() {
+            add(one.hash, one.size, None, None, Reference::Job);
+        }
+        all
+    }
+
+    /// Releases revisions, and returns the blobs that become unreferenced.
+    pub(crate) fn release_revisions(&mut self, which: &Release, dry_run: bool, out: &mut Out) -> Answer {
+        let references = self.references();
+        let released = match which {
+            Release::Of(blobs) => releasable(&references, blobs)?,
+            Release::AllBut(keep) => self.services.iter().flat_map(|service| self.older(service, *keep)).collect(),
+        };
+        if !released.is_empty() {
+            let known = self.all_know("releasing revisions", RELEASES_SINCE);
+            known.map_err(|refusal| refusal.hint("upgrade them first"))?;
+        }
+        let mut by_service: BTreeMap<DocKey, Vec<RevisionId>> = BTreeMap::new();
+        for reference in released.iter().filter(|_| !dry_run) {
+            if let Reference::Revision(name, id, _) = reference {
+                by_service.entry(DocKey::service(name)).or_default().push(*id);
+            }
+        }
+        for (key, revisions) in by_service {
+            let delta = self.catalog.release(&key, self.actor(), &revisions);
+            self.document_changed(&key, out);
+            self.spread_document(delta, out);
+        }
+        let freed = references.iter().filter(|(_, referred)| referred.references.is_subset(&released));
+        Ok(Response::Released { blobs: freed.map(|(hash, _)| *hash).collect(), references: released })
+    }
+
+    /// The past revisions of a service beyond its newest versions.
+    fn older(&self, service: &Service, keep: u32) -> Vec<Reference> {
+        let (mut kept, mut room): (BTreeSet<BlobHash>, _) = (service.current.blobs().collect(), keep);
+        let mut older = Vec::new();
+        for rev in service.kept() {
+            if rev.blobs().all(|hash| kept.contains(&hash)) {
+                continue;
+            }
+            if room > 0 || self.role(service, rev) != Role::Past {
+                kept.extend(rev.blobs());
+                room = room.saturating_sub(1);
+            } else {
+                older.push(Reference::Revision(service.name.clone(), rev.id, Role::Past));
+            }
+        }
+        older
+    }
+
+    fn role(&self, service: &Service, rev: &Rev) -> Role {
+        let mut instances = self.known.reports(&service.name).flat_map(|(_, report)| &report.instances);
+        let is_needed = instances.any(|one| {
+            one.launch_hash == rev.launch_hash || (!one.has_worked() && one.ran_before == Some(rev.launch_hash))
+        });
+        if rev.id == service.current.id {
+            Role::Current
+        } else if is_needed && service.wants_instances() && rev.launch_hash != service.current.launch_hash {
+            Role::Running
+        } else {
+            Role::Past
+        }
+    }
+}
+
+/// All references to these blobs, unless one of them cannot be released.
+fn releasable(all: &BTreeMap<BlobHash, Referred>, blobs: &BTreeSet<BlobHash>) -> Result<BTreeSet<Reference>, Refusal> {
+    let referred = blobs.iter().filter_map(|hash| Some((hash, all.get(hash)?)));
+    let references = referred.flat_map(|(hash, referred)| referred.references.iter().map(move |one| (hash, one)));
+    let checked = references.map(|(hash, reference)| match reference.remedy() {
+        Some(remedy) => {
+            let text = format!("`blake3:{}` is needed for {reference}; nothing was deleted", hash.short());
+            Err(Refusal::new(RefusalCode::Conflict, text).hint(remedy))
+        }
+        None => Ok(reference.clone()),
+    });
+    checked.collect()
+}
+
+/// The refusal for rolling back to a released revision.
+pub(crate) fn released(name: &ServiceName, number: u32) -> Refusal {
+    let text = format!("revision {number} of `{name}` was released by `narun image delete` or `narun image gc`");
+    Refusal::new(RefusalCode::NotFound, text).hint("deploy that version again")
+}

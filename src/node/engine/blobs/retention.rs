@@ -1,0 +1,106 @@
+//! Why this node keeps each blob, and which blobs it removes for its size limit or for `narun image gc`. Pure.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use narun_blobs::inventory::{Cleanup, Inventory, Reason};
+use narun_blobs::plan::keepers;
+use narun_core::ids::{BlobHash, NodeKey};
+use narun_core::time::Mono;
+use narun_crdt::roster::Trouble;
+
+use crate::Engine;
+use crate::effect::Response;
+use crate::out::Out;
+
+/// How often a store over its limit is rechecked. Almost any event can make a blob dispensable.
+const LOOK_EVERY: Duration = Duration::from_secs(2);
+
+/// How long a store must exceed its limit before that is reported. During an update, both binaries are briefly in use.
+const TELL_AFTER: Duration = Duration::from_secs(6);
+
+/// A store that is over its limit.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Overfull {
+    since: Mono,
+    pub(crate) look_at: Mono,
+}
+
+impl Engine {
+    /// Removes the blobs that a user asked to remove, and returns the remaining ones.
+    pub(crate) fn clean_store(&mut self, cleanup: &Cleanup, out: &mut Out) -> Response {
+        // Earlier inputs of the same batch may have changed the references.
+        self.settle_services(out);
+        let before = self.inventory();
+        for (hash, what) in before.to_clean(cleanup) {
+            out.act(self.copies.sweep(hash, what));
+            self.dirty.copies = true;
+        }
+        let inventory = self.inventory();
+        Response::Inventory { freed: before.size() - inventory.size(), inventory }
+    }
+
+    pub(crate) fn settle_store_limit(&mut self, out: &mut Out) {
+        let (now, Some(limit)) = (self.now.mono, self.config.store_max) else { return };
+        if self.copies.size() > limit && self.overfull.is_none_or(|overfull| overfull.look_at <= now) {
+            for (hash, what) in self.inventory().to_evict() {
+                out.act(self.copies.sweep(hash, what));
+            }
+            let since = self.overfull.map_or(now, |overfull| overfull.since);
+            self.overfull = Some(Overfull { since, look_at: now + LOOK_EVERY });
+        }
+        self.overfull.take_if(|_| self.copies.size() <= limit);
+    }
+
+    /// Republishes this node's facts when its store starts or stops being a problem.
+    pub(crate) fn look_at_store(&mut self) {
+        let lasts = self.overfull.is_some_and(|overfull| self.now.mono.since(overfull.since) >= TELL_AFTER);
+        self.dirty.cluster |= std::mem::replace(&mut self.reports_overfull, lasts) != lasts;
+        self.dirty.copies |= self.overfull.is_some_and(|overfull| overfull.look_at <= self.now.mono);
+    }
+
+    /// The problem that this node reports while its store exceeds the limit.
+    pub(crate) fn store_trouble(&self) -> Option<Trouble> {
+        self.reports_overfull.then(|| Trouble {
+            message: "its store is over `--store-limit`: all remaining blobs are in use or referenced".to_owned(),
+            hint: "`narun image list --all` shows why; `narun image gc --keep N` releases older revisions".to_owned(),
+        })
+    }
+
+    /// Whether this node knows all references to blobs. Until then it removes none.
+    pub(crate) fn knows_references(&self) -> bool {
+        self.caught_up && self.demand.knows_jobs() && self.services.unreadable().is_empty()
+    }
+
+    fn inventory(&self) -> Inventory {
+        let (needs, nodes, running) = (self.needs(), self.blob_holders(), self.blobs_running_here());
+        let is_informed = self.knows_references() && self.instances.is_known();
+        let is_safe_elsewhere = |hash: &BlobHash| {
+            let holds = |node: &NodeKey| {
+                self.cluster.connected().contains(node) && self.known.holders(hash).any(|holder| holder == node)
+            };
+            // All nodes rank the replica nodes the same way, so two nodes never rely on each other.
+            let keepers = keepers(hash, &nodes);
+            !keepers.is_empty() && keepers.iter().all(holds)
+        };
+        let reason = |hash: &BlobHash| match needs.get(hash) {
+            need if running.contains(hash) || need.is_some_and(|need| need.to_run) => Reason::InUse,
+            _ if !is_informed => Reason::Unknown,
+            Some(_) if !is_safe_elsewhere(hash) => Reason::Replica,
+            _ if self.copies.is_fresh_upload(self.now.mono, hash) => Reason::Uploaded,
+            Some(_) => Reason::Cached,
+            None => Reason::Unused,
+        };
+        Inventory { items: self.copies.items(reason), limit: self.config.store_max }
+    }
+
+    /// The blobs of this node's instances and attempts, including those that are stopping.
+    fn blobs_running_here(&self) -> BTreeSet<BlobHash> {
+        let services = self.known.services_of(&self.me).filter_map(|name| self.services.get(name));
+        let of_instances = services.flat_map(|service| {
+            let here = self.known.report(&service.name, &self.me).map_or(&[][..], |report| &report.instances);
+            service.history.iter().filter(|rev| here.iter().any(|one| one.launch_hash == rev.launch_hash))
+        });
+        of_instances.chain(self.attempted()).flat_map(|rev| rev.blobs()).collect()
+    }
+}

@@ -1,0 +1,9 @@
+//! Catalog writes and upkeep, and the documents that need no further work: tokens and workflows. Pure.
+
+pub(crate) mod acks;
+pub(crate) mod audit;
+#[cfg(test)]
+mod history_tests;
+pub(crate) mod housekeeping;
+pub(crate) mod tokens;
+pub(crate) mod workflows;

@@ -1,0 +1,82 @@
+//! Members that were offline for over a week, and how they rejoin. Pure.
+//!
+//! Histories are compacted and tombstones purged when all members agree. A member that is down for over a week would
+//! block that forever, so it is excluded. It may then return with documents that all other members have deleted and
+//! purged. Where possible, the document's content decides, regardless of time: a document unchanged since the purge is
+//! dropped, and a document with an unseen revision is a new deploy (`crdt/catalog.rs`). For the rest, the returning
+//! node knows that it was absent: it adopts the cluster's state, and offers no document that a peer lacks entirely
+//! until it has synchronised with the members that may know of its deletion.
+
+use std::time::Duration;
+
+use narun_core::ids::NodeKey;
+use narun_core::time::{Mono, Wall};
+use narun_gossip::sync::Offer;
+
+use crate::Engine;
+use crate::view::NodeStatus;
+
+/// How long a member must be silent to count as absent. A host under repair is back by then, and all members keep
+/// tombstones for that long.
+pub(crate) const ABSENCE: Duration = Duration::from_secs(7 * 24 * 3600);
+
+/// How long a returning node withholds documents that its peers lack entirely. This is enough to start a sync round
+/// with each of 300 members.
+const RETURN: Duration = Duration::from_secs(60);
+
+/// Whether this node is returning from a long absence.
+#[derive(Debug, Default)]
+pub(crate) struct Absence {
+    /// The node was absent, and has reconnected only recently or not at all.
+    was_away: bool,
+    /// When the node will have synchronised with every member.
+    over: Option<Mono>,
+}
+
+impl Engine {
+    /// Checks at startup, from this node's last report before the restart, whether it was absent for long.
+    pub(crate) fn look_back_at_last_life(&mut self) {
+        let spoke = self.known.catalog(&self.me).and_then(|report| report.at);
+        self.absence.was_away = spoke.is_some_and(|at| self.is_long_ago(at));
+    }
+
+    /// Called before a connection is established. If it is the only connection, this node may have been partitioned: it
+    /// counts as absent if more than half of the members have been silent for long.
+    pub(crate) fn look_back(&mut self) {
+        if !self.cluster.connected().is_empty() {
+            return;
+        }
+        let members = self.cluster.members();
+        let unheard = members.keys().filter(|key| **key != self.me && self.is_unheard(key)).count();
+        self.absence.was_away |= 2 * unheard > members.len();
+        if self.absence.was_away {
+            self.absence.over.get_or_insert(self.now.mono + RETURN);
+        }
+    }
+
+    /// Which documents this node offers to its peers.
+    pub(crate) fn offer(&mut self) -> Offer {
+        if self.absence.over.is_some_and(|over| over <= self.now.mono) {
+            self.absence = Absence::default();
+        }
+        if self.absence.was_away { Offer::WhatBothHold } else { Offer::Everything }
+    }
+
+    /// Whether a member has been down for so long that the cluster has stopped waiting for it.
+    pub(crate) fn is_away(&self, key: &NodeKey) -> bool {
+        self.cluster.status(key).0 == NodeStatus::Down && self.is_unheard(key)
+    }
+
+    /// Whether a member's last report is long ago. For a member that never reported, uses its admission time.
+    fn is_unheard(&self, key: &NodeKey) -> bool {
+        let spoke = match self.known.catalog(key) {
+            Some(report) => report.at,
+            None => self.cluster.members().get(key).map(|member| member.at),
+        };
+        spoke.is_some_and(|at| self.is_long_ago(at))
+    }
+
+    fn is_long_ago(&self, at: Wall) -> bool {
+        self.now.wall.since(at) >= ABSENCE
+    }
+}

@@ -1,0 +1,294 @@
+//! The members and their status as seen by this node. Pure.
+
+pub(crate) mod absence;
+#[cfg(test)]
+mod absence_tests;
+pub(crate) mod addresses;
+pub(crate) mod handover;
+pub(crate) mod links;
+pub(crate) mod network;
+pub(crate) mod node_settings;
+#[cfg(test)]
+mod node_tests;
+pub(crate) mod reports;
+pub(crate) mod shutdown_drain;
+pub(crate) mod tickets;
+pub(crate) mod trust;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use narun_core::ids::{NodeKey, NodeName};
+use narun_core::time::{Mono, Now, Wall};
+use narun_crdt::admission::Admission;
+use narun_gossip::membership::{Believed, Liveness};
+
+use crate::view::NodeStatus;
+
+/// How long a node must be down before its instances are placed elsewhere. A network restart or a slow node restart is
+/// over by then, and waiting longer would do more harm than a rare duplicate instance.
+pub const REPLACE_AFTER: Duration = Duration::from_secs(10);
+
+/// How long a starting node waits to hear from a member before it marks the member down.
+const BOOT_GRACE: Duration = Duration::from_secs(10);
+
+#[derive(Clone, Copy, Debug)]
+struct Seen {
+    status: NodeStatus,
+    since: Mono,
+    since_wall: Wall,
+    /// The highest boot counter that SWIM has seen for the member.
+    boot: u64,
+}
+
+/// A node's availability for placement.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Standing {
+    /// The node's instances must move.
+    Gone,
+    /// The node keeps its instances and gets no new ones.
+    Grace,
+    /// This node has just started and has not heard from the member yet. The member keeps its instances, and nothing
+    /// new is placed anywhere, because this node cannot know what others have placed in the meantime.
+    Unheard,
+    /// The node keeps its instances and can get new ones.
+    Good,
+}
+
+/// The cluster's members as seen by one node.
+pub struct Cluster {
+    me: NodeKey,
+    started: Mono,
+    members: BTreeMap<NodeKey, Admission>,
+    connected: BTreeSet<NodeKey>,
+    seen: BTreeMap<NodeKey, Seen>,
+    /// When a member's availability next changes through time alone.
+    due: Option<Mono>,
+}
+
+impl Cluster {
+    /// Creates a cluster in which only this node is known.
+    pub fn new(me: NodeKey, now: Now) -> Self {
+        Self {
+            me,
+            started: now.mono,
+            members: BTreeMap::new(),
+            connected: BTreeSet::new(),
+            seen: BTreeMap::new(),
+            due: None,
+        }
+    }
+
+    /// Sets the admitted members. Returns true if the set changed.
+    pub fn set_members(&mut self, now: Now, members: &BTreeMap<NodeKey, Admission>) -> bool {
+        // Both maps are sorted by key. A linear merge matters because a wave of joins in a large cluster calls this
+        // often.
+        let mut new = Vec::new();
+        let mut before = self.members.iter().peekable();
+        let mut gone = Vec::new();
+        for member in members {
+            while let Some((key, _)) = before.next_if(|known| known.0 < member.0) {
+                gone.push(*key);
+            }
+            if before.next_if(|known| known.0 == member.0).is_none_or(|known| known.1 != member.1) {
+                new.push(member);
+            }
+        }
+        gone.extend(before.map(|(key, _)| *key));
+        if new.is_empty() && gone.is_empty() {
+            return false;
+        }
+        for key in &gone {
+            self.members.remove(key);
+            self.connected.remove(key);
+            self.seen.remove(key);
+        }
+        for (key, admission) in new {
+            self.members.insert(*key, admission.clone());
+            let status = if *key == self.me { NodeStatus::Alive } else { NodeStatus::Unknown };
+            self.seen.entry(*key).or_insert(Seen { status, since: now.mono, since_wall: now.wall, boot: 0 });
+        }
+        self.due = self.find_due(now.mono);
+        true
+    }
+
+    /// Applies SWIM's view of the members. Returns true if any status changed.
+    pub fn observe(&mut self, now: Now, believed: &BTreeMap<NodeKey, Believed>) -> bool {
+        let mut changed = false;
+        let mut believed = believed.iter().peekable();
+        for (key, seen) in &mut self.seen {
+            while believed.next_if(|one| one.0 < key).is_some() {}
+            let believed = believed.next_if(|one| one.0 == key).map(|(_, believed)| believed);
+            let boot = believed.map_or(0, Believed::boot);
+            changed |= seen.boot < boot;
+            seen.boot = seen.boot.max(boot);
+            if *key == self.me {
+                continue;
+            }
+            let status = match believed.map(|believed| believed.liveness) {
+                Some(Liveness::Alive) => NodeStatus::Alive,
+                Some(Liveness::Suspect) => NodeStatus::Suspect,
+                Some(Liveness::Down) => NodeStatus::Down,
+                None if seen.status == NodeStatus::Unknown
+                    && now.mono.since(self.started.max(seen.since)) >= BOOT_GRACE =>
+                {
+                    NodeStatus::Down
+                }
+                None => seen.status,
+            };
+            if status != seen.status {
+                // A refuted suspicion does not reset the time since which a member is alive.
+                let keeps_since = matches!(
+                    (seen.status, status),
+                    (NodeStatus::Alive, NodeStatus::Suspect) | (NodeStatus::Suspect, NodeStatus::Alive)
+                );
+                let (since, since_wall) =
+                    if keeps_since { (seen.since, seen.since_wall) } else { (now.mono, now.wall) };
+                *seen = Seen { status, since, since_wall, boot: seen.boot };
+                changed = true;
+            }
+        }
+        if changed {
+            self.due = self.find_due(now.mono);
+        }
+        changed
+    }
+
+    /// Records an established connection.
+    pub fn connect(&mut self, key: NodeKey) {
+        if self.members.contains_key(&key) {
+            self.connected.insert(key);
+        }
+    }
+
+    /// Records that the last connection to a member broke.
+    pub fn disconnect(&mut self, key: &NodeKey) {
+        self.connected.remove(key);
+    }
+
+    /// The members with an open connection.
+    pub fn connected(&self) -> &BTreeSet<NodeKey> {
+        &self.connected
+    }
+
+    /// Whether other members may still report soon: this node has just started and is not the only member.
+    pub fn may_hear_more(&self, now: Mono) -> bool {
+        self.members.len() > 1 && now.since(self.started) < BOOT_GRACE
+    }
+
+    /// Whether another member is connected, or this node is the only member.
+    pub fn is_heard(&self) -> bool {
+        self.members.len() <= 1 || !self.connected.is_empty()
+    }
+
+    /// All members, including this node.
+    pub fn members(&self) -> &BTreeMap<NodeKey, Admission> {
+        &self.members
+    }
+
+    /// Whether this key is admitted.
+    pub fn is_member(&self, key: &NodeKey) -> bool {
+        self.members.contains_key(key)
+    }
+
+    pub fn by_name(&self, name: &NodeName) -> Option<&Admission> {
+        self.members.values().find(|admission| admission.name == *name)
+    }
+
+    /// A member's status, and since when it has had that status.
+    pub fn status(&self, key: &NodeKey) -> (NodeStatus, Wall) {
+        self.seen.get(key).map_or((NodeStatus::Unknown, Wall(0)), |seen| (seen.status, seen.since_wall))
+    }
+
+    /// The highest boot counter seen for a node.
+    pub fn boot(&self, key: &NodeKey) -> u64 {
+        self.seen.get(key).map_or(0, |seen| seen.boot)
+    }
+
+    /// A member's availability for placement.
+    pub fn standing(&self, now: Mono, key: &NodeKey) -> Standing {
+        self.seen.get(key).map_or(Standing::Gone, |seen| self.standing_of(now, seen))
+    }
+
+    /// Each member's availability and highest boot counter.
+    pub fn standings(&self, now: Mono) -> Vec<(NodeKey, Standing, u64)> {
+        self.seen.iter().map(|(key, seen)| (*key, self.standing_of(now, seen), seen.boot)).collect()
+    }
+
+    fn standing_of(&self, now: Mono, seen: &Seen) -> Standing {
+        match seen.status {
+            NodeStatus::Alive | NodeStatus::Suspect => Standing::Good,
+            NodeStatus::Unknown if now.since(self.started) < BOOT_GRACE => Standing::Unheard,
+            NodeStatus::Unknown => Standing::Grace,
+            NodeStatus::Down if now.since(seen.since) < REPLACE_AFTER => Standing::Grace,
+            NodeStatus::Down => Standing::Gone,
+        }
+    }
+
+    /// Since when a member has been down, or `None` if it is not down.
+    pub fn down_since(&self, key: &NodeKey) -> Option<Mono> {
+        self.seen.get(key).filter(|seen| seen.status == NodeStatus::Down).map(|seen| seen.since)
+    }
+
+    /// Whether time alone has changed a member's availability since the last call.
+    pub fn take_due(&mut self, now: Mono) -> bool {
+        let is_due = self.due.is_some_and(|due| due <= now);
+        if is_due {
+            self.due = self.find_due(now);
+        }
+        is_due
+    }
+
+    /// When a member's availability next changes through time alone.
+    pub fn next_deadline(&self) -> Option<Mono> {
+        self.due
+    }
+
+    fn find_due(&self, now: Mono) -> Option<Mono> {
+        let due = |seen: &Seen| match seen.status {
+            NodeStatus::Down => Some(seen.since + REPLACE_AFTER),
+            NodeStatus::Unknown => Some(self.started.max(seen.since) + BOOT_GRACE),
+            NodeStatus::Alive | NodeStatus::Suspect => None,
+        };
+        self.seen.values().filter_map(due).filter(|due| *due > now).min()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use narun_core::ids::ClusterId;
+    use narun_crdt::admission::Role;
+
+    use super::*;
+
+    fn admission(key: NodeKey, name: &str) -> Admission {
+        let (cluster, name) = (ClusterId([1; 32]), NodeName::new(name).unwrap());
+        Admission {
+            cluster,
+            key,
+            name,
+            by: key,
+            ticket: String::new(),
+            at: Wall(0),
+            addresses: Vec::new(),
+            role: Role::MEMBER,
+        }
+    }
+
+    #[test]
+    fn one_that_was_never_heard_of_is_down_after_its_grace_and_stays_down() {
+        let now = |seconds: u64| Now { mono: Mono(seconds * 1_000), wall: Wall(seconds * 1_000) };
+        let [me, other] = [1, 2].map(|byte| NodeKey([byte; 32]));
+        let mut cluster = Cluster::new(me, now(1));
+        cluster.set_members(now(1), &BTreeMap::from([(me, admission(me, "n1")), (other, admission(other, "n2"))]));
+        let believed = BTreeMap::new();
+        assert!(!cluster.observe(now(10), &believed));
+        assert_eq!(cluster.status(&other).0, NodeStatus::Unknown);
+        assert!(cluster.observe(now(11), &believed));
+        for second in [11, 12, 20, 21, 60] {
+            assert!(!cluster.observe(now(second), &believed), "at {second} s");
+            assert_eq!(cluster.status(&other), (NodeStatus::Down, Wall(11_000)));
+        }
+        assert_eq!(cluster.standing(now(21).mono, &other), Standing::Gone);
+    }
+}

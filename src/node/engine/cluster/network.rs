@@ -1,0 +1,546 @@
+//! Handles messages from other members. Pure.
+
+use std::fmt;
+use std::sync::Arc;
+
+use narun_core::ids::{NodeKey, NodeName, ServiceName};
+use narun_crdt::admission::{Peer, Signed};
+use narun_crdt::catalog::{DocDelta, DocKey, DocState, Entry, Forgotten, Merged};
+use narun_crdt::roster::{Subject, Taken, record_key};
+use narun_gossip::event::NetworkEvent;
+use narun_gossip::message::{Message, News, Stretch, Tombstone, is_of_later_version};
+use narun_gossip::sync::{self, Offer, Roots};
+
+use super::addresses::to_dial;
+use super::reports::About;
+use crate::Engine;
+use crate::effect::{Effect, Table};
+use crate::out::Out;
+use crate::restore::BOOT;
+use crate::runs::leases::version_of;
+use crate::services::programs;
+
+/// The first version that compacts an oversized history by itself. Earlier versions exit when a history exceeds 6 MiB.
+const FIRST_BOUNDED: (u64, u64) = (0, 5);
+
+/// The kinds of rejected messages, which are counted separately.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) enum Refused {
+    NotAMember,
+    Message,
+    SwimMessage,
+    News,
+    Document,
+    ForgedRecord,
+    ForgedStatement,
+}
+
+impl fmt::Display for Refused {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::NotAMember => "messages from a non-member",
+            Self::Message => "malformed messages",
+            Self::SwimMessage => "malformed membership messages",
+            Self::News => "malformed updates",
+            Self::Document => "corrupt documents",
+            Self::ForgedRecord => "tampered records",
+            Self::ForgedStatement => "admissions or removals without a valid signature",
+        })
+    }
+}
+
+impl Engine {
+    pub(crate) fn apply_network(&mut self, event: NetworkEvent, out: &mut Out) {
+        match event {
+            NetworkEvent::Connected(key) => {
+                self.look_back();
+                self.cluster.connect(key);
+                // Binaries without a reachable holder may have become available.
+                self.dirty.copies = true;
+                if self.cluster.connected().contains(&key) {
+                    self.links.connected(self.now.mono, key);
+                    self.membership.connect(self.now.mono, key);
+                    // Answer a sync round that the peer has already started; otherwise this node starts one.
+                    if let Some(Roots { catalog, roster }) = self.rounds.connected(self.now.mono, key) {
+                        answer(key, sync::compare_roots(&self.catalog, &self.roster, (&catalog, &roster)), out);
+                    }
+                }
+            }
+            NetworkEvent::Reached { node, addresses } => self.reached_at(node, addresses, out),
+            NetworkEvent::Moved(addresses) => self.moved(addresses),
+            NetworkEvent::Broken(key) => {
+                self.cluster.disconnect(&key);
+                self.links.broken(self.now.mono, &key, self.cluster.boot(&key));
+                self.membership.break_off(self.now.mono, key);
+            }
+            NetworkEvent::ShutOut(key) => self.shut_out_by(key, out),
+            NetworkEvent::Standing(statements) => self.hear_standing(&statements, out),
+            NetworkEvent::Message { from, bytes } => {
+                if !self.cluster.is_member(&from) {
+                    // Messages from a member that was just removed may still be in flight.
+                    if !self.is_gone(&from) {
+                        self.refuse(from, Refused::NotAMember);
+                    }
+                    return;
+                }
+                match Message::decode(&bytes) {
+                    Some(message) => self.receive(from, message, out),
+                    None if is_of_later_version::<Message>(&bytes) => {}
+                    None => self.refuse(from, Refused::Message),
+                }
+            }
+        }
+    }
+
+    pub(crate) fn refuse(&mut self, from: NodeKey, kind: Refused) {
+        *self.refused.entry((from, kind)).or_default() += 1;
+        self.dirty.problems = true;
+    }
+
+    fn receive(&mut self, from: NodeKey, message: Message, out: &mut Out) {
+        match message {
+            Message::Swim(bytes) => {
+                if !self.membership.receive(self.now.mono, from, &bytes) {
+                    self.refuse(from, Refused::SwimMessage);
+                }
+            }
+            Message::Hello { life, incarnation, you } => {
+                if let Some(said) = you {
+                    self.hear_own_life(said.boot(), false, out);
+                }
+                self.membership.receive_hello(self.now.mono, from, life, incarnation, you);
+            }
+            Message::News { news, acknowledge } => self.receive_news(from, &news, acknowledge, out),
+            Message::Relay { news, stretch } => self.relay_news(from, &news, &stretch, out),
+            Message::Heard(names) => {
+                if let Some(ask) = self.dissemination.heard(self.now.mono, from, &names) {
+                    out.send(from, &ask);
+                }
+            }
+            Message::Ask(names) => answer(from, self.dissemination.asked(&names), out),
+            Message::Acknowledge(id) => {
+                for (request, response) in self.acks.acknowledge(id, from) {
+                    out.reply(request, Ok(response));
+                }
+            }
+            Message::Roots { catalog, roster } => {
+                if roster == self.roster.tree().root() {
+                    self.catch_up();
+                }
+                if !self.cluster.connected().contains(&from) {
+                    // The peer's link is up but this node's is not yet, so a response would be lost.
+                    self.rounds.answer_later(from, Roots { catalog, roster });
+                } else if self.rounds.goes_on(self.now.mono, self.me, from) {
+                    answer(from, sync::compare_roots(&self.catalog, &self.roster, (&catalog, &roster)), out);
+                }
+            }
+            Message::Buckets { which, hashes } => {
+                self.rounds.answered(&from);
+                answer(from, sync::compare_buckets(&self.catalog, &self.roster, which, &hashes), out);
+            }
+            Message::Documents { buckets, states } => {
+                let offer = self.offer();
+                if offer == Offer::WhatBothHold {
+                    answer(from, sync::withheld(&self.catalog, &buckets, &states), out);
+                }
+                answer(from, sync::compare_documents(&self.catalog, &buckets, &states, offer), out);
+            }
+            Message::Records { buckets, states } => {
+                if !sync::lacks_records(&self.roster, &states) {
+                    self.catch_up();
+                }
+                answer(from, sync::compare_records(&self.roster, &buckets, &states), out);
+            }
+            Message::Want { documents, records } => {
+                let offer = self.offer();
+                answer(from, sync::supply(&self.catalog, &self.roster, &documents, &records, offer), out);
+            }
+            Message::Repair { documents, records, more } => self.receive_repair(from, &documents, &records, more, out),
+            Message::Forgotten(tombstones) => self.receive_forgotten(from, tombstones, out),
+            Message::Try { id, revision, first_lines } => self.receive_try(from, id, &revision, &first_lines, out),
+            Message::Tried { id, error } => self.receive_tried(from, id, error),
+        }
+    }
+
+    fn receive_news(&mut self, from: NodeKey, bytes: &[u8], acknowledge: bool, out: &mut Out) {
+        if self.dissemination.is_new(bytes) {
+            let news = match minicbor::decode::<News>(bytes) {
+                Ok(news) => news,
+                // Not relayed: anti-entropy spreads it between the nodes that understand it.
+                Err(_) if is_of_later_version::<News>(bytes) => return,
+                Err(_) => return self.refuse(from, Refused::News),
+            };
+            let good = match news {
+                News::Document(delta) => self.take_document(from, &delta, out),
+                News::Record(signed) => self.take_record(from, &signed, out),
+            };
+            if !good {
+                // Do not relay it: the relaying node would be blamed for it.
+                return self.dissemination.refuse(bytes);
+            }
+            self.dissemination.receive(self.now.mono, bytes);
+        }
+        if acknowledge {
+            self.acknowledge_news(from, bytes, out);
+        }
+    }
+
+    /// Applies an update and relays it without waiting for the disk, since another node vouches for its content.
+    fn relay_news(&mut self, from: NodeKey, bytes: &[u8], stretch: &Stretch, out: &mut Out) {
+        self.receive_news(from, bytes, false, out);
+        let connected = self.cluster.connected();
+        for (to, message) in self.dissemination.relay(&mut self.rng, connected, from, bytes, stretch) {
+            out.send(to, &message);
+        }
+    }
+
+    /// Acknowledges an update once it is on this node's disk. An update with missing dependencies is dropped, and is
+    /// sent again after this node has received them.
+    fn acknowledge_news(&self, from: NodeKey, bytes: &[u8], out: &mut Out) {
+        match minicbor::decode::<News>(bytes) {
+            Ok(News::Document(delta)) if !self.catalog.contains(&delta) => {
+                out.send(from, &sync::roots(&self.catalog, &self.roster));
+            }
+            Ok(_) => {
+                let id = narun_gossip::message::NewsId::of(bytes);
+                out.send_when_durable(from, &Message::Acknowledge(id));
+            }
+            Err(_) => {}
+        }
+    }
+
+    fn receive_repair(&mut self, from: NodeKey, documents: &[DocDelta], records: &[Signed], more: bool, out: &mut Out) {
+        // Documents first: they may admit members whose records are in the same message.
+        for delta in documents {
+            self.take_document(from, delta, out);
+        }
+        for signed in records {
+            self.take_record(from, signed, out);
+        }
+        if more {
+            out.send(from, &sync::roots(&self.catalog, &self.roster));
+        } else if !records.is_empty() {
+            self.catch_up();
+        }
+    }
+
+    /// Marks this node as having caught up with what the others reported while it was down.
+    pub(crate) fn catch_up(&mut self) {
+        if !std::mem::replace(&mut self.caught_up, true) {
+            self.dirty.copies = true;
+            self.dirty.services.extend(self.services.iter().map(|service| service.name.clone()));
+            self.dirty.services.extend(self.known.reported_services().cloned());
+        }
+    }
+
+    /// Merges changes into a document. Returns false if they are rejected.
+    fn take_document(&mut self, from: NodeKey, delta: &DocDelta, out: &mut Out) -> bool {
+        if DocKey::from_bytes(delta.key.as_bytes()).is_none() {
+            self.refuse(from, Refused::Document);
+            return false;
+        }
+        if self.is_made_up(delta) {
+            self.refuse(from, Refused::ForgedStatement);
+            return false;
+        }
+        match self.catalog.merge(delta) {
+            Err(_) => {
+                self.refuse(from, Refused::Document);
+                return false;
+            }
+            Ok(Merged::Nothing) => {}
+            Ok(Merged::Changed) => self.document_changed(&delta.key, out),
+            Ok(Merged::Resubmitted(again)) => {
+                self.document_changed(&delta.key, out);
+                self.spread_once(again, out);
+            }
+            Ok(Merged::Shortened) => {
+                self.document_changed(&delta.key, out);
+                if self.has_members_before(FIRST_BOUNDED)
+                    && let Some(whole) = self.catalog.since(&DocState::nothing(delta.key.clone()))
+                {
+                    self.spread_once(whole, out);
+                }
+            }
+            Ok(Merged::Outdated) => {
+                // The update may have been overtaken in transit. The sender requests the newer document only if it
+                // still lacks it.
+                let states = vec![self.catalog.state(&delta.key)];
+                out.send(from, &Message::Documents { buckets: Vec::new(), states });
+            }
+            Ok(Merged::Forgotten) => {
+                let tombstones = sync::tombstone(&self.catalog, &delta.key).into_iter().collect();
+                out.send(from, &Message::Forgotten(tombstones));
+            }
+        }
+        true
+    }
+
+    /// Applies a record. Returns false if it was tampered with.
+    pub(crate) fn take_record(&mut self, from: NodeKey, signed: &Signed, out: &mut Out) -> bool {
+        match self.roster.take(&*self.config.signatures, signed) {
+            Taken::Stale => {}
+            Taken::Forged => {
+                self.refuse(from, Refused::ForgedRecord);
+                return false;
+            }
+            Taken::New(record) if !self.cluster.is_member(&record.node) => {
+                // The node's admission may be on its way here, or its removal on its way to the sender.
+                self.roster.remove_node(&record.node);
+                self.keep_early(&record.node, &record.subject, signed);
+            }
+            Taken::New(record) if record.node == self.me => {
+                // An earlier boot wrote this record and lost it. Applying it makes this boot publish the current state.
+                self.hear_own_life(record.stamp.boot, true, out);
+                self.record_known(&record);
+            }
+            Taken::New(record) => {
+                let row = minicbor::to_vec(signed).expect("encoding into memory cannot fail");
+                out.put(Table::Roster, &record_key(&record.node, &record.subject), row);
+                self.record_known(&record);
+            }
+        }
+        true
+    }
+
+    /// Handles a boot counter of this node that members know of. If the disk does not know it, the disk was rolled
+    /// back. `is_news` means that their record is new to this node, so it comes from another boot even if the counter
+    /// equals the current one.
+    fn hear_own_life(&mut self, boot: u64, is_news: bool, out: &mut Out) {
+        let is_later = boot > self.boot || (is_news && boot == self.boot);
+        if !is_later && !(self.boot_before + 1..self.boot).contains(&boot) {
+            return;
+        }
+        self.boot_before = boot;
+        out.act(Effect::SetBack);
+        if is_later {
+            self.live_on_above(boot, out);
+        }
+    }
+
+    /// Raises this node's boot counter above `boot`, so that its new records win. Members know a counter at least as
+    /// high as the current one if the clock was rolled back with the disk, or if a copy of this node has run.
+    fn live_on_above(&mut self, boot: u64, out: &mut Out) {
+        self.boot = boot + 1;
+        self.stamped = 0;
+        out.put(Table::Meta, BOOT, self.boot.to_be_bytes().to_vec());
+        self.membership.live_on(self.now.mono, self.boot);
+        // Republish all records.
+        self.dirty.cluster = true;
+        self.dirty.copies = true;
+        self.dirty.services.extend(self.services.iter().map(|service| service.name.clone()));
+        self.dirty.services.extend(self.known.reported_services().cloned());
+    }
+
+    fn record_known(&mut self, record: &narun_crdt::roster::Record) {
+        match self.known.take(record) {
+            About::Facts => self.dirty.cluster = true,
+            About::Holdings => {
+                self.dirty.copies = true;
+                self.dirty.holders = true;
+            }
+            About::Service(name) => {
+                self.dirty.services.insert(name);
+                self.dirty.instances = true;
+            }
+            About::Volumes(services) => {
+                self.dirty.services.extend(services);
+                self.dirty.files = true;
+            }
+            About::Links => {
+                self.dirty.problems = true;
+                if record.node == self.me {
+                    self.links.look();
+                }
+            }
+            About::Deeds => self.dirty.deeds = true,
+            About::Catalog | About::Unknown => {}
+        }
+    }
+
+    fn receive_forgotten(&mut self, from: NodeKey, tombstones: Vec<Tombstone>, out: &mut Out) {
+        let was_away = self.offer() == Offer::WhatBothHold;
+        let mut newer = Vec::new();
+        for Tombstone { key, version, mut revisions, epoch } in tombstones {
+            revisions.sort_unstable();
+            let theirs = Forgotten { version, revisions, at: self.now.wall, epoch };
+            if let Some(forgotten) = self.catalog.forget_as(&key, theirs, was_away) {
+                let row = forgotten.row();
+                self.document_forgotten(&key, row, out);
+            } else if self.catalog.get(&key).is_some() {
+                newer.push(DocState::nothing(key));
+            }
+        }
+        // These documents are known to be newer, so send them regardless of this node's offer.
+        answer(from, sync::supply(&self.catalog, &self.roster, &newer, &[], Offer::Everything), out);
+    }
+
+    /// Writes and gossips a record of this node. Returns true if the record changed.
+    pub(crate) fn say<T: minicbor::Encode<()>>(
+        &mut self,
+        subject: Subject,
+        content: Option<&T>,
+        out: &mut Out,
+    ) -> bool {
+        let stamp = narun_crdt::roster::Stamp { boot: self.boot, version: self.stamped + 1 };
+        let Some(signed) = self.roster.write(&*self.config.signatures, subject.clone(), stamp, content) else {
+            return false;
+        };
+        self.stamped += 1;
+        let row = minicbor::to_vec(&signed).expect("encoding into memory cannot fail");
+        out.put(Table::Roster, &record_key(&self.me, &subject), row);
+        let record = minicbor::decode(&signed.body).expect("it was encoded just now");
+        self.record_known(&record);
+        let news = News::Record(signed).encode();
+        let connected = self.cluster.connected();
+        let (_, outbox) = self.dissemination.tell(self.now.mono, &mut self.rng, connected, news, false);
+        for (to, message) in outbox {
+            out.send(to, &message);
+        }
+        true
+    }
+
+    /// Gossips a local change to a document once it is durable. Returns the update's ID.
+    pub(crate) fn spread_document(&mut self, delta: DocDelta, out: &mut Out) -> narun_gossip::message::NewsId {
+        self.spread_document_and(delta, false, out)
+    }
+
+    /// Gossips a delta unless an identical one was already received. Every node that merges the same changes produces
+    /// the same delta.
+    fn spread_once(&mut self, delta: DocDelta, out: &mut Out) {
+        if self.dissemination.is_new(&News::Document(delta.clone()).encode()) {
+            self.spread_document(delta, out);
+        }
+    }
+
+    fn has_members_before(&self, version: (u64, u64)) -> bool {
+        let facts = self.cluster.members().keys().filter_map(|key| self.known.facts(key));
+        facts.into_iter().any(|facts| version_of(&facts.version) < version)
+    }
+
+    pub(crate) fn spread_document_and(
+        &mut self,
+        delta: DocDelta,
+        acknowledge: bool,
+        out: &mut Out,
+    ) -> narun_gossip::message::NewsId {
+        let news = News::Document(delta).encode();
+        let connected = self.cluster.connected();
+        let (id, outbox) = self.dissemination.tell(self.now.mono, &mut self.rng, connected, news, acknowledge);
+        for (to, message) in outbox {
+            out.send_when_durable(to, &message);
+        }
+        id
+    }
+
+    /// Resends whole documents that were compacted while a client waits for acknowledgements of a change to them. The
+    /// change alone cannot be merged after compaction.
+    pub(crate) fn tell_overtaken(&mut self, out: &mut Out) {
+        let epoch = |key: &DocKey| self.catalog.get(key).map(Entry::epoch);
+        for (key, epoch) in self.acks.overtaken(epoch) {
+            if let Some(whole) = self.catalog.since(&DocState::nothing(key.clone())) {
+                let news = self.spread_document_and(whole, true, out);
+                self.acks.renew(&key, epoch, news);
+            }
+        }
+    }
+
+    /// Stores a changed document and applies its content.
+    pub(crate) fn document_changed(&mut self, key: &DocKey, out: &mut Out) {
+        self.store_document(key, out);
+        if key.as_admission().is_some() || key.as_removal().is_some() {
+            self.statements_changed(key, out);
+        } else {
+            self.wish_changed(key);
+        }
+    }
+
+    /// Replaces a purged document with its purge record.
+    pub(crate) fn document_forgotten(&mut self, key: &DocKey, row: Vec<u8>, out: &mut Out) {
+        out.remove(Table::Catalog, key.as_bytes());
+        out.put(Table::Forgotten, key.as_bytes(), row);
+        self.wish_changed(key);
+    }
+
+    /// Applies a change of the desired state in a document.
+    fn wish_changed(&mut self, key: &DocKey) {
+        if let Some(name) = key.as_service() {
+            self.service_changed(&name);
+        } else if let Some(node) = key.as_node() {
+            self.node_settings_changed(node);
+        } else if let Some(file) = key.as_file() {
+            self.file_changed(&file);
+        } else if let Some(secret) = key.as_secret() {
+            self.secret_changed(&secret);
+        } else if let Some(workflow) = key.as_workflow() {
+            self.workflow_changed(&workflow);
+        } else if let Some(token) = key.as_token() {
+            self.token_changed(token);
+        }
+    }
+
+    pub(crate) fn store_document(&mut self, key: &DocKey, out: &mut Out) {
+        let row = self.catalog.row(key).expect("a document that changed is there");
+        out.put(Table::Catalog, key.as_bytes(), row);
+    }
+
+    pub(crate) fn service_changed(&mut self, name: &ServiceName) {
+        let entry = self.catalog.get(&DocKey::service(name));
+        self.services.update(name, entry.map(|entry| entry.content()), &self.files, &self.secrets);
+        self.jobs.set_spec(self.now.wall, name, self.services.get(name));
+        let current = self.services.get(name).map(|service| &service.current);
+        self.programs.set(name, current.and_then(|rev| programs::of_host(&rev.spec, &rev.revision.images)));
+        self.dirty.services.insert(name.clone());
+        self.dirty.copies = true;
+        self.dirty.rows.insert(name.clone());
+    }
+
+    /// Sends the members and their addresses to the transport if they have changed.
+    pub(crate) fn settle_peers(&mut self, out: &mut Out) {
+        // Both lists are sorted by key. Unchanged entries are shared, not copied; in a wave of joins that is nearly all
+        // of them.
+        let mut before = self.peers.iter().peekable();
+        let mut peers = Vec::with_capacity(self.peers.len() + 1);
+        for (key, addresses) in self.peers_now().filter(|(key, _)| *key != self.me) {
+            while before.next_if(|peer| peer.key < key).is_some() {}
+            let same = before.next_if(|peer| peer.key == key);
+            let same = same.filter(|peer| peer.addresses.iter().eq(addresses.iter().copied()));
+            let peer = || Arc::new(Peer { key, addresses: addresses.iter().copied().cloned().collect() });
+            peers.push(same.cloned().unwrap_or_else(peer));
+        }
+        let is_same = |(a, b): (&Arc<Peer>, &Arc<Peer>)| Arc::ptr_eq(a, b);
+        if self.peers.len() != peers.len() || !self.peers.iter().zip(&peers).all(is_same) {
+            self.peers.clone_from(&peers);
+            // Wait until a removal has been sent, which happens once it is durable.
+            out.act_when_durable(Effect::Members(peers));
+        }
+    }
+
+    /// The other members with their names and addresses.
+    pub fn others(&self) -> Vec<(NodeName, Peer)> {
+        let others = self.peers_now().filter(|(key, _)| *key != self.me);
+        let named = others.filter_map(|(key, addresses)| {
+            Some((self.name_of(&key)?.clone(), Peer { key, addresses: addresses.into_iter().cloned().collect() }))
+        });
+        named.collect()
+    }
+
+    /// All members and where to dial them. Uses their reported addresses, or those from their admission if they have
+    /// not reported yet.
+    pub(crate) fn peers_now(&self) -> impl Iterator<Item = (NodeKey, Vec<&String>)> {
+        self.cluster.members().iter().map(|(key, member)| {
+            let welcomed = || self.welcomed.get(key).filter(|known| !known.is_empty());
+            let addresses = match self.known.facts(key) {
+                Some(facts) => &facts.addresses,
+                None => welcomed().unwrap_or(&member.addresses),
+            };
+            (*key, to_dial(self.settings.addresses(key), self.worked.of(key), addresses))
+        })
+    }
+}
+
+fn answer(to: NodeKey, messages: impl IntoIterator<Item = Message>, out: &mut Out) {
+    for message in messages {
+        out.send(to, &message);
+    }
+}

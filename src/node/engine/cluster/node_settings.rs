@@ -1,0 +1,247 @@
+//! User settings of nodes: labels, additional addresses and drains. Pure.
+//!
+//! Handles the requests and applies the `node/<key>` documents, which determine the labels that this node reports and
+//! the progress of each drain. Placement reads labels from a node's own report, but drains from here, so that a drain
+//! also applies to a node that is down.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use narun_core::ids::{NodeKey, NodeName, ServiceName};
+use narun_core::refusal::{Refusal, RefusalCode};
+use narun_crdt::admission::Admission;
+use narun_crdt::catalog::DocKey;
+use narun_crdt::document::Content;
+use narun_crdt::node_settings::{Drained, NodeSettings, is_address};
+use narun_crdt::roster::{HeldVolume, InstanceReport, State};
+use narun_spec::{Placement, check_label};
+
+use crate::Engine;
+use crate::effect::Response;
+use crate::out::Out;
+use crate::services::placement::Drain;
+
+/// The maximum number of labels per node. They are part of its facts, which every node stores.
+pub(crate) const LABELS_MAX: usize = 64;
+
+/// The maximum number of addresses that users may set for a node: one for each network that other nodes connect from.
+const ADDRESSES_SET_MAX: usize = 4;
+
+type Answer = Result<Response, Refusal>;
+
+/// All nodes' settings.
+#[derive(Debug, Default)]
+pub(crate) struct Settings {
+    of: BTreeMap<NodeKey, NodeSettings>,
+}
+
+impl Settings {
+    /// Applies a node's current document. Settings from a later version that this one cannot read count as absent.
+    fn update(&mut self, node: NodeKey, content: Option<&Content>) {
+        let body = content.filter(|content| content.deleted_at.is_none());
+        let body = body.and_then(|content| content.revisions.get(&content.current?));
+        match body.and_then(|body| minicbor::decode::<NodeSettings>(body).ok()) {
+            Some(settings) => drop(self.of.insert(node, settings)),
+            None => drop(self.of.remove(&node)),
+        }
+    }
+
+    /// Since when a node is drained, if it is.
+    pub(crate) fn drained(&self, node: &NodeKey) -> Option<&Drained> {
+        self.of.get(node)?.drained.as_ref()
+    }
+
+    /// The addresses that users have set for a node.
+    pub(crate) fn addresses(&self, node: &NodeKey) -> &[String] {
+        self.of.get(node).map_or(&[], |settings| &settings.addresses)
+    }
+
+    /// The volumes that a node must delete.
+    pub(crate) fn discarded(&self, node: &NodeKey) -> &[HeldVolume] {
+        self.of.get(node).map_or(&[], |settings| &settings.discarded)
+    }
+
+    /// `labels` with the users' additions and removals applied.
+    pub(crate) fn over(&self, node: &NodeKey, labels: &BTreeMap<String, String>) -> BTreeMap<String, String> {
+        self.of.get(node).map_or_else(|| labels.clone(), |settings| settings.over(labels))
+    }
+}
+
+impl Engine {
+    pub(crate) fn label_node(
+        &mut self,
+        name: &NodeName,
+        set: BTreeMap<String, String>,
+        remove: &BTreeSet<String>,
+        out: &mut Out,
+    ) -> Answer {
+        let invalid = |message: String| Refusal::new(RefusalCode::Invalid, message);
+        for (key, value) in &set {
+            check_label(key, value).map_err(invalid)?;
+        }
+        if let Some(both) = remove.iter().find(|key| set.contains_key(*key)) {
+            return Err(invalid(format!("the label `{both}` cannot be both set and removed at once")));
+        }
+        let node = self.member(name)?.key;
+        let reported = match node == self.me {
+            true => Some(&self.config.labels),
+            false => self.known.facts(&node).map(|facts| &facts.labels),
+        };
+        let mut after = self.settings_of(&node);
+        let before = after.labels.clone();
+        for key in remove {
+            // No removal needs to be recorded for a label that the node is known not to have.
+            match reported {
+                Some(reported) if !reported.contains_key(key) => drop(after.labels.remove(key)),
+                _ => drop(after.labels.insert(key.clone(), None)),
+            }
+        }
+        after.labels.extend(set.into_iter().map(|(key, value)| (key, Some(value))));
+        let labels = after.over(reported.unwrap_or(&BTreeMap::new()));
+        if labels.len().max(after.labels.len()) > LABELS_MAX {
+            return Err(Refusal::new(RefusalCode::Limit, format!("a node can have at most {LABELS_MAX} labels")));
+        }
+        let changed = after.labels != before;
+        if changed {
+            self.write_settings(&node, after, out);
+        }
+        Ok(Response::Labelled { labels, changed })
+    }
+
+    pub(crate) fn address_node(&mut self, name: &NodeName, addresses: Vec<String>, out: &mut Out) -> Answer {
+        if let Some(wrong) = addresses.iter().find(|address| !is_address(address) || address.ends_with(":0")) {
+            let text = format!("invalid address `{}`: expected HOST:PORT", wrong.escape_debug());
+            return Err(Refusal::new(RefusalCode::Invalid, text));
+        }
+        if addresses.len() > ADDRESSES_SET_MAX {
+            let text = format!("too many addresses ({}): the limit is {ADDRESSES_SET_MAX}", addresses.len());
+            return Err(Refusal::new(RefusalCode::Limit, text));
+        }
+        let node = self.member(name)?.key;
+        let mut settings = self.settings_of(&node);
+        let changed = settings.addresses != addresses;
+        if changed {
+            settings.addresses = addresses;
+            self.write_settings(&node, settings, out);
+        }
+        Ok(Response::NodeSet { changed })
+    }
+
+    pub(crate) fn drain_node(&mut self, name: &NodeName, out: &mut Out) -> Answer {
+        let node = self.member(name)?.key;
+        let mut settings = self.settings_of(&node);
+        let changed = settings.drained.is_none();
+        if changed {
+            settings.drained = Some(Drained { since: self.now.wall, asked_at: self.config.name.to_string() });
+            self.write_settings(&node, settings, out);
+        }
+        Ok(Response::NodeSet { changed })
+    }
+
+    pub(crate) fn uncordon_node(&mut self, name: &NodeName, out: &mut Out) -> Answer {
+        let node = self.member(name)?.key;
+        let mut settings = self.settings_of(&node);
+        let changed = settings.drained.take().is_some();
+        if changed {
+            self.write_settings(&node, settings, out);
+        }
+        Ok(Response::NodeSet { changed })
+    }
+
+    /// Looks up a member by name. The refusal lists the existing names.
+    pub(crate) fn member(&self, name: &NodeName) -> Result<&Admission, Refusal> {
+        self.cluster.by_name(name).ok_or_else(|| {
+            let names: Vec<&str> = self.cluster.members().values().map(|member| member.name.as_str()).collect();
+            Refusal::new(RefusalCode::NotFound, format!("there is no node `{name}` in this cluster"))
+                .hint(format!("its nodes are: {}", names.join(", ")))
+        })
+    }
+
+    fn settings_of(&self, node: &NodeKey) -> NodeSettings {
+        self.settings.of.get(node).cloned().unwrap_or_else(|| NodeSettings {
+            number: 0,
+            labels: BTreeMap::new(),
+            drained: None,
+            author: self.me,
+            at: self.now.wall,
+            addresses: Vec::new(),
+            discarded: Vec::new(),
+        })
+    }
+
+    /// Asks a node to delete some of its volumes.
+    pub(crate) fn discard(
+        &mut self,
+        node: &NodeKey,
+        volumes: Vec<HeldVolume>,
+        most: usize,
+        out: &mut Out,
+    ) -> Result<(), Refusal> {
+        let mut settings = self.settings_of(node);
+        // Volumes that the node no longer reports have been deleted.
+        settings.discarded.retain(|held| self.known.volumes_on(node).contains(held));
+        settings.discarded.extend(volumes);
+        if settings.discarded.len() > most {
+            let name = self.name_of(node).map(ToString::to_string).unwrap_or_default();
+            let text = format!("`{name}` already has {most} volumes pending deletion");
+            return Err(Refusal::new(RefusalCode::Limit, text));
+        }
+        self.write_settings(node, settings, out);
+        Ok(())
+    }
+
+    fn write_settings(&mut self, node: &NodeKey, settings: NodeSettings, out: &mut Out) {
+        let key = DocKey::node(node);
+        let settings = NodeSettings { author: self.me, at: self.now.wall, ..settings };
+        let (_, delta) =
+            self.catalog.put_revision(&key, self.actor(), |number| NodeSettings { number, ..settings }.encode());
+        self.document_changed(&key, out);
+        self.spread_document(delta, out);
+    }
+
+    /// Applies a change of a node's document.
+    pub(crate) fn node_settings_changed(&mut self, node: NodeKey) {
+        let entry = self.catalog.get(&DocKey::node(&node));
+        self.settings.update(node, entry.map(|entry| entry.content()));
+        self.dirty.cluster = true;
+    }
+
+    /// Recomputes the progress of each drain. If any changed, marks all services dirty, since node-bound instances are
+    /// affected.
+    pub(crate) fn settle_drains(&mut self) {
+        // This runs every turn, so it must not scan all members.
+        let drained = self.settings.of.iter().filter(|(_, settings)| settings.drained.is_some()).map(|(node, _)| node);
+        let stopping = self.known.stopping().iter().chain([&self.me]).filter(|node| self.is_stopping(node));
+        let members = drained.chain(stopping).filter(|node| self.cluster.is_member(node));
+        let drains: BTreeMap<NodeKey, Drain> =
+            members.map(|node| (*node, if self.has_movable(node) { Drain::Moving } else { Drain::Empty })).collect();
+        if drains != self.drains {
+            self.drains = drains;
+            self.dirty.services.extend(self.services.iter().map(|service| service.name.clone()));
+            self.dirty.view = true;
+        }
+    }
+
+    /// A node's drain progress.
+    pub(crate) fn drain_of(&self, node: &NodeKey) -> Drain {
+        self.drains.get(node).copied().unwrap_or(Drain::No)
+    }
+
+    /// Whether a node reports an instance that another node could run in its place.
+    fn has_movable(&self, node: &NodeKey) -> bool {
+        let goes = |name: &ServiceName| {
+            let Some(service) = self.services.get(name).filter(|service| service.is_movable()) else { return false };
+            // A finished instance stays where it is and does not hold up the drain.
+            let is_over =
+                |one: &InstanceReport| one.state() == State::Finished && one.launch_hash == service.current.launch_hash;
+            self.known.report(name, node).is_some_and(|report| !report.instances.iter().all(is_over))
+        };
+        self.known.services_of(node).any(goes)
+    }
+}
+
+impl crate::services::Service {
+    /// Whether narun chooses the nodes of the service's instances and may move them.
+    pub(crate) fn is_movable(&self) -> bool {
+        matches!(self.current.spec.placement, Placement::Cluster { .. }) && !self.current.spec.has_volumes()
+    }
+}

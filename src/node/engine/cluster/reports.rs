@@ -1,0 +1,293 @@
+//! Members' reports, decoded. Pure: a cache over the roster, updated record by record.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use narun_core::ids::{BlobHash, NodeKey, ServiceName};
+use narun_crdt::roster::{
+    CatalogReport, Deed, Deeds, Facts, HeldVolume, Holdings, InstanceReport, Links, Record, Report, State, Subject,
+    Volumes,
+};
+
+use crate::services::placement::Incumbent;
+
+/// Reports by subject.
+#[derive(Debug, Default)]
+pub(crate) struct Known {
+    facts: BTreeMap<NodeKey, Facts>,
+    /// The nodes that report that they are about to stop.
+    stopping: BTreeSet<NodeKey>,
+    holdings: BTreeMap<NodeKey, BTreeSet<BlobHash>>,
+    /// The inverse of `holdings`.
+    holders: BTreeMap<BlobHash, BTreeSet<NodeKey>>,
+    catalogs: BTreeMap<NodeKey, CatalogReport>,
+    links: BTreeMap<NodeKey, Links>,
+    volumes: BTreeMap<NodeKey, Vec<HeldVolume>>,
+    deeds: BTreeMap<NodeKey, Vec<Deed>>,
+    /// The nodes with volumes of each service.
+    volume_nodes: BTreeMap<ServiceName, BTreeSet<NodeKey>>,
+    /// Each report with the boot counter under which it was written.
+    reports: BTreeMap<ServiceName, BTreeMap<NodeKey, (u64, Report)>>,
+    /// The services that each node reports instances of.
+    services_of: BTreeMap<NodeKey, BTreeSet<ServiceName>>,
+    /// The highest boot counter in each node's records.
+    boots: BTreeMap<NodeKey, u64>,
+}
+
+/// The subject of a record.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum About {
+    Facts,
+    Holdings,
+    Catalog,
+    Links,
+    /// The volumes of these services.
+    Volumes(BTreeSet<ServiceName>),
+    Deeds,
+    Service(ServiceName),
+    /// Something that a later version reports.
+    Unknown,
+}
+
+impl Known {
+    /// Applies a record. An unreadable record counts as empty.
+    pub(crate) fn take(&mut self, record: &Record) -> About {
+        let node = record.node;
+        let boot = self.boots.entry(node).or_default();
+        *boot = (*boot).max(record.stamp.boot);
+        if record.subject == Subject::facts() {
+            let facts = decode::<Facts>(record);
+            match facts.as_ref().is_some_and(|facts| facts.stopping) {
+                true => self.stopping.insert(node),
+                false => self.stopping.remove(&node),
+            };
+            set(&mut self.facts, node, facts);
+            About::Facts
+        } else if record.subject == Subject::holdings() {
+            let blobs = decode::<Holdings>(record).map(|holdings| holdings.blobs.into_iter().collect());
+            self.take_holdings(node, blobs.unwrap_or_default());
+            About::Holdings
+        } else if record.subject == Subject::catalog() {
+            set(&mut self.catalogs, node, decode::<CatalogReport>(record));
+            About::Catalog
+        } else if record.subject == Subject::links() {
+            set(&mut self.links, node, decode::<Links>(record));
+            About::Links
+        } else if record.subject == Subject::volumes() {
+            let volumes = decode::<Volumes>(record).unwrap_or_default().volumes;
+            let services = self.take_volumes(node, volumes);
+            About::Volumes(services)
+        } else if record.subject == Subject::deeds() {
+            set(&mut self.deeds, node, decode::<Deeds>(record).map(|deeds| deeds.deeds));
+            About::Deeds
+        } else if let Some(service) = record.subject.as_service() {
+            let reports = self.reports.entry(service.clone()).or_default();
+            let report = decode::<Report>(record).filter(|report| !report.instances.is_empty());
+            let services = self.services_of.entry(node).or_default();
+            match &report {
+                Some(_) => services.insert(service.clone()),
+                None => services.remove(&service),
+            };
+            set(reports, node, report.map(|report| (record.stamp.boot, report)));
+            if reports.is_empty() {
+                self.reports.remove(&service);
+            }
+            About::Service(service)
+        } else {
+            About::Unknown
+        }
+    }
+
+    /// Forgets everything that a node reported.
+    pub(crate) fn forget(&mut self, node: &NodeKey) {
+        self.facts.remove(node);
+        self.stopping.remove(node);
+        self.take_holdings(*node, BTreeSet::new());
+        self.catalogs.remove(node);
+        self.links.remove(node);
+        self.take_volumes(*node, Vec::new());
+        self.deeds.remove(node);
+        self.boots.remove(node);
+        self.services_of.remove(node);
+        self.reports.retain(|_, reports| {
+            reports.remove(node);
+            !reports.is_empty()
+        });
+    }
+
+    fn take_holdings(&mut self, node: NodeKey, blobs: BTreeSet<BlobHash>) {
+        let before = self.holdings.remove(&node).unwrap_or_default();
+        for gone in before.difference(&blobs) {
+            if let Some(holders) = self.holders.get_mut(gone) {
+                holders.remove(&node);
+                if holders.is_empty() {
+                    self.holders.remove(gone);
+                }
+            }
+        }
+        for new in blobs.difference(&before) {
+            self.holders.entry(*new).or_default().insert(node);
+        }
+        if !blobs.is_empty() {
+            self.holdings.insert(node, blobs);
+        }
+    }
+
+    /// A node's facts.
+    pub(crate) fn facts(&self, node: &NodeKey) -> Option<&Facts> {
+        self.facts.get(node)
+    }
+
+    /// The nodes that report that they are about to stop.
+    pub(crate) fn stopping(&self) -> &BTreeSet<NodeKey> {
+        &self.stopping
+    }
+
+    /// The nodes that hold a complete copy of a blob.
+    pub(crate) fn holders(&self, hash: &BlobHash) -> impl Iterator<Item = &NodeKey> {
+        self.holders.get(hash).into_iter().flatten()
+    }
+
+    /// All blobs of which some node holds a complete copy, with their holders.
+    pub(crate) fn all_holders(&self) -> impl Iterator<Item = (&BlobHash, &BTreeSet<NodeKey>)> {
+        self.holders.iter()
+    }
+
+    /// A node's catalog report.
+    pub(crate) fn catalog(&self, node: &NodeKey) -> Option<&CatalogReport> {
+        self.catalogs.get(node)
+    }
+
+    /// The nodes' reports on their connections.
+    pub(crate) fn links(&self) -> &BTreeMap<NodeKey, Links> {
+        &self.links
+    }
+
+    /// The volumes of a node.
+    pub(crate) fn volumes_on(&self, node: &NodeKey) -> &[HeldVolume] {
+        self.volumes.get(node).map_or(&[], Vec::as_slice)
+    }
+
+    /// The latest audit entries of a node.
+    pub(crate) fn deeds_on(&self, node: &NodeKey) -> &[Deed] {
+        self.deeds.get(node).map_or(&[], Vec::as_slice)
+    }
+
+    /// The latest audit entries of all nodes.
+    pub(crate) fn deeds(&self) -> &BTreeMap<NodeKey, Vec<Deed>> {
+        &self.deeds
+    }
+
+    /// The volumes of all nodes.
+    pub(crate) fn volumes(&self) -> impl Iterator<Item = (&NodeKey, &HeldVolume)> {
+        self.volumes.iter().flat_map(|(node, volumes)| volumes.iter().map(move |held| (node, held)))
+    }
+
+    /// The volumes of a service.
+    pub(crate) fn volumes_of(&self, service: &ServiceName) -> impl Iterator<Item = (&NodeKey, &HeldVolume)> {
+        let nodes = self.volume_nodes.get(service).into_iter().flatten();
+        let all = nodes.flat_map(|node| self.volumes_on(node).iter().map(move |held| (node, held)));
+        all.filter(move |(_, held)| held.id.instance.service == *service)
+    }
+
+    /// Replaces a node's volumes. Returns the services that had or have volumes there.
+    fn take_volumes(&mut self, node: NodeKey, volumes: Vec<HeldVolume>) -> BTreeSet<ServiceName> {
+        let services = |volumes: &[HeldVolume]| -> BTreeSet<ServiceName> {
+            volumes.iter().map(|held| held.id.instance.service.clone()).collect()
+        };
+        let (before, now) = (services(self.volumes_on(&node)), services(&volumes));
+        for gone in before.difference(&now) {
+            if let Some(nodes) = self.volume_nodes.get_mut(gone) {
+                nodes.remove(&node);
+                if nodes.is_empty() {
+                    self.volume_nodes.remove(gone);
+                }
+            }
+        }
+        for new in now.difference(&before) {
+            self.volume_nodes.entry(new.clone()).or_default().insert(node);
+        }
+        if volumes.is_empty() {
+            self.volumes.remove(&node);
+        } else {
+            self.volumes.insert(node, volumes);
+        }
+        before.union(&now).cloned().collect()
+    }
+
+    /// What nodes report on a service.
+    pub(crate) fn reports(&self, service: &ServiceName) -> impl Iterator<Item = (&NodeKey, &Report)> {
+        self.reports.get(service).into_iter().flatten().map(|(node, (_, report))| (node, report))
+    }
+
+    /// What one node reports on a service.
+    pub(crate) fn report(&self, service: &ServiceName, node: &NodeKey) -> Option<&Report> {
+        self.reports.get(service)?.get(node).map(|(_, report)| report)
+    }
+
+    /// The services that one node reports instances of.
+    pub(crate) fn services_of(&self, node: &NodeKey) -> impl Iterator<Item = &ServiceName> {
+        self.services_of.get(node).into_iter().flatten()
+    }
+
+    /// The services that any node reports instances of.
+    pub(crate) fn reported_services(&self) -> impl Iterator<Item = &ServiceName> {
+        self.reports.keys()
+    }
+
+    /// Whether a node reports, in its current boot, that an instance with this launch hash is ready. See `incumbents`
+    /// for `boot_of`.
+    pub(crate) fn is_ready(
+        &self,
+        service: &ServiceName,
+        node: &NodeKey,
+        index: u32,
+        launch_hash: BlobHash,
+        boot_of: impl Fn(&NodeKey) -> u64,
+    ) -> bool {
+        let Some((boot, report)) = self.reports.get(service).and_then(|reports| reports.get(node)) else {
+            return false;
+        };
+        let is_of_this_life = *boot >= self.boots.get(node).copied().unwrap_or(0).max(boot_of(node));
+        let counts = |one: &InstanceReport| matches!(one.state(), State::Running | State::Finished);
+        let is_up = |one: &InstanceReport| one.ready && counts(one) && one.launch_hash == launch_hash;
+        is_of_this_life && report.instances.iter().any(|one| one.index == index && is_up(one))
+    }
+
+    /// The nodes that report each index of a service whose desired launch hash is `launch_hash`. `boot_of` gives a
+    /// node's highest boot counter known from other sources. A report from an earlier boot is a claim to get the
+    /// instances back, weaker than the claim of a node that runs them.
+    pub(crate) fn incumbents(
+        &self,
+        service: &ServiceName,
+        launch_hash: BlobHash,
+        boot_of: impl Fn(&NodeKey) -> u64,
+    ) -> BTreeMap<u32, Vec<Incumbent>> {
+        let mut incumbents: BTreeMap<u32, Vec<Incumbent>> = BTreeMap::new();
+        for (node, (boot, report)) in self.reports.get(service).into_iter().flatten() {
+            let spoken = self.boots.get(node).copied().unwrap_or(0);
+            let is_of_this_life = *boot >= spoken.max(boot_of(node));
+            // A stopping instance is replaced on the same node, unless it already runs elsewhere.
+            for instance in &report.instances {
+                let running = instance.state() == State::Running && is_of_this_life;
+                let finished = instance.state() == State::Finished && instance.launch_hash == launch_hash;
+                incumbents.entry(instance.index).or_default().push(Incumbent { node: *node, running, finished });
+            }
+        }
+        incumbents
+    }
+}
+
+fn decode<T: for<'b> minicbor::Decode<'b, ()>>(record: &Record) -> Option<T> {
+    minicbor::decode(&record.content).ok()
+}
+
+fn set<T>(map: &mut BTreeMap<NodeKey, T>, node: NodeKey, value: Option<T>) {
+    match value {
+        Some(value) => {
+            map.insert(node, value);
+        }
+        None => {
+            map.remove(&node);
+        }
+    }
+}

@@ -1,0 +1,6 @@
+//! Data that instances use or leave behind: shared files, secrets, volumes and logs. Pure.
+
+pub(crate) mod files;
+pub(crate) mod leftovers;
+pub(crate) mod secrets;
+pub(crate) mod volumes;

@@ -1,0 +1,661 @@
+//! Secrets: which nodes can decrypt them, and which services get them. Pure: shells encrypt and decrypt.
+//!
+//! The node that receives a secret and two others store it, so that it is not lost before a service uses it. The nodes
+//! that run such a service can read it too. Every node computes this set of readers. If a reader cannot decrypt the
+//! secret yet, the first node that can re-encrypts it for all of them.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use narun_core::ids::{NodeKey, SecretName, ServiceName};
+use narun_core::plan::GivenSecret;
+use narun_core::refusal::{Refusal, RefusalCode};
+use narun_crdt::catalog::DocKey;
+use narun_crdt::document::Content as Document;
+use narun_crdt::secret::{Reader, Sealing, Secret};
+use narun_spec::{OnChange, ServiceSpec};
+
+use super::volumes::VOLUMES_SINCE;
+use crate::Engine;
+use crate::cluster::Standing;
+use crate::effect::{Effect, Response};
+use crate::input::{NewSecret, SealedSecret, SecretEvent};
+use crate::out::Out;
+use crate::requests::Answer;
+use crate::services::Service;
+use crate::view::SecretView;
+
+/// The maximum number of secrets in a cluster, equal to the limit on services.
+const SECRETS_MAX: usize = 10_000;
+
+/// How many nodes store a secret that no service uses. Two of them may fail at once.
+const KEEPERS: usize = 3;
+
+/// First version with secrets.
+const SECRETS_SINCE: (u32, u32) = (0, 6);
+
+/// All secrets.
+#[derive(Debug)]
+pub(crate) struct Secrets {
+    /// This node and its current key.
+    me: Reader,
+    of: BTreeMap<SecretName, Secret>,
+    /// Encryptions in progress: version, sealing and readers.
+    sealing: BTreeMap<SecretName, (u32, u32, Vec<Reader>)>,
+}
+
+/// The nodes that could be readers of secrets.
+struct Audience {
+    /// Members that run services and have a known key.
+    able: BTreeMap<NodeKey, (Reader, String)>,
+    /// For each secret, the nodes that run or are about to run a service that uses it.
+    users: BTreeMap<SecretName, BTreeSet<NodeKey>>,
+}
+
+impl Secrets {
+    pub(crate) fn new(me: Reader) -> Self {
+        Self { me, of: BTreeMap::new(), sealing: BTreeMap::new() }
+    }
+
+    /// Updates a secret from its document.
+    fn update(&mut self, name: &SecretName, document: Option<&Document>) {
+        match document.and_then(Secret::of) {
+            Some(secret) => drop(self.of.insert(name.clone(), secret)),
+            None => drop(self.of.remove(name)),
+        }
+    }
+
+    /// Why this node cannot start a service for lack of its secrets, if so.
+    pub(crate) fn trouble(&self, spec: &ServiceSpec) -> Option<String> {
+        spec.secrets().into_iter().find_map(|name| match self.of.get(name) {
+            None => Some(format!("there is no secret `{name}`")),
+            Some(secret) if !secret.is_for(&spec.name) => {
+                Some(format!("the secret `{name}` is restricted to other services (see `narun secret set --for`)"))
+            }
+            Some(secret) if !secret.readers.contains(&self.me) => {
+                Some(format!("this node cannot decrypt the secret `{name}` yet; another node must re-encrypt it first"))
+            }
+            Some(_) => None,
+        })
+    }
+
+    /// Secrets of a specification that this node cannot decrypt yet.
+    pub(crate) fn unreadable<'a>(&self, spec: &'a ServiceSpec) -> impl Iterator<Item = &'a SecretName> {
+        let is_unreadable =
+            |name: &&SecretName| self.of.get(*name).is_some_and(|secret| !secret.readers.contains(&self.me));
+        spec.secrets().into_iter().filter(is_unreadable)
+    }
+
+    /// Secrets of a specification that `node` is not allowed to read.
+    pub(crate) fn closed_to(&self, spec: &ServiceSpec, node: &NodeKey) -> Vec<SecretName> {
+        let is_closed = |name: &&SecretName| {
+            self.of.get(*name).is_some_and(|secret| !secret.nodes.is_empty() && !secret.nodes.contains(node))
+        };
+        spec.secrets().into_iter().filter(is_closed).cloned().collect()
+    }
+
+    /// The current secrets for a launch plan.
+    pub(crate) fn given(&self, spec: &ServiceSpec) -> Vec<GivenSecret> {
+        let given = |name: &SecretName| {
+            let secret = self.of.get(name)?;
+            let holds = spec.env.iter().filter(|variable| variable.secret.as_ref() == Some(name));
+            Some(GivenSecret {
+                name: name.clone(),
+                version: secret.version,
+                sealed: secret.sealed.clone(),
+                value: None,
+                variables: holds.map(|variable| variable.name.clone()).collect(),
+            })
+        };
+        spec.secrets().into_iter().filter_map(given).collect()
+    }
+
+    /// Secret versions that belong to the launch hash: empty unless the service restarts on a change.
+    pub(crate) fn followed(&self, spec: &ServiceSpec) -> Vec<u32> {
+        let names = Some(spec).filter(|spec| spec.on_change == OnChange::Restart).map(ServiceSpec::secrets);
+        let version = |name| self.of.get(name).map_or(0, |secret| secret.version);
+        names.into_iter().flatten().map(version).collect()
+    }
+}
+
+impl Engine {
+    /// Returns the nodes for which a new value must be encrypted, and its version.
+    pub(crate) fn seal_for(&self, new: &NewSecret) -> Answer {
+        self.all_know("secrets", SECRETS_SINCE)?;
+        if !self.secrets.of.contains_key(&new.name) && self.secrets.of.len() >= SECRETS_MAX {
+            return Err(Refusal::new(RefusalCode::Limit, format!("too many secrets: the limit is {SECRETS_MAX}")));
+        }
+        let nodes = self.nodes_of(new)?;
+        self.check_users(new)?;
+        let before = self.secrets.of.get(&new.name);
+        let present = before.map_or(&[][..], |secret| &secret.readers);
+        let readers = self.readers(&self.audience(), &new.name, (&self.me, &BTreeSet::new()), &nodes, present);
+        if readers.is_empty() {
+            let refusal = |text| Err(Refusal::new(RefusalCode::Unavailable, text));
+            return match nodes.iter().any(|node| self.cluster.is_member(node)) {
+                false if !nodes.is_empty() => {
+                    refusal(format!("`{}` is limited to nodes that have left the cluster", new.name)).map_err(
+                        |refusal| refusal.hint("name other nodes with `--nodes`, or lift the limit with `--nodes ''`"),
+                    )
+                }
+                _ => refusal(format!(
+                    "no node can store `{}`: no key of a node that runs services is known yet",
+                    new.name
+                )),
+            };
+        }
+        let current = before.filter(|secret| secret.readers.contains(&self.secrets.me));
+        let current = current.map(|secret| (secret.version, secret.sealed.clone()));
+        Ok(Response::ToSeal { version: self.next_version(&new.name), readers, current })
+    }
+
+    /// Refuses a list of allowed services that excludes one which uses the secret.
+    fn check_users(&self, new: &NewSecret) -> Result<(), Refusal> {
+        let Some(services) = new.services.as_ref().filter(|services| !services.is_empty()) else { return Ok(()) };
+        let users = self.users_of_secret(&new.name).filter(|service| !services.contains(&service.name));
+        let users: Vec<String> = users.map(|service| format!("`{}`", service.name)).collect();
+        if users.is_empty() {
+            return Ok(());
+        }
+        let text = format!("`{}` is also used by {}, which could then no longer start", new.name, users.join(", "));
+        Err(Refusal::new(RefusalCode::Conflict, text)
+            .hint("add them to `--for`, or deploy them without the secret first"))
+    }
+
+    /// Changes description, services and nodes of a secret, but not its value.
+    pub(crate) fn change_secret(&mut self, new: NewSecret, out: &mut Out) -> Answer {
+        let Some(secret) = self.secrets.of.get(&new.name).cloned() else {
+            return Err(Refusal::new(RefusalCode::NotFound, format!("no secret `{}`", new.name)));
+        };
+        self.check_users(&new)?;
+        let changed = Secret {
+            nodes: self.nodes_of(&new)?,
+            description: new.description.unwrap_or_else(|| secret.description.clone()),
+            services: new.services.unwrap_or_else(|| secret.services.clone()),
+            settings_at: self.now.wall,
+            ..secret.clone()
+        };
+        // Excluded nodes lose access to what is stored from now on.
+        let narrows =
+            !changed.nodes.is_empty() && !secret.readers.iter().all(|reader| changed.nodes.contains(&reader.node));
+        let version = changed.version;
+        let changed = Secret { sealings_asked: secret.sealings_asked + u32::from(narrows), ..changed };
+        self.write_secret(&new.name, changed, out);
+        Ok(Response::SecretStored { version })
+    }
+
+    /// Secrets that only this member can decrypt.
+    pub(crate) fn secrets_lost_with(&self, node: &NodeKey) -> Vec<&SecretName> {
+        let is_lost = |secret: &Secret| {
+            let mut members = secret.readers.iter().filter(|reader| self.cluster.is_member(&reader.node)).peekable();
+            members.peek().is_some() && members.all(|reader| reader.node == *node)
+        };
+        self.secrets.of.iter().filter(|(_, secret)| is_lost(secret)).map(|(name, _)| name).collect()
+    }
+
+    pub(crate) fn put_secret(&mut self, sealed: SealedSecret, out: &mut Out) -> Answer {
+        let SealedSecret { new, version, readers, sealed } = sealed;
+        let nodes = self.nodes_of(&new)?;
+        self.check_users(&new)?;
+        if version != self.next_version(&new.name) {
+            let text = format!("`{}` was changed concurrently by another client", new.name);
+            return Err(Refusal::new(RefusalCode::Conflict, text).hint("try again"));
+        }
+        let before = self.secrets.of.get(&new.name).cloned();
+        let (created, sealing) = before.as_ref().map_or((self.now.wall, 0), |it| (it.created, it.sealings_asked));
+        let kept = |of: fn(Secret) -> BTreeSet<ServiceName>| before.clone().map(of).unwrap_or_default();
+        let known_to = readers.iter().map(|reader| reader.node).collect();
+        let secret = Secret {
+            number: 0,
+            version,
+            sealed,
+            readers,
+            sealing,
+            sealings_asked: sealing,
+            description: new.description.or(before.clone().map(|it| it.description)).unwrap_or_default(),
+            created,
+            updated: self.now.wall,
+            services: new.services.unwrap_or_else(|| kept(|it| it.services)),
+            nodes,
+            author: self.me,
+            known_to,
+            settings_at: self.now.wall,
+            asked_by: BTreeSet::new(),
+        };
+        self.write_secret(&new.name, secret, out);
+        Ok(Response::SecretStored { version })
+    }
+
+    /// Requests a new encryption, for the nodes that need the secret now.
+    pub(crate) fn renew_secret(&mut self, name: &SecretName, out: &mut Out) -> Answer {
+        let Some(secret) = self.secrets.of.get(name).cloned() else {
+            return Err(Refusal::new(RefusalCode::NotFound, format!("no secret `{name}`")));
+        };
+        let asked = secret.sealings_asked + 1;
+        self.write_secret(name, Secret { sealings_asked: asked, asked_by: BTreeSet::new(), ..secret }, out);
+        Ok(Response::SecretRenewed { sealing: asked })
+    }
+
+    /// Asks for this node to be made a reader of a secret.
+    pub(crate) fn ask_for_secret(&mut self, name: &SecretName, out: &mut Out) -> Answer {
+        let Some(mut secret) = self.secrets.of.get(name).cloned() else {
+            return Err(Refusal::new(RefusalCode::NotFound, format!("no secret `{name}`")));
+        };
+        let version = secret.version;
+        if secret.readers.contains(&self.secrets.me) {
+            return Ok(Response::SecretStored { version });
+        }
+        if !secret.nodes.is_empty() && !secret.nodes.contains(&self.me) {
+            let nodes = secret.nodes.iter().filter_map(|node| self.name_of(node));
+            let nodes: Vec<String> = nodes.map(|node| format!("`{node}`")).collect();
+            let text = format!("this node may not read the secret `{name}`");
+            return Err(Refusal::new(RefusalCode::NotAllowed, text).hint(format!(
+                "only {} may read it; to export from this node, omit it: `narun export --without-secret '{name}'`",
+                nodes.join(" and ")
+            )));
+        }
+        self.all_know("requests for secrets", VOLUMES_SINCE)?;
+        if secret.asked_by.insert(self.me) {
+            self.write_secret(name, secret, out);
+        }
+        Ok(Response::SecretStored { version })
+    }
+
+    pub(crate) fn delete_secret(&mut self, name: &SecretName, force: bool, out: &mut Out) -> Answer {
+        let users: Vec<String> = self.users_of_secret(name).map(|service| format!("`{}`", service.name)).collect();
+        if self.secrets.of.contains_key(name) && !users.is_empty() && !force {
+            let text = format!("`{name}` is used by {}", users.join(", "));
+            let hint = "deploy those services without it first, or use `--force` to delete it; they then cannot start";
+            return Err(Refusal::new(RefusalCode::Conflict, text).hint(hint));
+        }
+        let key = DocKey::secret(name);
+        let Some(delta) = self.catalog.delete(&key, self.actor(), self.now.wall) else {
+            return Ok(Response::Deleted { existed: false });
+        };
+        self.document_changed(&key, out);
+        self.spread_document(delta, out);
+        Ok(Response::Deleted { existed: true })
+    }
+
+    fn write_secret(&mut self, name: &SecretName, secret: Secret, out: &mut Out) {
+        let key = DocKey::secret(name);
+        let (_, delta) = self.catalog.put_revision(&key, self.actor(), |number| Secret { number, ..secret }.encode());
+        self.document_changed(&key, out);
+        self.spread_document(delta, out);
+    }
+
+    fn next_version(&self, name: &SecretName) -> u32 {
+        let document = self.catalog.get(&DocKey::secret(name));
+        document.map_or(0, |entry| Secret::last_version(entry.content())) + 1
+    }
+
+    /// The nodes that the secret is limited to: those of the request, else the previous ones.
+    fn nodes_of(&self, new: &NewSecret) -> Result<BTreeSet<NodeKey>, Refusal> {
+        let before = self.secrets.of.get(&new.name);
+        let Some(names) = &new.nodes else { return Ok(before.map(|it| it.nodes.clone()).unwrap_or_default()) };
+        let key = |name| match self.member(name) {
+            Ok(member) if !member.role.carries_work() => {
+                let text = format!("node `{name}` is an operator-only member and stores no secrets");
+                Err(Refusal::new(RefusalCode::Invalid, text))
+            }
+            Ok(member) => Ok(member.key),
+            Err(refusal) => Err(Refusal { code: RefusalCode::Invalid, ..refusal }),
+        };
+        names.iter().map(key).collect()
+    }
+
+    /// Refuses a specification whose secrets do not exist or are not for this service.
+    pub(crate) fn check_secrets(&self, spec: &ServiceSpec) -> Result<(), Refusal> {
+        let names = spec.secrets();
+        if !names.is_empty() {
+            self.all_know("secrets", SECRETS_SINCE)?;
+        }
+        for name in names {
+            let Some(secret) = self.secrets.of.get(name) else {
+                let hint = format!("create it with `narun secret set '{name}'`");
+                return Err(Refusal::new(RefusalCode::Invalid, format!("there is no secret `{name}`")).hint(hint));
+            };
+            if !secret.is_for(&spec.name) {
+                let list = secret.services.iter().map(|service| format!("`{service}`")).collect::<Vec<_>>().join(", ");
+                let text = format!("the secret `{name}` is restricted to {list} and cannot be used by `{}`", spec.name);
+                return Err(Refusal::new(RefusalCode::NotAllowed, text)
+                    .hint("`narun secret set --for` sets which services may use it"));
+            }
+        }
+        Ok(())
+    }
+
+    /// Services whose current revision uses the secret.
+    fn users_of_secret(&self, name: &SecretName) -> impl Iterator<Item = &Service> {
+        self.services.iter().filter(move |service| service.current.spec.secrets().contains(name))
+    }
+
+    /// Handles a change of a secret's document.
+    pub(crate) fn secret_changed(&mut self, name: &SecretName) {
+        let entry = self.catalog.get(&DocKey::secret(name));
+        self.secrets.update(name, entry.map(|entry| entry.content()));
+        // These services may be waiting for the secret, or restart when it changes.
+        let users: Vec<ServiceName> = self.users_of_secret(name).map(|service| service.name.clone()).collect();
+        for user in users {
+            self.service_changed(&user);
+        }
+        self.dirty.secrets = true;
+        self.dirty.files = true;
+    }
+
+    fn audience(&self) -> Audience {
+        let reader = |node: &NodeKey| {
+            let recipient = self.known.facts(node)?.recipient.clone()?;
+            Some((Reader::new(*node, &recipient), recipient))
+        };
+        let members = self.cluster.members().iter().filter(|(_, member)| member.role.carries_work());
+        let able: BTreeMap<_, _> = members.filter_map(|(node, _)| Some((*node, reader(node)?))).collect();
+        let mut users: BTreeMap<SecretName, BTreeSet<NodeKey>> = BTreeMap::new();
+        for service in self.services.iter() {
+            let names = service.current.spec.secrets();
+            if names.is_empty() {
+                continue;
+            }
+            let seats = self.seats.get(&service.name).into_iter().flatten();
+            let seated: BTreeSet<_> =
+                seats.filter(|seat| seat.withheld.is_none()).filter_map(|seat| seat.node).collect();
+            let runs = |node: &&NodeKey| seated.contains(*node) || self.leases.is_ready(&service.name, node);
+            let nodes: Vec<NodeKey> = able.keys().filter(runs).copied().collect();
+            for name in names {
+                users.entry(name.clone()).or_default().extend(&nodes);
+            }
+        }
+        Audience { able, users }
+    }
+
+    /// The nodes that should be able to decrypt a secret, with their keys. Nodes without a known key are left out.
+    fn readers(
+        &self,
+        audience: &Audience,
+        name: &SecretName,
+        (author, asked_by): (&NodeKey, &BTreeSet<NodeKey>),
+        nodes: &BTreeSet<NodeKey>,
+        before: &[Reader],
+    ) -> Vec<(Reader, String)> {
+        let chosen = |is_reader: &dyn Fn(&NodeKey) -> bool| {
+            audience.able.iter().filter(|(node, _)| is_reader(node)).map(|(_, reader)| reader.clone()).collect()
+        };
+        if !nodes.is_empty() {
+            return chosen(&|node| nodes.contains(node));
+        }
+        let now = self.now.mono;
+        // The author first, then current readers, so that a joining node does not displace one.
+        let keeper = |(node, (reader, _)): (&NodeKey, &(Reader, String))| {
+            let is_gone = self.cluster.standing(now, node) == Standing::Gone;
+            (node != author, is_gone, !before.contains(reader), score(name, node), *node)
+        };
+        let mut keepers: Vec<_> = audience.able.iter().map(keeper).collect();
+        keepers.sort_unstable();
+        let keepers: BTreeSet<NodeKey> = keepers.into_iter().take(KEEPERS).map(|(.., node)| node).collect();
+        let users = audience.users.get(name);
+        let is_user = |node: &NodeKey| users.is_some_and(|users| users.contains(node)) || asked_by.contains(node);
+        chosen(&|node| keepers.contains(node) || is_user(node))
+    }
+
+    /// Starts new encryptions for secrets that some reader cannot decrypt yet, if this node is the one to do it.
+    pub(crate) fn settle_secrets(&mut self, out: &mut Out) {
+        if !self.caught_up || !std::mem::take(&mut self.dirty.secrets) {
+            return;
+        }
+        let audience = self.audience();
+        let mut to_seal = Vec::new();
+        for (name, secret) in &self.secrets.of {
+            let mut wanted =
+                self.readers(&audience, name, (&secret.author, &secret.asked_by), &secret.nodes, &secret.readers);
+            let is_old = secret.sealing < secret.sealings_asked;
+            let is_missing = wanted.iter().any(|(reader, _)| !secret.readers.contains(reader));
+            if !is_old && !is_missing {
+                continue;
+            }
+            if !is_old && secret.nodes.is_empty() {
+                // Keep the current readers: nodes may briefly disagree about which nodes need the secret.
+                let others = secret.readers.iter().filter(|reader| !wanted.iter().any(|(one, _)| one == *reader));
+                let still = others.filter_map(|reader| {
+                    let recipient = self.known.facts(&reader.node)?.recipient.clone()?;
+                    let is_same = Reader::new(reader.node, &recipient) == *reader;
+                    (is_same && self.cluster.is_member(&reader.node)).then_some((*reader, recipient))
+                });
+                let still: Vec<_> = still.collect();
+                wanted.extend(still);
+                wanted.sort_unstable();
+            }
+            if self.sealer_of(name, secret) == Some(self.me) && !wanted.is_empty() {
+                to_seal.push((name.clone(), secret.version, secret.sealings_asked, wanted));
+            }
+        }
+        for (name, version, sealing, readers) in to_seal {
+            let task = (version, sealing, readers.iter().map(|(reader, _)| *reader).collect());
+            if self.secrets.sealing.get(&name) != Some(&task) {
+                let sealed = self.secrets.of[&name].sealed.clone();
+                self.secrets.sealing.insert(name.clone(), task);
+                out.act(Effect::Seal(Box::new(Sealing { name, version, sealed, readers })));
+            }
+        }
+    }
+
+    /// The node that re-encrypts a secret: the first live node that can decrypt it.
+    fn sealer_of(&self, name: &SecretName, secret: &Secret) -> Option<NodeKey> {
+        let now = self.now.mono;
+        let has_key = |reader: &&Reader| match reader.node == self.me {
+            true => **reader == self.secrets.me,
+            false => {
+                let recipient = self.known.facts(&reader.node).and_then(|facts| facts.recipient.as_ref());
+                let has_key = recipient.is_some_and(|recipient| Reader::new(reader.node, recipient) == **reader);
+                has_key
+                    && self.cluster.is_member(&reader.node)
+                    && self.cluster.standing(now, &reader.node) == Standing::Good
+            }
+        };
+        let able = secret.readers.iter().filter(has_key);
+        able.min_by_key(|reader| score(name, &reader.node)).map(|reader| reader.node)
+    }
+
+    pub(crate) fn apply_secret(&mut self, event: SecretEvent, out: &mut Out) {
+        match event {
+            SecretEvent::Sealed { name, version, readers, sealed } => {
+                // Ignored if a newer encryption has been started since.
+                let task = self.secrets.sealing.get(&name).filter(|task| task.0 == version && task.2 == readers);
+                let Some((_, sealing, _)) = task.cloned() else { return };
+                self.secrets.sealing.remove(&name);
+                let Some(secret) = self.secrets.of.get(&name).filter(|secret| secret.version == version) else {
+                    return;
+                };
+                let known_to =
+                    secret.known_to.iter().copied().chain(readers.iter().map(|reader| reader.node)).collect();
+                let secret = Secret { sealed, readers, sealing, known_to, ..secret.clone() };
+                self.write_secret(&name, secret, out);
+            }
+            // Logged by the shell; retried when readers or value change.
+            SecretEvent::Failed { .. } => {}
+        }
+    }
+
+    pub(crate) fn secret_views(&self) -> Vec<SecretView> {
+        let names = |nodes: &mut dyn Iterator<Item = &NodeKey>| {
+            let mut names: Vec<_> = nodes.filter_map(|node| self.name_of(node).cloned()).collect();
+            names.sort_unstable();
+            names
+        };
+        let view = |(name, secret): (&SecretName, &Secret)| SecretView {
+            name: name.clone(),
+            version: secret.version,
+            description: secret.description.clone(),
+            created: secret.created,
+            updated: secret.updated,
+            services: secret.services.clone(),
+            nodes: names(&mut secret.nodes.iter()),
+            readers: names(&mut secret.readers.iter().map(|reader| &reader.node)),
+            known_to: names(&mut secret.known_to.iter()),
+            sealing: secret.sealing,
+        };
+        self.secrets.of.iter().map(view).collect()
+    }
+}
+
+fn score(name: &SecretName, node: &NodeKey) -> [u8; 32] {
+    let mut hasher = blake3::Hasher::new();
+    hasher.update(name.as_str().as_bytes());
+    hasher.update(&node.0);
+    *hasher.finalize().as_bytes()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use narun_blobs::event::BlobEvent;
+    use narun_core::ids::NodeName;
+    use narun_core::plan::LaunchPlan;
+
+    use super::*;
+    use crate::input::{Input, Request};
+    use crate::tests::{Node, exchange, two_nodes};
+
+    fn new(name: &str) -> NewSecret {
+        NewSecret { name: SecretName::new(name).unwrap(), description: None, services: None, nodes: None }
+    }
+
+    /// Stores a value like the API, but encrypted for the first `readers_max` readers only.
+    fn store(node: &mut Node, new: NewSecret, readers_max: usize) -> Answer {
+        let Response::ToSeal { version, readers, .. } = node.request(Request::SealFor(Box::new(new.clone())))? else {
+            panic!("it tells for whom")
+        };
+        let readers = readers.into_iter().map(|(reader, _)| reader).take(readers_max).collect();
+        let sealed = SealedSecret { new, version, readers, sealed: format!("v{version}").into() };
+        node.request(Request::PutSecret(Box::new(sealed)))
+    }
+
+    /// Carries out requested encryptions; returns their readers.
+    fn seal(node: &mut Node) -> Vec<Vec<u8>> {
+        let asked = node.take(|effect| match effect {
+            Effect::Seal(sealing) => Some(Sealing::clone(sealing)),
+            _ => None,
+        });
+        let readers =
+            asked.iter().map(|one| one.readers.iter().map(|(reader, _)| reader.node.0[0]).collect()).collect();
+        for Sealing { name, version, sealed, readers } in asked {
+            let readers = readers.into_iter().map(|(reader, _)| reader).collect();
+            node.input(Input::Secret(SecretEvent::Sealed { name, version, readers, sealed }));
+        }
+        readers
+    }
+
+    fn versions(launched: &[LaunchPlan]) -> Vec<u32> {
+        launched.iter().flat_map(|plan| &plan.secrets).map(|secret| secret.version).collect()
+    }
+
+    const WEB: &str = "{name: web, tag: v1, env: [{name: PW, valueFromSecret: db}, {name: A, value: b}]}";
+
+    #[test]
+    fn a_program_is_given_the_newest_value_and_its_plan_has_none() {
+        let mut node = Node::founder();
+        let refusal = node.deploy(WEB).unwrap_err();
+        assert!(refusal.message.contains("no secret `db`"), "{refusal}");
+        assert_eq!(store(&mut node, new("db"), 9), Ok(Response::SecretStored { version: 1 }));
+        node.deploy(WEB).unwrap();
+        let launched = node.obey();
+        let secret = &launched[0].secrets[0];
+        assert_eq!(
+            (&secret.variables[..], &secret.sealed[..], &secret.value),
+            (&["PW".to_owned()][..], &b"v1"[..], &None)
+        );
+        assert!(launched[0].env.iter().all(|(name, _)| name != "PW"));
+        assert_eq!(store(&mut node, new("db"), 9), Ok(Response::SecretStored { version: 2 }));
+        assert!(node.obey().is_empty(), "a new value alone restarts nothing");
+        node.request(Request::Restart { service: ServiceName::new("web").unwrap() }).unwrap();
+        assert_eq!(versions(&node.obey()), [2]);
+    }
+
+    #[test]
+    fn a_service_that_follows_its_secrets_is_restarted_with_a_new_value() {
+        let mut node = Node::founder();
+        store(&mut node, new("db"), 9).unwrap();
+        node.deploy(&WEB.replace("tag: v1", "tag: v1, onChange: restart")).unwrap();
+        assert_eq!(versions(&node.obey()), [1]);
+        node.wait(Duration::from_secs(2));
+        store(&mut node, new("db"), 9).unwrap();
+        assert_eq!(versions(&node.obey()), [2]);
+    }
+
+    #[test]
+    fn who_is_to_run_it_is_given_it_by_who_can_read_it() {
+        let (mut a, mut b) = two_nodes();
+        // As if the other node had not reported its key yet.
+        store(&mut a, new("db"), 1).unwrap();
+        exchange(&mut a, &mut b);
+        assert!(seal(&mut b).is_empty(), "it cannot read it");
+        assert_eq!(seal(&mut a), [[1, 2]]);
+        exchange(&mut a, &mut b);
+        assert!(seal(&mut a).is_empty() && seal(&mut b).is_empty());
+        let readers =
+            |node: &Node| node.engine.view().secrets[0].readers.iter().map(NodeName::to_string).collect::<Vec<_>>();
+        assert_eq!(
+            (readers(&a), readers(&b)),
+            (vec!["n1".to_owned(), "n2".to_owned()], vec!["n1".to_owned(), "n2".to_owned()])
+        );
+    }
+
+    #[test]
+    fn only_nodes_that_may_read_a_secret_run_what_needs_it() {
+        let (mut a, mut b) = two_nodes();
+        let only = |node: &str| NewSecret { nodes: Some([NodeName::new(node).unwrap()].into()), ..new("db") };
+        store(&mut a, only("n2"), 9).unwrap();
+        let refusal = a.deploy(&WEB.replace("tag: v1", "tag: v1, nodes: [{name: n1}]")).unwrap_err();
+        assert!(refusal.message.contains("`n1` may not read the secret `db`"), "{refusal}");
+        a.deploy(&WEB.replace("tag: v1", "tag: v1, replicas: 2")).unwrap();
+        exchange(&mut a, &mut b);
+        let fetched = b.take(|effect| match effect {
+            Effect::Fetch { hash, size, .. } => Some((*hash, *size)),
+            _ => None,
+        });
+        fetched.into_iter().for_each(|(hash, size)| b.input(Input::Blob(BlobEvent::Stored(hash, size))));
+        b.wait(Duration::from_secs(3));
+        assert_eq!((versions(&a.obey()), versions(&b.obey())), (vec![], vec![1, 1]));
+        // Lift the restriction without setting a new value.
+        let refusal = a.request(Request::RemoveNode { node: NodeName::new("n2").unwrap(), force: false }).unwrap_err();
+        assert!(refusal.message.contains("only `n2` can decrypt these secrets"), "{refusal}");
+        a.request(Request::ChangeSecret(Box::new(NewSecret { nodes: Some([].into()), ..new("db") }))).unwrap();
+        exchange(&mut a, &mut b);
+        assert_eq!(seal(&mut b), [[1, 2]]);
+    }
+
+    #[test]
+    fn a_secret_of_one_service_is_refused_to_others() {
+        let mut node = Node::founder();
+        let for_api = NewSecret { services: Some([ServiceName::new("api").unwrap()].into()), ..new("db") };
+        store(&mut node, for_api, 9).unwrap();
+        let refusal = node.deploy(WEB).unwrap_err();
+        assert_eq!(refusal.code, RefusalCode::NotAllowed);
+        assert!(refusal.message.contains("is restricted to `api`"), "{refusal}");
+        node.deploy(&WEB.replace("name: web", "name: api")).unwrap();
+        // Omitted settings keep their values.
+        store(&mut node, new("db"), 9).unwrap();
+        assert!(node.deploy(WEB).is_err());
+        store(&mut node, NewSecret { services: Some([].into()), ..new("db") }, 9).unwrap();
+        node.deploy(WEB).unwrap();
+    }
+
+    #[test]
+    fn a_secret_is_sealed_anew_when_asked_and_deleted_when_nobody_has_it() {
+        let mut node = Node::founder();
+        store(&mut node, new("db"), 9).unwrap();
+        node.deploy(WEB).unwrap();
+        node.obey();
+        let db = || SecretName::new("db").unwrap();
+        assert_eq!(node.request(Request::RenewSecret { name: db() }), Ok(Response::SecretRenewed { sealing: 1 }));
+        assert_eq!(seal(&mut node), [[1]]);
+        let view = node.engine.view();
+        assert_eq!((view.secrets[0].version, view.secrets[0].sealing), (1, 1));
+        let refusal = node.request(Request::DeleteSecret { name: db(), force: false }).unwrap_err();
+        assert!(refusal.message.contains("`web`"), "{refusal}");
+        node.request(Request::DeleteSecret { name: db(), force: true }).unwrap();
+        node.request(Request::Restart { service: ServiceName::new("web").unwrap() }).unwrap();
+        assert!(node.obey().is_empty(), "it waits for it");
+        assert_eq!(store(&mut node, new("db"), 9), Ok(Response::SecretStored { version: 2 }));
+        assert_eq!(versions(&node.obey()), [2]);
+    }
+}

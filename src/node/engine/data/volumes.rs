@@ -1,0 +1,454 @@
+//! Volumes: which nodes have them, which instances they pin there, and which must be deleted. Pure.
+//!
+//! A node reports the volumes that it finds on its disk. An instance stays with its volumes, even if their node is
+//! down, until a user deletes them. The deletion is recorded in the node's settings, so it can be requested while that
+//! node is down.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use narun_core::ids::{InstanceId, NodeKey, ServiceName, VolumeId};
+use narun_core::refusal::{Refusal, RefusalCode};
+use narun_crdt::roster::{HeldVolume, InstanceReport, Subject, Volumes as Report};
+use narun_spec::{CronScope, NamedPlace, Place, Placement, RunMode, ServiceSpec};
+
+use crate::Engine;
+use crate::effect::{Effect, Response};
+use crate::input::WhichVolumes;
+use crate::out::Out;
+use crate::requests::Answer;
+use crate::services::eligibility::Obstacle;
+use crate::services::placement::Incumbent;
+use crate::services::{Rev, Service};
+use crate::view::{InstanceView, NodeStatus, VolumeState, VolumeView};
+
+/// First version with volumes. Earlier ones would place instances without their data.
+pub(crate) const VOLUMES_SINCE: (u32, u32) = (0, 7);
+
+/// The maximum number of volumes pending deletion on one node.
+const DISCARDED_MAX: usize = 1_000;
+
+/// This node's volumes.
+#[derive(Debug, Default)]
+pub(crate) struct Volumes {
+    /// The volumes on the disk, or `None` before the first scan.
+    here: Option<BTreeSet<VolumeId>>,
+    /// Whether a scan is due.
+    is_due: bool,
+    is_asked: bool,
+    /// Volumes that are being removed. Their instances are not started in the meantime.
+    removing: BTreeSet<VolumeId>,
+}
+
+impl Volumes {
+    /// Schedules a scan, because an instance was started or a user may have copied a volume.
+    pub(crate) fn look(&mut self) {
+        self.is_due = true;
+    }
+
+    /// Whether a volume of a service is being removed.
+    pub(crate) fn is_removing(&self, service: &ServiceName) -> bool {
+        self.removing.iter().any(|id| id.instance.service == *service)
+    }
+}
+
+impl Engine {
+    pub(crate) fn settle_volumes(&mut self, out: &mut Out) {
+        let volumes = &mut self.volumes;
+        if (volumes.here.is_none() || volumes.is_due) && !volumes.is_asked {
+            (volumes.is_asked, volumes.is_due) = (true, false);
+            out.act(Effect::ListVolumes);
+        }
+        if volumes.here.is_none() || !self.instances.is_known() {
+            return;
+        }
+        let here = self.known.volumes_on(&self.me);
+        let discarded = self.settings.discarded(&self.me).iter().filter(|held| here.contains(held));
+        let is_used = |id: &VolumeId| {
+            let InstanceId { service, index } = &id.instance;
+            self.instances.is_active(service, *index) || self.jobs.has_attempts(service)
+        };
+        let due = discarded.filter(|held| !is_used(&held.id) && !self.volumes.removing.contains(&held.id));
+        let due: Vec<VolumeId> = due.map(|held| held.id.clone()).collect();
+        for id in due {
+            self.volumes.removing.insert(id.clone());
+            out.act(Effect::RemoveVolume(id));
+        }
+    }
+
+    /// Handles the result of a scan.
+    pub(crate) fn found_volumes(&mut self, found: BTreeSet<VolumeId>, out: &mut Out) {
+        self.volumes.is_asked = false;
+        // Failed removals are retried.
+        self.volumes.removing.clear();
+        self.volumes.here = Some(found);
+        self.report_volumes(out);
+    }
+
+    pub(crate) fn removed_volume(&mut self, id: VolumeId, out: &mut Out) {
+        self.volumes.removing.remove(&id);
+        if let Some(here) = &mut self.volumes.here {
+            here.remove(&id);
+        }
+        self.dirty.services.insert(id.instance.service);
+        self.report_volumes(out);
+    }
+
+    fn report_volumes(&mut self, out: &mut Out) {
+        let before = self.known.volumes_on(&self.me);
+        let held = |id: &VolumeId| {
+            let known = before.iter().find(|held| held.id == *id);
+            known.cloned().unwrap_or_else(|| HeldVolume { id: id.clone(), since: self.now.wall })
+        };
+        let volumes: Vec<HeldVolume> = self.volumes.here.iter().flatten().map(held).collect();
+        let report = (!volumes.is_empty()).then_some(Report { volumes });
+        self.say(Subject::volumes(), report.as_ref(), out);
+    }
+
+    /// A service's current volumes with their nodes, except those pending deletion.
+    fn volumes_of<'a>(&'a self, service: &'a Service) -> impl Iterator<Item = (&'a NodeKey, &'a HeldVolume)> {
+        let spec = &service.current.spec;
+        let volumes = self.known.volumes_of(&service.name).filter(|_| spec.has_volumes());
+        volumes.filter(move |(node, held)| {
+            held.id.origin == service.current.revision.origin
+                && spec.volumes.iter().any(|volume| volume.name == held.id.name)
+                && !self.settings.discarded(node).contains(held)
+        })
+    }
+
+    /// The nodes to which instances are bound by their volumes.
+    pub(crate) fn homes(
+        &self,
+        service: &Service,
+        incumbents: &BTreeMap<u32, Vec<Incumbent>>,
+    ) -> BTreeMap<u32, NodeKey> {
+        let mut homes: BTreeMap<u32, (_, NodeKey)> = BTreeMap::new();
+        for (node, held) in self.volumes_of(service) {
+            let index = held.id.instance.index;
+            let claim = incumbents.get(&index).into_iter().flatten().find(|claim| claim.node == *node);
+            // Several nodes may have volumes for one index, after a partition or a manual copy.
+            let rank = (claim.is_some_and(|claim| claim.running), claim.is_some(), held.since);
+            let home = homes.entry(index).or_insert((rank, *node));
+            *home = (*home).max((rank, *node));
+        }
+        homes.into_iter().map(|(index, (_, node))| (index, node)).collect()
+    }
+
+    /// For a singleton or a cluster-wide cron spec, the obstacle for a node if the service's volumes are elsewhere.
+    pub(crate) fn lacks_volumes(&self, service: &Service, node: &NodeKey) -> Option<Obstacle> {
+        let spec = &service.current.spec;
+        let is_of_one = match &spec.mode {
+            RunMode::Service => spec.singleton,
+            RunMode::Cron(cron) => cron.scope == CronScope::Cluster,
+            RunMode::Job(_) => false,
+        };
+        let mut nodes = self.volumes_of(service).filter(|_| is_of_one).map(|(node, _)| node).peekable();
+        let first = *nodes.peek()?;
+        let name = self.name_of(first).cloned()?;
+        (!nodes.any(|holder| holder == node)).then_some(Obstacle::Volumes(name))
+    }
+
+    /// Rejects a deploy that would silently leave data behind.
+    pub(crate) fn check_volumes(&self, spec: &ServiceSpec) -> Result<(), Refusal> {
+        if spec.has_volumes() {
+            self.all_know("volumes", VOLUMES_SINCE)?;
+        }
+        let (Placement::Named(places), Some(service)) = (&spec.placement, self.services.get(&spec.name)) else {
+            return Ok(());
+        };
+        let named = |places: &[NamedPlace]| -> BTreeSet<NodeKey> {
+            let members = places.iter().filter_map(|place| match &place.node {
+                Place::Node(name) => self.cluster.by_name(name),
+                Place::Local => None,
+            });
+            members.map(|member| member.key).collect()
+        };
+        let holders: BTreeSet<NodeKey> = self.volumes_of(service).map(|(node, _)| *node).collect();
+        // Nodes that earlier revisions named may still have volumes, unused since then.
+        let used = match &service.current.spec.placement {
+            Placement::Named(places) => &holders & &named(places),
+            _ => holders.clone(),
+        };
+        let wanted = named(places);
+        let left = (&used - &wanted).pop_first();
+        let new = (&wanted - &used).pop_first().filter(|_| spec.has_volumes());
+        let (Some(left), Some(new)) = (left, new) else { return Ok(()) };
+        let [left, to] = [left, new].map(|node| self.name_of(&node).map(ToString::to_string).unwrap_or_default());
+        let (name, which) = (&spec.name, if holders.contains(&new) { "older" } else { "empty" });
+        let text = format!("`{name}` has volumes on `{left}`, and would start with {which} ones on `{to}`");
+        Err(Refusal::new(RefusalCode::Conflict, text).hint(format!(
+            "copy them first if they are needed; `narun volume delete {name} --node {left}` deletes them"
+        )))
+    }
+
+    /// Marks volumes for deletion by their nodes.
+    pub(crate) fn delete_volumes(&mut self, which: &WhichVolumes, out: &mut Out) -> Answer {
+        let node = which.node.as_ref().map(|name| self.member(name).map(|member| member.key)).transpose()?;
+        let is_unwanted = |one: &VolumeView| matches!(one.state, VolumeState::Unused | VolumeState::Orphaned);
+        let unwanted: Vec<VolumeView> = self.volume_views().into_iter().filter(is_unwanted).collect();
+        let is_meant = |(at, held): &(&NodeKey, &HeldVolume)| {
+            let VolumeId { instance, name, .. } = &held.id;
+            node.is_none_or(|node| node == **at)
+                && which.index.is_none_or(|index| index == instance.index)
+                && which.name.as_ref().is_none_or(|wanted| wanted == name)
+                && (!which.unused || unwanted.iter().any(|one| one.node_key == **at && one.id == held.id))
+                && !self.settings.discarded(at).contains(held)
+        };
+        let meant = self.known.volumes_of(&which.service).filter(is_meant);
+        let meant: Vec<(NodeKey, HeldVolume)> = meant.map(|(node, held)| (*node, held.clone())).collect();
+        if let Some((node, held)) = meant.iter().find(|(node, held)| self.is_volume_used(node, &held.id)) {
+            let node = self.name_of(node).map(ToString::to_string).unwrap_or_default();
+            let text = format!("`{}` on `{node}` uses the volume `{}`", held.id.instance, held.id.name);
+            let others = meant.iter().any(|(node, held)| !self.is_volume_used(node, &held.id));
+            let hint = match others {
+                true => "`--unused` deletes only the unused volumes".to_owned(),
+                false => format!("`narun service stop {}` stops it", which.service),
+            };
+            return Err(Refusal::new(RefusalCode::Conflict, text).hint(hint));
+        }
+        let mut by_node: BTreeMap<NodeKey, Vec<HeldVolume>> = BTreeMap::new();
+        for (node, held) in &meant {
+            by_node.entry(*node).or_default().push(held.clone());
+        }
+        for (node, volumes) in by_node {
+            self.discard(&node, volumes, DISCARDED_MAX, out)?;
+        }
+        let named = |(node, held): (NodeKey, HeldVolume)| Some((self.name_of(&node)?.clone(), held.id));
+        Ok(Response::VolumesDeleted(meant.into_iter().filter_map(named).collect()))
+    }
+
+    /// Whether a running instance uses a volume, as far as is known.
+    fn is_volume_used(&self, node: &NodeKey, id: &VolumeId) -> bool {
+        let has_it = |one: &InstanceReport| {
+            let Some(service) = self.services.get(&id.instance.service) else { return true };
+            let Rev { revision, spec, launch_hash, .. } = &service.current;
+            // An instance of an earlier revision with the same origin may use it.
+            let is_given = one.launch_hash != *launch_hash || spec.volumes.iter().any(|volume| volume.name == id.name);
+            revision.origin == id.origin && is_given
+        };
+        let report = self.known.report(&id.instance.service, node).map_or(&[][..], |report| &report.instances);
+        let mut running = report.iter().filter(|one| one.index == id.instance.index && one.pid.is_some());
+        running.any(has_it) && self.cluster.status(node).0 != NodeStatus::Down
+    }
+
+    /// Problems for instances that wait for a down node because their volumes are there.
+    pub(crate) fn awaited_volumes(&self, instances: &[InstanceView]) -> Vec<(String, String, String)> {
+        let waits = |one: &&InstanceView| {
+            let service = self.services.get(&one.service);
+            let is_bound = service.is_some_and(|service| {
+                service.current.spec.has_volumes()
+                    && matches!(service.current.spec.placement, Placement::Cluster { .. })
+            });
+            one.wanted && one.node_status == NodeStatus::Down && is_bound
+        };
+        let problem = |one: &InstanceView| {
+            let InstanceView { service, index, node, .. } = one;
+            let text = format!("its volumes are on `{node}`, which is down");
+            let hint = format!(
+                "it runs again when the node returns; `narun volume delete {service}-{index} --node {node}` discards the data so that another node can run it"
+            );
+            (format!("{service}-{index}"), text, hint)
+        };
+        instances.iter().filter(waits).map(problem).collect()
+    }
+
+    pub(crate) fn volume_views(&self) -> Vec<VolumeView> {
+        let view = |(node, held): (&NodeKey, &HeldVolume)| {
+            let VolumeId { instance, origin, name } = &held.id;
+            let service = self.services.get(&instance.service);
+            let service = service.filter(|service| service.current.revision.origin == *origin);
+            let is_wanted = |service: &Service| {
+                let seats = self.seats.get(&service.name).into_iter().flatten();
+                service.current.spec.volumes.iter().any(|volume| volume.name == *name)
+                    && seats.into_iter().any(|seat| seat.index == instance.index && seat.node == Some(*node))
+            };
+            let state = match service {
+                _ if self.settings.discarded(node).contains(held) => VolumeState::Deleting,
+                None => VolumeState::Orphaned,
+                Some(_) if self.is_volume_used(node, &held.id) => VolumeState::Used,
+                Some(service) if is_wanted(service) => VolumeState::Idle,
+                Some(service) if service.current.revision.stopped || service.current.spec.mode != RunMode::Service => {
+                    VolumeState::Idle
+                }
+                Some(_) => VolumeState::Unused,
+            };
+            Some(VolumeView {
+                id: held.id.clone(),
+                node: self.name_of(node)?.clone(),
+                node_key: *node,
+                since: held.since,
+                state,
+            })
+        };
+        let mut views: Vec<VolumeView> = self.known.volumes().filter_map(view).collect();
+        views.sort_by(|one, other| (&one.id, &one.node).cmp(&(&other.id, &other.node)));
+        views
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use narun_blobs::event::BlobEvent;
+    use narun_core::ids::{NodeName, VolumeName};
+    use narun_gossip::event::NetworkEvent;
+
+    use super::*;
+    use crate::input::{FilesEvent, Input, Request};
+    use crate::tests::{BINARY, Node, exchange, two_nodes};
+
+    const DB: &str = "{name: db, tag: v1, volumes: [{name: data, path: data}]}";
+
+    fn db() -> ServiceName {
+        ServiceName::new("db").unwrap()
+    }
+
+    /// Responds as a host with the volumes in `disk`, and adds the volumes of launched instances.
+    fn obey(node: &mut Node, disk: &mut BTreeSet<VolumeId>) -> usize {
+        let mut started = 0;
+        loop {
+            let plans = node.obey_keeping(|effect| matches!(effect, Effect::ListVolumes | Effect::RemoveVolume(_)));
+            started += plans.len();
+            disk.extend(plans.iter().flat_map(|plan| &plan.volumes).map(|volume| volume.id.clone()));
+            let asked = node.take(|effect| match effect {
+                Effect::ListVolumes => Some(None),
+                Effect::RemoveVolume(id) => Some(Some(id.clone())),
+                _ => None,
+            });
+            if asked.is_empty() {
+                return started;
+            }
+            for removed in asked {
+                let event = match removed {
+                    None => FilesEvent::Volumes(disk.clone()),
+                    Some(id) => {
+                        disk.remove(&id);
+                        FilesEvent::VolumeRemoved(id)
+                    }
+                };
+                node.input(Input::Files(event));
+            }
+        }
+    }
+
+    fn delete(node: &mut Node) -> Answer {
+        let which = WhichVolumes { service: db(), index: None, name: None, node: None, unused: false };
+        node.request(Request::DeleteVolumes(which))
+    }
+
+    fn states(node: &Node) -> Vec<VolumeState> {
+        node.engine.view().volumes.iter().map(|volume| volume.state).collect()
+    }
+
+    #[test]
+    fn a_volume_lives_until_somebody_deletes_it() {
+        let (mut node, mut disk) = (Node::founder(), BTreeSet::new());
+        node.deploy(DB).unwrap();
+        assert_eq!(obey(&mut node, &mut disk), 1);
+        assert_eq!(states(&node), [VolumeState::Used]);
+        assert_eq!(delete(&mut node).unwrap_err().code, RefusalCode::Conflict, "it is used");
+        node.deploy("{name: db, tag: v2}").unwrap();
+        obey(&mut node, &mut disk);
+        assert_eq!(states(&node), [VolumeState::Unused]);
+        node.deploy(DB).unwrap();
+        obey(&mut node, &mut disk);
+        node.request(Request::Stop { service: db() }).unwrap();
+        obey(&mut node, &mut disk);
+        assert_eq!(states(&node), [VolumeState::Idle]);
+        let Ok(Response::VolumesDeleted(volumes)) = delete(&mut node) else { panic!("it is not used") };
+        assert_eq!(volumes.len(), 1);
+        obey(&mut node, &mut disk);
+        assert!(disk.is_empty() && states(&node).is_empty());
+        assert_eq!(delete(&mut node), Ok(Response::VolumesDeleted(vec![])));
+        // A new volume of the same name is a different volume.
+        node.wait(Duration::from_secs(1));
+        node.request(Request::Start { service: db() }).unwrap();
+        obey(&mut node, &mut disk);
+        assert_eq!((disk.len(), states(&node)), (1, vec![VolumeState::Used]));
+    }
+
+    #[test]
+    fn the_volumes_of_a_deleted_service_are_not_given_to_the_next_one() {
+        let (mut node, mut disk) = (Node::founder(), BTreeSet::new());
+        node.deploy(DB).unwrap();
+        obey(&mut node, &mut disk);
+        node.request(Request::Delete { service: db(), keep_data: false }).unwrap();
+        obey(&mut node, &mut disk);
+        assert_eq!(states(&node), [VolumeState::Orphaned]);
+        node.deploy(DB).unwrap();
+        obey(&mut node, &mut disk);
+        assert_eq!(disk.iter().map(|id| id.origin).collect::<Vec<_>>(), [0, 2]);
+        assert_eq!(states(&node), [VolumeState::Orphaned, VolumeState::Used]);
+    }
+
+    #[test]
+    fn named_nodes_are_not_changed_without_a_word_on_the_data() {
+        let (mut a, mut b) = two_nodes();
+        let mut disks = [BTreeSet::new(), BTreeSet::new()];
+        let on = |node: &str| DB.replace("tag: v1", &format!("tag: v1, nodes: [{{name: {node}}}]"));
+        a.deploy(&on("n2")).unwrap();
+        exchange(&mut a, &mut b);
+        b.input(Input::Blob(BlobEvent::Stored(BINARY, 100)));
+        obey(&mut b, &mut disks[1]);
+        exchange(&mut a, &mut b);
+        assert_eq!(disks[1].len(), 1);
+        let refusal = a.deploy(&on("n1")).unwrap_err();
+        assert!(refusal.message.contains("has volumes on `n2`"), "{refusal:?}");
+        a.deploy(&on("n2").replace("nodes: [", "nodes: [{name: n1}, ")).unwrap();
+        a.deploy(&on("n2")).unwrap();
+        a.request(Request::Stop { service: db() }).unwrap();
+        exchange(&mut a, &mut b);
+        obey(&mut b, &mut disks[1]);
+        exchange(&mut a, &mut b);
+        delete(&mut a).unwrap();
+        a.deploy(&on("n1")).unwrap();
+        exchange(&mut a, &mut b);
+        obey(&mut b, &mut disks[1]);
+        assert!(disks[1].is_empty());
+        assert_eq!(obey(&mut a, &mut disks[0]), 1);
+    }
+
+    #[test]
+    fn nobody_returns_to_older_data_without_a_word() {
+        let (mut a, mut b) = two_nodes();
+        let mut disks = [BTreeSet::new(), BTreeSet::new()];
+        let on = |nodes: &str| DB.replace("tag: v1", &format!("tag: v1, nodes: [{nodes}]"));
+        let (first, second) = ("{name: n1}", "{name: n2}");
+        let mut settle = |a: &mut Node, b: &mut Node| {
+            exchange(a, b);
+            b.input(Input::Blob(BlobEvent::Stored(BINARY, 100)));
+            obey(a, &mut disks[0]);
+            obey(b, &mut disks[1]);
+            exchange(a, b);
+            disks.each_ref().map(BTreeSet::len)
+        };
+        a.deploy(&on(&format!("{first}, {second}"))).unwrap();
+        assert_eq!(settle(&mut a, &mut b), [1, 1]);
+        a.deploy(&on(second)).unwrap();
+        settle(&mut a, &mut b);
+        let refusal = a.deploy(&on(first)).unwrap_err();
+        assert!(
+            refusal.message.contains("has volumes on `n2`, and would start with older ones on `n1`"),
+            "{refusal:?}"
+        );
+        a.deploy(&on(&format!("{first}, {second}"))).unwrap();
+    }
+
+    #[test]
+    fn a_singleton_runs_where_its_volumes_are() {
+        let (mut a, b) = two_nodes();
+        let (me, other) = (a.engine.me, b.engine.me);
+        let mut disk = BTreeSet::new();
+        a.deploy(&DB.replace("tag: v1", "tag: v1, singleton: true")).unwrap();
+        obey(&mut a, &mut disk);
+        let eligible = |node: &Node| node.engine.eligible(node.engine.services.get(&db()).unwrap());
+        assert_eq!(eligible(&a).len(), 2);
+        let instance = InstanceId { service: db(), index: 0 };
+        disk.insert(VolumeId { instance, origin: 0, name: VolumeName::new("data").unwrap() });
+        a.input(Input::Files(FilesEvent::Volumes(disk)));
+        assert_eq!(eligible(&a), [me]);
+        let service = a.engine.services.get(&db()).unwrap();
+        assert_eq!(a.engine.lacks_volumes(service, &other), Some(Obstacle::Volumes(NodeName::new("n1").unwrap())));
+        a.input(Input::Network(NetworkEvent::Broken(other)));
+    }
+}

@@ -1,0 +1,51 @@
+//! Commands that users run alongside an instance with `narun exec`. Pure: builds the launch plan and keeps no state.
+
+use rand::RngExt;
+
+use narun_core::ids::{RunId, job_digits};
+use narun_core::plan::{LaunchPlan, Probe};
+use narun_core::refusal::{Refusal, RefusalCode};
+
+use super::launch::{Start, beside, program_for};
+use crate::Engine;
+use crate::effect::Response;
+use crate::input::Exec;
+use crate::requests::Answer;
+
+impl Engine {
+    /// Builds the launch plan for a command that runs alongside an instance on this node.
+    pub(crate) fn exec(&mut self, exec: Exec) -> Answer {
+        let Exec { instance: id, job, command, env, terminal } = exec;
+        let gone = || {
+            Refusal::new(RefusalCode::Conflict, format!("`{id}` is not running on node `{}`", self.config.name))
+                .hint("`narun service info` and `narun job info` show where instances run")
+        };
+        let task = job.and_then(|body| self.rev_of_task(&body));
+        let service = self.services.get(&id.service);
+        let (run, rev, ports) = match self.jobs.running_attempt(&id) {
+            Some(run) => (run, task.as_ref().or_else(|| Some(&service?.current)), Vec::new()),
+            None => match service.and_then(|service| self.instances.running(service, id.index)) {
+                Some((run, rev, ports)) => (run, Some(rev), ports),
+                None => return Err(gone()),
+            },
+        };
+        let start = rev.and_then(|rev| {
+            let (program, secrets) = (program_for(rev, &self.config)?, self.secrets.given(&rev.spec));
+            Some(Start { rev, program, id: &id, name: run, run: None, lease: None, secrets })
+        });
+        let Some(start) = start else { return Err(gone()) };
+        let placed = match job_digits(&id.service) {
+            // A job's working directory is named after its attempt.
+            Some(_) => start.task(&self.config),
+            None => start.plan(&self.config),
+        };
+        let probe =
+            Probe { run, command, within_ms: 0, pid: None, silent_max_ms: None, is_logged: false, is_handed: true };
+        let name = RunId(self.rng.random());
+        let mut plan = beside(LaunchPlan { run: name, ..placed }, &self.config, probe, ports);
+        plan.terminal = terminal;
+        plan.env.retain(|(name, _)| !env.iter().any(|(given, _)| given == name));
+        plan.env.extend(env);
+        Ok(Response::ToRun(Box::new(plan)))
+    }
+}

@@ -1,0 +1,399 @@
+//! Builds a launch plan from a revision and what is known about this host. Pure.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+
+use narun_core::confinement::{Confinement, Group, Namespaces, Network, Reach};
+use narun_core::ids::{InstanceId, RunId, VolumeId};
+use narun_core::image::Image;
+use narun_core::layout::Layout;
+use narun_core::plan::{
+    CHECK_PREFIX, Check, GivenFile, GivenSecret, GivenSocket, GivenVolume, JOB_PREFIX, LaunchPlan, Notify, Probe,
+    Refresh, Stop,
+};
+use narun_core::ports::GivenPort;
+use narun_core::time::{Mono, Wall};
+use narun_crdt::shared_file::Pinned;
+use narun_ledger::run::{Fence, Run};
+use narun_spec::workflow::STEP_PROGRAM;
+use narun_spec::workflow::recipe::{Recipe, places};
+use narun_spec::{Health, ListenSocket, Mount, Placement, Port, RunMode, Source, Volume};
+
+use crate::EngineConfig;
+use crate::blobs::copies::Copies;
+use crate::data::secrets::Secrets;
+use crate::services::Rev;
+use crate::services::programs::{self, Programs};
+
+/// The default `PATH` of programs.
+const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
+
+/// The local resources that programs depend on.
+#[derive(Clone, Copy)]
+pub(crate) struct Stock<'a> {
+    pub(crate) copies: &'a Copies,
+    pub(crate) programs: &'a Programs,
+    pub(crate) secrets: &'a Secrets,
+}
+
+/// What a revision runs on this node.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Program<'a> {
+    /// The binary that was deployed for this platform.
+    Image(&'a Image),
+    /// The host program at this path.
+    Host(&'a str),
+}
+
+impl Program<'_> {
+    /// Whether the program itself is available.
+    pub(crate) fn is_found(&self, stock: Stock<'_>) -> bool {
+        match self {
+            Self::Image(image) => stock.copies.is_executable(&image.hash),
+            Self::Host(path) => stock.programs.has(path) == Some(true),
+        }
+    }
+
+    /// Whether the program can be started now, with the files and secrets of its revision.
+    pub(crate) fn is_here(&self, rev: &Rev, stock: Stock<'_>) -> bool {
+        self.is_found(stock)
+            && rev.files.iter().all(|file| stock.copies.is_executable(&file.content.hash))
+            && stock.secrets.trouble(&rev.spec).is_none()
+    }
+
+    /// Why the program cannot be started, if known.
+    pub(crate) fn trouble(&self, rev: &Rev, stock: Stock<'_>) -> Option<String> {
+        let Stock { copies, programs, secrets } = stock;
+        let trouble = match self {
+            Self::Image(image) => copies.trouble(&image.hash, &"the binary"),
+            Self::Host(path) => {
+                (programs.has(path) == Some(false)).then(|| format!("this host does not have `{path}`"))
+            }
+        };
+        let of_file =
+            |file: &Pinned| copies.trouble(&file.content.hash, &format_args!("the shared file `{}`", file.name));
+        trouble.or_else(|| rev.files.iter().find_map(of_file)).or_else(|| secrets.trouble(&rev.spec))
+    }
+}
+
+/// The inputs of a launch plan.
+pub(crate) struct Start<'a> {
+    pub(crate) rev: &'a Rev,
+    pub(crate) program: Program<'a>,
+    pub(crate) id: &'a InstanceId,
+    /// The keeper's run ID.
+    pub(crate) name: RunId,
+    /// The cron run that this is an attempt of.
+    pub(crate) run: Option<&'a Run>,
+    /// For a singleton, the lease's expiry time and fence.
+    pub(crate) lease: Option<(Mono, Fence)>,
+    pub(crate) secrets: Vec<GivenSecret>,
+}
+
+impl Start<'_> {
+    pub(crate) fn plan(&self, config: &EngineConfig) -> LaunchPlan {
+        let layout = Layout::new(&config.data_dir);
+        let spec = &self.rev.spec;
+        let origin = self.rev.revision.origin;
+        let work_dir = layout.work_dir(self.id, origin);
+        let mut confinement = spec.confinement.clone();
+        if !config.founding.parts_instances() {
+            confinement.reach.get_or_insert(Reach::Signals);
+        }
+        let (binary, interpreter, called) = match self.program {
+            Program::Image(image) => {
+                // A name with a slash would refer to a host program.
+                let called = Some(image.file_name.clone()).filter(|name| !name.is_empty() && !name.contains('/'));
+                (layout.executable(&image.hash), spec.command.clone(), called)
+            }
+            Program::Host(path) => (path.into(), None, Some(path.to_owned())),
+        };
+        let mut plan = LaunchPlan {
+            instance: self.id.clone(),
+            run: self.name,
+            launch_hash: self.rev.launch_hash,
+            binary,
+            interpreter,
+            args: spec.args.clone(),
+            env: self.environment(config, &work_dir.to_string_lossy()),
+            log_dir: layout.log_dir(self.id),
+            work_dir,
+            // A started run is not undone when its node is lost, because it holds a fence.
+            replaceable: self.run.is_none()
+                && matches!(spec.placement, Placement::Cluster { .. })
+                && !spec.has_volumes(),
+            revision: self.rev.revision.number,
+            confinement,
+            identity: None,
+            stop: stop_of(self.rev),
+            is_job: self.run.is_some(),
+            lease_until: self.lease.map(|(until, _)| until),
+            check: None,
+            called,
+            files: given(self.rev, &layout),
+            secrets: self.secrets.clone(),
+            shows_secrets: spec.shows_secrets,
+            volumes: volumes(self.rev, self.id, &layout),
+            ports: spec.ports.iter().map(given_port).collect(),
+            directory: spec.directory.clone(),
+            reloads: self.rev.revision.reloads,
+            before: spec.pre_start.clone(),
+            sockets: spec.sockets.iter().map(given_socket).collect(),
+            notify: spec.health.as_ref().and_then(notify),
+            instead: Vec::new(),
+            terminal: match &spec.mode {
+                RunMode::Job(job) => job.terminal,
+                RunMode::Service | RunMode::Cron(_) => None,
+            },
+            starts: Vec::new(),
+        };
+        if plan.is_step() {
+            let recipe: Option<Recipe> = plan.args.get(1).and_then(|recipe| serde_json::from_str(recipe).ok());
+            let recipe = recipe.unwrap_or_default();
+            plan.starts = recipe.programs();
+            if let Some(landlock) = plan.confinement.landlock.as_mut().filter(|_| recipe.checkout.is_some()) {
+                // The files that git needs in order to fetch.
+                landlock.groups.extend([Group::Stdio, Group::Dns, Group::Certs]);
+            }
+            plan.files.iter_mut().for_each(|file| file.path = places::placed(&file.path));
+            if let Program::Image(_) = self.program {
+                give_stored_program(&mut plan);
+            }
+        }
+        // If there are ports, they are assigned later.
+        if plan.ports.is_empty() {
+            plan.tell_ports();
+        }
+        plan
+    }
+
+    /// The plan for the `preDeploy` command, which runs in its own directory.
+    pub(crate) fn pre_deploy(&self, config: &EngineConfig) -> LaunchPlan {
+        let plan = self.plan(config);
+        let work_dir = Layout::new(&config.data_dir).instances().join(format!("{CHECK_PREFIX}{}", self.name));
+        let root = work_dir.to_string_lossy();
+        LaunchPlan {
+            env: self.environment(config, &root),
+            work_dir,
+            volumes: Vec::new(),
+            ports: Vec::new(),
+            before: Vec::new(),
+            sockets: Vec::new(),
+            notify: None,
+            instead: self.rev.spec.pre_deploy.clone(),
+            ..plan
+        }
+    }
+
+    /// The plan for a job. Its working directory is removed when it finishes.
+    pub(crate) fn task(&self, config: &EngineConfig) -> LaunchPlan {
+        let plan = self.plan(config);
+        let work_dir = Layout::new(&config.data_dir).instances().join(format!("{JOB_PREFIX}{}", self.name));
+        let root = work_dir.to_string_lossy();
+        LaunchPlan { env: self.environment(config, &root), work_dir, ..plan }
+    }
+
+    /// The plan for checking whether the program could be started. It uses separate directories, because an instance
+    /// may be using the real ones. `stand_in` substitutes for a binary that has not been uploaded yet.
+    pub(crate) fn check(&self, config: &EngineConfig, stand_in: Option<String>) -> LaunchPlan {
+        let plan = self.plan(config);
+        let layout = Layout::new(&config.data_dir);
+        let folder = format!("{CHECK_PREFIX}{}", self.name);
+        let work_dir = layout.instances().join(&folder);
+        LaunchPlan {
+            binary: if stand_in.is_some() { work_dir.join("program") } else { plan.binary },
+            log_dir: layout.scratch().join(&folder),
+            work_dir,
+            check: Some(Check { stand_in, refresh: None, probe: None }),
+            ..plan
+        }
+    }
+
+    /// The plan for delivering current files and secrets to a running instance.
+    pub(crate) fn refresh(&self, config: &EngineConfig, refresh: Refresh) -> LaunchPlan {
+        let plan = self.plan(config);
+        LaunchPlan {
+            // A refresh only writes files.
+            confinement: Confinement { user: plan.confinement.user, ..Confinement::default() },
+            volumes: Vec::new(),
+            lease_until: None,
+            replaceable: false,
+            before: Vec::new(),
+            sockets: Vec::new(),
+            notify: None,
+            check: Some(Check { stand_in: None, refresh: Some(refresh), probe: None }),
+            ..plan
+        }
+    }
+
+    /// The plan for running a command alongside an instance, in its namespaces.
+    pub(crate) fn probe(&self, config: &EngineConfig, probe: Probe, ports: Vec<GivenPort>) -> LaunchPlan {
+        beside(self.plan(config), config, probe, ports)
+    }
+
+    /// A small base environment, then the specification's variables, then the documented ones. Nothing is inherited
+    /// from the node.
+    fn environment(&self, config: &EngineConfig, root: &str) -> Vec<(String, String)> {
+        let spec = &self.rev.spec;
+        let base = [
+            ("PATH", PATH),
+            ("HOME", root),
+            ("USER", spec.confinement.user.as_ref().unwrap_or(&config.user)),
+            ("TMPDIR", root),
+            ("LANG", "C.UTF-8"),
+        ];
+        let mut env: BTreeMap<String, String> = base.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
+        for variable in &spec.env {
+            match variable.secret {
+                // The keeper sets it.
+                Some(_) => drop(env.remove(&variable.name)),
+                None => drop(env.insert(variable.name.clone(), variable.value.clone())),
+            }
+        }
+        let documented = [
+            ("NARUN_APP_NAME", spec.name.to_string()),
+            ("NARUN_INSTANCE_ID", self.id.to_string()),
+            ("NARUN_RUN_ID", self.run.map_or(self.name, |run| run.id).to_string()),
+            ("NARUN_REPLICA_INDEX", self.run.map_or_else(|| self.id.index.to_string(), |_| "-1".to_owned())),
+            ("NARUN_NODE_ID", config.name.to_string()),
+            ("NARUN_NODE_OS", config.platform.os.clone()),
+            ("NARUN_NODE_ARCH", config.platform.arch.clone()),
+            ("NARUN_INSTANCE_ROOT", root.to_owned()),
+        ];
+        env.extend(documented.map(|(name, value)| (name.to_owned(), value)));
+        if let Some(run) = self.run {
+            let of_run = [
+                ("NARUN_FENCE", run.fence.0.to_string()),
+                ("NARUN_JOB_ATTEMPT", run.attempt.to_string()),
+                ("NARUN_JOB_SCHEDULED_TIME", run.scheduled.to_string()),
+            ];
+            env.extend(of_run.map(|(name, value)| (name.to_owned(), value)));
+        }
+        env.extend(self.lease.map(|(_, fence)| ("NARUN_FENCE".to_owned(), fence.0.to_string())));
+        env.into_iter().collect()
+    }
+}
+
+/// Changes a step's plan so that narun runs the step and starts the stored program itself.
+fn give_stored_program(plan: &mut LaunchPlan) {
+    let step_program = PathBuf::from(STEP_PROGRAM);
+    let name = plan.called.replace(STEP_PROGRAM.to_owned()).unwrap_or_else(|| "program".to_owned());
+    let path = format!("{}/{name}", places::PROGRAM);
+    plan.starts.push(plan.work_dir.join(&path).to_string_lossy().into_owned());
+    plan.files.push(GivenFile {
+        path,
+        content: std::mem::replace(&mut plan.binary, step_program),
+        is_folder: false,
+        is_executable: true,
+        mode: None,
+        owner: None,
+        owner_ids: None,
+        at: Wall::default(),
+        secret: None,
+    });
+    plan.interpreter = None;
+}
+
+/// Derives from an instance's plan the plan of a command that runs alongside it, in its namespaces.
+pub(crate) fn beside(plan: LaunchPlan, config: &EngineConfig, probe: Probe, ports: Vec<GivenPort>) -> LaunchPlan {
+    let (namespaces, network) = (Namespaces::default(), Network::Host);
+    let log_dir = match probe.is_logged {
+        true => plan.log_dir,
+        false => Layout::new(&config.data_dir).scratch().join(format!("{CHECK_PREFIX}{}", plan.run)),
+    };
+    let has_ports = !ports.is_empty();
+    let mut plan = LaunchPlan {
+        confinement: Confinement { namespaces, network, ..plan.confinement },
+        log_dir,
+        lease_until: None,
+        replaceable: false,
+        is_job: false,
+        before: Vec::new(),
+        sockets: Vec::new(),
+        notify: None,
+        terminal: None,
+        check: Some(Check { stand_in: None, refresh: None, probe: Some(probe) }),
+        ports,
+        ..plan
+    };
+    if has_ports {
+        plan.tell_ports();
+    }
+    plan
+}
+
+/// The files that a revision's instances are given.
+fn given(rev: &Rev, layout: &Layout) -> Vec<GivenFile> {
+    let mut files = rev.files.iter();
+    let one = |mount: &Mount| {
+        let given = GivenFile {
+            path: mount.path.clone(),
+            content: PathBuf::new(),
+            is_folder: false,
+            is_executable: false,
+            mode: mount.mode,
+            owner: mount.owner.clone(),
+            owner_ids: None,
+            at: Wall::default(),
+            secret: None,
+        };
+        match &mount.source {
+            Source::Secret(name) => Some(GivenFile { secret: Some(name.clone()), ..given }),
+            Source::File(_) => files.next().map(|file| GivenFile {
+                // Created from its blob and verified like an executable.
+                content: layout.executable(&file.content.hash),
+                is_folder: file.content.is_folder,
+                is_executable: file.content.is_executable,
+                at: file.content.at,
+                ..given
+            }),
+        }
+    };
+    rev.spec.mounts.iter().filter_map(one).collect()
+}
+
+fn given_port(port: &Port) -> GivenPort {
+    GivenPort { name: port.name.clone(), wanted: port.port, port: None }
+}
+
+fn given_socket(socket: &ListenSocket) -> GivenSocket {
+    let ListenSocket { name, address, protocol } = socket.clone();
+    GivenSocket { name, address, protocol }
+}
+
+fn notify(health: &Health) -> Option<Notify> {
+    match health.probe {
+        narun_spec::Probe::Notify { watchdog_seconds } => {
+            Some(Notify { watchdog_ms: watchdog_seconds.saturating_mul(1_000) })
+        }
+        _ => None,
+    }
+}
+
+/// The volumes of a revision's instance.
+fn volumes(rev: &Rev, instance: &InstanceId, layout: &Layout) -> Vec<GivenVolume> {
+    let given = |volume: &Volume| {
+        let id = VolumeId { instance: instance.clone(), origin: rev.revision.origin, name: volume.name.clone() };
+        GivenVolume {
+            path: volume.path.clone(),
+            folder: layout.volume(&id),
+            len_max: (volume.size_mb > 0).then(|| volume.size_mb.saturating_mul(1 << 20)),
+            id,
+        }
+    };
+    rev.spec.volumes.iter().map(given).collect()
+}
+
+/// How the processes of a revision are asked to stop.
+pub(crate) fn stop_of(rev: &Rev) -> Stop {
+    let supervision = &rev.spec.supervision;
+    Stop { signal: supervision.stop_signal, grace_ms: supervision.stop_grace_seconds.saturating_mul(1_000) }
+}
+
+/// What a revision runs on this node, if anything. Prefers a binary built for this platform to one that runs anywhere.
+pub(crate) fn program_for<'a>(rev: &'a Rev, config: &EngineConfig) -> Option<Program<'a>> {
+    let images = &rev.revision.images;
+    let exact = images.iter().find(|image| image.platform == config.platform);
+    let image = exact.or_else(|| images.iter().find(|image| image.platform.runs_on(&config.platform)));
+    image.map(Program::Image).or_else(|| programs::of_host(&rev.spec, images).map(Program::Host))
+}

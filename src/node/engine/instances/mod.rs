@@ -1,0 +1,915 @@
+//! Reconciles the instances on this node with the desired state. Pure.
+
+pub(crate) mod exec;
+pub(crate) mod launch;
+pub(crate) mod refreshes;
+pub(crate) mod successors;
+#[cfg(test)]
+mod supervision_tests;
+pub mod supervisor;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use rand::RngExt;
+use rand_chacha::ChaCha8Rng;
+
+use narun_core::ids::{BlobHash, InstanceId, NodeKey, RunId, ServiceName};
+use narun_core::plan::{self, GivenSecret, Kept, LaunchPlan, PortProbe, ProcessEvent, Refresh};
+use narun_core::ports::GivenPort;
+use narun_core::time::{Mono, Now};
+use narun_crdt::roster::{InstanceReport, PendingRevision, Report, State};
+use narun_ledger::run::Fence;
+use narun_spec::{Health, OnChange, Placement, Probe, Restart};
+
+use crate::EngineConfig;
+use crate::cluster::reports::Known;
+use crate::effect::Effect;
+use crate::out::Out;
+use crate::services::placement::Seat;
+use crate::services::{Rev, Service};
+use launch::{Program, Start, program_for, stop_of};
+use refreshes::{Given, Refreshes};
+use successors::{Successors, Verdict};
+use supervisor::{Act, READY_AFTER, Supervisor, Target, Wish};
+
+/// An instance whose successor is ready, or about to be.
+#[derive(Clone, Copy, Debug)]
+struct Leaving {
+    until: Mono,
+    /// The successor is ready, so this instance is no longer advertised to clients.
+    is_told_no_more: bool,
+}
+
+/// How long an instance with ports keeps running after its successor is ready: the DNS TTL plus the time for an update
+/// to spread.
+const KNOWN_FOR: Duration = Duration::from_secs(2);
+
+/// How long the `reload` command may take.
+const RELOADS_WITHIN: Duration = Duration::from_secs(60);
+
+/// This node's instances.
+#[derive(Debug, Default)]
+pub(crate) struct Instances {
+    here: BTreeMap<ServiceName, BTreeMap<u32, Supervisor>>,
+    /// With `order: start-first`, instances that keep running until their replacements are ready.
+    outgoing: BTreeMap<ServiceName, BTreeMap<u32, Supervisor>>,
+    /// Replaced instances with ports, and until when they keep running. Clients may still have their addresses.
+    leaving: BTreeMap<InstanceId, Leaving>,
+    /// The instance that each run belongs to.
+    runs: BTreeMap<RunId, InstanceId>,
+    successors: Successors,
+    refreshes: Refreshes,
+    /// The probes in progress, by probe ID.
+    probes: BTreeMap<RunId, InstanceId>,
+    /// The services whose listening sockets must stay open.
+    listening: BTreeSet<ServiceName>,
+    /// The value of `listening` that was last sent to the keeper.
+    told: Option<BTreeSet<ServiceName>>,
+    /// False until the keeper has reported its instances. Nothing is started before then, because it might run twice.
+    known: bool,
+}
+
+/// The context for settling one service.
+pub(crate) struct Surroundings<'a> {
+    pub(crate) now: Now,
+    pub(crate) me: NodeKey,
+    pub(crate) config: &'a EngineConfig,
+    pub(crate) known: &'a Known,
+    /// All of the service's assignments in the cluster, in order.
+    pub(crate) seats: &'a [Seat],
+    /// Indices that belong on other nodes, but that this node keeps running until they are ready there.
+    pub(crate) lingering: &'a BTreeSet<u32>,
+    /// The lease's expiry time and fence, for a singleton whose lease this node holds.
+    pub(crate) lease: Option<(Mono, Fence)>,
+    /// Whether a rollout should skip waiting for a node.
+    pub(crate) is_gone: &'a dyn Fn(&NodeKey) -> bool,
+    /// Whether a program is present and can be run.
+    pub(crate) is_executable: &'a dyn Fn(&Rev, &Program<'_>) -> bool,
+    /// Why a program cannot be run yet.
+    pub(crate) trouble: &'a dyn Fn(&Rev, &Program<'_>) -> Option<String>,
+    /// Whether the current revision's `preDeploy` command has failed.
+    pub(crate) has_failed: bool,
+    /// The secrets that a revision is given.
+    pub(crate) secrets: &'a dyn Fn(&Rev) -> Vec<GivenSecret>,
+}
+
+/// A revision, as it is started on this node.
+#[derive(Clone, Debug)]
+struct Version<'a> {
+    rev: &'a Rev,
+    /// The program to run on this node, or `None` if there is no binary for it.
+    program: Option<Program<'a>>,
+    executable: bool,
+    /// Why there is nothing to execute.
+    trouble: Option<String>,
+}
+
+impl<'a> Version<'a> {
+    fn of(rev: &'a Rev, name: &ServiceName, around: &Surroundings<'_>) -> Self {
+        let program = program_for(rev, around.config);
+        Self {
+            rev,
+            program,
+            executable: program.is_some_and(|program| (around.is_executable)(rev, &program)),
+            trouble: match program {
+                Some(program) => (around.trouble)(rev, &program),
+                None => Some(format!("`{name}` has no binary for {}", around.config.platform)),
+            },
+        }
+    }
+
+    fn wish(&self) -> Wish {
+        Wish {
+            target: Target { launch_hash: self.rev.launch_hash, revision: self.rev.revision.number },
+            executable: self.executable,
+            may_replace: true,
+            restart: self.rev.spec.supervision.restart,
+            health: self.rev.spec.health.as_ref().map(|health| health.timing),
+            watchdog_seconds: match &self.rev.spec.health {
+                Some(Health { probe: Probe::Notify { watchdog_seconds }, .. }) => *watchdog_seconds,
+                _ => 0,
+            },
+            ready_after: self.rev.spec.ready_after(),
+            proven_after: self.rev.spec.proven_after(),
+            up_within: self.rev.spec.rolls_back().then(|| self.rev.spec.up_within()),
+        }
+    }
+
+    fn plan(&self, id: &InstanceId, run: RunId, around: &Surroundings<'_>) -> LaunchPlan {
+        let program = self.program.expect("only what has an executable is launched");
+        Start { secrets: (around.secrets)(self.rev), ..self.start(id, run, program, around.lease) }.plan(around.config)
+    }
+
+    fn start<'b>(
+        &'b self,
+        id: &'b InstanceId,
+        name: RunId,
+        program: Program<'b>,
+        lease: Option<(Mono, Fence)>,
+    ) -> Start<'b> {
+        Start { rev: self.rev, program, id, name, run: None, lease, secrets: Vec::new() }
+    }
+}
+
+/// State shared by all instances of a service on this node.
+struct Asked<'a> {
+    service: &'a Service,
+    current: Version<'a>,
+    /// The instances of the assignments up to this position may be replaced.
+    replaceable: usize,
+}
+
+impl<'a> Asked<'a> {
+    /// Computes the state for the instances in `here`.
+    fn of(service: &'a Service, here: &BTreeMap<u32, Supervisor>, around: &Surroundings<'_>) -> Self {
+        let current = Version::of(&service.current, &service.name, around);
+        let some_outdated = here.values().any(|one| one.target().launch_hash != service.current.launch_hash);
+        Self {
+            service,
+            current,
+            // Computed only if there is something to replace, because it scans every assignment.
+            replaceable: if some_outdated { replaceable(service, around) } else { 0 },
+        }
+    }
+
+    /// The newest revision with this launch hash.
+    fn satisfied_by(&self, launch_hash: BlobHash) -> Option<&'a Rev> {
+        satisfied_by(self.service, launch_hash)
+    }
+}
+
+/// The desired state of an instance, and the revision to start it from.
+struct Choice<'a> {
+    version: Version<'a>,
+    wish: Wish,
+}
+
+impl Instances {
+    /// Applies an event from the keeper. Returns the services that it affects.
+    pub(crate) fn apply(
+        &mut self,
+        now: Now,
+        event: ProcessEvent,
+        before: impl Fn(&ServiceName) -> Option<Report>,
+        out: &mut Out,
+    ) -> Concerns {
+        match event {
+            ProcessEvent::Holding(kept) => {
+                self.take_over(now, kept, before, out);
+                Concerns::All
+            }
+            ProcessEvent::Launched { run, pid, at, enforced, ports } => match self.of_run(run) {
+                Some((service, one)) => {
+                    one.launched(now.mono, pid, at, enforced);
+                    one.has_ports(ports);
+                    Concerns::One(service)
+                }
+                None => {
+                    out.act(Effect::Kill { run });
+                    Concerns::Nobody
+                }
+            },
+            ProcessEvent::LaunchFailed { run, error } => match self.of_run(run) {
+                Some((service, one)) => {
+                    one.launch_failed(now.mono, error);
+                    Concerns::One(service)
+                }
+                None => Concerns::Nobody,
+            },
+            ProcessEvent::Exited { run, ended } => {
+                out.act_when_durable(Effect::Acknowledge { run });
+                self.refreshes.ended(&run);
+                match self.of_run(run) {
+                    Some((service, one)) => {
+                        one.exited(now.mono, ended);
+                        Concerns::One(service)
+                    }
+                    None => Concerns::Nobody,
+                }
+            }
+            ProcessEvent::Checked { run, error }
+                if let Some(InstanceId { service, index }) = self.probes.remove(&run) =>
+            {
+                match self.here.get_mut(&service).and_then(|here| here.get_mut(&index)) {
+                    Some(one) => match one.probed(now.mono, run, error) {
+                        Some(due) => Concerns::Later(service, due),
+                        None => Concerns::One(service),
+                    },
+                    None => Concerns::Nobody,
+                }
+            }
+            ProcessEvent::Checked { run, error } => {
+                let service = self.refreshes.done(now.mono, &run, error.clone());
+                match service.or_else(|| self.successors.checked(now.mono, run, error)) {
+                    Some(service) => Concerns::One(service),
+                    None => Concerns::Nobody,
+                }
+            }
+            // Only jobs have reports.
+            ProcessEvent::Reported { .. } => Concerns::Nobody,
+            ProcessEvent::KeeperLost => {
+                self.successors.forget_all();
+                self.refreshes.forget_all();
+                self.probes.clear();
+                for one in self.here.values_mut().flat_map(BTreeMap::values_mut) {
+                    one.keeper_lost(now);
+                }
+                self.outgoing.clear();
+                self.known = false;
+                Concerns::All
+            }
+        }
+    }
+
+    /// Restarts an instance. Returns false if it does not exist.
+    pub(crate) fn restart(&mut self, id: &InstanceId, now: Mono, out: &mut Out) -> bool {
+        let Some(one) = self.here.get_mut(&id.service).and_then(|here| here.get_mut(&id.index)) else { return false };
+        match one.start_anew(now) {
+            Some(Act::Signal(run, signal, why)) => out.act(Effect::Signal { run, signal, why }),
+            Some(Act::Kill(run)) => out.act(Effect::Kill { run }),
+            Some(Act::Launch(_) | Act::Probe(_)) | None => {}
+        }
+        true
+    }
+
+    /// Notifies all instances that the node is shutting down with them.
+    pub(crate) fn end(&mut self, now: Now) {
+        let all = self.here.values_mut().chain(self.outgoing.values_mut()).flat_map(BTreeMap::values_mut);
+        all.for_each(|one| one.node_ends(now.mono));
+    }
+
+    /// Reconciles this table with the instances that the keeper holds.
+    fn take_over(
+        &mut self,
+        now: Now,
+        mut kept: Vec<Kept>,
+        before: impl Fn(&ServiceName) -> Option<Report>,
+        out: &mut Out,
+    ) {
+        (self.known, self.told) = (true, None);
+        let held: BTreeSet<RunId> = kept.iter().map(|kept| kept.plan.run).collect();
+        for one in self.here.values_mut().flat_map(BTreeMap::values_mut) {
+            if !one.is_idle() && one.run().is_none_or(|run| !held.contains(&run)) {
+                one.keeper_lost(now);
+            }
+        }
+        let mut reported: BTreeMap<ServiceName, BTreeMap<u32, InstanceReport>> = BTreeMap::new();
+        // Only the latest start of an instance counts; an earlier one that is still running is in its way.
+        kept.sort_by_key(|kept| std::cmp::Reverse((kept.ended.is_none(), kept.started_at)));
+        for kept in kept {
+            if kept.ended.is_none() {
+                self.refreshes.started(&kept.plan);
+            }
+            let InstanceId { service, index } = kept.plan.instance.clone();
+            let run = kept.plan.run;
+            let reported = reported.entry(service.clone()).or_insert_with_key(|service| {
+                let instances = before(service).map(|report| report.instances).unwrap_or_default();
+                instances.into_iter().map(|one| (one.index, one)).collect()
+            });
+            let reported = reported.get(&index);
+            let here = self.here.entry(service).or_default();
+            let known = here.get(&index);
+            // The exit was reported before the node restarted; only the acknowledgement to the keeper is missing.
+            let is_told = reported.is_some_and(|one| one.run == Some(run) && one.exit == kept.ended);
+            if known.is_none() && kept.ended.is_some() && is_told {
+                out.act_when_durable(Effect::Acknowledge { run });
+                continue;
+            }
+            if known.is_none() || known.is_some_and(|one| one.is_idle() && one.run() != Some(run)) {
+                here.insert(index, Supervisor::adopt(&kept, now.mono, reported));
+            }
+            let one = here.get_mut(&index).expect("it is there now");
+            if one.run() != Some(run) {
+                match kept.ended {
+                    // An outgoing instance that keeps running until its successor is ready.
+                    None if reported.is_some_and(|one| one.run == Some(run) && one.ready) => {
+                        let mut outgoing = Supervisor::adopt(&kept, now.mono, reported);
+                        outgoing.has_ports(kept.plan.ports);
+                        self.outgoing.entry(kept.plan.instance.service).or_default().insert(index, outgoing);
+                    }
+                    None => out.act(Effect::Kill { run }),
+                    // The node stopped after the next start but before it reported this exit.
+                    Some(ended) if reported.is_some_and(|one| one.run == Some(run) && one.exit != kept.ended) => {
+                        one.missed(ended, kept.plan.launch_hash);
+                    }
+                    Some(_) => {}
+                }
+            } else if kept.ended.is_none() {
+                one.launched(now.mono, kept.pid, kept.started_at, kept.enforced);
+                one.has_ports(kept.plan.ports);
+            }
+            if let Some(ended) = kept.ended {
+                if one.run() == Some(run) {
+                    one.exited(now.mono, ended);
+                }
+                out.act_when_durable(Effect::Acknowledge { run });
+            }
+        }
+        self.here.retain(|_, here| !here.is_empty());
+        let runs = self.here.iter().chain(&self.outgoing).flat_map(|(service, here)| {
+            let id = |index: &u32| InstanceId { service: service.clone(), index: *index };
+            here.iter().filter_map(move |(index, one)| Some((one.run()?, id(index))))
+        });
+        self.runs = runs.collect();
+    }
+
+    fn of_run(&mut self, run: RunId) -> Option<(ServiceName, &mut Supervisor)> {
+        let InstanceId { service, index } = self.runs.get(&run)?;
+        let mut tables = [&mut self.here, &mut self.outgoing].into_iter();
+        let one =
+            tables.find_map(|table| table.get_mut(service)?.get_mut(index).filter(|one| one.run() == Some(run)))?;
+        Some((service.clone(), one))
+    }
+
+    /// Whether the keeper has reported its instances.
+    pub(crate) fn is_known(&self) -> bool {
+        self.known
+    }
+
+    /// Whether a service has any instance on this node.
+    pub(crate) fn has(&self, name: &ServiceName) -> bool {
+        self.here.contains_key(name) || self.outgoing.contains_key(name)
+    }
+
+    fn all_of(&self, name: &ServiceName) -> impl Iterator<Item = (&u32, &Supervisor)> {
+        [&self.here, &self.outgoing].into_iter().filter_map(|table| table.get(name)).flatten()
+    }
+
+    /// Whether an instance may have a process on this node.
+    pub(crate) fn is_active(&self, name: &ServiceName, index: u32) -> bool {
+        self.all_of(name).any(|(at, one)| *at == index && !one.is_idle())
+    }
+
+    /// The run ID, revision and ports of an instance that is running on this node.
+    pub(crate) fn running<'a>(&self, service: &'a Service, index: u32) -> Option<(RunId, &'a Rev, Vec<GivenPort>)> {
+        let (_, one) = self.all_of(&service.name).find(|(at, one)| **at == index && one.is_running())?;
+        Some((one.run()?, satisfied_by(service, one.target().launch_hash)?, one.ports().to_vec()))
+    }
+
+    /// A service's runs on this node.
+    pub(crate) fn runs_of(&self, name: &ServiceName) -> impl Iterator<Item = RunId> {
+        self.all_of(name).filter_map(|(_, one)| one.run())
+    }
+
+    /// The services that have any instance on this node.
+    pub(crate) fn services(&self) -> impl Iterator<Item = &ServiceName> {
+        self.here.keys().chain(self.outgoing.keys())
+    }
+
+    /// Moves this node's instances of one service towards the desired state. `service` is `None` if it was deleted.
+    pub(crate) fn settle(
+        &mut self,
+        name: &ServiceName,
+        service: Option<&Service>,
+        around: &Surroundings<'_>,
+        rng: &mut ChaCha8Rng,
+        out: &mut Out,
+    ) {
+        let mine = around.seats.iter().enumerate().filter(|(_, seat)| seat.is_of(&around.me));
+        let mut seats: BTreeMap<u32, usize> = mine.map(|(at, seat)| (seat.index, at)).collect();
+        let mut here = self.here.remove(name).unwrap_or_default();
+        let mut outgoing = self.outgoing.remove(name).unwrap_or_default();
+        let asked = service.map(|service| Asked::of(service, &here, around));
+        match &asked {
+            Some(asked) => {
+                let new: Vec<u32> = seats.keys().copied().filter(|index| !here.contains_key(index)).collect();
+                here.extend(begin(&new, asked, name, around));
+            }
+            None => seats.clear(),
+        }
+        self.successors.retain(name, |index| asked.is_some() && seats.contains_key(index));
+        let (seated, surplus): (Vec<u32>, Vec<u32>) = here.keys().partition(|index| seats.contains_key(index));
+        // Surplus instances stop from the highest index down; desired instances start from the lowest up.
+        for index in surplus.into_iter().rev().chain(seated) {
+            let one = here.get_mut(&index).expect("settled instances are in the table");
+            if let Some(asked) = &asked {
+                take_back(asked, one, outgoing.get_mut(&index));
+            }
+            let id = InstanceId { service: name.clone(), index };
+            if let Some(rev) = asked.as_ref().and_then(|asked| asked.satisfied_by(one.target().launch_hash)) {
+                one.stop_by(stop_of(rev));
+            }
+            let choice = match (&asked, seats.get(&index)) {
+                (Some(asked), Some(seat)) => Some(self.choose(asked, &id, one, *seat, around, rng, out)),
+                _ => None,
+            };
+            if let (Some(asked), Some(choice)) = (&asked, &choice)
+                && goes_on(asked, one, &choice.wish)
+                && !outgoing.contains_key(&index)
+            {
+                let successor = one.successor(choice.wish.target);
+                outgoing.insert(index, std::mem::replace(one, successor));
+            }
+            let before = one.run();
+            let wish = match &choice {
+                Some(choice) => Some(choice.wish),
+                None if !one.is_idle()
+                    && self.goes_on(&id, one, around.lingering.contains(&index), around.now.mono) =>
+                {
+                    Some(as_it_is(one))
+                }
+                None => None,
+            };
+            let act = one.settle(around.now, wish.as_ref(), rng);
+            let is_gone = wish.is_none() && one.is_idle();
+            if let Some(choice) = &choice {
+                one.waits_for_binary(choice.version.trouble.clone());
+            }
+            if is_gone || one.run() != before {
+                self.runs.extend(one.run().map(|run| (run, id.clone())));
+                before.map(|run| self.runs.remove(&run));
+            }
+            match act {
+                Some(Act::Launch(run)) => {
+                    let choice = choice.expect("only what is wanted is launched");
+                    let mut plan = choice.version.plan(&id, run, around);
+                    plan.reloads = asked.as_ref().map_or(plan.reloads, |asked| asked.current.rev.revision.reloads);
+                    self.refreshes.started(&plan);
+                    out.act(Effect::Launch(Box::new(plan)));
+                }
+                Some(Act::Signal(run, signal, why)) => out.act(Effect::Signal { run, signal, why }),
+                Some(Act::Kill(run)) => out.act(Effect::Kill { run }),
+                Some(Act::Probe(name)) => {
+                    let choice = choice.expect("only what is wanted is probed");
+                    if let Some(probe) = probe(&choice.version, &id, one, name, around) {
+                        out.act(probe);
+                        self.probes.insert(name, id.clone());
+                    }
+                }
+                None => {
+                    if let (Some(asked), Some(seat), Some(choice)) = (&asked, seats.get(&index), &choice) {
+                        self.refresh(asked, &choice.version, &id, one, *seat, around, rng, out);
+                    }
+                }
+            }
+            if is_gone {
+                here.remove(&index);
+            }
+        }
+        self.settle_outgoing(name, &mut outgoing, &here, around, rng, out);
+        self.leaving.retain(|id, leaving| id.service != *name || leaving.until > around.now.mono);
+        for (table, settled) in [(&mut self.here, here), (&mut self.outgoing, outgoing)] {
+            if !settled.is_empty() {
+                table.insert(name.clone(), settled);
+            }
+        }
+    }
+
+    /// Whether an instance that is being replaced keeps running: while it is needed, and briefly longer if clients know
+    /// its ports.
+    fn goes_on(&mut self, id: &InstanceId, one: &Supervisor, is_needed: bool, now: Mono) -> bool {
+        if is_needed && !one.ports().is_empty() {
+            let leaving = Leaving { until: now + KNOWN_FOR, is_told_no_more: false };
+            self.leaving.insert(id.clone(), leaving);
+        }
+        let leaving = self.leaving.get_mut(id).filter(|leaving| leaving.until > now);
+        is_needed
+            || leaving.is_some_and(|leaving| {
+                // The grace period starts when the instance is no longer needed.
+                if !std::mem::replace(&mut leaving.is_told_no_more, true) {
+                    leaving.until = now + KNOWN_FOR;
+                }
+                true
+            })
+    }
+
+    /// Whether an instance of a service is running only for clients that still have its address.
+    pub(crate) fn is_leaving(&self, name: &ServiceName) -> bool {
+        self.leaving.keys().any(|id| id.service == *name)
+    }
+
+    /// Stops outgoing instances whose successors are ready or no longer desired.
+    fn settle_outgoing(
+        &mut self,
+        name: &ServiceName,
+        outgoing: &mut BTreeMap<u32, Supervisor>,
+        here: &BTreeMap<u32, Supervisor>,
+        around: &Surroundings<'_>,
+        rng: &mut ChaCha8Rng,
+        out: &mut Out,
+    ) {
+        outgoing.retain(|index, one| {
+            let successor = here.get(index);
+            let is_needed = successor.is_some_and(|successor| !successor.is_ready());
+            let id = InstanceId { service: name.clone(), index: *index };
+            let goes_on = successor.is_some() && self.goes_on(&id, one, is_needed, around.now.mono);
+            let wish = goes_on.then(|| as_it_is(one));
+            match one.settle(around.now, wish.as_ref(), rng) {
+                Some(Act::Signal(run, signal, why)) => out.act(Effect::Signal { run, signal, why }),
+                Some(Act::Kill(run)) => out.act(Effect::Kill { run }),
+                Some(Act::Launch(_) | Act::Probe(_)) | None => {}
+            }
+            if one.is_idle() {
+                one.run().map(|run| self.runs.remove(&run));
+            }
+            !one.is_idle()
+        });
+    }
+
+    /// Delivers changed files and secrets to a running instance, if its `onChange` asks for that. If the current
+    /// revision cannot start, the instance may be of an earlier revision.
+    #[expect(clippy::too_many_arguments, reason = "all that is known, to one decision")]
+    fn refresh(
+        &mut self,
+        asked: &Asked<'_>,
+        version: &Version<'_>,
+        id: &InstanceId,
+        one: &Supervisor,
+        seat: usize,
+        around: &Surroundings<'_>,
+        rng: &mut ChaCha8Rng,
+        out: &mut Out,
+    ) {
+        let signal = match version.rev.spec.on_change {
+            OnChange::Signal(signal) => signal,
+            // No signal: the `reload` command runs instead.
+            OnChange::Reload => 0,
+            OnChange::Ignore | OnChange::Restart => return,
+        };
+        let Some(run) = one.run() else { return };
+        // An instance that is still starting may not handle the signal yet.
+        let is_of_it = one.target().launch_hash == version.rev.launch_hash && one.is_ready();
+        let Some(program) = version.program.filter(|_| is_of_it && version.executable) else { return };
+        let name = RunId(rng.random());
+        let start = Start { secrets: (around.secrets)(version.rev), ..version.start(id, name, program, None) };
+        let reloads = asked.current.rev.revision.reloads;
+        let plan = LaunchPlan { reloads, ..start.refresh(around.config, Refresh { run, signal, pid: None }) };
+        let Some(given) = refreshes::given(&plan) else { return };
+        let launch_hash = version.rev.launch_hash;
+        if !self.refreshes.is_due(around.now.mono, &run, given)
+            || !has_turn(asked.service, seat, (launch_hash, given), around)
+        {
+            return;
+        }
+        let command = &version.rev.spec.reload;
+        let plan = match self.refreshes.is_placed(&run, given) {
+            true => {
+                let within_ms = u64::try_from(RELOADS_WITHIN.as_millis()).unwrap_or(u64::MAX);
+                let probe = plan::Probe {
+                    run,
+                    command: command.clone(),
+                    within_ms,
+                    pid: None,
+                    silent_max_ms: None,
+                    is_logged: true,
+                    is_handed: false,
+                };
+                start.probe(around.config, probe, one.ports().to_vec())
+            }
+            false => plan,
+        };
+        let is_last = command.is_empty() || plan.probe().is_some();
+        self.refreshes.begin(name, id.service.clone(), run, given, is_last);
+        out.act(Effect::Check(Box::new(plan)));
+    }
+
+    /// Chooses the revision that an instance should run. That is the current revision, unless it would replace a
+    /// running or previously healthy instance with one that cannot start. In that case the old revision keeps running,
+    /// or is restarted, until the current one is available and has passed its check.
+    #[expect(clippy::too_many_arguments, reason = "all that is known, to one decision")]
+    fn choose<'a>(
+        &mut self,
+        asked: &Asked<'a>,
+        id: &InstanceId,
+        one: &Supervisor,
+        seat: usize,
+        around: &Surroundings<'_>,
+        rng: &mut ChaCha8Rng,
+        out: &mut Out,
+    ) -> Choice<'a> {
+        let Asked { current, .. } = asked;
+        let (service, index, hash) = (&id.service, id.index, current.rev.launch_hash);
+        let take_current = || Choice { version: current.clone(), wish: current.wish() };
+        let runs = !one.is_idle();
+        let before = asked.satisfied_by(one.target().launch_hash);
+        let is_worth_keeping = runs || before.is_some() && one.was_ready();
+        if one.target().launch_hash == hash || !is_worth_keeping {
+            self.successors.forget(service, index);
+            return take_current();
+        }
+        let keep = || match before {
+            Some(rev) => {
+                let version = Version::of(rev, service, around);
+                let wish = Wish { target: one.target(), may_replace: false, ..version.wish() };
+                Choice { version, wish }
+            }
+            None => Choice { version: current.clone(), wish: as_it_is(one) },
+        };
+        let hold = |successors: &mut Successors, cannot_start, reason| {
+            let pending = PendingRevision { revision: current.rev.revision.number, cannot_start, reason };
+            successors.hold(service, index, hash, Some(pending));
+        };
+        if !current.executable {
+            hold(&mut self.successors, current.program.is_none() || around.has_failed, current.trouble.clone());
+            return keep();
+        }
+        if runs && seat > asked.replaceable {
+            self.successors.forget(service, index);
+            return keep();
+        }
+        let ask = || {
+            let run = RunId(rng.random());
+            let program = current.program.expect("it is executable");
+            out.act(Effect::Check(Box::new(current.start(id, run, program, None).check(around.config, None))));
+            run
+        };
+        match self.successors.verdict(around.now.mono, (service, index), hash, ask) {
+            Verdict::CanStart => {
+                self.successors.hold(service, index, hash, None);
+                take_current()
+            }
+            Verdict::Cannot(reason) => {
+                hold(&mut self.successors, true, Some(reason));
+                keep()
+            }
+            Verdict::Unknown => {
+                self.successors.hold(service, index, hash, None);
+                let kept = keep();
+                // A stopped instance waits for the check, which takes milliseconds.
+                let wish = Wish { executable: runs && kept.wish.executable, ..kept.wish };
+                Choice { wish, ..kept }
+            }
+        }
+    }
+
+    /// The first local instance of the service's current revision that did not become ready in time.
+    pub(crate) fn late(&self, service: &Service) -> Option<Late> {
+        let here = self.here.get(&service.name)?.iter();
+        let mut here = here.filter(|(_, one)| one.target().launch_hash == service.current.launch_hash);
+        here.find_map(|(index, one)| one.is_late().map(|(why, ran_before)| Late { index: *index, why, ran_before }))
+    }
+
+    /// Sets whether a service keeps its listening sockets on this node, even while none of its instances is running.
+    pub(crate) fn listens(&mut self, service: &ServiceName, listens: bool) {
+        match listens {
+            true if !self.listening.contains(service) => drop(self.listening.insert(service.clone())),
+            true => {}
+            false => drop(self.listening.remove(service)),
+        }
+    }
+
+    /// Tells the keeper which sockets to keep open, if that has changed.
+    pub(crate) fn tell_listening(&mut self, out: &mut Out) {
+        if self.known && self.told.as_ref() != Some(&self.listening) {
+            self.told = Some(self.listening.clone());
+            out.act(Effect::KeepSockets { services: self.listening.iter().cloned().collect() });
+        }
+    }
+
+    /// This node's report on its instances of a service, or `None` if it has none. If two instances share an index,
+    /// reports the one that is serving.
+    pub(crate) fn report(&self, name: &ServiceName) -> Option<Report> {
+        let here = self.here.get(name)?;
+        let outgoing = |index: &u32| self.outgoing.get(name)?.get(index).filter(|one| one.is_ready());
+        let report = |(index, one): (&u32, &Supervisor)| {
+            if let Some(outgoing) = outgoing(index).filter(|_| !one.is_ready()) {
+                let revision = one.target().revision;
+                let reason = one.wrong().map(str::to_owned);
+                let pending = Some(PendingRevision { revision, cannot_start: one.is_given_up(), reason });
+                return InstanceReport { pending, ..outgoing.report(*index) };
+            }
+            let report = one.report(*index);
+            let run = one.run().filter(|_| one.is_running());
+            let error = run.and_then(|run| self.refreshes.error(&run));
+            let id = InstanceId { service: name.clone(), index: *index };
+            let is_told = !self.leaving.get(&id).is_some_and(|leaving| leaving.is_told_no_more)
+                || self.outgoing.contains_key(name);
+            InstanceReport {
+                ready: report.ready && is_told,
+                pending: self.successors.pending(name, *index),
+                given: run.and_then(|run| self.refreshes.of(&run)),
+                error: error.map(|error| format!("cannot give it new files: {error}")).or(report.error),
+                ..report
+            }
+        };
+        Some(Report { instances: here.iter().map(report).collect() })
+    }
+
+    /// When a service's instances next need attention without any input.
+    pub(crate) fn next_deadline(&self, name: &ServiceName) -> Option<Mono> {
+        let here = || self.all_of(name).map(|(_, one)| one);
+        let leaving = self.leaving.iter().filter(|(id, leaving)| id.service == *name && leaving.is_told_no_more);
+        let leaving = leaving.map(|(_, leaving)| leaving.until);
+        let refreshes = here().filter_map(|one| self.refreshes.next_deadline(&one.run()?));
+        here()
+            .filter_map(Supervisor::next_deadline)
+            .chain(refreshes)
+            .chain(leaving)
+            .chain(self.successors.next_deadline(name))
+            .min()
+    }
+}
+
+/// Builds an instance's health probe.
+fn probe(
+    version: &Version<'_>,
+    id: &InstanceId,
+    one: &Supervisor,
+    name: RunId,
+    around: &Surroundings<'_>,
+) -> Option<Effect> {
+    let Health { probe, timing } = version.rev.spec.health.as_ref()?;
+    let within = Duration::from_secs(timing.timeout_seconds);
+    let at = |port: u16, path: Option<&String>| {
+        let port = if port == 0 { one.ports().first()?.port? } else { port };
+        Some(Effect::Probe(PortProbe { name, pid: one.pid()?, port, path: path.cloned(), within }))
+    };
+    match probe {
+        Probe::Http { port, path } => at(*port, Some(path)),
+        Probe::Tcp { port } => at(*port, None),
+        Probe::Exec { command } => {
+            let within_ms = timing.timeout_seconds.saturating_mul(1_000);
+            let probe = plan::Probe {
+                run: one.run()?,
+                command: command.clone(),
+                within_ms,
+                pid: None,
+                silent_max_ms: None,
+                is_logged: false,
+                is_handed: false,
+            };
+            let start = version.start(id, name, version.program?, None);
+            let start = Start { secrets: (around.secrets)(version.rev), ..start };
+            Some(Effect::Check(Box::new(start.probe(around.config, probe, one.ports().to_vec()))))
+        }
+        Probe::Notify { watchdog_seconds } => {
+            let silent_max_ms = Some(watchdog_seconds.saturating_mul(1_000)).filter(|silent| *silent > 0);
+            let probe = plan::Probe {
+                run: one.run()?,
+                command: Vec::new(),
+                within_ms: 0,
+                pid: None,
+                silent_max_ms,
+                is_logged: false,
+                is_handed: false,
+            };
+            let start = version.start(id, name, version.program?, None);
+            Some(Effect::Check(Box::new(start.probe(around.config, probe, Vec::new()))))
+        }
+    }
+}
+
+/// Whether an instance should keep running until its replacement is ready.
+fn goes_on(asked: &Asked<'_>, one: &Supervisor, wish: &Wish) -> bool {
+    let is_replaced = wish.may_replace && wish.target.launch_hash != one.target().launch_hash;
+    asked.current.rev.spec.updates.start_first && is_replaced && one.is_ready()
+}
+
+/// After a rollback, the desired revision may still be running as the outgoing instance. If so, keeps it and retires
+/// its replacement.
+fn take_back(asked: &Asked<'_>, one: &mut Supervisor, outgoing: Option<&mut Supervisor>) {
+    let wanted = asked.current.rev.launch_hash;
+    if let Some(outgoing) = outgoing.filter(|outgoing| outgoing.is_ready() && outgoing.target().launch_hash == wanted)
+        && one.target().launch_hash != wanted
+    {
+        std::mem::swap(one, outgoing);
+    }
+}
+
+/// The desired state that leaves a running instance alone and never restarts it.
+fn as_it_is(one: &Supervisor) -> Wish {
+    Wish {
+        target: one.target(),
+        executable: false,
+        may_replace: false,
+        restart: Restart::Never,
+        health: None,
+        watchdog_seconds: 0,
+        ready_after: READY_AFTER,
+        proven_after: READY_AFTER,
+        up_within: None,
+    }
+}
+
+/// The newest revision of a service with this launch hash.
+fn satisfied_by(service: &Service, launch_hash: BlobHash) -> Option<&Rev> {
+    let all = std::iter::once(&service.current).chain(&service.history);
+    all.into_iter().find(|rev| rev.launch_hash == launch_hash)
+}
+
+/// Creates supervisors for instances that this node does not track yet. Exits from before a node restart are
+/// remembered, although nothing is running.
+fn begin(indices: &[u32], asked: &Asked<'_>, name: &ServiceName, around: &Surroundings<'_>) -> Vec<(u32, Supervisor)> {
+    if indices.is_empty() {
+        return Vec::new();
+    }
+    let reported: BTreeMap<u32, &InstanceReport> = by_index(around.known.report(name, &around.me));
+    let lost = lost(asked.service, around);
+    let new = |index: &u32| {
+        let before = reported.get(index).copied();
+        // An earlier revision that ran well can be started again if the current one cannot start.
+        let ran_well = |one: &&InstanceReport| one.has_worked() && asked.satisfied_by(one.launch_hash).is_some();
+        let target = |one: &InstanceReport| Target { launch_hash: one.launch_hash, revision: one.revision };
+        if let Some(before) = before.filter(ran_well) {
+            return Supervisor::new(target(before)).remembering(Some(before));
+        }
+        match lost.get(index).copied().filter(ran_well) {
+            Some(lost) if before.is_none() => Supervisor::taking_over(target(lost)),
+            _ => Supervisor::new(asked.current.wish().target).remembering(before),
+        }
+    };
+    indices.iter().map(|index| (*index, new(index))).collect()
+}
+
+/// The instances that lost nodes last reported as running, for a service whose instances fail over.
+fn lost<'a>(service: &Service, around: &Surroundings<'a>) -> BTreeMap<u32, &'a InstanceReport> {
+    let is_taken_over = matches!(service.current.spec.placement, Placement::Cluster { .. });
+    let reports = around.known.reports(&service.name).filter(|(node, _)| is_taken_over && (around.is_gone)(node));
+    let running = reports.flat_map(|(_, report)| &report.instances).filter(|one| one.state() == State::Running);
+    running.map(|one| (one.index, one)).collect()
+}
+
+fn by_index(report: Option<&Report>) -> BTreeMap<u32, &InstanceReport> {
+    report.into_iter().flat_map(|report| &report.instances).map(|one| (one.index, one)).collect()
+}
+
+/// An instance that did not become ready in time.
+pub(crate) struct Late {
+    pub(crate) index: u32,
+    pub(crate) why: String,
+    /// The launch hash of the instance that it replaced.
+    pub(crate) ran_before: Option<BlobHash>,
+}
+
+/// The services that an event affects.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Concerns {
+    All,
+    One(ServiceName),
+    /// The service needs settling only at the given time.
+    Later(ServiceName, Mono),
+    Nobody,
+}
+
+/// Instances get new files one at a time, each after all earlier instances with the same launch hash. Lost nodes are
+/// not waited for.
+fn has_turn(service: &Service, seat: usize, wanted: (BlobHash, Given), around: &Surroundings<'_>) -> bool {
+    let (launch_hash, given) = wanted;
+    let has_it = |seat: &Seat| {
+        let Some(node) = seat.node.filter(|node| seat.withheld.is_none() && !(around.is_gone)(node)) else {
+            return true;
+        };
+        let report = around.known.report(&service.name, &node);
+        let one = report.and_then(|report| report.instances.iter().find(|one| one.index == seat.index));
+        one.is_none_or(|one| one.pid.is_none() || one.launch_hash != launch_hash || one.given == Some(given))
+    };
+    around.seats.iter().take(seat).all(has_it)
+}
+
+/// Returns the position of the last assignment whose instance may be replaced. An outdated instance is replaced once
+/// all earlier ones are ready at the new revision, except for up to `max_unavailable` of them. Lost nodes are not
+/// waited for.
+fn replaceable(service: &Service, around: &Surroundings<'_>) -> usize {
+    let mut reports: BTreeMap<NodeKey, BTreeMap<u32, &InstanceReport>> = BTreeMap::new();
+    let is_settled = |seat: &Seat| {
+        let Some(node) = seat.node.filter(|node| seat.withheld.is_none() && !(around.is_gone)(node)) else {
+            return true;
+        };
+        let of_node = reports.entry(node).or_insert_with(|| by_index(around.known.report(&service.name, &node)));
+        of_node.get(&seat.index).is_some_and(|one| one.ready && one.launch_hash == service.current.launch_hash)
+    };
+    let missing_max = service.current.spec.updates.max_unavailable as usize;
+    let unsettled = around.seats.iter().map(is_settled).enumerate().filter(|(_, is_settled)| !is_settled);
+    unsettled.map(|(seat, _)| seat).nth(missing_max - 1).unwrap_or(around.seats.len())
+}

@@ -1,0 +1,755 @@
+//! The state machine of one instance on its node. Pure.
+//!
+//! It receives process events and the desired state, and returns the next action. It is level-triggered: [`settle`] may
+//! be called at any time and any number of times, and converges from any state to the desired one.
+//!
+//! ```text
+//! Fetching --executable--> Starting --exec'ed--> Running --ended--> Over --again--> Backoff --in time--> Starting
+//!                             \--cannot be started---------------/   \--not again--> Finished
+//! ```
+//!
+//! A failing instance is retried for as long as it is desired. After several consecutive failures, the backoff is
+//! reported as a crash loop.
+//!
+//! An exit is evaluated at the next `settle`, using the current restart policy. A policy change therefore takes effect
+//! immediately, even for an instance that exited long ago.
+//!
+//! A program with a health check becomes ready once it passes the check. If it later becomes unhealthy, or is not
+//! healthy in time, it is stopped, which counts as a failure.
+//!
+//! [`settle`]: Supervisor::settle
+
+mod checkup;
+
+use std::time::Duration;
+
+use rand::{Rng, RngExt};
+
+use narun_core::backoff::Backoff;
+use narun_core::confinement::Enforced;
+use narun_core::ids::{BlobHash, RunId};
+use narun_core::plan::{Ended, Kept, Memory, Stop};
+use narun_core::ports::GivenPort;
+use narun_core::time::{Mono, Now, Wall};
+use narun_crdt::roster::{InstanceReport, State};
+use narun_spec::{Restart, Timing};
+
+use checkup::Checkup;
+
+/// The uptime after which a program counts as working. Most programs that cannot work exit within this time.
+pub const READY_AFTER: Duration = Duration::from_secs(1);
+
+/// The uptime after which a previous crash loop is not reported any more.
+const FORGIVEN_AFTER: Duration = Duration::from_secs(15);
+
+/// The uptime after which a failed update is explained by the current health check rather than by an earlier start's
+/// failure.
+const FAILURE_KNOWN_FOR: Duration = Duration::from_secs(5);
+
+/// SIGKILL; see signal(7). The OOM killer also sends it.
+const SIGKILL: i32 = 9;
+
+/// The reason reported for a program that exited with code 0.
+pub const ENDED_WELL: &str = "exited with code 0";
+
+/// The hint for a program that daemonizes.
+const FOREGROUND: &str = "\nhint: an instance lasts as long as its first process; have the program stay in the foreground, by an option such as \
+                          `--foreground`, `--no-daemon` or `daemon off;`";
+
+/// Identifies the desired start.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Target {
+    /// The launch hash that a start must have.
+    pub launch_hash: BlobHash,
+    /// The revision number, for display.
+    pub revision: u32,
+}
+
+/// The desired state of an instance that should run on this node.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Wish {
+    pub target: Target,
+    /// Whether the executable is present and verified.
+    pub executable: bool,
+    /// Whether a running process of another target may be replaced now.
+    pub may_replace: bool,
+    pub restart: Restart,
+    /// The timing of the health check, if any.
+    pub health: Option<Timing>,
+    /// The watchdog timeout in seconds once the program is ready; 0 disables it.
+    pub watchdog_seconds: u64,
+    /// The uptime after which the program counts as ready.
+    pub ready_after: Duration,
+    /// The uptime after which the program counts as working. An earlier failure fails its update.
+    pub proven_after: Duration,
+    /// The time allowed to become ready for the first time, if the update is rolled back otherwise.
+    pub up_within: Option<Duration>,
+}
+
+/// An action on a process.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Act {
+    /// Start the desired target.
+    Launch(RunId),
+    /// Signal the first process. For an unhealthy instance, includes the reason for its log.
+    Signal(RunId, i32, Option<String>),
+    /// Run a health check, identified by its own ID.
+    Probe(RunId),
+    /// Kill the whole process tree.
+    Kill(RunId),
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Phase {
+    /// Nothing is running. The instance starts as soon as the executable is present.
+    Fetching,
+    Starting,
+    Running {
+        pid: u32,
+        since: Mono,
+        ready: bool,
+    },
+    Stopping {
+        pid: Option<u32>,
+        kill_at: Mono,
+        killed: bool,
+    },
+    /// The program exited after an uptime of `healthy`, or failed to start. The restart policy is not yet applied.
+    Over {
+        at: Mono,
+        healthy: Duration,
+    },
+    Backoff {
+        until: Mono,
+        /// `until` as wall-clock time, for display.
+        retry_at: Wall,
+    },
+    Finished,
+}
+
+/// One instance on its node.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Supervisor {
+    phase: Phase,
+    target: Target,
+    backoff: Backoff,
+    stop: Stop,
+    run: Option<RunId>,
+    started_at: Option<Wall>,
+    restarts: u32,
+    exit: Option<Ended>,
+    /// Whether the last start exited on its own. Only then may the restart policy prevent another start. A start that
+    /// failed, or was lost with the keeper or the host, is always retried.
+    ended_by_itself: bool,
+    error: Option<String>,
+    /// The reason for this target's most recent failure.
+    last_failure: Option<String>,
+    enforced: Enforced,
+    ports: Vec<GivenPort>,
+    /// Whether a start of this target was ever ready on this node.
+    was_ready: bool,
+    /// The timing of the health check, if any.
+    health: Option<Timing>,
+    /// The watchdog timeout in seconds; 0 disables it.
+    watchdog_seconds: u64,
+    /// The uptime after which the program counts as ready.
+    ready_after: Duration,
+    /// The uptime after which the program counts as working.
+    proven_after: Duration,
+    checkup: Checkup,
+    /// If the program was stopped for being unhealthy, how long it had been healthy.
+    unwell_after: Option<Duration>,
+    /// The deadline to become ready for the first time, if the update is rolled back otherwise.
+    ready_by: Option<Mono>,
+    is_late: bool,
+    /// The last target before this one that was ready on this node.
+    ran_before: Option<BlobHash>,
+}
+
+impl Supervisor {
+    /// An instance that is to be started.
+    pub fn new(target: Target) -> Self {
+        Self {
+            phase: Phase::Fetching,
+            target,
+            backoff: Backoff::default(),
+            stop: Stop::default(),
+            run: None,
+            started_at: None,
+            restarts: 0,
+            exit: None,
+            ended_by_itself: false,
+            error: None,
+            last_failure: None,
+            enforced: Enforced::default(),
+            ports: Vec::new(),
+            was_ready: false,
+            health: None,
+            watchdog_seconds: 0,
+            ready_after: READY_AFTER,
+            proven_after: READY_AFTER,
+            checkup: Checkup::default(),
+            unwell_after: None,
+            ready_by: None,
+            is_late: false,
+            ran_before: None,
+        }
+    }
+
+    /// Restores what this node reported before it restarted: the restart count, the last exit and, for the same launch
+    /// hash, whether the instance had finished or was due to restart. A pending restart is due immediately, because
+    /// restarting the node or host may have fixed the cause. This also revives instances that 0.4.0 had abandoned,
+    /// which it reported as crash loops.
+    #[must_use]
+    pub fn remembering(mut self, before: Option<&InstanceReport>) -> Self {
+        let Some(before) = before else { return self };
+        self.restarts = before.restarts;
+        self.exit = before.exit;
+        self.ran_before = before.ran_before;
+        if before.launch_hash != self.target.launch_hash {
+            self.ran_before = if before.has_worked() { Some(before.launch_hash) } else { before.ran_before };
+            return self;
+        }
+        self.was_ready = before.has_worked();
+        self.phase = match before.state() {
+            State::Finished => Phase::Finished,
+            // Due immediately.
+            State::CrashLoop | State::Backoff => Phase::Backoff { until: Mono(0), retry_at: Wall(0) },
+            _ => return self,
+        };
+        if before.state() == State::CrashLoop {
+            self.backoff = Backoff::in_loop();
+        }
+        self.run = before.run;
+        self.started_at = before.started_at;
+        self.error.clone_from(&before.error);
+        // Otherwise the last start failed, which is retried under every policy.
+        let has_exited = before.exit.is_some_and(|exit| before.error == Some(describe(&exit)));
+        self.ended_by_itself = has_exited || before.state() == State::Finished;
+        self
+    }
+
+    /// An instance that ran successfully with this target on a node that is gone.
+    pub fn taking_over(target: Target) -> Self {
+        Self { was_ready: true, ..Self::new(target) }
+    }
+
+    /// The instance that will replace this one, which keeps running until then.
+    #[must_use]
+    pub fn successor(&self, target: Target) -> Self {
+        let has_worked = self.was_ready || self.is_ready();
+        let ran_before = if has_worked { Some(self.target.launch_hash) } else { self.ran_before };
+        Self { exit: self.exit, started_at: self.started_at, stop: self.stop, ran_before, ..Self::new(target) }
+    }
+
+    /// Adopts an instance that was found running. `before` is this node's report of it from before the node restarted.
+    pub fn adopt(kept: &Kept, now: Mono, before: Option<&InstanceReport>) -> Self {
+        let target = Target { launch_hash: kept.plan.launch_hash, revision: kept.plan.revision };
+        let mut adopted = Self::new(target).remembering(before);
+        adopted.phase = Phase::Running { pid: kept.pid, since: now, ready: false };
+        adopted.run = Some(kept.plan.run);
+        adopted.started_at = Some(kept.started_at);
+        adopted.error = None;
+        adopted.ended_by_itself = false;
+        adopted.stop = kept.plan.stop;
+        adopted.enforced = kept.enforced.clone();
+        if let (Some(before), Phase::Running { ready, .. }) = (before, &mut adopted.phase) {
+            *ready = before.ready && before.run == adopted.run;
+            adopted.was_ready |= *ready;
+        }
+        adopted
+    }
+
+    /// The current or most recent start.
+    pub fn run(&self) -> Option<RunId> {
+        self.run
+    }
+
+    /// Records the ports of the running program.
+    pub fn has_ports(&mut self, ports: Vec<GivenPort>) {
+        self.ports = ports;
+    }
+
+    /// The program's ports while it is running.
+    pub fn ports(&self) -> &[GivenPort] {
+        if self.is_running() { &self.ports } else { &[] }
+    }
+
+    /// The PID of the first process while it is running.
+    pub fn pid(&self) -> Option<u32> {
+        match self.phase {
+            Phase::Running { pid, .. } => Some(pid),
+            _ => None,
+        }
+    }
+
+    /// Whether the current target was ever ready on this node, and is thus worth rolling back to.
+    pub fn was_ready(&self) -> bool {
+        self.was_ready
+    }
+
+    pub fn target(&self) -> Target {
+        self.target
+    }
+
+    /// If the instance missed its deadline to become ready: the reason, and the launch hash that ran here before.
+    pub fn is_late(&self) -> Option<(String, Option<BlobHash>)> {
+        // A recorded failure is more informative than the current probe result.
+        let why = || self.last_failure.as_deref().or(self.wrong()).unwrap_or("it is not running").to_owned();
+        self.is_late.then(|| (why(), self.ran_before))
+    }
+
+    /// Whether the instance keeps failing and its update will not be rolled back.
+    pub fn is_given_up(&self) -> bool {
+        let has_failed = match self.phase {
+            Phase::Finished => !self.has_ended_well(),
+            _ => self.backoff.is_loop() && self.is_idle(),
+        };
+        has_failed && self.ready_by.is_none()
+    }
+
+    /// The current error or health check failure, if any.
+    pub fn wrong(&self) -> Option<&str> {
+        self.error.as_deref().or(self.checkup.wrong())
+    }
+
+    /// Records a probe result. If the instance was and still is healthy, nothing needs settling, and this returns the
+    /// next deadline.
+    pub fn probed(&mut self, now: Mono, name: RunId, wrong: Option<String>) -> Option<Mono> {
+        let Phase::Running { since, .. } = self.phase else { return None };
+        let start = self.health.map_or(Duration::ZERO, |timing| Duration::from_secs(timing.start_seconds));
+        let was_well = self.checkup.is_well() && self.is_ready();
+        self.checkup.answered(now, name, wrong, now.since(since) >= start);
+        self.next_deadline().filter(|_| was_well && self.checkup.is_well())
+    }
+
+    /// Sets the stop signal and grace period. Until the first call, those of the launch plan apply.
+    pub fn stop_by(&mut self, stop: Stop) {
+        self.stop = stop;
+    }
+
+    /// Takes the next step towards the desired state. `None` means that the instance should not be on this node; it is
+    /// [gone](Supervisor::is_idle) once nothing is running.
+    pub fn settle(&mut self, now: Now, wish: Option<&Wish>, rng: &mut impl Rng) -> Option<Act> {
+        let act = self.settle_phase(now, wish, rng);
+        self.watch_time(now.mono, wish);
+        act
+    }
+
+    /// Tracks whether the instance missed its deadline to become ready for the first time.
+    fn watch_time(&mut self, now: Mono, wish: Option<&Wish>) {
+        let wish = wish.filter(|wish| wish.target.launch_hash == self.target.launch_hash);
+        let has_ended = self.phase == Phase::Finished;
+        let is_proven = self.was_ready || (has_ended && self.has_ended_well());
+        let up_within = wish.and_then(|wish| wish.up_within).filter(|_| self.phase != Phase::Fetching || self.is_late);
+        match up_within {
+            Some(up_within) if !is_proven => {
+                let by = *self.ready_by.get_or_insert(now + up_within);
+                // An instance that is not restarted cannot become ready.
+                self.is_late |= has_ended || (by <= now && !self.is_ready() && self.has_had_its_time(now));
+            }
+            _ => (self.ready_by, self.is_late) = (None, false),
+        }
+    }
+
+    /// Whether the health information is current. An expired deadline means nothing if the program had no chance to
+    /// run.
+    fn has_had_its_time(&self, now: Mono) -> bool {
+        let timing = self.health.filter(|_| self.is_running());
+        timing.is_none_or(|timing| self.checkup.is_fresh(now, timing))
+    }
+
+    fn settle_phase(&mut self, now: Now, wish: Option<&Wish>, rng: &mut impl Rng) -> Option<Act> {
+        match self.phase {
+            Phase::Starting | Phase::Running { .. } => self.settle_running(now.mono, wish, rng),
+            Phase::Stopping { pid, kill_at, killed: false } if kill_at <= now.mono => {
+                self.phase = Phase::Stopping { pid, kill_at, killed: true };
+                self.run.map(Act::Kill)
+            }
+            Phase::Stopping { .. } => None,
+            Phase::Fetching | Phase::Over { .. } | Phase::Backoff { .. } | Phase::Finished => {
+                self.settle_idle(now, wish?, rng)
+            }
+        }
+    }
+
+    fn settle_running(&mut self, now: Mono, wish: Option<&Wish>, rng: &mut impl Rng) -> Option<Act> {
+        self.health = wish.and_then(|wish| wish.health);
+        self.ready_after = wish.map_or(READY_AFTER, |wish| wish.ready_after);
+        self.proven_after = wish.map_or(READY_AFTER, |wish| wish.proven_after);
+        self.watchdog_seconds = wish.map_or(0, |wish| wish.watchdog_seconds);
+        if let Phase::Running { pid, since, ready: false } = self.phase
+            && now.since(since) >= self.ready_after
+            && (self.health.is_none() || self.checkup.is_sure())
+        {
+            self.phase = Phase::Running { pid, since, ready: true };
+        }
+        self.was_ready |= self.is_proven(now);
+        if matches!(self.phase, Phase::Running { since, .. } if now.since(since) >= FAILURE_KNOWN_FOR) {
+            self.last_failure = None;
+        }
+        if matches!(self.phase, Phase::Running { since, ready: true, .. } if now.since(since) >= FORGIVEN_AFTER) {
+            self.error = None;
+        }
+        let outdated = match wish {
+            Some(wish) if wish.target.launch_hash == self.target.launch_hash => {
+                self.target = wish.target;
+                false
+            }
+            Some(wish) => wish.may_replace,
+            None => true,
+        };
+        if outdated {
+            // An instance that is ready when it is replaced counts as having worked.
+            self.was_ready |= self.is_ready();
+            return self.ask_to_stop(now);
+        }
+        if let Some((error, well_for)) = self.unwell(now) {
+            self.fails_soon();
+            (self.error, self.unwell_after) = (Some(error), Some(well_for));
+            return self.ask_to_stop(now);
+        }
+        self.probe(now, rng)
+    }
+
+    /// Whether the program has been up long enough to count as working. Some programs exit right after becoming ready.
+    fn is_proven(&self, now: Mono) -> bool {
+        matches!(self.phase, Phase::Running { since, ready: true, .. } if now.since(since) >= self.proven_after)
+    }
+
+    /// Records a failure. If the instance replaced another and has not yet counted as working, its update has failed.
+    fn fails_soon(&mut self) {
+        self.is_late |= self.is_ready() && !self.was_ready && self.ready_by.is_some();
+    }
+
+    /// Why a running program is unhealthy, and how long it was healthy. `None` if it is healthy or may still become so.
+    fn unwell(&self, now: Mono) -> Option<(String, Duration)> {
+        let (Some(timing), Phase::Running { since, ready, .. }) = (self.timing(), self.phase) else { return None };
+        let wrong = self.checkup.wrong().unwrap_or("no response");
+        let up = now.since(since);
+        match ready {
+            true => self.checkup.has_failed(timing).then(|| (format!("its health check failed: {wrong}"), up)),
+            false if up < timing.up_within() || !self.has_had_its_time(now) => None,
+            false => {
+                let within = timing.up_within().as_secs();
+                Some((format!("not healthy within {within} s: {wrong}"), Duration::ZERO))
+            }
+        }
+    }
+
+    /// The current probe timing. With a watchdog, probes are more frequent and the first failure counts.
+    fn timing(&self) -> Option<Timing> {
+        let timing = self.health?;
+        if self.watchdog_seconds == 0 || !self.is_ready() {
+            return Some(timing);
+        }
+        let interval_seconds = timing.interval_seconds.min((self.watchdog_seconds / 4).max(1));
+        Some(Timing { interval_seconds, retries: 1, ..timing })
+    }
+
+    fn probe(&mut self, now: Mono, rng: &mut impl Rng) -> Option<Act> {
+        let (Some(timing), Phase::Running { ready, .. }) = (self.timing(), self.phase) else { return None };
+        if self.checkup.next(timing, ready) > now {
+            return None;
+        }
+        let name = RunId(rng.random());
+        self.checkup.begin(now, name);
+        Some(Act::Probe(name))
+    }
+
+    fn ask_to_stop(&mut self, now: Mono) -> Option<Act> {
+        let pid = match self.phase {
+            Phase::Running { pid, .. } => Some(pid),
+            _ => None,
+        };
+        let Stop { signal, grace_ms } = self.stop;
+        // With SIGKILL as the stop signal, kill the whole tree, not only the first process.
+        let killed = signal == SIGKILL;
+        let why = self.error.clone().filter(|_| self.unwell_after.is_some());
+        self.phase = Phase::Stopping { pid, kill_at: now + Duration::from_millis(grace_ms), killed };
+        self.run.map(|run| if killed { Act::Kill(run) } else { Act::Signal(run, signal, why) })
+    }
+
+    fn settle_idle(&mut self, now: Now, wish: &Wish, rng: &mut impl Rng) -> Option<Act> {
+        if wish.target.launch_hash != self.target.launch_hash {
+            *self = self.successor(wish.target);
+        }
+        self.target = wish.target;
+        self.judge(now, wish.restart, rng);
+        let due = match self.phase {
+            Phase::Backoff { until, .. } => until <= now.mono,
+            Phase::Fetching => true,
+            _ => false,
+        };
+        if !due {
+            return None;
+        }
+        if !wish.executable {
+            self.phase = Phase::Fetching;
+            return None;
+        }
+        let run = RunId(rng.random());
+        self.run = Some(run);
+        self.phase = Phase::Starting;
+        self.ended_by_itself = false;
+        self.unwell_after = None;
+        (self.health, self.checkup) = (wish.health, Checkup::default());
+        Some(Act::Launch(run))
+    }
+
+    /// Applies the restart policy to an instance that has exited.
+    fn judge(&mut self, now: Now, restart: Restart, rng: &mut impl Rng) {
+        let is_well = self.has_ended_well();
+        let again = !self.ended_by_itself
+            || match restart {
+                Restart::Always => true,
+                Restart::OnFailure => !is_well,
+                Restart::Never => false,
+            };
+        match self.phase {
+            Phase::Over { at, healthy } if again => {
+                let delay = match self.ended_by_itself && is_well {
+                    true => self.backoff.succeeded(healthy >= READY_AFTER),
+                    false => self.backoff.failed(healthy, rng),
+                };
+                self.restarts = self.restarts.saturating_add(1);
+                let until = at + delay;
+                self.phase = Phase::Backoff { until, retry_at: now.wall.plus(until.since(now.mono)) };
+            }
+            Phase::Over { .. } | Phase::Backoff { .. } if !again => {
+                // Keep the error about processes left in the background.
+                if is_well && self.exit.is_some_and(|exit| exit.left_behind == 0) {
+                    self.error = None;
+                }
+                self.phase = Phase::Finished;
+            }
+            Phase::Finished if again => self.phase = Phase::Fetching,
+            _ => {}
+        }
+    }
+
+    /// Whether the last start exited with code 0 and was not stopped for being unhealthy.
+    fn has_ended_well(&self) -> bool {
+        self.unwell_after.is_none() && self.exit.is_some_and(|exit| exit.code == Some(0))
+    }
+
+    /// Restarts the instance at a user's request, ignoring any backoff and the restart policy.
+    pub fn start_anew(&mut self, now: Mono) -> Option<Act> {
+        match self.phase {
+            Phase::Starting | Phase::Running { .. } => {
+                self.restarts = self.restarts.saturating_add(1);
+                self.ask_to_stop(now)
+            }
+            Phase::Over { .. } | Phase::Backoff { .. } | Phase::Finished => {
+                self.backoff = Backoff::default();
+                self.ended_by_itself = false;
+                self.phase = Phase::Fetching;
+                None
+            }
+            Phase::Fetching | Phase::Stopping { .. } => None,
+        }
+    }
+
+    /// Records that the node is shutting down and stopping all instances. The resulting exit is not a failure.
+    pub fn node_ends(&mut self, now: Mono) {
+        let pid = match self.phase {
+            Phase::Running { pid, .. } => Some(pid),
+            Phase::Starting => None,
+            _ => return,
+        };
+        // The keeper enforces the grace period.
+        self.phase = Phase::Stopping { pid, kill_at: now, killed: true };
+    }
+
+    /// Records that the keeper started the program.
+    pub fn launched(&mut self, now: Mono, pid: u32, at: Wall, enforced: Enforced) {
+        self.started_at = Some(at);
+        self.enforced = enforced;
+        // In a crash loop, the error stays visible while the program is up.
+        if !self.backoff.is_loop() {
+            self.error = None;
+        }
+        match &mut self.phase {
+            Phase::Starting => self.phase = Phase::Running { pid, since: now, ready: false },
+            Phase::Stopping { pid: stopping, .. } => *stopping = Some(pid),
+            _ => {}
+        }
+    }
+
+    /// Records that the keeper could not start the program.
+    pub fn launch_failed(&mut self, now: Mono, error: String) {
+        self.last_failure = Some(error.clone());
+        self.error = Some(error);
+        self.ended(now);
+    }
+
+    /// Records that the first process and its tree have exited.
+    pub fn exited(&mut self, now: Mono, exit: Ended) {
+        self.exit = Some(exit);
+        if matches!(self.phase, Phase::Starting | Phase::Running { .. }) {
+            self.was_ready |= self.is_proven(now);
+            self.fails_soon();
+            self.error = Some(describe(&exit));
+            self.last_failure.clone_from(&self.error);
+            self.ended_by_itself = true;
+        }
+        self.ended(now);
+    }
+
+    /// Records the exit of the previous start, which was not reported before the current one was found.
+    pub fn missed(&mut self, exit: Ended, launch_hash: BlobHash) {
+        self.exit = Some(exit);
+        // A replacement is not a restart.
+        if launch_hash == self.target.launch_hash {
+            self.restarts = self.restarts.saturating_add(1);
+        }
+    }
+
+    /// Records that the keeper died, which also killed the process.
+    pub fn keeper_lost(&mut self, now: Now) {
+        match self.phase {
+            Phase::Starting | Phase::Running { .. } => {
+                self.error = Some("this node's keeper died, which killed its instances".into());
+                self.restarts = self.restarts.saturating_add(1);
+                // This is not the program's fault, so it restarts immediately and the backoff does not grow.
+                self.phase = Phase::Backoff { until: now.mono, retry_at: now.wall };
+            }
+            Phase::Stopping { .. } => self.phase = Phase::Fetching,
+            _ => {}
+        }
+    }
+
+    fn ended(&mut self, now: Mono) {
+        let healthy = match self.phase {
+            Phase::Stopping { .. } => match self.unwell_after {
+                Some(well_for) => {
+                    self.ended_by_itself = true;
+                    well_for
+                }
+                None => {
+                    self.error = None;
+                    self.phase = Phase::Fetching;
+                    return;
+                }
+            },
+            Phase::Starting => Duration::ZERO,
+            // The program was never healthy.
+            Phase::Running { ready: false, .. } if self.health.is_some() => Duration::ZERO,
+            Phase::Running { since, .. } => now.since(since),
+            _ => return,
+        };
+        self.phase = Phase::Over { at: now, healthy };
+    }
+
+    /// Records why the executable is not available.
+    pub fn waits_for_binary(&mut self, why: Option<String>) {
+        if self.phase == Phase::Fetching {
+            self.error = why;
+        }
+    }
+
+    /// Whether the instance has no process, so that it may be forgotten.
+    pub fn is_idle(&self) -> bool {
+        !matches!(self.phase, Phase::Starting | Phase::Running { .. } | Phase::Stopping { .. })
+    }
+
+    /// Whether the program is running and is not being stopped.
+    pub fn is_running(&self) -> bool {
+        matches!(self.phase, Phase::Running { .. })
+    }
+
+    pub fn is_ready(&self) -> bool {
+        matches!(self.phase, Phase::Running { ready: true, .. })
+    }
+
+    /// When [`Supervisor::settle`] must next be called if no event occurs.
+    pub fn next_deadline(&self) -> Option<Mono> {
+        let ready_by = self.ready_by.filter(|_| !self.is_late && !self.checkup.is_open());
+        let worked = match self.phase {
+            Phase::Running { since, ready: true, .. } if !self.was_ready => Some(since + self.proven_after),
+            _ => None,
+        };
+        self.phase_deadline().into_iter().chain(ready_by).chain(worked).min()
+    }
+
+    fn phase_deadline(&self) -> Option<Mono> {
+        match self.phase {
+            Phase::Running { since, ready, .. } if let Some(timing) = self.timing() => {
+                let probe = self.checkup.next(timing, ready);
+                Some(if ready || self.checkup.is_open() { probe } else { probe.min(since + timing.up_within()) })
+            }
+            Phase::Running { since, ready: false, .. } => Some(since + self.ready_after),
+            Phase::Running { since, .. } if self.error.is_some() => Some(since + FORGIVEN_AFTER),
+            Phase::Stopping { kill_at, killed: false, .. } => Some(kill_at),
+            Phase::Over { at, .. } => Some(at),
+            Phase::Backoff { until, .. } => Some(until),
+            _ => None,
+        }
+    }
+
+    /// The node's report of this instance.
+    pub fn report(&self, index: u32) -> InstanceReport {
+        let (state, pid) = match self.phase {
+            Phase::Fetching => (State::Fetching, None),
+            Phase::Starting => (State::Starting, None),
+            Phase::Running { pid, .. } => (State::Running, Some(pid)),
+            Phase::Stopping { pid, .. } => (State::Stopping, pid),
+            Phase::Over { .. } | Phase::Backoff { .. } if self.backoff.is_loop() => (State::CrashLoop, None),
+            Phase::Over { .. } | Phase::Backoff { .. } => (State::Backoff, None),
+            Phase::Finished => (State::Finished, None),
+        };
+        let ready = match self.phase {
+            Phase::Running { ready, .. } => ready,
+            Phase::Finished => self.has_ended_well(),
+            _ => false,
+        };
+        let retry_at = match self.phase {
+            Phase::Backoff { retry_at, .. } => Some(retry_at),
+            _ => None,
+        };
+        let (nearest, later) = state.told(ready);
+        InstanceReport {
+            index,
+            nearest,
+            later,
+            ready,
+            revision: self.target.revision,
+            launch_hash: self.target.launch_hash,
+            run: self.run,
+            pid,
+            started_at: self.started_at,
+            restarts: self.restarts,
+            exit: self.exit,
+            error: self.error.clone(),
+            enforced: if self.is_idle() { Enforced::default() } else { self.enforced.clone() },
+            retry_at,
+            pending: None,
+            given: None,
+            was_ready: self.was_ready || ready,
+            ran_before: self.ran_before,
+            ports: self.ports().to_vec(),
+            unwell: self.checkup.wrong().filter(|_| self.is_running()).map(str::to_owned),
+        }
+    }
+}
+
+fn describe(exit: &Ended) -> String {
+    let how = match (exit.code, exit.signal) {
+        (Some(code), _) => format!("exited with code {code}"),
+        (None, Some(signal)) => format!("ended by signal {signal}"),
+        (None, None) => "ended".to_owned(),
+    };
+    match (exit.lack_of_memory(), exit.background()) {
+        (Some(cause), _) if exit.signal == Some(SIGKILL) => format!("{how}: {cause}"),
+        // The program survived the kill of another of its processes, or exited as a result.
+        (Some(cause), _) => {
+            let cause = if exit.out_of_memory == Memory::Own { "it had used up its memory" } else { cause };
+            format!("{how}; {cause}, for which the kernel killed {} of its processes", exit.oom_kills)
+        }
+        (None, Some(left)) if exit.code == Some(0) => format!("{how}: {left}{FOREGROUND}"),
+        (None, _) => how,
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,346 @@
+//! The engine, which makes all of a node's decisions. Pure.
+//!
+//! [`Engine::handle`] applies a batch of inputs, then settles: it derives the desired state from everything that is
+//! known, and emits effects that move the world towards that state. Nothing here reads a clock, opens a socket, takes a
+//! lock or draws unseeded randomness, and all maps are ordered. A seed therefore replays byte for byte in
+//! `tests/netsim/`.
+//!
+//! The parts, in the order in which a turn visits them:
+//!
+//! - Inputs: `network` and `requests` apply them to the catalog, the roster and the parts below.
+//! - Members: `trust` (who is a member), `addresses`, `cluster` (health) and `links` (missing connections).
+//! - Desired state: `node_settings`, `files`, `secrets` (who can decrypt them) and `services`.
+//! - Scheduling: `eligibility` (which nodes can run a service) and `placement` (which nodes do).
+//! - Blobs: `demand` (which are needed), `copies` (fetching them), `references` (why they are kept) and `retention`
+//!   (which can be removed).
+//! - Processes: `instances`, `successors` (their replacements) and `refreshes` (files that change while they run).
+//! - Ledger: `leases` (preferred holders), `runs` (cron slots and jobs) and `singletons`.
+//! - Host: `programs` (host programs), `volumes`, `leftovers` (data of deleted services) and `undelete`.
+//! - History: `housekeeping` (compaction) and `absence` (the members that it does not wait for).
+//! - API: `tokens`, `audit`, `workflows` and `readmodel` (the view).
+
+#![cfg_attr(not(test), deny(clippy::disallowed_methods, clippy::disallowed_types))]
+
+pub mod blobs;
+pub(crate) mod catalog;
+pub mod cluster;
+pub(crate) mod data;
+pub mod effect;
+pub mod input;
+pub mod services;
+pub mod view;
+
+pub mod instances;
+mod out;
+mod readmodel;
+mod requests;
+mod restore;
+mod runs;
+mod settle;
+
+#[cfg(test)]
+mod solo_cluster;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use rand_chacha::ChaCha8Rng;
+
+use narun_core::capacity::Capacity;
+use narun_core::ids::{NodeKey, NodeName, ServiceName};
+use narun_core::platform::Platform;
+use narun_core::time::{Mono, Now, Wall};
+use narun_crdt::admission::{Founding, Peer, Signatures, Welcome};
+use narun_crdt::catalog::Catalog;
+use narun_crdt::document::Actor;
+use narun_crdt::roster::Roster;
+use narun_gossip::dissemination::Dissemination;
+use narun_gossip::membership::Membership;
+use narun_gossip::sync::Rounds;
+
+use blobs::copies::Copies;
+use blobs::demand::Demand;
+use blobs::retention;
+use catalog::acks::Acks;
+use catalog::housekeeping::Housekeeping;
+use catalog::tokens::Tokens;
+use catalog::workflows::Workflows;
+use cluster::absence::Absence;
+use cluster::addresses::Worked;
+use cluster::handover::Handover;
+use cluster::links::LinkWatch;
+use cluster::node_settings::Settings;
+use cluster::reports::Known;
+use cluster::shutdown_drain::SteppingAside;
+use cluster::tickets::Tickets;
+use cluster::trust::Belonging;
+use cluster::{Cluster, Standing, network};
+use data::files::Files;
+use data::leftovers::Leftovers;
+use data::secrets::Secrets;
+use data::volumes::Volumes;
+use effect::Turn;
+use input::{FilesEvent, HostState, Input};
+use instances::Instances;
+use out::Out;
+use readmodel::ReadModel;
+use runs::Jobs;
+use runs::leases::Leases;
+use services::Services;
+use services::dry_runs::Trials;
+use services::placement::{Drain, Seat};
+use services::pre_deploy::PreDeploys;
+use services::programs::Programs;
+use services::singletons::Singletons;
+use view::View;
+
+pub use restore::{RestoreError, Stored, first_rows, next_boot};
+pub use runs::leases::version_of;
+
+/// The engine's configuration: facts about its host and its cluster.
+pub struct EngineConfig {
+    /// Signs this node's statements and verifies those of others.
+    pub signatures: Arc<dyn Signatures>,
+    /// The cluster's founding record.
+    pub founding: Founding,
+    /// The join server's response when this node joined. `None` on the founder.
+    pub welcome: Option<Welcome>,
+    /// This node's name, as it was admitted.
+    pub name: NodeName,
+    /// Where the node can be reached, as `HOST:PORT`, best first.
+    pub addresses: Vec<String>,
+    /// The platform that programs must be built for.
+    pub platform: Platform,
+    /// The labels that the node was started with.
+    pub labels: BTreeMap<String, String>,
+    /// The host's capacity.
+    pub capacity: Capacity,
+    /// The release of the host's time zone data, if it has any.
+    pub host_zones: Option<String>,
+    /// Absolute path of the data directory, for the paths in launch plans.
+    pub data_dir: PathBuf,
+    /// The public key to which secrets are encrypted for this node.
+    pub recipient: String,
+    /// The name of the user that the node runs as.
+    pub user: String,
+    /// How many jobs the node runs concurrently.
+    pub slots: u32,
+    /// The soft limit on the total size of blobs and executables, in bytes.
+    pub store_max: Option<u64>,
+    /// The port on which the API is served to other hosts over HTTPS, if it is.
+    pub http: Option<u16>,
+    /// The cluster size up to which this node admits members: [`MEMBERS_MAX`], except in tests of larger clusters.
+    pub members_max: usize,
+}
+
+/// The maximum number of members in a cluster. The full mesh and each node's tables are sized for it.
+pub const MEMBERS_MAX: usize = 300;
+
+/// What changed since the last settle.
+#[derive(Debug, Default)]
+struct Dirty {
+    /// These services, or any node's reports on them.
+    services: BTreeSet<ServiceName>,
+    /// The view's rows for these services.
+    rows: BTreeSet<ServiceName>,
+    /// The members or their facts.
+    cluster: bool,
+    /// Which blobs are referenced, or which nodes hold them.
+    copies: bool,
+    /// The view of the members.
+    nodes: bool,
+    /// The view of the instances.
+    instances: bool,
+    /// Which node holds which blob.
+    holders: bool,
+    /// The view of shared files and secrets.
+    files: bool,
+    /// Which nodes must be able to decrypt which secret.
+    secrets: bool,
+    /// The view of tickets and tokens.
+    tickets: bool,
+    /// The audit log.
+    deeds: bool,
+    /// Only the problem list.
+    problems: bool,
+    /// The whole view.
+    view: bool,
+}
+
+/// The wake-up interval of a removed node whose disk never confirms the removal. The value is arbitrary.
+const OVER_REST: Duration = Duration::from_secs(60);
+
+/// The state and decision logic of one node.
+pub struct Engine {
+    config: EngineConfig,
+    me: NodeKey,
+    /// The boot counter of this process.
+    boot: u64,
+    /// The last boot counter that the disk knows of.
+    boot_before: u64,
+    rng: ChaCha8Rng,
+    now: Now,
+    started_at: Wall,
+
+    catalog: Catalog,
+    roster: Roster,
+    /// The version of the last stamp of this boot.
+    stamped: u64,
+    membership: Membership,
+    dissemination: Dissemination,
+    rounds: Rounds,
+    /// False until a starting node has learned what happened while it was down. Until then it starts nothing that
+    /// another node may have taken over.
+    caught_up: bool,
+    /// This node is shutting down with all its instances.
+    is_ending: bool,
+    /// Until this time, nothing is started unless a member has been reached. `None` once one has, or the time has
+    /// passed.
+    hears_first: Option<Mono>,
+
+    /// The health of this node's host.
+    host: HostState,
+
+    cluster: Cluster,
+    links: LinkWatch,
+    belonging: Belonging,
+    /// Each member's availability and boot counter when services were last settled for all members.
+    standings: Vec<(NodeKey, Standing, u64)>,
+    peers: Vec<Arc<Peer>>,
+    /// The members' addresses when this node joined.
+    welcomed: BTreeMap<NodeKey, Vec<String>>,
+    /// The addresses at which this node has reached members.
+    worked: Worked,
+    known: Known,
+    services: Services,
+    files: Files,
+    secrets: Secrets,
+    settings: Settings,
+    /// The drain progress of each drained member.
+    drains: BTreeMap<NodeKey, Drain>,
+    seats: BTreeMap<ServiceName, Vec<Seat>>,
+    demand: Demand,
+    copies: Copies,
+    overfull: Option<retention::Overfull>,
+    reports_overfull: bool,
+    programs: Programs,
+    leftovers: Leftovers,
+    volumes: Volumes,
+    instances: Instances,
+    leases: Leases,
+    jobs: Jobs,
+    pre_deploys: PreDeploys,
+    singletons: Singletons,
+    handover: Handover,
+    stepping_aside: SteppingAside,
+    trials: Trials,
+    /// When each service's instances next need attention.
+    deadlines: BTreeMap<ServiceName, Mono>,
+    tickets: Tickets,
+    tokens: Tokens,
+    workflows: Workflows,
+    acks: Acks,
+    housekeeping: Housekeeping,
+    absence: Absence,
+    /// Counts of rejected messages, by member and kind.
+    refused: BTreeMap<(NodeKey, network::Refused), u64>,
+
+    dirty: Dirty,
+    /// How often a full settle found work that the dirty flags had missed.
+    overlooked: u64,
+    read_model: ReadModel,
+}
+
+impl Engine {
+    /// Applies a batch of inputs and settles.
+    pub fn handle(&mut self, now: Now, inputs: Vec<Input>) -> Turn {
+        assert!(now.mono >= self.now.mono, "the boot clock went back from {:?} to {:?}", self.now.mono, now.mono);
+        self.now = now;
+        let mut out = Out::default();
+        for input in inputs {
+            self.apply(input, &mut out);
+        }
+        // A removed node reports nothing and starts nothing.
+        if !self.is_over() {
+            self.settle(&mut out);
+        }
+        self.settle_end(&mut out);
+        out.into_turn()
+    }
+
+    fn apply(&mut self, input: Input, out: &mut Out) {
+        match input {
+            Input::Tick => {}
+            Input::Network(event) => self.apply_network(event, out),
+            Input::Process(event) => self.apply_process(event, out),
+            Input::Blob(event) => self.apply_blob(event),
+            Input::Files(FilesEvent::Programs(found)) => self.found_programs(found),
+            Input::Files(FilesEvent::Data(found)) => self.found_data(found, out),
+            Input::Files(FilesEvent::Removed(service, data)) => self.removed_data(&service, data, out),
+            Input::Files(FilesEvent::Volumes(found)) => self.found_volumes(found, out),
+            Input::Files(FilesEvent::VolumeRemoved(id)) => self.removed_volume(id, out),
+            Input::Secret(event) => self.apply_secret(event, out),
+            Input::Ledger(event) => self.apply_ledger(event, out),
+            Input::Host(state) => {
+                self.host = state;
+                // Republish this node's facts.
+                self.dirty.cluster = true;
+            }
+            Input::Request { id, request } => self.apply_request(id, request, out),
+        }
+    }
+
+    /// The latest time at which the engine must be called with [`Input::Tick`].
+    pub fn next_deadline(&self) -> Mono {
+        let now = self.now.mono;
+        if self.is_over() {
+            // The node is only waiting for the disk, which has no deadline.
+            return now + OVER_REST;
+        }
+        let deadlines = [
+            Some(self.rounds.next_deadline()),
+            self.membership.next_deadline(),
+            self.dissemination.next_deadline(),
+            self.cluster.next_deadline(),
+            self.links.next_deadline(),
+            self.copies.next_deadline(now),
+            self.overfull.map(|overfull| overfull.look_at),
+            self.deadlines.values().min().copied(),
+            self.leases.next_deadline(),
+            self.jobs.next_deadline().filter(|_| self.may_ask_ledger()),
+            self.singletons_deadline(),
+            self.pre_deploys.next_deadline(),
+            self.handover.next_deadline(),
+            self.hears_first,
+            self.trials.next_deadline(),
+            self.programs.next_deadline(),
+            self.leftovers.next_deadline(),
+            self.acks.next_deadline(),
+            Some(self.housekeeping.next_deadline()),
+        ];
+        deadlines.into_iter().flatten().min().expect("a round of anti-entropy is always due some time")
+    }
+
+    /// The read model.
+    pub fn view(&self) -> Arc<View> {
+        self.read_model.view()
+    }
+
+    fn actor(&self) -> Actor {
+        Actor { key: self.me, boot: self.boot }
+    }
+
+    /// Whether the cluster has no other member.
+    pub fn is_alone(&self) -> bool {
+        self.cluster.members().len() <= 1
+    }
+
+    /// The root hashes of the catalog and the roster. Two engines with the same knowledge have the same roots.
+    pub fn roots(&self) -> ([u8; 32], [u8; 32]) {
+        (self.catalog.tree().root(), self.roster.tree().root())
+    }
+}

@@ -1,0 +1,395 @@
+//! The attempts of runs on this node: waiting for their binary, running, or being stopped. Pure.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use narun_core::ids::{InstanceId, RunId, ServiceName, job_digits};
+use narun_core::layout::{Layout, owner_of};
+use narun_core::plan::{Kept, LaunchPlan, ProcessEvent, Stop};
+use narun_core::time::Mono;
+use narun_crdt::document::RevisionId;
+use narun_ledger::run::Run;
+use narun_ledger::runner::{HeldAttempt, Permit};
+use narun_spec::RunMode;
+use narun_spec::workflow::recipe::Report;
+
+use super::steps::Given;
+use crate::Engine;
+use crate::effect::Effect;
+use crate::instances::launch::{Program, Start, Stock, program_for};
+use crate::out::Out;
+use crate::services::Rev;
+
+/// How long an attempt may wait for its binary before it counts as failed to start. Even a large binary over a slow
+/// link takes less.
+const WAIT_MAX: Duration = Duration::from_secs(60);
+
+/// This node's attempts, by the keeper's run ID.
+#[derive(Debug, Default)]
+pub(super) struct Attempts {
+    all: BTreeMap<RunId, Attempt>,
+    /// Whether an attempt was added since the last check.
+    has_new: bool,
+}
+
+#[derive(Debug)]
+struct Attempt {
+    /// The spec and the index.
+    id: InstanceId,
+    /// `None` if the attempt was adopted from the keeper.
+    revision: Option<RevisionId>,
+    stop: Stop,
+    phase: Phase,
+    /// What the attempt runs if it belongs to a job, since jobs are not in the catalog.
+    task: Option<Arc<Rev>>,
+    /// The additional inputs of a workflow step.
+    given: Option<Given>,
+    /// The working directory, once the attempt is handed to the keeper.
+    work_dir: PathBuf,
+}
+
+#[derive(Debug)]
+enum Phase {
+    /// Waiting for its binary until the given time.
+    Waiting(Box<Run>, Mono),
+    /// Handed to the keeper. If the attempt was asked to stop, holds the time at which it is killed.
+    Handed(Option<Mono>),
+    /// Finished, but not yet recorded in the ledger.
+    Ended,
+}
+
+/// What to do with a waiting attempt.
+enum Verdict {
+    Launch(Box<LaunchPlan>),
+    Wait,
+    Fail(String),
+}
+
+impl Attempts {
+    pub(super) fn begin(&mut self, now: Mono, service: ServiceName, name: RunId, run: Box<Run>) {
+        let of_service =
+            self.all.values().filter(|one| one.id.service == service && !matches!(one.phase, Phase::Ended));
+        let taken: BTreeSet<u32> = of_service.map(|one| one.id.index).collect();
+        let index = (0..).find(|lane| !taken.contains(lane)).expect("there are more numbers than attempts");
+        self.wait(now, (InstanceId { service, index }, name), run, (None, None));
+    }
+
+    /// Adds an attempt of a job. Each attempt of a job has its own log.
+    pub(super) fn begin_task(
+        &mut self,
+        now: Mono,
+        named: (InstanceId, RunId),
+        run: Box<Run>,
+        (rev, given): (Arc<Rev>, Option<Given>),
+    ) {
+        self.wait(now, named, run, (Some(rev), given));
+    }
+
+    fn wait(
+        &mut self,
+        now: Mono,
+        (id, name): (InstanceId, RunId),
+        run: Box<Run>,
+        (task, given): (Option<Arc<Rev>>, Option<Given>),
+    ) {
+        self.has_new = true;
+        let (revision, phase) = (Some(run.revision), Phase::Waiting(run, now + WAIT_MAX));
+        self.all.insert(
+            name,
+            Attempt { id, revision, stop: Stop::default(), phase, task, given, work_dir: PathBuf::new() },
+        );
+    }
+
+    /// The revisions of the jobs whose attempts are waiting.
+    pub(super) fn waiting_tasks(&self) -> impl Iterator<Item = &Rev> {
+        let waits = |attempt: &&Attempt| matches!(attempt.phase, Phase::Waiting(..));
+        self.all.values().filter(waits).filter_map(|attempt| attempt.task.as_deref())
+    }
+
+    /// The keeper's run ID of the attempt that runs as this instance.
+    pub(super) fn running(&self, id: &InstanceId) -> Option<RunId> {
+        let is_it = |(_, one): &(&RunId, &Attempt)| one.id == *id && matches!(one.phase, Phase::Handed(_));
+        self.all.iter().find(is_it).map(|(name, _)| *name)
+    }
+
+    /// Whether a spec has an attempt in progress.
+    pub(super) fn are_of(&self, service: &ServiceName) -> bool {
+        self.all.values().any(|one| one.id.service == *service)
+    }
+
+    /// Whether an attempt was added since the last call and some attempt is waiting for its binary.
+    pub(super) fn take_new_waiting(&mut self) -> bool {
+        std::mem::take(&mut self.has_new) && self.waiting().next().is_some()
+    }
+
+    /// Sends an attempt the stop signal from its specification.
+    pub(super) fn stop(&mut self, now: Mono, name: RunId, out: &mut Out) {
+        let Some(attempt) = self.all.get_mut(&name) else { return };
+        if let Phase::Handed(kill_at @ None) = &mut attempt.phase {
+            *kill_at = Some(now + Duration::from_millis(attempt.stop.grace_ms));
+            out.act(Effect::Signal { run: name, signal: attempt.stop.signal, why: None });
+        }
+    }
+
+    /// Kills the attempts that did not stop in time.
+    pub(super) fn kill_overdue(&mut self, now: Mono, out: &mut Out) {
+        for (name, attempt) in &mut self.all {
+            if let Phase::Handed(Some(at)) = attempt.phase
+                && at <= now
+            {
+                // Repeat after the same interval, in case the keeper missed the command.
+                attempt.phase = Phase::Handed(Some(now + Duration::from_millis(attempt.stop.grace_ms.max(1_000))));
+                out.act(Effect::Kill { run: *name });
+            }
+        }
+    }
+
+    /// Forgets an attempt and returns its working directory.
+    pub(super) fn forget(&mut self, name: RunId) -> Option<PathBuf> {
+        self.all.remove(&name).map(|attempt| attempt.work_dir)
+    }
+
+    /// An attempt's working directory.
+    pub(super) fn work_dir(&self, name: &RunId) -> Option<&Path> {
+        self.all.get(name).map(|attempt| attempt.work_dir.as_path())
+    }
+
+    /// Whether any attempt uses a working directory of this service.
+    pub(super) fn work_in(&self, service: &ServiceName) -> bool {
+        self.all.values().any(|attempt| owner_of_dir(&attempt.work_dir).as_ref() == Some(service))
+    }
+
+    pub(super) fn next_deadline(&self) -> Option<Mono> {
+        let due = |attempt: &Attempt| match attempt.phase {
+            Phase::Waiting(_, until) => Some(until),
+            Phase::Handed(kill_at) => kill_at,
+            Phase::Ended => None,
+        };
+        self.all.values().filter_map(due).min()
+    }
+
+    fn waiting(&self) -> impl Iterator<Item = (RunId, &InstanceId, &Run, Mono)> {
+        self.all.iter().filter_map(|(name, attempt)| match &attempt.phase {
+            Phase::Waiting(run, until) => Some((*name, &attempt.id, &**run, *until)),
+            Phase::Handed(_) | Phase::Ended => None,
+        })
+    }
+
+    fn set(&mut self, name: RunId, phase: Phase) -> bool {
+        self.all.get_mut(&name).map(|attempt| attempt.phase = phase).is_some()
+    }
+
+    fn take_over(&mut self, kept: &[Kept]) {
+        for Kept { plan, ended, .. } in kept {
+            let phase = if ended.is_some() { Phase::Ended } else { Phase::Handed(None) };
+            match self.all.get_mut(&plan.run) {
+                Some(known) if ended.is_some() => known.phase = phase,
+                Some(_) => {}
+                None => {
+                    let (id, stop, work_dir) = (plan.instance.clone(), plan.stop, plan.work_dir.clone());
+                    self.all.insert(
+                        plan.run,
+                        Attempt { revision: None, id, stop, phase, task: None, given: None, work_dir },
+                    );
+                }
+            }
+        }
+    }
+}
+
+/// The service that a working directory is named after.
+pub(super) fn owner_of_dir(work_dir: &Path) -> Option<ServiceName> {
+    Some(owner_of(work_dir.file_name()?.to_str()?)?.0.service)
+}
+
+fn is_task(kept: &Kept) -> bool {
+    job_digits(&kept.plan.instance.service).is_some()
+}
+
+impl Engine {
+    /// Applies keeper events that concern attempts, and returns any other event.
+    pub(crate) fn apply_attempt(&mut self, event: ProcessEvent, out: &mut Out) -> Option<ProcessEvent> {
+        let now = self.now;
+        let jobs = &mut self.jobs;
+        match event {
+            ProcessEvent::Holding(kept) => {
+                let (attempts, rest): (Vec<Kept>, Vec<Kept>) = kept.into_iter().partition(|kept| kept.plan.is_job);
+                jobs.attempts.take_over(&attempts);
+                for kept in rest.iter().filter(|kept| kept.plan.lease_until.is_some() && kept.ended.is_none()) {
+                    self.singletons.found(kept.plan.run);
+                    out.act(Effect::Kill { run: kept.plan.run });
+                }
+                let leaves_archive = |kept: &Kept| jobs.runner.leaves_archive(&kept.plan.run);
+                let held = attempts.iter().map(|kept| HeldAttempt {
+                    attempt: kept.plan.run,
+                    is_task: is_task(kept),
+                    at: kept.started_at,
+                    // An attempt that leaves an archive is finished only once the archive is stored.
+                    ended: kept.ended.filter(|_| !leaves_archive(kept)),
+                });
+                let held: Vec<HeldAttempt> = held.collect();
+                jobs.runner.holding(now, held);
+                for kept in attempts.iter().filter(|kept| !is_task(kept)) {
+                    jobs.own.recall(self.me, kept);
+                    jobs.own.ended(&kept.plan.run, &jobs.runner);
+                }
+                for (run, ended) in attempts.iter().filter_map(|kept| Some((kept.plan.run, kept.ended?))) {
+                    self.store_archive(run, &ended, out);
+                }
+                return Some(ProcessEvent::Holding(rest));
+            }
+            ProcessEvent::KeeperLost => {
+                self.singletons.lost();
+                jobs.attempts = Attempts::default();
+                jobs.runner.keeper_lost(now);
+                jobs.own.all_ended(&jobs.runner);
+                return Some(ProcessEvent::KeeperLost);
+            }
+            ProcessEvent::Launched { run, at, .. } if jobs.attempts.all.contains_key(&run) => {
+                jobs.runner.started(now, run, at);
+                jobs.own.started(&run, at);
+                self.volumes.look();
+            }
+            ProcessEvent::LaunchFailed { run, error } if jobs.attempts.set(run, Phase::Ended) => {
+                jobs.runner.failed_to_start(now, run, error);
+                jobs.own.ended(&run, &jobs.runner);
+                let blobs: Vec<_> = self.run_by(&self.jobs.attempts.all[&run]).flat_map(Rev::blobs).collect();
+                blobs.iter().for_each(|hash| self.copies.doubt(hash));
+                self.dirty.copies |= !blobs.is_empty();
+            }
+            ProcessEvent::Reported { run, text } => {
+                if let Some(report) = Report::read(&text) {
+                    jobs.runner.reported(run, report);
+                }
+            }
+            ProcessEvent::Exited { run, ended } if jobs.attempts.set(run, Phase::Ended) => {
+                if self.is_ending && ended.code != Some(0) {
+                    jobs.runner.node_ends(&run);
+                }
+                if !self.store_archive(run, &ended, out) {
+                    self.jobs.runner.ended(run, &ended);
+                    self.jobs.own.ended(&run, &self.jobs.runner);
+                }
+            }
+            other => {
+                if let ProcessEvent::Exited { run, .. } = &other {
+                    self.singletons.ended(run);
+                }
+                return Some(other);
+            }
+        }
+        None
+    }
+
+    /// Launches waiting attempts that have their binary and may still start, and fails those that waited too long.
+    /// Returns true if there is something to report to the ledger.
+    pub(super) fn launch_waiting(&mut self, out: &mut Out) -> bool {
+        let decided: Vec<(RunId, Verdict)> = self
+            .jobs
+            .attempts
+            .waiting()
+            .map(|(name, id, run, until)| (name, self.look_at_waiting(name, id, run, until)))
+            .collect();
+        let mut has_failed = false;
+        for (name, verdict) in decided {
+            match verdict {
+                Verdict::Wait => {}
+                Verdict::Launch(mut plan) => {
+                    if let Some(attempt) = self.jobs.attempts.all.get_mut(&name) {
+                        if let Some(given) = attempt.given.take() {
+                            given.add_to(&mut plan, &Layout::new(&self.config.data_dir));
+                        }
+                        attempt.work_dir.clone_from(&plan.work_dir);
+                        (attempt.stop, attempt.phase) = (plan.stop, Phase::Handed(None));
+                    }
+                    out.act(Effect::Launch(plan));
+                }
+                Verdict::Fail(error) => {
+                    self.jobs.attempts.set(name, Phase::Ended);
+                    self.jobs.runner.failed_to_start(self.now, name, error);
+                    self.jobs.own.ended(&name, &self.jobs.runner);
+                    has_failed = true;
+                }
+            }
+        }
+        has_failed
+    }
+
+    fn look_at_waiting(&self, name: RunId, id: &InstanceId, run: &Run, until: Mono) -> Verdict {
+        let Some(rev) = self.revision_of(&name, id, run) else {
+            return Verdict::Fail(format!(
+                "revision {} of `{}` is no longer retained",
+                run.revision.number, id.service
+            ));
+        };
+        if self.leftovers.is_removing(&id.service) || self.volumes.is_removing(&id.service) {
+            return Verdict::Wait;
+        }
+        let Some(program) = program_for(rev, &self.config) else {
+            return Verdict::Fail(format!("`{}` has no binary for {}", id.service, self.config.platform));
+        };
+        let stock = Stock { copies: &self.copies, programs: &self.programs, secrets: &self.secrets };
+        let is_here = program.is_here(rev, stock);
+        match self.jobs.runner.permit(self.now.mono, &name) {
+            Permit::Gone => return Verdict::Fail("its run was closed before it could start".to_owned()),
+            Permit::Unconfirmed if is_here && self.now.mono >= until => {
+                return Verdict::Fail(format!("the ledger did not confirm the run within {} s", WAIT_MAX.as_secs()));
+            }
+            Permit::Unconfirmed if is_here => return Verdict::Wait,
+            Permit::Stands | Permit::Unconfirmed => {}
+        }
+        if is_here {
+            let start =
+                Start { rev, program, id, name, run: Some(run), lease: None, secrets: self.secrets.given(&rev.spec) };
+            let is_task = job_digits(&id.service).is_some();
+            return Verdict::Launch(Box::new(match rev.spec.mode {
+                _ if is_task => start.task(&self.config),
+                RunMode::Service => start.pre_deploy(&self.config),
+                RunMode::Cron(_) | RunMode::Job(_) => start.plan(&self.config),
+            }));
+        }
+        if self.now.mono < until {
+            return Verdict::Wait;
+        }
+        let trouble = program.trouble(rev, stock);
+        let trouble = trouble.unwrap_or_else(|| "no reachable node has it".to_owned());
+        let (waited, name) = (
+            WAIT_MAX.as_secs(),
+            match program {
+                Program::Image(image) => image.file_name.as_str(),
+                Program::Host(path) => path,
+            },
+        );
+        let what = match program.is_found(stock) {
+            true => "a required file or secret".to_owned(),
+            false => format!("its binary `{name}`"),
+        };
+        Verdict::Fail(format!("{what} was not available after {waited} s: {trouble}"))
+    }
+
+    fn revision_of(&self, name: &RunId, id: &InstanceId, run: &Run) -> Option<&Rev> {
+        match self.jobs.attempts.all.get(name).and_then(|attempt| attempt.task.as_deref()) {
+            Some(rev) => Some(rev),
+            None => self.services.get(&id.service)?.history.iter().find(|rev| rev.id == run.revision),
+        }
+    }
+
+    /// The revisions that this node's attempts run.
+    pub(crate) fn attempted(&self) -> impl Iterator<Item = &Rev> {
+        self.jobs.attempts.all.values().flat_map(|attempt| self.run_by(attempt))
+    }
+
+    /// The revision of an attempt. An adopted attempt may have any revision.
+    fn run_by<'a>(&'a self, attempt: &'a Attempt) -> impl Iterator<Item = &'a Rev> {
+        let history = self.services.get(&attempt.id.service).into_iter().flat_map(|service| &service.history);
+        history.filter(|rev| attempt.revision.is_none_or(|id| id == rev.id)).chain(attempt.task.as_deref())
+    }
+
+    /// Binaries that attempts of this node wait for.
+    pub(crate) fn awaited(&self) -> impl Iterator<Item = (&ServiceName, &Rev)> {
+        let waiting = self.jobs.attempts.waiting();
+        waiting.filter_map(|(name, id, run, _)| Some((&id.service, self.revision_of(&name, id, run)?)))
+    }
+}

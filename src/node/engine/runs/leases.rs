@@ -1,0 +1,288 @@
+//! The preferred holders of each ledger lease, and the members that can vote. Pure: every node computes them, and only
+//! the leader's result counts.
+//!
+//! Each lease has its own order of eligible nodes, by rendezvous hashing (Thaler and Ravishankar, 1998): ten thousand
+//! leases spread evenly, and a node that joins or leaves moves only its share. A node without a session gets no lease,
+//! and the leader knows that better than gossip does, so nodes that are down are only sorted last here.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use narun_core::ids::{NodeKey, ServiceName};
+use narun_core::time::Mono;
+use narun_ledger::command::{JobKey, LeaseKey};
+use narun_ledger::leader::{Wanted, Wants};
+use narun_ledger::time::Slot;
+use narun_ledger::voters::{Candidate, DEAD_FOR};
+use narun_spec::{CronScope, RunMode};
+
+use crate::Engine;
+use crate::cluster::Standing;
+use crate::effect::Effect;
+use crate::out::Out;
+use crate::services::Service;
+use crate::services::placement::Drain;
+
+/// The maximum number of candidates per lease. The first with a session gets the lease, and the order is recomputed
+/// when one dies.
+const NODES_MAX: usize = 8;
+
+/// How many candidates keep the binary ready to run: one more than can be lost before it is fetched again.
+const READY_MAX: usize = 2;
+
+/// The minimum interval between updates to the ledger, so that ten thousand consecutive deploys do not send ten
+/// thousand full lists.
+const TELL_EVERY: Duration = Duration::from_millis(100);
+
+/// The first version with a ledger. Earlier versions cannot vote.
+const FIRST_VERSION: (u64, u64) = (0, 4);
+
+/// The computed preferences, and what was sent to the ledger.
+#[derive(Debug)]
+pub(crate) struct Leases {
+    wanted: BTreeMap<LeaseKey, Wanted>,
+    /// The version of the last update sent, or 0 if none was.
+    version: u64,
+    is_changed: bool,
+    /// The earliest time for the next update.
+    pause: Mono,
+    candidates: Vec<Known>,
+    /// The members or their health have changed.
+    pub(crate) members_changed: bool,
+    /// When the next member will have been down for [`DEAD_FOR`].
+    candidates_due: Option<Mono>,
+}
+
+/// A member's state as last sent to the ledger.
+#[derive(Clone, PartialEq, Eq, Debug)]
+struct Known {
+    node: NodeKey,
+    down_since: Option<Mono>,
+    is_dead: bool,
+    can_vote: bool,
+    is_leaving: bool,
+}
+
+impl Default for Leases {
+    /// Nothing is known or sent yet.
+    fn default() -> Self {
+        Self {
+            wanted: BTreeMap::new(),
+            version: 0,
+            is_changed: false,
+            pause: Mono(0),
+            candidates: Vec::new(),
+            members_changed: true,
+            candidates_due: None,
+        }
+    }
+}
+
+impl Leases {
+    pub(crate) fn next_deadline(&self) -> Option<Mono> {
+        let told = (self.is_changed && self.version > 0).then_some(self.pause);
+        [told, self.candidates_due].into_iter().flatten().min()
+    }
+
+    /// All leases of a service and its cron jobs.
+    fn of<'a>(&'a self, name: &'a ServiceName) -> impl Iterator<Item = (&'a LeaseKey, &'a Wanted)> {
+        let first = LeaseKey::Cron(JobKey { name: name.clone(), node: None });
+        let jobs = self.wanted.range(first..).take_while(move |(key, _)| match key {
+            LeaseKey::Cron(job) => job.name == *name,
+            LeaseKey::Singleton(_) => false,
+        });
+        jobs.chain(self.wanted.get_key_value(&LeaseKey::Singleton(name.clone())))
+    }
+
+    fn replace(&mut self, name: &ServiceName, wanted: BTreeMap<LeaseKey, Wanted>) {
+        if self.of(name).eq(&wanted) {
+            return;
+        }
+        let before: Vec<LeaseKey> = self.of(name).map(|(key, _)| key.clone()).collect();
+        for key in before {
+            self.wanted.remove(&key);
+        }
+        self.wanted.extend(wanted);
+        self.is_changed = true;
+    }
+
+    /// Whether a node is a candidate for a lease.
+    pub(crate) fn is_wanted(&self, lease: &LeaseKey, node: &NodeKey) -> bool {
+        self.wanted.get(lease).is_some_and(|wanted| wanted.nodes.contains(node))
+    }
+
+    /// Whether a node may have to run a cron job of this name at any moment.
+    pub(crate) fn is_ready(&self, name: &ServiceName, node: &NodeKey) -> bool {
+        self.of(name).any(|(_, wanted)| wanted.nodes.iter().take(READY_MAX).any(|ready| ready == node))
+    }
+}
+
+impl Engine {
+    /// Recomputes the leases of one service.
+    pub(crate) fn settle_leases(&mut self, name: &ServiceName) {
+        let wanted = match self.services.get(name) {
+            Some(service) => self.leases_of(service),
+            // This version cannot read the service, but it exists, so the ledger must keep its state.
+            None if self.services.unreadable().contains(name) => {
+                let job = JobKey { name: name.clone(), node: None };
+                [(LeaseKey::Cron(job), Wanted::default())].into()
+            }
+            None => BTreeMap::new(),
+        };
+        self.leases.replace(name, wanted);
+        // A lease stays with its holder while no other node is eligible, but a drained holder must not fire.
+        let is_suspended = self.services.get(name).is_some_and(|service| service.current.is_suspended());
+        let is_withheld =
+            self.drain_of(&self.me) != Drain::No && self.leases.of(name).all(|(_, wanted)| wanted.nodes.is_empty());
+        self.jobs.suspend(name, is_suspended || is_withheld);
+    }
+
+    fn leases_of(&self, service: &Service) -> BTreeMap<LeaseKey, Wanted> {
+        let begin = Slot::at(service.deployed_first());
+        let RunMode::Cron(cron) = &service.current.spec.mode else {
+            let spec = &service.current.spec;
+            let singleton = spec.singleton.then(|| LeaseKey::Singleton(service.name.clone()));
+            let pre_deploy = JobKey { name: service.name.clone(), node: None };
+            let pre_deploy = (!spec.pre_deploy.is_empty()).then_some(LeaseKey::Cron(pre_deploy));
+            let leases: Vec<LeaseKey> =
+                singleton.into_iter().chain(pre_deploy).filter(|_| service.wants_instances()).collect();
+            if leases.is_empty() {
+                return BTreeMap::new();
+            }
+            let nodes: Vec<NodeKey> = self.eligible(service).into_iter().take(NODES_MAX).collect();
+            return leases.into_iter().map(|lease| (lease, Wanted { nodes: nodes.clone(), begin })).collect();
+        };
+        let eligible = self.eligible(service);
+        let job = |node| LeaseKey::Cron(JobKey { name: service.name.clone(), node });
+        match cron.scope {
+            CronScope::Cluster => {
+                let nodes = eligible.into_iter().take(NODES_MAX).collect();
+                [(job(None), Wanted { nodes, begin })].into()
+            }
+            CronScope::Node => {
+                eligible.into_iter().map(|node| (job(Some(node)), Wanted { nodes: vec![node], begin })).collect()
+            }
+        }
+    }
+
+    /// The members that can run a service and accept work, the preferred lease holder first.
+    pub(crate) fn eligible(&self, service: &Service) -> Vec<NodeKey> {
+        let seed = first_eight(blake3::hash(service.name.as_str().as_bytes()).as_bytes());
+        let members = self.cluster.members().iter();
+        let members = members.filter(|(key, member)| self.bar(service, key, member).is_none());
+        let now = self.now.mono;
+        let mut ranked: Vec<(bool, u64, NodeKey)> = members
+            .map(|(key, _)| (self.cluster.standing(now, key) != Standing::Good, score(seed, key), *key))
+            .collect();
+        ranked.sort_unstable();
+        ranked.into_iter().map(|(.., key)| key).collect()
+    }
+
+    /// Sends the ledger what has changed since the last update.
+    pub(crate) fn tell_ledger(&mut self, out: &mut Out) {
+        self.tell_candidates(out);
+        let now = self.now.mono;
+        // Until this node has caught up, it would mistake services that it has not heard of for deleted ones.
+        let is_news = self.leases.is_changed || self.leases.version == 0;
+        if !self.caught_up || !is_news || self.leases.pause > now {
+            return;
+        }
+        self.leases.version += 1;
+        self.leases.is_changed = false;
+        self.leases.pause = now + TELL_EVERY;
+        out.act(Effect::Wants(Arc::new(Wants { version: self.leases.version, leases: self.leases.wanted.clone() })));
+    }
+
+    fn tell_candidates(&mut self, out: &mut Out) {
+        let now = self.now.mono;
+        let is_due = self.leases.candidates_due.is_some_and(|due| due <= now);
+        if !std::mem::take(&mut self.leases.members_changed) && !is_due {
+            return;
+        }
+        let departing = self.departing();
+        let known = |(node, _): (&NodeKey, _)| {
+            let down_since = self.cluster.down_since(node);
+            let is_dead = down_since.is_some_and(|since| now.since(since) >= DEAD_FOR);
+            let is_leaving = departing.contains(node);
+            Known { node: *node, down_since, is_dead, can_vote: self.can_vote(node), is_leaving }
+        };
+        let candidates: Vec<Known> = self.cluster.members().iter().map(known).collect();
+        let waiting = candidates.iter().filter(|one| !one.is_dead).filter_map(|one| one.down_since);
+        self.leases.candidates_due = waiting.map(|since| since + DEAD_FOR).min();
+        if candidates == self.leases.candidates {
+            return;
+        }
+        let told = candidates.iter().map(|one| Candidate {
+            node: one.node,
+            down_for: one.down_since.map(|since| now.since(since)),
+            can_vote: one.can_vote,
+            is_leaving: one.is_leaving,
+        });
+        out.act(Effect::Candidates(told.collect()));
+        self.leases.candidates = candidates;
+    }
+
+    /// Whether a member can vote: it runs workloads, so it is expected to stay up, and its version has a ledger.
+    pub(crate) fn can_vote(&self, node: &NodeKey) -> bool {
+        let has_ledger = self.known.facts(node).is_some_and(|facts| version_of(&facts.version) >= FIRST_VERSION);
+        let carries_work = self.cluster.members().get(node).is_some_and(|member| member.role.carries_work());
+        has_ledger && carries_work
+    }
+}
+
+/// Parses the major and minor version. Unparsable text sorts before all versions.
+pub fn version_of(text: &str) -> (u64, u64) {
+    let mut numbers = text.split('.').map_while(|part| part.parse().ok());
+    (numbers.next().unwrap_or(0), numbers.next().unwrap_or(0))
+}
+
+fn first_eight(bytes: &[u8; 32]) -> u64 {
+    u64::from_le_bytes(*bytes.first_chunk().expect("eight of thirty-two"))
+}
+
+/// The node with the lowest score comes first. Keys and hashes are already uniform; the SplitMix64 finaliser (Steele,
+/// Lea and Flood, 2014) makes every input bit affect every output bit.
+fn score(seed: u64, node: &NodeKey) -> u64 {
+    let mut mixed = seed ^ first_eight(&node.0);
+    mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+    mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
+    mixed ^ (mixed >> 31)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn node(number: u8) -> NodeKey {
+        NodeKey(*blake3::hash(&[number]).as_bytes())
+    }
+
+    fn first(name: usize, nodes: impl Iterator<Item = u8>) -> NodeKey {
+        let seed = first_eight(blake3::hash(format!("job-{name}").as_bytes()).as_bytes());
+        nodes.map(node).min_by_key(|node| score(seed, node)).unwrap()
+    }
+
+    #[test]
+    fn leases_spread_evenly_and_few_move_when_a_node_goes() {
+        let mut counts: BTreeMap<NodeKey, u32> = BTreeMap::new();
+        let mut moved = 0;
+        for name in 0..10_000 {
+            let before = first(name, 0..10);
+            *counts.entry(before).or_default() += 1;
+            let after = first(name, 0..9);
+            moved += u32::from(after != before);
+            assert!(after == before || before == node(9), "only what the lost node had is moved");
+        }
+        // Expect a thousand each, with a standard deviation of about 3%.
+        assert!(counts.len() == 10 && counts.values().all(|count| (880..1_120).contains(count)), "{counts:?}");
+        assert_eq!(moved, counts[&node(9)]);
+    }
+
+    #[test]
+    fn versions_are_compared_by_number() {
+        assert!(version_of("0.10.2") > version_of("0.4.0"));
+        assert!(version_of("0.3.9") < FIRST_VERSION && version_of("") < FIRST_VERSION);
+        assert_eq!(version_of("1.2-rc"), (1, 0));
+    }
+}

@@ -1,0 +1,331 @@
+//! Cron specs on this node: connects the runner to the ledger and the keeper. Pure.
+//!
+//! `ledger::runner` decides what to request and what to run. This module turns its decisions into effects, and feeds it
+//! the responses of the ledger and the keeper. Each attempt takes the lowest free index of its spec on this node, so
+//! that it has a log and a working directory like an instance. Consecutive runs of a spec all use index 0; only
+//! overlapping runs need more.
+
+mod attempts;
+mod firing;
+mod jobs;
+pub(crate) mod leases;
+mod own;
+#[cfg(test)]
+mod pause_tests;
+mod silence;
+mod steps;
+mod submission;
+
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+
+use narun_core::ids::{InstanceId, NodeKey, RunId, ServiceName};
+use narun_core::time::{Mono, Now, Wall};
+use narun_ledger::command::LeaseKey;
+use narun_ledger::question::LedgerStatus;
+use narun_ledger::runner::{Act, JobRunner, JobSpec, Specs};
+use narun_ledger::time::Slot;
+use narun_spec::schedule::{Schedule, Zone};
+use narun_spec::{CronPolicy, RunMode};
+
+use crate::Engine;
+use crate::data::leftovers::JOBS_QUESTION;
+use crate::effect::Effect;
+use crate::input::LedgerEvent;
+use crate::out::Out;
+use crate::services::Service;
+use crate::services::pre_deploy::PreDeploys;
+use crate::view::OwnRun;
+use attempts::Attempts;
+use firing::Firing;
+use jobs::Tasks;
+use own::Own;
+use silence::Silence;
+use steps::Storing;
+
+/// How many times the runner may be settled in one turn. Every round after the first is caused by an attempt that
+/// failed to start.
+const ROUNDS_MAX: usize = 16;
+
+/// This node's state for running cron specs.
+#[derive(Debug)]
+pub(crate) struct Jobs {
+    runner: JobRunner,
+    specs: Table,
+    attempts: Attempts,
+    own: Own,
+    /// The voters and the leader, as last reported.
+    standing: LedgerStatus,
+    /// See [`LedgerEvent::SetBack`].
+    is_set_back: bool,
+    firing: Firing,
+    silence: Silence,
+    tasks: Tasks,
+    storing: Storing,
+    /// The wall clock minus the boot clock when the runner's alarms were set, in milliseconds.
+    offset: Option<i128>,
+}
+
+/// The execution plans of cron specs, by name.
+#[derive(Debug, Default)]
+struct Table(BTreeMap<ServiceName, JobSpec>);
+
+impl Specs for Table {
+    fn job(&self, name: &ServiceName) -> Option<&JobSpec> {
+        self.0.get(name)
+    }
+}
+
+/// How many `preDeploy` runs the ledger keeps: one for each revision that a rollback can reach.
+const PRE_DEPLOYS_KEPT: u32 = 50;
+
+/// How far the two clocks may drift apart before that counts as a wall clock step, in milliseconds.
+const STEP_MIN: i128 = 100;
+
+impl Jobs {
+    /// The keeper's run ID of the attempt that runs as this instance.
+    pub(crate) fn running_attempt(&self, id: &InstanceId) -> Option<RunId> {
+        self.attempts.running(id)
+    }
+
+    /// Creates the state for this boot of the node.
+    pub(crate) fn new(me: NodeKey, life: u64, now: Mono) -> Self {
+        Self {
+            runner: JobRunner::new(me, life),
+            specs: Table::default(),
+            attempts: Attempts::default(),
+            own: Own::default(),
+            standing: LedgerStatus::default(),
+            is_set_back: false,
+            firing: Firing::new(now),
+            silence: Silence::new(now),
+            tasks: Tasks::default(),
+            storing: Storing::default(),
+            offset: None,
+        }
+    }
+
+    pub(crate) fn runner(&self) -> &JobRunner {
+        &self.runner
+    }
+
+    /// What this process knows of this node's runs of a spec, unordered.
+    pub(crate) fn own_runs(&self, cron: &ServiceName) -> Vec<OwnRun> {
+        self.own.of(cron, &self.runner)
+    }
+
+    /// Whether this node has attempts of a spec in progress.
+    pub(crate) fn has_attempts(&self, cron: &ServiceName) -> bool {
+        self.attempts.are_of(cron)
+    }
+
+    /// Updates the plan of a spec. `service` is `None` if it was deleted.
+    pub(crate) fn set_spec(&mut self, now: Wall, name: &ServiceName, service: Option<&Service>) {
+        match service.and_then(|service| spec_of(service, now)) {
+            Some(spec) => drop(self.specs.0.insert(name.clone(), spec)),
+            None if self.specs.0.remove(name).is_none() => return,
+            None => {}
+        }
+        self.runner.spec_changed(name);
+    }
+
+    /// Sets whether a spec's slots are recorded as suspended instead of fired.
+    pub(crate) fn suspend(&mut self, name: &ServiceName, suspend: bool) {
+        let Some(spec) = self.specs.0.get_mut(name) else { return };
+        if std::mem::replace(&mut spec.policy.suspend, suspend) != suspend {
+            self.runner.spec_changed(name);
+        }
+    }
+
+    /// How many milliseconds this node's clock is ahead of the voters' median, if the skew denies it leases.
+    pub(crate) fn clock_ahead(&self) -> Option<i64> {
+        self.runner.clock_ahead()
+    }
+
+    pub(crate) fn next_deadline(&self) -> Option<Mono> {
+        let own = [self.firing.next_deadline(), self.silence.next_deadline()];
+        let deadlines = [self.runner.next_deadline(), self.attempts.next_deadline()].into_iter().chain(own);
+        deadlines.flatten().min()
+    }
+
+    fn look_at_clock(&mut self, now: Now) {
+        let offset = i128::from(now.wall.0) - i128::from(now.mono.0);
+        // A slow drift accumulates, so compare with the offset at which the alarms were set.
+        if self.offset.is_some_and(|before| (before - offset).abs() < STEP_MIN) {
+            return;
+        }
+        if self.offset.replace(offset).is_some() {
+            self.runner.clock_stepped();
+            self.silence.look(now.mono);
+            for spec in self.specs.0.values_mut() {
+                spec.suspended_until = spec.suspended_until.min(Slot::at(now.wall));
+            }
+        }
+    }
+}
+
+/// The execution plan of a cron spec.
+fn spec_of(service: &Service, now: Wall) -> Option<JobSpec> {
+    let RunMode::Cron(cron) = &service.current.spec.mode else { return pre_deploy_of(service) };
+    // Every part of a stored specification was validated when it was read.
+    let schedule = cron.slots(service.name.as_str()).ok()?;
+    let mut policy = cron.policy;
+    policy.suspend = service.current.is_suspended();
+    // The spec is already resumed, even if the clock of the node that resumed it was ahead.
+    let suspended_until = service.resumed_at().map_or(Slot(0), |at| Slot::at(at.min(now)));
+    Some(JobSpec { schedule, policy, revision: service.current.id, suspended_until, is_on_demand: false })
+}
+
+/// The plan of the `preDeploy` command, which runs before a service is updated.
+fn pre_deploy_of(service: &Service) -> Option<JobSpec> {
+    if service.current.spec.pre_deploy.is_empty() || !service.wants_instances() {
+        return None;
+    }
+    Some(JobSpec {
+        // Unused.
+        schedule: Schedule::parse("@yearly", Zone::UTC, service.name.as_str()).ok()?,
+        policy: CronPolicy { history_limit: PRE_DEPLOYS_KEPT, ..CronPolicy::default() },
+        revision: service.current.id,
+        suspended_until: Slot(0),
+        is_on_demand: true,
+    })
+}
+
+impl Engine {
+    pub(crate) fn apply_ledger(&mut self, event: LedgerEvent, out: &mut Out) {
+        match event {
+            LedgerEvent::Answered { id, answer } if self.handover.answered(self.now.mono, id, &answer) => {}
+            LedgerEvent::Answered { id, answer } if PreDeploys::asks(id) => {
+                self.dirty.services.extend(self.pre_deploys.answered(self.now.mono, id, &answer));
+            }
+            LedgerEvent::Answered { id: JOBS_QUESTION, answer } => self.jobs_answered(&answer, out),
+            LedgerEvent::Answered { id, answer } => {
+                self.jobs.firing.heard(self.now, &answer);
+                let before = self.jobs.clock_ahead();
+                self.jobs.runner.answered(self.now, id, answer);
+                // The clock skew is one of the facts that this node reports.
+                self.dirty.cluster |= self.jobs.clock_ahead() != before;
+            }
+            LedgerEvent::News => self.jobs.runner.has_news(),
+            LedgerEvent::Standing(standing) => {
+                self.jobs.standing = standing;
+                self.dirty.problems = true;
+            }
+            LedgerEvent::SetBack(is_set_back) => {
+                self.jobs.is_set_back = is_set_back;
+                self.dirty.problems = true;
+            }
+        }
+    }
+
+    /// A node that cannot run anything must hold no lease, so its session expires if that persists. No new session
+    /// starts while something runs under a lease of the previous one.
+    pub(crate) fn may_ask_ledger(&self) -> bool {
+        self.instances.is_known() && !self.singletons.waits()
+    }
+
+    /// Sends the requests and launches and stops the attempts that are due.
+    pub(crate) fn settle_jobs(&mut self, out: &mut Out) {
+        let jobs = &mut self.jobs;
+        if jobs.firing.settle(self.now.mono) | jobs.silence.settle(self.now, &jobs.runner) {
+            self.dirty.problems = true;
+        }
+        if !self.may_ask_ledger() {
+            return;
+        }
+        self.jobs.look_at_clock(self.now);
+        self.offer_slots();
+        for _ in 0..ROUNDS_MAX {
+            let acts = self.jobs.runner.settle(self.now, &self.jobs.specs, &mut self.rng);
+            for act in acts {
+                self.carry_out(act, out);
+            }
+            if !self.launch_waiting(out) {
+                break;
+            }
+        }
+        if self.jobs.attempts.take_new_waiting() {
+            self.dirty.copies = true;
+        }
+        self.ask_for_secrets(out);
+        self.jobs.attempts.kill_overdue(self.now.mono, out);
+    }
+
+    /// Releases a lease.
+    pub(crate) fn release(&mut self, lease: &LeaseKey, out: &mut Out) {
+        if let Some(act) = self.jobs.runner.release(lease) {
+            self.carry_out(act, out);
+        }
+    }
+
+    /// Closes this node's session, so that the ledger reassigns its leases. No further requests are sent.
+    pub(crate) fn close_session(&mut self, out: &mut Out) {
+        if let Some(act) = self.jobs.runner.close() {
+            self.carry_out(act, out);
+        }
+    }
+
+    fn carry_out(&mut self, act: Act, out: &mut Out) {
+        match act {
+            Act::Ask { id, question } => out.act(Effect::AskLedger { id, question }),
+            Act::Launch { job, attempt, run } => {
+                self.jobs.own.begun(job.name.clone(), attempt, &run);
+                self.jobs.attempts.begin(self.now.mono, job.name, attempt, run);
+            }
+            Act::LaunchTask { attempt, task } => self.begin_task(attempt, *task),
+            Act::Stop { attempt } => self.jobs.attempts.stop(self.now.mono, attempt, out),
+            Act::Acknowledge { attempt } => {
+                let work_dir = self.jobs.attempts.forget(attempt);
+                out.act(Effect::Acknowledge { run: attempt });
+                if let Some(work_dir) = work_dir {
+                    self.remove_work_dir(&work_dir, out);
+                }
+            }
+        }
+    }
+
+    /// A cron spec that does not fire because the clock was set back, with a message and a hint.
+    pub(crate) fn what_waits_for_the_clock(&self) -> Option<(ServiceName, String, &'static str)> {
+        let (name, until) = self.jobs.silence.job()?;
+        let text = format!(
+            "no slot is fired before {until}: the clock was set back, and slots up to that time were already decided and never run twice"
+        );
+        Some((name.clone(), text, "`narun cron run` runs it now; if the clock is wrong, correct it"))
+    }
+
+    /// The message and hint shown while this node's disk is rolled back and the node is not yet readmitted.
+    pub(crate) fn why_set_back(&self) -> Option<(&'static str, &'static str)> {
+        let text = "its disk was rolled back to an earlier state (a restored backup or snapshot) and has lost ledger writes that it acknowledged: \
+                    it does not vote until the other voters readmit it";
+        let hint = "readmission needs a majority of the voters not counting this node, or every member reachable if it was the only voter; if they \
+                    are permanently lost, see `narun ledger recover --help`";
+        self.jobs.is_set_back.then_some((text, hint))
+    }
+
+    /// Why no slot fires from this node and since when, with a hint. `None` if the node has no schedule to fire.
+    pub(crate) fn why_nothing_fires(&self) -> Option<(String, &'static str)> {
+        let since: Wall = self
+            .jobs
+            .firing
+            .silent_since(self.now)
+            .filter(|_| self.jobs.specs.0.values().any(|spec| !spec.is_on_demand))?;
+        let voters = &self.jobs.standing.voters;
+        let is_away = |node: &&NodeKey| **node != self.me && !self.cluster.connected().contains(*node);
+        let name = |node: &NodeKey| self.name_of(node).map_or_else(|| node.short(), ToString::to_string);
+        let away: Vec<String> = voters.iter().filter(is_away).map(name).collect();
+        let cause = match (voters.is_empty(), away.is_empty()) {
+            (true, _) => "no ledger voter has been found yet".to_owned(),
+            (false, true) => "its voters have no leader yet".to_owned(),
+            (false, false) if away.len() * 2 >= voters.len() => {
+                format!("{} of its {} voters are unreachable: {}", away.len(), voters.len(), away.join(", "))
+            }
+            (false, false) => format!("its leader does not respond; unreachable: {}", away.join(", ")),
+        };
+        let text = format!("no cron slot fires from this node: the ledger has not responded since {since}: {cause}");
+        let hint = "slots wait for a majority of the voters and are caught up according to their policy; services keep running; bring the voters back, \
+                    or see `narun ledger recover --help` if they are permanently lost";
+        Some((text, hint))
+    }
+}

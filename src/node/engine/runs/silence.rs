@@ -1,0 +1,55 @@
+//! Detects that slots of this node's cron jobs were decided ahead of the wall clock. That means that the clock was set
+//! back, and nothing fires until it catches up. Pure.
+
+use std::time::Duration;
+
+use narun_core::ids::ServiceName;
+use narun_core::time::{Mono, Now};
+use narun_ledger::runner::JobRunner;
+use narun_ledger::time::Slot;
+
+/// How far ahead the last decided slot must be. Ordinary clock skew is smaller.
+const AHEAD_MIN: Duration = Duration::from_secs(5);
+
+/// How often to check while the condition holds or may hold.
+const LOOK_EVERY: Duration = Duration::from_secs(5);
+
+/// The result of the last check.
+#[derive(Debug)]
+pub(super) struct Silence {
+    job: Option<(ServiceName, Slot)>,
+    due: Option<Mono>,
+}
+
+impl Silence {
+    /// Schedules a first check, because the clock may have been set back while this process was not running.
+    pub(super) fn new(now: Mono) -> Self {
+        Self { job: None, due: Some(now + LOOK_EVERY) }
+    }
+
+    /// Schedules a check after a clock step.
+    pub(super) fn look(&mut self, now: Mono) {
+        self.due = Some(now + LOOK_EVERY);
+    }
+
+    /// Returns true if the result changed.
+    pub(super) fn settle(&mut self, now: Now, runner: &JobRunner) -> bool {
+        if self.due.is_none_or(|due| due > now.mono) {
+            return false;
+        }
+        let found = runner.decided_beyond(now.wall.plus(AHEAD_MIN)).map(|(name, until)| (name.clone(), until));
+        // The node cannot know until it has a session.
+        let looks_on = found.is_some() || !runner.is_present();
+        self.due = looks_on.then(|| now.mono + LOOK_EVERY);
+        std::mem::replace(&mut self.job, found) != self.job
+    }
+
+    pub(super) fn next_deadline(&self) -> Option<Mono> {
+        self.due
+    }
+
+    /// A cron job that does not fire, and until when.
+    pub(super) fn job(&self) -> Option<&(ServiceName, Slot)> {
+        self.job.as_ref()
+    }
+}

@@ -1,0 +1,199 @@
+//! The additional inputs of workflow steps, and the files that they leave. Pure.
+//!
+//! A step that leaves an archive has a working directory that outlives it. Its exit is reported to the ledger once the
+//! archive is stored as a blob.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use data_encoding::BASE64;
+
+use narun_core::ids::{
+    BlobHash, FileName, InstanceId, RunId, SecretName, ServiceName, VolumeId, VolumeName, attempt_digits,
+    attempt_service, flow_digits, flow_service,
+};
+use narun_core::layout::Layout;
+use narun_core::plan::{Ended, GivenFile, GivenSecret, GivenVolume, LaunchPlan};
+use narun_core::time::Wall;
+use narun_crdt::shared_file::{Content, Pinned};
+use narun_spec::workflow::STEP_VARIABLES;
+use narun_spec::workflow::expression::filled;
+use narun_spec::workflow::recipe::{Archive, Context, Names, Recipe, places};
+use narun_spec::{EnvVar, Mount, Source};
+
+use super::attempts::owner_of_dir;
+use crate::Engine;
+use crate::effect::Effect;
+use crate::input::Data;
+use crate::out::Out;
+use crate::services::Rev;
+
+/// The exit code of a step whose archive could not be stored.
+const NOT_STORED: i32 = 125;
+
+/// What the ledger provides for a step that is starting.
+pub(super) struct Told {
+    /// The workflow run.
+    pub(super) flow: RunId,
+    pub(super) context: Option<String>,
+    /// The plan that the step applies, with its name.
+    pub(super) plan: Option<(String, String)>,
+    /// Input archives, each with the step that produced it.
+    pub(super) archives: Vec<(String, Archive)>,
+    pub(super) workspace: String,
+}
+
+/// The additional inputs of a step.
+#[derive(Debug)]
+pub(super) struct Given {
+    plan: Option<GivenPlan>,
+    /// The owner of the step's working directory, or `None` for a directory that is removed with the step.
+    place: Option<InstanceId>,
+    /// The name of the directory that caches the step's repository, if it has one.
+    repository: Option<String>,
+}
+
+/// An encrypted plan for a step.
+#[derive(Debug)]
+struct GivenPlan {
+    /// Where the step expects the plan.
+    path: String,
+    /// The name under which it was encrypted.
+    name: SecretName,
+    sealed: Vec<u8>,
+}
+
+impl Given {
+    pub(super) fn add_to(self, plan: &mut LaunchPlan, layout: &Layout) {
+        if let Some(place) = &self.place {
+            let work_dir = layout.work_dir(place, 0);
+            let before = plan.work_dir.to_string_lossy();
+            for (_, value) in plan.env.iter_mut().filter(|(_, value)| *value == before) {
+                *value = work_dir.to_string_lossy().into_owned();
+            }
+            plan.work_dir = work_dir;
+        }
+        if let Some(repository) = self.repository {
+            let name = VolumeName::new("repository").expect("it is a name");
+            plan.volumes.push(GivenVolume {
+                id: VolumeId { instance: plan.instance.clone(), origin: 0, name },
+                path: places::REPOSITORY.to_owned(),
+                folder: layout.repositories().join(repository),
+                len_max: None,
+            });
+        }
+        let Some(GivenPlan { path, name, sealed }) = self.plan else { return };
+        let path = places::placed(&path);
+        // The plan is delivered like a secret: only the keeper gets the plaintext.
+        plan.secrets.push(GivenSecret { name: name.clone(), version: 1, sealed, value: None, variables: Vec::new() });
+        plan.files.push(GivenFile {
+            path,
+            content: PathBuf::new(),
+            is_folder: false,
+            is_executable: false,
+            mode: None,
+            owner: None,
+            owner_ids: None,
+            at: Wall(0),
+            secret: Some(name),
+        });
+    }
+}
+
+/// The exits of attempts whose archives are being stored.
+pub(super) type Storing = BTreeMap<RunId, Ended>;
+
+/// Identifies the directory of a workspace within its workflow run.
+fn place_of_workspace(flow: RunId, workspace: &str) -> InstanceId {
+    let BlobHash(hash) = BlobHash::of(workspace.as_bytes());
+    InstanceId { service: flow_service(flow), index: u32::from_be_bytes([hash[0], hash[1], hash[2], hash[3]]) }
+}
+
+impl Engine {
+    /// Adds the workflow context to a step's revision, and returns its additional inputs.
+    pub(super) fn tell_step(&self, rev: &mut Rev, attempt: RunId, told: Told) -> Result<Given, String> {
+        let Told { flow, context, plan, archives, workspace } = told;
+        let context = context.ok_or("too many steps with large outputs are starting on this node at once")?;
+        let spec = Arc::make_mut(&mut rev.spec);
+        let recipe = spec.args.get(1).and_then(|recipe| serde_json::from_str::<Recipe>(recipe).ok());
+        let recipe = recipe.ok_or("this version of narun cannot read the step's definition")?;
+        let repository = recipe.checkout.as_ref().and_then(|checkout| {
+            let context: Context = serde_json::from_str(&context).ok()?;
+            let address = filled(&checkout.repository, &Names { context: &context, matrix: &recipe.matrix }).ok()?;
+            let user = spec.confinement.user.as_deref().unwrap_or_default();
+            // Keyed by user and workflow too: others who know the address may not be allowed to read the repository.
+            Some(BlobHash::of(format!("{user}\n{}\n{address}", recipe.workflow).as_bytes()).short())
+        });
+        let [known, readers_of_plan] = STEP_VARIABLES;
+        let mut tell = |name: &str, value| spec.env.push(EnvVar { name: name.to_owned(), value, secret: None });
+        tell(known, context);
+        if recipe.plan.is_some() {
+            let readers = self.cluster.members().keys().filter_map(|node| self.known.facts(node)?.recipient.clone());
+            let readers: Vec<String> = readers.collect();
+            tell(readers_of_plan, serde_json::to_string(&readers).unwrap_or_default());
+        }
+        for (number, (step, Archive { hash, size, .. })) in archives.into_iter().enumerate() {
+            // Users see this name if the archive cannot be fetched.
+            let name = FileName::new(&format!("artifacts of {}", step.replace('/', "-")));
+            let name = name.map_err(|error| error.to_string())?;
+            let path = format!("{}/{number:04}", places::ARCHIVES);
+            spec.mounts.push(Mount { path, source: Source::File(name.clone()), mode: None, owner: None });
+            let content = Content { hash, size, is_folder: false, is_executable: false, at: Wall(0) };
+            rev.files.push(Pinned { name, content });
+        }
+        let place = match (workspace.is_empty(), recipe.artifacts.is_empty()) {
+            (false, _) => Some(place_of_workspace(flow, &workspace)),
+            (true, false) => Some(InstanceId { service: attempt_service(attempt), index: 0 }),
+            (true, true) => None,
+        };
+        let plan = match recipe.given {
+            Some(path) => {
+                let (name, sealed) = plan.ok_or("the plan to apply is missing")?;
+                let name = SecretName::new(&name).map_err(|error| error.to_string())?;
+                let sealed = BASE64.decode(sealed.as_bytes());
+                Some(GivenPlan { path, name, sealed: sealed.map_err(|error| format!("its plan is corrupt: {error}"))? })
+            }
+            None => None,
+        };
+        Ok(Given { plan, place, repository })
+    }
+
+    /// Starts storing an attempt's archive and returns true, if it left one. Its exit is reported afterwards.
+    pub(super) fn store_archive(&mut self, attempt: RunId, ended: &Ended, out: &mut Out) -> bool {
+        let Some(work_dir) = self.jobs.attempts.work_dir(&attempt) else { return false };
+        if !self.jobs.runner.leaves_archive(&attempt) {
+            return false;
+        }
+        if self.jobs.storing.insert(attempt, *ended).is_none() {
+            out.act(Effect::StoreArchive(attempt, work_dir.to_owned()));
+        }
+        true
+    }
+
+    /// Handles the result of storing an attempt's archive. The step fails if the archive could not be stored.
+    pub(crate) fn archive_stored(&mut self, attempt: RunId, stored: Result<(BlobHash, u64), String>) {
+        let Some(ended) = self.jobs.storing.remove(&attempt) else { return };
+        let code = if stored.is_err() && ended.code == Some(0) { Some(NOT_STORED) } else { ended.code };
+        let author = self.me;
+        let stored = stored.map(|(hash, size)| Archive { hash, size, author });
+        self.jobs.runner.archive_stored(&attempt, stored);
+        self.jobs.runner.ended(attempt, &Ended { code, ..ended });
+    }
+
+    /// Removes an attempt's private working directory, once the ledger has recorded its exit.
+    pub(super) fn remove_work_dir(&mut self, work_dir: &Path, out: &mut Out) {
+        match owner_of_dir(work_dir) {
+            Some(owner) if attempt_digits(&owner).is_some() => out.act(Effect::RemoveData(owner, Data::Files(0))),
+            Some(owner) if flow_digits(&owner).is_some() => self.leftovers.worked_in_workspace(),
+            _ => {}
+        }
+    }
+}
+
+impl super::Jobs {
+    /// Whether any attempt uses a working directory of this service.
+    pub(crate) fn works_in(&self, service: &ServiceName) -> bool {
+        self.attempts.work_in(service)
+    }
+}

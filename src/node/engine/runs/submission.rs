@@ -1,0 +1,91 @@
+//! Prepares a submitted job for the ledger. Pure.
+
+use rand::RngExt;
+
+use narun_core::ids::{NodeKey, RunId};
+use narun_core::image::Image;
+use narun_core::refusal::{Refusal, RefusalCode};
+use narun_crdt::revision::Revision;
+use narun_crdt::shared_file::Pinned;
+use narun_ledger::job::{BLOBS_MAX, BODY_LEN_MAX, NewTask, TaskBlob, TaskBody, TaskClass};
+use narun_ledger::run::OnNodeLoss;
+use narun_spec::{OnNodeLoss as LossPolicy, RunMode, ServiceSpec};
+
+use super::jobs::TASKS_SINCE;
+use crate::Engine;
+use crate::effect::Response;
+use crate::input::Submission;
+use crate::requests::{Answer, Draft};
+use crate::services::programs;
+
+impl Engine {
+    /// Validates a job and returns what the ledger needs to know about it.
+    pub(crate) fn submission(&mut self, submission: Submission) -> Answer {
+        let Submission { mut spec, images, files: new } = submission;
+        self.all_know("jobs", TASKS_SINCE)?;
+        let RunMode::Job(job) = spec.mode.clone() else {
+            let text = format!("`{}` is not a job", spec.name);
+            return Err(Refusal::new(RefusalCode::Invalid, text)
+                .hint("set `runMode: job`, or use `narun deploy` for services and cron specs"));
+        };
+        if spec.has_volumes() {
+            let text = "jobs cannot have volumes: each job runs in a new directory, which is removed when it finishes";
+            return Err(Refusal::new(RefusalCode::Invalid, text).hint("write to a host path or to a server instead"));
+        }
+        let files = self.check_deploy(&mut spec, &images, &new, 1, false)?;
+        let blobs = blobs(&images, &files, self.me);
+        let class = class_of(&spec, &images);
+        let revision = self.revision(&spec, Draft::of_job(images, files), None);
+        let body = TaskBody(Revision { number: 1, origin: 0, ..revision }.encode());
+        let limit =
+            |text: String| Err(Refusal::new(RefusalCode::Limit, text).hint("pass long text as a file with `--file`"));
+        if body.0.len() > BODY_LEN_MAX {
+            return limit(format!("the job is {} bytes; the limit is {BODY_LEN_MAX}", body.0.len()));
+        }
+        if blobs.len() > BLOBS_MAX {
+            return limit(format!("the job has {} files; the limit is {BLOBS_MAX}", blobs.len()));
+        }
+        let id = RunId(self.rng.random());
+        Ok(Response::ToSubmit(Box::new(NewTask {
+            id,
+            request: id.0,
+            queue: job.queue,
+            priority: i32::try_from(job.priority).unwrap_or(i32::MAX),
+            body,
+            class,
+            attempts_max: job.max_retries.saturating_add(1),
+            backoff_seconds: job.retry_backoff_seconds,
+            timeout_seconds: job.timeout_seconds,
+            on_node_loss: match job.on_node_loss {
+                LossPolicy::Fail => OnNodeLoss::Fail,
+                LossPolicy::Rerun => OnNodeLoss::Rerun,
+            },
+            blobs,
+            at: self.now.wall,
+            like: None,
+            owner: String::new(),
+            metadata: Default::default(),
+            step: None,
+        })))
+    }
+}
+
+fn blobs(images: &[Image], files: &[Pinned], author: NodeKey) -> Vec<TaskBlob> {
+    let images = images.iter().map(|image| (image.hash, image.size));
+    let files = files.iter().map(|file| (file.content.hash, file.content.size));
+    images.chain(files).map(|(hash, size)| TaskBlob { hash, size, author }).collect()
+}
+
+/// Hashes everything that determines where a job can run (see `eligibility`).
+fn class_of(spec: &ServiceSpec, images: &[Image]) -> TaskClass {
+    let mut hasher = blake3::Hasher::new();
+    let mut add = |text: &str| {
+        hasher.update(&(text.len() as u64).to_be_bytes()).update(text.as_bytes());
+    };
+    add(&spec.written_places());
+    add(programs::of_host(spec, images).unwrap_or_default());
+    images.iter().for_each(|image| add(&image.platform.to_string()));
+    spec.secrets().into_iter().for_each(|secret| add(secret.as_str()));
+    let hash = hasher.finalize();
+    TaskClass(u64::from_be_bytes(*hash.as_bytes().first_chunk().expect("eight of thirty-two")))
+}

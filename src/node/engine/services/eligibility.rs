@@ -1,0 +1,293 @@
+//! Whether a node can run a service and hold its leases, by comparing the service's binaries and constraints with what
+//! the node reports. Pure.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use narun_core::capacity::Capacity;
+use narun_core::ids::{NodeKey, NodeName, SecretName};
+use narun_core::image::Image;
+use narun_core::platform::Platform;
+use narun_crdt::admission::{Admission, Role};
+use narun_crdt::roster::Facts;
+use narun_spec::{Constraints, NamedPlace, Place, Placement, ServiceSpec};
+
+use super::placement::Drain;
+use super::{Service, programs};
+use crate::Engine;
+
+/// Whether a node can run a service.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Fit {
+    Fits,
+    /// The node has not reported enough yet. It keeps the instances that it reports, since it evidently can run them.
+    Unknown,
+    /// The node cannot run the service. Holds at least one reason, without duplicates.
+    Unfit(Vec<Obstacle>),
+}
+
+/// One reason why a node cannot run a service.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Obstacle {
+    /// The node is an operator-only member.
+    Role,
+    /// There is no binary for the node's platform.
+    NoBinary(Platform),
+    /// The node lacks the host program that the service runs.
+    NoProgram(String),
+    /// The node does not meet this constraint, given as written in the specification.
+    Unmet(String),
+    /// This secret is restricted to other nodes.
+    Secret(SecretName),
+    /// The service's volumes are on this other node.
+    Volumes(NodeName),
+}
+
+impl fmt::Display for Obstacle {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Role => f.write_str("it is an operator-only node and runs no workloads"),
+            Self::NoBinary(platform) => write!(f, "there is no binary for {platform}"),
+            Self::NoProgram(program) => write!(f, "it does not have `{program}`"),
+            Self::Unmet(constraint) => write!(f, "the constraint `{constraint}` is not met"),
+            Self::Volumes(node) => write!(f, "its volumes are on `{node}`"),
+            Self::Secret(name) => {
+                write!(f, "the secret `{name}` is restricted to other nodes: see `narun secret list -o json`")
+            }
+        }
+    }
+}
+
+/// Why a node cannot hold a lease of a service.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Bar {
+    /// The node is an operator-only member.
+    Role,
+    /// The specification names other nodes.
+    NotNamed,
+    Drained,
+    /// The node has not reported enough yet.
+    Untold,
+    /// The node cannot run the service. Holds at least one reason.
+    Unfit(Vec<Obstacle>),
+}
+
+/// The parts of a workload that determine where it can run.
+#[derive(Clone, Copy, Debug)]
+pub struct Work<'a> {
+    pub spec: &'a ServiceSpec,
+    /// The binaries.
+    pub images: &'a [Image],
+}
+
+/// The properties of a member that determine what it can run.
+#[derive(Clone, Copy, Debug)]
+pub struct Worker<'a> {
+    pub name: &'a NodeName,
+    pub role: Role,
+    pub is_drained: bool,
+    /// `None` until the member has reported.
+    pub told: Option<Told<'a>>,
+}
+
+/// What a node reports about itself.
+#[derive(Clone, Copy, Debug)]
+pub struct Told<'a> {
+    pub platform: &'a Platform,
+    pub labels: &'a BTreeMap<String, String>,
+    pub capacity: Option<&'a Capacity>,
+    /// For each host program that a service runs, whether the node has it.
+    pub programs: &'a BTreeMap<String, bool>,
+}
+
+impl<'a> From<&'a Facts> for Told<'a> {
+    fn from(facts: &'a Facts) -> Self {
+        let Facts { platform, labels, programs, .. } = facts;
+        Self { platform, labels, capacity: facts.capacity.as_ref(), programs }
+    }
+}
+
+impl Engine {
+    /// Whether a member can run a service.
+    pub(crate) fn fit(&self, service: &Service, node: &NodeKey) -> Fit {
+        let role = self.cluster.members().get(node).map(|member| member.role);
+        let fit = fit(Work::of(service), role.unwrap_or(Role::MEMBER), self.known.facts(node).map(Told::from));
+        match (fit, self.closed_to(service, node)) {
+            (fit, closed) if closed.is_empty() => fit,
+            (Fit::Unfit(obstacles), closed) => Fit::Unfit([obstacles, closed].concat()),
+            (_, closed) => Fit::Unfit(closed),
+        }
+    }
+
+    /// The obstacles caused by secrets and volumes that belong to other nodes.
+    fn closed_to(&self, service: &Service, node: &NodeKey) -> Vec<Obstacle> {
+        let closed = self.secrets.closed_to(&service.current.spec, node).into_iter().map(Obstacle::Secret);
+        closed.chain(self.lacks_volumes(service, node)).collect()
+    }
+
+    /// Why a member cannot hold a lease of a service, or `None` if it can.
+    pub(crate) fn bar(&self, service: &Service, node: &NodeKey, member: &Admission) -> Option<Bar> {
+        let told = self.known.facts(node).map(Told::from);
+        let is_drained = self.drain_of(node) != Drain::No;
+        let bar = bar(Work::of(service), Worker { name: &member.name, role: member.role, is_drained, told });
+        bar.or_else(|| {
+            let closed = self.closed_to(service, node);
+            (!closed.is_empty()).then_some(Bar::Unfit(closed))
+        })
+    }
+}
+
+impl<'a> Work<'a> {
+    fn of(service: &'a Service) -> Self {
+        Self { spec: &service.current.spec, images: &service.current.revision.images }
+    }
+}
+
+/// Why a node cannot hold a lease of a service, or `None` if it can. Both the engine and the explanations for users
+/// rely on this one function.
+pub fn bar(work: Work<'_>, node: Worker<'_>) -> Option<Bar> {
+    if !node.role.carries_work() {
+        return Some(Bar::Role);
+    }
+    if let Placement::Named(places) = &work.spec.placement {
+        let is_it = |place: &NamedPlace| matches!(&place.node, Place::Node(name) if name == node.name);
+        if !places.iter().any(is_it) {
+            return Some(Bar::NotNamed);
+        }
+    }
+    if node.is_drained {
+        return Some(Bar::Drained);
+    }
+    match fit(work, node.role, node.told) {
+        Fit::Fits => None,
+        Fit::Unknown => Some(Bar::Untold),
+        Fit::Unfit(obstacles) => Some(Bar::Unfit(obstacles)),
+    }
+}
+
+fn fit(work: Work<'_>, role: Role, told: Option<Told<'_>>) -> Fit {
+    if !role.carries_work() {
+        return Fit::Unfit(vec![Obstacle::Role]);
+    }
+    let Some(Told { platform, labels, capacity, programs }) = told else { return Fit::Unknown };
+    let mut obstacles = Vec::new();
+    let mut has_told = true;
+    match programs::of_host(work.spec, work.images).map(|program| (program, programs.get(program))) {
+        Some((_, Some(true))) => {}
+        Some((program, Some(false))) => obstacles.push(Obstacle::NoProgram(program.to_owned())),
+        Some((_, None)) => has_told = false,
+        None if work.images.iter().any(|image| image.platform.runs_on(platform)) => {}
+        None => obstacles.push(Obstacle::NoBinary(platform.clone())),
+    }
+    let held = held_against(&work.spec.constraints, labels, platform, capacity);
+    obstacles.extend(held.unmet.into_iter().map(Obstacle::Unmet));
+    match (obstacles.is_empty(), held.all_known && has_told) {
+        (false, _) => Fit::Unfit(obstacles),
+        (true, true) => Fit::Fits,
+        (true, false) => Fit::Unknown,
+    }
+}
+
+/// The result of checking constraints against a node.
+pub(crate) struct Held {
+    /// The constraints known to be unmet, as written in the specification.
+    pub(crate) unmet: Vec<String>,
+    /// Whether the node has reported everything that the constraints refer to.
+    pub(crate) all_known: bool,
+}
+
+/// Checks constraints against what a node reports.
+pub(crate) fn held_against(
+    constraints: &Constraints,
+    labels: &BTreeMap<String, String>,
+    platform: &Platform,
+    capacity: Option<&Capacity>,
+) -> Held {
+    let Constraints { labels: asked, os, arch, cores_min, memory_min_mb, landlock_min, cgroup } = constraints;
+    let mut unmet = Vec::new();
+    let mut all_known = true;
+    for (key, value) in asked {
+        if labels.get(key) != Some(value) {
+            unmet.push(format!("labels.{key}: {value}"));
+        }
+    }
+    for (name, asked, has) in [("os", os, &platform.os), ("arch", arch, &platform.arch)] {
+        if let Some(asked) = asked.as_ref().filter(|asked| *asked != has) {
+            unmet.push(format!("{name}: {asked}"));
+        }
+    }
+    let mut least = |name: &str, asked: u64, has: Option<u64>| match has {
+        _ if asked == 0 => {}
+        None => all_known = false,
+        Some(has) if has < asked => unmet.push(format!("{name}: {asked}")),
+        Some(_) => {}
+    };
+    least("coresMin", u64::from(*cores_min), capacity.map(|capacity| u64::from(capacity.cores)));
+    least("memoryMinMB", *memory_min_mb, capacity.map(|capacity| capacity.memory_bytes >> 20));
+    least("landlockMin", u64::from(*landlock_min), capacity.map(|capacity| u64::from(capacity.landlock_abi)));
+    if let Some(asked) = cgroup {
+        match capacity {
+            None => all_known = false,
+            Some(capacity) if capacity.cgroup != *asked => unmet.push(format!("cgroup: {}", asked.word())),
+            Some(_) => {}
+        }
+    }
+    Held { unmet, all_known }
+}
+
+#[cfg(test)]
+mod tests {
+    use narun_core::capacity::CgroupLayout;
+    use narun_core::testing::some_capacity;
+    use narun_spec::ServiceSpec;
+
+    use super::*;
+
+    fn unmet(constraints: &str) -> Vec<String> {
+        let spec = ServiceSpec::parse(&format!("{{name: web, tag: v1, constraints: {constraints}}}")).unwrap();
+        let labels = BTreeMap::from([("zone".to_owned(), "a".to_owned())]);
+        let platform = Platform::new("linux", "amd64");
+        let capacity = Capacity { cgroup: CgroupLayout::Hybrid, ..some_capacity() };
+        held_against(&spec.constraints, &labels, &platform, Some(&capacity)).unmet
+    }
+
+    #[test]
+    fn each_constraint_is_met_or_told() {
+        for met in [
+            "{}",
+            "{labels: {zone: a}}",
+            "{os: linux}",
+            "{arch: amd64}",
+            "{platform: linux/amd64}",
+            "{coresMin: 4}",
+            "{memoryMinMB: 8192}",
+            "{landlockMin: 6}",
+            "{cgroup: hybrid}",
+        ] {
+            assert_eq!(unmet(met), Vec::<String>::new(), "{met}");
+        }
+        for (asked, told) in [
+            ("{labels: {zone: b}}", "labels.zone: b"),
+            ("{labels: {disk: ssd}}", "labels.disk: ssd"),
+            ("{labels: {zone: A}}", "labels.zone: A"),
+            ("{os: darwin}", "os: darwin"),
+            ("{arch: arm64}", "arch: arm64"),
+            ("{platform: linux/arm64}", "arch: arm64"),
+            ("{coresMin: 5}", "coresMin: 5"),
+            ("{memoryMinMB: 8193}", "memoryMinMB: 8193"),
+            ("{landlockMin: 7}", "landlockMin: 7"),
+            ("{cgroup: v2}", "cgroup: v2"),
+        ] {
+            assert_eq!(unmet(asked), [told]);
+        }
+        assert_eq!(unmet("{labels: {zone: b, disk: x}, coresMin: 64}").len(), 3, "every one of them is told");
+    }
+
+    #[test]
+    fn a_node_that_tells_too_little_is_neither_fit_nor_unfit() {
+        let spec = ServiceSpec::parse("{name: web, tag: v1, constraints: {os: linux, coresMin: 1}}").unwrap();
+        let held = |os: &str| held_against(&spec.constraints, &BTreeMap::new(), &Platform::new(os, "amd64"), None);
+        assert!(held("linux").unmet.is_empty() && !held("linux").all_known);
+        assert_eq!(held("darwin").unmet, ["os: linux"], "what is known counts all the same");
+    }
+}

@@ -1,0 +1,200 @@
+//! Services, parsed and validated from the catalog's documents. Pure.
+
+pub(crate) mod dry_runs;
+pub mod eligibility;
+pub mod placement;
+pub(crate) mod pre_deploy;
+pub mod programs;
+pub mod rollbacks;
+pub(crate) mod singletons;
+pub(crate) mod undelete;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use narun_core::ids::{BlobHash, ServiceName};
+use narun_core::time::Wall;
+use narun_crdt::document::{Content, Outlived, RevisionId};
+use narun_crdt::revision::Revision;
+use narun_crdt::shared_file::Pinned;
+use narun_spec::{RunMode, ServiceSpec};
+
+use crate::data::files::Files;
+use crate::data::secrets::Secrets;
+use crate::view::RevisionStatus;
+
+/// A revision with its parsed specification.
+#[derive(Clone, PartialEq, Debug)]
+pub struct Rev {
+    /// The revision's ID in the document.
+    pub id: RevisionId,
+    /// The stored revision.
+    pub revision: Revision,
+    pub spec: Arc<ServiceSpec>,
+    /// The shared files that its instances are given, in the order of its mounts.
+    pub files: Vec<Pinned>,
+    /// The hash under which an instance must have been started to satisfy this revision.
+    pub launch_hash: BlobHash,
+    pub status: RevisionStatus,
+    /// Whether a user has released the revision's blobs.
+    pub is_released: bool,
+}
+
+impl Rev {
+    /// Parses a revision's specification. Returns `None` if this version cannot.
+    pub(crate) fn read(id: RevisionId, revision: Revision, files: &Files, secrets: &Secrets) -> Option<Self> {
+        let spec = ServiceSpec::from_stored(&revision.spec).ok()?;
+        let files = files.given(&revision, &spec);
+        // With a live `onChange`, running instances get new files and need not be replaced.
+        let hashed = if spec.on_change.is_live() { &[][..] } else { &files };
+        let launch_hash = revision.launch_hash(&spec, hashed, &secrets.followed(&spec));
+        Some(Self {
+            id,
+            revision,
+            spec: Arc::new(spec),
+            files,
+            launch_hash,
+            status: RevisionStatus::Current,
+            is_released: false,
+        })
+    }
+
+    /// The revision's binaries and files.
+    pub(crate) fn blobs(&self) -> impl Iterator<Item = BlobHash> {
+        self.revision.images.iter().map(|image| image.hash).chain(self.files.iter().map(|file| file.content.hash))
+    }
+
+    /// Whether this is a cron spec that is suspended or stopped.
+    pub fn is_suspended(&self) -> bool {
+        match &self.spec.mode {
+            RunMode::Cron(cron) => cron.policy.suspend || self.revision.stopped,
+            RunMode::Service | RunMode::Job(_) => false,
+        }
+    }
+}
+
+/// A service that is not deleted.
+#[derive(Clone, PartialEq, Debug)]
+pub struct Service {
+    pub name: ServiceName,
+    pub current: Rev,
+    /// All retained revisions that could be read, newest first.
+    pub history: Vec<Rev>,
+    /// A deletion that was overridden because its author had not seen the current revision.
+    pub outlived: Option<Outlived>,
+}
+
+impl Service {
+    /// Whether the service should have running instances.
+    pub fn wants_instances(&self) -> bool {
+        self.current.spec.mode == RunMode::Service && !self.current.revision.stopped
+    }
+
+    /// The revisions whose blobs are kept, newest first.
+    pub(crate) fn kept(&self) -> impl Iterator<Item = &Rev> {
+        self.history.iter().filter(|rev| !rev.is_released)
+    }
+
+    /// The current revision and its retained ancestors, newest first.
+    fn line(&self) -> impl Iterator<Item = &Rev> {
+        let parent = |rev: &&Rev| {
+            let parent = rev.revision.parent.filter(|parent| parent.number < rev.id.number)?;
+            self.history.iter().find(|older| older.id == parent)
+        };
+        std::iter::successors(Some(&self.current), parent)
+    }
+
+    /// When the service was first deployed since its last deletion, as far as the retained revisions show.
+    pub fn deployed_first(&self) -> Wall {
+        self.line().last().map_or(self.current.revision.at, |rev| rev.revision.at)
+    }
+
+    /// When the schedule was last resumed after being suspended, deleted or a plain service. Earlier slots count as
+    /// suspended.
+    pub fn resumed_at(&self) -> Option<Wall> {
+        let line: Vec<&Rev> = self.line().collect();
+        let fires = |rev: &Rev| rev.spec.mode != RunMode::Service && !rev.is_suspended();
+        let is_resumed = |pair: &&[&Rev]| fires(pair[0]) && !fires(pair[1]);
+        let was_deleted = |first: &&&Rev| first.revision.parent.is_none() && first.id.number > 1;
+        let resumed = line.windows(2).find(is_resumed).map(|pair| pair[0]);
+        resumed.or_else(|| line.last().filter(was_deleted).copied()).map(|rev| rev.revision.at)
+    }
+}
+
+/// All services.
+#[derive(Clone, Debug, Default)]
+pub struct Services {
+    readable: BTreeMap<ServiceName, Service>,
+    unreadable: BTreeSet<ServiceName>,
+}
+
+impl Services {
+    /// Applies a service's current document. `content` is `None` if there is no document.
+    pub(crate) fn update(&mut self, name: &ServiceName, content: Option<&Content>, files: &Files, secrets: &Secrets) {
+        self.readable.remove(name);
+        self.unreadable.remove(name);
+        let Some(content) = content.filter(|content| content.deleted_at.is_none()) else { return };
+        match read(name, content, files, secrets) {
+            Some(service) => {
+                self.readable.insert(name.clone(), service);
+            }
+            None => {
+                self.unreadable.insert(name.clone());
+            }
+        }
+    }
+
+    pub fn get(&self, name: &ServiceName) -> Option<&Service> {
+        self.readable.get(name)
+    }
+
+    /// All services, by name.
+    pub fn iter(&self) -> impl Iterator<Item = &Service> {
+        self.readable.values()
+    }
+
+    /// Services whose current revision was written by a later version. Their instances are left alone.
+    pub fn unreadable(&self) -> &BTreeSet<ServiceName> {
+        &self.unreadable
+    }
+}
+
+fn read(name: &ServiceName, content: &Content, files: &Files, secrets: &Secrets) -> Option<Service> {
+    let past = ancestors(content);
+    let mut history: Vec<Rev> = Vec::new();
+    for (id, body) in content.revisions.iter().rev() {
+        let Ok(revision) = minicbor::decode::<Revision>(body) else { continue };
+        let Some(rev) = Rev::read(*id, revision, files, secrets) else { continue };
+        let status = match content.current {
+            Some(current) if current == *id => RevisionStatus::Current,
+            _ if past.contains(id) => RevisionStatus::Past,
+            _ => RevisionStatus::Superseded,
+        };
+        let is_released = status != RevisionStatus::Current && content.released.contains(id);
+        history.push(Rev { status, is_released, ..rev });
+    }
+    let current = history.iter().find(|rev| rev.status == RevisionStatus::Current)?.clone();
+    Some(Service { name: name.clone(), current, history, outlived: content.outlived })
+}
+
+/// The revisions that led to the current one. If the chain is broken because old revisions were dropped, all older ones
+/// count as past.
+fn ancestors(content: &Content) -> BTreeSet<RevisionId> {
+    let mut past = BTreeSet::new();
+    let mut next = content.current;
+    while let Some(id) = next {
+        let Some(body) = content.revisions.get(&id) else {
+            past.extend(content.revisions.keys().filter(|older| older.number < id.number));
+            break;
+        };
+        past.insert(id);
+        let parent = minicbor::decode::<Revision>(body).ok().and_then(|revision| revision.parent);
+        // A parent is older than its child. Anything else is forged and must not cause a loop.
+        next = parent.filter(|parent| parent.number < id.number);
+        if next.is_none() {
+            // Revisions from before a deletion, and those not reachable through parents.
+            past.extend(content.revisions.keys().filter(|older| older.number < id.number));
+        }
+    }
+    past
+}

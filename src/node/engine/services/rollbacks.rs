@@ -1,0 +1,274 @@
+//! Rolls a service back to an earlier revision, on request or after a failed update. Pure.
+//!
+//! An update has failed when an instance does not become ready in time at the new revision. The node that runs the
+//! instance then writes a copy of the newest revision that worked. Several nodes may do so at once; they write the same
+//! content, and one of their revisions wins.
+
+use std::collections::BTreeSet;
+
+use narun_core::ids::{BlobHash, ServiceName};
+use narun_core::refusal::{Refusal, RefusalCode};
+
+use super::{Rev, Service};
+use crate::Engine;
+use crate::blobs::references::released;
+use crate::out::Out;
+use crate::requests::{Answer, Draft, reloads, unchanged};
+use crate::view::RevisionStatus;
+
+/// The cause recorded in the revision of a rollback.
+pub const ROLLBACK: &str = "rollback";
+
+/// The maximum length of a stored reason, in bytes. Program errors can be long.
+const REASON_LEN_MAX: usize = 512;
+
+impl Engine {
+    /// Rolls a service back to an earlier revision, by default the newest one that ran something different.
+    pub(crate) fn roll_back(&mut self, name: &ServiceName, number: Option<u32>, out: &mut Out) -> Answer {
+        let service = self.existing(name)?;
+        let current = &service.current;
+        let refuse = |text: String| {
+            Err(Refusal::new(RefusalCode::NotFound, text).hint(format!("see `narun service history {name}`")))
+        };
+        let earlier = match number {
+            // Both sides of a partition may have used the same number.
+            Some(number) => {
+                let mut same = service.history.iter().filter(|rev| rev.revision.number == number);
+                match same.clone().find(|rev| rev.status != RevisionStatus::Superseded).or(same.next()) {
+                    Some(earlier) => earlier,
+                    None => return refuse(format!("revision {number} of `{name}` is not in its history")),
+                }
+            }
+            None => match self.last_that_worked(service) {
+                Some(earlier) => earlier,
+                None => {
+                    return refuse(format!("`{name}` has no earlier retained revision that runs something different"));
+                }
+            },
+        };
+        if earlier.is_released {
+            return Err(released(name, earlier.id.number));
+        }
+        if earlier.spec == current.spec && runs_the_same(earlier, current) {
+            return Ok(unchanged(service));
+        }
+        let earlier = earlier.clone();
+        self.check_secrets(&earlier.spec)?;
+        Ok(self.revise_like(&earlier, None, out))
+    }
+
+    /// The newest earlier revision that ran something different, preferring one that is known to have run. Revisions
+    /// that were rolled back automatically are excluded.
+    fn last_that_worked<'a>(&self, service: &'a Service) -> Option<&'a Rev> {
+        let was_undone = |rev: &&Rev| {
+            let mut all = service.history.iter();
+            all.any(|later| later.revision.reason.is_some() && later.revision.parent == Some(rev.id))
+        };
+        let reported = self.known.reports(&service.name).flat_map(|(_, report)| &report.instances);
+        let worked: BTreeSet<BlobHash> = reported.flat_map(|one| one.ran_before).collect();
+        let others = || {
+            before(service).filter(|rev| !rev.is_released && !runs_the_same(rev, &service.current) && !was_undone(rev))
+        };
+        others().find(|rev| worked.contains(&rev.launch_hash)).or_else(|| others().next())
+    }
+
+    /// Rolls back the current revision if one of its instances on this node did not become ready in time.
+    pub(crate) fn undo_failed_update(&mut self, name: &ServiceName, out: &mut Out) {
+        let service = self.services.get(name).filter(|service| service.wants_instances());
+        // If the target of a rollback fails too, the revision is not at fault.
+        let service = service.filter(|one| one.current.spec.rolls_back() && one.current.revision.cause != ROLLBACK);
+        let Some(service) = service else { return };
+        let Some(late) = self.instances.late(service) else { return };
+        let worked = self.worked(service, late.ran_before);
+        let earlier = before(service).find(|rev| !rev.is_released && worked.contains(&rev.launch_hash));
+        let Some(earlier) = earlier.filter(|rev| !runs_the_same(rev, &service.current)).cloned() else { return };
+        if self.check_secrets(&earlier.spec).is_err() {
+            return;
+        }
+        let mut why = format!("`{name}-{}` on node `{}`: {}", late.index, self.config.name, late.why);
+        why.truncate(why.floor_char_boundary(REASON_LEN_MAX));
+        self.revise_like(&earlier, Some(why), out);
+    }
+
+    fn revise_like(&mut self, earlier: &Rev, reason: Option<String>, out: &mut Out) -> crate::effect::Response {
+        let mut spec = (*earlier.spec).clone();
+        if let Some(service) = self.services.get(&spec.name) {
+            // Keep any manual scaling done since that revision.
+            let since = before(service).chain([&service.current]);
+            let mut since = since.filter(|rev| rev.revision.number > earlier.revision.number);
+            if since.any(|rev| rev.revision.cause == "scale") {
+                spec.placement = service.current.spec.placement.clone();
+            }
+        }
+        for file in earlier.spec.files().cloned().collect::<Vec<_>>() {
+            self.restore_file(&file, out);
+        }
+        let revision = &earlier.revision;
+        let there = self.services.get(&earlier.spec.name);
+        let stopped = there.is_some_and(|service| service.current.revision.stopped);
+        let draft = Draft {
+            images: revision.images.clone(),
+            stopped,
+            // The same generation lets instances of that revision keep running.
+            generation: revision.generation,
+            reloads: there.map_or(0, reloads),
+            cause: ROLLBACK,
+            keep_data: false,
+            files: revision.files.clone(),
+            origin: None,
+            reason,
+            like: Some(revision.number),
+        };
+        let response = self.revise(&spec, draft, false, out).0;
+        self.forget_unused_files(&earlier.spec.name, out);
+        response
+    }
+
+    /// The launch hashes that a rollback may return to: the one that the instance replaced, and those running where the
+    /// update has not arrived yet. Once an update is complete, a single failing instance is not blamed on the revision.
+    fn worked(&self, service: &Service, ran_before: Option<BlobHash>) -> BTreeSet<BlobHash> {
+        let reported = self.known.reports(&service.name).flat_map(|(_, report)| &report.instances);
+        let ready = reported.filter(|one| one.ready).map(|one| one.launch_hash);
+        let mut worked: BTreeSet<BlobHash> = ready.chain(ran_before).collect();
+        worked.remove(&service.current.launch_hash);
+        worked
+    }
+}
+
+/// The revisions that led to the current one, newest first. Those of a deleted service of the same name do not count.
+fn before(service: &Service) -> impl Iterator<Item = &Rev> {
+    let current = &service.current.revision;
+    service.history.iter().filter(move |rev| {
+        rev.status == RevisionStatus::Past
+            && rev.revision.number < current.number
+            && rev.revision.origin == current.origin
+    })
+}
+
+/// Whether two revisions run the same thing, ignoring restarts.
+fn runs_the_same(one: &Rev, other: &Rev) -> bool {
+    let runs = |rev: &Rev| {
+        let revision = narun_crdt::revision::Revision { generation: 0, ..rev.revision.clone() };
+        revision.launch_hash(&rev.spec, &rev.files, &[])
+    };
+    one.spec.launch_hash_input() == other.spec.launch_hash_input() && runs(one) == runs(other)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use narun_core::plan::{PortProbe, ProcessEvent};
+
+    use super::*;
+    use crate::effect::{Effect, Response};
+    use crate::input::{Input, Request};
+    use crate::tests::Node;
+
+    fn web() -> ServiceName {
+        ServiceName::new("web").unwrap()
+    }
+
+    fn roll_back(node: &mut Node, revision: Option<u32>) -> Answer {
+        node.request(Request::RollBack { service: web(), revision })
+    }
+
+    fn args(node: &mut Node) -> Vec<Vec<String>> {
+        node.obey().into_iter().map(|plan| plan.args).collect()
+    }
+
+    /// Responds to all probes for the duration `until`.
+    fn probed(node: &mut Node, wrong: Option<&str>, until: Duration) {
+        let step = Duration::from_millis(500);
+        for _ in 0..until.as_millis() / step.as_millis() {
+            let probes = node.take(|effect| match effect {
+                Effect::Probe(PortProbe { name, .. }) => Some(*name),
+                _ => None,
+            });
+            for run in probes {
+                node.input(Input::Process(ProcessEvent::Checked { run, error: wrong.map(str::to_owned) }));
+            }
+            node.wait(step);
+        }
+    }
+
+    #[test]
+    fn a_user_goes_back_to_what_ran_before() {
+        let mut node = Node::founder();
+        node.deploy("{name: web, tag: v1, args: [a]}").unwrap();
+        assert_eq!(args(&mut node), [["a"]]);
+        assert_eq!(roll_back(&mut node, None).unwrap_err().code, RefusalCode::NotFound);
+        node.request(Request::Restart { service: web() }).unwrap();
+        node.obey();
+        node.deploy("{name: web, tag: v2, args: [b]}").unwrap();
+        assert_eq!(args(&mut node), [["b"]]);
+        assert_eq!(roll_back(&mut node, None), Ok(Response::Revised { revision: 4, changed: true }));
+        assert_eq!(args(&mut node), [["a"]]);
+        assert_eq!(roll_back(&mut node, Some(3)), Ok(Response::Revised { revision: 5, changed: true }));
+        assert_eq!(args(&mut node), [["b"]]);
+        assert_eq!(roll_back(&mut node, Some(5)), Ok(Response::Revised { revision: 5, changed: false }));
+        assert!(roll_back(&mut node, Some(9)).is_err());
+        node.request(Request::Scale { service: web(), node: None, replicas: 3 }).unwrap();
+        roll_back(&mut node, None).unwrap();
+        assert_eq!(args(&mut node).len(), 3, "numbers that were set by hand stay");
+        node.request(Request::Stop { service: web() }).unwrap();
+        roll_back(&mut node, None).unwrap();
+        assert!(args(&mut node).is_empty(), "what was stopped stays so");
+    }
+
+    #[test]
+    fn an_update_that_is_not_healthy_in_time_is_undone_once() {
+        let mut node = Node::founder();
+        let spec =
+            |arg: &str| format!("{{name: web, tag: v1, args: [{arg}], health: {{tcp: {{port: 80}}, retries: 1}}}}");
+        node.deploy(&spec("a")).unwrap();
+        node.obey();
+        probed(&mut node, None, Duration::from_secs(1));
+        node.deploy(&spec("b")).unwrap();
+        assert_eq!(args(&mut node), [["b"]]);
+        probed(&mut node, Some("port 80: connection refused"), Duration::from_secs(9));
+        assert_eq!(node.engine.view().services[0].current.number, 2);
+        probed(&mut node, Some("port 80: connection refused"), Duration::from_secs(2));
+        let current = node.engine.view().services[0].current.clone();
+        assert_eq!((current.number, current.cause.as_str(), current.like), (3, ROLLBACK, Some(1)));
+        let reason = current.reason.unwrap();
+        assert!(reason.contains("not healthy within 10 s: port 80: connection refused"), "{reason}");
+        assert_eq!(args(&mut node), [["a"]]);
+        // The old revision is unhealthy too, and there is nothing to roll back to.
+        probed(&mut node, Some("port 80: connection refused"), Duration::from_secs(60));
+        assert_eq!(node.engine.view().services[0].current.number, 3);
+    }
+
+    #[test]
+    fn an_update_that_is_over_is_not_undone_for_a_new_instance() {
+        let mut node = Node::founder();
+        for arg in ["a", "b"] {
+            node.deploy(&format!("{{name: web, tag: v1, args: [{arg}], health: {{tcp: {{port: 80}}, retries: 1}}}}"))
+                .unwrap();
+            node.obey();
+            probed(&mut node, None, Duration::from_secs(3));
+        }
+        node.request(Request::Scale { service: web(), node: None, replicas: 2 }).unwrap();
+        let new = node.obey()[0].run;
+        for _ in 0..40 {
+            let probes = node
+                .take(|effect| if let Effect::Probe(probe) = effect { Some((probe.name, probe.pid)) } else { None });
+            let pid = node.engine.view().instances.iter().find(|one| one.run == Some(new)).and_then(|one| one.pid);
+            for (run, of) in probes {
+                let error = (Some(of) == pid).then(|| "refused".to_owned());
+                node.input(Input::Process(ProcessEvent::Checked { run, error }));
+            }
+            node.wait(Duration::from_millis(500));
+        }
+        assert_eq!(node.engine.view().services[0].current.cause, "scale");
+    }
+
+    #[test]
+    fn a_new_service_has_nothing_to_go_back_to() {
+        let mut node = Node::founder();
+        node.deploy("{name: web, tag: v1, rollback: auto, health: {tcp: {port: 80}}}").unwrap();
+        node.obey();
+        probed(&mut node, Some("refused"), Duration::from_secs(60));
+        assert_eq!(node.engine.view().services[0].current.number, 1);
+    }
+}

@@ -1,0 +1,226 @@
+//! Deleted services: their binaries and data are kept for a day, during which they can be restored. Pure.
+//!
+//! A new service of the same name is a different service, and starts without the deleted one's data. The two are
+//! distinguished by their *origin*: the number of the revision that recreated the service.
+
+use narun_core::ids::{FileName, ServiceName};
+use narun_core::refusal::{Refusal, RefusalCode};
+use narun_crdt::catalog::DocKey;
+use narun_crdt::document::{Content, RevisionId};
+use narun_crdt::revision::Revision;
+use narun_crdt::shared_file::SharedFile;
+use narun_spec::ServiceSpec;
+
+use super::Rev;
+use crate::Engine;
+use crate::blobs::demand::Use;
+use crate::blobs::references::released;
+use crate::data::leftovers::KEPT_FOR;
+use crate::data::volumes::VOLUMES_SINCE;
+use crate::out::Out;
+use crate::requests::{Answer, Draft};
+
+impl Engine {
+    /// The document of a service that was deleted.
+    fn deleted(&self, name: &ServiceName) -> Option<&Content> {
+        let content = self.catalog.get(&DocKey::service(name))?.content();
+        content.deleted_at.is_some().then_some(content)
+    }
+
+    /// The origin of the next revision of a service.
+    pub(crate) fn origin_of(&self, name: &ServiceName) -> u32 {
+        let key = DocKey::service(name);
+        let content = self.catalog.get(&key).map(|entry| entry.content());
+        let last = content.and_then(|content| content.revisions.get(&content.current?));
+        let last = last.and_then(|body| minicbor::decode::<Revision>(body).ok());
+        match (content, last) {
+            (Some(content), Some(last)) if content.deleted_at.is_none() || last.keep_data => last.origin,
+            // Older members would drop the origin when they write the next revision.
+            _ if self.all_know("volumes", VOLUMES_SINCE).is_err() => 0,
+            (Some(content), _) => content.revisions.keys().map(|id| id.number).max().map_or(0, |last| last + 1),
+            (None, _) => self.catalog.last_forgotten(&key).map_or(0, |last| last + 1),
+        }
+    }
+
+    /// The revisions that a deleted service could be restored or rolled back to. Their blobs are kept for a day.
+    pub(crate) fn restorable(&self, name: &ServiceName) -> Vec<Rev> {
+        let is_recent = |at| self.now.wall.since(at) < KEPT_FOR;
+        let content = self.deleted(name).filter(|content| content.deleted_at.is_some_and(is_recent));
+        let Some(Content { revisions, released, .. }) = content else { return Vec::new() };
+        let read = |(id, body): (&RevisionId, &Vec<u8>)| {
+            let revision = minicbor::decode::<Revision>(body).ok().filter(|_| !released.contains(id))?;
+            Some(Rev { files: revision.files.clone(), ..Rev::read(*id, revision, &self.files, &self.secrets)? })
+        };
+        revisions.iter().filter_map(read).collect()
+    }
+
+    /// The blobs of a deleted service's restorable revisions.
+    pub(crate) fn uses_of_deleted(&self, name: &ServiceName) -> Vec<Use> {
+        let mut uses = Vec::new();
+        for Rev { revision, .. } in self.restorable(name) {
+            let of = |hash, size| Use { hash, size, author: revision.author, to_run: false };
+            uses.extend(revision.images.iter().map(|image| of(image.hash, image.size)));
+            uses.extend(revision.files.iter().map(|file| of(file.content.hash, file.content.size)));
+        }
+        uses
+    }
+
+    /// Marks deleted services dirty, because their retention may have expired.
+    pub(crate) fn look_at_deleted(&mut self) {
+        let deleted = self.catalog.iter().filter(|(_, entry)| entry.content().deleted_at.is_some());
+        self.dirty.services.extend(deleted.filter_map(|(key, _)| key.as_service()));
+    }
+
+    pub(crate) fn restore_service(&mut self, name: &ServiceName, number: Option<u32>, out: &mut Out) -> Answer {
+        if self.services.get(name).is_some() || self.services.unreadable().contains(name) {
+            return Err(Refusal::new(RefusalCode::Conflict, format!("service `{name}` already exists"))
+                .hint("only deleted services can be restored"));
+        }
+        let Some(content) = self.deleted(name) else {
+            return Err(Refusal::new(RefusalCode::NotFound, format!("no deleted service `{name}`"))
+                .hint("services can be restored for a day after `narun service delete`"));
+        };
+        let Some((id, spec, revision)) = last_alive(content, number) else {
+            let text = match number {
+                Some(number) => format!("revision {number} of `{name}` is no longer retained"),
+                None => format!("no revision of `{name}` is retained"),
+            };
+            return Err(Refusal::new(RefusalCode::NotFound, text).hint("deploy it again"));
+        };
+        if content.released.contains(&id) {
+            return Err(released(name, id.number));
+        }
+        self.check_secrets(&spec)?;
+        for file in spec.files().cloned().collect::<Vec<_>>() {
+            self.restore_file(&file, out);
+        }
+        let Revision { images, stopped, generation, reloads, files, origin, .. } = revision;
+        let draft = Draft {
+            images,
+            stopped,
+            generation,
+            reloads,
+            cause: "restore",
+            keep_data: false,
+            files,
+            origin: Some(origin),
+            reason: None,
+            like: None,
+        };
+        Ok(self.revise(&spec, draft, false, out).0)
+    }
+
+    /// Restores a shared file that was deleted with its service.
+    pub(crate) fn restore_file(&mut self, name: &FileName, out: &mut Out) {
+        let key = DocKey::file(name);
+        let Some(entry) = self.catalog.get(&key).filter(|entry| entry.content().deleted_at.is_some()) else { return };
+        let content = entry.content();
+        let last = content.current.and_then(|current| content.revisions.get(&current));
+        let Some(file) = last.and_then(|body| minicbor::decode::<SharedFile>(body).ok()) else { return };
+        let (_, delta) = self.catalog.put_revision(&key, self.actor(), |number| SharedFile { number, ..file }.encode());
+        self.document_changed(&key, out);
+        self.spread_document(delta, out);
+    }
+}
+
+/// The last revision that ran, or the one with this number.
+fn last_alive(content: &Content, number: Option<u32>) -> Option<(RevisionId, ServiceSpec, Revision)> {
+    let revisions = content.revisions.iter().rev().filter(|(id, _)| number.is_none_or(|number| id.number == number));
+    let revisions = revisions.filter_map(|(id, body)| Some((*id, minicbor::decode::<Revision>(body).ok()?)));
+    // `service delete --keep-data` adds a revision of its own.
+    let mut alive = revisions.filter(|(_, revision)| !revision.keep_data);
+    alive.find_map(|(id, revision)| Some((id, ServiceSpec::from_stored(&revision.spec).ok()?, revision)))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+    use crate::effect::{Effect, Response};
+    use crate::input::{FilesEvent, Input, Request};
+    use crate::tests::Node;
+
+    fn web() -> ServiceName {
+        ServiceName::new("web").unwrap()
+    }
+
+    fn delete(node: &mut Node, keep_data: bool) {
+        node.request(Request::Delete { service: web(), keep_data }).unwrap();
+        node.obey();
+    }
+
+    fn restore(node: &mut Node, revision: Option<u32>) -> Answer {
+        node.request(Request::Restore { service: web(), revision })
+    }
+
+    /// The working directories of what is started.
+    fn started(node: &mut Node) -> Vec<String> {
+        node.obey().iter().map(|plan| plan.work_dir.file_name().unwrap().to_string_lossy().into_owned()).collect()
+    }
+
+    #[test]
+    fn a_deleted_service_comes_back_with_its_data() {
+        let mut node = Node::founder();
+        node.engine.demand.set_jobs(Vec::new());
+        assert_eq!(restore(&mut node, None).unwrap_err().code, RefusalCode::NotFound);
+        node.deploy("{name: web, tag: v1, args: [a]}").unwrap();
+        assert_eq!(started(&mut node), ["web-0"]);
+        assert_eq!(restore(&mut node, None).unwrap_err().code, RefusalCode::Conflict);
+        delete(&mut node, false);
+        // The binary is still kept after an hour.
+        node.wait(Duration::from_secs(3600));
+        assert!(node.take(|effect| matches!(effect, Effect::Sweep(..)).then_some(())).is_empty());
+        assert_eq!(restore(&mut node, None), Ok(Response::Revised { revision: 2, changed: true }));
+        assert_eq!(started(&mut node), ["web-0"]);
+        assert_eq!(node.engine.view().services[0].current.spec.args, ["a"]);
+    }
+
+    #[test]
+    fn a_new_service_of_the_same_name_starts_empty() {
+        let mut node = Node::founder();
+        node.deploy("{name: web, tag: v1}").unwrap();
+        node.obey();
+        delete(&mut node, false);
+        node.deploy("{name: web, tag: v1}").unwrap();
+        assert_eq!(started(&mut node), ["web-0.2"]);
+        node.request(Request::Restart { service: web() }).unwrap();
+        assert_eq!(started(&mut node), ["web-0.2"], "later revisions keep their data");
+        delete(&mut node, false);
+        assert!(restore(&mut node, Some(7)).is_err());
+        restore(&mut node, Some(1)).unwrap();
+        assert_eq!(started(&mut node), ["web-0"], "each has its own");
+        delete(&mut node, false);
+        restore(&mut node, Some(3)).unwrap();
+        assert_eq!(started(&mut node), ["web-0.2"]);
+    }
+
+    #[test]
+    fn data_that_is_kept_belongs_to_the_next_service() {
+        let mut node = Node::founder();
+        node.deploy("{name: web, tag: v1}").unwrap();
+        node.obey();
+        delete(&mut node, true);
+        node.deploy("{name: web, tag: v2}").unwrap();
+        assert_eq!(started(&mut node), ["web-0"]);
+        delete(&mut node, true);
+        restore(&mut node, None).unwrap();
+        assert_eq!(
+            (started(&mut node), node.engine.view().services[0].current.spec.tag.as_str()),
+            (vec!["web-0".to_owned()], "v2")
+        );
+    }
+
+    #[test]
+    fn after_a_day_the_binary_may_go() {
+        let mut node = Node::founder();
+        node.engine.demand.set_jobs(Vec::new());
+        node.deploy("{name: web, tag: v1}").unwrap();
+        node.obey();
+        delete(&mut node, false);
+        node.jump(KEPT_FOR);
+        node.input(Input::Files(FilesEvent::Data([].into())));
+        node.wait(Duration::from_secs(3600));
+        assert_eq!(node.take(|effect| matches!(effect, Effect::Sweep(..)).then_some(())).len(), 1);
+    }
+}

@@ -1,0 +1,37 @@
+//! One member of the cluster: the pure engine, and the wiring that lets it act.
+//!
+//! `engine` decides, `runtime` carries out the decisions, `handle` accepts requests, and `shells` holds the traits
+//! between them. `config` holds the user's options, `layout` the paths in the data directory, and `run` assembles
+//! everything. The node's own shells are here too:
+//!
+//! - Storage: `store` (the database), `lock`, `identity` (the key), `backup` and `copy_detection`.
+//! - Host: `clock`, `host` (capacity), `host_watch` (problems) and `host_files` (host programs and leftover data).
+//! - Logging: `own_log` (standard error) and `alerts` (cluster problems in that log).
+//! - Ledger: `ledger_shell`, `recovery` (a new Raft group from a stopped node) and `recovery_guard` (checks that no
+//!   other ledger is alive).
+//! - Requests to any node: `logs`, `sessions` (attach and exec), `usage` and `stores`.
+
+pub mod runtime;
+
+pub mod handle;
+pub mod shells;
+
+pub mod alerts;
+pub mod backup;
+pub mod clock;
+pub mod copy_detection;
+pub mod host;
+pub mod host_files;
+pub mod host_watch;
+pub mod ledger_shell;
+pub mod lock;
+pub mod logs;
+pub mod own_log;
+pub mod recovery;
+pub mod recovery_guard;
+pub mod sessions;
+pub mod store;
+pub mod stores;
+pub mod usage;
+
+pub mod config;

@@ -1,0 +1,7 @@
+//! Secret values, the key that decrypts them, and the redaction of program output.
+//!
+//! Pure: `value`, `redact`. Shell: `vault` and `export`, which use randomness; `vault` also stores a key file.
+
+pub mod export;
+pub mod redact;
+pub mod vault;

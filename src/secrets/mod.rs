@@ -1,8 +1,0 @@
-//! Secret values, the key that decrypts them, and the redaction of program output.
-//!
-//! Pure: `value`, `redact`. Shell: `vault` and `export`, which use randomness; `vault` also stores a key file.
-
-pub mod lockbox;
-pub mod redact;
-pub mod value;
-pub mod vault;

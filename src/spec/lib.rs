@@ -1,0 +1,275 @@
+//! Specifications: parsing and validation. Pure.
+//!
+//! A [`ServiceSpec`] can only be obtained by parsing and validation, so every value is valid. The CLI and the node run
+//! the same code; the node repeats the validation because clients are not trusted.
+//!
+//! `written` reads the YAML or JSON that users write. It uses:
+//!
+//! - `encoding` to decode bytes, and `tree` to parse the text, with `json` and `syntax` (which explains YAML errors);
+//! - `fields` (the field table), `words` (rules for single strings) and `check` (which validates a tree against them);
+//! - `mistake` to collect all errors;
+//! - `execution` (sandbox, limits and supervision), `mounts`, `volumes`, `ports`, `sockets`, `health` (health checks
+//!   and updates), `cron` and `job` for each group of fields.
+//!
+//! `changes` compares two specifications. `flags` reads the options of `narun deploy` by the same rules, and
+//! `node_file` reads a node's configuration. `stored` writes the stored form, `yaml` writes YAML for users, and
+//! `schema` publishes the table as a JSON schema. `schedule` computes due times, and `platform` detects a program's
+//! platform from the start of its file.
+
+#![cfg_attr(not(test), deny(clippy::disallowed_methods, clippy::disallowed_types))]
+
+pub mod platform;
+pub mod schedule;
+pub mod workflow;
+
+mod changes;
+mod check;
+mod cron;
+mod encoding;
+mod execution;
+mod fields;
+mod flags;
+mod health;
+mod job;
+mod json;
+mod mistake;
+mod mounts;
+mod node_file;
+pub mod object;
+mod ports;
+mod schema;
+mod sockets;
+mod stored;
+mod syntax;
+mod tree;
+mod volumes;
+mod words;
+mod written;
+mod yaml;
+
+#[cfg(test)]
+mod tests;
+
+pub use changes::Change;
+pub use cron::{
+    CatchUp, Concurrency, CronPolicy, CronScope, CronSpec, HISTORY_LIMIT_MAX, OnNodeLoss, RETRY_BACKOFF_SECONDS_MAX,
+    retry_pause,
+};
+pub use encoding::{EncodingError, decode, unescaped};
+pub use execution::{Restart, Supervision};
+pub use fields::{
+    ARGS_AND_ENV_LEN_MAX, ARGS_MAX, ENV_MAX, PLACES_MAX, REPLICAS_MAX, RETRIES_MAX, SECONDS_MAX, STRING_LEN_MAX,
+    TAG_LEN_MAX,
+};
+pub use flags::Flags;
+pub use health::{Health, Probe, Timing, Updates};
+pub use job::{JobSpec, PRIORITY_MAX, QUEUE_DEFAULT};
+pub use mistake::{Mistake, Mistakes};
+pub use mounts::{Mount, OnChange, Source};
+pub use node_file::{NodeFile, SLOTS_MAX};
+pub use object::object;
+pub use ports::{Metrics, Port};
+pub use schema::json_schema;
+pub use sockets::{ListenSocket, SOCKETS_MAX};
+pub use stored::StoredError;
+pub use tree::WRITTEN_LEN_MAX;
+pub use volumes::Volume;
+
+use std::collections::BTreeMap;
+
+use narun_core::capacity::CgroupLayout;
+use narun_core::confinement::Confinement;
+use narun_core::ids::{NodeName, SecretName, ServiceName};
+
+/// A fully validated specification.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct ServiceSpec {
+    /// Unique in the cluster.
+    pub name: ServiceName,
+    /// The version label of the binary, chosen by the user.
+    pub tag: String,
+    /// The interpreter to run the binary with. `None` runs the binary directly.
+    pub command: Option<String>,
+    /// The working directory. `None` means the instance's own directory.
+    pub directory: Option<String>,
+    /// Arguments after the binary.
+    pub args: Vec<String>,
+    /// The command to run once in the cluster before an update, or empty.
+    pub pre_deploy: Vec<String>,
+    /// The command to run before each start, or empty.
+    pub pre_start: Vec<String>,
+    /// Variables in addition to the documented `NARUN_*` ones, in the order written. Names are unique.
+    pub env: Vec<EnvVar>,
+    /// The program's shared files and secrets. Paths are unique.
+    pub mounts: Vec<Mount>,
+    /// What happens when a mount, or a secret in the environment, changes.
+    pub on_change: OnChange,
+    /// The command for [`OnChange::Reload`]; empty otherwise.
+    pub reload: Vec<String>,
+    /// Folders for persistent data. Their paths do not overlap with each other or with mounts.
+    pub volumes: Vec<Volume>,
+    /// Ports assigned to each instance.
+    pub ports: Vec<Port>,
+    /// Sockets shared by the instances on a node.
+    pub sockets: Vec<ListenSocket>,
+    /// The instances' metrics endpoint.
+    pub metrics: Option<Metrics>,
+    /// Whether secret values are left unredacted in the output.
+    pub shows_secrets: bool,
+    pub placement: Placement,
+    /// What a node must have to run an instance.
+    pub constraints: Constraints,
+    /// At most one instance at any time, under a lease of the ledger.
+    pub singleton: bool,
+    /// The sandbox and resource limits.
+    pub confinement: Confinement,
+    pub supervision: Supervision,
+    /// Without a health check, an instance is healthy once it has been up briefly.
+    pub health: Option<Health>,
+    pub updates: Updates,
+    pub mode: RunMode,
+}
+
+/// One environment variable.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct EnvVar {
+    /// Not empty; without `=` and NUL.
+    pub name: String,
+    /// May be empty or contain `=`; without NUL.
+    pub value: String,
+    /// The secret that supplies the value instead.
+    pub secret: Option<SecretName>,
+}
+
+/// Which nodes run how many instances.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Placement {
+    /// `nodes: [{name, replicas}]` with node names: indices count per node. Each node occurs once.
+    Named(Vec<NamedPlace>),
+    /// `replicas: N`, or `nodes: [{name: any, replicas: N}]`: indices count over the cluster, narun chooses the nodes.
+    Cluster {
+        /// At least 1.
+        replicas: u32,
+    },
+    /// `nodes: [{name: all, replicas: N}]`: N instances on every node; indices count per node.
+    EachNode {
+        /// At least 1.
+        replicas: u32,
+    },
+}
+
+/// A number of instances on one node.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct NamedPlace {
+    pub node: Place,
+    /// At least 1.
+    pub replicas: u32,
+}
+
+/// A named node, or the node that receives the deploy.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Place {
+    /// The node that serves the API request; resolved to its name before the revision is stored.
+    Local,
+    Node(NodeName),
+}
+
+/// What a node must have; by default nothing.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Constraints {
+    /// Labels with exactly these values.
+    pub labels: BTreeMap<String, String>,
+    /// The operating system, such as `linux`.
+    pub os: Option<String>,
+    /// The CPU architecture, such as `amd64`.
+    pub arch: Option<String>,
+    /// The minimum number of CPUs.
+    pub cores_min: u32,
+    /// The minimum memory, in MiB.
+    pub memory_min_mb: u64,
+    /// The minimum Landlock ABI version.
+    pub landlock_min: u32,
+    pub cgroup: Option<CgroupLayout>,
+}
+
+/// Validates a node label.
+pub fn check_label(key: &str, value: &str) -> Result<(), String> {
+    words::label_key(key).map_err(|wrong| format!("the label's key {wrong}"))?;
+    words::label_value(value).map_err(|wrong| format!("the value of the label `{key}`: {wrong}"))
+}
+
+/// When a spec runs.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum RunMode {
+    /// Instances are kept running.
+    Service,
+    /// Runs at each slot of the schedule.
+    Cron(CronSpec),
+    /// Runs once, when a user submits it.
+    Job(JobSpec),
+}
+
+impl ServiceSpec {
+    /// Whether the text of a specification sets this field.
+    pub fn mentions(text: &str, field: &str) -> bool {
+        matches!(tree::Node::read(text), Ok(tree::Node::Map(fields)) if tree::field(&fields, field).is_some())
+    }
+
+    /// Whether specifications have a field of this name, ignoring case and dashes.
+    pub fn has_field(name: &str) -> bool {
+        fields::FIELDS.iter().any(|field| check::plain(field.name) == check::plain(name))
+    }
+
+    /// The nodes that the placement names.
+    pub fn named_nodes(&self) -> impl Iterator<Item = &NodeName> {
+        let places = if let Placement::Named(places) = &self.placement { &places[..] } else { &[] };
+        places.iter().filter_map(|place| match &place.node {
+            Place::Node(name) => Some(name),
+            Place::Local => None,
+        })
+    }
+
+    /// Moves the instances on `old` to `new`, or to any node if `new` is `None`. Returns whether the placement named
+    /// `old`.
+    pub fn move_node(&mut self, old: &NodeName, new: Option<&NodeName>) -> Result<bool, String> {
+        if !self.named_nodes().any(|name| name == old) {
+            return Ok(false);
+        }
+        let Placement::Named(places) = &mut self.placement else { return Ok(false) };
+        match new {
+            Some(new) if places.iter().any(|place| place.node == Place::Node(new.clone())) => {
+                return Err(format!(
+                    "`nodes` already lists `{new}`, so the instances of `{old}` cannot be moved there"
+                ));
+            }
+            Some(new) => {
+                let old = Place::Node(old.clone());
+                places
+                    .iter_mut()
+                    .filter(|place| place.node == old)
+                    .for_each(|place| place.node = Place::Node(new.clone()));
+            }
+            None if places.len() > 1 => {
+                return Err(format!(
+                    "`nodes` lists other nodes besides `{old}`, and `any` cannot be combined with them"
+                ));
+            }
+            None => self.placement = Placement::Cluster { replicas: places[0].replicas },
+        }
+        Ok(true)
+    }
+
+    /// Replaces `local` with the name of the node that receives the deploy. Fails without changing anything if that
+    /// node is also placed by name, because the two counts would conflict.
+    pub fn resolve_local(&mut self, name: &NodeName) -> Result<(), Mistakes> {
+        let Placement::Named(places) = &mut self.placement else { return Ok(()) };
+        let Some(local) = places.iter().position(|place| place.node == Place::Local) else { return Ok(()) };
+        let node = Place::Node(name.clone());
+        if places.iter().any(|place| place.node == node) {
+            let message = format!("`local` is the node `{name}` here, which `nodes` also lists; list it only once");
+            return Err(Mistake::new(format!("nodes[{local}].name"), message).into());
+        }
+        places[local].node = node;
+        Ok(())
+    }
+}

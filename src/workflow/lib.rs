@@ -1,0 +1,410 @@
+//! Runs one step of a workflow. Shell.
+//!
+//! A step is a job whose program is narun itself. A [`Recipe`] describes what to do, and a [`Context`] provides the
+//! inputs and the results of earlier steps. The runner executes the step's phases and writes a [`Report`] to its
+//! working directory, which the node reads.
+//!
+//! The runner runs as the step's user and in its sandbox, so it has no more privileges than the scripts that it starts.
+//! Steps that only run a program do not need the runner ([`plain`]).
+
+mod archive;
+mod checkout;
+mod program;
+pub mod setting;
+
+use std::collections::BTreeMap;
+use std::env;
+use std::ffi::OsString;
+use std::fs::{self, DirBuilder};
+use std::io;
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+use data_encoding::BASE64;
+use nix::sys::signal::Signal;
+
+pub use self::program::END_AT_ONCE;
+use narun_core::plan::REPORT_FILE;
+use narun_core::secret_value::SecretValue;
+use narun_secrets::redact::{Redactor, Values};
+use narun_secrets::vault;
+use narun_spec::workflow::expression::filled;
+use narun_spec::workflow::graph::Outcome;
+
+use self::program::{End, Signals, Stop};
+use self::setting::{CONTEXT_FILE, FOLDER, OUTPUTS_FILE, Setting};
+pub use narun_spec::workflow::recipe::{
+    Context, LAST_SCRIPT_SECONDS, LOCAL_RUN, Names, PLAN_LEN_MAX, PLAN_PREFIX, PLAN_TEXT_LEN_MAX, Phase, Plan,
+    PlanFile, Recipe, Report, STOPPED, places,
+};
+use narun_spec::workflow::{STEP_VARIABLES, outputs};
+
+/// The lock file of a cached repository. Its modification time records the last use.
+pub const REPOSITORY_LOCK: &str = "lock";
+
+/// How `on-cancel` and `cleanup` are stopped when they time out.
+const LAST_SCRIPTS_STOP: Stop = Stop { signal: Signal::SIGTERM, grace: Duration::from_secs(1) };
+
+/// The exit code of a step that timed out, as in timeout(1).
+const TIMED_OUT: u8 = 124;
+
+/// The exit code for a failure outside the step's own program.
+pub const FAILED: u8 = 125;
+
+/// Runs a step and returns its exit code. `words` holds only the recipe; the other inputs are in [`STEP_VARIABLES`].
+pub fn run_step(words: &[OsString]) -> u8 {
+    let recipe = words.first().and_then(|word| serde_json::from_str::<Recipe>(word.to_str()?).ok());
+    let [known, readers] = STEP_VARIABLES.map(|name| env::var(name).ok());
+    let context = known.map_or(Some(Context::default()), |context| serde_json::from_str(&context).ok());
+    let (Some(recipe), Some(context)) = (recipe, context) else {
+        eprintln!("error: this command is internal: narun uses it to run workflow steps");
+        return 2;
+    };
+    let root = env::var_os("NARUN_INSTANCE_ROOT").map_or_else(|| env::current_dir().unwrap_or_default(), PathBuf::from);
+    let work = root.join(places::WORK);
+    let has_place = env::current_dir().is_ok_and(|here| here != root);
+    if let Err(error) =
+        fs::create_dir_all(&work).and_then(|()| if has_place { Ok(()) } else { env::set_current_dir(&work) })
+    {
+        eprintln!("error: cannot enter the directory `{}`: {error}", work.display());
+        return FAILED;
+    }
+    let report = root.join(REPORT_FILE);
+    let folder = root.join(FOLDER);
+    if let Err(error) = fresh(&folder) {
+        eprintln!("error: cannot create the directory `{}`: {error}", folder.display());
+        return FAILED;
+    }
+    let readers = readers.and_then(|readers| serde_json::from_str(&readers).ok()).unwrap_or_default();
+    let mut step = Step { recipe, context, readers, root, folder, signals: Signals::take(), report: Report::default() };
+    let code = step.run();
+    let text = serde_json::to_string(&step.report).unwrap_or_default();
+    if let Err(error) = fs::write(&report, text) {
+        eprintln!("error: cannot write the step's report: {error}");
+        return if code == 0 { FAILED } else { code };
+    }
+    code
+}
+
+/// Creates an empty directory with mode 0700.
+fn fresh(folder: &Path) -> io::Result<()> {
+    match fs::remove_dir_all(folder) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+        _ => {}
+    }
+    DirBuilder::new().mode(0o700).create(folder)
+}
+
+struct Step {
+    recipe: Recipe,
+    context: Context,
+    /// The public keys of nodes that may run later steps.
+    readers: Vec<String>,
+    /// The step's root directory, which contains all of [`places`].
+    root: PathBuf,
+    /// The step's private directory, for its scripts, outputs and report.
+    folder: PathBuf,
+    signals: Signals,
+    report: Report,
+}
+
+/// Why a step did not complete.
+struct Failure {
+    /// The exit code does not determine the outcome, because a program may exit with any code.
+    outcome: Outcome,
+    code: u8,
+    error: Option<String>,
+}
+
+impl Failure {
+    fn with_code(code: u8, error: Option<String>) -> Self {
+        Self { outcome: Outcome::Failed, code, error }
+    }
+
+    fn timed_out() -> Self {
+        Self { outcome: Outcome::TimedOut, code: TIMED_OUT, error: Some("it timed out".to_owned()) }
+    }
+
+    fn stopped() -> Self {
+        Self { outcome: Outcome::Cancelled, code: STOPPED, error: None }
+    }
+
+    fn is_interruption(&self) -> bool {
+        self.outcome != Outcome::Failed
+    }
+}
+
+impl From<String> for Failure {
+    fn from(error: String) -> Self {
+        Self::with_code(FAILED, Some(error))
+    }
+}
+
+impl From<End> for Result<(), Failure> {
+    fn from(end: End) -> Self {
+        match end {
+            End::Code(0) => Ok(()),
+            End::Code(code) => Err(Failure::with_code(code, None)),
+            End::TimedOut => Err(Failure::timed_out()),
+            End::Stopped => Err(Failure::stopped()),
+        }
+    }
+}
+
+impl Step {
+    fn run(&mut self) -> u8 {
+        let began = Instant::now();
+        let done = self.work(began);
+        let (code, outcome) = match &done {
+            Ok(()) => (0, Outcome::Succeeded),
+            Err(failure) => (failure.code, failure.outcome),
+        };
+        self.report.is_timed_out = outcome == Outcome::TimedOut;
+        if let Err(Failure { error: Some(error), .. }) = done {
+            say(&format!("error: {error}"));
+            self.report.error = Some(error);
+        }
+        self.last_scripts(outcome);
+        code
+    }
+
+    /// Runs all phases up to and including the outputs.
+    fn work(&mut self, began: Instant) -> Result<(), Failure> {
+        let variables = self.phase("prepare", |step| step.variables().map_err(Failure::from))?;
+        let archives = self.root.join(places::ARCHIVES);
+        let is_given = archives.exists();
+        if is_given || self.recipe.checkout.is_some() {
+            self.phase("fetch", |step| {
+                if let Some(checkout) = &step.recipe.checkout {
+                    let names = Names { context: &step.context, matrix: &step.recipe.matrix };
+                    let limit = limit_of(&step.recipe, began);
+                    let own = checkout::Own { folder: &step.folder, kept: &step.root.join(places::REPOSITORY) };
+                    let (key, commit) = checkout::fetch(checkout, &names, own, &mut step.signals, limit)?;
+                    step.report.commits.insert(key, commit);
+                }
+                if is_given { archive::unpack_all(&archives).map_err(Failure::from) } else { Ok(()) }
+            })?;
+        }
+        if self.recipe.does_something() {
+            self.execute(&variables, began)?;
+        }
+        self.phase("outputs", |step| {
+            step.read_outputs()?;
+            step.report.plan = step.recipe.plan.clone().map(|plan| step.plan(&plan)).transpose()?;
+            Ok(step.pack()?)
+        })
+    }
+
+    fn execute(&mut self, variables: &BTreeMap<String, String>, began: Instant) -> Result<(), Failure> {
+        let mut command = self.phase("validate", |step| step.command().map_err(Failure::from))?;
+        command.envs(variables);
+        let executed = self.phase("execute", |step| {
+            let limit = limit_of(&step.recipe, began);
+            let grace = Duration::from_secs(step.recipe.grace_seconds);
+            let signal = step.recipe.stop_signal.and_then(|number| number.try_into().ok()).unwrap_or(Signal::SIGTERM);
+            program::run(&mut command, &mut step.signals, limit, Stop { signal, grace })?.into()
+        });
+        if executed.is_err() {
+            // Cleanup steps and debugging may need the outputs and artifacts. Errors here must not hide the original
+            // failure.
+            let _ = self.read_outputs();
+            let _ = self.pack();
+        }
+        executed
+    }
+
+    /// Packs the artifacts. If some are missing, packs the rest and then fails.
+    fn pack(&mut self) -> Result<(), String> {
+        if self.recipe.artifacts.is_empty() {
+            return Ok(());
+        }
+        let names = Names { context: &self.context, matrix: &self.recipe.matrix };
+        let patterns = self.recipe.artifacts.iter().map(|pattern| filled(pattern, &names));
+        let patterns: Vec<String> = patterns.collect::<Result<_, _>>()?;
+        let (found, missing) = archive::find(&patterns)?;
+        // In a local run, the files are already where the next step expects them.
+        if !found.is_empty() && self.context.run != LOCAL_RUN {
+            archive::pack(&found, &self.root.join(places::ARCHIVE))?;
+            self.report.has_archive = true;
+        }
+        match missing.is_empty() {
+            false => Err(format!("its `artifacts` were not found: `{}`", missing.join("`, `"))),
+            true => Ok(()),
+        }
+    }
+
+    /// Runs one phase and records it in the report.
+    fn phase<T>(&mut self, name: &str, work: impl FnOnce(&mut Self) -> Result<T, Failure>) -> Result<T, Failure> {
+        let began = Instant::now();
+        let done = work(self);
+        let millis = u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX);
+        self.report.phases.push(Phase { name: name.to_owned(), is_done: done.is_ok(), millis });
+        done
+    }
+
+    /// Runs the `on-cancel` and `cleanup` scripts.
+    fn last_scripts(&mut self, outcome: Outcome) {
+        let scripts = [("cancel", self.recipe.on_cancel.clone()), ("cleanup", self.recipe.cleanup.clone())];
+        self.signals.begin_cleanup();
+        for (name, script) in scripts {
+            if script.is_empty() || self.signals.is_hurried || (name == "cancel" && outcome != Outcome::Cancelled) {
+                continue;
+            }
+            say(&format!("==> {name}"));
+            let until = Instant::now() + Duration::from_secs(LAST_SCRIPT_SECONDS);
+            let done = self.phase(name, |step| {
+                let mut command = step.script(name, &script)?;
+                command.envs(step.variables()?).env("NARUN_STEP_STATE", outcome.word());
+                program::run(&mut command, &mut step.signals, Some(until), LAST_SCRIPTS_STOP)?.into()
+            });
+            if let Err(Failure { code, error, .. }) = done {
+                let error = error.unwrap_or_else(|| format!("it exited with code {code}"));
+                say(&format!("error: `{name}` failed: {error}"));
+                self.report.error.get_or_insert_with(|| format!("`{name}` failed: {error}"));
+            }
+        }
+    }
+
+    /// Builds the command for the step's program.
+    fn command(&self) -> Result<Command, String> {
+        if !self.recipe.run.is_empty() {
+            return self.script("script", &self.recipe.run);
+        }
+        let words = self.setting().command()?;
+        if !self.recipe.image.is_empty() {
+            let mut command = Command::new(self.stored_program()?);
+            command.args(words);
+            return Ok(command);
+        }
+        command_of(&words)
+    }
+
+    /// The step's stored program, which is the only file in its directory.
+    fn stored_program(&self) -> Result<PathBuf, String> {
+        let found = fs::read_dir(self.root.join(places::PROGRAM)).ok().and_then(|mut found| found.next()?.ok());
+        found.map(|found| found.path()).ok_or_else(|| format!("the stored program `{}` is missing", self.recipe.image))
+    }
+
+    /// Writes a script to a file and builds the command that runs it.
+    fn script(&self, name: &str, text: &str) -> Result<Command, String> {
+        let (path, words) = self.setting().script(name, text);
+        write(&path, text)?;
+        command_of(&words)
+    }
+
+    /// The environment variables that scripts get in addition to the job's. Also writes the context file.
+    fn variables(&self) -> Result<BTreeMap<String, String>, String> {
+        write(&self.root.join(CONTEXT_FILE), &serde_json::to_string(&self.context).unwrap_or_default())?;
+        self.setting().variables(|name| env::var(name).ok())
+    }
+
+    fn setting(&self) -> Setting<'_> {
+        Setting { recipe: &self.recipe, context: &self.context, root: &self.root }
+    }
+
+    /// Encrypts the plan for whichever node runs the step that applies it.
+    fn plan(&self, PlanFile { file, text }: &PlanFile) -> Result<Plan, String> {
+        let read = |path: &str| fs::read(path).map_err(|error| format!("cannot read its plan `{path}`: {error}"));
+        let bytes = read(file)?;
+        if bytes.len() > PLAN_LEN_MAX {
+            return Err(format!("its plan `{file}` is {} bytes long, but the limit is {PLAN_LEN_MAX}", bytes.len()));
+        }
+        let mut text = match text.as_str() {
+            "" => String::new(),
+            path => String::from_utf8_lossy(&read(path)?).into_owned(),
+        };
+        text = middle_left_out(self.without_secrets(text), PLAN_TEXT_LEN_MAX);
+        let hash = blake3::hash(&bytes).to_hex().to_string();
+        let name = format!("{PLAN_PREFIX}{}-{}", self.context.run, self.recipe.step);
+        if self.readers.is_empty() {
+            // In a local run, the file is already where the next step expects it.
+            return Ok(Plan { hash, text, sealed: String::new(), name });
+        }
+        let readers = self.readers.iter().map(String::as_str);
+        let sealed = vault::seal(&name, 1, &SecretValue::new(bytes), readers);
+        let sealed = sealed.map_err(|error| format!("cannot encrypt its plan: {error}"))?;
+        Ok(Plan { hash, text, sealed: BASE64.encode(&sealed), name })
+    }
+
+    fn read_outputs(&mut self) -> Result<(), String> {
+        let mut read = parse_outputs(fs::read(self.root.join(OUTPUTS_FILE)))?;
+        for value in read.values_mut() {
+            *value = self.without_secrets(std::mem::take(value));
+        }
+        self.report.outputs = read;
+        Ok(())
+    }
+
+    /// Redacts the step's secrets in `text`, as in its log.
+    fn without_secrets(&self, text: String) -> String {
+        let secrets = self.recipe.secrets.iter();
+        let secrets = secrets.filter_map(|(variable, name)| Some((name.as_str(), env::var(variable).ok()?)));
+        let secrets: Vec<(&str, String)> = secrets.collect();
+        let Some(values) = Values::of(secrets.iter().map(|(name, value)| (*name, value.as_bytes()))) else {
+            return text;
+        };
+        let mut redactor = Redactor::new(values);
+        let mut hidden = redactor.push(text.as_bytes());
+        hidden.extend(redactor.finish());
+        String::from_utf8_lossy(&hidden).into_owned()
+    }
+}
+
+fn command_of(words: &[String]) -> Result<Command, String> {
+    let (program, arguments) = words.split_first().ok_or("there is nothing to run")?;
+    let mut command = Command::new(program);
+    command.args(arguments);
+    Ok(command)
+}
+
+fn write(path: &Path, text: &str) -> Result<(), String> {
+    fs::write(path, text).map_err(|error| format!("cannot write `{}`: {error}", path.display()))
+}
+
+/// Parses the outputs file. A missing file means no outputs.
+pub fn parse_outputs(file: io::Result<Vec<u8>>) -> Result<BTreeMap<String, String>, String> {
+    let parsed = match file {
+        Ok(bytes) => outputs::read(&bytes),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(BTreeMap::new()),
+        Err(error) => Err(error.to_string()),
+    };
+    parsed.map_err(|error| format!("cannot read its outputs: {error}"))
+}
+
+/// Shortens a text to at most `len_max` bytes. Keeps the start and the end, where summaries appear.
+fn middle_left_out(text: String, len_max: usize) -> String {
+    /// The space reserved for the omission note.
+    const NOTE_LEN: usize = 80;
+    if text.len() <= len_max {
+        return text;
+    }
+    let half = (len_max - NOTE_LEN) / 2;
+    let (begin, end) = (text.floor_char_boundary(half), text.ceil_char_boundary(text.len() - half));
+    format!("{}\n[... {} bytes are left out here ...]\n{}", &text[..begin], end - begin, &text[end..])
+}
+
+/// The step's deadline, if it has a timeout.
+fn limit_of(recipe: &Recipe, began: Instant) -> Option<Instant> {
+    (recipe.timeout_seconds > 0).then(|| began + Duration::from_secs(recipe.timeout_seconds))
+}
+
+/// Writes a message to the step's log.
+fn say(text: &str) {
+    eprintln!("{text}");
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_long_text_keeps_its_beginning_and_its_end() {
+        assert_eq!(middle_left_out("short".to_owned(), 200), "short");
+        let text = format!("first{}\nPlan: 3 to destroy", "é".repeat(500));
+        let short = middle_left_out(text, 200);
+        assert!(short.len() <= 200 && short.starts_with("first") && short.ends_with("Plan: 3 to destroy"), "{short}");
+        assert!(short.contains("bytes are left out here"), "{short}");
+    }
+}
