@@ -26,7 +26,7 @@ use narun_crdt::admission::Peer;
 use narun_crdt::document::RevisionId;
 use narun_gossip::transport::{Transport, TransportConfig};
 use narun_identity::Identity;
-use narun_ledger::command::{self, Claim, Decide, JobKey, LeaseKey, Reply, SessionId};
+use narun_ledger::command::{self, Claim, CronKey, Decide, LeaseKey, Reply, SessionId};
 use narun_ledger::leader::{Wanted, Wants};
 use narun_ledger::question::{Answer, Question};
 use narun_ledger::raft::store::Store;
@@ -261,7 +261,7 @@ impl Seat {
         let mut leases = BTreeMap::new();
         for peer in &peers {
             let wanted = Wanted { nodes: vec![peer.key], begin: Slot(FIRST) };
-            leases.insert(LeaseKey::Cron(job(&peer.key)?), wanted);
+            leases.insert(LeaseKey::Cron(cron_job(&peer.key)?), wanted);
         }
         self.ledger.wants(Arc::new(Wants { version: 1, leases }));
         self.transport.set_members(peers);
@@ -284,7 +284,7 @@ impl Seat {
         self.session = Some(session);
         loop {
             let asked = self.ledger.ask(Question::Renew { session, known: 0, wall: wall(), offer: None }).await;
-            if matches!(&asked, Answer::Renewed(concerns) if concerns.jobs.iter().any(|job| job.is_held)) {
+            if matches!(&asked, Answer::Renewed(concerns) if concerns.jobs.iter().any(|cron_job| cron_job.is_held)) {
                 break;
             }
             if Instant::now() > deadline {
@@ -321,7 +321,7 @@ impl Seat {
 
     async fn claim(&mut self) -> Result<Duration, Failure> {
         let session = self.session.ok_or("no session is open")?;
-        let (job, cursor, slot) = (job(&self.own)?, Slot(self.claimed), Slot(self.claimed + 1));
+        let (cron_job, cursor, slot) = (cron_job(&self.own)?, Slot(self.claimed), Slot(self.claimed + 1));
         let mut id = [0; 16];
         id[..8].copy_from_slice(&slot.0.to_be_bytes());
         id[8..].copy_from_slice(&self.own.0[..8]);
@@ -336,7 +336,8 @@ impl Seat {
             on_node_loss: OnNodeLoss::Fail,
             history_limit: 20,
         };
-        let decide = Decide { job: job.clone(), session, cursor, gaps: Vec::new(), claim: Some(claim), upto: slot };
+        let decide =
+            Decide { cron_job: cron_job.clone(), session, cursor, gaps: Vec::new(), claim: Some(claim), upto: slot };
         let began = Instant::now();
         let (_, reply) = self.propose(command::Command::Decide(decide)).await?;
         let took = began.elapsed();
@@ -345,11 +346,11 @@ impl Seat {
         // What a run goes on to say is not measured, and keeps the ledger as small as it is for a node.
         let end =
             RunEnd { status: RunStatus::Success, at: wall(), code: Some(0), signal: None, error: None, started: None };
-        self.propose(command::Command::Ended { job, run, fence, end, again: false }).await?;
+        self.propose(command::Command::Ended { cron_job, run, fence, end, again: false }).await?;
         Ok(took)
     }
 }
 
-fn job(node: &NodeKey) -> Result<JobKey, Failure> {
-    Ok(JobKey { name: ServiceName::new(&format!("job-{}", node.short()))?, node: None })
+fn cron_job(node: &NodeKey) -> Result<CronKey, Failure> {
+    Ok(CronKey { name: ServiceName::new(&format!("job-{}", node.short()))?, node: None })
 }

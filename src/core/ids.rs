@@ -299,7 +299,7 @@ impl fmt::Display for InstanceId {
 const JOB_PREFIX: &str = "job-";
 
 /// The name prefix of a workflow run's directories.
-const FLOW_PREFIX: &str = "flow-";
+const WORKFLOW_RUN_PREFIX: &str = "flow-";
 
 /// The name prefix of the directory of an attempt that leaves files.
 const ATTEMPT_PREFIX: &str = "attempt-";
@@ -318,13 +318,13 @@ pub fn job_digits(service: &ServiceName) -> Option<&str> {
 }
 
 /// The pseudo-service of a workflow run's workspaces.
-pub fn flow_service(flow: RunId) -> ServiceName {
-    named_after(FLOW_PREFIX, flow)
+pub fn workflow_run_service(workflow_run: RunId) -> ServiceName {
+    named_after(WORKFLOW_RUN_PREFIX, workflow_run)
 }
 
 /// The first digits of the workflow run's ID, if `service` is a workflow run's pseudo-service.
-pub fn flow_digits(service: &ServiceName) -> Option<&str> {
-    digits(FLOW_PREFIX, service)
+pub fn workflow_run_digits(service: &ServiceName) -> Option<&str> {
+    digits(WORKFLOW_RUN_PREFIX, service)
 }
 
 /// The pseudo-service of the working directory of an attempt whose files are still needed after it finishes.

@@ -68,7 +68,7 @@ pub struct LaunchPlan {
     /// Whether this is an attempt of a run that the ledger tracks.
     #[n(14)]
     #[cbor(default)]
-    pub is_job: bool,
+    pub is_ledger_run: bool,
     /// The end of the run's lease on the host's boot clock. The run is killed then unless the lease is extended.
     #[n(15)]
     pub lease_until: Option<Mono>,
@@ -333,13 +333,13 @@ impl LaunchPlan {
 
     /// The run identifier that users see, as in `NARUN_RUN_ID`. All attempts of a cron run share it.
     pub fn known_run(&self) -> RunId {
-        let known = self.env.iter().find(|(name, _)| self.is_job && name == "NARUN_RUN_ID");
+        let known = self.env.iter().find(|(name, _)| self.is_ledger_run && name == "NARUN_RUN_ID");
         known.and_then(|(_, run)| run.parse().ok()).unwrap_or(self.run)
     }
 
     /// Whether this is a workflow step, which is expected to write a report.
     pub fn is_step(&self) -> bool {
-        self.is_job && self.args.first().is_some_and(|word| word == STEP_COMMAND)
+        self.is_ledger_run && self.args.first().is_some_and(|word| word == STEP_COMMAND)
     }
 
     pub fn refresh(&self) -> Option<Refresh> {

@@ -37,7 +37,7 @@ pub fn plan(binary: &Path) -> LaunchPlan {
         confinement: Confinement::default(),
         identity: None,
         stop: Stop::default(),
-        is_job: false,
+        is_ledger_run: false,
         lease_until: None,
         check: None,
         called: None,

@@ -21,7 +21,7 @@ use narun_exec::logs::events::{LogEvent, What};
 use narun_exec::logs::frame::{Kind, Open};
 use narun_exec::usage::{Pressure, Usage};
 use narun_gossip::message::{NewsId, Which};
-use narun_ledger::command::{Claim, Decide, JobKey, LeaseKey, SessionId};
+use narun_ledger::command::{Claim, CronKey, Decide, LeaseKey, SessionId};
 use narun_ledger::question::{Answer, Question};
 use narun_ledger::run::{Fence, Gap, GapReason, OnNodeLoss, Overlap, RunEnd, RunStatus, Trigger};
 use narun_ledger::time::{LedgerTime, Slot};
@@ -167,7 +167,7 @@ fn samples() -> Vec<(&'static str, &'static str, Vec<u8>)> {
 /// A short log, its snapshot, and related requests and responses.
 fn ledger_samples() -> Vec<(&'static str, &'static str, Vec<u8>)> {
     let (node, session) = (NodeKey([1; 32]), SessionId(1));
-    let job = JobKey { name: ServiceName::new("backup").unwrap(), node: None };
+    let cron_job = CronKey { name: ServiceName::new("backup").unwrap(), node: None };
     let gap = Gap { first: Slot(101), last: Slot(109), count: 9, reason: GapReason::Missed };
     let claim = Claim {
         run: RunId([4; 16]),
@@ -180,7 +180,7 @@ fn ledger_samples() -> Vec<(&'static str, &'static str, Vec<u8>)> {
         history_limit: 20,
     };
     let (cursor, upto, fence) = (Slot(100), Slot(110), Fence(4));
-    let decide = Decide { job: job.clone(), session, cursor, gaps: vec![gap], claim: Some(claim), upto };
+    let decide = Decide { cron_job: cron_job.clone(), session, cursor, gaps: vec![gap], claim: Some(claim), upto };
     let grant = |lease| Command::Grant { lease, to: Some(session), begin: Slot(100) };
     let end = RunEnd {
         status: RunStatus::Failure,
@@ -192,12 +192,12 @@ fn ledger_samples() -> Vec<(&'static str, &'static str, Vec<u8>)> {
     };
     let commands = [
         Command::Open { node, life: 7 },
-        grant(LeaseKey::Cron(job.clone())),
-        grant(LeaseKey::Singleton(job.name.clone())),
+        grant(LeaseKey::Cron(cron_job.clone())),
+        grant(LeaseKey::Singleton(cron_job.name.clone())),
         Command::Decide(decide.clone()),
-        Command::Started { job: job.clone(), run: RunId([4; 16]), fence, at: Wall(110_100) },
-        Command::Ended { job: job.clone(), run: RunId([4; 16]), fence, end, again: true },
-        Command::Ask { job: job.clone(), request: [9; 16], at: Wall(111_000) },
+        Command::Started { cron_job: cron_job.clone(), run: RunId([4; 16]), fence, at: Wall(110_100) },
+        Command::Ended { cron_job: cron_job.clone(), run: RunId([4; 16]), fence, end, again: true },
+        Command::RequestRun { cron_job: cron_job.clone(), request: [9; 16], at: Wall(111_000) },
     ];
     let log = commands.map(|command| Stamped { at: LedgerTime(5), command, wall: Wall(110_000) });
     let mut machine = Machine::default();
@@ -211,7 +211,7 @@ fn ledger_samples() -> Vec<(&'static str, &'static str, Vec<u8>)> {
         ("ledger", "propose", bytes(&Question::Propose(Command::Decide(decide)))),
         ("ledger", "renew", bytes(&renew)),
         ("ledger", "renewed", bytes(&Answer::Renewed(machine.update_for(&node, 0)))),
-        ("ledger", "history", bytes(&Answer::History(machine.account(&job)))),
+        ("ledger", "history", bytes(&Answer::History(machine.account(&cron_job)))),
         ("ledger", "happened", bytes(&Answer::Happened(machine.happened(0)))),
     ]
 }

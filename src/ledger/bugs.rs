@@ -101,25 +101,25 @@ mod switch {
         /// A lease never moves to the node that should have it.
         LeaseNeverMoved,
         /// A repeated request creates a second job.
-        TaskSubmittedTwice,
+        JobSubmittedTwice,
         /// A job is assigned to a second node while the first still has it.
-        TaskGivenTwice,
+        JobGivenTwice,
         /// A restarted process launches its earlier jobs again.
-        TaskLaunchedAgain,
+        JobLaunchedAgain,
         /// A job is launched although the node has lost its session.
         OldTaskGrantCarriedOut,
         /// Reports about an earlier attempt count for the current one.
-        OldTaskReportTaken,
+        OldJobReportTaken,
         /// A job whose node is lost runs again, although the user did not allow it.
-        LostTaskRerun,
+        LostJobRerun,
         /// A job whose node is lost is never marked as lost.
-        LostTaskKept,
+        LostJobKept,
         /// The end of a job is not reported.
-        TaskEndNotTold,
+        JobEndNotTold,
         /// A job may exceed its timeout.
-        TaskTimeoutIgnored,
+        JobTimeoutIgnored,
         /// A cancelled job keeps running.
-        TaskCancelIgnored,
+        JobCancelIgnored,
         /// A workflow step starts before its dependencies have finished.
         StepBegunEarly,
         /// A workflow run is not notified of the end of a step.

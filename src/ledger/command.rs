@@ -4,17 +4,19 @@ use narun_core::ids::{NodeKey, RunId, ServiceName};
 use narun_core::time::Wall;
 use narun_crdt::document::RevisionId;
 
-use crate::job::{NewTask, QueueSettings, TaskGrant, TaskReport};
+use crate::job::{JobGrant, JobReport, NewJob, QueueSettings};
 use crate::run::{Fence, Gap, OnNodeLoss, Overlap, Run, RunEnd, Trigger};
 use crate::time::{LedgerTime, Slot};
-use crate::workflow_run::{FlowMoves, FlowStep, NewFlow, Ruling};
+use crate::workflow_run::{
+    ApprovalDecision, NewWorkflowRun, WorkflowRunMoves, WorkflowRunStep,
+};
 
 /// What a lease is for.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, minicbor::Encode, minicbor::Decode)]
 pub enum LeaseKey {
     /// A cron job. One node in the cluster holds the lease. With `cronScope: node`, each node has its own cron job.
     #[n(0)]
-    Cron(#[n(0)] JobKey),
+    Cron(#[n(0)] CronKey),
     /// A service with `singleton: true`.
     #[n(1)]
     Singleton(#[n(0)] ServiceName),
@@ -23,7 +25,7 @@ pub enum LeaseKey {
 /// Identifies a cron job: one series of slots.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, minicbor::Encode, minicbor::Decode)]
 #[cbor(map)]
-pub struct JobKey {
+pub struct CronKey {
     /// The name of the spec. All its revisions share the cron job.
     #[n(0)]
     pub name: ServiceName,
@@ -91,7 +93,7 @@ pub enum Command {
     #[n(4)]
     Started {
         #[n(0)]
-        job: JobKey,
+        cron_job: CronKey,
         #[n(1)]
         run: RunId,
         /// The fence of the attempt.
@@ -104,7 +106,7 @@ pub enum Command {
     #[n(5)]
     Ended {
         #[n(0)]
-        job: JobKey,
+        cron_job: CronKey,
         #[n(1)]
         run: RunId,
         /// The fence of the attempt.
@@ -120,7 +122,7 @@ pub enum Command {
     #[n(6)]
     Attempt {
         #[n(0)]
-        job: JobKey,
+        cron_job: CronKey,
         #[n(1)]
         run: RunId,
         /// The fence of the previous attempt.
@@ -132,9 +134,9 @@ pub enum Command {
     },
     /// By any node: a user requests an immediate run.
     #[n(7)]
-    Ask {
+    RequestRun {
         #[n(0)]
-        job: JobKey,
+        cron_job: CronKey,
         /// A random request ID, so that a repeated request counts once.
         #[cbor(n(1), with = "minicbor::bytes")]
         request: [u8; 16],
@@ -145,7 +147,7 @@ pub enum Command {
     #[n(8)]
     Forget {
         #[n(0)]
-        job: JobKey,
+        cron_job: CronKey,
     },
     /// By the leader: advances the state machine's time when something is due and there is no other command.
     #[n(9)]
@@ -162,19 +164,19 @@ pub enum Command {
     #[n(11)]
     Retire {
         #[n(0)]
-        job: JobKey,
+        cron_job: CronKey,
     },
     /// By any node: submits users' jobs, all or none. 0.4.0 does not know this command or the later ones.
     #[n(12)]
     Submit {
         #[n(0)]
-        tasks: Vec<NewTask>,
+        jobs: Vec<NewJob>,
     },
     /// By the leader: assigns jobs to nodes. Jobs that are not queued any more are skipped.
     #[n(13)]
-    GiveOut {
+    AssignJobs {
         #[n(0)]
-        grants: Vec<TaskGrant>,
+        grants: Vec<JobGrant>,
     },
     /// By a node: reports on its jobs. Only reports about a job's current attempt count.
     #[n(14)]
@@ -182,19 +184,19 @@ pub enum Command {
         #[n(0)]
         node: NodeKey,
         #[n(1)]
-        reports: Vec<TaskReport>,
+        reports: Vec<JobReport>,
     },
     /// By any node: a user cancels a job. If the job is running, its node stops it.
     #[n(15)]
     Cancel {
         #[n(0)]
-        task: RunId,
+        job: RunId,
     },
     /// By any node: a user removes a finished job.
     #[n(16)]
     Discard {
         #[n(0)]
-        task: RunId,
+        job: RunId,
     },
     /// By any node: a user changes a queue.
     #[n(17)]
@@ -206,40 +208,40 @@ pub enum Command {
     },
     /// By any node: a user starts a workflow run. Its steps follow in separate commands.
     #[n(18)]
-    BeginFlow(#[n(0)] Box<NewFlow>),
+    StartWorkflowRun(#[n(0)] Box<NewWorkflowRun>),
     /// By any node: adds steps to a workflow run. The run starts when the last steps arrive.
     #[n(19)]
     AddSteps {
         #[n(0)]
-        flow: RunId,
+        workflow_run: RunId,
         /// The index of the first of these steps.
         #[n(1)]
         from: u32,
         #[n(2)]
-        steps: Vec<FlowStep>,
+        steps: Vec<WorkflowRunStep>,
         #[n(3)]
         is_last: bool,
     },
     /// By the leader: starts and ends steps of workflow runs.
     #[n(20)]
-    Advance {
+    AdvanceSteps {
         #[n(0)]
-        moves: Vec<FlowMoves>,
+        moves: Vec<WorkflowRunMoves>,
     },
     /// By any node: a user approves or rejects a step.
     #[n(21)]
-    Rule(#[n(0)] Ruling),
+    Approval(#[n(0)] ApprovalDecision),
     /// By any node: a user cancels a workflow run.
     #[n(22)]
-    CancelFlow {
+    CancelWorkflowRun {
         #[n(0)]
-        flow: RunId,
+        workflow_run: RunId,
     },
     /// By any node: a user removes a finished workflow run.
     #[n(23)]
-    DiscardFlow {
+    DiscardWorkflowRun {
         #[n(0)]
-        flow: RunId,
+        workflow_run: RunId,
     },
 }
 
@@ -248,7 +250,7 @@ pub enum Command {
 #[cbor(map)]
 pub struct Decide {
     #[n(0)]
-    pub job: JobKey,
+    pub cron_job: CronKey,
     /// The session that holds the lease.
     #[n(1)]
     pub session: SessionId,
@@ -354,7 +356,7 @@ pub enum CommandError {
     Cursor(#[n(0)] Slot),
     #[error("the ledger has no such cron job")]
     #[n(3)]
-    NoJob,
+    NoCronJob,
     #[error("the run has finished, or a later attempt was claimed")]
     #[n(4)]
     PassedOver,
@@ -382,5 +384,5 @@ pub enum CommandError {
     NotEnded,
     #[error("the ledger has no such job")]
     #[n(11)]
-    NoTask,
+    NoJob,
 }

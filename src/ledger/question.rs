@@ -6,11 +6,11 @@
 use narun_core::ids::{NodeKey, RunId, ServiceName};
 use narun_core::time::Wall;
 
-use crate::command::{Command, JobKey, LeaseKey, Reply, SessionId};
-use crate::job::{ClassSample, Offer, QueueCounts, Task, TaskBlob, TaskPage, TaskQuery, Watched};
+use crate::command::{Command, CronKey, LeaseKey, Reply, SessionId};
+use crate::job::{ClassSample, Job, JobBlob, JobPage, JobQuery, Offer, QueueCounts, Watched};
 use crate::run::{Gap, Run, Trigger};
 use crate::time::Slot;
-use crate::workflow_run::{FlowPage, FlowQuery};
+use crate::workflow_run::{WorkflowRunPage, WorkflowRunQuery};
 
 #[derive(Clone, PartialEq, Eq, Debug, minicbor::Encode, minicbor::Decode)]
 pub enum Question {
@@ -37,7 +37,7 @@ pub enum Question {
     #[n(2)]
     History {
         #[n(0)]
-        job: JobKey,
+        cron_job: CronKey,
     },
     /// The voters and the leader. Any voter responds.
     #[n(3)]
@@ -48,7 +48,7 @@ pub enum Question {
     Failed,
     /// Lists jobs. The leader responds, so that a client finds a job that it has just submitted.
     #[n(5)]
-    Tasks(#[n(0)] TaskQuery),
+    Jobs(#[n(0)] JobQuery),
     /// All queues with their counts. The leader responds.
     #[n(6)]
     Queues,
@@ -62,7 +62,7 @@ pub enum Question {
     },
     /// Which of these jobs do not exist, by ID prefix. The leader responds.
     #[n(8)]
-    Absent(#[n(0)] Vec<TaskStart>),
+    Absent(#[n(0)] Vec<JobStart>),
     /// The events of slots, runs and jobs after log index `since`. Any voter responds.
     #[n(9)]
     Happened {
@@ -71,11 +71,11 @@ pub enum Question {
     },
     /// Lists workflow runs. The leader responds.
     #[n(10)]
-    Flows(#[n(0)] FlowQuery),
+    WorkflowRuns(#[n(0)] WorkflowRunQuery),
 }
 
 /// The first eight bytes of a job's ID, as a number.
-pub type TaskStart = u64;
+pub type JobStart = u64;
 
 #[derive(Clone, PartialEq, Eq, Debug, minicbor::Encode, minicbor::Decode)]
 pub enum Answer {
@@ -122,10 +122,10 @@ pub enum Answer {
     NotAllowed,
     /// See [`Question::Failed`].
     #[n(9)]
-    Failed(#[n(0)] Vec<FailedJob>),
-    /// See [`Question::Tasks`].
+    Failed(#[n(0)] Vec<FailedCronJob>),
+    /// See [`Question::Jobs`].
     #[n(10)]
-    Tasks(#[n(0)] TaskPage),
+    Jobs(#[n(0)] JobPage),
     /// See [`Question::Queues`].
     #[n(11)]
     Queues(#[n(0)] Vec<QueueCounts>),
@@ -134,13 +134,13 @@ pub enum Answer {
     Changed(#[n(0)] u64),
     /// See [`Question::Absent`].
     #[n(13)]
-    Absent(#[n(0)] Vec<TaskStart>),
+    Absent(#[n(0)] Vec<JobStart>),
     /// See [`Question::Happened`].
     #[n(14)]
     Happened(#[n(0)] HappeningPage),
-    /// See [`Question::Flows`].
+    /// See [`Question::WorkflowRuns`].
     #[n(15)]
-    Flows(#[n(0)] FlowPage),
+    WorkflowRuns(#[n(0)] WorkflowRunPage),
 }
 
 /// A page of events, in log order.
@@ -178,7 +178,7 @@ pub enum Happened {
     #[n(0)]
     Claimed {
         #[n(0)]
-        job: JobKey,
+        cron_job: CronKey,
         #[n(1)]
         run: RunId,
         #[n(2)]
@@ -188,7 +188,7 @@ pub enum Happened {
     #[n(1)]
     Passed {
         #[n(0)]
-        job: JobKey,
+        cron_job: CronKey,
         #[n(1)]
         gap: Gap,
     },
@@ -196,13 +196,13 @@ pub enum Happened {
     #[n(2)]
     RunEnded {
         #[n(0)]
-        job: Option<JobKey>,
+        cron_job: Option<CronKey>,
         #[n(1)]
         run: Box<Run>,
     },
     /// A workflow run is waiting for approval or has finished.
     #[n(3)]
-    Flow {
+    WorkflowRun {
         #[n(0)]
         run: RunId,
         #[n(1)]
@@ -218,9 +218,9 @@ pub const FAILED_MAX: usize = 100;
 /// A cron job whose most recently finished run failed.
 #[derive(Clone, PartialEq, Eq, Debug, minicbor::Encode, minicbor::Decode)]
 #[cbor(map)]
-pub struct FailedJob {
+pub struct FailedCronJob {
     #[n(0)]
-    pub job: JobKey,
+    pub cron_job: CronKey,
     #[n(1)]
     pub run: Run,
 }
@@ -237,7 +237,7 @@ pub struct NodeUpdate {
     pub is_whole: bool,
     /// The changed cron jobs for which the node has the lease or a run.
     #[n(2)]
-    pub jobs: Vec<JobUpdate>,
+    pub cron_jobs: Vec<CronUpdate>,
     /// Singletons and cron jobs that the node does not have any more. While the node has a run of a cron job whose
     /// lease it has lost, the cron job stays in `NodeUpdate`'s list of cron jobs, with `is_held` false.
     #[n(3)]
@@ -250,19 +250,19 @@ pub struct NodeUpdate {
     #[n(5)]
     pub clock_ahead_ms: Option<i64>,
     #[cbor(n(6), default)]
-    pub tasks: TaskUpdate,
+    pub jobs: JobUpdate,
 }
 
 /// What changed for the jobs of one node.
 #[derive(Clone, PartialEq, Eq, Debug, Default, minicbor::Encode, minicbor::Decode)]
 #[cbor(map)]
-pub struct TaskUpdate {
+pub struct JobUpdate {
     /// Whether `changed` lists all of the node's jobs.
     #[n(0)]
     pub is_whole: bool,
     /// The node's jobs that changed.
     #[n(1)]
-    pub changed: Vec<Task>,
+    pub changed: Vec<Job>,
     /// The jobs that the node does not have any more.
     #[n(2)]
     pub gone: Vec<RunId>,
@@ -271,15 +271,15 @@ pub struct TaskUpdate {
     pub unjudged: Vec<ClassSample>,
     /// The blobs that all jobs need, if the set changed.
     #[n(4)]
-    pub blobs: Option<Vec<TaskBlob>>,
+    pub blobs: Option<Vec<JobBlob>>,
 }
 
 /// What a node needs to know about one cron job.
 #[derive(Clone, PartialEq, Eq, Debug, minicbor::Encode, minicbor::Decode)]
 #[cbor(map)]
-pub struct JobUpdate {
+pub struct CronUpdate {
     #[n(0)]
-    pub job: JobKey,
+    pub cron_job: CronKey,
     /// Whether the node holds the lease.
     #[n(1)]
     pub is_held: bool,

@@ -12,7 +12,7 @@ use std::time::Duration;
 use nix::fcntl::{Flock, FlockArg};
 use tokio::sync::mpsc;
 
-use narun_core::ids::{InstanceId, ServiceName, VolumeId, VolumeName, attempt_digits, flow_digits};
+use narun_core::ids::{InstanceId, ServiceName, VolumeId, VolumeName, attempt_digits, workflow_run_digits};
 use narun_core::layout::{Layout, owner_of};
 use narun_core::plan::{JOB_PREFIX, given_dir};
 use narun_crdt::secret::Sealing;
@@ -94,7 +94,7 @@ impl Files for HostFiles {
                     Err(error) => tracing::warn!(%instance, %error, "cannot remove the data of a deleted service"),
                 }
             }
-            if is_of_flow(&service) {
+            if is_of_workflow_run(&service) {
                 // Workspaces may be large and more will follow soon, so delete them right away.
                 let layout = layout.clone();
                 std::thread::spawn(move || remove_gone(&layout));
@@ -154,19 +154,20 @@ fn names(folder: &Path) -> impl Iterator<Item = String> + use<> {
 /// uses.
 fn made(layout: &Layout) -> impl Iterator<Item = InstanceId> + use<> {
     let logs = layout.logs();
-    let of_flows = names(&layout.instances()).filter_map(|name| owner_of(&name));
-    let of_flows = of_flows.filter(|(instance, _)| is_of_flow(&instance.service)).map(|(instance, _)| instance);
+    let of_workflow_runs = names(&layout.instances()).filter_map(|name| owner_of(&name));
+    let of_workflow_runs =
+        of_workflow_runs.filter(|(instance, _)| is_of_workflow_run(&instance.service)).map(|(instance, _)| instance);
     let logged = names(&logs).filter_map(move |name| {
         let (instance, origin) = owner_of(&name)?;
         let is_own = origin == 0 && segments(&logs.join(name)).is_ok_and(|found| !found.is_empty());
         is_own.then_some(instance)
     });
-    logged.chain(of_flows)
+    logged.chain(of_workflow_runs)
 }
 
 /// Whether a name belongs to the directories of workflow runs.
-fn is_of_flow(service: &ServiceName) -> bool {
-    flow_digits(service).or_else(|| attempt_digits(service)).is_some()
+fn is_of_workflow_run(service: &ServiceName) -> bool {
+    workflow_run_digits(service).or_else(|| attempt_digits(service)).is_some()
 }
 
 /// The working directories of an instance and the folders of its volumes, each with its origin.

@@ -99,12 +99,12 @@ fn word(question: &Question) -> String {
         Question::History { .. } => "History".to_owned(),
         Question::Status => "Standing".to_owned(),
         Question::Failed => "Failed".to_owned(),
-        Question::Tasks(_) => "Tasks".to_owned(),
+        Question::Jobs(_) => "Tasks".to_owned(),
         Question::Queues => "Queues".to_owned(),
         Question::Await { .. } => "Await".to_owned(),
         Question::Absent(_) => "Absent".to_owned(),
         Question::Happened { .. } => "Happened".to_owned(),
-        Question::Flows(_) => "Flows".to_owned(),
+        Question::WorkflowRuns(_) => "Flows".to_owned(),
     }
 }
 

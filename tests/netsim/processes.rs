@@ -277,7 +277,7 @@ impl Keeper {
         let Some(held) = state.runs.get_mut(&run).filter(|held| held.lives()) else { return };
         held.program = Some(program);
         let volumes: Vec<VolumeId> = held.kept.plan.volumes.iter().map(|volume| volume.id.clone()).collect();
-        held.stamp = held.kept.plan.is_job.then(|| self.0.stamps.begin(&self.0.host, &held.kept.plan));
+        held.stamp = held.kept.plan.is_ledger_run.then(|| self.0.stamps.begin(&self.0.host, &held.kept.plan));
         let event = ProcessEvent::Launched {
             run,
             pid: held.kept.pid,

@@ -199,7 +199,7 @@ impl Deployment {
         let reruns = (job.on_node_loss == OnNodeLoss::Rerun).then_some(stamps::RERUNS);
         let mut spec = ServiceSpec { mode: RunMode::Job(job), ..self.spec() };
         spec.env.extend(reruns.map(|(name, value)| EnvVar { name: name.into(), value: value.into(), secret: None }));
-        Request::Submit(Box::new(Submission { spec: sound(spec), images: vec![self.image()], files: vec![] }))
+        Request::PrepareJob(Box::new(Submission { spec: sound(spec), images: vec![self.image()], files: vec![] }))
     }
 
     fn spec(&self) -> ServiceSpec {

@@ -198,7 +198,7 @@ impl Host {
             confinement: Confinement::default(),
             identity: None,
             stop: Stop::default(),
-            is_job: false,
+            is_ledger_run: false,
             lease_until: None,
             check: None,
             called: None,

@@ -28,7 +28,7 @@ use narun_core::refusal::{Refusal, RefusalCode};
 use narun_engine::effect::Response;
 use narun_engine::input::Request;
 use narun_engine::view::{NodeView, OwnRun, RevisionView, ServiceView, View};
-use narun_ledger::command::{Command, CommandError, JobKey, Reply};
+use narun_ledger::command::{Command, CommandError, CronKey, Reply};
 use narun_ledger::question::{Account, Answer, Question};
 use narun_node::clock::SystemClock;
 use narun_node::shells::Clock;
@@ -63,10 +63,10 @@ pub(crate) async fn history(
     let node = wanted.node.as_deref().map(|node| member(&view, node)).transpose()?;
     let jobs = match &there {
         Ok(service) => jobs_of(&view, service, node)?,
-        Err(_) => vec![JobKey { name: name.clone(), node: node.map(|node| node.key) }],
+        Err(_) => vec![CronKey { name: name.clone(), node: node.map(|node| node.key) }],
     };
-    let asked = jobs.into_iter().map(|job| account(&state, job));
-    let accounts: Result<Vec<(JobKey, Option<Account>)>, Answer> =
+    let asked = jobs.into_iter().map(|cron_job| account(&state, cron_job));
+    let accounts: Result<Vec<(CronKey, Option<Account>)>, Answer> =
         futures::stream::iter(asked).buffered(JOBS_AT_ONCE).try_collect().await;
     let mut history = match accounts {
         Ok(accounts) => told(&view, &name, &there, &accounts)?,
@@ -115,8 +115,8 @@ pub(crate) async fn list(
 
 async fn last_rows(state: &ApiState, view: &View, service: &ServiceView, count: usize) -> Option<Vec<CronRow>> {
     let mut accounts = Vec::new();
-    for job in jobs_of(view, service, None).ok()? {
-        accounts.push(account(state, job).await.ok()?);
+    for cron_job in jobs_of(view, service, None).ok()? {
+        accounts.push(account(state, cron_job).await.ok()?);
     }
     let name_of = |key: &NodeKey| name_of(view, key);
     let mut rows: Vec<CronRow> = accounts
@@ -152,7 +152,7 @@ fn told(
     view: &View,
     name: &ServiceName,
     there: &Result<&ServiceView, Refusal>,
-    accounts: &[(JobKey, Option<Account>)],
+    accounts: &[(CronKey, Option<Account>)],
 ) -> Result<CronHistory, Refusal> {
     if let Err(refusal) = there
         && accounts.iter().all(|(_, account)| account.is_none())
@@ -161,8 +161,8 @@ fn told(
     }
     let name_of = |key: &NodeKey| name_of(view, key);
     let mut history = CronHistory { service: name.to_string(), ..CronHistory::default() };
-    for (job, account) in accounts {
-        let node = job.node.as_ref().map(name_of);
+    for (cron_job, account) in accounts {
+        let node = cron_job.node.as_ref().map(name_of);
         history.jobs.push(job_of(node.clone(), account.as_ref(), &name_of));
         let rows = account.iter().flat_map(|account| rows::rows(account, &name_of));
         history.rows.extend(rows.map(|mut row| {
@@ -226,19 +226,19 @@ pub(crate) async fn run(
         let text = format!("`{name}` has `cronScope: node`: each node runs it independently");
         return Err(Refusal::new(RefusalCode::Invalid, text).hint("select a node with `--node NAME`").into());
     }
-    let job = jobs_of(&view, service, node)?.remove(0);
+    let cron_job = jobs_of(&view, service, node)?.remove(0);
     let mut request = [0; 16];
     getrandom::fill(&mut request).map_err(|error| {
         let text = format!("cannot generate a random request ID: {error}");
         Refusal::new(RefusalCode::Unavailable, text)
     })?;
-    let command = Command::Ask { job, request, at: SystemClock.now().wall };
+    let command = Command::RequestRun { cron_job, request, at: SystemClock.now().wall };
     let (again_until, leased_until) = (Instant::now() + RUN_AGAIN_WITHIN, Instant::now() + LEASED_WITHIN);
     let mut answer = Answer::Unknown;
     for _ in 0..RUN_TURNS {
         answer = state.ledger.ask(Question::Propose(command.clone())).await;
         // A newly deployed spec has a cron job only once a node holds its lease.
-        while matches!(answer, Answer::Applied { reply: Reply::Refused(CommandError::NoJob), .. })
+        while matches!(answer, Answer::Applied { reply: Reply::Refused(CommandError::NoCronJob), .. })
             && Instant::now() < leased_until
         {
             tokio::time::sleep(LOOK_EVERY).await;
@@ -289,8 +289,8 @@ fn scope(service: &ServiceView) -> Result<CronScope, Refusal> {
 }
 
 /// The cron jobs of a spec; at least one.
-pub(crate) fn jobs_of(view: &View, service: &ServiceView, node: Option<&NodeView>) -> Result<Vec<JobKey>, Refusal> {
-    let key = |node: Option<NodeKey>| JobKey { name: service.name.clone(), node };
+pub(crate) fn jobs_of(view: &View, service: &ServiceView, node: Option<&NodeView>) -> Result<Vec<CronKey>, Refusal> {
+    let key = |node: Option<NodeKey>| CronKey { name: service.name.clone(), node };
     match (scope(service)?, node) {
         (CronScope::Cluster, None) => Ok(vec![key(None)]),
         (CronScope::Cluster, Some(_)) => {
@@ -308,9 +308,9 @@ fn member<'a>(view: &'a View, name: &str) -> Result<&'a NodeView, Refusal> {
 }
 
 /// The ledger's record of a cron job, if it has one. Any other response is returned as the error.
-async fn account(state: &ApiState, job: JobKey) -> Result<(JobKey, Option<Account>), Answer> {
-    match state.ledger.ask(Question::History { job: job.clone() }).await {
-        Answer::History(account) => Ok((job, account)),
+async fn account(state: &ApiState, cron_job: CronKey) -> Result<(CronKey, Option<Account>), Answer> {
+    match state.ledger.ask(Question::History { cron_job: cron_job.clone() }).await {
+        Answer::History(account) => Ok((cron_job, account)),
         answer => Err(answer),
     }
 }
@@ -320,7 +320,7 @@ pub(crate) const LEDGER_HINT: &str = "`narun status` shows the ledger's voters a
 /// Explains why a run request failed.
 async fn not_asked(state: &ApiState, name: &str, answer: &Answer) -> Refusal {
     match answer {
-        Answer::Applied { reply: Reply::Refused(CommandError::NoJob), .. } => {
+        Answer::Applied { reply: Reply::Refused(CommandError::NoCronJob), .. } => {
             let text = format!("the ledger does not know `{name}` yet: no node holds its lease");
             Refusal::new(RefusalCode::Unavailable, text)
                 .hint(format!("`narun why {name}` shows what it is waiting for"))

@@ -5,7 +5,7 @@ use std::time::Duration;
 use narun_client::wire::Problem;
 use narun_engine::version_of;
 use narun_engine::view::{ServiceView, View};
-use narun_ledger::question::{Answer, FailedJob, Question};
+use narun_ledger::question::{Answer, FailedCronJob, Question};
 use narun_spec::RunMode;
 
 use super::barred::{barred, can_run};
@@ -31,7 +31,7 @@ pub(crate) async fn problems(state: &ApiState, view: &View, answers: bool) -> Ve
         && !crons.is_empty()
         && let Ok(Answer::Failed(failed)) = tokio::time::timeout(ASK_WITHIN, state.ledger.ask(Question::Failed)).await
     {
-        let is_there = |one: &&FailedJob| crons.iter().any(|service| service.name == one.job.name);
+        let is_there = |one: &&FailedCronJob| crons.iter().any(|service| service.name == one.cron_job.name);
         problems.extend(failed.iter().filter(is_there).map(|one| failure(view, one)));
     }
     problems
@@ -53,16 +53,16 @@ fn nobody(view: &View, service: &ServiceView) -> Option<Problem> {
     })
 }
 
-fn failure(view: &View, FailedJob { job, run }: &FailedJob) -> Problem {
+fn failure(view: &View, FailedCronJob { cron_job, run }: &FailedCronJob) -> Problem {
     let row = rows::row_of_run(run, &|key| name_of(view, key));
     let on = row.node.map_or_else(String::new, |node| format!(" on {node}"));
     let why = row.error.or_else(|| row.exit_code.map(|code| format!("exited with code {code}")));
     let why = why.map_or_else(String::new, |why| format!(": {why}"));
     let id = row.run_id.unwrap_or_default();
     Problem {
-        subject: job.name.to_string(),
+        subject: cron_job.name.to_string(),
         message: format!("the last run, due at {}{on}, ended with {}{why}", row.scheduled_at, row.status),
-        hint: format!("`narun logs {} --run {}` shows its output", job.name, id.get(..10).unwrap_or(&id)),
+        hint: format!("`narun logs {} --run {}` shows its output", cron_job.name, id.get(..10).unwrap_or(&id)),
     }
 }
 
@@ -71,13 +71,13 @@ mod tests {
     use narun_ledger::run::{Run, RunStatus};
 
     use super::*;
-    use crate::testing::cron::{ended, job, run};
+    use crate::testing::cron::{cron_job, ended, run};
     use crate::testing::view;
 
     #[test]
     fn a_failed_run_is_told_with_its_cause() {
         let run = Run { end: Some(ended(RunStatus::Failure, Some(4))), ..run(60) };
-        let problem = failure(&view(), &FailedJob { job: job(None), run });
+        let problem = failure(&view(), &FailedCronJob { cron_job: cron_job(None), run });
         assert_eq!(problem.subject, "nightly");
         assert!(problem.message.contains("on n1, ended with failure: exited with code 4"), "{}", problem.message);
         assert!(problem.hint.contains("--run ababababab`"), "{}", problem.hint);

@@ -5,7 +5,7 @@ use data_encoding::HEXLOWER;
 use narun_client::wire::cron::CronRow;
 use narun_core::ids::{NodeKey, RunId};
 use narun_engine::view::OwnRun;
-use narun_ledger::job::TaskState;
+use narun_ledger::job::JobState;
 use narun_ledger::question::Account;
 use narun_ledger::run::{Gap, GapReason, Run, RunEnd, RunStatus, Trigger};
 use narun_ledger::time::Slot;
@@ -56,11 +56,11 @@ fn word(status: RunStatus) -> &'static str {
 }
 
 /// The run's state in the vocabulary of jobs.
-fn state(run: &Run) -> TaskState {
+fn state(run: &Run) -> JobState {
     match &run.end {
-        Some(end) => TaskState::of_end(end.status),
-        None if run.last_failure.is_some() || run.node.is_none() => TaskState::Queued,
-        None => TaskState::Running,
+        Some(end) => JobState::of_end(end.status),
+        None if run.last_failure.is_some() || run.node.is_none() => JobState::Queued,
+        None => JobState::Running,
     }
 }
 

@@ -72,7 +72,7 @@ async fn the_keys_around_cron_are_a_contract() {
 #[tokio::test]
 async fn a_history_that_may_be_old_says_how_old() {
     let mut held = held();
-    held.accounts.get_mut(&job(None)).unwrap().as_of = Some(Wall(5_000));
+    held.accounts.get_mut(&cron_job(None)).unwrap().as_of = Some(Wall(5_000));
     let (api, _) = started(with_cron(""), held).await;
     let found = api.client.cron_history("nightly", &everything()).await.unwrap();
     assert_eq!(found.jobs[0].as_of.as_deref(), Some("1970-01-01T00:00:05.000Z"));
@@ -123,7 +123,7 @@ async fn with_nobody_in_reach_a_node_tells_of_its_own_runs_and_says_so() {
 async fn following_a_cron_run_ends_with_its_last_attempt() {
     let open = Run { id: RunId([0xef; 16]), is_started: true, ..run(300) };
     let mut held = held();
-    held.accounts.get_mut(&job(None)).unwrap().runs.push(open);
+    held.accounts.get_mut(&cron_job(None)).unwrap().runs.push(open);
     let (api, ledger) = started(with_cron(""), held).await;
     let end = async {
         // Let the handler poll the run once before it finishes.
@@ -131,7 +131,7 @@ async fn following_a_cron_run_ends_with_its_last_attempt() {
             tokio::task::yield_now().await;
         }
         let mut held = ledger.0.lock().unwrap();
-        let account = held.as_mut().unwrap().accounts.get_mut(&job(None)).unwrap();
+        let account = held.as_mut().unwrap().accounts.get_mut(&cron_job(None)).unwrap();
         account.runs.last_mut().unwrap().end = Some(ended(RunStatus::Success, Some(0)));
     };
     let (events, ()) = tokio::join!(followed(&api, "efef"), end);
@@ -145,7 +145,7 @@ async fn following_a_cron_run_ends_with_its_last_attempt() {
 async fn each_node_has_its_own_series_under_that_scope() {
     let on = |node: NodeKey| {
         let run = Run { node: Some(node), ..account().runs[0].clone() };
-        (job(Some(node)), Account { runs: vec![run], holder: Some(node), ..account() })
+        (cron_job(Some(node)), Account { runs: vec![run], holder: Some(node), ..account() })
     };
     let each = || Held { accounts: BTreeMap::from([on(N1), on(N2)]), ..held() };
     let (api, ledger) = started(with_cron("cronScope: node"), each()).await;
@@ -162,7 +162,9 @@ async fn each_node_has_its_own_series_under_that_scope() {
     assert!(ledger.asked().is_empty());
     api.client.cron_run("nightly", &RunNow { node: Some("n2".into()) }).await.unwrap();
     let asked = ledger.asked();
-    assert!(matches!(&asked[..], [Question::Propose(Command::Ask { job: asked, .. })] if *asked == job(Some(N2))));
+    assert!(
+        matches!(&asked[..], [Question::Propose(Command::RequestRun { cron_job: asked, .. })] if *asked == cron_job(Some(N2)))
+    );
 }
 
 #[tokio::test]

@@ -18,7 +18,7 @@ use narun_core::ids::{InstanceId, NodeKey, job_service};
 use narun_core::refusal::RefusalCode;
 use narun_exec::logs::events::{From, LogEvent, What};
 use narun_exec::logs::happened::Happened;
-use narun_ledger::job::{Task, Watched};
+use narun_ledger::job::{Job, Watched};
 use narun_ledger::question::Question;
 use narun_ledger::raft::AWAITED_WITHIN;
 use narun_node::sessions::{Answer, Question as Ask, Session, SessionDoor, Typed};
@@ -48,7 +48,7 @@ pub(crate) enum Heard {
     /// The following events are live.
     Live,
     /// The job's state; the last update.
-    Over(Box<Task>),
+    Over(Box<Job>),
 }
 
 /// Follows a job until dropped.
@@ -59,9 +59,9 @@ pub(crate) struct Followed {
 
 impl Followed {
     /// Starts following a job. Input from `keys` goes to the running attempt.
-    pub(crate) fn begin(state: ApiState, task: Task, wanted: JobEvents, keys: mpsc::Receiver<Typed>) -> Self {
+    pub(crate) fn begin(state: ApiState, job: Job, wanted: JobEvents, keys: mpsc::Receiver<Typed>) -> Self {
         let (tell, heard) = mpsc::channel(EVENTS_MAX);
-        let mut follower = Follower { state, task, wanted, tell, keys };
+        let mut follower = Follower { state, job, wanted, tell, keys };
         let mut running = JoinSet::new();
         running.spawn(async move {
             if let Err(Stop::Forgotten) = follower.run().await {
@@ -82,7 +82,7 @@ impl Followed {
 struct Follower {
     state: ApiState,
     /// The last known state of the job.
-    task: Task,
+    job: Job,
     wanted: JobEvents,
     tell: mpsc::Sender<Heard>,
     keys: mpsc::Receiver<Typed>,
@@ -106,7 +106,7 @@ enum Look {
 
 impl Follower {
     async fn run(&mut self) -> Result<(), Stop> {
-        let first = if self.wanted.tail.is_some() { self.task.run.attempt } else { 1 };
+        let first = if self.wanted.tail.is_some() { self.job.run.attempt } else { 1 };
         let mut attempt = self.wanted.attempt.or(self.wanted.first_attempt).unwrap_or(first).max(1);
         let JobEvents { after, since_ns, tail, .. } = self.wanted;
         let mut from = From { after, since_ns, tail };
@@ -119,11 +119,11 @@ impl Follower {
             (from.after, from.tail) = (0, None);
         }
         if self.wanted.follow {
-            while self.wanted.attempt.is_none() && self.task.run.end.is_none() {
+            while self.wanted.attempt.is_none() && self.job.run.end.is_none() {
                 self.await_change().await?;
             }
         }
-        self.tell(Heard::Over(Box::new(self.task.clone()))).await
+        self.tell(Heard::Over(Box::new(self.job.clone()))).await
     }
 
     async fn tell(&self, heard: Heard) -> Result<(), Stop> {
@@ -134,18 +134,18 @@ impl Follower {
     async fn has_begun(&mut self, attempt: u32) -> Result<bool, Stop> {
         let mut told = None;
         loop {
-            if self.task.run.attempt >= attempt {
+            if self.job.run.attempt >= attempt {
                 return Ok(true);
             }
-            if !self.wanted.follow || self.task.run.end.is_some() {
+            if !self.wanted.follow || self.job.run.end.is_some() {
                 return Ok(false);
             }
-            let known = self.task.clone();
+            let known = self.job.clone();
             let change = changed(&self.state, &known);
             // Most jobs are assigned immediately.
             let patience = tokio::time::sleep(WAITS_SILENTLY);
-            self.task = tokio::select! {
-                task = change => task?,
+            self.job = tokio::select! {
+                job = change => job?,
                 () = patience => {
                     let why = waits_for(&self.state, &known).await;
                     if let Some(why) = why.filter(|why| told.as_ref() != Some(why)) {
@@ -161,24 +161,24 @@ impl Follower {
 
     /// Waits until the job changes in the ledger, or for a timeout.
     async fn await_change(&mut self) -> Result<(), Stop> {
-        self.task = changed(&self.state, &self.task).await?;
+        self.job = changed(&self.state, &self.job).await?;
         Ok(())
     }
 
     /// The node of an attempt, if the ledger still records it.
     fn node_of(&self, attempt: u32) -> Option<NodeKey> {
-        self.task.run.node.filter(|_| self.task.run.attempt == attempt)
+        self.job.run.node.filter(|_| self.job.run.attempt == attempt)
     }
 
     fn question(&self, attempt: u32, from: From, follow: bool) -> Ask {
-        let instance = InstanceId { service: job_service(self.task.run.id), index: attempt - 1 };
+        let instance = InstanceId { service: job_service(self.job.run.id), index: attempt - 1 };
         Ask::Attempt { instance, from, follow }
     }
 
     /// Sends the events of an attempt; when following, until the attempt ends.
     async fn show(&mut self, attempt: u32, mut from: From) -> Result<(), Stop> {
         let mut was_told = false;
-        while let Some(node) = self.node_of(attempt).filter(|_| self.wanted.follow && self.task.run.end.is_none()) {
+        while let Some(node) = self.node_of(attempt).filter(|_| self.wanted.follow && self.job.run.end.is_none()) {
             match self.look(attempt, node, from).await? {
                 Ok(Look::Whole) => return Ok(()),
                 Ok(Look::Until(number)) => from.after = from.after.max(number),
@@ -204,7 +204,7 @@ impl Follower {
             Ok(session) => session,
             Err(why) => return Ok(Err(why)),
         };
-        let Self { state, task, tell, keys, .. } = self;
+        let Self { state, job, tell, keys, .. } = self;
         let mut last = from.after;
         // A program that does not read its input must not block its output.
         let mut typing = pin!(async {
@@ -216,9 +216,9 @@ impl Follower {
             std::future::pending::<()>().await;
         });
         loop {
-            let known = task.clone();
+            let known = job.clone();
             let mut news = pin!(changed(state, &known));
-            let new: Task = loop {
+            let new: Job = loop {
                 tokio::select! {
                     answer = answers.next() => match answer {
                         Some(Ok(Answer::Event(LogEvent { what: What::Live, .. }))) => {
@@ -241,8 +241,8 @@ impl Follower {
                     () = tell.closed() => return Err(Stop::NobodyListens),
                 }
             };
-            *task = new;
-            if task.run.end.is_some() || task.run.attempt != attempt || task.run.node != Some(node) {
+            *job = new;
+            if job.run.end.is_some() || job.run.attempt != attempt || job.run.node != Some(node) {
                 return Ok(Ok(Look::Until(last)));
             }
         }
@@ -323,16 +323,16 @@ async fn first_answer(door: &dyn SessionDoor, node: NodeKey, question: &Ask) -> 
 }
 
 /// Waits until a job changes in the ledger, or for a timeout, and returns its state.
-async fn changed(state: &ApiState, task: &Task) -> Result<Task, Stop> {
+async fn changed(state: &ApiState, job: &Job) -> Result<Job, Stop> {
     let begun = Instant::now();
-    let question = Question::Await { watched: Watched::One(task.run.id), since: task.changed };
+    let question = Question::Await { watched: Watched::One(job.run.id), since: job.changed };
     // The job is read again regardless of the response.
     drop(state.ledger.ask_within(question, AWAITED_WITHIN).await);
-    let new = match find(state, &task.run.id.to_string()).await {
-        Ok(new) if new.changed != task.changed => return Ok(new),
+    let new = match find(state, &job.run.id.to_string()).await {
+        Ok(new) if new.changed != job.changed => return Ok(new),
         Ok(new) => new,
         Err(refusal) if refusal.code == RefusalCode::NotFound => return Err(Stop::Forgotten),
-        Err(_) => task.clone(),
+        Err(_) => job.clone(),
     };
     // Avoid a busy loop if the ledger failed immediately.
     tokio::time::sleep_until(begun + AGAIN_AFTER).await;

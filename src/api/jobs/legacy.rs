@@ -19,7 +19,7 @@ use narun_client::wire::legacy_jobs::{Command, NewCommand, Version};
 use narun_client::wire::sessions::JobEvents;
 use narun_core::refusal::{Refusal, RefusalCode};
 use narun_exec::logs::events::What;
-use narun_ledger::job::{PAGE_MAX, Task, TaskQuery, TaskState, Watched};
+use narun_ledger::job::{Job, JobQuery, JobState, PAGE_MAX, Watched};
 use narun_ledger::question::{Answer, Question};
 
 use super::follow::{Followed, Heard};
@@ -50,17 +50,17 @@ pub(crate) async fn version() -> Json<Version> {
 
 /// `GET /api/jobs`, newest first
 pub(crate) async fn list(State(state): State<ApiState>) -> Result<Json<Vec<Command>>, ApiError> {
-    let mut query = TaskQuery { limit: PAGE_MAX, ..TaskQuery::default() };
+    let mut query = JobQuery { limit: PAGE_MAX, ..JobQuery::default() };
     let mut commands = Vec::new();
     loop {
-        let page = match state.ledger.ask(Question::Tasks(query.clone())).await {
-            Answer::Tasks(page) => page,
+        let page = match state.ledger.ask(Question::Jobs(query.clone())).await {
+            Answer::Jobs(page) => page,
             answer => {
                 let why = unanswered(&state, &answer).await;
                 return Err(Refusal::new(RefusalCode::Unavailable, format!("cannot list jobs: {why}")).into());
             }
         };
-        commands.extend(page.tasks.iter().filter_map(command_of));
+        commands.extend(page.jobs.iter().filter_map(command_of));
         query.before = page.next;
         if page.next.is_none() || commands.len() >= LISTED_MAX {
             return Ok(Json(commands));
@@ -83,16 +83,16 @@ pub(crate) async fn run(
     if let Some(user) = access.only_user() {
         spec["user"] = json!(user);
     }
-    let job = NewJob { spec: spec.to_string(), ..NewJob::default() };
-    let Json(submitted) = super::submit(State(state.clone()), Extension(access), HeaderMap::new(), Body(job)).await?;
-    let task = find(&state, &submitted.job_id).await?;
-    Ok((StatusCode::CREATED, Json(shown(&task)?)))
+    let new = NewJob { spec: spec.to_string(), ..NewJob::default() };
+    let Json(submitted) = super::submit(State(state.clone()), Extension(access), HeaderMap::new(), Body(new)).await?;
+    let job = find(&state, &submitted.job_id).await?;
+    Ok((StatusCode::CREATED, Json(shown(&job)?)))
 }
 
 /// `GET /api/jobs/{id}`
 pub(crate) async fn info(State(state): State<ApiState>, Path(id): Path<String>) -> Result<Json<Command>, ApiError> {
-    let task = find(&state, &id).await?;
-    Ok(Json(shown(&task)?))
+    let job = find(&state, &id).await?;
+    Ok(Json(shown(&job)?))
 }
 
 /// `POST /api/jobs/{id}/stop`
@@ -116,14 +116,14 @@ pub(crate) async fn restart(
 
 /// `DELETE /api/jobs/{id}`: stops the job if it is running, and deletes it
 pub(crate) async fn delete(State(state): State<ApiState>, Path(id): Path<String>) -> Result<StatusCode, ApiError> {
-    let mut task = find(&state, &id).await?;
-    if task.run.end.is_none() {
+    let mut job = find(&state, &id).await?;
+    if job.run.end.is_none() {
         drop(super::cancel(State(state.clone()), Path(id.clone())).await?);
         let deadline = Instant::now() + ENDS_WITHIN;
-        while task.run.end.is_none() && Instant::now() < deadline {
-            let question = Question::Await { watched: Watched::One(task.run.id), since: task.changed };
+        while job.run.end.is_none() && Instant::now() < deadline {
+            let question = Question::Await { watched: Watched::One(job.run.id), since: job.changed };
             drop(state.ledger.ask_within(question, ENDS_WITHIN).await);
-            task = find(&state, &id).await?;
+            job = find(&state, &id).await?;
         }
     }
     drop(super::delete(State(state), Path(id)).await?);
@@ -139,13 +139,13 @@ pub(crate) async fn logs(
 ) -> Result<Response, ApiError> {
     let upgrade = upgrade
         .map_err(|rejection| invalid(format!("this endpoint requires a WebSocket: {}", rejection.body_text())))?;
-    let task = find(&state, &id).await?;
+    let job = find(&state, &id).await?;
     Ok(upgrade.on_upgrade(async move |socket| {
         let (mut out, told) = socket.split();
         let mut left = pin!(gone(told));
         let (_, keys) = mpsc::channel(1);
         let wanted = JobEvents { follow: true, ..JobEvents::default() };
-        let mut followed = Followed::begin(state, task, wanted, keys);
+        let mut followed = Followed::begin(state, job, wanted, keys);
         let mut rest = Vec::new();
         loop {
             let heard = tokio::select! {
@@ -182,27 +182,27 @@ fn text_of(rest: &mut Vec<u8>, bytes: &[u8]) -> String {
     text
 }
 
-fn shown(task: &Task) -> Result<Command, Refusal> {
-    let not_found = || format!("job `{}` was not submitted through this API", task.run.id);
-    command_of(task).ok_or_else(|| Refusal::new(RefusalCode::NotFound, not_found()))
+fn shown(job: &Job) -> Result<Command, Refusal> {
+    let not_found = || format!("job `{}` was not submitted through this API", job.run.id);
+    command_of(job).ok_or_else(|| Refusal::new(RefusalCode::NotFound, not_found()))
 }
 
 /// Converts a job to srun's format. Returns `None` for jobs that were not submitted through this API.
-fn command_of(task: &Task) -> Option<Command> {
-    let spec = spec_of(&task.new.body).ok().filter(|spec| spec.name.as_str() == NAME)?;
-    let status = match task.state() {
-        TaskState::Queued | TaskState::Running => "running",
-        TaskState::Succeeded => "completed",
-        TaskState::Cancelled => "stopped",
+fn command_of(job: &Job) -> Option<Command> {
+    let spec = spec_of(&job.new.body).ok().filter(|spec| spec.name.as_str() == NAME)?;
+    let status = match job.state() {
+        JobState::Queued | JobState::Running => "running",
+        JobState::Succeeded => "completed",
+        JobState::Cancelled => "stopped",
         _ => "failed",
     };
-    let run = &task.run;
+    let run = &job.run;
     Some(Command {
         id: run.id.to_string(),
         command: spec.args.get(1).cloned().unwrap_or_default(),
         status: status.to_owned(),
         pid: 0,
-        started_at: run.started.unwrap_or(task.new.at).to_string(),
+        started_at: run.started.unwrap_or(job.new.at).to_string(),
         completed_at: run.end.as_ref().map(|end| end.at.to_string()),
         exit_code: run.end.as_ref().and_then(|end| end.code),
     })

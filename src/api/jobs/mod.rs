@@ -17,7 +17,7 @@ use axum::http::header::{HeaderName, LINK};
 use axum::response::{IntoResponse, Response};
 use axum::{Extension, Json};
 
-use narun_client::wire::jobs::{CHANGED_HEADER, Job, JobDeleted, JobWait, Jobs, NewJob, Queue, QueueChange, Submitted};
+use narun_client::wire::jobs::{self as wire, CHANGED_HEADER, JobDeleted, JobWait, Queue, QueueChange, Submitted};
 use narun_client::wire::{ImageRef, NewFile};
 use narun_core::ids::{RunId, ServiceName};
 use narun_core::image::Image;
@@ -28,7 +28,7 @@ use narun_engine::effect;
 use narun_engine::input::{Request, Submission};
 use narun_engine::view::{NodeStatus, View};
 use narun_ledger::command::{Command, CommandError, Reply};
-use narun_ledger::job::{NewTask, PAGE_MAX, QueueSettings, Task, TaskBody, TaskQuery, TaskState, Watched};
+use narun_ledger::job::{Job, JobBody, JobQuery, JobState, NewJob, PAGE_MAX, QueueSettings, Watched};
 use narun_ledger::question::{Answer, Question};
 use narun_ledger::run::RunEnd;
 use narun_spec::workflow::recipe::Recipe;
@@ -62,7 +62,7 @@ pub(crate) async fn submit(
     State(state): State<ApiState>,
     Extension(access): Extension<Access>,
     headers: HeaderMap,
-    Body(mut asked): Body<NewJob>,
+    Body(mut asked): Body<wire::NewJob>,
 ) -> Result<Json<Submitted>, ApiError> {
     asked.request_id = asked.request_id.or(key_of(&headers)?);
     let spec = ServiceSpec::parse(&asked.spec).map_err(invalid)?;
@@ -78,22 +78,22 @@ pub(crate) async fn submit(
     }
     let files = asked.files.iter().map(new_file).collect::<Result<_, _>>()?;
     let submission = Submission { spec, images, files };
-    let task = match state.node.request(Request::Submit(Box::new(submission))).await? {
-        effect::Response::ToSubmit(task) => *task,
+    let job = match state.node.request(Request::PrepareJob(Box::new(submission))).await? {
+        effect::Response::JobPrepared(job) => *job,
         other => return Err(unexpected(&other).into()),
     };
     let request = match &asked.request_id {
         Some(text) => first_half(blake3::hash(text.as_bytes()).as_bytes()),
-        None => task.request,
+        None => job.request,
     };
     let owner = if asked.owner.is_empty() { access.holder() } else { asked.owner };
-    let task = NewTask { request, like, owner, metadata: asked.metadata, ..task };
-    submitted(&state, task).await
+    let job = NewJob { request, like, owner, metadata: asked.metadata, ..job };
+    submitted(&state, job).await
 }
 
-async fn submitted(state: &ApiState, task: NewTask) -> Result<Json<Submitted>, ApiError> {
-    let (own, body) = (task.id, task.body.clone());
-    match state.submits.submit(&*state.ledger, task).await {
+async fn submitted(state: &ApiState, job: NewJob) -> Result<Json<Submitted>, ApiError> {
+    let (own, body) = (job.id, job.body.clone());
+    match state.submits.submit(&*state.ledger, job).await {
         Ok(id) if id != own && spec_of(&find(state, &id.to_string()).await?.new.body)? != spec_of(&body)? => {
             let text = format!("`request_id` was already used for job `{id}`, with a different specification");
             Err(Refusal::new(RefusalCode::Conflict, text).into())
@@ -104,8 +104,8 @@ async fn submitted(state: &ApiState, task: NewTask) -> Result<Json<Submitted>, A
 }
 
 /// Fetches the job's blobs that this node lacks, and returns the job's ID.
-async fn with_blobs_here(state: &ApiState, task: Task) -> Result<RunId, Refusal> {
-    for blob in &task.new.blobs {
+async fn with_blobs_here(state: &ApiState, job: Job) -> Result<RunId, Refusal> {
+    for blob in &job.new.blobs {
         if state.blobs.size(blob.hash).await?.is_none() {
             let view = state.node.view();
             let others = view.nodes.iter().map(|node| node.key).filter(|node| *node != blob.author);
@@ -113,13 +113,16 @@ async fn with_blobs_here(state: &ApiState, task: Task) -> Result<RunId, Refusal>
             drop(state.blobs.read(blob.hash, blob.size, from).await?);
         }
     }
-    Ok(task.run.id)
+    Ok(job.run.id)
 }
 
 /// `GET /v1/jobs/{id}/spec`: the job as it was submitted
-pub(crate) async fn spec(State(state): State<ApiState>, Path(id): Path<String>) -> Result<Json<NewJob>, ApiError> {
-    let task = find(&state, &id).await?;
-    let (revision, spec) = (revision_of(&task.new.body)?, spec_of(&task.new.body)?);
+pub(crate) async fn spec(
+    State(state): State<ApiState>,
+    Path(id): Path<String>,
+) -> Result<Json<wire::NewJob>, ApiError> {
+    let job = find(&state, &id).await?;
+    let (revision, spec) = (revision_of(&job.new.body)?, spec_of(&job.new.body)?);
     let image = |image: &Image| ImageRef {
         os: image.platform.os.clone(),
         arch: image.platform.arch.clone(),
@@ -136,14 +139,14 @@ pub(crate) async fn spec(State(state): State<ApiState>, Path(id): Path<String>) 
         original_filename: String::new(),
         services: None,
     };
-    Ok(Json(NewJob {
+    Ok(Json(wire::NewJob {
         spec: spec.to_yaml(),
         images: revision.images.iter().map(image).collect(),
         files: revision.files.iter().map(file).collect(),
         request_id: None,
-        owner: task.new.owner,
-        metadata: task.new.metadata,
-        retry_of: Some(task.run.id.to_string()),
+        owner: job.new.owner,
+        metadata: job.new.metadata,
+        retry_of: Some(job.run.id.to_string()),
     }))
 }
 
@@ -151,12 +154,12 @@ fn unreadable() -> Refusal {
     Refusal::new(RefusalCode::Unavailable, "this version of narun cannot read the job's specification")
 }
 
-fn revision_of(body: &TaskBody) -> Result<Revision, Refusal> {
+fn revision_of(body: &JobBody) -> Result<Revision, Refusal> {
     minicbor::decode(&body.0).map_err(|_| unreadable())
 }
 
 /// Decodes a job's specification.
-pub(crate) fn spec_of(body: &TaskBody) -> Result<ServiceSpec, Refusal> {
+pub(crate) fn spec_of(body: &JobBody) -> Result<ServiceSpec, Refusal> {
     ServiceSpec::from_stored(&revision_of(body)?.spec).map_err(|_| unreadable())
 }
 
@@ -164,7 +167,7 @@ pub(crate) fn first_half(bytes: &[u8; 32]) -> [u8; 16] {
     *bytes.first_chunk().expect("sixteen of thirty-two")
 }
 
-fn check_texts(asked: &NewJob) -> Result<(), Refusal> {
+fn check_texts(asked: &wire::NewJob) -> Result<(), Refusal> {
     let pairs = asked.metadata.iter().flat_map(|(key, value)| [("metadata", key), ("metadata", value)]);
     let texts = pairs.chain([("owner", &asked.owner)]).chain(asked.request_id.iter().map(|id| ("request_id", id)));
     for (name, text) in texts {
@@ -182,10 +185,13 @@ fn check_texts(asked: &NewJob) -> Result<(), Refusal> {
 }
 
 /// `GET /v1/jobs`
-pub(crate) async fn list(State(state): State<ApiState>, Params(asked): Params<Jobs>) -> Result<Response, ApiError> {
+pub(crate) async fn list(
+    State(state): State<ApiState>,
+    Params(asked): Params<wire::Jobs>,
+) -> Result<Response, ApiError> {
     let query = query_of(&asked)?;
     let mut page = page(&state, query.clone()).await?;
-    if let Some(since) = asked.changed_after.filter(|_| page.tasks.is_empty() && asked.timeout_ms > 0) {
+    if let Some(since) = asked.changed_after.filter(|_| page.jobs.is_empty() && asked.timeout_ms > 0) {
         let question = Question::Await { watched: Watched::All, since: since.max(page.changed) };
         // The jobs are read again regardless of the response.
         drop(state.ledger.ask_within(question, Duration::from_millis(asked.timeout_ms)).await);
@@ -193,7 +199,7 @@ pub(crate) async fn list(State(state): State<ApiState>, Params(asked): Params<Jo
     }
     let changed = [(HeaderName::from_static(CHANGED_HEADER), page.changed.to_string())];
     let view = state.node.view();
-    let jobs: Vec<Job> = page.tasks.iter().map(|task| job_of(&view, task)).collect();
+    let jobs: Vec<wire::Job> = page.jobs.iter().map(|job| job_of(&view, job)).collect();
     let next = page.next.map(|before| {
         let texts =
             [("state", &asked.state), ("queue", &asked.queue), ("owner", &asked.owner), ("metadata", &asked.metadata)];
@@ -210,10 +216,10 @@ pub(crate) async fn list(State(state): State<ApiState>, Params(asked): Params<Jo
     })
 }
 
-fn query_of(asked: &Jobs) -> Result<TaskQuery, Refusal> {
+fn query_of(asked: &wire::Jobs) -> Result<JobQuery, Refusal> {
     let state = |word: &str| {
-        TaskState::ALL.into_iter().find(|state| state.word() == word).ok_or_else(|| {
-            let all: Vec<String> = TaskState::ALL.iter().map(|state| format!("`{}`", state.word())).collect();
+        JobState::ALL.into_iter().find(|state| state.word() == word).ok_or_else(|| {
+            let all: Vec<String> = JobState::ALL.iter().map(|state| format!("`{}`", state.word())).collect();
             invalid(format!("invalid job state `{word}`: expected one of {}", all.join(", ")))
         })
     };
@@ -226,7 +232,7 @@ fn query_of(asked: &Jobs) -> Result<TaskQuery, Refusal> {
     fn parts(text: &Option<String>) -> impl Iterator<Item = &str> {
         text.iter().flat_map(|text| text.split(',')).map(str::trim).filter(|part| !part.is_empty())
     }
-    Ok(TaskQuery {
+    Ok(JobQuery {
         id: None,
         states: parts(&asked.state).map(state).collect::<Result<_, _>>()?,
         queue: asked.queue.as_deref().map(service_name).transpose()?,
@@ -238,24 +244,24 @@ fn query_of(asked: &Jobs) -> Result<TaskQuery, Refusal> {
     })
 }
 
-async fn page(state: &ApiState, query: TaskQuery) -> Result<narun_ledger::job::TaskPage, Refusal> {
-    match state.ledger.ask(Question::Tasks(query)).await {
-        Answer::Tasks(page) => Ok(page),
+async fn page(state: &ApiState, query: JobQuery) -> Result<narun_ledger::job::JobPage, Refusal> {
+    match state.ledger.ask(Question::Jobs(query)).await {
+        Answer::Jobs(page) => Ok(page),
         answer => Err(refused(state, &answer, "cannot look up jobs").await),
     }
 }
 
 /// Finds the job with this ID prefix.
-pub(crate) async fn find(state: &ApiState, digits: &str) -> Result<Task, Refusal> {
+pub(crate) async fn find(state: &ApiState, digits: &str) -> Result<Job, Refusal> {
     let digits = digits.trim().to_ascii_lowercase();
     if digits.is_empty() || digits.len() > 32 || !digits.bytes().all(|digit| digit.is_ascii_hexdigit()) {
         return Err(invalid(format!("invalid job ID `{digits}`: expected up to 32 hexadecimal digits"))
             .hint("`narun job list` lists the jobs"));
     }
-    let query = TaskQuery { id: Some(digits.clone()), limit: 2, ..TaskQuery::default() };
-    let mut found = page(state, query).await?.tasks;
+    let query = JobQuery { id: Some(digits.clone()), limit: 2, ..JobQuery::default() };
+    let mut found = page(state, query).await?.jobs;
     match (found.pop(), found.pop()) {
-        (Some(task), None) => Ok(task),
+        (Some(job), None) => Ok(job),
         (Some(_), Some(_)) => {
             Err(Refusal::new(RefusalCode::Conflict, format!("several job IDs start with `{digits}`"))
                 .hint("give more digits"))
@@ -266,31 +272,31 @@ pub(crate) async fn find(state: &ApiState, digits: &str) -> Result<Task, Refusal
 }
 
 /// `GET /v1/jobs/{id}`
-pub(crate) async fn info(State(state): State<ApiState>, Path(id): Path<String>) -> Result<Json<Job>, ApiError> {
-    let task = find(&state, &id).await?;
-    let waits_for = waits_for(&state, &task).await;
-    let argv = words_of(&task.new.body).unwrap_or_default();
-    Ok(Json(Job { waits_for, argv, ..job_of(&state.node.view(), &task) }))
+pub(crate) async fn info(State(state): State<ApiState>, Path(id): Path<String>) -> Result<Json<wire::Job>, ApiError> {
+    let job = find(&state, &id).await?;
+    let waits_for = waits_for(&state, &job).await;
+    let argv = words_of(&job.new.body).unwrap_or_default();
+    Ok(Json(wire::Job { waits_for, argv, ..job_of(&state.node.view(), &job) }))
 }
 
 /// A job's command and arguments.
-fn words_of(body: &TaskBody) -> Result<Vec<String>, Refusal> {
+fn words_of(body: &JobBody) -> Result<Vec<String>, Refusal> {
     let (revision, spec) = (revision_of(body)?, spec_of(body)?);
     let program = revision.images.first().map(|image| image.file_name.clone());
     Ok(spec.command.into_iter().chain(program).chain(spec.args).collect())
 }
 
 /// Describes what a queued job is waiting for.
-pub(crate) async fn waits_for(state: &ApiState, task: &Task) -> Option<String> {
-    if task.state() != TaskState::Queued {
+pub(crate) async fn waits_for(state: &ApiState, job: &Job) -> Option<String> {
+    if job.state() != JobState::Queued {
         return None;
     }
-    let queue = task.new.queue.as_str();
+    let queue = job.new.queue.as_str();
     let is_paused = all_queues(state).await.is_ok_and(|all| all.iter().any(|one| one.queue == queue && one.paused));
     if is_paused {
         return Some(format!("the queue `{queue}`, which is paused"));
     }
-    if let Some(pin) = task.pin {
+    if let Some(pin) = job.pin {
         let view = state.node.view();
         let node = view.nodes.iter().find(|node| node.key == pin.node);
         let trouble = match node {
@@ -300,9 +306,9 @@ pub(crate) async fn waits_for(state: &ApiState, task: &Task) -> Option<String> {
         };
         return Some(format!("node `{}`, which holds its workspace{trouble}", name_of(&view, &pin.node)));
     }
-    match state.node.request(Request::WhyWaits(task.new.body.clone())).await {
+    match state.node.request(Request::WhyWaits(job.new.body.clone())).await {
         Ok(effect::Response::Waits(Some(why))) => Some(format!("a node that can run it: {why}")),
-        _ if task.run.attempt > 0 => Some("the next attempt".to_owned()),
+        _ if job.run.attempt > 0 => Some("the next attempt".to_owned()),
         _ => Some("free capacity on a node".to_owned()),
     }
 }
@@ -313,27 +319,27 @@ pub(crate) async fn wait(
     Extension(Ending(ending)): Extension<Ending>,
     Path(id): Path<String>,
     Params(asked): Params<JobWait>,
-) -> Result<Json<Job>, ApiError> {
-    let task = find(&state, &id).await?;
-    let is_news = task.changed > asked.since || task.run.end.is_some();
+) -> Result<Json<wire::Job>, ApiError> {
+    let job = find(&state, &id).await?;
+    let is_news = job.changed > asked.since || job.run.end.is_some();
     if !is_news {
-        let question = Question::Await { watched: Watched::One(task.run.id), since: asked.since };
+        let question = Question::Await { watched: Watched::One(job.run.id), since: asked.since };
         let changed = state.ledger.ask_within(question, Duration::from_millis(asked.timeout_ms));
         // The job is read again regardless of the response.
         if ending.run_until_cancelled(changed).await.is_some() {
-            let task = find(&state, &id).await?;
-            return Ok(Json(job_of(&state.node.view(), &task)));
+            let job = find(&state, &id).await?;
+            return Ok(Json(job_of(&state.node.view(), &job)));
         }
     }
-    Ok(Json(job_of(&state.node.view(), &task)))
+    Ok(Json(job_of(&state.node.view(), &job)))
 }
 
 /// `POST /v1/jobs/{id}/cancel`
-pub(crate) async fn cancel(State(state): State<ApiState>, Path(id): Path<String>) -> Result<Json<Job>, ApiError> {
-    let task = find(&state, &id).await?;
-    propose(&state, Command::Cancel { task: task.run.id }, "the job was not cancelled").await?;
-    let task = find(&state, &task.run.id.to_string()).await?;
-    Ok(Json(job_of(&state.node.view(), &task)))
+pub(crate) async fn cancel(State(state): State<ApiState>, Path(id): Path<String>) -> Result<Json<wire::Job>, ApiError> {
+    let job = find(&state, &id).await?;
+    propose(&state, Command::Cancel { job: job.run.id }, "the job was not cancelled").await?;
+    let job = find(&state, &job.run.id.to_string()).await?;
+    Ok(Json(job_of(&state.node.view(), &job)))
 }
 
 /// `POST /v1/jobs/{id}/retry`: resubmits the job
@@ -342,11 +348,11 @@ pub(crate) async fn retry(
     Extension(access): Extension<Access>,
     Path(id): Path<String>,
 ) -> Result<Json<Submitted>, ApiError> {
-    let task = find(&state, &id).await?;
-    access.may_run(&spec_of(&task.new.body)?)?;
-    let (like, at) = (Some(task.run.id), narun_node::shells::Clock::now(&narun_node::clock::SystemClock).wall);
+    let job = find(&state, &id).await?;
+    access.may_run(&spec_of(&job.new.body)?)?;
+    let (like, at) = (Some(job.run.id), narun_node::shells::Clock::now(&narun_node::clock::SystemClock).wall);
     let id = RunId(random()?);
-    submitted(&state, NewTask { id, request: id.0, at, like, ..task.new }).await
+    submitted(&state, NewJob { id, request: id.0, at, like, ..job.new }).await
 }
 
 pub(crate) fn random() -> Result<[u8; 16], Refusal> {
@@ -361,21 +367,21 @@ pub(crate) async fn delete(
     State(state): State<ApiState>,
     Path(id): Path<String>,
 ) -> Result<Json<JobDeleted>, ApiError> {
-    let task = match find(&state, &id).await {
-        Ok(task) => task,
+    let job = match find(&state, &id).await {
+        Ok(job) => job,
         Err(refusal) if refusal.code == RefusalCode::NotFound => {
             return Ok(Json(JobDeleted { job_id: id, existed: false }));
         }
         Err(refusal) => return Err(refusal.into()),
     };
-    let job_id = task.run.id.to_string();
-    if task.run.end.is_none() {
-        let text = format!("job `{job_id}` is {}", task.state().word());
+    let job_id = job.run.id.to_string();
+    if job.run.end.is_none() {
+        let text = format!("job `{job_id}` is {}", job.state().word());
         return Err(Refusal::new(RefusalCode::Conflict, text)
             .hint(format!("`narun job cancel {job_id}` cancels it"))
             .into());
     }
-    propose(&state, Command::Discard { task: task.run.id }, "the job was not deleted").await?;
+    propose(&state, Command::Discard { job: job.run.id }, "the job was not deleted").await?;
     Ok(Json(JobDeleted { job_id, existed: true }))
 }
 
@@ -456,24 +462,24 @@ pub(crate) async fn refused(state: &ApiState, answer: &Answer, failed: &str) -> 
 }
 
 /// Converts a job to its wire form.
-pub(crate) fn job_of(view: &View, task: &Task) -> Job {
-    let run = &task.run;
-    let revision = minicbor::decode::<Revision>(&task.new.body.0).ok();
+pub(crate) fn job_of(view: &View, job: &Job) -> wire::Job {
+    let run = &job.run;
+    let revision = minicbor::decode::<Revision>(&job.new.body.0).ok();
     let spec = revision.as_ref().and_then(|revision| ServiceSpec::from_stored(&revision.spec).ok());
     let images = revision.as_ref().map_or(&[][..], |revision| &revision.images);
     let end: Option<&RunEnd> = run.end.as_ref().or(run.last_failure.as_ref());
-    let state = task.state();
-    Job {
+    let state = job.state();
+    wire::Job {
         job_id: run.id.to_string(),
         name: spec.as_ref().map(|spec| spec.name.to_string()).unwrap_or_default(),
         state: state.word().to_owned(),
-        cancelled: task.is_cancelled,
-        queue: task.new.queue.to_string(),
-        priority: task.new.priority,
+        cancelled: job.is_cancelled,
+        queue: job.new.queue.to_string(),
+        priority: job.new.priority,
         command: spec.as_ref().map(|spec| command_of(spec, images)).unwrap_or_default(),
         argv: Vec::new(),
-        owner: task.new.owner.clone(),
-        metadata: task.new.metadata.clone(),
+        owner: job.new.owner.clone(),
+        metadata: job.new.metadata.clone(),
         node: run.node.as_ref().map(|node| name_of(view, node)),
         attempt: run.attempt,
         attempts_max: run.attempts_allowed(),
@@ -481,13 +487,13 @@ pub(crate) fn job_of(view: &View, task: &Task) -> Job {
         signal: end.and_then(|end| end.signal),
         error: end.and_then(|end| end.error.clone()),
         waits_for: None,
-        submitted_at: task.new.at.to_string(),
+        submitted_at: job.new.at.to_string(),
         started_at: run.started.map(|at| at.to_string()),
         ended_at: run.end.as_ref().map(|end| end.at.to_string()),
-        retry_of: task.new.like.map(|like| like.to_string()),
+        retry_of: job.new.like.map(|like| like.to_string()),
         terminal: spec.as_ref().is_some_and(|spec| matches!(&spec.mode, RunMode::Job(job) if job.terminal.is_some())),
-        number: task.number,
-        changed: task.changed,
+        number: job.number,
+        changed: job.changed,
     }
 }
 

@@ -20,7 +20,7 @@ use narun_engine::view::InstanceState;
 use narun_exec::logs::Stream;
 use narun_exec::logs::events::{LogEvent, What};
 use narun_exec::logs::happened::Happened;
-use narun_ledger::job::{Task, TaskBody, TaskState};
+use narun_ledger::job::{Job, JobBody, JobState};
 use narun_node::logs::parse_instance;
 use narun_node::sessions::{Answer, Keys, Question, Session, Typed};
 
@@ -46,7 +46,7 @@ pub(crate) async fn events(
     Params(mut wanted): Params<JobEvents>,
     form: Form,
 ) -> Result<Response, ApiError> {
-    let task = find(&state, &id).await?;
+    let job = find(&state, &id).await?;
     if let Some(last) = &form.last {
         let parts =
             last.split_once('.').and_then(|(attempt, number)| Some((attempt.parse().ok()?, number.parse().ok()?)));
@@ -55,7 +55,7 @@ pub(crate) async fn events(
     }
     // This route accepts no input.
     let (_, keys) = mpsc::channel(1);
-    let watching = Watching::begin(state, task, wanted, keys);
+    let watching = Watching::begin(state, job, wanted, keys);
     let pieces = futures::stream::unfold(watching, async |mut watching| {
         let event = loop {
             match watching.next().await? {
@@ -79,12 +79,12 @@ pub(crate) async fn attach(
     Params(wanted): Params<JobEvents>,
     upgrade: Result<WebSocketUpgrade, WebSocketUpgradeRejection>,
 ) -> Result<Response, ApiError> {
-    let task = find(&state, &id).await?;
-    access.may_run_as(spec_of(&task.new.body)?.confinement.user.as_deref())?;
+    let job = find(&state, &id).await?;
+    access.may_run_as(spec_of(&job.new.body)?.confinement.user.as_deref())?;
     Ok(upgraded(upgrade)?.on_upgrade(async move |socket| {
         let (mut out, mut told) = socket.split();
         let (typed, keys) = mpsc::channel(KEYS_MAX);
-        let mut watching = Watching::begin(state, task, wanted, keys);
+        let mut watching = Watching::begin(state, job, wanted, keys);
         let show = async {
             let mut alive = interval_at(Instant::now() + ALIVE_EVERY, ALIVE_EVERY);
             loop {
@@ -134,9 +134,9 @@ enum Said {
 }
 
 impl Watching {
-    fn begin(state: ApiState, task: Task, wanted: JobEvents, keys: mpsc::Receiver<Typed>) -> Self {
+    fn begin(state: ApiState, job: Job, wanted: JobEvents, keys: mpsc::Receiver<Typed>) -> Self {
         let drawn = Drawn::new(wanted.screen);
-        Self { followed: Followed::begin(state.clone(), task, wanted, keys), state, drawn, next: None }
+        Self { followed: Followed::begin(state.clone(), job, wanted, keys), state, drawn, next: None }
     }
 
     /// The next update. Cancel-safe.
@@ -233,7 +233,7 @@ async fn begin(
 }
 
 /// Finds the node that runs an instance or a job.
-async fn place_of(state: &ApiState, new: &NewExec) -> Result<(NodeKey, InstanceId, Option<TaskBody>), Refusal> {
+async fn place_of(state: &ApiState, new: &NewExec) -> Result<(NodeKey, InstanceId, Option<JobBody>), Refusal> {
     let view = state.node.view();
     let name = &new.instance;
     let Some(id) = parse_instance(name).filter(|id| view.service(id.service.as_str()).is_some()) else {
@@ -241,7 +241,7 @@ async fn place_of(state: &ApiState, new: &NewExec) -> Result<(NodeKey, InstanceI
             return Err(invalid(format!("`{name}` is a service: name one of its instances, such as `{name}-0`"))
                 .hint(format!("`narun service info {name}` lists them")));
         }
-        let task = find(state, name).await.map_err(|refusal| match refusal.code {
+        let job = find(state, name).await.map_err(|refusal| match refusal.code {
             RefusalCode::Invalid | RefusalCode::NotFound => {
                 let instances: Vec<String> =
                     view.instances.iter().map(|one| format!("{}-{}", one.service, one.index)).collect();
@@ -253,7 +253,7 @@ async fn place_of(state: &ApiState, new: &NewExec) -> Result<(NodeKey, InstanceI
             }
             _ => refusal,
         })?;
-        return place_of_job(task);
+        return place_of_job(job);
     };
     let runs = |one: &&narun_engine::view::InstanceView| {
         one.service == id.service
@@ -285,14 +285,14 @@ async fn place_of(state: &ApiState, new: &NewExec) -> Result<(NodeKey, InstanceI
     }
 }
 
-fn place_of_job(task: Task) -> Result<(NodeKey, InstanceId, Option<TaskBody>), Refusal> {
-    let state = task.state();
-    match task.node() {
-        Some(node) if state == TaskState::Running => {
-            let instance = InstanceId { service: job_service(task.run.id), index: task.run.attempt.saturating_sub(1) };
-            Ok((node, instance, Some(task.new.body)))
+fn place_of_job(job: Job) -> Result<(NodeKey, InstanceId, Option<JobBody>), Refusal> {
+    let state = job.state();
+    match job.node() {
+        Some(node) if state == JobState::Running => {
+            let instance = InstanceId { service: job_service(job.run.id), index: job.run.attempt.saturating_sub(1) };
+            Ok((node, instance, Some(job.new.body)))
         }
-        _ => Err(Refusal::new(RefusalCode::Conflict, format!("job `{}` is {}", task.run.id, state.word()))),
+        _ => Err(Refusal::new(RefusalCode::Conflict, format!("job `{}` is {}", job.run.id, state.word()))),
     }
 }
 
@@ -418,7 +418,7 @@ fn event_of(state: &ApiState, heard: Heard) -> JobEvent {
         Heard::Event(attempt, event) => json_of(attempt, event),
         Heard::Notice(message) => JobEvent::Notice { message },
         Heard::Live => JobEvent::Live,
-        Heard::Over(task) => JobEvent::Job { job: Box::new(job_of(&state.node.view(), &task)) },
+        Heard::Over(job) => JobEvent::Job { job: Box::new(job_of(&state.node.view(), &job)) },
     }
 }
 

@@ -6,7 +6,7 @@ use tokio::sync::oneshot;
 
 use narun_core::ids::RunId;
 use narun_ledger::command::{Command, Reply};
-use narun_ledger::job::NewTask;
+use narun_ledger::job::NewJob;
 use narun_ledger::question::{Answer, Question};
 
 use crate::backends::LedgerDoor;
@@ -21,7 +21,7 @@ const OVERHEAD: usize = 512;
 /// Maximum attempts of a command whose outcome is unknown. The ledger applies it only once.
 pub(crate) const TURNS: usize = 3;
 
-type Waiting = (NewTask, oneshot::Sender<Result<RunId, Answer>>);
+type Waiting = (NewJob, oneshot::Sender<Result<RunId, Answer>>);
 
 /// The jobs waiting to be submitted.
 #[derive(Debug, Default)]
@@ -33,9 +33,9 @@ pub struct Submits {
 
 impl Submits {
     /// Submits a job. The error is the ledger's response.
-    pub(crate) async fn submit(&self, ledger: &dyn LedgerDoor, task: NewTask) -> Result<RunId, Answer> {
+    pub(crate) async fn submit(&self, ledger: &dyn LedgerDoor, job: NewJob) -> Result<RunId, Answer> {
         let (told, mut submitted) = oneshot::channel();
-        self.lock().push((task, told));
+        self.lock().push((job, told));
         loop {
             let turn = self.turn.lock().await;
             match submitted.try_recv() {
@@ -45,8 +45,8 @@ impl Submits {
                 Err(oneshot::error::TryRecvError::Empty) => {}
             }
             let batch = self.next();
-            let (tasks, told): (Vec<_>, Vec<_>) = batch.into_iter().unzip();
-            let answer = propose(ledger, tasks).await;
+            let (jobs, told): (Vec<_>, Vec<_>) = batch.into_iter().unzip();
+            let answer = propose(ledger, jobs).await;
             drop(turn);
             for (place, told) in told.into_iter().enumerate() {
                 let result = match &answer {
@@ -67,8 +67,8 @@ impl Submits {
     fn next(&self) -> Vec<Waiting> {
         let mut waiting = self.lock();
         let (mut len, mut count) = (0, 0);
-        for (task, _) in waiting.iter().take(BATCH_MAX) {
-            len += task.body.0.len() + OVERHEAD;
+        for (job, _) in waiting.iter().take(BATCH_MAX) {
+            len += job.body.0.len() + OVERHEAD;
             if len > BATCH_LEN_MAX && count > 0 {
                 break;
             }
@@ -78,8 +78,8 @@ impl Submits {
     }
 }
 
-async fn propose(ledger: &dyn LedgerDoor, tasks: Vec<NewTask>) -> Answer {
-    let question = Question::Propose(Command::Submit { tasks });
+async fn propose(ledger: &dyn LedgerDoor, jobs: Vec<NewJob>) -> Answer {
+    let question = Question::Propose(Command::Submit { jobs });
     for _ in 1..TURNS {
         let answer = ledger.ask(question.clone()).await;
         if answer != Answer::Unknown {

@@ -26,7 +26,7 @@ use narun_core::ids::{InstanceId, ServiceName};
 use narun_core::time::Wall;
 use narun_engine::view::{InstanceState, View};
 use narun_exec::usage::Usage;
-use narun_ledger::job::{QueueCounts, TaskState};
+use narun_ledger::job::{JobState, QueueCounts};
 use narun_ledger::question::{Answer, Happened, Question};
 use narun_ledger::run::{GapReason, Run, Trigger};
 use narun_node::clock::SystemClock;
@@ -289,14 +289,14 @@ impl Metrics {
             for one in &page.told {
                 let is_new = one.at >= self.began;
                 match &one.what {
-                    Happened::RunEnded { job, run } if run.node == Some(view.me.key) => {
-                        let schedule = job.as_ref().map(|job| &job.name);
+                    Happened::RunEnded { cron_job, run } if run.node == Some(view.me.key) => {
+                        let schedule = cron_job.as_ref().map(|cron_job| &cron_job.name);
                         self.note_success(schedule, run);
                         if is_new {
                             self.count_run(schedule, run);
                         }
                     }
-                    Happened::Passed { job, gap } if leads && is_new => {
+                    Happened::Passed { cron_job, gap } if leads && is_new => {
                         let reason = REASONS[match gap.reason {
                             GapReason::Skipped(_) => 0,
                             GapReason::Missed => 1,
@@ -306,9 +306,9 @@ impl Metrics {
                         self.schedules
                             .lock()
                             .unwrap_or_else(PoisonError::into_inner)
-                            .entry(job.name.clone())
+                            .entry(cron_job.name.clone())
                             .or_default();
-                        let labels = vec![("schedule", job.name.to_string()), ("reason", reason.to_owned())];
+                        let labels = vec![("schedule", cron_job.name.to_string()), ("reason", reason.to_owned())];
                         self.slots.get_or_create(&labels).inc_by(gap.count);
                     }
                     _ => {}
@@ -323,7 +323,7 @@ impl Metrics {
 
     fn count_run(&self, schedule: Option<&ServiceName>, run: &Run) {
         let Some(end) = &run.end else { return };
-        let state = TaskState::of_end(end.status);
+        let state = JobState::of_end(end.status);
         let label = ("state", state.word().to_owned());
         let Some(schedule) = schedule else {
             self.jobs.get_or_create(&vec![label]).inc();
@@ -340,7 +340,7 @@ impl Metrics {
         let (Some(schedule), Some(end)) = (schedule, &run.end) else { return };
         let mut schedules = self.schedules.lock().unwrap_or_else(PoisonError::into_inner);
         let last = schedules.entry(schedule.clone()).or_default();
-        if TaskState::of_end(end.status) == TaskState::Succeeded {
+        if JobState::of_end(end.status) == JobState::Succeeded {
             *last = Some(float(end.at.0) / 1e3);
         }
     }
@@ -367,7 +367,7 @@ impl Metrics {
             let is_there = view.service(name.as_str()).is_some();
             if !is_there {
                 let of = ("schedule", name.to_string());
-                for state in TaskState::ALL {
+                for state in JobState::ALL {
                     self.runs.remove(&vec![of.clone(), ("state", state.word().to_owned())]);
                 }
                 for reason in REASONS {

@@ -13,7 +13,7 @@ use tokio::time::Instant;
 use narun_core::ids::{ServiceName, job_digits};
 use narun_core::refusal::RefusalCode;
 use narun_engine::view::{InstanceState, ServiceView, View};
-use narun_ledger::command::JobKey;
+use narun_ledger::command::CronKey;
 use narun_ledger::job::Watched;
 use narun_ledger::question::{Answer, Question};
 use narun_ledger::raft::AWAITED_WITHIN;
@@ -81,7 +81,7 @@ pub(crate) async fn over(state: &ApiState, query: &LogQuery, mut seen: watch::Re
     let begun = Instant::now();
     let mut was_known = false;
     // The cron job that the run belongs to, once found.
-    let mut job = None;
+    let mut cron_job = None;
     loop {
         let standing = state.node.when(|view| {
             let standing = of_instances(view, digits);
@@ -92,16 +92,16 @@ pub(crate) async fn over(state: &ApiState, query: &LogQuery, mut seen: watch::Re
             return None;
         }
         let services = seen.borrow().services.clone();
-        let jobs = match &job {
-            Some(job) => vec![JobKey::clone(job)],
-            None => jobs(&state.node.view(), query, &services),
+        let cron_jobs = match &cron_job {
+            Some(cron_job) => vec![CronKey::clone(cron_job)],
+            None => cron_jobs(&state.node.view(), query, &services),
         };
-        match of_crons(state, jobs, digits).await {
+        match of_crons(state, cron_jobs, digits).await {
             (RunState::Over, _) => return None,
-            (RunState::Open, found) => job = found,
+            (RunState::Open, found) => cron_job = found,
             (RunState::Unanswered, _) => {}
             // It existed, and has been dropped from the history.
-            (RunState::Unknown, _) if was_known || job.is_some() || !services.is_empty() => return None,
+            (RunState::Unknown, _) if was_known || cron_job.is_some() || !services.is_empty() => return None,
             (RunState::Unknown, _) if begun.elapsed() >= KNOWN_WITHIN => {
                 return Some(format!("no run `{digits}` is known, and no output from it is retained"));
             }
@@ -114,16 +114,16 @@ pub(crate) async fn over(state: &ApiState, query: &LogQuery, mut seen: watch::Re
 /// Waits until a job has finished.
 async fn of_job_alone(state: &ApiState, digits: &str) -> Option<String> {
     loop {
-        let task = match crate::jobs::find(state, digits).await {
-            Ok(task) if task.run.end.is_some() => return None,
-            Ok(task) => task,
+        let job = match crate::jobs::find(state, digits).await {
+            Ok(job) if job.run.end.is_some() => return None,
+            Ok(job) => job,
             Err(refusal) if refusal.code == RefusalCode::NotFound => return Some(refusal.message),
             Err(_) => {
                 tokio::time::sleep(LOOK_EVERY).await;
                 continue;
             }
         };
-        let question = Question::Await { watched: Watched::One(task.run.id), since: task.changed };
+        let question = Question::Await { watched: Watched::One(job.run.id), since: job.changed };
         // The job is read again regardless of the response.
         if !matches!(state.ledger.ask_within(question, AWAITED_WITHIN).await, Answer::Changed(_)) {
             tokio::time::sleep(LOOK_EVERY).await;
@@ -145,7 +145,7 @@ fn of_instances(view: &View, digits: &str) -> RunState {
 }
 
 /// The cron jobs to search: those whose output was seen, or all that match the query.
-fn jobs(view: &View, query: &LogQuery, seen: &BTreeSet<ServiceName>) -> Vec<JobKey> {
+fn cron_jobs(view: &View, query: &LogQuery, seen: &BTreeSet<ServiceName>) -> Vec<CronKey> {
     let meant = query.service.as_ref().or(query.instance.as_ref().map(|instance| &instance.service));
     let is_cron = |service: &ServiceView| matches!(service.current.spec.mode, RunMode::Cron(_));
     let names: Vec<&ServiceName> = match meant {
@@ -153,22 +153,22 @@ fn jobs(view: &View, query: &LogQuery, seen: &BTreeSet<ServiceName>) -> Vec<JobK
         Some(name) => vec![name],
         None => view.services.iter().filter(|service| is_cron(service)).map(|service| &service.name).collect(),
     };
-    let jobs = names.into_iter().flat_map(|name| match view.service(name.as_str()) {
+    let cron_jobs = names.into_iter().flat_map(|name| match view.service(name.as_str()) {
         Some(service) => jobs_of(view, service, None).unwrap_or_default(),
         // The ledger keeps deleted cron jobs for a day.
-        None => vec![JobKey { name: name.clone(), node: None }],
+        None => vec![CronKey { name: name.clone(), node: None }],
     });
-    jobs.collect()
+    cron_jobs.collect()
 }
 
 /// Searches these cron jobs for the run, and also returns the cron job in which it is active.
-async fn of_crons(state: &ApiState, jobs: Vec<JobKey>, digits: &str) -> (RunState, Option<JobKey>) {
-    let asked = jobs.into_iter().map(|job| of_job(state, job, digits));
+async fn of_crons(state: &ApiState, cron_jobs: Vec<CronKey>, digits: &str) -> (RunState, Option<CronKey>) {
+    let asked = cron_jobs.into_iter().map(|cron_job| of_job(state, cron_job, digits));
     let mut answers = futures::stream::iter(asked).buffer_unordered(JOBS_AT_ONCE);
     let mut found = RunState::Unknown;
-    while let Some((job, standing)) = answers.next().await {
+    while let Some((cron_job, standing)) = answers.next().await {
         match standing {
-            RunState::Open => return (standing, Some(job)),
+            RunState::Open => return (standing, Some(cron_job)),
             RunState::Over => found = standing,
             RunState::Unanswered if found == RunState::Unknown => found = standing,
             RunState::Unanswered | RunState::Unknown => {}
@@ -177,11 +177,11 @@ async fn of_crons(state: &ApiState, jobs: Vec<JobKey>, digits: &str) -> (RunStat
     (found, None)
 }
 
-async fn of_job(state: &ApiState, job: JobKey, digits: &str) -> (JobKey, RunState) {
-    let standing = match state.ledger.ask(Question::History { job: job.clone() }).await {
+async fn of_job(state: &ApiState, cron_job: CronKey, digits: &str) -> (CronKey, RunState) {
+    let standing = match state.ledger.ask(Question::History { cron_job: cron_job.clone() }).await {
         Answer::History(account) => of_runs(account.iter().flat_map(|account| &account.runs), digits),
         // No voter responds, but this node knows its own runs.
-        _ => match own_runs(state, &job.name).await {
+        _ => match own_runs(state, &cron_job.name).await {
             Ok(own) => match of_runs(own.iter().map(|own| &own.run), digits) {
                 RunState::Unknown => RunState::Unanswered,
                 standing => standing,
@@ -189,7 +189,7 @@ async fn of_job(state: &ApiState, job: JobKey, digits: &str) -> (JobKey, RunStat
             Err(_) => RunState::Unanswered,
         },
     };
-    (job, standing)
+    (cron_job, standing)
 }
 
 fn of_runs<'a>(runs: impl Iterator<Item = &'a Run>, digits: &str) -> RunState {

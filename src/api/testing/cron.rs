@@ -13,8 +13,8 @@ use narun_crdt::document::RevisionId;
 use narun_engine::effect::Response;
 use narun_engine::input::Request;
 use narun_engine::view::{OwnRun, ServiceView, View};
-use narun_ledger::command::{Command, CommandError, JobKey, Reply};
-use narun_ledger::question::{Account, Answer, FailedJob, LedgerStatus, Question, RunRequest};
+use narun_ledger::command::{Command, CommandError, CronKey, Reply};
+use narun_ledger::question::{Account, Answer, FailedCronJob, LedgerStatus, Question, RunRequest};
 use narun_ledger::run::{Fence, Gap, GapReason, OnNodeLoss, Run, RunEnd, RunStatus, Trigger};
 use narun_ledger::time::{LedgerTime, Slot};
 
@@ -28,9 +28,9 @@ pub const N2: NodeKey = NodeKey([b'2'; 32]);
 /// The fake ledger's state and the requests it received. A requested run finishes immediately.
 #[derive(Default)]
 pub struct Held {
-    pub accounts: BTreeMap<JobKey, Account>,
+    pub accounts: BTreeMap<CronKey, Account>,
     pub standing: LedgerStatus,
-    pub failed: Vec<FailedJob>,
+    pub failed: Vec<FailedCronJob>,
     /// The outcome of the next run; `None` if no node claims it.
     pub outcome: Option<RunEnd>,
     /// How many of the next responses are lost.
@@ -70,11 +70,11 @@ impl Held {
     fn answer(&mut self, question: Question) -> Answer {
         self.asked.push(question.clone());
         match question {
-            Question::History { job } => Answer::History(self.accounts.get(&job).cloned()),
+            Question::History { cron_job } => Answer::History(self.accounts.get(&cron_job).cloned()),
             Question::Status => Answer::Status(self.standing.clone()),
             Question::Failed => Answer::Failed(self.failed.clone()),
-            Question::Propose(Command::Ask { job, request, at }) => {
-                let reply = self.take(&job, request, at);
+            Question::Propose(Command::RequestRun { cron_job, request, at }) => {
+                let reply = self.take(&cron_job, request, at);
                 match self.lost.checked_sub(1) {
                     Some(lost) => {
                         self.lost = lost;
@@ -85,17 +85,17 @@ impl Held {
             }
             Question::Propose(_)
             | Question::Renew { .. }
-            | Question::Tasks(_)
+            | Question::Jobs(_)
             | Question::Queues
-            | Question::Flows(_)
+            | Question::WorkflowRuns(_)
             | Question::Absent(_)
             | Question::Happened { .. }
             | Question::Await { .. } => Answer::NotAllowed,
         }
     }
 
-    fn take(&mut self, job: &JobKey, request: [u8; 16], at: Wall) -> Reply {
-        let Some(account) = self.accounts.get_mut(job) else { return Reply::Refused(CommandError::NoJob) };
+    fn take(&mut self, cron_job: &CronKey, request: [u8; 16], at: Wall) -> Reply {
+        let Some(account) = self.accounts.get_mut(cron_job) else { return Reply::Refused(CommandError::NoCronJob) };
         let trigger = Trigger::Asked(request);
         match &self.outcome {
             _ if account.runs.iter().any(|run| run.trigger == trigger) => {}
@@ -133,8 +133,8 @@ pub fn run(second: u64) -> Run {
     }
 }
 
-pub fn job(node: Option<NodeKey>) -> JobKey {
-    JobKey { name: name("nightly"), node }
+pub fn cron_job(node: Option<NodeKey>) -> CronKey {
+    CronKey { name: name("nightly"), node }
 }
 
 pub fn account() -> Account {
@@ -160,7 +160,7 @@ pub fn with_cron(fields: &str) -> View {
 
 pub fn held() -> Held {
     let standing = LedgerStatus { voters: vec![N1], leader: Some(N1), ..LedgerStatus::default() };
-    Held { accounts: BTreeMap::from([(job(None), account())]), standing, ..Held::default() }
+    Held { accounts: BTreeMap::from([(cron_job(None), account())]), standing, ..Held::default() }
 }
 
 /// An engine with two runs of its own, one of them known only from the keeper.

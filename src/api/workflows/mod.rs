@@ -27,10 +27,13 @@ use narun_engine::effect;
 use narun_engine::input::{Request, Submission};
 use narun_engine::view::{NodeStatus, View, WorkflowView};
 use narun_ledger::command::{Command, Reply};
-use narun_ledger::job::{NewTask, PAGE_MAX, Watched};
+use narun_ledger::job::{NewJob, PAGE_MAX, Watched};
 use narun_ledger::question::{Answer, Question};
 use narun_ledger::run::Overlap;
-use narun_ledger::workflow_run::{Flow, FlowPage, FlowQuery, FlowStep, NewFlow, Ruling, StepEnd, StepOf};
+use narun_ledger::workflow_run::{
+    ApprovalDecision, NewWorkflowRun, StepEnd, StepOf, WorkflowRun, WorkflowRunPage,
+    WorkflowRunQuery, WorkflowRunStep,
+};
 use narun_node::clock::SystemClock;
 use narun_node::shells::Clock;
 use narun_spec::workflow::flat::{Flat, Scope, flat};
@@ -115,14 +118,20 @@ pub(crate) async fn list(State(state): State<ApiState>) -> Json<Vec<Workflow>> {
         return Json(Vec::new());
     }
     // The workflows are listed even if the ledger is unavailable.
-    let last = runs(&state, FlowQuery { is_newest: true, ..FlowQuery::default() }).await.unwrap_or_default();
+    let last = runs(&state, WorkflowRunQuery { is_newest: true, ..WorkflowRunQuery::default() })
+        .await
+        .unwrap_or_default();
     Json(view.workflows.iter().map(|known| Workflow { spec: None, ..shown(known, &last) }).collect())
 }
 
 /// `GET /v1/workflows/{name}`
 pub(crate) async fn info(State(state): State<ApiState>, Path(name): Path<String>) -> Result<Json<Workflow>, ApiError> {
     let known = find_workflow(&state.node.view(), &name)?;
-    let query = FlowQuery { workflow: Some(known.name.clone()), limit: 1, ..FlowQuery::default() };
+    let query = WorkflowRunQuery {
+        workflow: Some(known.name.clone()),
+        limit: 1,
+        ..WorkflowRunQuery::default()
+    };
     Ok(Json(shown(&known, &runs(&state, query).await.unwrap_or_default())))
 }
 
@@ -136,7 +145,7 @@ fn find_workflow(view: &View, name: &str) -> Result<WorkflowView, Refusal> {
     })
 }
 
-fn shown(known: &WorkflowView, runs: &FlowPage) -> Workflow {
+fn shown(known: &WorkflowView, runs: &WorkflowRunPage) -> Workflow {
     let WorkflowFile { number, text, at, by, is_paused } = &*known.file;
     // The file was validated at deploy, but a later version may have written what this one cannot parse.
     let parsed = workflow::Workflow::parse(text).ok();
@@ -153,7 +162,7 @@ fn shown(known: &WorkflowView, runs: &FlowPage) -> Workflow {
         options: input.options.clone(),
         description: input.description.clone(),
     };
-    let last = runs.flows.iter().find(|flow| flow.new.workflow == known.name);
+    let last = runs.workflow_runs.iter().find(|workflow_run| workflow_run.new.workflow == known.name);
     Workflow {
         workflow: known.name.to_string(),
         description: parsed.as_ref().map(|parsed| parsed.description.clone()).unwrap_or_default(),
@@ -163,10 +172,10 @@ fn shown(known: &WorkflowView, runs: &FlowPage) -> Workflow {
         paused: *is_paused,
         inputs: parsed.iter().flat_map(|parsed| &parsed.inputs).map(input).collect(),
         steps,
-        last_run: last.map(|flow| LastRun {
-            run_id: flow.new.id.to_string(),
-            state: flow.brief().state,
-            begun_at: flow.new.at.to_string(),
+        last_run: last.map(|workflow_run| LastRun {
+            run_id: workflow_run.new.id.to_string(),
+            state: workflow_run.brief().state,
+            begun_at: workflow_run.new.at.to_string(),
         }),
         spec: Some(text.clone()),
     }
@@ -264,13 +273,13 @@ pub(crate) fn planned(
     parsed: &workflow::Workflow,
     given: &BTreeMap<String, String>,
     owner: String,
-) -> Result<NewFlow, Refusal> {
-    Ok(NewFlow { inputs: parsed.inputs_of(given).map_err(invalid)?, ..without_inputs(known, owner)? })
+) -> Result<NewWorkflowRun, Refusal> {
+    Ok(NewWorkflowRun { inputs: parsed.inputs_of(given).map_err(invalid)?, ..without_inputs(known, owner)? })
 }
 
-pub(crate) fn without_inputs(known: &WorkflowView, owner: String) -> Result<NewFlow, Refusal> {
+pub(crate) fn without_inputs(known: &WorkflowView, owner: String) -> Result<NewWorkflowRun, Refusal> {
     let id = RunId(random()?);
-    Ok(NewFlow {
+    Ok(NewWorkflowRun {
         id,
         request: id.0,
         workflow: known.name.clone(),
@@ -299,18 +308,18 @@ fn read(text: &str) -> Result<workflow::Workflow, Refusal> {
 pub(crate) async fn begin(
     state: &ApiState,
     access: &Access,
-    mut new: NewFlow,
+    mut new: NewWorkflowRun,
     workflow: &workflow::Workflow,
-    before: Option<&Flow>,
+    before: Option<&WorkflowRun>,
 ) -> Result<Json<WorkflowBegun>, ApiError> {
     let (mut steps, scopes) = steps_of(state, workflow, before).await?;
     (new.person, new.scopes) = (access.person(), scopes);
     for (number, step) in steps.iter_mut().enumerate() {
-        if let Some(task) = &mut step.task {
-            task.owner.clone_from(&new.owner);
-            task.step = Some(StepOf { flow: new.id, step: number as u32 });
+        if let Some(job) = &mut step.job {
+            job.owner.clone_from(&new.owner);
+            job.step = Some(StepOf { workflow_run: new.id, step: number as u32 });
             let of = [("workflow", new.workflow.to_string()), ("run", new.id.to_string())];
-            task.metadata.extend(of.map(|(key, value)| (key.to_owned(), value)));
+            job.metadata.extend(of.map(|(key, value)| (key.to_owned(), value)));
         }
     }
     let id = send(state, new, steps).await?;
@@ -318,10 +327,14 @@ pub(crate) async fn begin(
 }
 
 /// Submits a run to the ledger, and returns the ID of the new or already existing run.
-async fn send(state: &ApiState, new: NewFlow, steps: Vec<FlowStep>) -> Result<RunId, Refusal> {
+async fn send(
+    state: &ApiState,
+    new: NewWorkflowRun,
+    steps: Vec<WorkflowRunStep>,
+) -> Result<RunId, Refusal> {
     let own = new.id;
     let failed = "cannot start the workflow";
-    let id = match ask(state, Command::BeginFlow(Box::new(new))).await {
+    let id = match ask(state, Command::StartWorkflowRun(Box::new(new))).await {
         Answer::Applied { reply: Reply::Submitted(ids), .. } => ids.first().copied().unwrap_or(own),
         // An earlier run is still active, and this one may not overlap it.
         Answer::Applied { reply: Reply::Skipped(open), .. } => open,
@@ -334,19 +347,23 @@ async fn send(state: &ApiState, new: NewFlow, steps: Vec<FlowStep>) -> Result<Ru
 }
 
 /// Records a run that could not start, because there is no client to report the error to.
-pub(crate) async fn send_failed(state: &ApiState, new: NewFlow, error: &Refusal) -> Result<RunId, Refusal> {
+pub(crate) async fn send_failed(
+    state: &ApiState,
+    new: NewWorkflowRun,
+    error: &Refusal,
+) -> Result<RunId, Refusal> {
     let id = RunId(random()?);
     let failed = StepEnd { error: Some(error.message.clone()), ..StepEnd::new(Outcome::Failed, new.at) };
-    let step = FlowStep { end: Some(failed), ..FlowStep::new("begin", Link::default()) };
-    send(state, NewFlow { id, request: id.0, ..new }, vec![step]).await
+    let step = WorkflowRunStep { end: Some(failed), ..WorkflowRunStep::new("begin", Link::default()) };
+    send(state, NewWorkflowRun { id, request: id.0, ..new }, vec![step]).await
 }
 
 /// Builds the steps of a run, validating each as a job.
 async fn steps_of(
     state: &ApiState,
     workflow: &workflow::Workflow,
-    before: Option<&Flow>,
-) -> Result<(Vec<FlowStep>, Vec<Scope>), Refusal> {
+    before: Option<&WorkflowRun>,
+) -> Result<(Vec<WorkflowRunStep>, Vec<Scope>), Refusal> {
     let view = state.node.view();
     let known = |name: &str| {
         let known = view.workflows.iter().find(|known| known.name.as_str() == name);
@@ -355,13 +372,13 @@ async fn steps_of(
     };
     let Flat { steps: planned, scopes } = flat(workflow, &known).map_err(invalid)?;
     let kept = before.map(|before| kept(&planned, before, &view)).unwrap_or_default();
-    let mut steps: Vec<FlowStep> = Vec::new();
+    let mut steps: Vec<WorkflowRunStep> = Vec::new();
     for (number, (step, scope)) in planned.iter().enumerate() {
-        let mut new = FlowStep {
+        let mut new = WorkflowRunStep {
             applies: step.applies,
             takes: step.takes.clone(),
             scope: *scope,
-            ..FlowStep::new(&step.name, step.link.clone())
+            ..WorkflowRunStep::new(&step.name, step.link.clone())
         };
         let done = before.and_then(|before| before.steps.get(number)).filter(|_| kept.get(number) == Some(&true));
         new.end = done.and_then(|done| done.end.clone());
@@ -371,13 +388,13 @@ async fn steps_of(
             Work::Job { spec, recipe } => {
                 let images = stored_program(&view, &recipe.image).map_err(|refusal| in_step(&step.name, refusal))?;
                 let submission = Submission { spec: (**spec).clone(), images, files: Vec::new() };
-                let task = match state.node.request(Request::Submit(Box::new(submission))).await {
-                    Ok(effect::Response::ToSubmit(task)) => *task,
+                let job = match state.node.request(Request::PrepareJob(Box::new(submission))).await {
+                    Ok(effect::Response::JobPrepared(job)) => *job,
                     Ok(other) => return Err(unexpected(&other)),
                     Err(refusal) => return Err(in_step(&step.name, refusal)),
                 };
                 let metadata = [("step".to_owned(), step.title())].into();
-                new.task = Some(Box::new(NewTask { metadata, ..task }));
+                new.job = Some(Box::new(NewJob { metadata, ..job }));
             }
             Work::Uses { workflow, .. } => return Err(invalid(format!("the steps of `{workflow}` were not expanded"))),
         }
@@ -400,7 +417,7 @@ fn stored_program(view: &View, name: &str) -> Result<Vec<Image>, Refusal> {
 /// - a plan that was not applied, because anything may have changed since, if only through the failed apply
 /// - a step whose archive is no longer stored
 /// - all steps of a workspace, which was deleted with its run
-fn kept(steps: &[(workflow::Step, u32)], before: &Flow, view: &View) -> Vec<bool> {
+fn kept(steps: &[(workflow::Step, u32)], before: &WorkflowRun, view: &View) -> Vec<bool> {
     let outcome = |number: usize| before.steps.get(number)?.end.as_ref().map(|end| end.outcome);
     let has_succeeded = |(number, (step, _)): (usize, &(workflow::Step, u32))| {
         // A workflow included with `uses` may have changed since.
@@ -439,8 +456,13 @@ fn kept(steps: &[(workflow::Step, u32)], before: &Flow, view: &View) -> Vec<bool
     }
 }
 
-async fn add_steps(state: &ApiState, flow: RunId, steps: Vec<FlowStep>, failed: &str) -> Result<(), Refusal> {
-    let len = |step: &FlowStep| OVERHEAD + step.task.as_ref().map_or(0, |task| task.body.0.len());
+async fn add_steps(
+    state: &ApiState,
+    workflow_run: RunId,
+    steps: Vec<WorkflowRunStep>,
+    failed: &str,
+) -> Result<(), Refusal> {
+    let len = |step: &WorkflowRunStep| OVERHEAD + step.job.as_ref().map_or(0, |job| job.body.0.len());
     let (mut from, mut batch, mut batch_len, count) = (0, Vec::new(), 0, steps.len());
     for (place, step) in steps.into_iter().enumerate() {
         batch_len += len(&step);
@@ -449,7 +471,7 @@ async fn add_steps(state: &ApiState, flow: RunId, steps: Vec<FlowStep>, failed: 
         if is_last || batch_len > BATCH_LEN_MAX {
             let steps = std::mem::take(&mut batch);
             let next = from + steps.len() as u32;
-            propose(state, Command::AddSteps { flow, from, steps, is_last }, failed).await?;
+            propose(state, Command::AddSteps { workflow_run, from, steps, is_last }, failed).await?;
             (from, batch_len) = (next, 0);
         }
     }
@@ -468,23 +490,31 @@ async fn ask(state: &ApiState, command: Command) -> Answer {
     answer
 }
 
-pub(crate) async fn runs(state: &ApiState, query: FlowQuery) -> Result<FlowPage, Refusal> {
-    match state.ledger.ask(Question::Flows(query)).await {
-        Answer::Flows(page) => Ok(page),
+pub(crate) async fn runs(
+    state: &ApiState,
+    query: WorkflowRunQuery,
+) -> Result<WorkflowRunPage, Refusal> {
+    match state.ledger.ask(Question::WorkflowRuns(query)).await {
+        Answer::WorkflowRuns(page) => Ok(page),
         answer => Err(refused(state, &answer, "cannot look up runs").await),
     }
 }
 
 /// Finds the run with this ID prefix, including its steps.
-async fn find(state: &ApiState, digits: &str) -> Result<Flow, Refusal> {
+async fn find(state: &ApiState, digits: &str) -> Result<WorkflowRun, Refusal> {
     let digits = digits.trim().to_ascii_lowercase();
     if digits.is_empty() || digits.len() > 32 || !digits.bytes().all(|digit| digit.is_ascii_hexdigit()) {
         return Err(invalid(format!("invalid run ID `{digits}`: expected up to 32 hexadecimal digits"))
             .hint("`narun workflow runs` lists the runs"));
     }
-    let mut found = runs(state, FlowQuery { id: Some(digits.clone()), limit: 2, ..FlowQuery::default() }).await?.flows;
+    let mut found = runs(
+        state,
+        WorkflowRunQuery { id: Some(digits.clone()), limit: 2, ..WorkflowRunQuery::default() },
+    )
+    .await?
+    .workflow_runs;
     match (found.pop(), found.pop()) {
-        (Some(flow), None) => Ok(flow),
+        (Some(workflow_run), None) => Ok(workflow_run),
         (Some(_), Some(_)) => {
             Err(Refusal::new(RefusalCode::Conflict, format!("several run IDs start with `{digits}`"))
                 .hint("give more digits"))
@@ -505,17 +535,17 @@ pub(crate) async fn list_runs(
     if let Some(wrong) = states.iter().find(|state| !known.contains(&state.as_str())) {
         return Err(invalid(format!("invalid run state `{wrong}`: expected one of `{}`", known.join("`, `"))).into());
     }
-    let query = FlowQuery {
+    let query = WorkflowRunQuery {
         id: None,
         workflow: asked.workflow.as_deref().map(service_name).transpose()?,
         states,
         before: asked.before,
         limit: asked.limit.unwrap_or(LIMIT_DEFAULT).clamp(1, PAGE_MAX),
-        ..FlowQuery::default()
+        ..WorkflowRunQuery::default()
     };
     let page = runs(&state, query).await?;
     let view = state.node.view();
-    let rows: Vec<WorkflowRun> = page.flows.iter().map(|flow| run_of(&view, flow)).collect();
+    let rows: Vec<WorkflowRun> = page.workflow_runs.iter().map(|workflow_run| run_of(&view, workflow_run)).collect();
     let Some(before) = page.next else { return Ok(Json(rows).into_response()) };
     let mut pairs = vec![("before", before.to_string())];
     pairs.extend(asked.workflow.map(|workflow| ("workflow", workflow)));
@@ -531,8 +561,8 @@ pub(crate) async fn run_info(
     State(state): State<ApiState>,
     Path(id): Path<String>,
 ) -> Result<Json<WorkflowRun>, ApiError> {
-    let flow = find(&state, &id).await?;
-    Ok(Json(with_reasons(&state, run_of(&state.node.view(), &flow)).await))
+    let workflow_run = find(&state, &id).await?;
+    Ok(Json(with_reasons(&state, run_of(&state.node.view(), &workflow_run)).await))
 }
 
 /// Adds what a run's queued steps are waiting for.
@@ -540,10 +570,10 @@ async fn with_reasons(state: &ApiState, mut run: WorkflowRun) -> WorkflowRun {
     /// Maximum number of steps looked up. The others usually wait for the same thing.
     const LOOKED_UP_MAX: usize = 5;
     for step in run.steps.iter_mut().filter(|step| step.state == "queued").take(LOOKED_UP_MAX) {
-        let Some(job) = &step.job_id else { continue };
+        let Some(id) = &step.job_id else { continue };
         // The step may have started since.
-        if let Ok(task) = crate::jobs::find(state, job).await {
-            step.waits_for = crate::jobs::waits_for(state, &task).await;
+        if let Ok(job) = crate::jobs::find(state, id).await {
+            step.waits_for = crate::jobs::waits_for(state, &job).await;
         }
     }
     run
@@ -556,13 +586,16 @@ pub(crate) async fn wait(
     Path(id): Path<String>,
     Params(asked): Params<WorkflowWait>,
 ) -> Result<Json<WorkflowRun>, ApiError> {
-    let mut flow = find(&state, &id).await?;
-    let has_changed = |flow: &Flow| flow.changed > asked.since;
-    let is_busy = asked.since > 0 && flow.steps.len() > MANY_STEPS;
-    if flow.end.is_none() && (is_busy || !has_changed(&flow)) {
+    let mut workflow_run = find(&state, &id).await?;
+    let has_changed = |workflow_run: &WorkflowRun| workflow_run.changed > asked.since;
+    let is_busy = asked.since > 0 && workflow_run.steps.len() > MANY_STEPS;
+    if workflow_run.end.is_none() && (is_busy || !has_changed(&workflow_run)) {
         let news = async {
-            if !has_changed(&flow) {
-                let question = Question::Await { watched: Watched::Flow(Some(flow.new.id)), since: asked.since };
+            if !has_changed(&workflow_run) {
+                let question = Question::Await {
+                    watched: Watched::WorkflowRun(Some(workflow_run.new.id)),
+                    since: asked.since,
+                };
                 // The run is read again regardless of the response.
                 drop(state.ledger.ask_within(question, Duration::from_millis(asked.timeout_ms)).await);
             }
@@ -571,15 +604,15 @@ pub(crate) async fn wait(
             }
         };
         if ending.run_until_cancelled(news).await.is_none() {
-            return Ok(Json(run_of(&state.node.view(), &flow)));
+            return Ok(Json(run_of(&state.node.view(), &workflow_run)));
         }
-        flow = find(&state, &flow.new.id.to_string()).await?;
-        if !has_changed(&flow) {
+        workflow_run = find(&state, &workflow_run.new.id.to_string()).await?;
+        if !has_changed(&workflow_run) {
             // Nothing has changed for a long time, so report what the run is waiting for.
-            return Ok(Json(with_reasons(&state, run_of(&state.node.view(), &flow)).await));
+            return Ok(Json(with_reasons(&state, run_of(&state.node.view(), &workflow_run)).await));
         }
     }
-    Ok(Json(run_of(&state.node.view(), &flow)))
+    Ok(Json(run_of(&state.node.view(), &workflow_run)))
 }
 
 /// `POST /v1/workflow-runs/{id}/cancel`
@@ -587,10 +620,15 @@ pub(crate) async fn cancel(
     State(state): State<ApiState>,
     Path(id): Path<String>,
 ) -> Result<Json<WorkflowRun>, ApiError> {
-    let flow = find(&state, &id).await?;
-    propose(&state, Command::CancelFlow { flow: flow.new.id }, "the run was not cancelled").await?;
-    let flow = find(&state, &flow.new.id.to_string()).await?;
-    Ok(Json(run_of(&state.node.view(), &flow)))
+    let workflow_run = find(&state, &id).await?;
+    propose(
+        &state,
+        Command::CancelWorkflowRun { workflow_run: workflow_run.new.id },
+        "the run was not cancelled",
+    )
+    .await?;
+    let workflow_run = find(&state, &workflow_run.new.id.to_string()).await?;
+    Ok(Json(run_of(&state.node.view(), &workflow_run)))
 }
 
 /// `POST /v1/workflow-runs/{id}/retry`: reruns the steps that did not succeed
@@ -614,7 +652,7 @@ pub(crate) async fn retry(
     let parsed = read(&before.new.text)?;
     let id = RunId(random()?);
     let (like, at, owner) = (Some(before.new.id), SystemClock.now().wall, access.who.clone());
-    let new = NewFlow { id, request: id.0, at, owner, like, slot: None, ..before.new.clone() };
+    let new = NewWorkflowRun { id, request: id.0, at, owner, like, slot: None, ..before.new.clone() };
     begin(&state, &access, new, &parsed, Some(&before)).await
 }
 
@@ -624,17 +662,17 @@ pub(crate) async fn artifacts(
     Path(id): Path<String>,
     Params(asked): Params<WorkflowArtifacts>,
 ) -> Result<Response, ApiError> {
-    let flow = find(&state, &id).await?;
-    let archive_of = |step: &FlowStep| step.end.as_ref()?.report.archive;
-    let of = |step: &FlowStep| workflow::title(&step.name, &step.link.matrix);
+    let workflow_run = find(&state, &id).await?;
+    let archive_of = |step: &WorkflowRunStep| step.end.as_ref()?.report.archive;
+    let of = |step: &WorkflowRunStep| workflow::title(&step.name, &step.link.matrix);
     let found: Vec<(String, Archive)> =
-        flow.steps.iter().filter_map(|step| Some((of(step), archive_of(step)?))).collect();
+        workflow_run.steps.iter().filter_map(|step| Some((of(step), archive_of(step)?))).collect();
     let names = || found.iter().map(|(name, _)| name.as_str()).collect::<Vec<_>>().join("`, `");
     let is_it = |name: &str| asked.step.as_deref().is_none_or(|wanted| wanted == name);
     let archive = match found.iter().filter(|(name, _)| is_it(name)).collect::<Vec<_>>()[..] {
         [(_, archive)] => *archive,
         [] if found.is_empty() => {
-            let text = format!("run `{}` produced no artifacts, or they are no longer kept", flow.new.id);
+            let text = format!("run `{}` produced no artifacts, or they are no longer kept", workflow_run.new.id);
             return Err(Refusal::new(RefusalCode::NotFound, text).into());
         }
         [] => {
@@ -656,15 +694,20 @@ pub(crate) async fn delete_run(
     State(state): State<ApiState>,
     Path(id): Path<String>,
 ) -> Result<Json<WorkflowRun>, ApiError> {
-    let flow = find(&state, &id).await?;
-    if flow.end.is_none() {
-        let text = format!("run `{}` has not finished", flow.new.id);
+    let workflow_run = find(&state, &id).await?;
+    if workflow_run.end.is_none() {
+        let text = format!("run `{}` has not finished", workflow_run.new.id);
         return Err(Refusal::new(RefusalCode::Conflict, text)
-            .hint(format!("`narun workflow cancel {}` cancels it", flow.new.id))
+            .hint(format!("`narun workflow cancel {}` cancels it", workflow_run.new.id))
             .into());
     }
-    propose(&state, Command::DiscardFlow { flow: flow.new.id }, "the run was not deleted").await?;
-    Ok(Json(run_of(&state.node.view(), &flow)))
+    propose(
+        &state,
+        Command::DiscardWorkflowRun { workflow_run: workflow_run.new.id },
+        "the run was not deleted",
+    )
+    .await?;
+    Ok(Json(run_of(&state.node.view(), &workflow_run)))
 }
 
 /// `POST /v1/workflow-runs/{id}/approve`
@@ -694,32 +737,38 @@ async fn decide(
     asked: &Decision,
     is_approved: bool,
 ) -> Result<Json<WorkflowRun>, ApiError> {
-    let flow = find(state, id).await?;
+    let workflow_run = find(state, id).await?;
     let is_bound = access.token.as_ref().is_some_and(|token| token.right != Right::Admin);
-    if is_approved && is_bound && flow.new.person == access.person() {
+    if is_approved && is_bound && workflow_run.new.person == access.person() {
         let text = "you cannot approve a run that you started";
         return Err(Refusal::new(RefusalCode::NotAllowed, text).hint("another user must approve it").into());
     }
     let conflict = |text: String| Refusal::new(RefusalCode::Conflict, text);
-    let asks = |step: &&(usize, &FlowStep)| step.1.question.is_some() && step.1.begun.is_some() && step.1.end.is_none();
-    let asking: Vec<(usize, &FlowStep)> = flow.steps.iter().enumerate().filter(|step| asks(&step)).collect();
+    let asks = |step: &&(usize, &WorkflowRunStep)| {
+        step.1.question.is_some() && step.1.begun.is_some() && step.1.end.is_none()
+    };
+    let asking: Vec<(usize, &WorkflowRunStep)> =
+        workflow_run.steps.iter().enumerate().filter(|step| asks(&step)).collect();
     let named = asking.iter().filter(|(_, step)| asked.step.as_ref().is_none_or(|name| *name == step.name));
     let number = match named.collect::<Vec<_>>()[..] {
         [(number, _)] => *number as u32,
         [] if asking.is_empty() => {
-            return Err(conflict(format!("run `{}` is not waiting for approval", flow.new.id)).into());
+            return Err(conflict(format!("run `{}` is not waiting for approval", workflow_run.new.id)).into());
         }
         _ => {
             let names: Vec<&str> = asking.iter().map(|(_, step)| step.name.as_str()).collect();
-            let text =
-                format!("run `{}` is waiting for approval at these steps: `{}`", flow.new.id, names.join("`, `"));
+            let text = format!(
+                "run `{}` is waiting for approval at these steps: `{}`",
+                workflow_run.new.id,
+                names.join("`, `")
+            );
             return Err(conflict(text).hint("name one of them").into());
         }
     };
     let wanted = asked.plan.iter().flat_map(|text| text.split(',')).map(|text| text.trim().to_ascii_lowercase());
     let wanted: Vec<String> = wanted.filter(|wanted| !wanted.is_empty()).collect();
     if !wanted.is_empty() {
-        let plans = flow.plans_asked_about(number);
+        let plans = workflow_run.plans_asked_about(number);
         let is_known = |wanted: &String| plans.iter().any(|(_, plan)| plan.hash.starts_with(wanted));
         let is_named = |plan: &Plan| wanted.iter().any(|wanted| plan.hash.starts_with(wanted));
         let wrong = match wanted.iter().find(|wanted| !is_known(wanted)) {
@@ -730,39 +779,41 @@ async fn decide(
             }
         };
         if let Some(text) = wrong {
-            return Err(conflict(text).hint(format!("`narun workflow info {}` shows its plans", flow.new.id)).into());
+            return Err(conflict(text)
+                .hint(format!("`narun workflow info {}` shows its plans", workflow_run.new.id))
+                .into());
         }
     }
     let (by, at) = (access.who.clone(), SystemClock.now().wall);
-    let ruling = Ruling { flow: flow.new.id, step: number, is_approved, by, at };
-    propose(state, Command::Rule(ruling), "the decision was not recorded").await?;
-    let flow = find(state, &flow.new.id.to_string()).await?;
-    Ok(Json(run_of(&state.node.view(), &flow)))
+    let decision = ApprovalDecision { workflow_run: workflow_run.new.id, step: number, is_approved, by, at };
+    propose(state, Command::Approval(decision), "the decision was not recorded").await?;
+    let workflow_run = find(state, &workflow_run.new.id.to_string()).await?;
+    Ok(Json(run_of(&state.node.view(), &workflow_run)))
 }
 
-fn run_of(view: &View, flow: &Flow) -> WorkflowRun {
-    let brief = flow.brief();
+fn run_of(view: &View, workflow_run: &WorkflowRun) -> WorkflowRun {
+    let brief = workflow_run.brief();
     WorkflowRun {
         steps_total: brief.steps,
         steps_ended: brief.ended,
         question: brief.question,
-        run_id: flow.new.id.to_string(),
-        workflow: flow.new.workflow.to_string(),
-        revision: flow.new.revision,
+        run_id: workflow_run.new.id.to_string(),
+        workflow: workflow_run.new.workflow.to_string(),
+        revision: workflow_run.new.revision,
         state: brief.state,
-        cancelled: flow.is_cancelled,
-        inputs: flow.new.inputs.clone(),
-        owner: flow.new.owner.clone(),
-        begun_at: flow.new.at.to_string(),
-        ended_at: flow.end.map(|end| end.at.to_string()),
-        retry_of: flow.new.like.map(|like| like.to_string()),
-        steps: flow.steps.iter().map(|step| step_of(view, step)).collect(),
-        number: flow.number,
-        changed: flow.changed,
+        cancelled: workflow_run.is_cancelled,
+        inputs: workflow_run.new.inputs.clone(),
+        owner: workflow_run.new.owner.clone(),
+        begun_at: workflow_run.new.at.to_string(),
+        ended_at: workflow_run.end.map(|end| end.at.to_string()),
+        retry_of: workflow_run.new.like.map(|like| like.to_string()),
+        steps: workflow_run.steps.iter().map(|step| step_of(view, step)).collect(),
+        number: workflow_run.number,
+        changed: workflow_run.changed,
     }
 }
 
-fn step_of(view: &View, step: &FlowStep) -> WorkflowStep {
+fn step_of(view: &View, step: &WorkflowRunStep) -> WorkflowStep {
     let end = step.end.as_ref();
     let state = match end {
         Some(end) => end.outcome.word(),

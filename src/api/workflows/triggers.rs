@@ -16,11 +16,11 @@ use narun_core::refusal::RefusalCode;
 use narun_core::time::Wall;
 use narun_crdt::workflow_file::WorkflowFile;
 use narun_engine::view::WorkflowView;
-use narun_ledger::job::TaskQuery;
+use narun_ledger::job::JobQuery;
 use narun_ledger::question::{Answer, Question};
 use narun_ledger::run::Overlap;
 use narun_ledger::time::Slot;
-use narun_ledger::workflow_run::{FlowQuery, NewFlow};
+use narun_ledger::workflow_run::{NewWorkflowRun, WorkflowRunQuery};
 use narun_node::clock::SystemClock;
 use narun_node::shells::Clock;
 use narun_spec::schedule::Schedule;
@@ -125,18 +125,19 @@ async fn fire(state: &ApiState, known: &BTreeMap<ServiceName, Triggered>) {
     if due.is_empty() {
         return;
     }
-    let query = FlowQuery {
+    let query = WorkflowRunQuery {
         states: vec!["running".into(), "waiting".into()],
         limit: 200,
         with_slots: true,
-        ..FlowQuery::default()
+        ..WorkflowRunQuery::default()
     };
     // If the ledger does not respond, the slots are retried at the next tick.
     let Ok(page) = runs(state, query).await else { return };
     for (name, known, schedule, cron) in due {
         let after = page.slots.get(name).map_or(known.file.at, |last| last.wall().max(known.file.at));
-        let has_open =
-            page.flows.iter().any(|flow| flow.is_whole && flow.new.workflow == *name && flow.new.slot.is_some());
+        let has_open = page.workflow_runs.iter().any(|workflow_run| {
+            workflow_run.is_whole && workflow_run.new.workflow == *name && workflow_run.new.slot.is_some()
+        });
         let Some(slot) = slot_of(schedule, cron, after, now, has_open) else { continue };
         let view = WorkflowView { name: name.clone(), file: known.file.clone() };
         let overlap = match cron.policy.concurrency {
@@ -144,7 +145,7 @@ async fn fire(state: &ApiState, known: &BTreeMap<ServiceName, Triggered>) {
             Concurrency::Skip => Overlap::Skip,
             Concurrency::Replace => Overlap::Replace,
         };
-        let with = |new| NewFlow { slot: Some(Slot::at(slot)), overlap, ..new };
+        let with = |new| NewWorkflowRun { slot: Some(Slot::at(slot)), overlap, ..new };
         begin_alone(state, (&view, &known.workflow), Ok(BTreeMap::new()), "schedule", with).await;
     }
 }
@@ -155,7 +156,7 @@ async fn begin_alone(
     (view, workflow): (&WorkflowView, &Workflow),
     given: Result<BTreeMap<String, String>, String>,
     cause: &str,
-    with: impl Fn(NewFlow) -> NewFlow,
+    with: impl Fn(NewWorkflowRun) -> NewWorkflowRun,
 ) {
     let new = given.map_err(crate::server::error::invalid);
     let begun = match new.and_then(|given| planned(view, workflow, &given, cause.to_owned())) {
@@ -203,7 +204,7 @@ async fn begin_for(state: &ApiState, triggered: &Triggered, event: &Event) {
         return;
     }
     let given = workflow.triggers.of_events.filled("event", &value);
-    let with = |new| NewFlow { causes: causes.clone(), ..new };
+    let with = |new| NewWorkflowRun { causes: causes.clone(), ..new };
     begin_alone(state, (&view, workflow), given, &format!("event {}", event.kind), with).await;
 }
 
@@ -211,23 +212,25 @@ async fn begin_for(state: &ApiState, triggered: &Triggered, event: &Event) {
 /// workflows that caused that run.
 async fn causes_of(state: &ApiState, event: &Event) -> Vec<ServiceName> {
     let Some(run) = &event.run else { return Vec::new() };
-    let flow = match event.kind.as_str() {
+    let workflow_run = match event.kind.as_str() {
         "workflow-ended" | "workflow-waiting" => Some(run.clone()),
         "job-ended" => {
-            let query = TaskQuery { id: Some(run.clone()), limit: 1, ..TaskQuery::default() };
-            match state.ledger.ask(Question::Tasks(query)).await {
-                Answer::Tasks(page) => {
-                    page.tasks.first().and_then(|task| task.new.step).map(|step| step.flow.to_string())
+            let query = JobQuery { id: Some(run.clone()), limit: 1, ..JobQuery::default() };
+            match state.ledger.ask(Question::Jobs(query)).await {
+                Answer::Jobs(page) => {
+                    page.jobs.first().and_then(|job| job.new.step).map(|step| step.workflow_run.to_string())
                 }
                 _ => None,
             }
         }
         _ => None,
     };
-    let Some(flow) = flow else { return Vec::new() };
-    let query = FlowQuery { id: Some(flow), limit: 1, ..FlowQuery::default() };
-    let found = runs(state, query).await.unwrap_or_default().flows.pop();
-    found.map(|flow| flow.new.causes.into_iter().chain([flow.new.workflow]).collect()).unwrap_or_default()
+    let Some(workflow_run) = workflow_run else { return Vec::new() };
+    let query = WorkflowRunQuery { id: Some(workflow_run), limit: 1, ..WorkflowRunQuery::default() };
+    let found = runs(state, query).await.unwrap_or_default().workflow_runs.pop();
+    found
+        .map(|workflow_run| workflow_run.new.causes.into_iter().chain([workflow_run.new.workflow]).collect())
+        .unwrap_or_default()
 }
 
 #[cfg(test)]

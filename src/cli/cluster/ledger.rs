@@ -72,7 +72,7 @@ impl Recover {
         }
         recovery_guard::keep(&dir).map_err(|error| Failure::failed(format!("cannot back up the ledger: {error}")))?;
         recovery.carry_out().map_err(Failure::failed)?;
-        let (index, specs) = remains.as_ref().map_or((0, 0), |remains| (remains.last, remains.jobs));
+        let (index, specs) = remains.as_ref().map_or((0, 0), |remains| (remains.last, remains.cron_jobs));
         let voters: Vec<String> = remains.iter().flat_map(|remains| &remains.voters).map(NodeKey::to_string).collect();
         let answer = json!({ "recovered": true, "log_index": index, "specs": specs, "voters_before": voters });
         output.answer(&answer, || {
@@ -106,7 +106,7 @@ fn question(remains: Option<&Remains>, silent: &[String]) -> String {
     format!(
         "This makes this node the ledger's only voter, using its local data: {} specs, log index {}. The voters were {}. If their majority is \
          not permanently lost, slots may run twice.{unseen}",
-        remains.jobs,
+        remains.cron_jobs,
         remains.last,
         voters.join(", ")
     )
@@ -118,7 +118,7 @@ mod tests {
 
     #[test]
     fn the_question_says_what_is_there_and_what_is_at_stake() {
-        let remains = Remains { last: 77, jobs: 2, voters: vec![NodeKey([1; 32]), NodeKey([2; 32])] };
+        let remains = Remains { last: 77, cron_jobs: 2, voters: vec![NodeKey([1; 32]), NodeKey([2; 32])] };
         let text = question(Some(&remains), &["n2".to_owned()]);
         assert!(
             text.ends_with("No response from n2: if a majority of the voters is running there, slots will run twice."),

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use serde_json::Value;
 
-use narun_api::testing::cron::{FakeLedger, Held, ended, held, job, own, run as a_run, with_cron};
+use narun_api::testing::cron::{FakeLedger, Held, cron_job, ended, held, own, run as a_run, with_cron};
 use narun_api::testing::{Answer, Api, revised, view};
 use narun_core::time::Wall;
 use narun_engine::effect::Response;
@@ -136,7 +136,7 @@ async fn info_tells_all_that_is_known() {
 async fn why_says_what_stands_in_the_way() {
     let mut held = held();
     let failed = Run { end: Some(ended(RunStatus::Failure, Some(3))), scheduled: Wall(300_000), ..a_run(300) };
-    held.accounts.get_mut(&job(None)).unwrap().runs = vec![failed];
+    held.accounts.get_mut(&cron_job(None)).unwrap().runs = vec![failed];
     let (done, text) = against(held, "why nightly").await;
     done.unwrap();
     assert!(text.contains("nightly: the last run to end was ababababab, due at 1970-01-01T00:05:00Z on n1"), "{text}");
@@ -169,7 +169,7 @@ async fn deleting_says_what_becomes_of_open_runs() {
     };
     assert_eq!(deleted(held()).await, "cron spec `nightly` deleted\n");
     let mut open = held();
-    open.accounts.get_mut(&job(None)).unwrap().runs = vec![Run { is_started: true, ..a_run(300) }, a_run(360)];
+    open.accounts.get_mut(&cron_job(None)).unwrap().runs = vec![Run { is_started: true, ..a_run(300) }, a_run(360)];
     assert_eq!(deleted(open).await, "cron spec `nightly` deleted; 2 runs in progress will continue\n");
     let mut unknown = held();
     unknown.accounts.clear();

@@ -281,7 +281,7 @@ impl Instance {
 
     /// Reads a job's report before its directory is removed. Returns the exit status to report to the node.
     fn conclude(&mut self, ended: Ended) -> Ended {
-        self.left_behind = self.plan.is_job.then(|| checks::left_behind(&self.plan.work_dir)).flatten();
+        self.left_behind = self.plan.is_ledger_run.then(|| checks::left_behind(&self.plan.work_dir)).flatten();
         // A report exists if the step runner was started after all.
         if !self.is_plain_step || self.left_behind.is_some() {
             return ended;
@@ -726,7 +726,7 @@ fn notice(plan: &LaunchPlan, count: u32, names: &[String]) -> String {
     if !who.is_empty() {
         who = format!(" (`{who}`{})", if distinct.len() > NAMES_MAX { " and others" } else { "" });
     }
-    let hint = match plan.is_job {
+    let hint = match plan.is_ledger_run {
         true => "a run lasts as long as its first process, which has to wait for the others: in a shell, `wait` does",
         false => "an instance lasts as long as its first process: have the program stay in the foreground",
     };

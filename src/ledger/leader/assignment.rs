@@ -12,7 +12,7 @@ use narun_core::time::Mono;
 use super::clocks::{ClockStatus, Clocks};
 use super::renewals::Renewals;
 use super::{PROPOSE_AGAIN, Wanted, Wants, is_to_propose};
-use crate::command::{Command, JobKey, LeaseKey, SessionId};
+use crate::command::{Command, CronKey, LeaseKey, SessionId};
 use crate::machine::Machine;
 
 /// Maximum leases moved per round. 10,000 leases move within half a second, in batches of a few hundred kilobytes.
@@ -31,7 +31,7 @@ pub(super) struct Assignment {
     /// Leases that must move, and when the move was last proposed.
     misplaced: BTreeMap<LeaseKey, Option<Mono>>,
     /// Cron jobs without a spec: since when, and when their retirement was last proposed.
-    absent: BTreeMap<JobKey, (Mono, Option<Mono>)>,
+    absent: BTreeMap<CronKey, (Mono, Option<Mono>)>,
 }
 
 /// The versions of everything that decides who should hold which lease.
@@ -92,9 +92,9 @@ impl Assignment {
         self.misplaced =
             misplaced.map(|(lease, _)| (lease.clone(), self.misplaced.get(lease).copied().flatten())).collect();
         let mut absent = BTreeMap::new();
-        for job in choice.machine.jobs() {
-            if choice.machine.has_spec(job) && !wants.leases.contains_key(&LeaseKey::Cron(job.clone())) {
-                absent.insert(job.clone(), self.absent.get(job).copied().unwrap_or((now, None)));
+        for cron_job in choice.machine.cron_jobs() {
+            if choice.machine.has_spec(cron_job) && !wants.leases.contains_key(&LeaseKey::Cron(cron_job.clone())) {
+                absent.insert(cron_job.clone(), self.absent.get(cron_job).copied().unwrap_or((now, None)));
             }
         }
         self.absent = absent;
@@ -116,10 +116,10 @@ impl Assignment {
     }
 
     fn retirements(&mut self, now: Mono, machine: &Machine) -> Vec<Command> {
-        self.absent.retain(|job, _| machine.has_spec(job));
-        let due = self.absent.iter_mut().filter_map(|(job, (since, proposed))| {
+        self.absent.retain(|cron_job, _| machine.has_spec(cron_job));
+        let due = self.absent.iter_mut().filter_map(|(cron_job, (since, proposed))| {
             let is_due = now.since(*since) >= ABSENT_FOR && is_to_propose(proposed, now);
-            is_due.then(|| Command::Retire { job: job.clone() })
+            is_due.then(|| Command::Retire { cron_job: cron_job.clone() })
         });
         due.take(GRANTS_MAX).collect()
     }

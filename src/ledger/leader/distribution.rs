@@ -11,7 +11,7 @@ use narun_core::time::Mono;
 use super::PROPOSE_AGAIN;
 use super::renewals::Renewals;
 use crate::command::{Command, SessionId};
-use crate::job::{Offer, TaskClass, TaskGrant};
+use crate::job::{JobClass, JobGrant, Offer};
 use crate::machine::Machine;
 
 /// Maximum jobs assigned by one command: a few tens of kilobytes in the log.
@@ -21,14 +21,14 @@ const GRANTS_MAX: usize = 1_000;
 pub(super) struct Distribution {
     offers: BTreeMap<SessionId, Ready>,
     /// The last proposal, kept until all its jobs are assigned.
-    proposed: Option<(Mono, Vec<TaskGrant>)>,
+    proposed: Option<(Mono, Vec<JobGrant>)>,
 }
 
 /// A node's capacity and the classes that it can run.
 #[derive(Debug)]
 struct Ready {
     slots: usize,
-    able: BTreeSet<TaskClass>,
+    able: BTreeSet<JobClass>,
 }
 
 impl Distribution {
@@ -44,7 +44,7 @@ impl Distribution {
 
     pub(super) fn due(&mut self, now: Mono, machine: &Machine, renewals: &Renewals) -> Option<Command> {
         if let Some((at, grants)) = &self.proposed {
-            let is_open = grants.iter().any(|grant| machine.does_task_wait(&grant.task));
+            let is_open = grants.iter().any(|grant| machine.does_job_wait(&grant.job));
             // Until the proposal is applied, the nodes' free capacity is unknown.
             if is_open && now.since(*at) < PROPOSE_AGAIN {
                 return None;
@@ -57,12 +57,12 @@ impl Distribution {
             return None;
         }
         self.proposed = Some((now, grants.clone()));
-        Some(Command::GiveOut { grants })
+        Some(Command::AssignJobs { grants })
     }
 
-    fn choose(&self, machine: &Machine, renewals: &Renewals) -> Vec<TaskGrant> {
+    fn choose(&self, machine: &Machine, renewals: &Renewals) -> Vec<JobGrant> {
         let free = |(session, ready): (&SessionId, &Ready)| {
-            let free = ready.slots.saturating_sub(machine.tasks_of(*session)?);
+            let free = ready.slots.saturating_sub(machine.jobs_of(*session)?);
             (free > 0 && renewals.is_here(*session)).then_some((*session, free))
         };
         let mut free: BTreeMap<SessionId, usize> = self.offers.iter().filter_map(free).collect();
@@ -75,18 +75,18 @@ impl Distribution {
             first.extend(places.next().map(|place| Reverse((place, line))));
         }
         let mut grants = Vec::new();
-        while let Some(Reverse(((.., task), line))) = first.pop()
+        while let Some(Reverse(((.., job), line))) = first.pop()
             && grants.len() < GRANTS_MAX
         {
             let (class, places) = &mut lines[line];
             // If one job of a line is pinned to a node, all are pinned to that node.
-            let pin = machine.node_of_task(task);
+            let pin = machine.node_of_job(job);
             let able = free.iter_mut().filter(|(session, _)| {
                 self.offers[session].able.contains(class) && (pin.is_none() || machine.session(**session) == pin)
             });
             // No node has capacity for the remaining jobs of this line either.
             let Some((session, places_left)) = able.max_by_key(|(_, free)| **free) else { continue };
-            grants.push(TaskGrant { task: *task, session: *session });
+            grants.push(JobGrant { job: *job, session: *session });
             *places_left -= 1;
             if *places_left == 0 {
                 let session = *session;

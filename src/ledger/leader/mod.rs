@@ -148,7 +148,7 @@ impl Leader {
         commands.extend(self.give_out(mono, machine));
         let mut forgettable = machine.forgettable(time).take(FORGETS_MAX).peekable();
         if forgettable.peek().is_some() && is_to_propose(&mut self.forgot, mono) {
-            commands.extend(forgettable.map(|job| Command::Forget { job: job.clone() }));
+            commands.extend(forgettable.map(|cron_job| Command::Forget { cron_job: cron_job.clone() }));
         }
         commands
     }
@@ -176,7 +176,7 @@ impl Leader {
 pub fn is_early(command: &Command, calendar: Option<Wall>) -> bool {
     let slot = match command {
         Command::Decide(decide) if decide.upto != decide.cursor => decide.upto,
-        Command::BeginFlow(new) => match new.slot {
+        Command::StartWorkflowRun(new) => match new.slot {
             Some(slot) => slot,
             None => return false,
         },

@@ -7,7 +7,7 @@ use narun_core::time::Mono;
 use super::PROPOSE_AGAIN;
 use crate::command::Command;
 use crate::machine::Machine;
-use crate::workflow_run::FlowMoves;
+use crate::workflow_run::WorkflowRunMoves;
 
 /// Soft limit on the steps that one command starts. The same command submits their jobs.
 const STEPS_MAX: usize = 1_000;
@@ -17,7 +17,7 @@ pub(super) struct Progress {
     /// Workflow runs that have not changed since this log index have nothing to do.
     upto: u64,
     /// The last proposal, and when it was made.
-    proposed: Option<(Mono, Vec<FlowMoves>)>,
+    proposed: Option<(Mono, Vec<WorkflowRunMoves>)>,
 }
 
 impl Progress {
@@ -45,6 +45,6 @@ impl Progress {
             return None;
         }
         self.proposed = Some((now, moves.clone()));
-        Some(Command::Advance { moves })
+        Some(Command::AdvanceSteps { moves })
     }
 }

@@ -3,8 +3,8 @@
 use narun_core::ids::{RunId, ServiceName};
 
 use super::*;
-use crate::command::{Claim, Decide, JobKey, Reply, Stamped};
-use crate::job::{NewTask, QueueSettings, TaskBody, TaskClass, TaskReport};
+use crate::command::{Claim, CronKey, Decide, Reply, Stamped};
+use crate::job::{JobBody, JobClass, JobReport, NewJob, QueueSettings};
 use crate::machine::{FORGET_AFTER, ORPHAN_GRACE};
 use crate::run::{OnNodeLoss, Overlap, RunEnd, RunStatus, Trigger};
 
@@ -12,12 +12,12 @@ fn node(number: u8) -> NodeKey {
     NodeKey([number; 32])
 }
 
-fn job(name: &str) -> JobKey {
-    JobKey { name: ServiceName::new(name).unwrap(), node: None }
+fn cron_job(name: &str) -> CronKey {
+    CronKey { name: ServiceName::new(name).unwrap(), node: None }
 }
 
 fn cron(name: &str) -> LeaseKey {
-    LeaseKey::Cron(job(name))
+    LeaseKey::Cron(cron_job(name))
 }
 
 fn singleton(name: &str) -> LeaseKey {
@@ -134,7 +134,7 @@ fn a_lease_goes_to_who_should_have_it() {
     cluster.round();
     assert_eq!(cluster.holder(&cron("backup")), Some(node(2)));
     assert_eq!(cluster.holder(&singleton("db")), Some(node(3)));
-    assert_eq!(cluster.machine.account(&job("backup")).unwrap().cursor, Slot(100));
+    assert_eq!(cluster.machine.account(&cron_job("backup")).unwrap().cursor, Slot(100));
     cluster.proposed.clear();
     cluster.live(5 * SECOND);
     assert_eq!(cluster.proposed, [], "nothing changes, and nothing is proposed");
@@ -313,7 +313,7 @@ fn a_spec_begins_when_it_was_deployed_and_at_once_if_that_clock_was_ahead() {
         cluster.wants.leases.get_mut(&cron(name)).unwrap().begin = Slot(deployed);
     }
     cluster.round();
-    let cursor = |cluster: &Cluster, name| cluster.machine.account(&job(name)).unwrap().cursor;
+    let cursor = |cluster: &Cluster, name| cluster.machine.account(&cron_job(name)).unwrap().cursor;
     assert_eq!(cursor(&cluster, "past"), Slot(truth.0 - 90));
     assert_eq!(cursor(&cluster, "now"), Slot(truth.0 + 2), "so far clocks may be apart");
     assert_eq!(cursor(&cluster, "ahead"), truth);
@@ -399,7 +399,7 @@ fn an_orphan_that_nobody_speaks_of_is_given_up_in_time() {
         history_limit: 20,
     };
     let decide = Decide {
-        job: job("backup"),
+        cron_job: cron_job("backup"),
         session,
         cursor: Slot(100),
         gaps: Vec::new(),
@@ -407,13 +407,13 @@ fn an_orphan_that_nobody_speaks_of_is_given_up_in_time() {
         upto: Slot(101),
     };
     let Reply::Granted(fence) = cluster.give(Command::Decide(decide)) else { panic!("not granted") };
-    cluster.give(Command::Started { job: job("backup"), run: RunId([1; 16]), fence, at: Wall(1) });
+    cluster.give(Command::Started { cron_job: cron_job("backup"), run: RunId([1; 16]), fence, at: Wall(1) });
     cluster.up.remove(&2);
     cluster.live(SESSION_TTL + 3 * ROUND);
     cluster.proposed.clear();
     cluster.live(ORPHAN_GRACE);
     assert_eq!(cluster.proposed, [Command::Tick]);
-    let runs = cluster.machine.account(&job("backup")).unwrap().runs;
+    let runs = cluster.machine.account(&cron_job("backup")).unwrap().runs;
     assert!(runs[0].end.is_some());
 }
 
@@ -426,17 +426,17 @@ fn a_deleted_spec_s_job_is_retired_after_a_while_and_forgotten_a_day_later() {
     cluster.wants.leases.remove(&cron("backup"));
     cluster.wants.version += 1;
     cluster.live(9 * SECOND);
-    assert!(cluster.machine.has_spec(&job("backup")), "the catalog may be behind");
+    assert!(cluster.machine.has_spec(&cron_job("backup")), "the catalog may be behind");
     cluster.live(2 * SECOND);
-    assert!(!cluster.machine.has_spec(&job("backup")));
-    assert!(cluster.machine.has_spec(&job("other")));
+    assert!(!cluster.machine.has_spec(&cron_job("backup")));
+    assert!(cluster.machine.has_spec(&cron_job("other")));
     cluster.proposed.clear();
     cluster.live(5 * SECOND);
     assert_eq!(cluster.proposed, []);
     cluster.pass(FORGET_AFTER);
     cluster.live(SECOND);
-    assert_eq!(cluster.proposed, [Command::Forget { job: job("backup") }]);
-    assert_eq!(cluster.machine.account(&job("backup")), None);
+    assert_eq!(cluster.proposed, [Command::Forget { cron_job: cron_job("backup") }]);
+    assert_eq!(cluster.machine.account(&cron_job("backup")), None);
 }
 
 #[test]
@@ -447,19 +447,19 @@ fn a_spec_that_comes_back_keeps_its_cursor() {
     let wanted = cluster.wants.leases.remove(&cron("backup")).unwrap();
     cluster.wants.version += 1;
     cluster.live(20 * SECOND);
-    assert!(!cluster.machine.has_spec(&job("backup")));
+    assert!(!cluster.machine.has_spec(&cron_job("backup")));
     cluster.wants.leases.insert(cron("backup"), wanted);
     cluster.wants.version += 1;
     cluster.round();
     assert_eq!(cluster.holder(&cron("backup")), Some(node(1)));
-    assert!(cluster.machine.has_spec(&job("backup")));
+    assert!(cluster.machine.has_spec(&cron_job("backup")));
 }
 
 #[test]
 fn a_slot_is_early_that_is_over_two_seconds_ahead() {
     let decide = |upto| {
-        let (job, session, cursor) = (job("backup"), SessionId(1), Slot(100));
-        Command::Decide(Decide { job, session, cursor, gaps: Vec::new(), claim: None, upto: Slot(upto) })
+        let (cron_job, session, cursor) = (cron_job("backup"), SessionId(1), Slot(100));
+        Command::Decide(Decide { cron_job, session, cursor, gaps: Vec::new(), claim: None, upto: Slot(upto) })
     };
     let at = Some(Wall(200_000));
     assert!(!is_early(&decide(200), at));
@@ -470,14 +470,14 @@ fn a_slot_is_early_that_is_over_two_seconds_ahead() {
     assert!(!is_early(&Command::Tick, None));
 }
 
-fn task(number: u8, priority: i32, class: u64) -> NewTask {
-    NewTask {
+fn job(number: u8, priority: i32, class: u64) -> NewJob {
+    NewJob {
         id: RunId([number; 16]),
         request: [number; 16],
         queue: ServiceName::new("default").unwrap(),
         priority,
-        body: TaskBody::default(),
-        class: TaskClass(class),
+        body: JobBody::default(),
+        class: JobClass(class),
         attempts_max: 1,
         backoff_seconds: 1,
         timeout_seconds: 0,
@@ -496,26 +496,26 @@ fn tasks_go_out_by_priority_to_nodes_that_can_run_them() {
     let mut cluster = Cluster::of(2);
     let [first, second] = [1, 2].map(|number| cluster.machine.session_of(&node(number)).unwrap());
     let offer =
-        |slots, able: &[u64]| Offer { slots, able: able.iter().copied().map(TaskClass).collect(), unable: vec![] };
+        |slots, able: &[u64]| Offer { slots, able: able.iter().copied().map(JobClass).collect(), unable: vec![] };
     cluster.leader.take_offer(first, Some(&offer(2, &[7])));
     cluster.leader.take_offer(second, Some(&offer(1, &[7, 8])));
-    let tasks = vec![task(1, 0, 7), task(2, 5, 7), task(3, 0, 7), task(4, 0, 8), task(5, 9, 9)];
+    let jobs = vec![job(1, 0, 7), job(2, 5, 7), job(3, 0, 7), job(4, 0, 8), job(5, 9, 9)];
     let given = |cluster: &mut Cluster| {
-        let Some(Command::GiveOut { grants }) = cluster.leader.give_out(cluster.now.mono, &cluster.machine) else {
+        let Some(Command::AssignJobs { grants }) = cluster.leader.give_out(cluster.now.mono, &cluster.machine) else {
             return Vec::new();
         };
-        cluster.give(Command::GiveOut { grants: grants.clone() });
-        grants.iter().map(|grant| (grant.task.0[0], grant.session)).collect::<Vec<_>>()
+        cluster.give(Command::AssignJobs { grants: grants.clone() });
+        grants.iter().map(|grant| (grant.job.0[0], grant.session)).collect::<Vec<_>>()
     };
-    cluster.give(Command::Submit { tasks });
+    cluster.give(Command::Submit { jobs });
     // The node with the most free capacity gets the next job. No node can run the fifth.
     assert_eq!(given(&mut cluster), [(2, first), (1, second), (3, first)]);
     assert_eq!(given(&mut cluster), []);
     // Capacity frees up on the only node that can run the fourth job.
-    let fence = cluster.machine.tasks_for(&node(2), 0, &Offer::default()).changed[0].run.fence;
+    let fence = cluster.machine.jobs_for(&node(2), 0, &Offer::default()).changed[0].run.fence;
     let end =
         RunEnd { status: RunStatus::Success, at: Wall(1), code: Some(0), signal: None, error: None, started: None };
-    let report = TaskReport { task: RunId([1; 16]), fence, started: None, end: Some(end), report: None };
+    let report = JobReport { job: RunId([1; 16]), fence, started: None, end: Some(end), report: None };
     cluster.give(Command::Report { node: node(2), reports: vec![report] });
     assert_eq!(given(&mut cluster), [(4, second)]);
 

@@ -4,10 +4,10 @@ use narun_core::ids::NodeKey;
 use narun_core::time::Wall;
 
 use super::Machine;
-use super::state::Job;
+use super::state::CronJob;
 use super::watch::Watch;
-use crate::command::{Command, JobKey, LeaseKey, SessionId};
-use crate::question::{Account, FAILED_MAX, FailedJob, JobUpdate, NodeUpdate};
+use crate::command::{Command, CronKey, LeaseKey, SessionId};
+use crate::question::{Account, CronUpdate, FAILED_MAX, FailedCronJob, NodeUpdate};
 use crate::run::RunStatus;
 use crate::time::LedgerTime;
 
@@ -38,19 +38,19 @@ impl Machine {
     /// The session that holds a lease.
     pub fn holder(&self, lease: &LeaseKey) -> Option<SessionId> {
         match lease {
-            LeaseKey::Cron(key) => self.state.jobs.get(key)?.holder,
+            LeaseKey::Cron(key) => self.state.cron_jobs.get(key)?.holder,
             LeaseKey::Singleton(name) => self.state.singletons.get(name).copied(),
         }
     }
 
     /// All cron jobs, including those whose spec was deleted.
-    pub fn jobs(&self) -> impl Iterator<Item = &JobKey> {
-        self.state.jobs.keys()
+    pub fn cron_jobs(&self) -> impl Iterator<Item = &CronKey> {
+        self.state.cron_jobs.keys()
     }
 
     /// Whether the cron job exists and its spec was not deleted.
-    pub fn has_spec(&self, key: &JobKey) -> bool {
-        self.job(key).is_ok_and(|job| job.retired.is_none())
+    pub fn has_spec(&self, key: &CronKey) -> bool {
+        self.cron_job(key).is_ok_and(|cron_job| cron_job.retired.is_none())
     }
 
     /// The index of the last entry that opened or closed a session.
@@ -66,13 +66,14 @@ impl Machine {
     /// Whether a run or job has a timeout due at `time`. The next command processes it.
     pub fn is_due(&self, time: LedgerTime) -> bool {
         let is_lost = |since: &LedgerTime| *since + super::ORPHAN_GRACE <= time;
-        self.index.orphans.first().is_some_and(|(since, ..)| is_lost(since)) || self.is_task_due(time)
+        self.index.orphans.first().is_some_and(|(since, ..)| is_lost(since)) || self.is_job_due(time)
     }
 
     /// Cron jobs that can be forgotten at `time`.
-    pub fn forgettable(&self, time: LedgerTime) -> impl Iterator<Item = &JobKey> {
+    pub fn forgettable(&self, time: LedgerTime) -> impl Iterator<Item = &CronKey> {
         let old = self.index.retired.iter().take_while(move |(since, _)| *since + super::FORGET_AFTER <= time);
-        old.map(|(_, key)| key).filter(move |key| self.job(key).is_ok_and(|job| job.is_forgettable(time)))
+        old.map(|(_, key)| key)
+            .filter(move |key| self.cron_job(key).is_ok_and(|cron_job| cron_job.is_forgettable(time)))
     }
 
     /// Whether a node may propose this command. A node may act for its own session, and for runs that are its own or
@@ -86,53 +87,53 @@ impl Machine {
                 is_own_session(*session)
             }
             Command::Decide(decide) => is_own_session(decide.session),
-            Command::Started { job, run, .. } | Command::Ended { job, run, .. } => {
-                let run = self.job(job).ok().and_then(|job| job.runs().find(|one| one.id == *run));
+            Command::Started { cron_job, run, .. } | Command::Ended { cron_job, run, .. } => {
+                let run = self.cron_job(cron_job).ok().and_then(|cron_job| cron_job.runs().find(|one| one.id == *run));
                 run.and_then(|run| run.node).is_none_or(|node| node == *from)
             }
             Command::Report { node, .. } => node == from,
-            Command::Ask { .. }
+            Command::RequestRun { .. }
             | Command::Submit { .. }
             | Command::Cancel { .. }
             | Command::Discard { .. }
             | Command::SetQueue { .. }
-            | Command::BeginFlow(_)
+            | Command::StartWorkflowRun(_)
             | Command::AddSteps { .. }
-            | Command::Rule(_)
-            | Command::CancelFlow { .. }
-            | Command::DiscardFlow { .. } => true,
+            | Command::Approval(_)
+            | Command::CancelWorkflowRun { .. }
+            | Command::DiscardWorkflowRun { .. } => true,
             Command::Grant { .. }
             | Command::Retire { .. }
             | Command::Forget { .. }
             | Command::Tick
-            | Command::GiveOut { .. }
-            | Command::Advance { .. } => false,
+            | Command::AssignJobs { .. }
+            | Command::AdvanceSteps { .. } => false,
         }
     }
 
     /// A cron job's state and history.
-    pub fn account(&self, key: &JobKey) -> Option<Account> {
-        let job = self.job(key).ok()?;
-        let newest_first = job.open.iter().rev().chain(job.ended.iter().rev());
+    pub fn account(&self, key: &CronKey) -> Option<Account> {
+        let cron_job = self.cron_job(key).ok()?;
+        let newest_first = cron_job.open.iter().rev().chain(cron_job.ended.iter().rev());
         Some(Account {
-            cursor: job.cursor,
-            holder: job.holder.and_then(|session| self.session(session)),
+            cursor: cron_job.cursor,
+            holder: cron_job.holder.and_then(|session| self.session(session)),
             runs: newest_first.cloned().collect(),
-            gaps: job.gaps.iter().rev().cloned().collect(),
-            last_success: job.last_success,
+            gaps: cron_job.gaps.iter().rev().cloned().collect(),
+            last_success: cron_job.last_success,
             as_of: None,
-            asked: job.asked.clone(),
+            asked: cron_job.asked.clone(),
         })
     }
 
     /// The cron jobs whose most recently finished run failed, at most [`FAILED_MAX`].
-    pub fn failed(&self) -> Vec<FailedJob> {
-        let jobs = self.state.jobs.iter().filter(|(_, job)| job.retired.is_none());
-        let failed = jobs.filter_map(|(key, job)| {
+    pub fn failed(&self) -> Vec<FailedCronJob> {
+        let cron_jobs = self.state.cron_jobs.iter().filter(|(_, cron_job)| cron_job.retired.is_none());
+        let failed = cron_jobs.filter_map(|(key, cron_job)| {
             let told = |status| !matches!(status, RunStatus::Replaced | RunStatus::Aborted);
-            let run = job.ended.iter().rev().find(|run| run.end.as_ref().is_some_and(|end| told(end.status)))?;
+            let run = cron_job.ended.iter().rev().find(|run| run.end.as_ref().is_some_and(|end| told(end.status)))?;
             let is_well = run.end.as_ref().is_some_and(|end| end.status == RunStatus::Success);
-            (!is_well).then(|| FailedJob { job: key.clone(), run: run.clone() })
+            (!is_well).then(|| FailedCronJob { cron_job: key.clone(), run: run.clone() })
         });
         failed.take(FAILED_MAX).collect()
     }
@@ -165,7 +166,9 @@ impl Machine {
         for lease in watch.changed(since).chain(lost) {
             match lease {
                 LeaseKey::Cron(key) => {
-                    update.jobs.extend(self.job(key).ok().map(|job| self.job_update(node, key, job)));
+                    update
+                        .cron_jobs
+                        .extend(self.cron_job(key).ok().map(|cron_job| self.cron_update(node, key, cron_job)));
                 }
                 LeaseKey::Singleton(_) => update.singletons.push(lease.clone()),
             }
@@ -176,13 +179,13 @@ impl Machine {
         update
     }
 
-    fn job_update(&self, node: &NodeKey, key: &JobKey, job: &Job) -> JobUpdate {
-        JobUpdate {
-            job: key.clone(),
-            is_held: job.holder.is_some() && (job.holder == self.session_of(node) || bug!(LeaseNotTakenAway)),
-            cursor: job.cursor,
-            open: job.open.clone(),
-            asked: job.asked.clone(),
+    fn cron_update(&self, node: &NodeKey, key: &CronKey, cron_job: &CronJob) -> CronUpdate {
+        CronUpdate {
+            cron_job: key.clone(),
+            is_held: cron_job.holder.is_some() && (cron_job.holder == self.session_of(node) || bug!(LeaseNotTakenAway)),
+            cursor: cron_job.cursor,
+            open: cron_job.open.clone(),
+            asked: cron_job.asked.clone(),
         }
     }
 }

@@ -2,9 +2,9 @@
 
 use narun_core::time::Wall;
 
-use super::state::Job;
+use super::state::CronJob;
 use super::{Entry, Machine};
-use crate::command::{Command, JobKey, Stamped};
+use crate::command::{Command, CronKey, Stamped};
 use crate::run::{Gap, GapReason, RunStatus};
 use crate::time::Slot;
 
@@ -20,13 +20,13 @@ impl Machine {
         let entry = Entry { index, time: self.state.time, wall: now };
         let upto = Slot::at(now);
         self.state.floor = self.state.floor.max(upto);
-        for key in self.state.jobs.keys().cloned().collect::<Vec<JobKey>>() {
-            self.change(entry, &key, |job| job.pass_over(entry, upto));
+        for key in self.state.cron_jobs.keys().cloned().collect::<Vec<CronKey>>() {
+            self.change(entry, &key, |cron_job| cron_job.pass_over(entry, upto));
         }
     }
 }
 
-impl Job {
+impl CronJob {
     fn pass_over(&mut self, entry: Entry, upto: Slot) {
         while !self.open.is_empty() {
             self.give_up(entry, 0, RunStatus::Lost);

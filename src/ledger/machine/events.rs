@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 use narun_core::ids::RunId;
 
 use super::{Entry, Machine};
-use crate::command::{Claim, Decide, JobKey, Reply};
+use crate::command::{Claim, CronKey, Decide, Reply};
 use crate::question::{Happened, Happening, HappeningPage};
 use crate::run::{Gap, GapReason, Run, Trigger};
 
@@ -41,25 +41,25 @@ impl News {
     /// Records the events of a cron job's decision.
     pub(super) fn tell_decision(&mut self, entry: Entry, decide: &Decide, reply: &Reply) {
         for gap in &decide.gaps {
-            self.tell(entry, Happened::Passed { job: decide.job.clone(), gap: gap.clone() });
+            self.tell(entry, Happened::Passed { cron_job: decide.cron_job.clone(), gap: gap.clone() });
         }
         match (&decide.claim, reply) {
             (Some(Claim { run, trigger, .. }), Reply::Granted(_)) => {
-                self.tell(entry, Happened::Claimed { job: decide.job.clone(), run: *run, trigger: *trigger });
+                self.tell(entry, Happened::Claimed { cron_job: decide.cron_job.clone(), run: *run, trigger: *trigger });
             }
             (Some(Claim { trigger: Trigger::Slot(slot), .. }), Reply::Skipped(open)) => {
                 let gap = Gap { first: *slot, last: *slot, count: 1, reason: GapReason::Skipped(*open) };
-                self.tell(entry, Happened::Passed { job: decide.job.clone(), gap });
+                self.tell(entry, Happened::Passed { cron_job: decide.cron_job.clone(), gap });
             }
             _ => {}
         }
     }
 
     /// Records the runs of a cron job that finished after the run `last`.
-    pub(super) fn tell_ended(&mut self, entry: Entry, job: &JobKey, ended: &VecDeque<Run>, last: Option<RunId>) {
+    pub(super) fn tell_ended(&mut self, entry: Entry, cron_job: &CronKey, ended: &VecDeque<Run>, last: Option<RunId>) {
         let new = ended.iter().rev().take_while(|run| Some(run.id) != last).count();
         for run in ended.iter().skip(ended.len() - new) {
-            self.tell(entry, Happened::RunEnded { job: Some(job.clone()), run: Box::new(run.clone()) });
+            self.tell(entry, Happened::RunEnded { cron_job: Some(cron_job.clone()), run: Box::new(run.clone()) });
         }
     }
 }

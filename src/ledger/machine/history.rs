@@ -1,13 +1,13 @@
 //! A cron job's history of finished runs and gaps. Pure.
 
 use super::Entry;
-use super::state::Job;
+use super::state::CronJob;
 use crate::run::{Gap, RunEnd, RunStatus};
 
 /// Maximum finished runs, and gaps, that a cron job keeps regardless of its claims: the largest valid `historyLimit`.
 const HISTORY_MAX: u32 = 1_000;
 
-impl Job {
+impl CronJob {
     /// Moves an open run to the history.
     pub(super) fn finish(&mut self, position: usize, end: RunEnd) {
         let mut run = self.open.remove(position);

@@ -7,11 +7,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use narun_core::ids::{NodeKey, RunId, ServiceName};
 
-use super::job_index::{TaskIndex, take};
-use super::state::{Job, State};
+use super::job_index::{JobIndex, take};
+use super::state::{CronJob, State};
 use super::watch::Watch;
-use super::workflow_runs::FlowIndex;
-use crate::command::{JobKey, LeaseKey, SessionId};
+use super::workflow_runs::WorkflowRunIndex;
+use crate::command::{CronKey, LeaseKey, SessionId};
 use crate::time::LedgerTime;
 
 #[derive(Clone, PartialEq, Debug, Default)]
@@ -21,18 +21,18 @@ pub(super) struct Index {
     /// The leases of each session.
     pub(super) leases: BTreeMap<SessionId, BTreeSet<LeaseKey>>,
     /// The cron jobs with an open run on each node.
-    pub(super) runs: BTreeMap<NodeKey, BTreeSet<JobKey>>,
+    pub(super) runs: BTreeMap<NodeKey, BTreeSet<CronKey>>,
     /// Runs whose node has no session, and since when.
-    pub(super) orphans: BTreeSet<(LedgerTime, JobKey, RunId)>,
+    pub(super) orphans: BTreeSet<(LedgerTime, CronKey, RunId)>,
     /// Cron jobs whose spec was deleted, and when.
-    pub(super) retired: BTreeSet<(LedgerTime, JobKey)>,
+    pub(super) retired: BTreeSet<(LedgerTime, CronKey)>,
     /// The changes for each node.
     pub(super) watches: BTreeMap<NodeKey, Watch<LeaseKey>>,
     /// The log index of the last change to any session, and to any lease.
     pub(super) sessions_changed: u64,
     pub(super) leases_changed: u64,
-    pub(super) tasks: TaskIndex,
-    pub(super) flows: FlowIndex,
+    pub(super) jobs: JobIndex,
+    pub(super) workflow_runs: WorkflowRunIndex,
 }
 
 /// The parts of a cron job that the index depends on.
@@ -46,12 +46,12 @@ pub(super) struct Facets {
 
 impl Facets {
     /// `node_of` returns the node of an open session.
-    pub(super) fn of(job: &Job, node_of: impl Fn(SessionId) -> Option<NodeKey>) -> Self {
+    pub(super) fn of(cron_job: &CronJob, node_of: impl Fn(SessionId) -> Option<NodeKey>) -> Self {
         Self {
-            holder: job.holder.map(|session| (session, node_of(session))),
-            nodes: job.open.iter().filter_map(|run| run.node).collect(),
-            orphans: job.open.iter().filter_map(|run| Some((run.orphaned?, run.id))).collect(),
-            retired: job.retired,
+            holder: cron_job.holder.map(|session| (session, node_of(session))),
+            nodes: cron_job.open.iter().filter_map(|run| run.node).collect(),
+            orphans: cron_job.open.iter().filter_map(|run| Some((run.orphaned?, run.id))).collect(),
+            retired: cron_job.retired,
         }
     }
 
@@ -69,8 +69,8 @@ impl Index {
             index.sessions.insert(session.node, *id);
         }
         let node_of = |session: SessionId| state.sessions.get(&session).map(|session| session.node);
-        for (key, job) in &state.jobs {
-            index.change(state.applied, key, &Facets::default(), &Facets::of(job, node_of));
+        for (key, cron_job) in &state.cron_jobs {
+            index.change(state.applied, key, &Facets::default(), &Facets::of(cron_job, node_of));
         }
         for (name, session) in &state.singletons {
             index.give(state.applied, *session, node_of(*session), name);
@@ -78,20 +78,20 @@ impl Index {
         for watch in index.watches.values_mut() {
             watch.forget_before(state.applied);
         }
-        for task in state.tasks.all.values() {
-            index.tasks.add(state.applied, task);
-            index.tasks.tell(state.applied, &task.run.id, [None, task.node()], None);
+        for job in state.jobs.all.values() {
+            index.jobs.add(state.applied, job);
+            index.jobs.tell(state.applied, &job.run.id, [None, job.node()], None);
         }
-        for watch in index.tasks.watches.values_mut() {
+        for watch in index.jobs.watches.values_mut() {
             watch.forget_before(state.applied);
         }
-        state.flows.all.values().for_each(|flow| index.flows.add(flow));
+        state.workflow_runs.all.values().for_each(|workflow_run| index.workflow_runs.add(workflow_run));
         index
     }
 
     /// Records that a cron job changed at log index `at`. An empty [`Facets`] represents a cron job that does not
     /// exist.
-    pub(super) fn change(&mut self, at: u64, key: &JobKey, before: &Facets, after: &Facets) {
+    pub(super) fn change(&mut self, at: u64, key: &CronKey, before: &Facets, after: &Facets) {
         if before.holder != after.holder {
             let lease = LeaseKey::Cron(key.clone());
             if let Some((session, _)) = before.holder {
@@ -172,6 +172,6 @@ impl Index {
         if self.watches.get(node).is_some_and(Watch::is_idle) {
             self.watches.remove(node);
         }
-        self.tasks.drop_idle(node);
+        self.jobs.drop_idle(node);
     }
 }

@@ -6,14 +6,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use narun_core::ids::{BlobHash, NodeKey, RunId, ServiceName};
 
 use super::watch::Watch;
-use crate::job::{Task, TaskBlob, TaskClass};
+use crate::job::{Job, JobBlob, JobClass};
 use crate::time::LedgerTime;
 
 /// The sort key of a queued job: priority, then submission order.
 pub(super) type Place = (Reverse<i32>, u64, RunId);
 
 #[derive(Clone, PartialEq, Debug, Default)]
-pub(super) struct TaskIndex {
+pub(super) struct JobIndex {
     pub(super) requests: BTreeMap<[u8; 16], RunId>,
     /// Jobs in submission order.
     pub(super) numbers: BTreeMap<u64, RunId>,
@@ -29,7 +29,7 @@ pub(super) struct TaskIndex {
     /// The queued jobs pinned to each node.
     pub(super) pinned: BTreeMap<NodeKey, BTreeSet<RunId>>,
     /// The blobs that jobs need, each with its reference count.
-    pub(super) blobs: BTreeMap<BlobHash, (TaskBlob, usize)>,
+    pub(super) blobs: BTreeMap<BlobHash, (JobBlob, usize)>,
     pub(super) bodies_len: usize,
     /// The changes for each node.
     pub(super) watches: BTreeMap<NodeKey, Watch<RunId>>,
@@ -38,7 +38,7 @@ pub(super) struct TaskIndex {
     pub(super) blobs_changed: u64,
     pub(super) told: BTreeMap<NodeKey, u64>,
     /// Recently seen job classes, and the log index at which the last new one appeared.
-    classes: BTreeSet<TaskClass>,
+    classes: BTreeSet<JobClass>,
     pub(super) classes_changed: u64,
 }
 
@@ -48,7 +48,7 @@ const CLASSES_MAX: usize = 4_096;
 #[derive(Clone, PartialEq, Debug, Default)]
 pub(super) struct QueueIndex {
     /// Jobs that are ready to be assigned.
-    pub(super) waiting: BTreeMap<TaskClass, BTreeSet<Place>>,
+    pub(super) waiting: BTreeMap<JobClass, BTreeSet<Place>>,
     /// All jobs without a node, including those that are backing off.
     pub(super) queued: usize,
     pub(super) running: usize,
@@ -62,30 +62,30 @@ impl QueueIndex {
     }
 }
 
-impl TaskIndex {
+impl JobIndex {
     /// Adds a new job.
-    pub(super) fn add(&mut self, at: u64, task: &Task) {
-        self.requests.insert(task.new.request, task.run.id);
-        self.numbers.insert(task.number, task.run.id);
-        self.bodies_len += task.new.body.0.len();
-        for blob in &task.new.blobs {
+    pub(super) fn add(&mut self, at: u64, job: &Job) {
+        self.requests.insert(job.new.request, job.run.id);
+        self.numbers.insert(job.number, job.run.id);
+        self.bodies_len += job.new.body.0.len();
+        for blob in &job.new.blobs {
             let (_, count) = self.blobs.entry(blob.hash).or_insert_with(|| {
                 self.blobs_changed = at;
                 (*blob, 0)
             });
             *count += 1;
         }
-        self.enter(at, task);
+        self.enter(at, job);
     }
 
     /// Removes a job.
-    pub(super) fn remove(&mut self, at: u64, task: &Task) {
-        self.leave(task);
+    pub(super) fn remove(&mut self, at: u64, job: &Job) {
+        self.leave(job);
         self.changed = at;
-        self.requests.remove(&task.new.request);
-        self.numbers.remove(&task.number);
-        self.bodies_len -= task.new.body.0.len();
-        for blob in &task.new.blobs {
+        self.requests.remove(&job.new.request);
+        self.numbers.remove(&job.number);
+        self.bodies_len -= job.new.body.0.len();
+        for blob in &job.new.blobs {
             if let Some((_, count)) = self.blobs.get_mut(&blob.hash) {
                 *count -= 1;
                 if *count == 0 {
@@ -94,20 +94,20 @@ impl TaskIndex {
                 }
             }
         }
-        if self.queues.get(&task.new.queue).is_some_and(QueueIndex::is_empty) {
-            self.queues.remove(&task.new.queue);
+        if self.queues.get(&job.new.queue).is_some_and(QueueIndex::is_empty) {
+            self.queues.remove(&job.new.queue);
         }
     }
 
     /// Indexes the state of a new or changed job.
-    pub(super) fn enter(&mut self, at: u64, task: &Task) {
-        let id = task.run.id;
+    pub(super) fn enter(&mut self, at: u64, job: &Job) {
+        let id = job.run.id;
         self.changed = at;
-        let queue = self.queues.entry(task.new.queue.clone()).or_default();
-        match (&task.run.end, task.node()) {
-            (Some(_), _) if task.is_surplus => {}
+        let queue = self.queues.entry(job.new.queue.clone()).or_default();
+        match (&job.run.end, job.node()) {
+            (Some(_), _) if job.is_surplus => {}
             (Some(_), _) => {
-                queue.ended.insert((task.changed, id));
+                queue.ended.insert((job.changed, id));
             }
             (None, Some(node)) => {
                 queue.running += 1;
@@ -115,28 +115,28 @@ impl TaskIndex {
             }
             (None, None) => {
                 queue.queued += 1;
-                if task.waits() {
-                    queue.waiting.entry(task.class()).or_default().insert(place(task));
-                    self.see_class(at, task.class());
+                if job.waits() {
+                    queue.waiting.entry(job.class()).or_default().insert(place(job));
+                    self.see_class(at, job.class());
                 }
-                if let Some(pin) = task.pin {
+                if let Some(pin) = job.pin {
                     self.pinned.entry(pin.node).or_default().insert(id);
                 }
             }
         }
-        self.delayed.extend(task.not_before.map(|until| (until, id)));
-        self.orphans.extend(task.run.orphaned.map(|since| (since, id)));
-        self.expiring.extend(task.expires.map(|due| (due, id)));
+        self.delayed.extend(job.not_before.map(|until| (until, id)));
+        self.orphans.extend(job.run.orphaned.map(|since| (since, id)));
+        self.expiring.extend(job.expires.map(|due| (due, id)));
     }
 
     /// Removes the index entries of a job that is about to change.
-    pub(super) fn leave(&mut self, task: &Task) {
-        let id = task.run.id;
-        if let Some(queue) = self.queues.get_mut(&task.new.queue) {
-            match (&task.run.end, task.node()) {
-                (Some(_), _) if task.is_surplus => {}
+    pub(super) fn leave(&mut self, job: &Job) {
+        let id = job.run.id;
+        if let Some(queue) = self.queues.get_mut(&job.new.queue) {
+            match (&job.run.end, job.node()) {
+                (Some(_), _) if job.is_surplus => {}
                 (Some(_), _) => {
-                    queue.ended.remove(&(task.changed, id));
+                    queue.ended.remove(&(job.changed, id));
                 }
                 (None, Some(node)) => {
                     queue.running -= 1;
@@ -144,19 +144,19 @@ impl TaskIndex {
                 }
                 (None, None) => {
                     queue.queued -= 1;
-                    take(&mut queue.waiting, &task.class(), &place(task));
-                    if let Some(pin) = task.pin {
+                    take(&mut queue.waiting, &job.class(), &place(job));
+                    if let Some(pin) = job.pin {
                         take(&mut self.pinned, &pin.node, &id);
                     }
                 }
             }
         }
-        task.not_before.map(|until| self.delayed.remove(&(until, id)));
-        task.run.orphaned.map(|since| self.orphans.remove(&(since, id)));
-        task.expires.map(|due| self.expiring.remove(&(due, id)));
+        job.not_before.map(|until| self.delayed.remove(&(until, id)));
+        job.run.orphaned.map(|since| self.orphans.remove(&(since, id)));
+        job.expires.map(|due| self.expiring.remove(&(due, id)));
     }
 
-    fn see_class(&mut self, at: u64, class: TaskClass) {
+    fn see_class(&mut self, at: u64, class: JobClass) {
         if self.classes.contains(&class) {
             return;
         }
@@ -193,8 +193,8 @@ impl TaskIndex {
     }
 }
 
-fn place(task: &Task) -> Place {
-    (Reverse(task.new.priority), task.number, task.run.id)
+fn place(job: &Job) -> Place {
+    (Reverse(job.new.priority), job.number, job.run.id)
 }
 
 /// Removes an element from one of the sets, and the set once it is empty.

@@ -9,15 +9,15 @@ use narun_core::ids::{NodeKey, RunId, ServiceName};
 use narun_crdt::document::RevisionId;
 
 use super::sessions::{ORPHAN_GRACE, RERUNS_MAX};
-use super::state::TaskTable;
+use super::state::JobTable;
 use super::{Entry, Machine};
 use crate::command::{CommandError, Reply, SessionId};
-use crate::job::{BLOBS_MAX, BODY_LEN_MAX, NewTask, Pin, QueueSettings, Task, TaskGrant, TaskReport};
+use crate::job::{BLOBS_MAX, BODY_LEN_MAX, Job, JobGrant, JobReport, NewJob, Pin, QueueSettings};
 use crate::question::Happened;
 use crate::run::{Fence, OnNodeLoss, Run, RunEnd, RunStatus, Trigger};
 
 /// Maximum number of jobs, including finished ones. Each takes about a kilobyte on a voter.
-const TASKS_MAX: usize = 250_000;
+const JOBS_MAX: usize = 250_000;
 
 /// Maximum total size of all job bodies, in bytes.
 const BODIES_LEN_MAX: usize = 256 << 20;
@@ -33,38 +33,38 @@ const SURPLUS_KEPT: Duration = Duration::from_secs(30);
 
 impl Machine {
     /// Accepts all of these jobs, or none.
-    pub(super) fn submit(&mut self, entry: Entry, tasks: &[NewTask]) -> Result<Reply, CommandError> {
-        let index = &self.index.tasks;
-        let is_new = |new: &&NewTask| !index.requests.contains_key(&new.request);
-        let added: usize = tasks.iter().filter(is_new).map(|new| new.body.0.len()).sum();
+    pub(super) fn submit(&mut self, entry: Entry, jobs: &[NewJob]) -> Result<Reply, CommandError> {
+        let index = &self.index.jobs;
+        let is_new = |new: &&NewJob| !index.requests.contains_key(&new.request);
+        let added: usize = jobs.iter().filter(is_new).map(|new| new.body.0.len()).sum();
         let is_sound =
-            |new: &NewTask| new.attempts_max > 0 && new.body.0.len() <= BODY_LEN_MAX && new.blobs.len() <= BLOBS_MAX;
-        if !tasks.iter().all(is_sound) {
+            |new: &NewJob| new.attempts_max > 0 && new.body.0.len() <= BODY_LEN_MAX && new.blobs.len() <= BLOBS_MAX;
+        if !jobs.iter().all(is_sound) {
             return Err(CommandError::Malformed);
         }
-        let blobs = tasks.iter().flat_map(|new| &new.blobs).filter(|blob| !index.blobs.contains_key(&blob.hash));
-        let is_full = self.state.tasks.all.len() + tasks.len() > TASKS_MAX
+        let blobs = jobs.iter().flat_map(|new| &new.blobs).filter(|blob| !index.blobs.contains_key(&blob.hash));
+        let is_full = self.state.jobs.all.len() + jobs.len() > JOBS_MAX
             || index.bodies_len + added > BODIES_LEN_MAX
             || index.blobs.len() + blobs.count() > ALL_BLOBS_MAX
-            || tasks.iter().any(|new| !self.has_room_for(&new.queue));
+            || jobs.iter().any(|new| !self.has_room_for(&new.queue));
         if is_full {
             return Err(CommandError::Full);
         }
-        Ok(Reply::Submitted(tasks.iter().map(|new| self.submit_one(entry, new)).collect()))
+        Ok(Reply::Submitted(jobs.iter().map(|new| self.submit_one(entry, new)).collect()))
     }
 
     fn has_room_for(&self, queue: &ServiceName) -> bool {
-        let queues = &self.index.tasks.queues;
-        queues.contains_key(queue) || self.state.tasks.queues.contains_key(queue) || queues.len() < QUEUES_MAX
+        let queues = &self.index.jobs.queues;
+        queues.contains_key(queue) || self.state.jobs.queues.contains_key(queue) || queues.len() < QUEUES_MAX
     }
 
-    fn submit_one(&mut self, entry: Entry, new: &NewTask) -> RunId {
-        let known = self.index.tasks.requests.get(&new.request).copied().filter(|_| !bug!(TaskSubmittedTwice));
+    fn submit_one(&mut self, entry: Entry, new: &NewJob) -> RunId {
+        let known = self.index.jobs.requests.get(&new.request).copied().filter(|_| !bug!(JobSubmittedTwice));
         // IDs are random, so equal IDs mean the same job.
-        if let Some(id) = known.or(self.state.tasks.all.contains_key(&new.id).then_some(new.id)) {
+        if let Some(id) = known.or(self.state.jobs.all.contains_key(&new.id).then_some(new.id)) {
             return id;
         }
-        let TaskTable { all, count, .. } = &mut self.state.tasks;
+        let JobTable { all, count, .. } = &mut self.state.jobs;
         *count += 1;
         let run = Run {
             id: new.id,
@@ -85,7 +85,7 @@ impl Machine {
             last_failure: None,
             reruns: 0,
         };
-        let task = Task {
+        let job = Job {
             new: new.clone(),
             number: *count,
             run,
@@ -102,58 +102,58 @@ impl Machine {
             archives: Vec::new(),
             workspace: String::new(),
         };
-        self.index.tasks.add(entry.index, &task);
-        all.insert(new.id, Arc::new(task));
+        self.index.jobs.add(entry.index, &job);
+        all.insert(new.id, Arc::new(job));
         new.id
     }
 
     /// Assigns jobs to nodes. The leader's state may have been stale, so jobs that are not queued any more are skipped.
-    pub(super) fn give_out(&mut self, entry: Entry, grants: &[TaskGrant]) -> Reply {
-        for TaskGrant { task, session } in grants {
+    pub(super) fn give_out(&mut self, entry: Entry, grants: &[JobGrant]) -> Reply {
+        for JobGrant { job, session } in grants {
             let Some(node) = self.session(*session) else { continue };
-            let is_waiting = self.task(task).is_some_and(|task| task.waits() || bug!(TaskGivenTwice));
+            let is_waiting = self.job(job).is_some_and(|job| job.waits() || bug!(JobGivenTwice));
             if !is_waiting {
                 continue;
             }
-            self.change_task(entry, task, |task| {
-                let run = &mut task.run;
+            self.change_job(entry, job, |job| {
+                let run = &mut job.run;
                 (run.node, run.fence, run.claimed) = (Some(node), Fence(entry.index), entry.time);
                 (run.is_started, run.last_failure, run.orphaned) = (false, None, None);
                 run.attempt += 1;
-                task.session = Some(*session);
+                job.session = Some(*session);
             });
-            self.note_workspace(entry, task, node);
+            self.note_workspace(entry, job, node);
         }
         Reply::Done
     }
 
     /// Applies a node's reports about its current attempts, and ignores all others.
-    pub(super) fn take_reports(&mut self, entry: Entry, node: &NodeKey, reports: &[TaskReport]) -> Reply {
+    pub(super) fn take_reports(&mut self, entry: Entry, node: &NodeKey, reports: &[JobReport]) -> Reply {
         for report in reports {
-            let is_current = self.task(&report.task).is_some_and(|task| {
-                task.node() == Some(*node) && (task.run.fence == report.fence || bug!(OldTaskReportTaken))
+            let is_current = self.job(&report.job).is_some_and(|job| {
+                job.node() == Some(*node) && (job.run.fence == report.fence || bug!(OldJobReportTaken))
             });
             if !is_current {
                 continue;
             }
-            let ended = self.change_told_task(entry, &report.task, Some(node), |task| task.take_report(entry, report));
+            let ended = self.change_told_job(entry, &report.job, Some(node), |job| job.take_report(entry, report));
             if ended == Some(true) {
-                self.has_ended(entry, &report.task);
+                self.has_ended(entry, &report.job);
             }
         }
         Reply::Done
     }
 
     pub(super) fn cancel(&mut self, entry: Entry, id: &RunId) -> Result<Reply, CommandError> {
-        let task = self.task(id).ok_or(CommandError::NoTask)?;
-        if task.run.end.is_some() || task.is_cancelled {
+        let job = self.job(id).ok_or(CommandError::NoJob)?;
+        if job.run.end.is_some() || job.is_cancelled {
             return Ok(Reply::Done);
         }
-        let ended = self.change_task(entry, id, |task| {
-            task.is_cancelled = true;
-            let is_queued = task.run.node.is_none();
+        let ended = self.change_job(entry, id, |job| {
+            job.is_cancelled = true;
+            let is_queued = job.run.node.is_none();
             if is_queued {
-                task.give_up(entry, RunStatus::Cancelled, None);
+                job.give_up(entry, RunStatus::Cancelled, None);
             }
             is_queued
         });
@@ -164,10 +164,10 @@ impl Machine {
     }
 
     pub(super) fn discard(&mut self, entry: Entry, id: &RunId) -> Result<Reply, CommandError> {
-        if self.task(id).ok_or(CommandError::NoTask)?.run.end.is_none() {
+        if self.job(id).ok_or(CommandError::NoJob)?.run.end.is_none() {
             return Err(CommandError::NotEnded);
         }
-        self.remove_task(entry, id);
+        self.remove_job(entry, id);
         Ok(Reply::Done)
     }
 
@@ -180,130 +180,130 @@ impl Machine {
         if !self.has_room_for(queue) {
             return Err(CommandError::Full);
         }
-        self.state.tasks.queues.insert(queue.clone(), settings);
+        self.state.jobs.queues.insert(queue.clone(), settings);
         self.keep_to_count(entry, queue);
-        self.index.tasks.changed = entry.index;
+        self.index.jobs.changed = entry.index;
         Ok(Reply::Done)
     }
 
     /// Pins a job to a node.
-    pub(super) fn pin_task(&mut self, entry: Entry, id: &RunId, pin: Pin) {
+    pub(super) fn pin_job(&mut self, entry: Entry, id: &RunId, pin: Pin) {
         let is_away = self.session_of(&pin.node).is_none();
-        self.change_task(entry, id, |task| {
-            task.pin = Some(pin);
-            task.run.orphaned = is_away.then_some(entry.time);
+        self.change_job(entry, id, |job| {
+            job.pin = Some(pin);
+            job.run.orphaned = is_away.then_some(entry.time);
         });
     }
 
     /// Updates a node's jobs after its session has ended or it has opened a new one.
-    pub(super) fn tasks_orphaned(&mut self, entry: Entry, node: &NodeKey, is_away: bool) {
-        let index = &self.index.tasks;
+    pub(super) fn jobs_orphaned(&mut self, entry: Entry, node: &NodeKey, is_away: bool) {
+        let index = &self.index.jobs;
         let concerned: Vec<RunId> =
             [&index.on, &index.pinned].into_iter().filter_map(|of| of.get(node)).flatten().copied().collect();
         for id in concerned {
-            self.change_task(entry, &id, |task| task.run.orphaned = is_away.then_some(entry.time));
+            self.change_job(entry, &id, |job| job.run.orphaned = is_away.then_some(entry.time));
         }
     }
 
     /// Processes timeouts: handles jobs whose node is lost, ends backoffs and removes expired jobs.
-    pub(super) fn settle_tasks(&mut self, entry: Entry) {
+    pub(super) fn settle_jobs(&mut self, entry: Entry) {
         let is_lost = |since: crate::time::LedgerTime| since + ORPHAN_GRACE <= entry.time;
-        while let Some((since, id)) = self.index.tasks.orphans.first().copied()
+        while let Some((since, id)) = self.index.jobs.orphans.first().copied()
             && is_lost(since)
-            && !bug!(LostTaskKept)
+            && !bug!(LostJobKept)
         {
-            if self.change_task(entry, &id, |task| task.lose_node(entry)) == Some(true) {
+            if self.change_job(entry, &id, |job| job.lose_node(entry)) == Some(true) {
                 self.has_ended(entry, &id);
             }
         }
-        while let Some((until, id)) = self.index.tasks.delayed.first().copied()
+        while let Some((until, id)) = self.index.jobs.delayed.first().copied()
             && until <= entry.time
         {
-            self.change_task(entry, &id, |task| task.not_before = None);
+            self.change_job(entry, &id, |job| job.not_before = None);
         }
-        while let Some((due, id)) = self.index.tasks.expiring.first().copied()
+        while let Some((due, id)) = self.index.jobs.expiring.first().copied()
             && due <= entry.time
         {
-            self.remove_task(entry, &id);
+            self.remove_job(entry, &id);
         }
     }
 
     /// Sets the expiry of a finished job and enforces its queue's retention count.
     fn has_ended(&mut self, entry: Entry, id: &RunId) {
-        let Some(task) = self.task(id) else { return };
-        let (queue, run) = (task.new.queue.clone(), Box::new(task.run.clone()));
-        self.news.tell(entry, Happened::RunEnded { job: None, run });
+        let Some(job) = self.job(id) else { return };
+        let (queue, run) = (job.new.queue.clone(), Box::new(job.run.clone()));
+        self.news.tell(entry, Happened::RunEnded { cron_job: None, run });
         self.step_has_ended(entry, id);
         let settings = self.queue_settings(&queue);
         let expires = entry.time + Duration::from_secs(settings.kept_seconds);
-        self.change_task(entry, id, |task| task.expires = Some(expires));
+        self.change_job(entry, id, |job| job.expires = Some(expires));
         self.keep_to_count(entry, &queue);
     }
 
     fn keep_to_count(&mut self, entry: Entry, queue: &ServiceName) {
         let kept = usize::try_from(self.queue_settings(queue).kept_max).unwrap_or(usize::MAX);
-        while let Some(ended) = self.index.tasks.queues.get(queue).map(|queue| &queue.ended)
+        while let Some(ended) = self.index.jobs.queues.get(queue).map(|queue| &queue.ended)
             && ended.len() > kept
             && let Some((_, id)) = ended.first().copied()
-            && let Some(task) = self.state.tasks.all.get_mut(&id)
+            && let Some(job) = self.state.jobs.all.get_mut(&id)
         {
-            let task = Arc::make_mut(task);
-            self.index.tasks.leave(task);
+            let job = Arc::make_mut(job);
+            self.index.jobs.leave(job);
             let until = entry.time + SURPLUS_KEPT;
-            task.is_surplus = true;
-            task.expires = Some(task.expires.map_or(until, |expires| expires.min(until)));
+            job.is_surplus = true;
+            job.expires = Some(job.expires.map_or(until, |expires| expires.min(until)));
             // This change is not reported to any node.
-            self.index.tasks.enter(entry.index, task);
+            self.index.jobs.enter(entry.index, job);
         }
     }
 
-    fn remove_task(&mut self, entry: Entry, id: &RunId) {
-        if let Some(task) = self.state.tasks.all.remove(id) {
-            self.index.tasks.remove(entry.index, &task);
+    fn remove_job(&mut self, entry: Entry, id: &RunId) {
+        if let Some(job) = self.state.jobs.all.remove(id) {
+            self.index.jobs.remove(entry.index, &job);
         }
     }
 
-    fn change_task<T>(&mut self, entry: Entry, id: &RunId, change: impl FnOnce(&mut Task) -> T) -> Option<T> {
-        self.change_told_task(entry, id, None, change)
+    fn change_job<T>(&mut self, entry: Entry, id: &RunId, change: impl FnOnce(&mut Job) -> T) -> Option<T> {
+        self.change_told_job(entry, id, None, change)
     }
 
     /// Changes a job. `reporter` is the node that reported the change, if any.
-    fn change_told_task<T>(
+    fn change_told_job<T>(
         &mut self,
         entry: Entry,
         id: &RunId,
         reporter: Option<&NodeKey>,
-        change: impl FnOnce(&mut Task) -> T,
+        change: impl FnOnce(&mut Job) -> T,
     ) -> Option<T> {
-        let task = Arc::make_mut(self.state.tasks.all.get_mut(id)?);
-        let index = &mut self.index.tasks;
-        let before = task.node();
-        index.leave(task);
-        let result = change(task);
-        task.changed = entry.index;
-        index.enter(entry.index, task);
-        index.tell(entry.index, id, [before, task.node()], reporter);
+        let job = Arc::make_mut(self.state.jobs.all.get_mut(id)?);
+        let index = &mut self.index.jobs;
+        let before = job.node();
+        index.leave(job);
+        let result = change(job);
+        job.changed = entry.index;
+        index.enter(entry.index, job);
+        index.tell(entry.index, id, [before, job.node()], reporter);
         Some(result)
     }
 
-    pub(super) fn task(&self, id: &RunId) -> Option<&Task> {
-        self.state.tasks.all.get(id).map(|task| &**task)
+    pub(super) fn job(&self, id: &RunId) -> Option<&Job> {
+        self.state.jobs.all.get(id).map(|job| &**job)
     }
 
     pub(super) fn queue_settings(&self, queue: &ServiceName) -> QueueSettings {
-        self.state.tasks.queues.get(queue).copied().unwrap_or_default()
+        self.state.jobs.queues.get(queue).copied().unwrap_or_default()
     }
 
     /// The number of jobs on the session's node. `None` if the session is not open.
-    pub fn tasks_of(&self, session: SessionId) -> Option<usize> {
+    pub fn jobs_of(&self, session: SessionId) -> Option<usize> {
         let node = self.session(session)?;
-        Some(self.index.tasks.on.get(&node).map_or(0, std::collections::BTreeSet::len))
+        Some(self.index.jobs.on.get(&node).map_or(0, std::collections::BTreeSet::len))
     }
 }
 
-impl Task {
+impl Job {
     /// Returns whether the job has finished.
-    fn take_report(&mut self, entry: Entry, report: &TaskReport) -> bool {
+    fn take_report(&mut self, entry: Entry, report: &JobReport) -> bool {
         let run = &mut self.run;
         let started = report.started.or(report.end.as_ref().and_then(|end| end.started));
         run.started = run.started.or(started);
@@ -333,7 +333,7 @@ impl Task {
             self.give_up(entry, RunStatus::Lost, Some("the node that has its workspace is lost".to_owned()));
             return true;
         }
-        if (self.run.on_node_loss != OnNodeLoss::Rerun && !bug!(LostTaskRerun)) || self.is_cancelled {
+        if (self.run.on_node_loss != OnNodeLoss::Rerun && !bug!(LostJobRerun)) || self.is_cancelled {
             self.give_up(entry, RunStatus::Lost, None);
             return true;
         }

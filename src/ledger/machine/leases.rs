@@ -6,9 +6,9 @@ use std::time::Duration;
 use narun_core::ids::ServiceName;
 
 use super::index::Facets;
-use super::state::Job;
+use super::state::CronJob;
 use super::{Entry, Machine};
-use crate::command::{CommandError, JobKey, LeaseKey, Reply, SessionId};
+use crate::command::{CommandError, CronKey, LeaseKey, Reply, SessionId};
 use crate::run::RunStatus;
 use crate::time::{LedgerTime, Slot};
 
@@ -17,7 +17,7 @@ use crate::time::{LedgerTime, Slot};
 pub const FORGET_AFTER: Duration = Duration::from_secs(24 * 3_600);
 
 /// Maximum number of cron jobs: ten times what narun is designed for. Only the leader creates them.
-const JOBS_MAX: usize = 1_000_000;
+const CRON_JOBS_MAX: usize = 1_000_000;
 
 impl Machine {
     /// Grants a lease to a session, or revokes it.
@@ -29,10 +29,10 @@ impl Machine {
         begin: Slot,
     ) -> Result<Reply, CommandError> {
         match (lease, to) {
-            (LeaseKey::Cron(key), Some(to)) => self.grant_job(entry, key, to, begin),
+            (LeaseKey::Cron(key), Some(to)) => self.grant_cron_job(entry, key, to, begin),
             (LeaseKey::Cron(key), None) => {
-                if self.job(key)?.holder.is_some() {
-                    self.change(entry, key, |job| job.holder = None);
+                if self.cron_job(key)?.holder.is_some() {
+                    self.change(entry, key, |cron_job| cron_job.holder = None);
                 }
                 Ok(Reply::Done)
             }
@@ -40,20 +40,26 @@ impl Machine {
         }
     }
 
-    fn grant_job(&mut self, entry: Entry, key: &JobKey, to: SessionId, begin: Slot) -> Result<Reply, CommandError> {
+    fn grant_cron_job(
+        &mut self,
+        entry: Entry,
+        key: &CronKey,
+        to: SessionId,
+        begin: Slot,
+    ) -> Result<Reply, CommandError> {
         let node = self.node_of(to)?;
         if key.node.is_some_and(|own| own != node) {
             return Err(CommandError::Malformed);
         }
-        if !self.state.jobs.contains_key(key) {
-            if self.state.jobs.len() >= JOBS_MAX {
+        if !self.state.cron_jobs.contains_key(key) {
+            if self.state.cron_jobs.len() >= CRON_JOBS_MAX {
                 return Err(CommandError::Full);
             }
-            self.state.jobs.insert(key.clone(), Arc::new(Job::new(begin.max(self.state.floor))));
+            self.state.cron_jobs.insert(key.clone(), Arc::new(CronJob::new(begin.max(self.state.floor))));
         }
-        let job = self.job(key)?;
-        if job.holder != Some(to) || job.retired.is_some() {
-            self.change(entry, key, |job| job.pass_to(to, begin));
+        let cron_job = self.cron_job(key)?;
+        if cron_job.holder != Some(to) || cron_job.retired.is_some() {
+            self.change(entry, key, |cron_job| cron_job.pass_to(to, begin));
         }
         Ok(Reply::Done)
     }
@@ -92,7 +98,7 @@ impl Machine {
         }
         match lease {
             LeaseKey::Cron(key) => {
-                self.change(entry, key, |job| job.holder = None);
+                self.change(entry, key, |cron_job| cron_job.holder = None);
             }
             LeaseKey::Singleton(name) => self.take_singleton(entry, name),
         }
@@ -107,27 +113,27 @@ impl Machine {
     }
 
     /// Records that the spec of a cron job was deleted.
-    pub(super) fn retire(&mut self, entry: Entry, key: &JobKey) -> Result<Reply, CommandError> {
-        if self.job(key)?.retired.is_none() {
-            self.change(entry, key, |job| job.retire(entry));
+    pub(super) fn retire(&mut self, entry: Entry, key: &CronKey) -> Result<Reply, CommandError> {
+        if self.cron_job(key)?.retired.is_none() {
+            self.change(entry, key, |cron_job| cron_job.retire(entry));
         }
         Ok(Reply::Done)
     }
 
     /// Removes a cron job.
-    pub(super) fn forget(&mut self, entry: Entry, key: &JobKey) -> Result<Reply, CommandError> {
-        if !self.job(key)?.is_forgettable(entry.time) {
+    pub(super) fn forget(&mut self, entry: Entry, key: &CronKey) -> Result<Reply, CommandError> {
+        if !self.cron_job(key)?.is_forgettable(entry.time) {
             return Err(CommandError::Kept);
         }
-        if let Some(job) = self.state.jobs.remove(key) {
-            let before = Facets::of(&job, |session| self.node_of(session).ok());
+        if let Some(cron_job) = self.state.cron_jobs.remove(key) {
+            let before = Facets::of(&cron_job, |session| self.node_of(session).ok());
             self.index.change(entry.index, key, &before, &Facets::default());
         }
         Ok(Reply::Done)
     }
 }
 
-impl Job {
+impl CronJob {
     /// A deleted spec has no slots, so if the spec was deleted, the cursor advances to `begin`.
     fn pass_to(&mut self, session: SessionId, begin: Slot) {
         self.holder = Some(session);

@@ -44,8 +44,8 @@ use narun_core::time::Wall;
 
 use self::events::News;
 use self::index::{Facets, Index};
-use self::state::{Job, State};
-use crate::command::{Command, CommandError, JobKey, Reply, SessionId, Stamped};
+use self::state::{CronJob, State};
+use crate::command::{Command, CommandError, CronKey, Reply, SessionId, Stamped};
 use crate::time::{LedgerTime, Slot};
 
 /// The ledger's state machine.
@@ -91,8 +91,8 @@ impl Machine {
         self.state.wall = stamped.wall;
         let entry = Entry { index, time: self.state.time, wall: stamped.wall };
         self.give_up_orphans(entry);
-        self.settle_tasks(entry);
-        self.settle_flows(entry);
+        self.settle_jobs(entry);
+        self.settle_workflow_runs(entry);
         self.execute(entry, &stamped.command).unwrap_or_else(Reply::Refused)
     }
 
@@ -102,45 +102,49 @@ impl Machine {
             Command::Close { session } => self.close(entry, *session),
             Command::Grant { lease, to, begin } => self.grant(entry, lease, *to, *begin),
             Command::Release { lease, session } => self.release(entry, lease, *session),
-            Command::Retire { job } => self.retire(entry, job),
-            Command::Forget { job } => self.forget(entry, job),
+            Command::Retire { cron_job } => self.retire(entry, cron_job),
+            Command::Forget { cron_job } => self.forget(entry, cron_job),
             Command::Decide(decide) => self.decide(entry, decide),
-            Command::Ask { job, request, at } => self.ask(entry, job, *request, *at),
-            Command::Started { job, run, fence, at } => self.started(entry, job, *run, *fence, *at),
-            Command::Ended { job, run, fence, end, again } => self.ended(entry, job, *run, *fence, end, *again),
-            Command::Attempt { job, run, fence, session } => self.attempt(entry, job, *run, *fence, *session),
+            Command::RequestRun { cron_job, request, at } => self.ask(entry, cron_job, *request, *at),
+            Command::Started { cron_job, run, fence, at } => self.started(entry, cron_job, *run, *fence, *at),
+            Command::Ended { cron_job, run, fence, end, again } => {
+                self.ended(entry, cron_job, *run, *fence, end, *again)
+            }
+            Command::Attempt { cron_job, run, fence, session } => self.attempt(entry, cron_job, *run, *fence, *session),
             Command::Tick => Ok(Reply::Done),
-            Command::Submit { tasks } => self.submit(entry, tasks),
-            Command::GiveOut { grants } => Ok(self.give_out(entry, grants)),
+            Command::Submit { jobs } => self.submit(entry, jobs),
+            Command::AssignJobs { grants } => Ok(self.give_out(entry, grants)),
             Command::Report { node, reports } => Ok(self.take_reports(entry, node, reports)),
-            Command::Cancel { task } => self.cancel(entry, task),
-            Command::Discard { task } => self.discard(entry, task),
+            Command::Cancel { job } => self.cancel(entry, job),
+            Command::Discard { job } => self.discard(entry, job),
             Command::SetQueue { queue, settings } => self.set_queue(entry, queue, *settings),
-            Command::BeginFlow(new) => self.begin_flow(entry, new),
-            Command::AddSteps { flow, from, steps, is_last } => self.add_steps(entry, flow, *from, steps, *is_last),
-            Command::Advance { moves } => Ok(self.advance(entry, moves)),
-            Command::Rule(ruling) => self.rule(entry, ruling),
-            Command::CancelFlow { flow } => self.cancel_flow(entry, flow),
-            Command::DiscardFlow { flow } => self.discard_flow(flow),
+            Command::StartWorkflowRun(new) => self.start_workflow_run(entry, new),
+            Command::AddSteps { workflow_run, from, steps, is_last } => {
+                self.add_steps(entry, workflow_run, *from, steps, *is_last)
+            }
+            Command::AdvanceSteps { moves } => Ok(self.advance(entry, moves)),
+            Command::Approval(decision) => self.rule(entry, decision),
+            Command::CancelWorkflowRun { workflow_run } => self.cancel_workflow_run(entry, workflow_run),
+            Command::DiscardWorkflowRun { workflow_run } => self.discard_workflow_run(workflow_run),
         }
     }
 
     /// All changes to a cron job go through here, which keeps the index up to date. `None` if there is no such cron
     /// job.
-    fn change<T>(&mut self, entry: Entry, key: &JobKey, change: impl FnOnce(&mut Job) -> T) -> Option<T> {
+    fn change<T>(&mut self, entry: Entry, key: &CronKey, change: impl FnOnce(&mut CronJob) -> T) -> Option<T> {
         let sessions = &self.state.sessions;
         let node_of = |session: SessionId| sessions.get(&session).map(|session| session.node);
-        let job = Arc::make_mut(self.state.jobs.get_mut(key)?);
-        let before = Facets::of(job, node_of);
-        let last = job.ended.back().map(|run| run.id);
-        let result = change(job);
-        self.news.tell_ended(entry, key, &job.ended, last);
-        self.index.change(entry.index, key, &before, &Facets::of(job, node_of));
+        let cron_job = Arc::make_mut(self.state.cron_jobs.get_mut(key)?);
+        let before = Facets::of(cron_job, node_of);
+        let last = cron_job.ended.back().map(|run| run.id);
+        let result = change(cron_job);
+        self.news.tell_ended(entry, key, &cron_job.ended, last);
+        self.index.change(entry.index, key, &before, &Facets::of(cron_job, node_of));
         Some(result)
     }
 
-    fn job(&self, key: &JobKey) -> Result<&Job, CommandError> {
-        self.state.jobs.get(key).map(|job| &**job).ok_or(CommandError::NoJob)
+    fn cron_job(&self, key: &CronKey) -> Result<&CronJob, CommandError> {
+        self.state.cron_jobs.get(key).map(|cron_job| &**cron_job).ok_or(CommandError::NoCronJob)
     }
 
     fn node_of(&self, session: SessionId) -> Result<NodeKey, CommandError> {

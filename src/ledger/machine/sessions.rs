@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use narun_core::ids::{NodeKey, RunId};
 
-use super::state::{Job, Session};
+use super::state::{CronJob, Session};
 use super::{Entry, Machine};
 use crate::command::{CommandError, LeaseKey, Reply, SessionId};
 use crate::run::{OnNodeLoss, Run, RunStatus};
@@ -34,9 +34,9 @@ impl Machine {
         self.state.sessions.insert(id, Session { node, life });
         self.index.open(entry.index, node, id);
         for key in self.index.runs.get(&node).cloned().unwrap_or_default() {
-            self.change(entry, &key, |job| job.take_back(&node));
+            self.change(entry, &key, |cron_job| cron_job.take_back(&node));
         }
-        self.tasks_orphaned(entry, &node, false);
+        self.jobs_orphaned(entry, &node, false);
         Ok(Reply::Opened(id))
     }
 
@@ -46,15 +46,15 @@ impl Machine {
         for lease in self.index.leases.get(&id).cloned().unwrap_or_default() {
             match lease {
                 LeaseKey::Cron(key) => {
-                    self.change(entry, &key, |job| job.holder = None);
+                    self.change(entry, &key, |cron_job| cron_job.holder = None);
                 }
                 LeaseKey::Singleton(name) => self.take_singleton(entry, &name),
             }
         }
         for key in self.index.runs.get(&node).cloned().unwrap_or_default() {
-            self.change(entry, &key, |job| job.lose_node(entry, &node));
+            self.change(entry, &key, |cron_job| cron_job.lose_node(entry, &node));
         }
-        self.tasks_orphaned(entry, &node, true);
+        self.jobs_orphaned(entry, &node, true);
         if bug!(EndedSessionKept) {
             return Ok(Reply::Done);
         }
@@ -68,12 +68,12 @@ impl Machine {
         let is_due = |(since, ..): &&(_, _, _)| *since + ORPHAN_GRACE <= entry.time && !bug!(OrphanKeptForEver);
         let due: Vec<_> = self.index.orphans.iter().take_while(is_due).cloned().collect();
         for (_, key, run) in due {
-            self.change(entry, &key, |job| job.lose(entry, &run));
+            self.change(entry, &key, |cron_job| cron_job.lose(entry, &run));
         }
     }
 }
 
-impl Job {
+impl CronJob {
     /// The node is back and will report on its runs itself.
     fn take_back(&mut self, node: &NodeKey) {
         for run in self.open.iter_mut().filter(|run| run.node.as_ref() == Some(node)) {

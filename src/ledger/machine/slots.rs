@@ -3,9 +3,9 @@
 use narun_core::ids::{NodeKey, RunId};
 use narun_core::time::Wall;
 
-use super::state::Job;
+use super::state::CronJob;
 use super::{Entry, Machine};
-use crate::command::{Claim, CommandError, Decide, JobKey, Reply};
+use crate::command::{Claim, CommandError, CronKey, Decide, Reply};
 use crate::question::RunRequest;
 use crate::run::{Fence, Gap, GapReason, Overlap, RunStatus, Trigger};
 use crate::time::Slot;
@@ -23,16 +23,16 @@ const ASKED_MAX: usize = 32;
 impl Machine {
     pub(super) fn decide(&mut self, entry: Entry, decide: &Decide) -> Result<Reply, CommandError> {
         let node = self.node_of(decide.session)?;
-        let job = self.job(&decide.job)?;
-        if job.holder != Some(decide.session) && !bug!(LeaseNotTakenAway) {
+        let cron_job = self.cron_job(&decide.cron_job)?;
+        if cron_job.holder != Some(decide.session) && !bug!(LeaseNotTakenAway) {
             return Err(CommandError::NotHolder);
         }
-        if job.cursor != decide.cursor && !bug!(CursorIgnored) {
-            return Err(CommandError::Cursor(job.cursor));
+        if cron_job.cursor != decide.cursor && !bug!(CursorIgnored) {
+            return Err(CommandError::Cursor(cron_job.cursor));
         }
-        job.check(decide)?;
-        let reply = self.change(entry, &decide.job, |job| job.decide(entry, decide, node));
-        let reply = reply.ok_or(CommandError::NoJob)?;
+        cron_job.check(decide)?;
+        let reply = self.change(entry, &decide.cron_job, |cron_job| cron_job.decide(entry, decide, node));
+        let reply = reply.ok_or(CommandError::NoCronJob)?;
         self.news.tell_decision(entry, decide, &reply);
         Ok(reply)
     }
@@ -41,28 +41,28 @@ impl Machine {
     pub(super) fn ask(
         &mut self,
         entry: Entry,
-        key: &JobKey,
+        key: &CronKey,
         request: [u8; 16],
         at: Wall,
     ) -> Result<Reply, CommandError> {
-        let job = self.job(key)?;
-        if job.retired.is_some() {
-            return Err(CommandError::NoJob);
+        let cron_job = self.cron_job(key)?;
+        if cron_job.retired.is_some() {
+            return Err(CommandError::NoCronJob);
         }
-        let is_waiting = job.asked.iter().any(|asked| asked.request == request);
-        let is_taken = job.runs().any(|run| run.trigger == Trigger::Asked(request));
+        let is_waiting = cron_job.asked.iter().any(|asked| asked.request == request);
+        let is_taken = cron_job.runs().any(|run| run.trigger == Trigger::Asked(request));
         if is_waiting || is_taken {
             return Ok(Reply::Done);
         }
-        if job.asked.len() >= ASKED_MAX {
+        if cron_job.asked.len() >= ASKED_MAX {
             return Err(CommandError::Full);
         }
-        self.change(entry, key, |job| job.asked.push(RunRequest { request, at }));
+        self.change(entry, key, |cron_job| cron_job.asked.push(RunRequest { request, at }));
         Ok(Reply::Done)
     }
 }
 
-impl Job {
+impl CronJob {
     /// Checks that the decided slots follow the cursor in order and end at `upto`.
     fn check(&self, decide: &Decide) -> Result<(), CommandError> {
         if decide.gaps.len() > GAPS_MAX {

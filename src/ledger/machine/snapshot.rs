@@ -57,12 +57,12 @@ impl Machine {
 /// Applies deliberate bugs to a snapshot.
 #[cfg(test)]
 fn with_bugs(mut state: State) -> State {
-    for job in state.jobs.values_mut().map(std::sync::Arc::make_mut) {
+    for cron_job in state.cron_jobs.values_mut().map(std::sync::Arc::make_mut) {
         if bug!(SnapshotForgetsClaims) {
-            job.cursor.0 -= 60;
+            cron_job.cursor.0 -= 60;
         }
         if bug!(SnapshotForgetsRuns) {
-            job.open.clear();
+            cron_job.open.clear();
         }
     }
     state
@@ -92,24 +92,25 @@ fn check(state: &State) -> Result<(), &'static str> {
     if !state.sessions.keys().all(|session| is_past(session.0)) {
         return Err("a session is newer than the snapshot");
     }
-    let holders = state.jobs.values().filter_map(|job| job.holder).chain(state.singletons.values().copied());
+    let holders =
+        state.cron_jobs.values().filter_map(|cron_job| cron_job.holder).chain(state.singletons.values().copied());
     if !holders.into_iter().all(|session| state.sessions.contains_key(&session)) {
         return Err("a lease is held by a session that has ended");
     }
-    for job in state.jobs.values() {
-        if job.open.iter().any(|run| run.end.is_some()) || job.ended.iter().any(|run| run.end.is_none()) {
+    for cron_job in state.cron_jobs.values() {
+        if cron_job.open.iter().any(|run| run.end.is_some()) || cron_job.ended.iter().any(|run| run.end.is_none()) {
             return Err("a run is in the wrong list");
         }
-        if !job.runs().all(|run| is_past(run.fence.0)) {
+        if !cron_job.runs().all(|run| is_past(run.fence.0)) {
             return Err("a fence is newer than the snapshot");
         }
-        let ids: BTreeSet<_> = job.runs().map(|run| run.id).collect();
-        if ids.len() != job.runs().count() {
+        let ids: BTreeSet<_> = cron_job.runs().map(|run| run.id).collect();
+        if ids.len() != cron_job.runs().count() {
             return Err("two runs have the same ID");
         }
     }
-    let tasks = &state.tasks.all;
-    if !tasks.iter().all(|(id, task)| *id == task.run.id && is_past(task.run.fence.0) && is_past(task.changed)) {
+    let jobs = &state.jobs.all;
+    if !jobs.iter().all(|(id, job)| *id == job.run.id && is_past(job.run.fence.0) && is_past(job.changed)) {
         return Err("a job is stored under the wrong ID or is newer than the snapshot");
     }
     Ok(())

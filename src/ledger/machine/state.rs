@@ -6,12 +6,12 @@ use std::sync::Arc;
 use narun_core::ids::{NodeKey, RunId, ServiceName};
 use narun_core::time::Wall;
 
-use crate::command::{JobKey, SessionId};
-use crate::job::{QueueSettings, Task};
+use crate::command::{CronKey, SessionId};
+use crate::job::{Job, QueueSettings};
 use crate::question::RunRequest;
 use crate::run::{Fence, Gap, Run};
 use crate::time::{LedgerTime, Slot};
-use crate::workflow_run::Flow;
+use crate::workflow_run::WorkflowRun;
 
 /// The history limit of a cron job before its first claim: the default of `historyLimit`.
 const HISTORY_DEFAULT: u32 = 20;
@@ -33,7 +33,7 @@ pub(super) struct State {
     pub(super) singletons: BTreeMap<ServiceName, SessionId>,
     /// Cron jobs are shared with snapshot copies, which makes those copies cheap.
     #[cbor(n(4), with = "shared")]
-    pub(super) jobs: BTreeMap<JobKey, Arc<Job>>,
+    pub(super) cron_jobs: BTreeMap<CronKey, Arc<CronJob>>,
     /// The wall clock of the leader that stamped the last entry. For display only.
     #[cbor(n(5), default)]
     pub(super) wall: Wall,
@@ -41,17 +41,17 @@ pub(super) struct State {
     #[cbor(n(6), default)]
     pub(super) floor: Slot,
     #[cbor(n(7), default)]
-    pub(super) tasks: TaskTable,
+    pub(super) jobs: JobTable,
     #[cbor(n(8), default)]
-    pub(super) flows: FlowTable,
+    pub(super) workflow_runs: WorkflowRunTable,
 }
 
 /// The workflow runs, including finished runs that are still kept.
 #[derive(Clone, PartialEq, Debug, Default, minicbor::Encode, minicbor::Decode)]
 #[cbor(map)]
-pub(super) struct FlowTable {
+pub(super) struct WorkflowRunTable {
     #[cbor(n(0), with = "shared")]
-    pub(super) all: BTreeMap<RunId, Arc<Flow>>,
+    pub(super) all: BTreeMap<RunId, Arc<WorkflowRun>>,
     /// The number of runs started so far.
     #[n(1)]
     pub(super) count: u64,
@@ -66,9 +66,9 @@ pub(super) struct FlowTable {
 /// The jobs, including finished jobs that are still kept.
 #[derive(Clone, PartialEq, Debug, Default, minicbor::Encode, minicbor::Decode)]
 #[cbor(map)]
-pub(super) struct TaskTable {
+pub(super) struct JobTable {
     #[cbor(n(0), with = "shared")]
-    pub(super) all: BTreeMap<RunId, Arc<Task>>,
+    pub(super) all: BTreeMap<RunId, Arc<Job>>,
     /// The number of jobs submitted so far.
     #[n(1)]
     pub(super) count: u64,
@@ -90,7 +90,7 @@ pub(super) struct Session {
 /// A cron job: one series of slots.
 #[derive(Clone, PartialEq, Debug, minicbor::Encode, minicbor::Decode)]
 #[cbor(map)]
-pub(super) struct Job {
+pub(super) struct CronJob {
     /// The last decided slot.
     #[n(0)]
     pub(super) cursor: Slot,
@@ -120,7 +120,7 @@ pub(super) struct Job {
     pub(super) last_success: Option<RunId>,
 }
 
-impl Job {
+impl CronJob {
     /// The first slot is the one after `begin`.
     pub(super) fn new(begin: Slot) -> Self {
         Self {

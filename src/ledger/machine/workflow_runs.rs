@@ -17,12 +17,13 @@ use narun_spec::workflow::{INPUTS_LEN_MAX, STEPS_MAX, title};
 
 use super::{Entry, Machine};
 use crate::command::{CommandError, Reply};
-use crate::job::{PAGE_MAX, Pin, Task, TaskBlob};
+use crate::job::{Job, JobBlob, PAGE_MAX, Pin};
 use crate::question::Happened;
 use crate::run::{Overlap, RunStatus};
 use crate::time::{LedgerTime, Slot};
 use crate::workflow_run::{
-    Flow, FlowEnd, FlowMoves, FlowPage, FlowQuery, FlowStep, NewFlow, Ruling, StepEnd, TEXT_LEN_MAX, texts_len,
+    ApprovalDecision, NewWorkflowRun, StepEnd, TEXT_LEN_MAX, WorkflowRun, WorkflowRunEnd,
+    WorkflowRunMoves, WorkflowRunPage, WorkflowRunQuery, WorkflowRunStep, texts_len,
 };
 
 /// Maximum number of unfinished workflow runs.
@@ -48,7 +49,7 @@ const ARRIVES_WITHIN: Duration = Duration::from_secs(60);
 
 /// Indexes derived from the workflow runs.
 #[derive(Clone, PartialEq, Debug, Default)]
-pub(super) struct FlowIndex {
+pub(super) struct WorkflowRunIndex {
     requests: BTreeMap<[u8; 16], RunId>,
     /// Runs by sequence number.
     numbers: BTreeMap<u64, RunId>,
@@ -80,7 +81,7 @@ struct Sums {
 }
 
 impl Sums {
-    fn of_step(step: &FlowStep) -> Self {
+    fn of_step(step: &WorkflowRunStep) -> Self {
         Self { all: step.len(), outputs: step.outputs_len() }
     }
 }
@@ -96,20 +97,20 @@ pub(super) struct Told {
     pub(super) workspace: String,
 }
 
-impl FlowIndex {
-    pub(super) fn add(&mut self, flow: &Flow) {
-        self.requests.insert(flow.new.request, flow.new.id);
-        self.numbers.insert(flow.number, flow.new.id);
-        self.of_workflows.entry(flow.new.workflow.clone()).or_default().insert(flow.number);
-        self.enter(flow);
-        self.weigh(flow);
-        self.keep_archives(flow.changed, &[], &flow.archives().collect::<Vec<_>>());
+impl WorkflowRunIndex {
+    pub(super) fn add(&mut self, workflow_run: &WorkflowRun) {
+        self.requests.insert(workflow_run.new.request, workflow_run.new.id);
+        self.numbers.insert(workflow_run.number, workflow_run.new.id);
+        self.of_workflows.entry(workflow_run.new.workflow.clone()).or_default().insert(workflow_run.number);
+        self.enter(workflow_run);
+        self.weigh(workflow_run);
+        self.keep_archives(workflow_run.changed, &[], &workflow_run.archives().collect::<Vec<_>>());
     }
 
     /// Recomputes the size of a run.
-    fn weigh(&mut self, flow: &Flow) {
-        let outputs = flow.steps.iter().map(FlowStep::outputs_len).sum();
-        self.put_sums(&flow.new.id, Some(Sums { all: flow.len(), outputs }));
+    fn weigh(&mut self, workflow_run: &WorkflowRun) {
+        let outputs = workflow_run.steps.iter().map(WorkflowRunStep::outputs_len).sum();
+        self.put_sums(&workflow_run.new.id, Some(Sums { all: workflow_run.len(), outputs }));
     }
 
     fn put_sums(&mut self, id: &RunId, sums: Option<Sums>) {
@@ -141,61 +142,67 @@ impl FlowIndex {
     }
 
     /// The blobs of all archives.
-    pub(super) fn archives(&self) -> impl Iterator<Item = TaskBlob> {
-        self.archives.values().map(|(Archive { hash, size, author }, _)| TaskBlob {
+    pub(super) fn archives(&self) -> impl Iterator<Item = JobBlob> {
+        self.archives.values().map(|(Archive { hash, size, author }, _)| JobBlob {
             hash: *hash,
             size: *size,
             author: *author,
         })
     }
 
-    fn enter(&mut self, flow: &Flow) {
-        let of = if flow.end.is_some() { &mut self.ended } else { &mut self.open };
-        of.insert((flow.changed, flow.new.id));
-        self.expiring.extend(flow.expires.into_iter().chain(flow.archives_until).map(|due| (due, flow.new.id)));
-        if flow.archives_until.is_some() {
-            self.archived.insert((flow.changed, flow.new.id));
+    fn enter(&mut self, workflow_run: &WorkflowRun) {
+        let of = if workflow_run.end.is_some() { &mut self.ended } else { &mut self.open };
+        of.insert((workflow_run.changed, workflow_run.new.id));
+        self.expiring.extend(
+            workflow_run.expires.into_iter().chain(workflow_run.archives_until).map(|due| (due, workflow_run.new.id)),
+        );
+        if workflow_run.archives_until.is_some() {
+            self.archived.insert((workflow_run.changed, workflow_run.new.id));
         }
-        self.changed = self.changed.max(flow.changed);
+        self.changed = self.changed.max(workflow_run.changed);
     }
 
-    fn leave(&mut self, flow: &Flow) {
-        let of = if flow.end.is_some() { &mut self.ended } else { &mut self.open };
-        of.remove(&(flow.changed, flow.new.id));
-        for due in flow.expires.into_iter().chain(flow.archives_until) {
-            self.expiring.remove(&(due, flow.new.id));
+    fn leave(&mut self, workflow_run: &WorkflowRun) {
+        let of = if workflow_run.end.is_some() { &mut self.ended } else { &mut self.open };
+        of.remove(&(workflow_run.changed, workflow_run.new.id));
+        for due in workflow_run.expires.into_iter().chain(workflow_run.archives_until) {
+            self.expiring.remove(&(due, workflow_run.new.id));
         }
-        self.archived.remove(&(flow.changed, flow.new.id));
+        self.archived.remove(&(workflow_run.changed, workflow_run.new.id));
     }
 }
 
 impl Machine {
-    pub(super) fn begin_flow(&mut self, entry: Entry, new: &NewFlow) -> Result<Reply, CommandError> {
-        let known = self.index.flows.requests.get(&new.request).copied();
-        if let Some(id) = known.or(self.state.flows.all.contains_key(&new.id).then_some(new.id)) {
-            if id == new.id || self.flow(&id).is_some_and(|flow| flow.is_whole) {
+    pub(super) fn start_workflow_run(
+        &mut self,
+        entry: Entry,
+        new: &NewWorkflowRun,
+    ) -> Result<Reply, CommandError> {
+        let known = self.index.workflow_runs.requests.get(&new.request).copied();
+        if let Some(id) = known.or(self.state.workflow_runs.all.contains_key(&new.id).then_some(new.id)) {
+            if id == new.id || self.workflow_run(&id).is_some_and(|workflow_run| workflow_run.is_whole) {
                 return Ok(Reply::Submitted(vec![id]));
             }
             // The request is being repeated, and the node that first sent it may be lost.
-            self.remove_flow(&id);
+            self.remove_workflow_run(&id);
         }
         if new.text.len() > TEXT_LEN_MAX || texts_len(&new.inputs) > INPUTS_LEN_MAX {
             return Err(CommandError::Malformed);
         }
-        if self.index.flows.open.len() >= OPEN_MAX {
+        if self.index.workflow_runs.open.len() >= OPEN_MAX {
             return Err(CommandError::Full);
         }
         if let Some(slot) = new.slot {
             self.is_next_slot(&new.workflow, slot)?;
             if let Some(open) = self.open_slot(&new.workflow).filter(|_| new.overlap == Overlap::Skip) {
-                self.state.flows.slots.insert(new.workflow.clone(), slot);
+                self.state.workflow_runs.slots.insert(new.workflow.clone(), slot);
                 return Ok(Reply::Skipped(open));
             }
         }
-        self.state.flows.count += 1;
-        let flow = Flow {
+        self.state.workflow_runs.count += 1;
+        let workflow_run = WorkflowRun {
             new: new.clone(),
-            number: self.state.flows.count,
+            number: self.state.workflow_runs.count,
             steps: Vec::new(),
             is_whole: false,
             is_cancelled: false,
@@ -206,44 +213,46 @@ impl Machine {
             workspaces: BTreeMap::new(),
             archives_until: None,
         };
-        self.index.flows.add(&flow);
-        self.state.flows.all.insert(new.id, Arc::new(flow));
-        self.make_room_for_flows();
+        self.index.workflow_runs.add(&workflow_run);
+        self.state.workflow_runs.all.insert(new.id, Arc::new(workflow_run));
+        self.make_room_for_workflow_runs();
         Ok(Reply::Submitted(vec![new.id]))
     }
 
     fn is_next_slot(&self, workflow: &ServiceName, slot: Slot) -> Result<(), CommandError> {
-        let last = self.state.flows.slots.get(workflow).copied().filter(|last| *last >= slot);
+        let last = self.state.workflow_runs.slots.get(workflow).copied().filter(|last| *last >= slot);
         last.map_or(Ok(()), |last| Err(CommandError::Cursor(last)))
     }
 
     /// Returns an open scheduled run of the workflow.
     fn open_slot(&self, workflow: &ServiceName) -> Option<RunId> {
-        let mut open = self.index.flows.open.iter().filter_map(|(_, id)| self.flow(id));
-        let is_it = |flow: &&Flow| flow.is_whole && flow.new.slot.is_some() && flow.new.workflow == *workflow;
-        open.find(is_it).map(|flow| flow.new.id)
+        let mut open = self.index.workflow_runs.open.iter().filter_map(|(_, id)| self.workflow_run(id));
+        let is_it = |workflow_run: &&WorkflowRun| {
+            workflow_run.is_whole && workflow_run.new.slot.is_some() && workflow_run.new.workflow == *workflow
+        };
+        open.find(is_it).map(|workflow_run| workflow_run.new.id)
     }
 
     /// Decides the slot of a run whose last steps are arriving. This cannot happen earlier: the sending node may be
     /// lost partway, and another node then starts the same slot. If the run is skipped, removes it and returns the open
     /// run that caused the skip.
     fn take_slot(&mut self, entry: Entry, id: &RunId) -> Result<Option<RunId>, CommandError> {
-        let Some((workflow, slot, overlap)) =
-            self.flow(id).and_then(|flow| Some((flow.new.workflow.clone(), flow.new.slot?, flow.new.overlap)))
-        else {
+        let Some((workflow, slot, overlap)) = self.workflow_run(id).and_then(|workflow_run| {
+            Some((workflow_run.new.workflow.clone(), workflow_run.new.slot?, workflow_run.new.overlap))
+        }) else {
             return Ok(None);
         };
         if let Err(error) = self.is_next_slot(&workflow, slot) {
-            self.remove_flow(id);
+            self.remove_workflow_run(id);
             return Err(error);
         }
-        self.state.flows.slots.insert(workflow.clone(), slot);
+        self.state.workflow_runs.slots.insert(workflow.clone(), slot);
         match (self.open_slot(&workflow), overlap) {
             (Some(open), Overlap::Skip) => {
-                self.remove_flow(id);
+                self.remove_workflow_run(id);
                 return Ok(Some(open));
             }
-            (Some(open), Overlap::Replace) => drop(self.cancel_flow(entry, &open)),
+            (Some(open), Overlap::Replace) => drop(self.cancel_workflow_run(entry, &open)),
             (_, Overlap::Allow) | (None, _) => {}
         }
         Ok(None)
@@ -255,18 +264,18 @@ impl Machine {
         entry: Entry,
         id: &RunId,
         from: u32,
-        steps: &[FlowStep],
+        steps: &[WorkflowRunStep],
         is_last: bool,
     ) -> Result<Reply, CommandError> {
-        let flow = self.flow(id).ok_or(CommandError::NoTask)?;
-        let (from, count) = (from as usize, flow.steps.len());
-        if flow.is_whole {
+        let workflow_run = self.workflow_run(id).ok_or(CommandError::NoJob)?;
+        let (from, count) = (from as usize, workflow_run.steps.len());
+        if workflow_run.is_whole {
             return Ok(Reply::Done);
         }
         let known = count.checked_sub(from).ok_or(CommandError::Malformed)?;
         let all = from + steps.len();
-        let is_sound = |step: &FlowStep| {
-            (step.task.is_some() || step.question.is_some() || step.end.is_some())
+        let is_sound = |step: &WorkflowRunStep| {
+            (step.job.is_some() || step.question.is_some() || step.end.is_some())
                 && step.run.is_none()
                 && step.begun.is_none()
         };
@@ -276,165 +285,180 @@ impl Machine {
         if is_last && let Some(open) = self.take_slot(entry, id)? {
             return Ok(Reply::Skipped(open));
         }
-        self.change_flow(entry, id, |flow| {
-            flow.steps.extend(steps.iter().skip(known).cloned());
-            flow.is_whole = is_last;
+        self.change_workflow_run(entry, id, |workflow_run| {
+            workflow_run.steps.extend(steps.iter().skip(known).cloned());
+            workflow_run.is_whole = is_last;
             if is_last {
-                flow.expires = None;
+                workflow_run.expires = None;
             }
         });
-        self.make_room_for_flows();
+        self.make_room_for_workflow_runs();
         Ok(Reply::Done)
     }
 
     /// Applies the leader's decisions. They may be based on stale state, so those that do not apply any more are
     /// skipped.
-    pub(super) fn advance(&mut self, entry: Entry, moves: &[FlowMoves]) -> Reply {
-        for FlowMoves { flow: id, starts, skips, end } in moves {
-            let Some(flow) = self.flow(id).filter(|flow| flow.is_whole && flow.end.is_none()) else { continue };
-            let is_waiting = |number: &&u32| flow.steps.get(**number as usize).is_some_and(FlowStep::waits);
+    pub(super) fn advance(&mut self, entry: Entry, moves: &[WorkflowRunMoves]) -> Reply {
+        for WorkflowRunMoves { workflow_run: id, starts, skips, end } in moves {
+            let Some(workflow_run) =
+                self.workflow_run(id).filter(|workflow_run| workflow_run.is_whole && workflow_run.end.is_none())
+            else {
+                continue;
+            };
+            let is_waiting =
+                |number: &&u32| workflow_run.steps.get(**number as usize).is_some_and(WorkflowRunStep::waits);
             // The run may have been cancelled since.
             let may_begin = |number: &&u32| {
-                !flow.is_cancelled || flow.steps[**number as usize].link.is_always || bug!(StepsOutliveCancel)
+                !workflow_run.is_cancelled
+                    || workflow_run.steps[**number as usize].link.is_always
+                    || bug!(StepsOutliveCancel)
             };
             let starts: Vec<u32> = starts.iter().filter(is_waiting).filter(may_begin).copied().collect();
             let skips: Vec<u32> = skips.iter().filter(is_waiting).copied().collect();
-            let (starts, overtaken): (Vec<u32>, Vec<u32>) =
-                starts.into_iter().partition(|number| self.may_apply(flow, &flow.steps[*number as usize]));
-            let tasks = starts.iter().filter_map(|number| flow.steps[*number as usize].task.as_deref().cloned());
-            let tasks: Vec<_> = tasks.collect();
-            let applies = starts.iter().any(|number| flow.steps[*number as usize].applies.is_some());
-            let applies = applies.then(|| flow.new.workflow.clone());
+            let (starts, overtaken): (Vec<u32>, Vec<u32>) = starts
+                .into_iter()
+                .partition(|number| self.may_apply(workflow_run, &workflow_run.steps[*number as usize]));
+            let jobs = starts.iter().filter_map(|number| workflow_run.steps[*number as usize].job.as_deref().cloned());
+            let jobs: Vec<_> = jobs.collect();
+            let applies = starts.iter().any(|number| workflow_run.steps[*number as usize].applies.is_some());
+            let applies = applies.then(|| workflow_run.new.workflow.clone());
             let mut asked = Vec::new();
             // If there is no space for the jobs, the leader retries.
-            if !tasks.is_empty() && self.submit(entry, &tasks).is_err() {
+            if !jobs.is_empty() && self.submit(entry, &jobs).is_err() {
                 continue;
             }
             if let Some(workflow) = applies {
-                self.state.flows.applied.insert(workflow, (entry.index, *id));
+                self.state.workflow_runs.applied.insert(workflow, (entry.index, *id));
             }
             let pins: Vec<(RunId, Pin)> =
-                starts.iter().filter_map(|number| flow_pin(self.flow(id)?, *number)).collect();
-            pins.into_iter().for_each(|(task, pin)| self.pin_task(entry, &task, pin));
-            self.change_flow(entry, id, |flow| {
+                starts.iter().filter_map(|number| workflow_run_pin(self.workflow_run(id)?, *number)).collect();
+            pins.into_iter().for_each(|(job, pin)| self.pin_job(entry, &job, pin));
+            self.change_workflow_run(entry, id, |workflow_run| {
                 for number in starts {
-                    let step = &mut flow.steps[number as usize];
-                    step.run = step.task.take().map(|task| task.id);
+                    let step = &mut workflow_run.steps[number as usize];
+                    step.run = step.job.take().map(|job| job.id);
                     step.begun = Some(entry.wall);
                     if step.question.is_some() {
                         asked.push(step.question.clone());
                     }
                 }
                 for number in overtaken {
-                    let step = &mut flow.steps[number as usize];
+                    let step = &mut workflow_run.steps[number as usize];
                     let error = Some(
                         "another plan was applied after this one was made: use `narun workflow run` to plan again"
                             .to_owned(),
                     );
-                    (step.task, step.end) =
-                        (None, Some(StepEnd { error, ..StepEnd::new(Outcome::Failed, entry.wall) }));
+                    (step.job, step.end) = (None, Some(StepEnd { error, ..StepEnd::new(Outcome::Failed, entry.wall) }));
                 }
                 for number in skips {
-                    let step = &mut flow.steps[number as usize];
-                    (step.task, step.end) = (None, Some(StepEnd::new(Outcome::Skipped, entry.wall)));
+                    let step = &mut workflow_run.steps[number as usize];
+                    (step.job, step.end) = (None, Some(StepEnd::new(Outcome::Skipped, entry.wall)));
                 }
-                if let Some(outcome) = end.filter(|_| flow.steps.iter().all(|step| step.end.is_some())) {
-                    flow.end = Some(FlowEnd { outcome, at: entry.wall });
-                    flow.expires = Some(entry.time + KEPT);
-                    let has_archives = flow.archives().next().is_some();
-                    flow.archives_until = has_archives.then(|| entry.time + ARCHIVES_KEPT);
+                if let Some(outcome) = end.filter(|_| workflow_run.steps.iter().all(|step| step.end.is_some())) {
+                    workflow_run.end = Some(WorkflowRunEnd { outcome, at: entry.wall });
+                    workflow_run.expires = Some(entry.time + KEPT);
+                    let has_archives = workflow_run.archives().next().is_some();
+                    workflow_run.archives_until = has_archives.then(|| entry.time + ARCHIVES_KEPT);
                 }
             });
-            self.tell_flow(entry, id, !asked.is_empty());
+            self.tell_workflow_run(entry, id, !asked.is_empty());
         }
-        self.make_room_for_flows();
+        self.make_room_for_workflow_runs();
         Reply::Done
     }
 
     /// Whether the plan that a step applies is still valid: no other run has applied a plan since it was made.
-    fn may_apply(&self, flow: &Flow, step: &FlowStep) -> bool {
-        let plan = step.applies.and_then(|plan| flow.steps.get(plan as usize)?.end.as_ref());
-        let last = self.state.flows.applied.get(&flow.new.workflow);
-        plan.zip(last).is_none_or(|(plan, (at, by))| *by == flow.new.id || *at < plan.index)
+    fn may_apply(&self, workflow_run: &WorkflowRun, step: &WorkflowRunStep) -> bool {
+        let plan = step.applies.and_then(|plan| workflow_run.steps.get(plan as usize)?.end.as_ref());
+        let last = self.state.workflow_runs.applied.get(&workflow_run.new.workflow);
+        plan.zip(last).is_none_or(|(plan, (at, by))| *by == workflow_run.new.id || *at < plan.index)
     }
 
     /// Emits an event if the run is waiting for approval or has finished.
-    fn tell_flow(&mut self, entry: Entry, id: &RunId, asks: bool) {
-        let Some(flow) = self.flow(id).filter(|flow| asks || flow.end.is_some()) else { return };
-        let (workflow, state) = (flow.new.workflow.clone(), flow.brief().state);
-        self.news.tell(entry, Happened::Flow { run: *id, workflow, state });
+    fn tell_workflow_run(&mut self, entry: Entry, id: &RunId, asks: bool) {
+        let Some(workflow_run) = self.workflow_run(id).filter(|workflow_run| asks || workflow_run.end.is_some()) else {
+            return;
+        };
+        let (workflow, state) = (workflow_run.new.workflow.clone(), workflow_run.brief().state);
+        self.news.tell(entry, Happened::WorkflowRun { run: *id, workflow, state });
     }
 
     /// Records a user's decision on an approval step.
-    pub(super) fn rule(&mut self, entry: Entry, ruling: &Ruling) -> Result<Reply, CommandError> {
-        let flow = self.flow(&ruling.flow).ok_or(CommandError::NoTask)?;
-        let step = flow.steps.get(ruling.step as usize).ok_or(CommandError::NoTask)?;
+    pub(super) fn rule(&mut self, entry: Entry, decision: &ApprovalDecision) -> Result<Reply, CommandError> {
+        let workflow_run = self.workflow_run(&decision.workflow_run).ok_or(CommandError::NoJob)?;
+        let step = workflow_run.steps.get(decision.step as usize).ok_or(CommandError::NoJob)?;
         if step.question.is_none() || step.begun.is_none() || step.end.is_some() {
             return Err(CommandError::PassedOver);
         }
-        self.change_flow(entry, &ruling.flow, |flow| {
-            let outcome = if ruling.is_approved { Outcome::Succeeded } else { Outcome::Rejected };
-            let end = StepEnd { by: Some(ruling.by.clone()), ..StepEnd::new(outcome, ruling.at) };
-            flow.steps[ruling.step as usize].end = Some(end);
+        self.change_workflow_run(entry, &decision.workflow_run, |workflow_run| {
+            let outcome = if decision.is_approved { Outcome::Succeeded } else { Outcome::Rejected };
+            let end = StepEnd { by: Some(decision.by.clone()), ..StepEnd::new(outcome, decision.at) };
+            workflow_run.steps[decision.step as usize].end = Some(end);
         });
         Ok(Reply::Done)
     }
 
     /// Cancels a run. Running steps are stopped, including those marked to run always. Such steps that have not started
     /// yet still start.
-    pub(super) fn cancel_flow(&mut self, entry: Entry, id: &RunId) -> Result<Reply, CommandError> {
-        let flow = self.flow(id).ok_or(CommandError::NoTask)?;
-        if flow.end.is_some() {
+    pub(super) fn cancel_workflow_run(&mut self, entry: Entry, id: &RunId) -> Result<Reply, CommandError> {
+        let workflow_run = self.workflow_run(id).ok_or(CommandError::NoJob)?;
+        if workflow_run.end.is_some() {
             return Ok(Reply::Done);
         }
-        let open = flow.steps.iter().filter(|step| step.end.is_none()).filter_map(|step| step.run);
+        let open = workflow_run.steps.iter().filter(|step| step.end.is_none()).filter_map(|step| step.run);
         let open: Vec<RunId> = open.collect();
-        self.change_flow(entry, id, |flow| {
-            flow.is_cancelled = true;
+        self.change_workflow_run(entry, id, |workflow_run| {
+            workflow_run.is_cancelled = true;
             // Cancel pending approvals.
-            let asks = |step: &&mut FlowStep| step.question.is_some() && step.begun.is_some() && step.end.is_none();
-            for step in flow.steps.iter_mut().filter(asks) {
+            let asks = |step: &&mut WorkflowRunStep| {
+                step.question.is_some() && step.begun.is_some() && step.end.is_none()
+            };
+            for step in workflow_run.steps.iter_mut().filter(asks) {
                 step.end = Some(StepEnd::new(Outcome::Cancelled, entry.wall));
             }
         });
-        for task in open {
+        for job in open {
             // Cannot fail: an open step has an open job.
-            let _ = self.cancel(entry, &task);
+            let _ = self.cancel(entry, &job);
         }
         Ok(Reply::Done)
     }
 
-    pub(super) fn discard_flow(&mut self, id: &RunId) -> Result<Reply, CommandError> {
-        if self.flow(id).ok_or(CommandError::NoTask)?.end.is_none() {
+    pub(super) fn discard_workflow_run(&mut self, id: &RunId) -> Result<Reply, CommandError> {
+        if self.workflow_run(id).ok_or(CommandError::NoJob)?.end.is_none() {
             return Err(CommandError::NotEnded);
         }
-        self.remove_flow(id);
+        self.remove_workflow_run(id);
         Ok(Reply::Done)
     }
 
     /// Called when a job finishes. Ends the job's workflow step, if it has one.
     pub(super) fn step_has_ended(&mut self, entry: Entry, id: &RunId) {
-        let Some((of, end)) = self.task(id).and_then(|task| Some((task.new.step?, end_of_step(task)?))) else { return };
-        let is_its = |flow: &Flow| {
-            let step = flow.steps.get(of.step as usize);
+        let Some((of, end)) = self.job(id).and_then(|job| Some((job.new.step?, end_of_step(job)?))) else { return };
+        let is_its = |workflow_run: &WorkflowRun| {
+            let step = workflow_run.steps.get(of.step as usize);
             step.is_some_and(|step| step.run == Some(*id) && step.end.is_none())
         };
-        if !self.flow(&of.flow).is_some_and(is_its) || bug!(StepEndForgotten) {
+        if !self.workflow_run(&of.workflow_run).is_some_and(is_its) || bug!(StepEndForgotten) {
             return;
         }
         self.make_room_for_archives();
-        let has_room = self.index.flows.archives.len() < ARCHIVES_MAX;
+        let has_room = self.index.workflow_runs.archives.len() < ARCHIVES_MAX;
         let end = if has_room || end.report.archive.is_none() { end } else { without_archive(end) };
-        self.end_step(entry, &of.flow, of.step, end);
+        self.end_step(entry, &of.workflow_run, of.step, end);
     }
 
     /// Removes expired runs and archives.
-    pub(super) fn settle_flows(&mut self, entry: Entry) {
-        while let Some((due, id)) = self.index.flows.expiring.first().copied()
+    pub(super) fn settle_workflow_runs(&mut self, entry: Entry) {
+        while let Some((due, id)) = self.index.workflow_runs.expiring.first().copied()
             && due <= entry.time
         {
-            match self.flow(&id).and_then(|flow| flow.expires).is_none_or(|expires| expires <= entry.time) {
-                true => self.remove_flow(&id),
+            match self
+                .workflow_run(&id)
+                .and_then(|workflow_run| workflow_run.expires)
+                .is_none_or(|expires| expires <= entry.time)
+            {
+                true => self.remove_workflow_run(&id),
                 false => self.drop_archives(&id),
             }
         }
@@ -442,147 +466,148 @@ impl Machine {
 
     /// Evicts the archives of finished runs, which only a retry needs, to make space for new ones.
     fn make_room_for_archives(&mut self) {
-        while self.index.flows.archives.len() >= ARCHIVES_MAX
-            && let Some((_, id)) = self.index.flows.archived.first().copied()
+        while self.index.workflow_runs.archives.len() >= ARCHIVES_MAX
+            && let Some((_, id)) = self.index.workflow_runs.archived.first().copied()
         {
             self.drop_archives(&id);
         }
     }
 
     fn drop_archives(&mut self, id: &RunId) {
-        let Some(flow) = self.state.flows.all.get_mut(id).map(Arc::make_mut) else { return };
-        let (index, before) = (&mut self.index.flows, flow.archives().collect::<Vec<_>>());
-        index.leave(flow);
-        flow.archives_until = None;
-        flow.steps.iter_mut().filter_map(|step| step.end.as_mut()).for_each(|end| end.report.archive = None);
-        index.enter(flow);
+        let Some(workflow_run) = self.state.workflow_runs.all.get_mut(id).map(Arc::make_mut) else { return };
+        let (index, before) = (&mut self.index.workflow_runs, workflow_run.archives().collect::<Vec<_>>());
+        index.leave(workflow_run);
+        workflow_run.archives_until = None;
+        workflow_run.steps.iter_mut().filter_map(|step| step.end.as_mut()).for_each(|end| end.report.archive = None);
+        index.enter(workflow_run);
         index.keep_archives(self.state.applied, &before, &[]);
     }
 
     /// Records that a step starts on `node`. If the step has a workspace, the workspace is bound to that node.
-    pub(super) fn note_workspace(&mut self, entry: Entry, task: &RunId, node: NodeKey) {
-        let Some(of) = self.task(task).and_then(|task| task.new.step) else { return };
-        let Some(flow) = self.flow(&of.flow) else { return };
-        let workspace = flow.steps.get(of.step as usize).map_or("", |step| &step.link.workspace);
-        if workspace.is_empty() || flow.workspaces.get(workspace) == Some(&node) {
+    pub(super) fn note_workspace(&mut self, entry: Entry, job: &RunId, node: NodeKey) {
+        let Some(of) = self.job(job).and_then(|job| job.new.step) else { return };
+        let Some(workflow_run) = self.workflow_run(&of.workflow_run) else { return };
+        let workspace = workflow_run.steps.get(of.step as usize).map_or("", |step| &step.link.workspace);
+        if workspace.is_empty() || workflow_run.workspaces.get(workspace) == Some(&node) {
             return;
         }
         let workspace = workspace.to_owned();
-        self.change_flow(entry, &of.flow, |flow| {
-            flow.workspaces.insert(workspace, node);
+        self.change_workflow_run(entry, &of.workflow_run, |workflow_run| {
+            workflow_run.workspaces.insert(workspace, node);
         });
     }
 
     /// Whether any run in this ID range is unfinished.
-    pub(super) fn is_flow_open(&self, ids: RangeInclusive<RunId>) -> bool {
-        self.state.flows.all.range(ids).any(|(_, flow)| flow.end.is_none())
+    pub(super) fn is_workflow_run_open(&self, ids: RangeInclusive<RunId>) -> bool {
+        self.state.workflow_runs.all.range(ids).any(|(_, workflow_run)| workflow_run.end.is_none())
     }
 
-    fn make_room_for_flows(&mut self) {
-        while self.index.flows.len > ALL_LEN_MAX
-            && let Some((_, id)) = self.index.flows.ended.first().copied()
+    fn make_room_for_workflow_runs(&mut self) {
+        while self.index.workflow_runs.len > ALL_LEN_MAX
+            && let Some((_, id)) = self.index.workflow_runs.ended.first().copied()
         {
-            self.remove_flow(&id);
+            self.remove_workflow_run(&id);
         }
     }
 
-    fn remove_flow(&mut self, id: &RunId) {
-        let Some(flow) = self.state.flows.all.remove(id) else { return };
-        let index = &mut self.index.flows;
-        index.leave(&flow);
+    fn remove_workflow_run(&mut self, id: &RunId) {
+        let Some(workflow_run) = self.state.workflow_runs.all.remove(id) else { return };
+        let index = &mut self.index.workflow_runs;
+        index.leave(&workflow_run);
         index.put_sums(id, None);
-        index.keep_archives(self.state.applied, &flow.archives().collect::<Vec<_>>(), &[]);
-        index.requests.remove(&flow.new.request);
-        index.numbers.remove(&flow.number);
-        if let Some(numbers) = index.of_workflows.get_mut(&flow.new.workflow) {
-            numbers.remove(&flow.number);
+        index.keep_archives(self.state.applied, &workflow_run.archives().collect::<Vec<_>>(), &[]);
+        index.requests.remove(&workflow_run.new.request);
+        index.numbers.remove(&workflow_run.number);
+        if let Some(numbers) = index.of_workflows.get_mut(&workflow_run.new.workflow) {
+            numbers.remove(&workflow_run.number);
             if numbers.is_empty() {
-                index.of_workflows.remove(&flow.new.workflow);
+                index.of_workflows.remove(&workflow_run.new.workflow);
             }
         }
         index.changed = self.state.applied;
     }
 
     /// All changes to a run go through here, which keeps the index up to date.
-    fn change_flow(&mut self, entry: Entry, id: &RunId, change: impl FnOnce(&mut Flow)) {
-        let Some(flow) = self.state.flows.all.get_mut(id).map(Arc::make_mut) else { return };
-        let (index, before) = (&mut self.index.flows, flow.archives().collect::<Vec<_>>());
-        index.leave(flow);
-        change(flow);
-        flow.changed = entry.index;
-        index.enter(flow);
-        index.weigh(flow);
-        index.keep_archives(entry.index, &before, &flow.archives().collect::<Vec<_>>());
+    fn change_workflow_run(&mut self, entry: Entry, id: &RunId, change: impl FnOnce(&mut WorkflowRun)) {
+        let Some(workflow_run) = self.state.workflow_runs.all.get_mut(id).map(Arc::make_mut) else { return };
+        let (index, before) = (&mut self.index.workflow_runs, workflow_run.archives().collect::<Vec<_>>());
+        index.leave(workflow_run);
+        change(workflow_run);
+        workflow_run.changed = entry.index;
+        index.enter(workflow_run);
+        index.weigh(workflow_run);
+        index.keep_archives(entry.index, &before, &workflow_run.archives().collect::<Vec<_>>());
     }
 
     /// Ends a step and updates the index incrementally, because this happens once for every step.
     fn end_step(&mut self, entry: Entry, id: &RunId, number: u32, end: StepEnd) {
-        let Some(flow) = self.state.flows.all.get_mut(id).map(Arc::make_mut) else { return };
-        let index = &mut self.index.flows;
+        let Some(workflow_run) = self.state.workflow_runs.all.get_mut(id).map(Arc::make_mut) else { return };
+        let index = &mut self.index.workflow_runs;
         let sums = index.sums.get(id).copied().unwrap_or_default();
-        index.leave(flow);
-        let step = &mut flow.steps[number as usize];
+        index.leave(workflow_run);
+        let step = &mut workflow_run.steps[number as usize];
         let before = Sums::of_step(step);
         step.end = Some(StepEnd { index: entry.index, ..bounded(end, sums.outputs) });
         let after = Sums::of_step(step);
         let archive: Vec<Archive> = step.end.iter().filter_map(|end| end.report.archive).collect();
-        flow.changed = entry.index;
-        index.enter(flow);
+        workflow_run.changed = entry.index;
+        index.enter(workflow_run);
         let (all, outputs) = (sums.all - before.all + after.all, sums.outputs + after.outputs);
         index.put_sums(id, Some(Sums { all, outputs }));
         index.keep_archives(entry.index, &[], &archive);
     }
 
-    fn flow(&self, id: &RunId) -> Option<&Flow> {
-        self.state.flows.all.get(id).map(|flow| &**flow)
+    fn workflow_run(&self, id: &RunId) -> Option<&WorkflowRun> {
+        self.state.workflow_runs.all.get(id).map(|workflow_run| &**workflow_run)
     }
 
     /// The open runs that changed after log index `since`, each with its next moves.
-    pub fn next_moves(&self, since: u64) -> impl Iterator<Item = (u64, FlowMoves)> {
-        let changed = self.index.flows.open.range((Excluded((since, RunId([u8::MAX; 16]))), Unbounded));
-        changed.filter_map(|(at, id)| Some((*at, self.flow(id)?.moves()?)))
+    pub fn next_moves(&self, since: u64) -> impl Iterator<Item = (u64, WorkflowRunMoves)> {
+        let changed = self.index.workflow_runs.open.range((Excluded((since, RunId([u8::MAX; 16]))), Unbounded));
+        changed.filter_map(|(at, id)| Some((*at, self.workflow_run(id)?.moves()?)))
     }
 
     /// The log index of the last change to the given run, or to any run.
-    pub fn last_change_of_flow(&self, id: Option<&RunId>) -> u64 {
+    pub fn last_change_of_workflow_run(&self, id: Option<&RunId>) -> u64 {
         match id {
             // Removal counts as a change.
-            Some(id) => self.flow(id).map_or(self.state.applied, |flow| flow.changed),
-            None => self.index.flows.changed,
+            Some(id) => self.workflow_run(id).map_or(self.state.applied, |workflow_run| workflow_run.changed),
+            None => self.index.workflow_runs.changed,
         }
     }
 
     /// The workflow data for a job that is a step and has not started yet.
-    pub(super) fn told_to(&self, task: &Task) -> Option<Told> {
-        let of = task.new.step.filter(|_| !task.run.is_started && task.run.end.is_none())?;
-        let flow = self.flow(&of.flow)?;
-        let step = flow.steps.get(of.step as usize)?;
+    pub(super) fn told_to(&self, job: &Job) -> Option<Told> {
+        let of = job.new.step.filter(|_| !job.run.is_started && job.run.end.is_none())?;
+        let workflow_run = self.workflow_run(&of.workflow_run)?;
+        let step = workflow_run.steps.get(of.step as usize)?;
         let archive_of = |from: &u32| {
-            let from = flow.steps.get(*from as usize)?;
+            let from = workflow_run.steps.get(*from as usize)?;
             Some((title(&from.name, &from.link.matrix), from.end.as_ref()?.report.archive?))
         };
         let archives = step.takes.iter().filter_map(archive_of).collect();
-        let planned = step.applies.and_then(|plan| flow.steps.get(plan as usize));
+        let planned = step.applies.and_then(|plan| workflow_run.steps.get(plan as usize));
         let plan = planned.and_then(|step| step.end.as_ref()?.report.plan.as_ref());
         let plan = plan.map(|plan| (plan.name.clone(), plan.sealed.clone()));
-        let context = serde_json::to_string(&flow.context(of.step)).ok()?;
+        let context = serde_json::to_string(&workflow_run.context(of.step)).ok()?;
         Some(Told { context, plan, archives, workspace: step.link.workspace.clone() })
     }
 
     /// Lists workflow runs, newest first.
-    pub fn flows(&self, query: &FlowQuery) -> FlowPage {
+    pub fn workflow_runs(&self, query: &WorkflowRunQuery) -> WorkflowRunPage {
         let limit = usize::try_from(query.limit.clamp(1, PAGE_MAX)).unwrap_or(usize::MAX);
-        let mut page = FlowPage { changed: self.index.flows.changed, ..FlowPage::default() };
+        let mut page =
+            WorkflowRunPage { changed: self.index.workflow_runs.changed, ..WorkflowRunPage::default() };
         if query.with_slots {
-            page.slots.clone_from(&self.state.flows.slots);
+            page.slots.clone_from(&self.state.workflow_runs.slots);
         }
-        let index = &self.index.flows;
-        let found = |number: &u64| self.flow(index.numbers.get(number)?);
+        let index = &self.index.workflow_runs;
+        let found = |number: &u64| self.workflow_run(index.numbers.get(number)?);
         if query.is_newest {
             let newest = index.of_workflows.values().filter_map(|numbers| found(numbers.last()?));
-            page.flows = newest.map(|flow| self.told(flow, false)).collect();
+            page.workflow_runs = newest.map(|workflow_run| self.told(workflow_run, false)).collect();
             // The inputs of all runs would not fit in one message.
-            page.flows.iter_mut().for_each(|flow| flow.new.inputs.clear());
+            page.workflow_runs.iter_mut().for_each(|workflow_run| workflow_run.new.inputs.clear());
             return page;
         }
         let upto = (Unbounded, Excluded(query.before.unwrap_or(u64::MAX)));
@@ -592,24 +617,24 @@ impl Machine {
             None => Box::new(index.numbers.range(upto).rev().map(|(number, _)| number)),
         };
         for number in numbers {
-            let Some(flow) = found(number).filter(|flow| query.wants(flow)) else { continue };
-            if page.flows.len() == limit {
+            let Some(workflow_run) = found(number).filter(|workflow_run| query.wants(workflow_run)) else { continue };
+            if page.workflow_runs.len() == limit {
                 page.next = Some(number + 1);
                 break;
             }
-            page.flows.push(self.told(flow, query.id.is_some()));
+            page.workflow_runs.push(self.told(workflow_run, query.id.is_some()));
         }
         page
     }
 
     /// Copies a run for a response. If `is_whole`, adds the node of each running step; otherwise omits steps and texts.
-    fn told(&self, flow: &Flow, is_whole: bool) -> Flow {
+    fn told(&self, workflow_run: &WorkflowRun, is_whole: bool) -> WorkflowRun {
         if !is_whole {
-            let new = NewFlow { text: String::new(), ..flow.new.clone() };
-            let Flow { number, is_whole, is_cancelled, end, expires, changed, .. } = *flow;
-            let (steps, brief) = (Vec::new(), Some(flow.brief()));
+            let new = NewWorkflowRun { text: String::new(), ..workflow_run.new.clone() };
+            let WorkflowRun { number, is_whole, is_cancelled, end, expires, changed, .. } = *workflow_run;
+            let (steps, brief) = (Vec::new(), Some(workflow_run.brief()));
             let (workspaces, archives_until) = (BTreeMap::new(), None);
-            return Flow {
+            return WorkflowRun {
                 new,
                 number,
                 steps,
@@ -623,40 +648,40 @@ impl Machine {
                 archives_until,
             };
         }
-        let mut flow = flow.clone();
-        for step in &mut flow.steps {
-            if let Some(task) = step.run.filter(|_| step.end.is_none()).and_then(|run| self.task(&run)) {
-                (step.node, step.started) = (task.run.node, task.run.started);
+        let mut workflow_run = workflow_run.clone();
+        for step in &mut workflow_run.steps {
+            if let Some(job) = step.run.filter(|_| step.end.is_none()).and_then(|run| self.job(&run)) {
+                (step.node, step.started) = (job.run.node, job.run.started);
             }
-            step.task = None;
+            step.job = None;
         }
-        flow
+        workflow_run
     }
 }
 
-impl FlowQuery {
-    fn wants(&self, flow: &Flow) -> bool {
+impl WorkflowRunQuery {
+    fn wants(&self, workflow_run: &WorkflowRun) -> bool {
         let Self { id, workflow, states, before: _, limit: _, with_slots: _, is_newest: _ } = self;
-        id.as_ref().is_none_or(|digits| flow.new.id.to_string().starts_with(digits))
-            && workflow.as_ref().is_none_or(|name| *name == flow.new.workflow)
-            && (states.is_empty() || states.contains(&flow.brief().state))
+        id.as_ref().is_none_or(|digits| workflow_run.new.id.to_string().starts_with(digits))
+            && workflow.as_ref().is_none_or(|name| *name == workflow_run.new.workflow)
+            && (states.is_empty() || states.contains(&workflow_run.brief().state))
     }
 }
 
-impl FlowStep {
+impl WorkflowRunStep {
     fn waits(&self) -> bool {
         self.begun.is_none() && self.end.is_none()
     }
 }
 
-impl Flow {
+impl WorkflowRun {
     /// The next moves, or `None` if there is nothing to do.
-    fn moves(&self) -> Option<FlowMoves> {
+    fn moves(&self) -> Option<WorkflowRunMoves> {
         if !self.is_whole || self.end.is_some() {
             return None;
         }
         let links: Vec<&Link> = self.steps.iter().map(|step| &step.link).collect();
-        let now = |step: &FlowStep| match &step.end {
+        let now = |step: &WorkflowRunStep| match &step.end {
             Some(end) => Now::Over(end.outcome),
             None if step.begun.is_some() && bug!(StepBegunEarly) => Now::Over(Outcome::Succeeded),
             None if step.begun.is_some() => Now::Open,
@@ -666,7 +691,7 @@ impl Flow {
         let is_cancelled = self.is_cancelled && !bug!(StepsOutliveCancel);
         let Moves { starts, skips, end } = next(&links, &now, is_cancelled, &|step| self.context(step));
         let is_nothing = starts.is_empty() && skips.is_empty() && end.is_none();
-        (!is_nothing).then_some(FlowMoves { flow: self.new.id, starts, skips, end })
+        (!is_nothing).then_some(WorkflowRunMoves { workflow_run: self.new.id, starts, skips, end })
     }
 
     /// The context that is visible to a step.
@@ -692,10 +717,10 @@ impl Flow {
 }
 
 /// The job of a starting step and the node that has its workspace, if any.
-fn flow_pin(flow: &Flow, number: u32) -> Option<(RunId, Pin)> {
-    let step = flow.steps.get(number as usize)?;
-    let node = *flow.workspaces.get(&step.link.workspace).filter(|_| !bug!(StepLeavesWorkspace))?;
-    Some((step.task.as_ref()?.id, Pin { node, is_loose: step.link.is_always }))
+fn workflow_run_pin(workflow_run: &WorkflowRun, number: u32) -> Option<(RunId, Pin)> {
+    let step = workflow_run.steps.get(number as usize)?;
+    let node = *workflow_run.workspaces.get(&step.link.workspace).filter(|_| !bug!(StepLeavesWorkspace))?;
+    Some((step.job.as_ref()?.id, Pin { node, is_loose: step.link.is_always }))
 }
 
 /// Turns the end of a step into a failure because there is no space for its archive.
@@ -705,9 +730,9 @@ fn without_archive(end: StepEnd) -> StepEnd {
 }
 
 /// The result of a step whose job has finished.
-fn end_of_step(task: &Task) -> Option<StepEnd> {
-    let end = task.run.end.as_ref()?;
-    let report = task.report.clone().unwrap_or_default();
+fn end_of_step(job: &Job) -> Option<StepEnd> {
+    let end = job.run.end.as_ref()?;
+    let report = job.report.clone().unwrap_or_default();
     let outcome = match end.status {
         RunStatus::Success => Outcome::Succeeded,
         RunStatus::Timeout => Outcome::TimedOut,
@@ -716,8 +741,8 @@ fn end_of_step(task: &Task) -> Option<StepEnd> {
         RunStatus::Failure | RunStatus::FailureToStart => Outcome::Failed,
     };
     Some(StepEnd {
-        started: task.run.started,
-        node: task.run.node,
+        started: job.run.started,
+        node: job.run.node,
         code: end.code,
         error: end.error.clone().or_else(|| report.error.clone()),
         report,

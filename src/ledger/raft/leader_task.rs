@@ -178,17 +178,17 @@ impl LeaderTask {
                     }
                     SubmissionResult::Answered(answer)
                 }
-                Question::Tasks(query) => {
-                    SubmissionResult::Answered(Answer::Tasks(self.machines.applied().machine.tasks(&query)))
+                Question::Jobs(query) => {
+                    SubmissionResult::Answered(Answer::Jobs(self.machines.applied().machine.jobs(&query)))
                 }
                 Question::Queues => {
                     SubmissionResult::Answered(Answer::Queues(self.machines.applied().machine.queues()))
                 }
-                Question::Flows(query) => {
-                    SubmissionResult::Answered(Answer::Flows(self.machines.applied().machine.flows(&query)))
-                }
-                Question::Absent(tasks) => {
-                    SubmissionResult::Answered(Answer::Absent(self.machines.applied().machine.absent(&tasks)))
+                Question::WorkflowRuns(query) => SubmissionResult::Answered(Answer::WorkflowRuns(
+                    self.machines.applied().machine.workflow_runs(&query),
+                )),
+                Question::Absent(jobs) => {
+                    SubmissionResult::Answered(Answer::Absent(self.machines.applied().machine.absent(&jobs)))
                 }
                 Question::Await { watched, .. } => {
                     let changed = self.machines.applied().machine.last_change(&submission.asker, &watched);
@@ -215,8 +215,8 @@ impl LeaderTask {
         if is_own && leadership.leader.renew(session, wall, now, &applied.machine) {
             leadership.leader.take_offer(session, offer);
             let clock_ahead_ms = leadership.leader.clock_ahead(&asker);
-            let tasks = offer.map(|offer| applied.machine.tasks_for(&asker, known, offer)).unwrap_or_default();
-            Answer::Renewed(NodeUpdate { clock_ahead_ms, tasks, ..applied.machine.update_for(&asker, known) })
+            let jobs = offer.map(|offer| applied.machine.jobs_for(&asker, known, offer)).unwrap_or_default();
+            Answer::Renewed(NodeUpdate { clock_ahead_ms, jobs, ..applied.machine.update_for(&asker, known) })
         } else {
             Answer::NoSession
         }

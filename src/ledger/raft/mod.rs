@@ -45,7 +45,7 @@ use tokio_util::sync::CancellationToken;
 use narun_core::ids::NodeKey;
 use narun_core::time::Now;
 
-use crate::command::JobKey;
+use crate::command::CronKey;
 use crate::leader::Wants;
 use crate::question::{Account, Answer, LedgerStatus, Question};
 use crate::voters::Candidate;
@@ -447,8 +447,8 @@ impl Shared {
     /// Serves a request locally, if possible.
     async fn answer_here(&self, asker: NodeKey, question: &Question, deadline: Instant) -> Result<Answer, AskLeader> {
         match question {
-            Question::History { job } if self.is_in_group(&self.own) => {
-                return match self.account(job) {
+            Question::History { cron_job } if self.is_in_group(&self.own) => {
+                return match self.account(cron_job) {
                     // Another voter may know the cron job.
                     None if !self.is_current() => Err(AskLeader(None)),
                     account => Ok(Answer::History(account)),
@@ -482,9 +482,9 @@ impl Shared {
             }
             Question::Propose(_)
             | Question::Renew { .. }
-            | Question::Tasks(_)
+            | Question::Jobs(_)
             | Question::Queues
-            | Question::Flows(_)
+            | Question::WorkflowRuns(_)
             | Question::Absent(_) => {}
         }
         self.submit(asker, question, deadline).await
@@ -544,9 +544,9 @@ impl Shared {
     }
 
     /// A cron job's state and history, with the time up to which this voter knows it.
-    fn account(&self, job: &JobKey) -> Option<Account> {
+    fn account(&self, cron_job: &CronKey) -> Option<Account> {
         let applied = self.machines.applied();
-        let account = applied.machine.account(job)?;
+        let account = applied.machine.account(cron_job)?;
         let as_of = || self.server.heard_at().unwrap_or(applied.machine.wall());
         Some(Account { as_of: (!self.is_current()).then(as_of), ..account })
     }

@@ -15,10 +15,10 @@ use narun_spec::workflow::recipe::{Archive, Report};
 
 use super::runs::{HeldAttempt, Permit, START_WITHIN, end_of, judged};
 use super::session::ASK_AGAIN;
-use super::{Act, JobRunner, Topic, attempt_of, earlier};
+use super::{Act, Runner, Topic, attempt_of, earlier};
 use crate::command::{Command, SessionId};
-use crate::job::{ClassSample, Offer, Task, TaskBlob, TaskReport};
-use crate::question::{Answer, Question, TaskUpdate};
+use crate::job::{ClassSample, Job, JobBlob, JobReport, Offer};
+use crate::question::{Answer, JobUpdate, Question};
 use crate::run::{Fence, RunEnd, RunStatus};
 use crate::workflow_run::texts_len;
 
@@ -41,15 +41,15 @@ fn len_of(report: &Report) -> usize {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct TaskRunner {
+pub(super) struct JobRunner {
     /// `None` if this node accepts no jobs.
     offer: Option<Offer>,
     /// Classes that this node must evaluate.
     unjudged: Vec<ClassSample>,
     /// The blobs that jobs need, if they have changed since they were last taken.
-    blobs: Option<Vec<TaskBlob>>,
+    blobs: Option<Vec<JobBlob>>,
     /// This node's jobs, as the ledger last described them.
-    open: BTreeMap<RunId, Task>,
+    open: BTreeMap<RunId, Job>,
     /// By the keeper's attempt ID.
     attempts: BTreeMap<RunId, Attempt>,
     /// The programs' reports, by the keeper's attempt ID.
@@ -113,8 +113,8 @@ impl Attempt {
     }
 }
 
-fn name_of(task: &Task) -> RunId {
-    attempt_of(task.run.id, task.run.fence)
+fn name_of(job: &Job) -> RunId {
+    attempt_of(job.run.id, job.run.fence)
 }
 
 /// A step enforces its own timeout, and knows whether a cancellation arrived before its work was done.
@@ -127,7 +127,7 @@ fn status_of_step(end: &RunEnd, report: &Report) -> RunStatus {
     }
 }
 
-impl TaskRunner {
+impl JobRunner {
     /// The offer for the next renewal, and the log index from which it requests changes.
     pub(super) fn ask(&mut self, known: u64) -> (Option<Offer>, u64) {
         self.is_asked = self.offer.is_some();
@@ -143,7 +143,7 @@ impl TaskRunner {
     }
 
     /// Handles a renewal that was sent at `asked` and covers everything up to log index `upto`.
-    pub(super) fn take_update(&mut self, asked: Mono, update: TaskUpdate, upto: u64) {
+    pub(super) fn take_update(&mut self, asked: Mono, update: JobUpdate, upto: u64) {
         if !self.is_asked {
             return;
         }
@@ -156,8 +156,8 @@ impl TaskRunner {
         for id in &update.gone {
             self.open.remove(id);
         }
-        for task in update.changed {
-            self.open.insert(task.run.id, task);
+        for job in update.changed {
+            self.open.insert(job.run.id, job);
         }
         self.unjudged = update.unjudged;
         self.blobs = update.blobs.or(self.blobs.take());
@@ -166,7 +166,7 @@ impl TaskRunner {
 
     /// Whether a job is waiting for a renewal before it is launched.
     fn has_new(&self) -> bool {
-        self.open.values().any(|task| !self.attempts.contains_key(&name_of(task)))
+        self.open.values().any(|job| !self.attempts.contains_key(&name_of(job)))
     }
 
     pub(super) fn holding(&mut self, now: Now, held: Vec<HeldAttempt>) {
@@ -240,7 +240,7 @@ impl TaskRunner {
     /// See [`Runner::permit`]. `None` if this is not an attempt of a job.
     pub(super) fn permit(&self, now: Mono, name: &RunId) -> Option<Permit> {
         let attempt = self.attempts.get(name)?;
-        let is_open = self.open.values().any(|task| name_of(task) == *name && !task.is_cancelled);
+        let is_open = self.open.values().any(|job| name_of(job) == *name && !job.is_cancelled);
         Some(match is_open && attempt.stopping.is_none() {
             false => Permit::Gone,
             true if self.is_fresh(now) => Permit::Stands,
@@ -256,20 +256,20 @@ impl TaskRunner {
     /// Launches new jobs. Returns whether a launch needs a renewal first.
     fn launch(&mut self, now: Now, acts: &mut Vec<Act>) -> bool {
         let mut is_stale = false;
-        for task in self.open.values() {
-            let name = name_of(task);
+        for job in self.open.values() {
+            let name = name_of(job);
             if self.attempts.contains_key(&name) {
                 continue;
             }
             let first = self.first_session;
-            let is_granted = task.session.is_some_and(|session| first.is_some_and(|first| session >= first));
-            if is_granted || bug!(TaskLaunchedAgain) {
+            let is_granted = job.session.is_some_and(|session| first.is_some_and(|first| session >= first));
+            if is_granted || bug!(JobLaunchedAgain) {
                 if !self.is_fresh(now.mono) {
                     is_stale = true;
                     continue;
                 }
                 self.attempts.insert(name, Attempt::new(Phase::Launching));
-                acts.push(Act::LaunchTask { attempt: name, task: Box::new(task.clone()) });
+                acts.push(Act::LaunchJob { attempt: name, job: Box::new(job.clone()) });
             } else if self.is_keeper_known {
                 let error = Some("its node was unavailable between claim and start".to_owned());
                 let (status, at) = (RunStatus::Lost, now.wall);
@@ -282,13 +282,13 @@ impl TaskRunner {
 
     /// Stops attempts that must end, and forgets those that the ledger has dropped. Returns when to check again.
     fn stop(&mut self, now: Mono, acts: &mut Vec<Act>) -> Option<Mono> {
-        let open: BTreeMap<RunId, &Task> = self.open.values().map(|task| (name_of(task), task)).collect();
+        let open: BTreeMap<RunId, &Job> = self.open.values().map(|job| (name_of(job), job)).collect();
         let mut due = None;
         // Until the first renewal, it is unknown which jobs the ledger has dropped.
         let knows_all = self.renewed.is_some();
         self.attempts.retain(|name, attempt| {
-            let task = open.get(name);
-            let is_given_up = task.is_none() && knows_all;
+            let job = open.get(name);
+            let is_given_up = job.is_none() && knows_all;
             if is_given_up && matches!(attempt.phase, Phase::Ended(_)) {
                 self.reports.remove(name);
                 acts.push(Act::Acknowledge { attempt: *name });
@@ -297,18 +297,16 @@ impl TaskRunner {
             if attempt.has_ended() || attempt.stopping.is_some() {
                 return true;
             }
-            let timeout = task.map(|task| task.new.timeout_seconds).filter(|seconds| *seconds > 0);
+            let timeout = job.map(|job| job.new.timeout_seconds).filter(|seconds| *seconds > 0);
             let ends = match (&attempt.phase, timeout) {
-                (Phase::Running { since, .. }, Some(seconds)) if !bug!(TaskTimeoutIgnored) => {
+                (Phase::Running { since, .. }, Some(seconds)) if !bug!(JobTimeoutIgnored) => {
                     Some(*since + Duration::from_secs(seconds))
                 }
                 _ => None,
             };
             let status = match ends {
                 _ if is_given_up => Some(RunStatus::Aborted),
-                _ if task.is_some_and(|task| task.is_cancelled) && !bug!(TaskCancelIgnored) => {
-                    Some(RunStatus::Cancelled)
-                }
+                _ if job.is_some_and(|job| job.is_cancelled) && !bug!(JobCancelIgnored) => Some(RunStatus::Cancelled),
                 Some(at) if at <= now => Some(RunStatus::Timeout),
                 _ => None,
             };
@@ -340,24 +338,24 @@ impl TaskRunner {
     }
 
     /// Returns the reports to send with their attempts, and when more are due.
-    fn reports(&mut self, now: Mono) -> (Vec<(RunId, TaskReport)>, Option<Mono>) {
+    fn reports(&mut self, now: Mono) -> (Vec<(RunId, JobReport)>, Option<Mono>) {
         let kept_back = self.keeps_back(now);
         if kept_back.is_none() {
             self.holding = None;
         }
         let (mut reports, mut due, mut len) = (Vec::new(), kept_back, 0);
-        for task in self.open.values() {
-            let name = name_of(task);
+        for job in self.open.values() {
+            let name = name_of(job);
             let Some(attempt) = self.attempts.get(&name) else { continue };
-            let fence: Fence = task.run.fence;
+            let fence: Fence = job.run.fence;
             let report = |started, end: Option<RunEnd>| {
-                let report = self.reports.get(&name).filter(|_| end.is_some() && task.new.step.is_some()).cloned();
-                (name, TaskReport { task: task.run.id, fence, started, end, report })
+                let report = self.reports.get(&name).filter(|_| end.is_some() && job.new.step.is_some()).cloned();
+                (name, JobReport { job: job.run.id, fence, started, end, report })
             };
             match &attempt.phase {
-                Phase::Ended(end) if kept_back.is_none() && !bug!(TaskEndNotTold) => {
-                    let mut end = judged(end, task.new.timeout_seconds);
-                    if let Some(report) = self.reports.get(&name).filter(|_| task.new.step.is_some()) {
+                Phase::Ended(end) if kept_back.is_none() && !bug!(JobEndNotTold) => {
+                    let mut end = judged(end, job.new.timeout_seconds);
+                    if let Some(report) = self.reports.get(&name).filter(|_| job.new.step.is_some()) {
                         end.status = status_of_step(&end, report);
                     }
                     reports.push(report(end.started, Some(end)));
@@ -381,24 +379,24 @@ impl TaskRunner {
     }
 }
 
-impl JobRunner {
+impl Runner {
     /// Sets what this node is ready to run. With `None` it accepts no jobs.
     pub fn set_offer(&mut self, offer: Option<Offer>) {
-        if self.tasks.offer == offer {
+        if self.jobs.offer == offer {
             return;
         }
-        self.tasks.offer = offer;
+        self.jobs.offer = offer;
         self.session.hurry();
     }
 
     /// The classes for which the ledger needs to know whether this node can run them.
     pub fn take_unjudged(&mut self) -> Vec<ClassSample> {
-        std::mem::take(&mut self.tasks.unjudged)
+        std::mem::take(&mut self.jobs.unjudged)
     }
 
     /// The blobs that jobs need, if they have changed since the last call.
-    pub fn take_task_blobs(&mut self) -> Option<Vec<TaskBlob>> {
-        self.tasks.blobs.take()
+    pub fn take_job_blobs(&mut self) -> Option<Vec<JobBlob>> {
+        self.jobs.blobs.take()
     }
 
     /// Notifies the runner that the ledger has changes for this node.
@@ -406,47 +404,47 @@ impl JobRunner {
         self.session.hurry();
     }
 
-    pub(super) fn settle_tasks(&mut self, now: Now, acts: &mut Vec<Act>) {
-        let is_due = self.tasks.due.is_some_and(|due| due <= now.mono);
-        if !is_due && !std::mem::take(&mut self.tasks.is_dirty) {
+    pub(super) fn settle_jobs(&mut self, now: Now, acts: &mut Vec<Act>) {
+        let is_due = self.jobs.due.is_some_and(|due| due <= now.mono);
+        if !is_due && !std::mem::take(&mut self.jobs.is_dirty) {
             return;
         }
-        self.tasks.is_dirty = false;
-        acts.extend(self.tasks.recorded.drain(..).map(|attempt| Act::Acknowledge { attempt }));
-        if self.tasks.launch(now, acts) {
+        self.jobs.is_dirty = false;
+        acts.extend(self.jobs.recorded.drain(..).map(|attempt| Act::Acknowledge { attempt }));
+        if self.jobs.launch(now, acts) {
             self.session.hurry();
         }
-        let mut due = self.tasks.stop(now.mono, acts);
-        if self.tasks.is_reporting {
-            self.tasks.due = due;
+        let mut due = self.jobs.stop(now.mono, acts);
+        if self.jobs.is_reporting {
+            self.jobs.due = due;
             return;
         }
-        let (reports, later) = self.tasks.reports(now.mono);
+        let (reports, later) = self.jobs.reports(now.mono);
         due = earlier(due, later);
-        if !reports.is_empty() && self.tasks.pause > now.mono {
-            due = earlier(due, Some(self.tasks.pause));
+        if !reports.is_empty() && self.jobs.pause > now.mono {
+            due = earlier(due, Some(self.jobs.pause));
         } else if !reports.is_empty() {
-            self.tasks.is_reporting = true;
-            let with_end = |(name, report): (RunId, TaskReport)| ((name, report.end.is_some()), report);
+            self.jobs.is_reporting = true;
+            let with_end = |(name, report): (RunId, JobReport)| ((name, report.end.is_some()), report);
             let (attempts, reports) = reports.into_iter().map(with_end).unzip();
             let command = Command::Report { node: self.me, reports };
             self.ask(Topic::Report(attempts), Question::Propose(command), acts);
         }
-        self.tasks.due = due;
+        self.jobs.due = due;
     }
 
-    pub(super) fn tasks_reported(&mut self, now: Now, attempts: &[(RunId, bool)], answer: &Answer) {
-        (self.tasks.is_reporting, self.tasks.is_dirty) = (false, true);
+    pub(super) fn jobs_reported(&mut self, now: Now, attempts: &[(RunId, bool)], answer: &Answer) {
+        (self.jobs.is_reporting, self.jobs.is_dirty) = (false, true);
         let Answer::Applied { index, .. } = answer else {
-            self.tasks.pause = now.mono + ASK_AGAIN;
+            self.jobs.pause = now.mono + ASK_AGAIN;
             return;
         };
         for (name, has_end) in attempts {
-            let Some(attempt) = self.tasks.attempts.get_mut(name) else { continue };
+            let Some(attempt) = self.jobs.attempts.get_mut(name) else { continue };
             if *has_end {
-                self.tasks.reports.remove(name);
+                self.jobs.reports.remove(name);
                 attempt.phase = Phase::Recorded(*index);
-                self.tasks.recorded.push(*name);
+                self.jobs.recorded.push(*name);
             } else {
                 attempt.is_start_told = true;
             }

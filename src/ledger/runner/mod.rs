@@ -28,19 +28,19 @@ use rand::RngExt;
 use rand_chacha::ChaCha8Rng;
 
 pub use self::runs::{HeldAttempt, Permit, attempt_of};
-pub use self::slots::JobSpec;
+pub use self::slots::CronPlan;
 
 use narun_core::ids::{NodeKey, RunId, ServiceName};
 use narun_core::time::{Mono, Now, Wall};
 use narun_spec::{Concurrency, OnNodeLoss as LossPolicy};
 
-use self::jobs::TaskRunner;
+use self::jobs::JobRunner;
 use self::questions::{Questions, UnclearDecision};
 use self::runs::{Attempt, Grant};
 use self::session::{ASK_AGAIN, SessionRenewal};
 use self::under_way::UnderWay;
-use crate::command::{Command, CommandError, Decide, JobKey, LeaseKey, Reply};
-use crate::job::Task;
+use crate::command::{Command, CommandError, CronKey, Decide, LeaseKey, Reply};
+use crate::job::Job;
 use crate::question::{Answer, Question, RunRequest};
 use crate::run::{Fence, OnNodeLoss, Overlap, Run, Trigger};
 use crate::time::{LedgerTime, Slot};
@@ -48,7 +48,7 @@ use crate::time::{LedgerTime, Slot};
 /// The existing cron specs.
 pub trait Specs {
     /// `None` if the spec was deleted, or this node has not received it yet.
-    fn job(&self, name: &ServiceName) -> Option<&JobSpec>;
+    fn cron_job(&self, name: &ServiceName) -> Option<&CronPlan>;
 }
 
 /// An action for the caller to perform.
@@ -62,18 +62,18 @@ pub enum Act {
     },
     /// Start an attempt.
     Launch {
-        job: JobKey,
+        cron_job: CronKey,
         /// The keeper's ID for the attempt.
         attempt: RunId,
         /// The run's fence, ID and slot go into the environment.
         run: Box<Run>,
     },
     /// Start an attempt of a job.
-    LaunchTask {
+    LaunchJob {
         /// The keeper's ID for the attempt.
         attempt: RunId,
         /// The job, whose run is used as in [`Act::Launch`].
-        task: Box<Task>,
+        job: Box<Job>,
     },
     /// Stop an attempt according to its specification: signal, wait, kill.
     Stop {
@@ -89,13 +89,13 @@ pub enum Act {
 
 /// One node's part in the ledger.
 #[derive(Debug)]
-pub struct JobRunner {
+pub struct Runner {
     me: NodeKey,
     session: SessionRenewal,
     /// All changes up to this log index that concern this node are known.
     known: u64,
     clock_ahead: Option<i64>,
-    jobs: BTreeMap<JobKey, JobView>,
+    cron_jobs: BTreeMap<CronKey, CronView>,
     singletons: BTreeMap<LeaseKey, Fence>,
     /// Outstanding requests, by ID.
     asked: BTreeMap<u64, Topic>,
@@ -107,13 +107,13 @@ pub struct JobRunner {
     /// Whether the ledger may have closed runs whose attempts are still in `attempts`.
     is_to_sweep: bool,
     /// Cron jobs with an open request or a grant. Every renewal matters to them, even one that does not list them.
-    unsettled: BTreeSet<JobKey>,
+    unsettled: BTreeSet<CronKey>,
     /// Cron jobs to examine in the next settle.
-    dirty: BTreeSet<JobKey>,
+    dirty: BTreeSet<CronKey>,
     /// When to examine each cron job again, indexed by time and by cron job.
-    alarms: BTreeSet<(Mono, JobKey)>,
-    alarm_of: BTreeMap<JobKey, Mono>,
-    tasks: TaskRunner,
+    alarms: BTreeSet<(Mono, CronKey)>,
+    alarm_of: BTreeMap<CronKey, Mono>,
+    jobs: JobRunner,
 }
 
 /// The subject of a request. Where the response grants something, the topic includes the send time, because the grant's
@@ -125,24 +125,24 @@ enum Topic {
     /// A singleton's lease.
     Release(LeaseKey),
     Renew(Mono),
-    Decide(JobKey, Box<Decide>, Mono),
+    Decide(CronKey, Box<Decide>, Mono),
     /// An attempt of a run was started.
     Started {
-        job: JobKey,
+        cron_job: CronKey,
         run: RunId,
         attempt: RunId,
     },
     /// An attempt of a run has ended.
-    Ended(JobKey, RunId),
+    Ended(CronKey, RunId),
     /// Reports about these job attempts, and whether each included the attempt's end.
     Report(Vec<(RunId, bool)>),
     /// The next attempt of a run, after the one with that fence.
-    Next(JobKey, RunId, Fence, Mono),
+    Next(CronKey, RunId, Fence, Mono),
 }
 
 /// A cron job as the ledger last described it, plus the grants that this process has received since.
 #[derive(Debug, Default)]
-struct JobView {
+struct CronView {
     is_held: bool,
     cursor: Slot,
     open: Vec<Run>,
@@ -157,7 +157,7 @@ struct JobView {
     under_way: UnderWay,
 }
 
-impl JobRunner {
+impl Runner {
     /// `life` must differ for every process of this node.
     pub fn new(me: NodeKey, life: u64) -> Self {
         Self {
@@ -165,7 +165,7 @@ impl JobRunner {
             session: SessionRenewal::new(life),
             known: 0,
             clock_ahead: None,
-            jobs: BTreeMap::new(),
+            cron_jobs: BTreeMap::new(),
             singletons: BTreeMap::new(),
             asked: BTreeMap::new(),
             next_id: 0,
@@ -176,7 +176,7 @@ impl JobRunner {
             dirty: BTreeSet::new(),
             alarms: BTreeSet::new(),
             alarm_of: BTreeMap::new(),
-            tasks: TaskRunner::default(),
+            jobs: JobRunner::default(),
         }
     }
 
@@ -211,8 +211,8 @@ impl JobRunner {
 
     /// A cron job whose slots are decided beyond `moment`, and its last decided slot. Nothing fires before that slot.
     pub fn decided_beyond(&self, moment: Wall) -> Option<(&ServiceName, Slot)> {
-        let held = self.jobs.iter().filter(|(_, job)| job.is_held && job.cursor.wall() > moment);
-        held.map(|(key, job)| (&key.name, job.cursor)).next()
+        let held = self.cron_jobs.iter().filter(|(_, cron_job)| cron_job.is_held && cron_job.cursor.wall() > moment);
+        held.map(|(key, cron_job)| (&key.name, cron_job.cursor)).next()
     }
 
     /// Whether this node has a session, as far as it knows.
@@ -230,20 +230,20 @@ impl JobRunner {
 
     /// Notifies the runner that the spec `name` has changed.
     pub fn spec_changed(&mut self, name: &ServiceName) {
-        let first = JobKey { name: name.clone(), node: None };
-        let jobs = self.jobs.range(first..).map(|(key, _)| key).take_while(|key| key.name == *name);
-        self.dirty.extend(jobs.cloned());
+        let first = CronKey { name: name.clone(), node: None };
+        let cron_jobs = self.cron_jobs.range(first..).map(|(key, _)| key).take_while(|key| key.name == *name);
+        self.dirty.extend(cron_jobs.cloned());
     }
 
     /// Notifies the runner that the wall clock was stepped, which changes when slots are due.
     pub fn clock_stepped(&mut self) {
-        self.dirty.extend(self.jobs.keys().cloned());
+        self.dirty.extend(self.cron_jobs.keys().cloned());
     }
 
-    /// When to call [`JobRunner::settle`] if nothing else happens.
+    /// When to call [`Runner::settle`] if nothing else happens.
     pub fn next_deadline(&self) -> Option<Mono> {
         let alarm = self.alarms.first().map(|(due, _)| *due);
-        [alarm, self.session.next_deadline(), self.tasks.next_deadline()].into_iter().flatten().min()
+        [alarm, self.session.next_deadline(), self.jobs.next_deadline()].into_iter().flatten().min()
     }
 
     /// Returns the next actions.
@@ -256,12 +256,12 @@ impl JobRunner {
             self.dirty.insert(key);
         }
         for key in std::mem::take(&mut self.dirty) {
-            self.settle_job(now, &key, specs, rng, &mut acts);
+            self.settle_cron_job(now, &key, specs, rng, &mut acts);
         }
         if std::mem::take(&mut self.is_to_sweep) {
             self.forget_passed_over(&mut acts);
         }
-        self.settle_tasks(now, &mut acts);
+        self.settle_jobs(now, &mut acts);
         acts
     }
 
@@ -275,9 +275,9 @@ impl JobRunner {
             Topic::Release(_) => self.session.hurry(),
             Topic::Renew(asked) => self.renewal_answered(now, asked, answer),
             Topic::Decide(key, decide, asked) => self.decision_answered(now, asked, &key, decide, &answer),
-            Topic::Started { job, run, attempt } => self.start_answered(now, &job, run, attempt, &answer),
+            Topic::Started { cron_job, run, attempt } => self.start_answered(now, &cron_job, run, attempt, &answer),
             Topic::Ended(key, run) => self.report_answered(now, &key, run, &answer),
-            Topic::Report(attempts) => self.tasks_reported(now, &attempts, &answer),
+            Topic::Report(attempts) => self.jobs_reported(now, &attempts, &answer),
             Topic::Next(key, run, before, asked) => self.attempt_answered(now, asked, &key, (run, before), &answer),
         }
     }
@@ -289,33 +289,41 @@ impl JobRunner {
         acts.push(Act::Ask { id, question });
     }
 
-    fn ask_about_slots(&mut self, key: &JobKey, topic: Topic, command: Command, acts: &mut Vec<Act>) {
-        if let Some(job) = self.jobs.get_mut(key) {
-            job.questions.slots.ask();
+    fn ask_about_slots(&mut self, key: &CronKey, topic: Topic, command: Command, acts: &mut Vec<Act>) {
+        if let Some(cron_job) = self.cron_jobs.get_mut(key) {
+            cron_job.questions.slots.ask();
             self.unsettled.insert(key.clone());
         }
         self.ask(topic, Question::Propose(command), acts);
     }
 
-    fn ask_about_run(&mut self, key: &JobKey, run: RunId, topic: Topic, command: Command, acts: &mut Vec<Act>) {
-        if let Some(job) = self.jobs.get_mut(key) {
-            job.questions.run(run).ask();
+    fn ask_about_run(&mut self, key: &CronKey, run: RunId, topic: Topic, command: Command, acts: &mut Vec<Act>) {
+        if let Some(cron_job) = self.cron_jobs.get_mut(key) {
+            cron_job.questions.run(run).ask();
             self.unsettled.insert(key.clone());
         }
         self.ask(topic, Question::Propose(command), acts);
     }
 
-    fn settle_job(&mut self, now: Now, key: &JobKey, specs: &impl Specs, rng: &mut ChaCha8Rng, acts: &mut Vec<Act>) {
+    fn settle_cron_job(
+        &mut self,
+        now: Now,
+        key: &CronKey,
+        specs: &impl Specs,
+        rng: &mut ChaCha8Rng,
+        acts: &mut Vec<Act>,
+    ) {
         self.forget_if_dropped(key);
-        let spec = specs.job(&key.name);
-        if let Some(job) = self.jobs.get_mut(key) {
+        let spec = specs.cron_job(&key.name);
+        if let Some(cron_job) = self.cron_jobs.get_mut(key) {
             let attempts = &self.attempts;
             let ended = |run: &Run| attempts.get(&attempt_of(run.id, run.fence)).and_then(Attempt::ended_at);
-            job.under_way.follow(&job.open, ended, job.cursor, now.wall);
+            cron_job.under_way.follow(&cron_job.open, ended, cron_job.cursor, now.wall);
         }
         let mut due = self.settle_runs(now, key, spec, rng, acts);
         due = earlier(due, self.settle_slots(now, key, spec, rng, acts));
-        let pause = self.jobs.get(key).map(|job| job.questions.paused_until()).filter(|pause| *pause > now.mono);
+        let pause =
+            self.cron_jobs.get(key).map(|cron_job| cron_job.questions.paused_until()).filter(|pause| *pause > now.mono);
         due = earlier(due, pause);
         if let Some(before) = self.alarm_of.remove(key) {
             self.alarms.remove(&(before, key.clone()));
@@ -330,111 +338,118 @@ impl JobRunner {
     fn settle_slots(
         &mut self,
         now: Now,
-        key: &JobKey,
-        spec: Option<&JobSpec>,
+        key: &CronKey,
+        spec: Option<&CronPlan>,
         rng: &mut ChaCha8Rng,
         acts: &mut Vec<Act>,
     ) -> Option<Mono> {
-        let (session, job, spec) = (self.session.id()?, self.jobs.get_mut(key)?, spec?);
+        let (session, cron_job, spec) = (self.session.id()?, self.cron_jobs.get_mut(key)?, spec?);
         // Under `skip`, the next run is claimed only once the previous run is known to have finished.
-        let is_in_doubt = spec.policy.concurrency == Concurrency::Skip && !job.questions.are_runs_settled();
-        if !job.is_held || is_in_doubt || !job.questions.may_ask_about_slots(now.mono) {
+        let is_in_doubt = spec.policy.concurrency == Concurrency::Skip && !cron_job.questions.are_runs_settled();
+        if !cron_job.is_held || is_in_doubt || !cron_job.questions.may_ask_about_slots(now.mono) {
             return None;
         }
-        let decision = match slots::decision(job.cursor, &job.under_way, &job.requests, spec, now.wall) {
+        let decision = match slots::decision(cron_job.cursor, &cron_job.under_way, &cron_job.requests, spec, now.wall) {
             slots::Verdict::Wait(until) => return until.map(|wall| now.mono + wall.since(now.wall)),
             slots::Verdict::Decide(decision) => decision,
         };
         // If the slot is the same as before, claim the same run again. If the ledger accepted the first claim, it
         // rejects this one and shows the run. A slot that has become too late is not claimed again.
-        let unclear = job.questions.slots.take_claim().filter(|unclear| {
+        let unclear = cron_job.questions.slots.take_claim().filter(|unclear| {
             let before = &unclear.decide;
             let trigger = before.claim.as_ref().map(|claim| claim.trigger);
-            unclear.may_repeat && (before.cursor, trigger) == (job.cursor, decision.claim.map(|(trigger, _)| trigger))
+            unclear.may_repeat
+                && (before.cursor, trigger) == (cron_job.cursor, decision.claim.map(|(trigger, _)| trigger))
         });
         let run = unclear.and_then(|unclear| unclear.decide.claim).map(|claim| claim.run);
         let claim = decision
             .claim
             .map(|(trigger, scheduled)| spec.claim(run.unwrap_or_else(|| RunId(rng.random())), trigger, scheduled));
-        let decide =
-            Decide { job: key.clone(), session, cursor: job.cursor, gaps: decision.gaps, claim, upto: decision.upto };
+        let decide = Decide {
+            cron_job: key.clone(),
+            session,
+            cursor: cron_job.cursor,
+            gaps: decision.gaps,
+            claim,
+            upto: decision.upto,
+        };
         if bug!(StartBeforeClaim)
             && let Some(claim) = &decide.claim
         {
-            let run = claim.granted(Fence(job.upto + 1), self.me, LedgerTime::default());
+            let run = claim.granted(Fence(cron_job.upto + 1), self.me, LedgerTime::default());
             let attempt = attempt_of(run.id, run.fence);
-            acts.push(Act::Launch { job: key.clone(), attempt, run: Box::new(run) });
+            acts.push(Act::Launch { cron_job: key.clone(), attempt, run: Box::new(run) });
         }
         let topic = Topic::Decide(key.clone(), Box::new(decide.clone()), now.mono);
         self.ask_about_slots(key, topic, Command::Decide(decide), acts);
         None
     }
 
-    fn decision_answered(&mut self, now: Now, asked: Mono, key: &JobKey, decide: Box<Decide>, answer: &Answer) {
+    fn decision_answered(&mut self, now: Now, asked: Mono, key: &CronKey, decide: Box<Decide>, answer: &Answer) {
         let (me, renewal) = (self.me, self.session.next_round());
         self.dirty.insert(key.clone());
-        let Some(job) = self.jobs.get_mut(key) else { return };
-        job.questions.slots.settle();
+        let Some(cron_job) = self.cron_jobs.get_mut(key) else { return };
+        cron_job.questions.slots.settle();
         // This response is stale if a renewal has already brought newer state of the cron job.
-        let is_news = |index: &u64, job: &JobView| *index > job.upto;
+        let is_news = |index: &u64, cron_job: &CronView| *index > cron_job.upto;
         match answer {
-            Answer::Applied { index, reply: Reply::Granted(fence) } if is_news(index, job) => {
+            Answer::Applied { index, reply: Reply::Granted(fence) } if is_news(index, cron_job) => {
                 let Some(claim) = decide.claim.as_ref() else { return };
-                job.grants.insert(claim.run, Grant { fence: *fence, at: asked });
-                job.cursor = decide.upto;
-                job.upto = *index;
-                job.requests.retain(|request| claim.trigger != Trigger::Asked(request.request));
+                cron_job.grants.insert(claim.run, Grant { fence: *fence, at: asked });
+                cron_job.cursor = decide.upto;
+                cron_job.upto = *index;
+                cron_job.requests.retain(|request| claim.trigger != Trigger::Asked(request.request));
                 if claim.overlap == Overlap::Replace {
-                    for run in &mut job.open {
+                    for run in &mut cron_job.open {
                         run.is_replaced = true;
                     }
                 }
                 // The ledger time of the claim is not known here, and nothing here depends on it.
-                job.open.push(claim.granted(*fence, me, LedgerTime::default()));
+                cron_job.open.push(claim.granted(*fence, me, LedgerTime::default()));
             }
-            Answer::Applied { index, reply: Reply::Done | Reply::Skipped(_) } if is_news(index, job) => {
-                (job.cursor, job.upto) = (decide.upto, *index);
+            Answer::Applied { index, reply: Reply::Done | Reply::Skipped(_) } if is_news(index, cron_job) => {
+                (cron_job.cursor, cron_job.upto) = (decide.upto, *index);
             }
             Answer::Applied { reply: reply @ (Reply::Granted(_) | Reply::Done | Reply::Skipped(_)), .. } => {
-                let mut is_known = job.cursor >= decide.upto;
+                let mut is_known = cron_job.cursor >= decide.upto;
                 if let (Reply::Granted(fence), Some(claim)) = (reply, decide.claim.as_ref()) {
-                    job.grants.insert(claim.run, Grant { fence: *fence, at: asked });
-                    is_known &= job.open.iter().any(|open| open.id == claim.run);
+                    cron_job.grants.insert(claim.run, Grant { fence: *fence, at: asked });
+                    is_known &= cron_job.open.iter().any(|open| open.id == claim.run);
                 }
                 // `upto` may come from a response about another run, which did not cover this run.
                 if !is_known {
-                    job.questions.slots.await_renewal(renewal);
+                    cron_job.questions.slots.await_renewal(renewal);
                     self.session.hurry();
                 }
             }
             Answer::Applied { reply: Reply::Refused(CommandError::NoSession), .. } => self.session.lose(),
             // Another node has decided, or the ledger has already applied this very decision.
             Answer::Applied { .. } => {
-                job.questions.slots.may_be_granted(UnclearDecision { decide, may_repeat: false });
-                job.questions.slots.await_renewal(renewal);
-                job.find_grants(me);
+                cron_job.questions.slots.may_be_granted(UnclearDecision { decide, may_repeat: false });
+                cron_job.questions.slots.await_renewal(renewal);
+                cron_job.find_grants(me);
                 self.session.hurry();
             }
             // There is no leader, or the slot is not due by the voters' clocks. This request did nothing, but an
             // earlier claim may have been applied.
             Answer::Early { .. } | Answer::NotLeader { .. } | Answer::NotAllowed => {
-                job.questions.slots.may_be_granted(UnclearDecision { decide, may_repeat: true });
-                job.questions.pause_until(now.mono + ASK_AGAIN);
-                job.find_grants(me);
+                cron_job.questions.slots.may_be_granted(UnclearDecision { decide, may_repeat: true });
+                cron_job.questions.pause_until(now.mono + ASK_AGAIN);
+                cron_job.find_grants(me);
                 // A new leader may not know this node's clock yet. The renewal reports it.
                 self.session.hurry();
             }
             _ => {
-                job.questions.slots.may_be_granted(UnclearDecision { decide, may_repeat: true });
-                job.questions.slots.await_renewal(renewal);
-                job.find_grants(me);
+                cron_job.questions.slots.may_be_granted(UnclearDecision { decide, may_repeat: true });
+                cron_job.questions.slots.await_renewal(renewal);
+                cron_job.find_grants(me);
                 self.session.hurry();
             }
         }
     }
 }
 
-impl JobView {
+impl CronView {
     /// Looks for unresolved claims among the open runs. A claim whose run appears there was granted, because no other
     /// process uses its run ID.
     fn find_grants(&mut self, me: NodeKey) {
@@ -457,7 +472,7 @@ impl JobView {
     }
 }
 
-impl JobSpec {
+impl CronPlan {
     /// A claim for a run of this spec.
     fn claim(&self, run: RunId, trigger: Trigger, scheduled: Wall) -> crate::command::Claim {
         let policy = &self.policy;

@@ -12,8 +12,8 @@ use narun_core::time::{Mono, Now, Wall};
 use narun_spec::workflow::recipe::{Archive, Report};
 
 use super::session::ASK_AGAIN;
-use super::{Act, JobRunner, JobSpec, Topic, earlier};
-use crate::command::{Command, CommandError, JobKey, Reply};
+use super::{Act, CronPlan, Runner, Topic, earlier};
+use crate::command::{Command, CommandError, CronKey, Reply};
 use crate::question::Answer;
 use crate::run::{Fence, Run, RunEnd, RunStatus};
 
@@ -42,7 +42,7 @@ impl Grant {
 #[derive(Debug)]
 pub(super) struct Attempt {
     /// `None` until the ledger names the cron job. The keeper does not know it.
-    job: Option<JobKey>,
+    cron_job: Option<CronKey>,
     phase: Phase,
     /// Whether the ledger knows that the attempt has started.
     is_reported: bool,
@@ -84,7 +84,7 @@ pub struct HeldAttempt {
     /// The keeper's ID for the attempt.
     pub attempt: RunId,
     /// Whether the attempt belongs to a job rather than a cron job.
-    pub is_task: bool,
+    pub is_job: bool,
     /// The start time.
     pub at: Wall,
     /// Set if the attempt has ended.
@@ -115,23 +115,24 @@ pub fn attempt_of(run: RunId, fence: Fence) -> RunId {
     RunId(bytes)
 }
 
-impl JobRunner {
+impl Runner {
     /// The open runs of a spec whose current attempt is on this node, as the ledger last described them.
     pub fn open_here(&self, name: &ServiceName) -> impl Iterator<Item = &Run> {
-        let jobs = self.jobs.iter().filter(move |(key, _)| key.name == *name);
-        jobs.flat_map(|(_, job)| &job.open).filter(|run| run.node == Some(self.me))
+        let cron_jobs = self.cron_jobs.iter().filter(move |(key, _)| key.name == *name);
+        cron_jobs.flat_map(|(_, cron_job)| &cron_job.open).filter(|run| run.node == Some(self.me))
     }
 
     /// Whether an attempt that this runner launched before may be started now.
     pub fn permit(&self, now: Mono, attempt: &RunId) -> Permit {
-        if let Some(permit) = self.tasks.permit(now, attempt) {
+        if let Some(permit) = self.jobs.permit(now, attempt) {
             return permit;
         }
-        let job = self.attempts.get(attempt).and_then(|attempt| self.jobs.get(attempt.job.as_ref()?));
+        let cron_job = self.attempts.get(attempt).and_then(|attempt| self.cron_jobs.get(attempt.cron_job.as_ref()?));
         let is_it = |run: &&Run| attempt_of(run.id, run.fence) == *attempt;
-        let run = job.and_then(|job| job.open.iter().find(is_it));
-        let granted =
-            job.zip(run).and_then(|(job, run)| job.grants.get(&run.id).filter(|grant| grant.fence == run.fence));
+        let run = cron_job.and_then(|cron_job| cron_job.open.iter().find(is_it));
+        let granted = cron_job
+            .zip(run)
+            .and_then(|(cron_job, run)| cron_job.grants.get(&run.id).filter(|grant| grant.fence == run.fence));
         match granted {
             None => Permit::Gone,
             Some(grant) if grant.is_fresh(now) => Permit::Stands,
@@ -150,27 +151,32 @@ impl JobRunner {
     /// Handles the keeper's list of attempts after connecting to it, each with its start and, if finished, its end.
     pub fn holding(&mut self, now: Now, held: impl IntoIterator<Item = HeldAttempt>) {
         self.is_keeper_known = true;
-        let (tasks, held): (Vec<_>, Vec<_>) = held.into_iter().partition(|held| held.is_task);
-        self.tasks.holding(now, tasks);
+        let (jobs, held): (Vec<_>, Vec<_>) = held.into_iter().partition(|held| held.is_job);
+        self.jobs.holding(now, jobs);
         for HeldAttempt { attempt, at, ended, .. } in held {
             let phase = match ended {
                 None => Phase::Running { since: now.mono - now.wall.since(at), at },
                 Some(ended) => Phase::Ended(end_of(&ended, Some(at), None)),
             };
-            self.attempts.entry(attempt).or_insert(Attempt { job: None, phase, is_reported: false, stopping: None });
+            self.attempts.entry(attempt).or_insert(Attempt {
+                cron_job: None,
+                phase,
+                is_reported: false,
+                stopping: None,
+            });
         }
         self.is_to_sweep = true;
-        self.dirty.extend(self.jobs.keys().cloned());
+        self.dirty.extend(self.cron_jobs.keys().cloned());
     }
 
     /// Records that this job attempt is ending because its node is being stopped.
     pub fn node_ends(&mut self, attempt: &RunId) {
-        self.tasks.node_ends(attempt);
+        self.jobs.node_ends(attempt);
     }
 
     /// The keeper was lost, and all attempts with it.
     pub fn keeper_lost(&mut self, now: Now) {
-        self.tasks.keeper_lost(now);
+        self.jobs.keeper_lost(now);
         for attempt in self.attempts.values_mut().filter(|attempt| !matches!(attempt.phase, Phase::Ended(_))) {
             attempt.phase = Phase::Ended(RunEnd {
                 status: RunStatus::Lost,
@@ -181,12 +187,12 @@ impl JobRunner {
                 started: attempt.started_at(),
             });
         }
-        self.dirty.extend(self.jobs.keys().cloned());
+        self.dirty.extend(self.cron_jobs.keys().cloned());
     }
 
     /// The keeper has started an attempt.
     pub fn started(&mut self, now: Now, attempt: RunId, at: Wall) {
-        self.tasks.started(now, &attempt, at);
+        self.jobs.started(now, &attempt, at);
         if let Some(known) = self.attempts.get_mut(&attempt) {
             known.phase = Phase::Running { since: now.mono, at };
             self.mark(&attempt);
@@ -195,7 +201,7 @@ impl JobRunner {
 
     /// An attempt could not be started.
     pub fn failed_to_start(&mut self, now: Now, attempt: RunId, error: String) {
-        self.tasks.failed_to_start(now, &attempt, &error);
+        self.jobs.failed_to_start(now, &attempt, &error);
         if let Some(known) = self.attempts.get_mut(&attempt) {
             let (status, error) = (RunStatus::FailureToStart, Some(error));
             known.phase = Phase::Ended(RunEnd { status, at: now.wall, code: None, signal: None, error, started: None });
@@ -205,7 +211,7 @@ impl JobRunner {
 
     /// An attempt has ended.
     pub fn ended(&mut self, attempt: RunId, ended: &Ended) {
-        self.tasks.ended(&attempt, ended);
+        self.jobs.ended(&attempt, ended);
         if let Some(known) = self.attempts.get_mut(&attempt) {
             known.phase = Phase::Ended(end_of(ended, known.started_at(), known.stopping));
             self.mark(&attempt);
@@ -214,24 +220,24 @@ impl JobRunner {
 
     /// Records the report of an attempt's program, which is about to exit.
     pub fn reported(&mut self, attempt: RunId, report: Report) {
-        self.tasks.reported(attempt, report);
+        self.jobs.reported(attempt, report);
     }
 
     /// Whether an attempt's program has produced an archive that is not stored yet.
     pub fn leaves_archive(&self, attempt: &RunId) -> bool {
-        self.tasks.leaves_archive(attempt)
+        self.jobs.leaves_archive(attempt)
     }
 
     /// Records the result of storing the archive of an attempt's program.
     pub fn archive_stored(&mut self, attempt: &RunId, stored: Result<Archive, String>) {
-        self.tasks.archive_stored(attempt, stored);
+        self.jobs.archive_stored(attempt, stored);
     }
 
     fn mark(&mut self, attempt: &RunId) {
         self.is_to_sweep = true;
-        match self.attempts.get(attempt).and_then(|attempt| attempt.job.clone()) {
-            Some(job) => drop(self.dirty.insert(job)),
-            None => self.dirty.extend(self.jobs.keys().cloned()),
+        match self.attempts.get(attempt).and_then(|attempt| attempt.cron_job.clone()) {
+            Some(cron_job) => drop(self.dirty.insert(cron_job)),
+            None => self.dirty.extend(self.cron_jobs.keys().cloned()),
         }
     }
 
@@ -239,16 +245,16 @@ impl JobRunner {
     pub(super) fn settle_runs(
         &mut self,
         now: Now,
-        key: &JobKey,
-        spec: Option<&JobSpec>,
+        key: &CronKey,
+        spec: Option<&CronPlan>,
         rng: &mut ChaCha8Rng,
         acts: &mut Vec<Act>,
     ) -> Option<Mono> {
-        let open = self.jobs.get(key).map(|job| job.open.clone()).unwrap_or_default();
+        let open = self.cron_jobs.get(key).map(|cron_job| cron_job.open.clone()).unwrap_or_default();
         let mut due = None;
         for (place, run) in open.iter().enumerate() {
             let is_mine = run.node == Some(self.me);
-            let is_orphan = run.node.is_none() && self.jobs.get(key).is_some_and(|job| job.is_held);
+            let is_orphan = run.node.is_none() && self.cron_jobs.get(key).is_some_and(|cron_job| cron_job.is_held);
             if run.is_waiting() && (is_mine || is_orphan) {
                 due = earlier(due, self.settle_next(now, key, run, spec, rng, acts));
             } else if is_mine && !run.is_waiting() {
@@ -266,8 +272,12 @@ impl JobRunner {
         if !has_ended || self.known == 0 {
             return;
         }
-        let current: BTreeSet<RunId> =
-            self.jobs.values().flat_map(|job| &job.open).map(|run| attempt_of(run.id, run.fence)).collect();
+        let current: BTreeSet<RunId> = self
+            .cron_jobs
+            .values()
+            .flat_map(|cron_job| &cron_job.open)
+            .map(|run| attempt_of(run.id, run.fence))
+            .collect();
         let is_over =
             |id: &RunId, attempt: &mut Attempt| matches!(attempt.phase, Phase::Ended(_)) && !current.contains(id);
         let over = self.attempts.extract_if(.., is_over);
@@ -278,27 +288,27 @@ impl JobRunner {
     fn settle_next(
         &mut self,
         now: Now,
-        key: &JobKey,
+        key: &CronKey,
         run: &Run,
-        spec: Option<&JobSpec>,
+        spec: Option<&CronPlan>,
         rng: &mut ChaCha8Rng,
         acts: &mut Vec<Act>,
     ) -> Option<Mono> {
         let session = self.session.id()?;
-        let job = self.jobs.get_mut(key)?;
+        let cron_job = self.cron_jobs.get_mut(key)?;
         let pause = match (&run.last_failure, spec) {
             (Some(_), Some(spec)) => spec.policy.retry_pause(run.attempt),
             _ => Duration::ZERO,
         };
-        let due = *job.retries.entry(run.id).or_insert_with(|| {
+        let due = *cron_job.retries.entry(run.id).or_insert_with(|| {
             let hundredths = rng.random_range(100 - JITTER..=100 + JITTER);
             now.mono + pause * u32::try_from(hundredths).unwrap_or(100) / 100
         });
         if due > now.mono {
             return Some(due);
         }
-        if job.questions.may_ask_about_run(&run.id, now.mono) {
-            let next = Command::Attempt { job: key.clone(), run: run.id, fence: run.fence, session };
+        if cron_job.questions.may_ask_about_run(&run.id, now.mono) {
+            let next = Command::Attempt { cron_job: key.clone(), run: run.id, fence: run.fence, session };
             let topic = Topic::Next(key.clone(), run.id, run.fence, now.mono);
             self.ask_about_run(key, run.id, topic, next, acts);
         }
@@ -309,56 +319,56 @@ impl JobRunner {
         &mut self,
         now: Now,
         asked: Mono,
-        key: &JobKey,
+        key: &CronKey,
         (run, before): (RunId, Fence),
         answer: &Answer,
     ) {
         let me = self.me;
         let Answer::Applied { index, reply: Reply::Granted(fence) } = answer else {
             if matches!(answer, Answer::Unknown)
-                && let Some(job) = self.jobs.get_mut(key)
+                && let Some(cron_job) = self.cron_jobs.get_mut(key)
             {
-                job.questions.run(run).may_be_granted(before);
-                job.find_grants(me);
+                cron_job.questions.run(run).may_be_granted(before);
+                cron_job.find_grants(me);
             }
             return self.report_answered(now, key, run, answer);
         };
         let renewal = self.session.next_round();
         self.dirty.insert(key.clone());
-        let Some(job) = self.jobs.get_mut(key) else { return };
-        job.questions.run(run).settle();
-        job.grants.insert(run, Grant { fence: *fence, at: asked });
-        job.retries.remove(&run);
+        let Some(cron_job) = self.cron_jobs.get_mut(key) else { return };
+        cron_job.questions.run(run).settle();
+        cron_job.grants.insert(run, Grant { fence: *fence, at: asked });
+        cron_job.retries.remove(&run);
         // A renewal may have shown this grant already, or `upto` may come from a response about another run, which did
         // not show it.
-        if *index <= job.upto {
-            if job.open.iter().any(|open| open.id == run && open.fence < *fence) {
-                job.questions.run(run).await_renewal(renewal);
+        if *index <= cron_job.upto {
+            if cron_job.open.iter().any(|open| open.id == run && open.fence < *fence) {
+                cron_job.questions.run(run).await_renewal(renewal);
                 self.session.hurry();
             }
             return;
         }
-        if let Some(open) = job.open.iter_mut().find(|open| open.id == run) {
+        if let Some(open) = cron_job.open.iter_mut().find(|open| open.id == run) {
             (open.node, open.fence, open.attempt) = (Some(me), *fence, open.attempt + 1);
             (open.last_failure, open.is_started) = (None, false);
         }
-        job.upto = job.upto.max(*index);
+        cron_job.upto = cron_job.upto.max(*index);
     }
 
     fn settle_attempt(
         &mut self,
         now: Now,
-        key: &JobKey,
+        key: &CronKey,
         run: &Run,
         is_alone: bool,
-        spec: Option<&JobSpec>,
+        spec: Option<&CronPlan>,
         acts: &mut Vec<Act>,
     ) -> Option<Mono> {
         let id = attempt_of(run.id, run.fence);
-        let job = self.jobs.get(key)?;
-        let may_ask = job.questions.may_ask_about_run(&run.id, now.mono);
+        let cron_job = self.cron_jobs.get(key)?;
+        let may_ask = cron_job.questions.may_ask_about_run(&run.id, now.mono);
         let Some(attempt) = self.attempts.get_mut(&id) else {
-            let grant = job.grants.get(&run.id).filter(|grant| grant.fence == run.fence).copied();
+            let grant = cron_job.grants.get(&run.id).filter(|grant| grant.fence == run.fence).copied();
             let grant = grant.or(bug!(GrantLaunchedAgain).then_some(Grant { fence: run.fence, at: now.mono }));
             match grant {
                 Some(grant) if !grant.is_fresh(now.mono) => {
@@ -368,25 +378,30 @@ impl JobRunner {
                 Some(_) => {
                     self.attempts.insert(
                         id,
-                        Attempt { job: Some(key.clone()), phase: Phase::Launching, is_reported: false, stopping: None },
+                        Attempt {
+                            cron_job: Some(key.clone()),
+                            phase: Phase::Launching,
+                            is_reported: false,
+                            stopping: None,
+                        },
                     );
-                    acts.push(Act::Launch { job: key.clone(), attempt: id, run: Box::new(run.clone()) });
+                    acts.push(Act::Launch { cron_job: key.clone(), attempt: id, run: Box::new(run.clone()) });
                 }
                 // This process was not granted the attempt, and no outstanding response could grant it.
-                None if self.is_keeper_known && !job.questions.may_be_permitted(&run.id) => {
+                None if self.is_keeper_known && !cron_job.questions.may_be_permitted(&run.id) => {
                     let error = "its node was unavailable between claim and start".to_owned();
                     let (status, error) = (RunStatus::Lost, Some(error));
                     let end = RunEnd { status, at: now.wall, code: None, signal: None, error, started: None };
                     let phase = Phase::Ended(end);
                     self.attempts
-                        .insert(id, Attempt { job: Some(key.clone()), phase, is_reported: true, stopping: None });
+                        .insert(id, Attempt { cron_job: Some(key.clone()), phase, is_reported: true, stopping: None });
                     return Some(now.mono);
                 }
                 None => {}
             }
             return None;
         };
-        attempt.job.get_or_insert_with(|| key.clone());
+        attempt.cron_job.get_or_insert_with(|| key.clone());
         match &attempt.phase {
             Phase::Launching => None,
             Phase::Running { since, at } => {
@@ -404,9 +419,9 @@ impl JobRunner {
                     acts.push(Act::Stop { attempt: id });
                 }
                 if !attempt.is_reported && may_ask {
-                    let (job, at) = (key.clone(), *at);
-                    let started = Command::Started { job, run: run.id, fence: run.fence, at };
-                    let topic = Topic::Started { job: key.clone(), run: run.id, attempt: id };
+                    let (cron_job, at) = (key.clone(), *at);
+                    let started = Command::Started { cron_job, run: run.id, fence: run.fence, at };
+                    let topic = Topic::Started { cron_job: key.clone(), run: run.id, attempt: id };
                     self.ask_about_run(key, run.id, topic, started, acts);
                     return timeout;
                 }
@@ -415,8 +430,8 @@ impl JobRunner {
             Phase::Ended(end) => {
                 if may_ask && !bug!(EndNotRecorded) {
                     let end = judged(end, spec.map_or(0, |spec| spec.policy.timeout_seconds));
-                    let (job, again) = (key.clone(), end.status == RunStatus::Failure);
-                    let ended = Command::Ended { job, run: run.id, fence: run.fence, end, again };
+                    let (cron_job, again) = (key.clone(), end.status == RunStatus::Failure);
+                    let ended = Command::Ended { cron_job, run: run.id, fence: run.fence, end, again };
                     self.ask_about_run(key, run.id, Topic::Ended(key.clone(), run.id), ended, acts);
                 }
                 None
@@ -424,7 +439,7 @@ impl JobRunner {
         }
     }
 
-    pub(super) fn start_answered(&mut self, now: Now, key: &JobKey, run: RunId, attempt: RunId, answer: &Answer) {
+    pub(super) fn start_answered(&mut self, now: Now, key: &CronKey, run: RunId, attempt: RunId, answer: &Answer) {
         if let Answer::Applied { .. } = answer
             && let Some(known) = self.attempts.get_mut(&attempt)
         {
@@ -433,8 +448,8 @@ impl JobRunner {
         // Nothing here depends on what the ledger does with an accepted start report.
         if matches!(answer, Answer::Applied { reply: Reply::Done, .. }) {
             self.dirty.insert(key.clone());
-            if let Some(job) = self.jobs.get_mut(key) {
-                job.questions.run(run).settle();
+            if let Some(cron_job) = self.cron_jobs.get_mut(key) {
+                cron_job.questions.run(run).settle();
             }
         } else {
             self.report_answered(now, key, run, answer);
@@ -442,18 +457,18 @@ impl JobRunner {
     }
 
     /// Handles the response to a report about a run. The next renewal shows the report's effect.
-    pub(super) fn report_answered(&mut self, now: Now, key: &JobKey, run: RunId, answer: &Answer) {
+    pub(super) fn report_answered(&mut self, now: Now, key: &CronKey, run: RunId, answer: &Answer) {
         let renewal = self.session.next_round();
         self.dirty.insert(key.clone());
-        let Some(job) = self.jobs.get_mut(key) else { return };
-        job.questions.run(run).settle();
+        let Some(cron_job) = self.cron_jobs.get_mut(key) else { return };
+        cron_job.questions.run(run).settle();
         match answer {
-            Answer::NotLeader { .. } | Answer::NotAllowed => job.questions.pause_until(now.mono + ASK_AGAIN),
+            Answer::NotLeader { .. } | Answer::NotAllowed => cron_job.questions.pause_until(now.mono + ASK_AGAIN),
             Answer::NoSession | Answer::Applied { reply: Reply::Refused(CommandError::NoSession), .. } => {
                 self.session.lose();
             }
             _ => {
-                job.questions.run(run).await_renewal(renewal);
+                cron_job.questions.run(run).await_renewal(renewal);
                 self.session.hurry();
             }
         }

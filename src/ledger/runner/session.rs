@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use narun_core::time::{Mono, Now};
 
-use super::{Act, JobRunner, Topic};
+use super::{Act, Runner, Topic};
 use crate::command::{Command, Reply, SessionId};
 use crate::leader::SESSION_TTL;
 use crate::question::{Answer, Question};
@@ -96,7 +96,7 @@ impl SessionRenewal {
     }
 }
 
-impl JobRunner {
+impl Runner {
     pub(super) fn settle_session(&mut self, now: Now, acts: &mut Vec<Act>) {
         if self.session.is_closed || self.session.due.is_none_or(|due| due > now.mono) {
             return;
@@ -109,7 +109,7 @@ impl JobRunner {
             }
             Some(session) => {
                 self.session.rounds += 1;
-                let (offer, known) = self.tasks.ask(self.known);
+                let (offer, known) = self.jobs.ask(self.known);
                 let question = Question::Renew { session, known, wall: now.wall, offer };
                 self.ask(Topic::Renew(now.mono), question, acts);
             }
@@ -119,7 +119,7 @@ impl JobRunner {
     pub(super) fn open_answered(&mut self, now: Now, answer: &Answer) {
         if let Answer::Applied { reply: Reply::Opened(id), .. } = answer {
             self.session.id = Some(*id);
-            self.tasks.session_opened(*id);
+            self.jobs.session_opened(*id);
             // A new session holds different leases, so the first renewal requests the complete state.
             self.known = 0;
             self.session.renewed = None;

@@ -26,7 +26,7 @@ const LATE_MIN: Duration = Duration::from_secs(2);
 
 /// The parts of a cron spec that its slots and runs depend on.
 #[derive(Clone, Debug)]
-pub struct JobSpec {
+pub struct CronPlan {
     pub schedule: Schedule,
     /// Rules for runs that overlap or fail, and for missed slots.
     pub policy: CronPolicy,
@@ -54,7 +54,7 @@ pub(super) struct Decision {
 }
 
 /// The next decision after `cursor`.
-pub(super) fn decision(cursor: Slot, runs: &UnderWay, asked: &[RunRequest], spec: &JobSpec, now: Wall) -> Verdict {
+pub(super) fn decision(cursor: Slot, runs: &UnderWay, asked: &[RunRequest], spec: &CronPlan, now: Wall) -> Verdict {
     let verdict = if spec.is_on_demand { Verdict::Wait(None) } else { slots(cursor, runs, spec, now) };
     let waits = matches!(verdict, Verdict::Wait(_));
     let may_run = !runs.has_open() || spec.policy.concurrency != Concurrency::Skip;
@@ -67,7 +67,7 @@ pub(super) fn decision(cursor: Slot, runs: &UnderWay, asked: &[RunRequest], spec
     }
 }
 
-fn slots(cursor: Slot, runs: &UnderWay, spec: &JobSpec, now: Wall) -> Verdict {
+fn slots(cursor: Slot, runs: &UnderWay, spec: &CronPlan, now: Wall) -> Verdict {
     let next = Verdict::Wait(spec.schedule.next_after(now.max(cursor.wall())));
     let Some(last) = spec.schedule.last_at_or_before(now).map(Slot::at).filter(|last| *last > cursor) else {
         return next;
@@ -117,7 +117,7 @@ fn slots(cursor: Slot, runs: &UnderWay, spec: &JobSpec, now: Wall) -> Verdict {
 }
 
 /// Why the next slot is too late: a run was open just before its deadline, or no node could claim it.
-fn why_missed(cursor: Slot, runs: &UnderWay, spec: &JobSpec) -> GapReason {
+fn why_missed(cursor: Slot, runs: &UnderWay, spec: &CronPlan) -> GapReason {
     let deadline = Duration::from_secs(spec.policy.starting_deadline_seconds);
     let due = spec.schedule.next_after(cursor.wall()).filter(|_| spec.policy.concurrency == Concurrency::Skip);
     let run = due.and_then(|due| runs.between(due.plus(deadline.saturating_sub(LATE_MIN)), due.plus(deadline)));
@@ -156,7 +156,7 @@ enum Target {
     None,
 }
 
-fn target(cursor: Slot, last: Slot, spec: &JobSpec, now: Wall) -> Target {
+fn target(cursor: Slot, last: Slot, spec: &CronPlan, now: Wall) -> Target {
     let first_after = |time: u64| {
         let after = Slot(time).max(cursor);
         spec.schedule.next_after(after.wall()).map(Slot::at).filter(|slot| *slot <= last)
@@ -177,7 +177,7 @@ fn target(cursor: Slot, last: Slot, spec: &JobSpec, now: Wall) -> Target {
 }
 
 /// Records the slots after `cursor` up to `until` as a gap.
-fn pass(spec: &JobSpec, cursor: Slot, until: Slot, reason: GapReason) -> Verdict {
+fn pass(spec: &CronPlan, cursor: Slot, until: Slot, reason: GapReason) -> Verdict {
     match gap(spec, cursor, until, reason) {
         Some((gap, _)) => Verdict::Decide(Decision { upto: gap.last, gaps: vec![gap], claim: None }),
         None => Verdict::Wait(None),
@@ -186,7 +186,7 @@ fn pass(spec: &JobSpec, cursor: Slot, until: Slot, reason: GapReason) -> Verdict
 
 /// A gap of at most [`COUNT_MAX`] slots after `cursor` up to `until`, and whether it covers all of them. `None` if
 /// there are no such slots.
-fn gap(spec: &JobSpec, cursor: Slot, until: Slot, reason: GapReason) -> Option<(Gap, bool)> {
+fn gap(spec: &CronPlan, cursor: Slot, until: Slot, reason: GapReason) -> Option<(Gap, bool)> {
     let max = usize::try_from(COUNT_MAX).unwrap_or(usize::MAX);
     let mut slots = spec.schedule.slots_between(cursor.wall(), until.wall(), max).map(Slot::at);
     let first = slots.next()?;

@@ -14,11 +14,11 @@ use narun_crdt::document::RevisionId;
 use narun_spec::schedule::{Schedule, Zone};
 use narun_spec::{CatchUp, Concurrency, CronPolicy, OnNodeLoss};
 
-use super::{Act, HeldAttempt, JobRunner, JobSpec, Specs};
-use crate::command::{Command, JobKey, LeaseKey, Reply, SessionId, Stamped};
+use super::{Act, CronPlan, HeldAttempt, Runner, Specs};
+use crate::command::{Command, CronKey, LeaseKey, Reply, SessionId, Stamped};
 use crate::leader::{Leader, Wanted, Wants};
 use crate::machine::Machine;
-use crate::question::{Answer, JobUpdate, NodeUpdate, Question};
+use crate::question::{Answer, CronUpdate, NodeUpdate, Question};
 use crate::run::{Fence, GapReason, Run, RunEnd, RunStatus, Trigger};
 use crate::time::{LedgerTime, Slot};
 
@@ -32,13 +32,13 @@ fn name() -> ServiceName {
     ServiceName::new("job").unwrap()
 }
 
-fn job() -> JobKey {
-    JobKey { name: name(), node: None }
+fn cron_job() -> CronKey {
+    CronKey { name: name(), node: None }
 }
 
-fn spec(expression: &str, policy: CronPolicy) -> JobSpec {
+fn spec(expression: &str, policy: CronPolicy) -> CronPlan {
     let schedule = Schedule::parse(expression, Zone::UTC, "job").unwrap();
-    JobSpec {
+    CronPlan {
         schedule,
         policy,
         revision: RevisionId { number: 1, hash: [0; 4] },
@@ -47,10 +47,10 @@ fn spec(expression: &str, policy: CronPolicy) -> JobSpec {
     }
 }
 
-struct One(Option<JobSpec>);
+struct One(Option<CronPlan>);
 
 impl Specs for One {
-    fn job(&self, name: &ServiceName) -> Option<&JobSpec> {
+    fn cron_job(&self, name: &ServiceName) -> Option<&CronPlan> {
         self.0.as_ref().filter(|_| name.as_str() == "job")
     }
 }
@@ -66,7 +66,7 @@ struct Process {
 
 struct Node {
     key: NodeKey,
-    runner: JobRunner,
+    runner: Runner,
     lives: u64,
     /// Down or paused until then.
     away_until: u64,
@@ -107,14 +107,14 @@ struct World {
 }
 
 impl World {
-    fn new(seed: u64, nodes: u8, spec: JobSpec) -> Self {
+    fn new(seed: u64, nodes: u8, spec: CronPlan) -> Self {
         let mut rng = ChaCha8Rng::seed_from_u64(seed);
         let keys: Vec<NodeKey> = (1..=nodes).map(|at| NodeKey([at; 32])).collect();
         let wanted = Wanted { nodes: keys.clone(), begin: Slot(BEGIN) };
-        let wants = Wants { version: 1, leases: BTreeMap::from([(LeaseKey::Cron(job()), wanted)]) };
+        let wants = Wants { version: 1, leases: BTreeMap::from([(LeaseKey::Cron(cron_job()), wanted)]) };
         let node = |key: &NodeKey| Node {
             key: *key,
-            runner: JobRunner::new(*key, rng.random()),
+            runner: Runner::new(*key, rng.random()),
             lives: 1,
             away_until: 0,
             processes: BTreeMap::new(),
@@ -205,8 +205,8 @@ impl World {
                 }
                 self.nodes[at].mail.push((due, id, answer));
             }
-            Act::Launch { job: of, attempt, run } => {
-                assert_eq!(of, job());
+            Act::Launch { cron_job: of, attempt, run } => {
+                assert_eq!(of, cron_job());
                 let again = self.launches.iter().any(|launch| launch.run.id == run.id && launch.run.fence == run.fence);
                 assert!(!again, "an attempt was launched twice: {run:?}");
                 self.launches.push(Launch { run: (*run).clone(), at: self.now, ended_at: None });
@@ -216,7 +216,7 @@ impl World {
                 self.nodes[at].processes.insert(attempt, process);
                 self.nodes[at].runner.started(now, attempt, now.wall);
             }
-            Act::LaunchTask { .. } => unreachable!("nobody submits tasks"),
+            Act::LaunchJob { .. } => unreachable!("nobody submits tasks"),
             Act::Stop { attempt } => {
                 if let Some(process) = self.nodes[at].processes.get_mut(&attempt) {
                     process.ends_at = self.now;
@@ -301,7 +301,7 @@ impl World {
         node.away_until = self.now + away;
         node.mail.clear();
         node.lives += 1;
-        node.runner = JobRunner::new(node.key, node.lives);
+        node.runner = Runner::new(node.key, node.lives);
         if with_keeper {
             for (_, process) in std::mem::take(&mut node.processes) {
                 let is_it =
@@ -312,7 +312,7 @@ impl World {
         }
         let held = node.processes.iter().map(|(id, process)| HeldAttempt {
             attempt: *id,
-            is_task: false,
+            is_job: false,
             at: process.started,
             ended: process.ended,
         });
@@ -340,7 +340,7 @@ impl World {
         let fences: Vec<_> = self.launches.iter().map(|launch| launch.run.fence).collect();
         assert_eq!(fences.iter().collect::<BTreeSet<_>>().len(), fences.len(), "a fence was used twice");
         // Every slot up to the cursor has a record.
-        let cursor = self.machine.account(&job()).map_or(Slot(BEGIN), |account| account.cursor);
+        let cursor = self.machine.account(&cron_job()).map_or(Slot(BEGIN), |account| account.cursor);
         let schedule = &self.specs.0.as_ref().unwrap().schedule;
         let mut slot = Slot(BEGIN).wall();
         while let Some(next) = schedule.next_after(slot).filter(|next| Slot::at(*next) <= cursor) {
@@ -356,7 +356,7 @@ impl World {
     }
 }
 
-fn each_second(policy: CronPolicy) -> JobSpec {
+fn each_second(policy: CronPolicy) -> CronPlan {
     spec("* * * * * *", policy)
 }
 
@@ -368,7 +368,7 @@ fn every_second_has_one_run_while_nothing_happens() {
     assert!((55..=60).contains(&world.granted.len()), "{} runs", world.granted.len());
     assert!(world.granted.len() - world.launches.len() <= 1, "one may have been granted in the last moment");
     assert_eq!(world.count(|reason| !matches!(reason, GapReason::Missed)), 0);
-    let account = world.machine.account(&job()).unwrap();
+    let account = world.machine.account(&cron_job()).unwrap();
     assert!(
         account
             .runs
@@ -391,7 +391,7 @@ fn a_grant_that_is_overtaken_by_the_renewal_that_shows_its_run_is_carried_out() 
     (world.grants_late, world.failures) = (700, 30);
     world.run_for(Duration::from_secs(60));
     world.check();
-    let account = world.machine.account(&job()).unwrap();
+    let account = world.machine.account(&cron_job()).unwrap();
     let lost = account.runs.iter().filter(|run| run.end.as_ref().is_some_and(|end| end.status == RunStatus::Lost));
     assert_eq!(lost.count(), 0, "{:#?}", account.runs);
     let (first, next): (Vec<_>, Vec<_>) = world.launches.iter().partition(|launch| launch.run.attempt == 1);
@@ -449,7 +449,7 @@ fn failures_are_tried_again_and_nothing_else_is() {
     world.failures = 100;
     world.run_for(Duration::from_secs(115));
     world.check();
-    let account = world.machine.account(&job()).unwrap();
+    let account = world.machine.account(&cron_job()).unwrap();
     let run = account.runs.iter().find(|run| run.end.is_some()).expect("one has ended");
     assert_eq!((run.attempt, run.attempts_max), (3, 3));
     assert_eq!(world.launches.iter().filter(|launch| launch.run.id == run.id).count(), 3);
@@ -460,7 +460,7 @@ fn failures_are_tried_again_and_nothing_else_is() {
     world.runs_for = 5_000;
     world.run_for(Duration::from_secs(70));
     world.check();
-    let account = world.machine.account(&job()).unwrap();
+    let account = world.machine.account(&cron_job()).unwrap();
     assert_eq!(account.runs[0].end.as_ref().expect("it was ended").status, RunStatus::Timeout);
     assert_eq!(world.launches.len(), 1, "a timeout is no failure");
 }
@@ -474,7 +474,7 @@ fn a_node_process_that_comes_back_finds_its_run_again() {
     world.restart(0, false, 500);
     world.run_for(Duration::from_secs(10));
     world.check();
-    let account = world.machine.account(&job()).unwrap();
+    let account = world.machine.account(&cron_job()).unwrap();
     assert_eq!(account.runs[0].end.as_ref().expect("it has ended").status, RunStatus::Success);
     assert!(world.nodes[0].processes.is_empty());
     assert_eq!(world.launches.len(), 1);
@@ -490,7 +490,7 @@ fn a_run_that_is_lost_with_its_host_is_told_or_made_again_elsewhere() {
         world.restart(holder, true, 60_000);
         world.run_for(Duration::from_secs(30));
         world.check();
-        let account = world.machine.account(&job()).unwrap();
+        let account = world.machine.account(&cron_job()).unwrap();
         (account.runs[0].end.as_ref().expect("it is over").status, world.launches.len(), account.holder)
     };
     let (status, launches, holder) = lost(OnNodeLoss::Fail);
@@ -504,13 +504,13 @@ fn a_run_that_is_lost_with_its_host_is_told_or_made_again_elsewhere() {
 fn a_run_that_was_asked_for_is_made_and_leaves_the_slots_alone() {
     let mut world = World::new(1, 2, spec("0 0 * * * *", CronPolicy::default()));
     world.run_for(Duration::from_secs(5));
-    let ask = Command::Ask { job: job(), request: [7; 16], at: world.now().wall };
+    let ask = Command::RequestRun { cron_job: cron_job(), request: [7; 16], at: world.now().wall };
     assert_eq!(world.apply(ask.clone()), Reply::Done);
     assert_eq!(world.apply(ask), Reply::Done, "the same request twice");
     world.run_for(Duration::from_secs(5));
     world.check();
     assert_eq!(world.launches.len(), 1);
-    let account = world.machine.account(&job()).unwrap();
+    let account = world.machine.account(&cron_job()).unwrap();
     assert_eq!((account.cursor, account.runs[0].trigger), (Slot(BEGIN), Trigger::Asked([7; 16])));
 }
 
@@ -521,7 +521,7 @@ fn a_suspended_spec_is_not_run_and_its_slots_are_told() {
     world.run_for(Duration::from_secs(1_500));
     assert!(world.launches.is_empty());
     let resumed = Slot::at(world.now().wall);
-    world.specs = One(Some(JobSpec { suspended_until: resumed, ..spec("0 * * * * *", CronPolicy::default()) }));
+    world.specs = One(Some(CronPlan { suspended_until: resumed, ..spec("0 * * * * *", CronPolicy::default()) }));
     world.nodes[0].runner.spec_changed(&name());
     world.run_for(Duration::from_secs(120));
     world.check();
@@ -532,12 +532,12 @@ fn a_suspended_spec_is_not_run_and_its_slots_are_told() {
 #[test]
 fn a_claim_of_which_nothing_is_known_is_made_again_for_the_same_run() {
     let spec = spec("0 * * * * *", CronPolicy::default());
-    let mut runner = JobRunner::new(NodeKey([1; 32]), 1);
+    let mut runner = Runner::new(NodeKey([1; 32]), 1);
     let mut rng = ChaCha8Rng::seed_from_u64(1);
     let (specs, session) = (One(Some(spec)), SessionId(1));
     let now = |mono: u64| Now { mono: Mono(mono), wall: Wall(BEGIN * 1_000 + 60_000 + mono) };
     let (open, asked) = (Vec::new(), Vec::new());
-    let update = JobUpdate { job: job(), is_held: true, cursor: Slot(BEGIN), open, asked };
+    let update = CronUpdate { cron_job: cron_job(), is_held: true, cursor: Slot(BEGIN), open, asked };
     let mut claims = Vec::new();
     for step in 0..6 {
         for act in runner.settle(now(step * 500), &specs, &mut rng) {
@@ -548,7 +548,7 @@ fn a_claim_of_which_nothing_is_known_is_made_again_for_the_same_run() {
                     claims.push(decide.claim.expect("a slot is due").run);
                     Answer::Unknown
                 }
-                _ => Answer::Renewed(NodeUpdate { upto: 2, jobs: vec![update.clone()], ..NodeUpdate::default() }),
+                _ => Answer::Renewed(NodeUpdate { upto: 2, cron_jobs: vec![update.clone()], ..NodeUpdate::default() }),
             };
             runner.answered(now(step * 500), id, answer);
         }
@@ -563,10 +563,15 @@ fn a_grant_that_a_renewal_tells_first_is_carried_out_once() {
         let (specs, session) = (One(Some(spec("0 * * * * *", CronPolicy::default()))), SessionId(1));
         let now = |mono: u64| Now { mono: Mono(mono), wall: Wall(BEGIN * 1_000 + 60_000 + mono) };
         let mut rng = ChaCha8Rng::seed_from_u64(1);
-        let mut runner = JobRunner::new(me, 1);
+        let mut runner = Runner::new(me, 1);
         runner.holding(now(0), []);
-        let mut update =
-            JobUpdate { job: job(), is_held: true, cursor: Slot(BEGIN), open: Vec::new(), asked: Vec::new() };
+        let mut update = CronUpdate {
+            cron_job: cron_job(),
+            is_held: true,
+            cursor: Slot(BEGIN),
+            open: Vec::new(),
+            asked: Vec::new(),
+        };
         let (mut upto, mut claimed, mut launched) = (2, None, 0);
         for step in 0..8 {
             let now = now(step * 500);
@@ -577,8 +582,12 @@ fn a_grant_that_a_renewal_tells_first_is_carried_out_once() {
                         runner.answered(now, id, opened);
                     }
                     Act::Ask { id, question: Question::Renew { .. } } => {
-                        let jobs = vec![update.clone()];
-                        runner.answered(now, id, Answer::Renewed(NodeUpdate { upto, jobs, ..NodeUpdate::default() }));
+                        let cron_jobs = vec![update.clone()];
+                        runner.answered(
+                            now,
+                            id,
+                            Answer::Renewed(NodeUpdate { upto, cron_jobs, ..NodeUpdate::default() }),
+                        );
                     }
                     // The claim is granted, and the response is late.
                     Act::Ask { id, question: Question::Propose(Command::Decide(decide)) } => {
@@ -645,7 +654,7 @@ fn no_slot_has_two_runs_and_none_is_forgotten_whatever_happens() {
         let world = rough(seed);
         slots += world.granted.len() + world.decided.len();
         // After a calm phase the ledger is up to date, and only running runs are open.
-        let account = world.machine.account(&job()).expect("the job");
+        let account = world.machine.account(&cron_job()).expect("the job");
         let behind = Slot::at(world.now().wall).0 - account.cursor.0;
         let policy = &world.specs.0.as_ref().unwrap().policy;
         // Under `catchUp: all`, a cron job whose runs take longer than the slot interval stays behind by the window
@@ -681,12 +690,12 @@ fn asked(acts: &[Act]) -> (u64, &Question) {
 fn answered_late(answer: Answer) -> Vec<Act> {
     let (me, specs) = (NodeKey([1; 32]), One(Some(spec("* * * * * *", CronPolicy::default()))));
     let mut rng = ChaCha8Rng::seed_from_u64(1);
-    let mut runner = JobRunner::new(me, 1);
+    let mut runner = Runner::new(me, 1);
     let at = |ms: u64| Now { mono: Mono(100_000 + ms), wall: Wall(BEGIN * 1_000 + ms) };
-    let update = |cursor, open| JobUpdate { job: job(), is_held: true, cursor, open, asked: Vec::new() };
+    let update = |cursor, open| CronUpdate { cron_job: cron_job(), is_held: true, cursor, open, asked: Vec::new() };
     let renewed = |upto, update| {
-        let jobs = vec![update];
-        Answer::Renewed(NodeUpdate { upto, is_whole: true, jobs, ..NodeUpdate::default() })
+        let cron_jobs = vec![update];
+        Answer::Renewed(NodeUpdate { upto, is_whole: true, cron_jobs, ..NodeUpdate::default() })
     };
     runner.holding(at(0), []);
     let acts = runner.settle(at(0), &specs, &mut rng);
@@ -726,30 +735,31 @@ fn a_claim_whose_lease_is_told_to_be_gone_before_it_is_answered_is_carried_out_o
     for answer in [Answer::Applied { index: 6, reply: Reply::Granted(Fence(6)) }, Answer::Unknown] {
         let (me, specs) = (NodeKey([1; 32]), One(Some(spec("* * * * * *", CronPolicy::default()))));
         let mut rng = ChaCha8Rng::seed_from_u64(1);
-        let mut runner = JobRunner::new(me, 1);
+        let mut runner = Runner::new(me, 1);
         let at = |ms: u64| Now { mono: Mono(100_000 + ms), wall: Wall(BEGIN * 1_000 + ms) };
-        let update = |cursor, open| JobUpdate { job: job(), is_held: true, cursor, open, asked: Vec::new() };
-        let told = |upto, jobs, gone| Answer::Renewed(NodeUpdate { upto, jobs, gone, ..NodeUpdate::default() });
+        let update = |cursor, open| CronUpdate { cron_job: cron_job(), is_held: true, cursor, open, asked: Vec::new() };
+        let told =
+            |upto, cron_jobs, gone| Answer::Renewed(NodeUpdate { upto, cron_jobs, gone, ..NodeUpdate::default() });
         runner.holding(at(0), []);
         let acts = runner.settle(at(0), &specs, &mut rng);
         runner.answered(at(0), asked(&acts).0, Answer::Applied { index: 1, reply: Reply::Opened(SessionId(1)) });
         let acts = runner.settle(at(0), &specs, &mut rng);
-        let jobs = vec![update(Slot(BEGIN - 1), Vec::new())];
-        runner.answered(at(0), asked(&acts).0, told(2, jobs, Vec::new()));
+        let cron_jobs = vec![update(Slot(BEGIN - 1), Vec::new())];
+        runner.answered(at(0), asked(&acts).0, told(2, cron_jobs, Vec::new()));
         let acts = runner.settle(at(0), &specs, &mut rng);
         let (claimed, Question::Propose(Command::Decide(decide))) = asked(&acts) else { panic!("no claim: {acts:?}") };
         let run = decide.claim.as_ref().expect("a slot is due").granted(Fence(6), me, LedgerTime::default());
         let upto = decide.upto;
 
         let acts = runner.settle(at(500), &specs, &mut rng);
-        runner.answered(at(510), asked(&acts).0, told(4, Vec::new(), vec![LeaseKey::Cron(job())]));
+        runner.answered(at(510), asked(&acts).0, told(4, Vec::new(), vec![LeaseKey::Cron(cron_job())]));
         assert_eq!(runner.settle(at(510), &specs, &mut rng), [], "it is not held, and nothing is known of the claim");
         runner.answered(at(520), claimed, answer);
         let mut acts = runner.settle(at(520), &specs, &mut rng);
         for turn in 0..3 {
             let [Act::Ask { id, question: Question::Renew { .. } }] = acts[..] else { break };
-            let jobs = vec![update(upto, vec![run.clone()])];
-            runner.answered(at(530 + turn), id, told(8 + turn, jobs, Vec::new()));
+            let cron_jobs = vec![update(upto, vec![run.clone()])];
+            runner.answered(at(530 + turn), id, told(8 + turn, cron_jobs, Vec::new()));
             acts = runner.settle(at(530 + turn), &specs, &mut rng);
         }
         assert!(matches!(&acts[..], [Act::Launch { run, .. }] if run.fence == Fence(6)), "{acts:?}");

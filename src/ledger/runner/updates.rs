@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 use narun_core::ids::RunId;
 use narun_core::time::Mono;
 
-use super::{JobRunner, JobView};
-use crate::command::{JobKey, LeaseKey};
-use crate::question::{JobUpdate, NodeUpdate};
+use super::{CronView, Runner};
+use crate::command::{CronKey, LeaseKey};
+use crate::question::{CronUpdate, NodeUpdate};
 use crate::run::Fence;
 
 /// Minimum change of a clock offset, in milliseconds, before it is reported again. Renewal latency makes the offset
@@ -21,21 +21,21 @@ fn steady(before: Option<i64>, now: Option<i64>) -> Option<i64> {
     }
 }
 
-impl JobRunner {
+impl Runner {
     /// Handles the response to a renewal that was sent at `asked`.
     pub(super) fn take_update(&mut self, asked: Mono, update: NodeUpdate) {
         self.clock_ahead = steady(self.clock_ahead, update.clock_ahead_ms);
         if update.is_whole {
-            let named: BTreeSet<&JobKey> = update.jobs.iter().map(|job| &job.job).collect();
-            let gone: Vec<JobKey> = self.jobs.keys().filter(|key| !named.contains(key)).cloned().collect();
+            let named: BTreeSet<&CronKey> = update.cron_jobs.iter().map(|cron_job| &cron_job.cron_job).collect();
+            let gone: Vec<CronKey> = self.cron_jobs.keys().filter(|key| !named.contains(key)).cloned().collect();
             for key in gone {
-                self.drop_job(&key, update.upto);
+                self.drop_cron_job(&key, update.upto);
             }
             self.singletons.clear();
         }
         for lease in update.gone {
             match lease {
-                LeaseKey::Cron(key) => self.drop_job(&key, update.upto),
+                LeaseKey::Cron(key) => self.drop_cron_job(&key, update.upto),
                 LeaseKey::Singleton(_) => {
                     self.singletons.remove(&lease);
                 }
@@ -45,10 +45,10 @@ impl JobRunner {
             // The lease was granted at or before this index, and the next holder gets it later.
             self.singletons.entry(lease).or_insert(Fence(update.upto));
         }
-        for job in update.jobs {
-            self.take_job(job, update.upto);
+        for cron_job in update.cron_jobs {
+            self.take_cron_job(cron_job, update.upto);
         }
-        self.tasks.take_update(asked, update.tasks, update.upto);
+        self.jobs.take_update(asked, update.jobs, update.upto);
         self.settle_questions(asked, update.upto);
         (self.known, self.is_to_sweep) = (update.upto, true);
     }
@@ -57,43 +57,43 @@ impl JobRunner {
     fn settle_questions(&mut self, asked: Mono, upto: u64) {
         let (answered, next) = (self.session.answered(), self.session.next_round());
         for key in std::mem::take(&mut self.unsettled) {
-            let Some(job) = self.jobs.get_mut(&key) else { continue };
-            if job.upto > upto {
+            let Some(cron_job) = self.cron_jobs.get_mut(&key) else { continue };
+            if cron_job.upto > upto {
                 // Another response has already brought newer state of this cron job, which only the next renewal
                 // covers.
-                if job.questions.put_off(answered, next) {
+                if cron_job.questions.put_off(answered, next) {
                     self.session.hurry();
                 }
             } else {
-                for grant in job.grants.values_mut() {
+                for grant in cron_job.grants.values_mut() {
                     grant.at = grant.at.max(asked);
                 }
-                if job.questions.renewed(answered) || !job.grants.is_empty() {
+                if cron_job.questions.renewed(answered) || !cron_job.grants.is_empty() {
                     self.dirty.insert(key.clone());
                 }
             }
-            if !(job.questions.are_settled() && job.grants.is_empty()) {
+            if !(cron_job.questions.are_settled() && cron_job.grants.is_empty()) {
                 self.unsettled.insert(key);
             }
         }
     }
 
-    fn take_job(&mut self, update: JobUpdate, upto: u64) {
-        let key = update.job;
+    fn take_cron_job(&mut self, update: CronUpdate, upto: u64) {
+        let key = update.cron_job;
         self.dirty.insert(key.clone());
-        let job = self.jobs.entry(key.clone()).or_default();
+        let cron_job = self.cron_jobs.entry(key.clone()).or_default();
         // Another response has already brought newer state of this cron job.
-        if upto < job.upto {
+        if upto < cron_job.upto {
             return;
         }
-        job.upto = upto;
-        (job.is_held, job.cursor) = (update.is_held, update.cursor);
-        (job.open, job.requests) = (update.open, update.asked);
-        job.find_grants(self.me);
-        if !job.grants.is_empty() {
+        cron_job.upto = upto;
+        (cron_job.is_held, cron_job.cursor) = (update.is_held, update.cursor);
+        (cron_job.open, cron_job.requests) = (update.open, update.asked);
+        cron_job.find_grants(self.me);
+        if !cron_job.grants.is_empty() {
             self.unsettled.insert(key.clone());
         }
-        let JobView { open, questions, grants, retries, .. } = job;
+        let CronView { open, questions, grants, retries, .. } = cron_job;
         let is_open = |run: &RunId| open.iter().any(|open| open.id == *run);
         grants.retain(|run, _| is_open(run));
         retries.retain(|run, _| is_open(run));
@@ -102,23 +102,24 @@ impl JobRunner {
 
     /// Drops a cron job for which this node has neither the lease nor a run. The cron job is kept while a request about
     /// it is open, because the response may grant a run that no other node would execute.
-    fn drop_job(&mut self, key: &JobKey, upto: u64) {
-        let Some(job) = self.jobs.get_mut(key).filter(|job| job.upto <= upto) else { return };
+    fn drop_cron_job(&mut self, key: &CronKey, upto: u64) {
+        let Some(cron_job) = self.cron_jobs.get_mut(key).filter(|cron_job| cron_job.upto <= upto) else { return };
         self.dirty.insert(key.clone());
-        if job.questions.are_settled_by(self.session.answered()) {
-            self.jobs.remove(key);
+        if cron_job.questions.are_settled_by(self.session.answered()) {
+            self.cron_jobs.remove(key);
         } else {
-            (job.is_held, job.upto) = (false, upto);
-            job.open.clear();
-            job.requests.clear();
+            (cron_job.is_held, cron_job.upto) = (false, upto);
+            cron_job.open.clear();
+            cron_job.requests.clear();
         }
     }
 
     /// Forgets a dropped cron job once no request about it is open.
-    pub(super) fn forget_if_dropped(&mut self, key: &JobKey) {
-        let is_over = |job: &JobView| !job.is_held && job.open.is_empty() && job.questions.are_settled();
-        if self.jobs.get(key).is_some_and(is_over) {
-            self.jobs.remove(key);
+    pub(super) fn forget_if_dropped(&mut self, key: &CronKey) {
+        let is_over =
+            |cron_job: &CronView| !cron_job.is_held && cron_job.open.is_empty() && cron_job.questions.are_settled();
+        if self.cron_jobs.get(key).is_some_and(is_over) {
+            self.cron_jobs.remove(key);
         }
     }
 }

@@ -174,14 +174,14 @@ fn wrong_clock(random: &mut StdRng, target: &Target) -> Fault {
 }
 
 fn user_change(random: &mut StdRng, target: &Target) -> Fault {
-    let job = random.random_range(0..target.jobs);
+    let cron_job = random.random_range(0..target.cron_jobs);
     match random.random_range(0..20) {
-        0..3 => Fault::Redeploy { job },
-        3..11 => Fault::Delete { job, back_after: random.random_range(1_000..60_000) },
+        0..3 => Fault::Redeploy { cron_job },
+        3..11 => Fault::Delete { cron_job, back_after: random.random_range(1_000..60_000) },
         11..13 => Fault::Drain { host: target.member(random), span: random.random_range(10_000..60_000) },
         _ => {
             let to = [target.member(random)].into();
-            Fault::Constrain { job, to, span: random.random_range(20_000..60_000) }
+            Fault::Constrain { cron_job, to, span: random.random_range(20_000..60_000) }
         }
     }
 }

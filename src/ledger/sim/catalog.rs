@@ -16,9 +16,9 @@ use narun_spec::{CatchUp, Concurrency, CronPolicy, OnNodeLoss};
 use super::EPOCH;
 use super::history::Moment;
 use super::keeper::Behaviour;
-use crate::command::{JobKey, LeaseKey};
+use crate::command::{CronKey, LeaseKey};
 use crate::leader::{Wanted, Wants};
-use crate::runner::{JobSpec, Specs};
+use crate::runner::{CronPlan, Specs};
 use crate::time::Slot;
 
 /// More than a simulation can produce, so that the checker sees the whole history.
@@ -28,25 +28,25 @@ const HISTORY_LIMIT: u32 = 1_000;
 #[derive(Default)]
 pub(super) struct View {
     pub(super) version: u64,
-    specs: BTreeMap<ServiceName, JobSpec>,
+    specs: BTreeMap<ServiceName, CronPlan>,
     pub(super) behaviours: BTreeMap<ServiceName, Behaviour>,
     pub(super) wants: Arc<Wants>,
 }
 
 impl Specs for View {
-    fn job(&self, name: &ServiceName) -> Option<&JobSpec> {
+    fn cron_job(&self, name: &ServiceName) -> Option<&CronPlan> {
         self.specs.get(name)
     }
 }
 
 /// The true state, with its history.
 pub(super) struct Catalog {
-    pub(super) jobs: Vec<Job>,
+    pub(super) cron_jobs: Vec<CronJob>,
     version: u64,
 }
 
-pub(super) struct Job {
-    pub(super) key: JobKey,
+pub(super) struct CronJob {
+    pub(super) key: CronKey,
     behaviour: Behaviour,
     pub(super) periods: Vec<Period>,
     /// The hosts in the order in which they should hold the lease.
@@ -59,18 +59,18 @@ pub(super) struct Job {
 pub(super) struct Period {
     pub(super) from: Moment,
     /// `None` if the cron job is deleted.
-    pub(super) spec: Option<JobSpec>,
+    pub(super) spec: Option<CronPlan>,
     /// The hosts that may run the cron job, in order.
     pub(super) nodes: Vec<usize>,
 }
 
-impl Job {
+impl CronJob {
     pub(super) fn now(&self) -> &Period {
         self.periods.last().expect("a job has a chapter")
     }
 
     /// The specification of a revision.
-    pub(super) fn revision(&self, revision: RevisionId) -> Option<&JobSpec> {
+    pub(super) fn revision(&self, revision: RevisionId) -> Option<&CronPlan> {
         self.periods.iter().filter_map(|period| period.spec.as_ref()).find(|spec| spec.revision == revision)
     }
 }
@@ -110,53 +110,58 @@ pub(super) fn slot_of(moment: Moment) -> Slot {
 }
 
 impl Catalog {
-    pub(super) fn new(jobs: usize, hosts: usize, random: &mut StdRng) -> Self {
-        let job = |number: usize| {
+    pub(super) fn new(cron_jobs: usize, hosts: usize, random: &mut StdRng) -> Self {
+        let cron_job = |number: usize| {
             let is_long = random.random_range(0..10) < 3;
             let runs_for = if is_long { 500..14_000 } else { 20..500 };
             let failures = [0, 0, 10, 40][random.random_range(0..4)];
             let revision = RevisionId { number: 1, hash: [0; 4] };
             let policy = policy(random, is_long);
-            let spec =
-                JobSpec { schedule: schedule(random), policy, revision, suspended_until: Slot(0), is_on_demand: false };
+            let spec = CronPlan {
+                schedule: schedule(random),
+                policy,
+                revision,
+                suspended_until: Slot(0),
+                is_on_demand: false,
+            };
             let name = ServiceName::new(&format!("job-{number}")).expect("it is a name");
-            Job {
-                key: JobKey { name, node: None },
+            CronJob {
+                key: CronKey { name, node: None },
                 behaviour: Behaviour { runs_for, failures },
                 periods: vec![Period { from: 0, spec: Some(spec), nodes: Vec::new() }],
                 order: (0..hosts).map(|turn| (number + turn) % hosts).collect(),
                 begin: Slot::at(EPOCH),
             }
         };
-        Self { jobs: (0..jobs).map(job).collect(), version: 0 }
+        Self { cron_jobs: (0..cron_jobs).map(cron_job).collect(), version: 0 }
     }
 
     /// Deploys all cron jobs.
     pub(super) fn deploy(&mut self, now: Moment) {
-        for job in &mut self.jobs {
-            job.begin = slot_of(now);
-            job.periods[0].from = now;
+        for cron_job in &mut self.cron_jobs {
+            cron_job.begin = slot_of(now);
+            cron_job.periods[0].from = now;
         }
     }
 
     /// Changes, deletes or deploys a cron job.
-    pub(super) fn change(&mut self, number: usize, now: Moment, spec: Option<JobSpec>) {
-        let job = &mut self.jobs[number];
+    pub(super) fn change(&mut self, number: usize, now: Moment, spec: Option<CronPlan>) {
+        let cron_job = &mut self.cron_jobs[number];
         // A new revision does not change the cron job's initial cursor.
-        if spec.is_some() && job.now().spec.is_none() {
-            job.begin = slot_of(now);
+        if spec.is_some() && cron_job.now().spec.is_none() {
+            cron_job.begin = slot_of(now);
         }
-        let nodes = job.now().nodes.clone();
-        job.periods.push(Period { from: now, spec, nodes });
+        let nodes = cron_job.now().nodes.clone();
+        cron_job.periods.push(Period { from: now, spec, nodes });
     }
 
-    pub(super) fn revised(&self, number: usize, random: &mut StdRng) -> JobSpec {
-        let job = &self.jobs[number];
-        let last = job.periods.iter().rev().find_map(|period| period.spec.as_ref()).expect("it was deployed once");
+    pub(super) fn revised(&self, number: usize, random: &mut StdRng) -> CronPlan {
+        let cron_job = &self.cron_jobs[number];
+        let last = cron_job.periods.iter().rev().find_map(|period| period.spec.as_ref()).expect("it was deployed once");
         let revision = RevisionId { number: last.revision.number + 1, hash: [0; 4] };
-        let is_long = job.behaviour.runs_for.end > 1_000;
+        let is_long = cron_job.behaviour.runs_for.end > 1_000;
         let schedule = if random.random_range(0..3) == 0 { schedule(random) } else { last.schedule.clone() };
-        JobSpec { schedule, policy: policy(random, is_long), revision, suspended_until: Slot(0), is_on_demand: false }
+        CronPlan { schedule, policy: policy(random, is_long), revision, suspended_until: Slot(0), is_on_demand: false }
     }
 
     /// Builds the view that all hosts will receive, after a change of cron jobs or hosts.
@@ -164,24 +169,25 @@ impl Catalog {
         self.version += 1;
         let mut view = View { version: self.version, ..View::default() };
         let mut wants = Wants { version: self.version, leases: BTreeMap::new() };
-        for (number, job) in self.jobs.iter_mut().enumerate() {
-            let nodes: Vec<usize> = job.order.iter().copied().filter(|host| may_have(number, *host)).collect();
-            let last = job.periods.last_mut().expect("a job has a chapter");
+        for (number, cron_job) in self.cron_jobs.iter_mut().enumerate() {
+            let nodes: Vec<usize> = cron_job.order.iter().copied().filter(|host| may_have(number, *host)).collect();
+            let last = cron_job.periods.last_mut().expect("a job has a chapter");
             if last.nodes != nodes {
                 if last.from == now {
                     last.nodes = nodes;
                 } else {
                     let spec = last.spec.clone();
-                    job.periods.push(Period { from: now, spec, nodes });
+                    cron_job.periods.push(Period { from: now, spec, nodes });
                 }
             }
-            let Period { spec, nodes, .. } = job.now();
+            let Period { spec, nodes, .. } = cron_job.now();
             if let Some(spec) = spec {
-                view.specs.insert(job.key.name.clone(), spec.clone());
-                let wanted = Wanted { nodes: nodes.iter().map(|host| super::node(*host)).collect(), begin: job.begin };
-                wants.leases.insert(LeaseKey::Cron(job.key.clone()), wanted);
+                view.specs.insert(cron_job.key.name.clone(), spec.clone());
+                let wanted =
+                    Wanted { nodes: nodes.iter().map(|host| super::node(*host)).collect(), begin: cron_job.begin };
+                wants.leases.insert(LeaseKey::Cron(cron_job.key.clone()), wanted);
             }
-            view.behaviours.insert(job.key.name.clone(), job.behaviour.clone());
+            view.behaviours.insert(cron_job.key.name.clone(), cron_job.behaviour.clone());
         }
         view.wants = Arc::new(wants);
         Arc::new(view)

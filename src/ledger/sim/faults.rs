@@ -34,13 +34,13 @@ pub(super) enum Fault {
     /// Slows down a disk; the pause is in microseconds.
     SlowDisk { host: usize, pause: u64, span: Moment },
     /// Changes a cron job.
-    Redeploy { job: usize },
+    Redeploy { cron_job: usize },
     /// Deletes a cron job, and deploys it again later.
-    Delete { job: usize, back_after: Moment },
+    Delete { cron_job: usize, back_after: Moment },
     /// Makes a host ineligible for all cron jobs.
     Drain { host: usize, span: Moment },
     /// Restricts a cron job to these hosts.
-    Constrain { job: usize, to: BTreeSet<usize>, span: Moment },
+    Constrain { cron_job: usize, to: BTreeSet<usize>, span: Moment },
     /// Removes a member, and lets another host join.
     ReplaceMember,
 }
@@ -72,7 +72,7 @@ impl Fault {
 /// What a fault can be applied to.
 pub(super) struct Target {
     pub(super) hosts: usize,
-    pub(super) jobs: usize,
+    pub(super) cron_jobs: usize,
     /// The hosts that are members.
     pub(super) members: Vec<usize>,
     /// The host that claims to be the leader.
@@ -94,7 +94,7 @@ impl Target {
 pub(super) fn draw(random: &mut StdRng, target: &Target) -> Fault {
     let hosts = target.hosts;
     let host = target.any(random);
-    let job = random.random_range(0..target.jobs);
+    let cron_job = random.random_range(0..target.cron_jobs);
     match random.random_range(0..100) {
         0..10 => Fault::Crash { host, down: random.random_range(50..6_000) },
         10..17 => Fault::PowerCut { host, down: random.random_range(200..15_000) },
@@ -128,12 +128,12 @@ pub(super) fn draw(random: &mut StdRng, target: &Target) -> Fault {
             let pause = random.random_range(20_000..800_000);
             Fault::SlowDisk { host, pause, span: random.random_range(1_000..15_000) }
         }
-        84..88 => Fault::Redeploy { job },
-        88..91 => Fault::Delete { job, back_after: random.random_range(1_000..60_000) },
+        84..88 => Fault::Redeploy { cron_job },
+        88..91 => Fault::Delete { cron_job, back_after: random.random_range(1_000..60_000) },
         91..95 => Fault::Drain { host, span: random.random_range(2_000..40_000) },
         95..98 => {
             let to = (0..hosts).filter(|_| random.random_range(0..2) == 0).chain([host]).collect();
-            Fault::Constrain { job, to, span: random.random_range(5_000..60_000) }
+            Fault::Constrain { cron_job, to, span: random.random_range(5_000..60_000) }
         }
         _ => Fault::ReplaceMember,
     }

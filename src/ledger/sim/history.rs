@@ -7,7 +7,7 @@ use narun_core::time::Wall;
 
 use super::jobs::Submitted;
 use super::workflow_runs::Begun;
-use crate::command::JobKey;
+use crate::command::CronKey;
 use crate::run::Run;
 
 /// Milliseconds since the simulation started.
@@ -31,15 +31,15 @@ pub(super) struct History {
     /// Violations that were detected immediately.
     pub(super) violations: Vec<String>,
     /// The jobs that users have submitted.
-    pub(super) tasks: Vec<Submitted>,
+    pub(super) jobs: Vec<Submitted>,
     /// The workflow runs that users have started.
-    pub(super) flows: Vec<Begun>,
+    pub(super) workflow_runs: Vec<Begun>,
 }
 
 /// The start of a program.
 #[derive(Debug)]
 pub(super) struct Start {
-    pub(super) job: JobKey,
+    pub(super) cron_job: CronKey,
     /// The run as it was granted to the node.
     pub(super) run: Run,
     /// The keeper's ID for the attempt.

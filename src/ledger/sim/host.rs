@@ -22,14 +22,14 @@ use super::fabric::Fabric;
 use super::history::{History, Moment};
 use super::keeper::Keeper;
 use super::{EPOCH, jobs};
-use crate::job::TaskClass;
+use crate::job::JobClass;
 use crate::question::Answer;
 use crate::raft::gate::{Gate, behind};
 use crate::raft::runtime::scope;
 use crate::raft::store::faulty::Disk;
 use crate::raft::store::{Store, WriterTask};
 use crate::raft::{Ledger, Running, Settings};
-use crate::runner::{Act, JobRunner};
+use crate::runner::{Act, Runner};
 
 /// The wall clock may be wrong; the boot clock is always right.
 pub(super) struct HostClock {
@@ -94,7 +94,7 @@ pub(super) struct Host {
     pub(super) is_paused: bool,
     pub(super) down_since: Option<Moment>,
     /// Whether the node runs jobs.
-    pub(super) has_tasks: bool,
+    pub(super) has_jobs: bool,
 }
 
 pub(super) struct Process {
@@ -126,7 +126,7 @@ impl Host {
             is_member: false,
             is_paused: false,
             down_since: Some(0),
-            has_tasks: false,
+            has_jobs: false,
         }
     }
 
@@ -163,7 +163,7 @@ impl Host {
         let (inbox, inputs) = unbounded_channel();
         let steps_left = Arc::new(Mutex::new(None));
         let node = Node {
-            runner: JobRunner::new(self.key, seed ^ 0x6c69),
+            runner: Runner::new(self.key, seed ^ 0x6c69),
             clock: self.clock.clone(),
             ledger: ledger.clone(),
             gate: gate.clone(),
@@ -173,7 +173,7 @@ impl Host {
             inbox: inbox.clone(),
             rng: ChaCha8Rng::seed_from_u64(seed),
             steps_left: steps_left.clone(),
-            has_tasks: self.has_tasks,
+            has_jobs: self.has_jobs,
             classes: BTreeSet::new(),
         };
         let (exits, exit) = (exits.clone(), ProcessExit { host: self.number, life: self.life });
@@ -215,7 +215,7 @@ impl Host {
 
 /// The part of a node's process that concerns the ledger.
 struct Node {
-    runner: JobRunner,
+    runner: Runner,
     clock: Arc<HostClock>,
     ledger: Ledger,
     gate: Gate,
@@ -225,8 +225,8 @@ struct Node {
     inbox: UnboundedSender<Input>,
     rng: ChaCha8Rng,
     steps_left: Arc<Mutex<Option<u32>>>,
-    has_tasks: bool,
-    classes: BTreeSet<TaskClass>,
+    has_jobs: bool,
+    classes: BTreeSet<JobClass>,
 }
 
 impl Node {
@@ -235,7 +235,7 @@ impl Node {
         let held = self.keeper.connect_node(Some(self.inbox.clone()));
         self.runner.holding(self.clock.now(), held);
         loop {
-            if self.has_tasks {
+            if self.has_jobs {
                 let asked = self.runner.take_unjudged();
                 self.runner.set_offer(Some(jobs::offer(&mut self.classes, asked)));
             }
@@ -299,16 +299,16 @@ impl Node {
                     let _ = inbox.send(Input::Answered(id, answer));
                 }));
             }
-            Act::Launch { job, attempt, run } => {
-                match view.behaviours.get(&job.name) {
-                    Some(behaviour) => self.keeper.launch(job, attempt, *run, behaviour),
+            Act::Launch { cron_job, attempt, run } => {
+                match view.behaviours.get(&cron_job.name) {
+                    Some(behaviour) => self.keeper.launch(cron_job, attempt, *run, behaviour),
                     // A host that has just joined may get the next attempt of a run before it knows the spec.
                     None => drop(self.inbox.send(Input::NotStarted(attempt))),
                 }
             }
-            Act::LaunchTask { attempt, task } => {
-                let behaviour = jobs::behaviour(&task.new);
-                self.keeper.launch(jobs::key(), attempt, task.run, &behaviour);
+            Act::LaunchJob { attempt, job } => {
+                let behaviour = jobs::behaviour(&job.new);
+                self.keeper.launch(jobs::key(), attempt, job.run, &behaviour);
             }
             Act::Stop { attempt } => self.keeper.stop(attempt),
             Act::Acknowledge { attempt } => self.keeper.forget(attempt),

@@ -10,8 +10,8 @@ use narun_core::time::Wall;
 
 use super::history::Moment;
 use super::keeper::Behaviour;
-use crate::command::JobKey;
-use crate::job::{ClassSample, NewTask, Offer, TaskBody, TaskClass};
+use crate::command::CronKey;
+use crate::job::{ClassSample, JobBody, JobClass, NewJob, Offer};
 use crate::run::OnNodeLoss;
 
 /// How many jobs a host runs concurrently.
@@ -22,7 +22,7 @@ const CLASSES: u64 = 3;
 
 /// A job as a user knows it.
 pub(super) struct Submitted {
-    pub(super) new: NewTask,
+    pub(super) new: NewJob,
     /// The ID that the ledger returned.
     pub(super) id: Option<RunId>,
     /// When the ledger accepted the cancellation.
@@ -30,23 +30,23 @@ pub(super) struct Submitted {
 }
 
 /// The key under which the programs of jobs are recorded.
-pub(super) fn key() -> JobKey {
-    JobKey { name: ServiceName::new("task").expect("it is a name"), node: None }
+pub(super) fn key() -> CronKey {
+    CronKey { name: ServiceName::new("task").expect("it is a name"), node: None }
 }
 
-pub(super) fn is_task(job: &JobKey) -> bool {
-    *job == key()
+pub(super) fn is_job(cron_job: &CronKey) -> bool {
+    *cron_job == key()
 }
 
-pub(super) fn draw(random: &mut StdRng, at: Wall) -> NewTask {
+pub(super) fn draw(random: &mut StdRng, at: Wall) -> NewJob {
     let id = RunId(random.random());
-    NewTask {
+    NewJob {
         id,
         request: id.0,
         queue: ServiceName::new(["default", "builds"][random.random_range(0..2)]).expect("it is a name"),
         priority: random.random_range(0..3),
-        body: TaskBody(vec![0; random.random_range(0..200)]),
-        class: TaskClass(random.random_range(0..CLASSES)),
+        body: JobBody(vec![0; random.random_range(0..200)]),
+        class: JobClass(random.random_range(0..CLASSES)),
         attempts_max: random.random_range(1..4),
         backoff_seconds: 1,
         timeout_seconds: [0, 4][random.random_range(0..2)],
@@ -61,9 +61,9 @@ pub(super) fn draw(random: &mut StdRng, at: Wall) -> NewTask {
 }
 
 /// How a job's program behaves, derived from the job's ID.
-pub(super) fn behaviour(task: &NewTask) -> Behaviour {
-    let mut random = StdRng::seed_from_u64(u64::from_be_bytes(*task.id.0.first_chunk().expect("eight of sixteen")));
-    let runs_for = match (random.random_range(0..10) < 3, task.step) {
+pub(super) fn behaviour(job: &NewJob) -> Behaviour {
+    let mut random = StdRng::seed_from_u64(u64::from_be_bytes(*job.id.0.first_chunk().expect("eight of sixteen")));
+    let runs_for = match (random.random_range(0..10) < 3, job.step) {
         (true, None) => 500..14_000,
         // Eight sequential steps must finish within the fault-free period at the end.
         (true, Some(_)) => 500..3_000,
@@ -73,7 +73,7 @@ pub(super) fn behaviour(task: &NewTask) -> Behaviour {
 }
 
 /// A host's offer after it has evaluated these classes.
-pub(super) fn offer(known: &mut BTreeSet<TaskClass>, asked: Vec<ClassSample>) -> Offer {
+pub(super) fn offer(known: &mut BTreeSet<JobClass>, asked: Vec<ClassSample>) -> Offer {
     known.extend(asked.into_iter().map(|sample| sample.class));
     Offer { slots: SLOTS, able: known.iter().copied().collect(), unable: Vec::new() }
 }

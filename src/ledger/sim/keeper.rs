@@ -18,7 +18,7 @@ use narun_core::time::Wall;
 use super::history::{Cause, End, History, Start};
 use super::host::{HostClock, Input};
 use super::jobs;
-use crate::command::JobKey;
+use crate::command::CronKey;
 use crate::run::Run;
 use crate::runner::HeldAttempt;
 
@@ -55,7 +55,7 @@ struct State {
 }
 
 struct Held {
-    is_task: bool,
+    is_job: bool,
     /// The index in [`History::starts`].
     number: usize,
     started: Wall,
@@ -84,14 +84,14 @@ impl Keeper {
         state.node = node;
         let held = state.held.iter().map(|(id, held)| HeldAttempt {
             attempt: *id,
-            is_task: held.is_task,
+            is_job: held.is_job,
             at: held.started,
             ended: held.ended,
         });
         held.collect()
     }
 
-    pub(super) fn launch(self: &Arc<Self>, job: JobKey, attempt: RunId, run: Run, behaviour: &Behaviour) {
+    pub(super) fn launch(self: &Arc<Self>, cron_job: CronKey, attempt: RunId, run: Run, behaviour: &Behaviour) {
         let (now, at) = (self.clock.now(), self.clock.moment());
         let mut state = self.lock();
         let delay = Duration::from_millis(state.random.random_range(STARTS_WITHIN));
@@ -105,13 +105,13 @@ impl Keeper {
             });
             return;
         }
-        let (stop, is_task) = (Arc::new(Notify::new()), jobs::is_task(&job));
+        let (stop, is_job) = (Arc::new(Notify::new()), jobs::is_job(&cron_job));
         let number = {
             let mut history = self.history();
-            history.starts.push(Start { job, run, attempt, host: self.host, at, end: None });
+            history.starts.push(Start { cron_job, run, attempt, host: self.host, at, end: None });
             history.starts.len() - 1
         };
-        let held = Held { is_task, number, started: now.wall, ended: None, stop: stop.clone() };
+        let held = Held { is_job, number, started: now.wall, ended: None, stop: stop.clone() };
         state.held.insert(attempt, held);
         let (keeper, power_cuts) = (self.clone(), state.power_cuts);
         tokio::spawn(async move {

@@ -53,7 +53,7 @@ fn node(number: usize) -> NodeKey {
 struct Setup {
     seed: u64,
     members: usize,
-    jobs: usize,
+    cron_jobs: usize,
     /// How long faults are injected, in milliseconds.
     lasts: Moment,
     /// The fault-free period at the end, in milliseconds: longer than any deadline and any effect of a fault.
@@ -63,9 +63,9 @@ struct Setup {
     snapshot_every: u64,
     bias: Bias,
     /// Whether users submit jobs.
-    has_tasks: bool,
+    has_jobs: bool,
     /// Whether users start workflow runs.
-    has_flows: bool,
+    has_workflow_runs: bool,
 }
 
 impl Setup {
@@ -76,14 +76,14 @@ impl Setup {
         Self {
             seed,
             members,
-            jobs: 40,
+            cron_jobs: 40,
             lasts: 180_000,
             calm_at_end: 60_000,
             calm_ms,
             snapshot_every: 300 + 100 * (seed % 5),
             bias: Bias::Nowhere,
-            has_tasks: false,
-            has_flows: false,
+            has_jobs: false,
+            has_workflow_runs: false,
         }
         .biased(Bias::of(seed))
     }
@@ -92,19 +92,19 @@ impl Setup {
     fn brief(seed: u64, bias: Bias) -> Self {
         let members = if seed % 3 == 2 { 5 } else { 3 };
         // A bias needs enough cron jobs for its faults to hit.
-        let jobs = if bias == Bias::Nowhere { 10 } else { 20 };
+        let cron_jobs = if bias == Bias::Nowhere { 10 } else { 20 };
         let (lasts, calm_ms) = (bias.lasts(), (200, 4_000));
-        Self { members, jobs, lasts, calm_at_end: 45_000, calm_ms, ..Self::of(seed) }.biased(bias)
+        Self { members, cron_jobs, lasts, calm_at_end: 45_000, calm_ms, ..Self::of(seed) }.biased(bias)
     }
 
     /// A brief simulation with jobs and few cron jobs.
-    fn with_tasks(seed: u64, bias: Bias) -> Self {
-        Self { jobs: 2, has_tasks: true, ..Self::brief(seed, bias) }
+    fn with_jobs(seed: u64, bias: Bias) -> Self {
+        Self { cron_jobs: 2, has_jobs: true, ..Self::brief(seed, bias) }
     }
 
     /// A brief simulation with jobs and workflow runs.
-    fn with_flows(seed: u64, bias: Bias) -> Self {
-        Self { has_flows: true, ..Self::with_tasks(seed, bias) }
+    fn with_workflow_runs(seed: u64, bias: Bias) -> Self {
+        Self { has_workflow_runs: true, ..Self::with_jobs(seed, bias) }
     }
 
     fn biased(self, bias: Bias) -> Self {

@@ -30,7 +30,7 @@ fn assert_clean(seed: u64, outcome: &Outcome) {
     assert!(
         violations.is_empty(),
         "{} guarantees were violated: {violations:#?}\nto reproduce: \
-         NARUN_TRIAL_SEED={seed} NARUN_TRIAL_TELL=1 cargo test --lib ledger::trial::tests::promises -- --nocapture",
+         NARUN_TRIAL_SEED={seed} NARUN_TRIAL_TELL=1 cargo test -p narun-ledger sim::tests::promises -- --nocapture",
         violations.len()
     );
 }
@@ -109,9 +109,9 @@ fn one_seed_is_one_life() {
 /// A setup that exercises what the bug affects.
 fn setup_for(bug: Bug, seed: u64, bias: Bias) -> Setup {
     let name = format!("{bug:?}");
-    match (name.contains("Step"), name.contains("Task")) {
-        (true, _) => Setup::with_flows(seed, bias),
-        (_, true) => Setup::with_tasks(seed, bias),
+    match (name.contains("Step"), name.contains("Job")) {
+        (true, _) => Setup::with_workflow_runs(seed, bias),
+        (_, true) => Setup::with_jobs(seed, bias),
         _ => Setup::brief(seed, bias),
     }
 }
@@ -122,18 +122,18 @@ fn tasks_are_run_whatever_happens() {
     let (first, lives) = (number("NARUN_TRIAL_SEED").unwrap_or(0), number("NARUN_TRIAL_LIVES").unwrap_or(6));
     for seed in first..first + lives {
         let bias = Bias::ALL[usize::try_from(seed).expect("a small number") % Bias::ALL.len()];
-        let outcome = live(Setup::with_tasks(seed, bias), None);
+        let outcome = live(Setup::with_jobs(seed, bias), None);
         assert!(outcome.verdict.violations.is_empty(), "{bias:?} {seed}: {:#?}", outcome.verdict.violations);
     }
 }
 
 /// Simulations with workflow runs. Leaders die in every state of every step.
 #[test]
-fn flows_end_whatever_happens() {
+fn workflow_runs_end_whatever_happens() {
     let (first, lives) = (number("NARUN_TRIAL_SEED").unwrap_or(0), number("NARUN_TRIAL_LIVES").unwrap_or(12));
     for seed in first..first + lives {
         let bias = Bias::ALL[usize::try_from(seed).expect("a small number") % Bias::ALL.len()];
-        let outcome = live(Setup::with_flows(seed, bias), None);
+        let outcome = live(Setup::with_workflow_runs(seed, bias), None);
         assert!(outcome.verdict.violations.is_empty(), "{bias:?} {seed}: {:#?}", outcome.verdict.violations);
     }
 }
@@ -193,7 +193,7 @@ macro_rules! caught {
             let bugs = [$((Bug::$bug, [$(Bias::$bias,)? Bias::Nowhere][0], $seed)),+];
             let setups: BTreeMap<(Bias, u64, [bool; 2]), Setup> = bugs.map(|(bug, bias, seed)| {
                 let setup = setup_for(bug, seed, bias);
-                ((bias, seed, [setup.has_tasks, setup.has_flows]), setup)
+                ((bias, seed, [setup.has_jobs, setup.has_workflow_runs]), setup)
             }).into();
             for ((bias, seed, _), setup) in setups {
                 let outcome = live(setup, None);
@@ -232,16 +232,16 @@ caught! {
     a_deadline_that_is_ignored_is_caught: DeadlineIgnored from 1 in Outages,
     an_old_grant_that_is_carried_out_is_caught: OldGrantCarriedOut from 0 in Stalls,
     slots_from_before_a_deploy_are_caught: BegunBeforeDeploy from 0 in Users,
-    a_task_that_is_submitted_twice_is_caught: TaskSubmittedTwice from 0,
-    a_task_that_is_given_out_twice_is_caught: TaskGivenTwice from 0,
-    a_task_that_is_launched_again_is_caught: TaskLaunchedAgain from 0,
+    a_task_that_is_submitted_twice_is_caught: JobSubmittedTwice from 0,
+    a_task_that_is_given_out_twice_is_caught: JobGivenTwice from 0,
+    a_task_that_is_launched_again_is_caught: JobLaunchedAgain from 0,
     an_old_grant_of_a_task_is_caught: OldTaskGrantCarriedOut from 0 in Delays,
-    a_late_word_about_a_task_is_caught: OldTaskReportTaken from 5 in Echoes,
-    a_lost_task_that_runs_again_is_caught: LostTaskRerun from 0,
-    a_lost_task_that_is_kept_is_caught: LostTaskKept from 0,
-    a_task_whose_end_is_not_told_is_caught: TaskEndNotTold from 0,
-    a_timeout_of_a_task_that_is_ignored_is_caught: TaskTimeoutIgnored from 0,
-    a_cancelled_task_that_runs_on_is_caught: TaskCancelIgnored from 20,
+    a_late_word_about_a_task_is_caught: OldJobReportTaken from 5 in Echoes,
+    a_lost_task_that_runs_again_is_caught: LostJobRerun from 0,
+    a_lost_task_that_is_kept_is_caught: LostJobKept from 0,
+    a_task_whose_end_is_not_told_is_caught: JobEndNotTold from 0,
+    a_timeout_of_a_task_that_is_ignored_is_caught: JobTimeoutIgnored from 0,
+    a_cancelled_task_that_runs_on_is_caught: JobCancelIgnored from 20,
     a_step_that_begins_too_early_is_caught: StepBegunEarly from 0,
     a_step_whose_end_is_forgotten_is_caught: StepEndForgotten from 0,
     steps_of_a_cancelled_flow_that_begin_are_caught: StepsOutliveCancel from 0,

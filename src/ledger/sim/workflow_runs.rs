@@ -11,9 +11,9 @@ use narun_spec::workflow::graph::Link;
 
 use super::history::Moment;
 use super::jobs;
-use crate::job::NewTask;
+use crate::job::NewJob;
 use crate::run::Overlap;
-use crate::workflow_run::{FlowStep, NewFlow, StepOf};
+use crate::workflow_run::{NewWorkflowRun, StepOf, WorkflowRunStep};
 
 /// Maximum steps per workflow run.
 const STEPS_MAX: u32 = 8;
@@ -21,16 +21,16 @@ const STEPS_MAX: u32 = 8;
 /// A workflow run as a user knows it.
 pub(super) struct Begun {
     pub(super) id: RunId,
-    pub(super) steps: Vec<FlowStep>,
+    pub(super) steps: Vec<WorkflowRunStep>,
     /// Whether the ledger has accepted all its steps.
     pub(super) is_whole: bool,
     /// When the ledger accepted the cancellation.
     pub(super) cancelled: Option<Moment>,
 }
 
-pub(super) fn draw(random: &mut StdRng, at: Wall) -> (NewFlow, Vec<FlowStep>) {
+pub(super) fn draw(random: &mut StdRng, at: Wall) -> (NewWorkflowRun, Vec<WorkflowRunStep>) {
     let id = RunId(random.random());
-    let new = NewFlow {
+    let new = NewWorkflowRun {
         id,
         request: id.0,
         workflow: ServiceName::new("flow").expect("it is a name"),
@@ -53,9 +53,9 @@ pub(super) fn draw(random: &mut StdRng, at: Wall) -> (NewFlow, Vec<FlowStep>) {
         let has_workspace = id.0[0].is_multiple_of(4) && number.is_multiple_of(2);
         let workspace = if has_workspace { "workspace".to_owned() } else { String::new() };
         let link = Link { needs, is_always: random.random_range(0..6) == 0, workspace, ..Link::default() };
-        let step = Some(StepOf { flow: id, step: number });
-        let task = Some(Box::new(NewTask { step, ..jobs::draw(random, at) }));
-        FlowStep { task, ..FlowStep::new(&format!("s{number}"), link) }
+        let step = Some(StepOf { workflow_run: id, step: number });
+        let job = Some(Box::new(NewJob { step, ..jobs::draw(random, at) }));
+        WorkflowRunStep { job, ..WorkflowRunStep::new(&format!("s{number}"), link) }
     };
     let steps = (0..count).map(|number| step(number, random)).collect();
     (new, steps)

@@ -15,7 +15,7 @@ use narun_core::time::{Mono, Wall};
 use narun_crdt::admission::{Peer, Signed};
 use narun_crdt::secret::{Reader, Sealing};
 use narun_crdt::trust::Gone;
-use narun_ledger::job::NewTask;
+use narun_ledger::job::NewJob;
 use narun_ledger::leader::Wants;
 use narun_ledger::question::Question;
 use narun_ledger::voters::Candidate;
@@ -147,7 +147,7 @@ pub enum Response {
         obstacles: Vec<Obstacle>,
     },
     /// The job is valid. Holds what to submit to the ledger.
-    ToSubmit(Box<NewTask>),
+    JobPrepared(Box<NewJob>),
     /// How to run the command.
     ToRun(Box<LaunchPlan>),
     /// Why no node can run the job, or `None` if some node can.

@@ -18,7 +18,7 @@ use narun_crdt::admission::{Role, Signed};
 use narun_crdt::roster::Trouble;
 use narun_crdt::secret::Reader;
 use narun_gossip::event::{Admit, NetworkEvent};
-use narun_ledger::job::TaskBody;
+use narun_ledger::job::JobBody;
 use narun_ledger::question::{Answer, LedgerStatus};
 use narun_spec::ServiceSpec;
 
@@ -137,7 +137,7 @@ pub enum LedgerEvent {
 #[derive(Clone, Debug)]
 pub enum Request {
     /// Validate a job and return what the ledger needs to know about it.
-    Submit(Box<Submission>),
+    PrepareJob(Box<Submission>),
     /// Return the launch plan for a command that runs alongside an instance on this node.
     Exec(Box<Exec>),
     /// List the references to blobs.
@@ -300,7 +300,7 @@ pub enum Request {
     /// every run and is needed only while no ledger voter is reachable.
     OwnRuns { cron: ServiceName },
     /// Explain why no node runs a job yet, as far as the nodes are the cause.
-    WhyWaits(TaskBody),
+    WhyWaits(JobBody),
 }
 
 impl Request {
@@ -315,7 +315,7 @@ impl Request {
             | Self::SealFor(_)
             | Self::Exec(_)
             | Self::WhyWaits(_)
-            | Self::Submit(_) => true,
+            | Self::PrepareJob(_) => true,
             Self::Standing { shown, .. } => shown.is_empty(),
             Self::Deploy(deploy) => deploy.dry_run,
             Self::Release { dry_run, .. } => *dry_run,
@@ -329,7 +329,7 @@ impl Request {
 pub struct Exec {
     pub instance: InstanceId,
     /// The ledger's record of the job, if the instance is a job.
-    pub job: Option<TaskBody>,
+    pub job: Option<JobBody>,
     /// The program and its arguments.
     pub command: Vec<String>,
     /// Environment variables in addition to the instance's.

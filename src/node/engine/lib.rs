@@ -88,7 +88,7 @@ use input::{FilesEvent, HostState, Input};
 use instances::Instances;
 use out::Out;
 use readmodel::ReadModel;
-use runs::Jobs;
+use runs::Runs;
 use runs::leases::Leases;
 use services::Services;
 use services::dry_runs::Trials;
@@ -232,7 +232,7 @@ pub struct Engine {
     volumes: Volumes,
     instances: Instances,
     leases: Leases,
-    jobs: Jobs,
+    runs: Runs,
     pre_deploys: PreDeploys,
     singletons: Singletons,
     handover: Handover,
@@ -311,7 +311,7 @@ impl Engine {
             self.overfull.map(|overfull| overfull.look_at),
             self.deadlines.values().min().copied(),
             self.leases.next_deadline(),
-            self.jobs.next_deadline().filter(|_| self.may_ask_ledger()),
+            self.runs.next_deadline().filter(|_| self.may_ask_ledger()),
             self.singletons_deadline(),
             self.pre_deploys.next_deadline(),
             self.handover.next_deadline(),

@@ -87,7 +87,7 @@ impl Engine {
                 Some(answer) => answer,
                 None => return,
             },
-            Request::Submit(submission) => self.submission(*submission),
+            Request::PrepareJob(submission) => self.submission(*submission),
             Request::References => Ok(Response::References(self.references())),
             Request::Release { which, dry_run } => self.release_revisions(&which, dry_run, out),
             Request::CleanStore(cleanup) => Ok(self.clean_store(&cleanup, out)),
@@ -142,7 +142,7 @@ impl Engine {
                 None => return,
             },
             Request::Prove => Ok(Response::Standing(self.own_proof())),
-            Request::OwnRuns { cron } => Ok(Response::OwnRuns(self.jobs.own_runs(&cron))),
+            Request::OwnRuns { cron } => Ok(Response::OwnRuns(self.runs.own_runs(&cron))),
         };
         if is_reading { out.answer(id, response) } else { out.reply(id, response) }
     }

@@ -41,7 +41,7 @@ use crate::effect::{Change, Table};
 use crate::input::HostState;
 use crate::instances::Instances;
 use crate::readmodel::ReadModel;
-use crate::runs::Jobs;
+use crate::runs::Runs;
 use crate::runs::leases::Leases;
 use crate::services::Services;
 use crate::services::dry_runs::Trials;
@@ -197,7 +197,7 @@ impl Engine {
             volumes: Volumes::default(),
             instances: Instances::default(),
             leases: Leases::default(),
-            jobs: Jobs::new(me, boot, now.mono),
+            runs: Runs::new(me, boot, now.mono),
             singletons: Singletons::default(),
             handover: Handover::default(),
             pre_deploys: PreDeploys::default(),

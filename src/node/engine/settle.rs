@@ -42,7 +42,7 @@ impl Engine {
         self.settle_time();
         self.look_at_singletons();
         self.settle_services(out);
-        self.settle_jobs(out);
+        self.settle_runs(out);
         if self.dirty.copies {
             // Attempts may wait for binaries that nothing else here needs.
             self.settle_services(out);
@@ -147,7 +147,7 @@ impl Engine {
             capacity: Some(self.config.capacity.clone()),
             zones: Some(Zone::database_release().to_owned()),
             departing: self.handover.announced(),
-            clock_ahead_ms: self.jobs.clock_ahead(),
+            clock_ahead_ms: self.runs.clock_ahead(),
             troubles: self.host.troubles.iter().cloned().chain(self.store_trouble()).collect(),
             programs: self.programs.told().clone(),
             recipient: Some(self.config.recipient.clone()),

@@ -7,7 +7,7 @@ use narun_core::ids::{RunId, ServiceName};
 use narun_core::plan::{Ended, LaunchPlan, ProcessEvent};
 use narun_core::refusal::Refusal;
 use narun_core::time::Mono;
-use narun_ledger::command::{Command, JobKey, Stamped};
+use narun_ledger::command::{Command, CronKey, Stamped};
 use narun_ledger::leader::{Leader, Wants};
 use narun_ledger::machine::Machine;
 use narun_ledger::question::{Account, Answer, LedgerStatus, NodeUpdate, Question};
@@ -170,15 +170,15 @@ impl SoloCluster {
                 }
                 self.leader.take_offer(session, offer.as_ref());
                 let (me, machine) = (&self.node.engine.me, &self.machine);
-                let tasks = offer.map(|offer| machine.tasks_for(me, known, &offer)).unwrap_or_default();
-                Answer::Renewed(NodeUpdate { tasks, ..machine.update_for(me, known) })
+                let jobs = offer.map(|offer| machine.jobs_for(me, known, &offer)).unwrap_or_default();
+                Answer::Renewed(NodeUpdate { jobs, ..machine.update_for(me, known) })
             }
             Question::Propose(command) => {
                 let reply = self.apply(command);
                 Answer::Applied { index: self.index, reply }
             }
             Question::Status => Answer::Status(self.standing.clone()),
-            Question::History { job } => Answer::History(self.machine.account(&job)),
+            Question::History { cron_job } => Answer::History(self.machine.account(&cron_job)),
             other => unreachable!("an engine does not ask that: {other:?}"),
         }
     }
@@ -204,8 +204,8 @@ impl SoloCluster {
         })
     }
 
-    pub(crate) fn account(&self, job: &str) -> Account {
-        self.machine.account(&JobKey { name: name(job), node: None }).unwrap()
+    pub(crate) fn account(&self, cron_job: &str) -> Account {
+        self.machine.account(&CronKey { name: name(cron_job), node: None }).unwrap()
     }
 
     pub(crate) fn problems(&self) -> Vec<String> {

@@ -18,7 +18,7 @@ use narun_core::ids::{InstanceId, NodeKey};
 use narun_core::terminal::Size;
 use narun_exec::logs::Stream;
 use narun_exec::logs::events::{From, LogEvent};
-use narun_ledger::job::TaskBody;
+use narun_ledger::job::JobBody;
 
 use crate::logs::Duplex;
 use crate::logs::serve::read_frame;
@@ -46,7 +46,7 @@ pub enum Question {
         instance: InstanceId,
         /// The ledger's record of the job, if the instance is a job.
         #[n(1)]
-        job: Option<TaskBody>,
+        job: Option<JobBody>,
         /// The program and its arguments.
         #[n(2)]
         command: Vec<String>,

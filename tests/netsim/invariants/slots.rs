@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use narun_core::time::Wall;
-use narun_ledger::command::JobKey;
+use narun_ledger::command::CronKey;
 use narun_ledger::question::{Account, Answer, Question};
 use narun_ledger::run::{GapReason, Run, RunStatus, Trigger};
 use narun_ledger::time::Slot;
@@ -76,9 +76,9 @@ impl Tally {
 }
 
 /// What the ledger says of a job, asked at a host.
-pub(crate) async fn account(world: &mut World, host: usize, job: JobKey) -> Option<Account> {
+pub(crate) async fn account(world: &mut World, host: usize, cron_job: CronKey) -> Option<Account> {
     let ledger = world.hosts[host].running.as_ref()?.ledger.clone()?;
-    let asked = tokio::spawn(async move { ledger.ask(Question::History { job }).await });
+    let asked = tokio::spawn(async move { ledger.ask(Question::History { cron_job }).await });
     match world.answer(asked).await {
         Answer::History(account) => account,
         other => panic!("n{host} was asked for a history and answered {other:?}"),
@@ -96,10 +96,10 @@ pub(crate) async fn audit(world: &mut World, specs: &[Spec]) -> Tally {
         };
         for host in series {
             let name = spec.deployment.service.clone();
-            let job = JobKey { name: name.clone(), node: host.map(|host| world.hosts[host].key) };
+            let cron_job = CronKey { name: name.clone(), node: host.map(|host| world.hosts[host].key) };
             let asked = *world.up().first().expect("the world was healed");
             let at = world.stamps.now();
-            let account = account(world, asked, job).await;
+            let account = account(world, asked, cron_job).await;
             if account.is_none() && host.is_some_and(|host| is_drained(world, host)) {
                 continue;
             }

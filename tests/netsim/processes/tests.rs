@@ -48,7 +48,7 @@ impl Bench {
             confinement: Confinement::default(),
             identity: None,
             stop: Stop::default(),
-            is_job: false,
+            is_ledger_run: false,
             lease_until: None,
             check: None,
             called: None,

@@ -5,7 +5,7 @@ use std::time::Duration;
 use narun_client::wire::events::Event;
 use narun_core::time::Wall;
 use narun_engine::view::View;
-use narun_ledger::job::TaskState;
+use narun_ledger::job::JobState;
 use narun_ledger::question::{Answer, Happened, Happening, HappeningPage, Question};
 use narun_ledger::run::{Gap, GapReason, Run, Trigger};
 
@@ -36,14 +36,14 @@ pub(super) async fn ask(state: &ApiState, since: u64, not_before: Wall) -> Resul
 
 fn event_of(view: &View, happening: &Happening) -> Event {
     let told = match &happening.what {
-        Happened::Claimed { job, run, trigger } => {
+        Happened::Claimed { cron_job, run, trigger } => {
             let what = match trigger {
-                Trigger::Slot(slot) => format!("slot {slot} of `{}` was claimed", job.name),
-                Trigger::Asked(_) => format!("`{}` was triggered manually", job.name),
+                Trigger::Slot(slot) => format!("slot {slot} of `{}` was claimed", cron_job.name),
+                Trigger::Asked(_) => format!("`{}` was triggered manually", cron_job.name),
             };
-            Event { run: Some(run.to_string()), ..event("slot-claimed", job.name.to_string(), what) }
+            Event { run: Some(run.to_string()), ..event("slot-claimed", cron_job.name.to_string(), what) }
         }
-        Happened::Passed { job, gap: Gap { first, last, count, reason } } => {
+        Happened::Passed { cron_job, gap: Gap { first, last, count, reason } } => {
             let slots = match first == last {
                 true => format!("slot {first}"),
                 false => format!("{count} slots from {first} to {last}"),
@@ -54,18 +54,18 @@ fn event_of(view: &View, happening: &Happening) -> Event {
                 GapReason::Suspended => ("slot-skipped", "it is paused"),
                 GapReason::CaughtUp(_) => ("slot-skipped", "a later slot was run in its place"),
             };
-            event(kind, job.name.to_string(), format!("{slots} of `{}` did not run: {why}", job.name))
+            event(kind, cron_job.name.to_string(), format!("{slots} of `{}` did not run: {why}", cron_job.name))
         }
-        Happened::RunEnded { job, run } => {
+        Happened::RunEnded { cron_job, run } => {
             let ended = ended(view, run);
-            match job {
-                Some(job) => {
-                    let message = format!("a run of `{}` finished: {}", job.name, ended.message);
+            match cron_job {
+                Some(cron_job) => {
+                    let message = format!("a run of `{}` finished: {}", cron_job.name, ended.message);
                     Event {
-                        subject: job.name.to_string(),
+                        subject: cron_job.name.to_string(),
                         kind: "run-ended".to_owned(),
                         message,
-                        service: Some(job.name.to_string()),
+                        service: Some(cron_job.name.to_string()),
                         ..ended
                     }
                 }
@@ -75,7 +75,7 @@ fn event_of(view: &View, happening: &Happening) -> Event {
                 }
             }
         }
-        Happened::Flow { run, workflow, state } => {
+        Happened::WorkflowRun { run, workflow, state } => {
             let is_asking = state == "waiting";
             let (kind, what) = if is_asking {
                 ("workflow-waiting", "is waiting for approval")
@@ -106,7 +106,7 @@ fn event(kind: &str, subject: String, message: String) -> Event {
 
 fn ended(view: &View, run: &Run) -> Event {
     let end = run.end.as_ref();
-    let state = end.map(|end| TaskState::of_end(end.status).word().to_owned());
+    let state = end.map(|end| JobState::of_end(end.status).word().to_owned());
     let how = match end {
         Some(end) => match (end.code, end.signal, &end.error) {
             (_, _, Some(error)) => format!(", {error}"),

@@ -263,7 +263,9 @@ impl Keeper {
             && let Some((pid, at)) = instance.launched()
         {
             tracing::info!(instance = %instance.plan().instance, %run, pid, "launched");
-            if let Some((log, _)) = self.logs.get_mut(&instance.plan().log_dir).filter(|_| instance.plan().is_job) {
+            if let Some((log, _)) =
+                self.logs.get_mut(&instance.plan().log_dir).filter(|_| instance.plan().is_ledger_run)
+            {
                 log.note(instance.plan().known_run(), &Happened::Started(pid));
                 if let Some(Ok(size)) = instance.terminal().map(terminal::size) {
                     log.note(instance.plan().known_run(), &Happened::Resized(size));
@@ -290,7 +292,7 @@ impl Keeper {
         if let Some((log, _)) = self.logs.get_mut(&instance.plan().log_dir) {
             instance.drain(log);
             if let News::Over(ended) = &news
-                && instance.plan().is_job
+                && instance.plan().is_ledger_run
             {
                 log.note(instance.plan().known_run(), &Happened::Ended(ended.code, ended.signal));
             }

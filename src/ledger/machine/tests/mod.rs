@@ -19,7 +19,7 @@ use narun_crdt::document::RevisionId;
 
 use super::*;
 use crate::command::{Claim, Decide, LeaseKey};
-use crate::question::{Account, JobUpdate};
+use crate::question::{Account, CronUpdate};
 use crate::run::{Fence, Gap, GapReason, OnNodeLoss, Overlap, Run, RunEnd, RunStatus, Trigger};
 use crate::time::Slot;
 
@@ -30,8 +30,8 @@ fn node(number: u8) -> NodeKey {
     NodeKey([number; 32])
 }
 
-fn job(name: &str) -> JobKey {
-    JobKey { name: ServiceName::new(name).unwrap(), node: None }
+fn cron_job(name: &str) -> CronKey {
+    CronKey { name: ServiceName::new(name).unwrap(), node: None }
 }
 
 fn run_id(number: u8) -> RunId {
@@ -99,74 +99,74 @@ impl Log {
         assert_eq!(self.give(Command::Close { session }), Reply::Done);
     }
 
-    fn grant(&mut self, job: &JobKey, to: SessionId) -> Reply {
-        self.give(Command::Grant { lease: LeaseKey::Cron(job.clone()), to: Some(to), begin: BEGIN })
+    fn grant(&mut self, cron_job: &CronKey, to: SessionId) -> Reply {
+        self.give(Command::Grant { lease: LeaseKey::Cron(cron_job.clone()), to: Some(to), begin: BEGIN })
     }
 
     /// Opens a session that holds the cron job's lease.
-    fn holder(&mut self, number: u8, job: &JobKey) -> SessionId {
+    fn holder(&mut self, number: u8, cron_job: &CronKey) -> SessionId {
         let session = self.open(number);
-        assert_eq!(self.grant(job, session), Reply::Done);
+        assert_eq!(self.grant(cron_job, session), Reply::Done);
         session
     }
 
     /// Decides like a lease holder that knows the cursor.
-    fn decide(&mut self, job: &JobKey, session: SessionId, gaps: Vec<Gap>, claim: Option<Claim>) -> Reply {
-        let cursor = self.cursor(job);
+    fn decide(&mut self, cron_job: &CronKey, session: SessionId, gaps: Vec<Gap>, claim: Option<Claim>) -> Reply {
+        let cursor = self.cursor(cron_job);
         let last = gaps.last().map_or(cursor, |gap| gap.last);
         let upto = match claim.as_ref().map(|claim| claim.trigger) {
             Some(Trigger::Slot(slot)) => slot,
             _ => last,
         };
-        self.give(Command::Decide(Decide { job: job.clone(), session, cursor, gaps, claim, upto }))
+        self.give(Command::Decide(Decide { cron_job: cron_job.clone(), session, cursor, gaps, claim, upto }))
     }
 
-    fn claim(&mut self, job: &JobKey, session: SessionId, claim: Claim) -> Fence {
-        match self.decide(job, session, Vec::new(), Some(claim)) {
+    fn claim(&mut self, cron_job: &CronKey, session: SessionId, claim: Claim) -> Fence {
+        match self.decide(cron_job, session, Vec::new(), Some(claim)) {
             Reply::Granted(fence) => fence,
             other => panic!("not granted: {other:?}"),
         }
     }
 
     /// Claims a run and starts it.
-    fn start(&mut self, job: &JobKey, session: SessionId, claim: Claim) -> Fence {
+    fn start(&mut self, cron_job: &CronKey, session: SessionId, claim: Claim) -> Fence {
         let run = claim.run;
-        let fence = self.claim(job, session, claim);
-        assert_eq!(self.started(job, run, fence), Reply::Done);
+        let fence = self.claim(cron_job, session, claim);
+        assert_eq!(self.started(cron_job, run, fence), Reply::Done);
         fence
     }
 
-    fn started(&mut self, job: &JobKey, run: RunId, fence: Fence) -> Reply {
-        self.give(Command::Started { job: job.clone(), run, fence, at: Wall(8_000) })
+    fn started(&mut self, cron_job: &CronKey, run: RunId, fence: Fence) -> Reply {
+        self.give(Command::Started { cron_job: cron_job.clone(), run, fence, at: Wall(8_000) })
     }
 
-    fn ended(&mut self, job: &JobKey, run: RunId, fence: Fence, status: RunStatus, again: bool) -> Reply {
-        self.give(Command::Ended { job: job.clone(), run, fence, end: ended_as(status), again })
+    fn ended(&mut self, cron_job: &CronKey, run: RunId, fence: Fence, status: RunStatus, again: bool) -> Reply {
+        self.give(Command::Ended { cron_job: cron_job.clone(), run, fence, end: ended_as(status), again })
     }
 
-    fn attempt(&mut self, job: &JobKey, run: RunId, fence: Fence, session: SessionId) -> Reply {
-        self.give(Command::Attempt { job: job.clone(), run, fence, session })
+    fn attempt(&mut self, cron_job: &CronKey, run: RunId, fence: Fence, session: SessionId) -> Reply {
+        self.give(Command::Attempt { cron_job: cron_job.clone(), run, fence, session })
     }
 
-    fn ask(&mut self, job: &JobKey, request: u8) -> Reply {
-        self.give(Command::Ask { job: job.clone(), request: [request; 16], at: Wall(7) })
+    fn ask(&mut self, cron_job: &CronKey, request: u8) -> Reply {
+        self.give(Command::RequestRun { cron_job: cron_job.clone(), request: [request; 16], at: Wall(7) })
     }
 
-    fn account(&self, job: &JobKey) -> Account {
-        self.machine.account(job).unwrap()
+    fn account(&self, cron_job: &CronKey) -> Account {
+        self.machine.account(cron_job).unwrap()
     }
 
-    fn cursor(&self, job: &JobKey) -> Slot {
-        self.account(job).cursor
+    fn cursor(&self, cron_job: &CronKey) -> Slot {
+        self.account(cron_job).cursor
     }
 
-    fn run(&self, job: &JobKey, run: RunId) -> Run {
-        self.account(job).runs.into_iter().find(|one| one.id == run).unwrap()
+    fn run(&self, cron_job: &CronKey, run: RunId) -> Run {
+        self.account(cron_job).runs.into_iter().find(|one| one.id == run).unwrap()
     }
 
     /// How a run ended.
-    fn status(&self, job: &JobKey, run: RunId) -> Option<RunStatus> {
-        self.run(job, run).end.map(|end| end.status)
+    fn status(&self, cron_job: &CronKey, run: RunId) -> Option<RunStatus> {
+        self.run(cron_job, run).end.map(|end| end.status)
     }
 }
 

@@ -5,14 +5,14 @@ use std::collections::BTreeSet;
 use proptest::prelude::*;
 use proptest::sample::select;
 
-use super::model::{JOBS, job_of};
+use super::model::{CRON_JOBS, cron_job_of};
 use super::*;
 
 /// A random command on existing objects.
 fn wild() -> impl Strategy<Value = Command> {
     let number = || prop_oneof![0..20_u64, 100..140_u64, any::<u64>()];
     let session = move || number().prop_map(SessionId);
-    let key = || (0..JOBS).prop_map(job_of);
+    let key = || (0..CRON_JOBS).prop_map(cron_job_of);
     let lease = move || prop_oneof![key().prop_map(LeaseKey::Cron), Just(singleton("db"))];
     let reason = prop_oneof![
         Just(GapReason::Missed),
@@ -59,26 +59,35 @@ fn wild() -> impl Strategy<Value = Command> {
         }),
         (lease(), session()).prop_map(|(lease, session)| Command::Release { lease, session }),
         (key(), session(), number(), proptest::collection::vec(gap, 0..3), proptest::option::of(claim), number())
-            .prop_map(|(job, session, cursor, gaps, claim, upto)| {
-                Command::Decide(Decide { job, session, cursor: Slot(cursor), gaps, claim, upto: Slot(upto) })
+            .prop_map(|(cron_job, session, cursor, gaps, claim, upto)| {
+                Command::Decide(Decide { cron_job, session, cursor: Slot(cursor), gaps, claim, upto: Slot(upto) })
             }),
-        (key(), run(), fence()).prop_map(|(job, run, fence)| Command::Started { job, run, fence, at: Wall(1) }),
-        (key(), run(), fence(), end, any::<bool>()).prop_map(|(job, run, fence, end, again)| Command::Ended {
-            job,
+        (key(), run(), fence()).prop_map(|(cron_job, run, fence)| Command::Started {
+            cron_job,
+            run,
+            fence,
+            at: Wall(1)
+        }),
+        (key(), run(), fence(), end, any::<bool>()).prop_map(|(cron_job, run, fence, end, again)| Command::Ended {
+            cron_job,
             run,
             fence,
             end,
             again
         }),
-        (key(), run(), fence(), session()).prop_map(|(job, run, fence, session)| Command::Attempt {
-            job,
+        (key(), run(), fence(), session()).prop_map(|(cron_job, run, fence, session)| Command::Attempt {
+            cron_job,
             run,
             fence,
             session
         }),
-        (key(), 0..4_u8).prop_map(|(job, request)| Command::Ask { job, request: [request; 16], at: Wall(1) }),
-        key().prop_map(|job| Command::Retire { job }),
-        key().prop_map(|job| Command::Forget { job }),
+        (key(), 0..4_u8).prop_map(|(cron_job, request)| Command::RequestRun {
+            cron_job,
+            request: [request; 16],
+            at: Wall(1)
+        }),
+        key().prop_map(|cron_job| Command::Retire { cron_job }),
+        key().prop_map(|cron_job| Command::Forget { cron_job }),
         Just(Command::Tick),
     ]
 }
@@ -90,15 +99,15 @@ proptest! {
     ) {
         // The times are random too. A well-behaved node repeatedly takes the lease, so that some commands are accepted.
         let mut log = Log::default();
-        let job = job("a");
+        let cron_job = cron_job("a");
         let mut granted = BTreeSet::new();
         for nonsense in turns {
             let session = log.open(1);
-            log.grant(&job, session);
+            log.grant(&cron_job, session);
             for (at, command) in nonsense {
                 let slot = match &command {
-                    Command::Decide(Decide { job, claim: Some(claim), .. }) => match claim.trigger {
-                        Trigger::Slot(slot) => Some((job.clone(), slot)),
+                    Command::Decide(Decide { cron_job, claim: Some(claim), .. }) => match claim.trigger {
+                        Trigger::Slot(slot) => Some((cron_job.clone(), slot)),
                         Trigger::Asked(_) => None,
                     },
                     _ => None,

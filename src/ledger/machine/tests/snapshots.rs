@@ -3,13 +3,13 @@
 use super::*;
 
 fn full() -> Log {
-    let (mut log, job) = (Log::default(), job("backup"));
-    let session = log.holder(1, &job);
+    let (mut log, cron_job) = (Log::default(), cron_job("backup"));
+    let session = log.holder(1, &cron_job);
     log.give(Command::Grant { lease: singleton("db"), to: Some(session), begin: BEGIN });
-    let first = log.start(&job, session, claim(101, 1));
-    log.ended(&job, run_id(1), first, RunStatus::Success, false);
-    log.decide(&job, session, vec![missed(102, 110)], Some(Claim { attempts_max: 3, ..claim(111, 2) }));
-    log.ask(&job, 9);
+    let first = log.start(&cron_job, session, claim(101, 1));
+    log.ended(&cron_job, run_id(1), first, RunStatus::Success, false);
+    log.decide(&cron_job, session, vec![missed(102, 110)], Some(Claim { attempts_max: 3, ..claim(111, 2) }));
+    log.ask(&cron_job, 9);
     log.open(2);
     log
 }
@@ -22,14 +22,14 @@ fn a_snapshot_reads_as_it_was() {
     let read = Machine::decode(&frozen.encode()).unwrap();
     assert_eq!(read, log.machine);
     assert_eq!(read.freeze().encode(), frozen.encode());
-    assert_eq!(read.account(&job("backup")), log.machine.account(&job("backup")));
+    assert_eq!(read.account(&cron_job("backup")), log.machine.account(&cron_job("backup")));
 }
 
 #[test]
 fn a_snapshot_is_of_the_moment_at_which_it_was_frozen() {
     let mut log = full();
     let (frozen, before) = (log.machine.freeze(), log.machine.clone());
-    log.ask(&job("backup"), 10);
+    log.ask(&cron_job("backup"), 10);
     assert_ne!(log.machine, before);
     assert_eq!(Machine::decode(&frozen.encode()).unwrap(), before);
 }
@@ -53,12 +53,12 @@ fn a_snapshot_that_contradicts_itself_is_refused() {
             state.sessions.insert(SessionId(0), session);
         }),
         ("an end before the end", |state| {
-            let job = Arc::make_mut(state.jobs.values_mut().next().unwrap());
-            job.open[0].end = Some(ended_as(RunStatus::Success));
+            let cron_job = Arc::make_mut(state.cron_jobs.values_mut().next().unwrap());
+            cron_job.open[0].end = Some(ended_as(RunStatus::Success));
         }),
         ("one run twice", |state| {
-            let job = Arc::make_mut(state.jobs.values_mut().next().unwrap());
-            job.open.extend(job.open.clone());
+            let cron_job = Arc::make_mut(state.cron_jobs.values_mut().next().unwrap());
+            cron_job.open.extend(cron_job.open.clone());
         }),
     ];
     for (what, damage) in damages {

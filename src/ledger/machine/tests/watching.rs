@@ -6,7 +6,7 @@ use super::*;
 #[derive(Default, PartialEq, Debug)]
 pub(super) struct Listener {
     pub(super) known: u64,
-    pub(super) jobs: std::collections::BTreeMap<JobKey, JobUpdate>,
+    pub(super) cron_jobs: std::collections::BTreeMap<CronKey, CronUpdate>,
     pub(super) singletons: std::collections::BTreeSet<LeaseKey>,
 }
 
@@ -18,11 +18,11 @@ impl Listener {
             *self = Self::default();
         }
         self.known = update.upto;
-        self.jobs.extend(update.jobs.into_iter().map(|job| (job.job.clone(), job)));
+        self.cron_jobs.extend(update.cron_jobs.into_iter().map(|cron_job| (cron_job.cron_job.clone(), cron_job)));
         self.singletons.extend(update.singletons);
         for lease in update.gone {
             match lease {
-                LeaseKey::Cron(job) => drop(self.jobs.remove(&job)),
+                LeaseKey::Cron(cron_job) => drop(self.cron_jobs.remove(&cron_job)),
                 LeaseKey::Singleton(_) => drop(self.singletons.remove(&lease)),
             }
         }
@@ -31,29 +31,29 @@ impl Listener {
 
 #[test]
 fn a_holder_is_told_of_its_job_once() {
-    let (mut log, job) = (Log::default(), job("backup"));
-    log.holder(1, &job);
+    let (mut log, cron_job) = (Log::default(), cron_job("backup"));
+    log.holder(1, &cron_job);
     let first = log.machine.update_for(&node(1), 0);
     assert!(first.is_whole);
-    assert_eq!((first.jobs.len(), first.jobs[0].is_held, first.jobs[0].cursor), (1, true, BEGIN));
+    assert_eq!((first.cron_jobs.len(), first.cron_jobs[0].is_held, first.cron_jobs[0].cursor), (1, true, BEGIN));
     let second = log.machine.update_for(&node(1), first.upto);
-    assert_eq!((second.is_whole, second.jobs.len()), (false, 0));
-    log.ask(&job, 1);
-    assert_eq!(log.machine.update_for(&node(1), first.upto).jobs.len(), 1);
+    assert_eq!((second.is_whole, second.cron_jobs.len()), (false, 0));
+    log.ask(&cron_job, 1);
+    assert_eq!(log.machine.update_for(&node(1), first.upto).cron_jobs.len(), 1);
 }
 
 #[test]
 fn a_job_is_its_runner_s_concern_until_the_run_ends() {
-    let (mut log, job) = (Log::default(), job("backup"));
-    let session = log.holder(1, &job);
-    let fence = log.start(&job, session, claim(101, 1));
+    let (mut log, cron_job) = (Log::default(), cron_job("backup"));
+    let session = log.holder(1, &cron_job);
+    let fence = log.start(&cron_job, session, claim(101, 1));
     let known = log.machine.applied();
-    log.holder(2, &job);
+    log.holder(2, &cron_job);
     let passed = log.machine.update_for(&node(1), known);
-    assert_eq!((passed.jobs.len(), passed.jobs[0].is_held, passed.gone.len()), (1, false, 0));
-    log.ended(&job, run_id(1), fence, RunStatus::Success, false);
+    assert_eq!((passed.cron_jobs.len(), passed.cron_jobs[0].is_held, passed.gone.len()), (1, false, 0));
+    log.ended(&cron_job, run_id(1), fence, RunStatus::Success, false);
     let over = log.machine.update_for(&node(1), passed.upto);
-    assert_eq!((over.jobs.len(), over.gone), (0, vec![LeaseKey::Cron(job)]));
+    assert_eq!((over.cron_jobs.len(), over.gone), (0, vec![LeaseKey::Cron(cron_job)]));
 }
 
 #[test]
@@ -73,36 +73,36 @@ fn singletons_come_and_go() {
 fn who_lost_too_much_is_told_the_whole() {
     let mut log = Log::default();
     let session = log.open(1);
-    let jobs: Vec<JobKey> = (0..1_100).map(|number| job(&format!("job-{number}"))).collect();
-    jobs.iter().for_each(|job| assert_eq!(log.grant(job, session), Reply::Done));
+    let cron_jobs: Vec<CronKey> = (0..1_100).map(|number| cron_job(&format!("job-{number}"))).collect();
+    cron_jobs.iter().for_each(|cron_job| assert_eq!(log.grant(cron_job, session), Reply::Done));
     let known = log.machine.applied();
-    for job in &jobs[..1_000] {
-        log.give(Command::Release { lease: LeaseKey::Cron(job.clone()), session });
+    for cron_job in &cron_jobs[..1_000] {
+        log.give(Command::Release { lease: LeaseKey::Cron(cron_job.clone()), session });
     }
     let some = log.machine.update_for(&node(1), known);
-    assert_eq!((some.is_whole, some.gone.len(), some.jobs.len()), (false, 1_000, 0));
-    for job in &jobs[1_000..1_090] {
-        log.give(Command::Release { lease: LeaseKey::Cron(job.clone()), session });
+    assert_eq!((some.is_whole, some.gone.len(), some.cron_jobs.len()), (false, 1_000, 0));
+    for cron_job in &cron_jobs[1_000..1_090] {
+        log.give(Command::Release { lease: LeaseKey::Cron(cron_job.clone()), session });
     }
     let all = log.machine.update_for(&node(1), known);
-    assert_eq!((all.is_whole, all.gone.len(), all.jobs.len()), (true, 0, 10));
+    assert_eq!((all.is_whole, all.gone.len(), all.cron_jobs.len()), (true, 0, 10));
     let rest = log.machine.update_for(&node(1), some.upto);
-    assert_eq!((rest.is_whole, rest.gone.len(), rest.jobs.len()), (false, 90, 0));
+    assert_eq!((rest.is_whole, rest.gone.len(), rest.cron_jobs.len()), (false, 90, 0));
 }
 
 #[test]
 fn who_knows_more_than_this_machine_is_told_nothing() {
-    let (mut log, job) = (Log::default(), job("backup"));
-    log.holder(1, &job);
+    let (mut log, cron_job) = (Log::default(), cron_job("backup"));
+    log.holder(1, &cron_job);
     let update = log.machine.update_for(&node(1), 999);
-    assert_eq!((update.upto, update.is_whole, update.jobs.len()), (log.machine.applied(), false, 0));
+    assert_eq!((update.upto, update.is_whole, update.cron_jobs.len()), (log.machine.applied(), false, 0));
 }
 
 #[test]
 fn a_node_that_left_for_good_is_not_remembered() {
-    let (mut log, job) = (Log::default(), job("backup"));
-    let session = log.holder(1, &job);
-    log.start(&job, session, claim(101, 1));
+    let (mut log, cron_job) = (Log::default(), cron_job("backup"));
+    let session = log.holder(1, &cron_job);
+    log.start(&cron_job, session, claim(101, 1));
     log.close(session);
     assert!(log.machine.index.watches.contains_key(&node(1)));
     log.pass(ORPHAN_GRACE);

@@ -34,7 +34,7 @@ pub struct Remains {
     /// The last log index.
     pub last: u64,
     /// The number of cron jobs.
-    pub jobs: usize,
+    pub cron_jobs: usize,
     /// The voters, as far as this node knows.
     pub voters: Vec<NodeKey>,
 }
@@ -47,7 +47,7 @@ pub fn remains(path: &Path) -> Result<Option<Remains>, StoreError> {
     let contents = rows::read(&narun_database::open(path)?, path)?;
     let Some(whole) = Whole::of(contents) else { return Ok(None) };
     let voters = whole.membership.membership().voter_ids().collect();
-    Ok(Some(Remains { last: whole.last, jobs: whole.machine.jobs().count(), voters }))
+    Ok(Some(Remains { last: whole.last, cron_jobs: whole.machine.cron_jobs().count(), voters }))
 }
 
 /// Makes `own` the only voter of a new group that continues from the database at `path`, in one transaction. If the

@@ -22,7 +22,7 @@ use narun_core::time::Wall;
 use super::Store;
 use super::faulty::Disk;
 use super::rows::{self, Write, encode};
-use crate::command::{Command, JobKey, Stamped};
+use crate::command::{Command, CronKey, Stamped};
 use crate::machine::Machine;
 use crate::raft::types::{Entry, LogId, Membership, SnapshotMeta, StoredMembership, TypeConfig, Vote, log_id};
 use crate::time::LedgerTime;
@@ -91,12 +91,12 @@ fn writes(step: &Step) -> Vec<Write> {
 }
 
 fn stamped(number: u64) -> Stamped {
-    let job = JobKey { name: ServiceName::new(&format!("job-{}", number % 7)).unwrap(), node: None };
+    let cron_job = CronKey { name: ServiceName::new(&format!("job-{}", number % 7)).unwrap(), node: None };
     let mut request = [0; 16];
     request[..8].copy_from_slice(&number.to_be_bytes());
     let command = match number % 3 {
         0 => Command::Open { node: NodeKey([u8::try_from(number % 200).unwrap(); 32]), life: number },
-        _ => Command::Ask { job, request, at: Wall(number) },
+        _ => Command::RequestRun { cron_job, request, at: Wall(number) },
     };
     Stamped { at: LedgerTime(number), command, wall: Wall(number) }
 }

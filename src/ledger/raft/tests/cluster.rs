@@ -15,7 +15,7 @@ use narun_core::ids::{NodeKey, RunId, ServiceName};
 use narun_core::time::{Mono, Now, Wall};
 use narun_crdt::document::RevisionId;
 
-use crate::command::{Claim, Command, Decide, JobKey, LeaseKey, Reply, SessionId};
+use crate::command::{Claim, Command, CronKey, Decide, LeaseKey, Reply, SessionId};
 use crate::leader::{Wanted, Wants};
 use crate::question::{Answer, LedgerStatus, Question};
 use crate::raft::gate::Gate;
@@ -39,8 +39,8 @@ pub(super) fn node(number: usize) -> NodeKey {
     NodeKey([u8::try_from(number + 1).unwrap(); 32])
 }
 
-pub(super) fn job(number: usize) -> JobKey {
-    JobKey { name: ServiceName::new(&format!("job-{number}")).unwrap(), node: None }
+pub(super) fn cron_job(number: usize) -> CronKey {
+    CronKey { name: ServiceName::new(&format!("job-{number}")).unwrap(), node: None }
 }
 
 /// A host. Its disk outlives its process.
@@ -338,12 +338,12 @@ impl TestCluster {
     }
 
     /// Sets the candidates for the cron jobs' leases, in the order that `order` returns.
-    pub(super) fn want(&self, version: u64, jobs: std::ops::Range<usize>, order: impl Fn(usize) -> Vec<usize>) {
+    pub(super) fn want(&self, version: u64, cron_jobs: std::ops::Range<usize>, order: impl Fn(usize) -> Vec<usize>) {
         let lease = |number: usize| {
             let nodes = order(number).into_iter().map(node).collect();
-            (LeaseKey::Cron(job(number)), Wanted { nodes, begin: Slot::at(EPOCH) })
+            (LeaseKey::Cron(cron_job(number)), Wanted { nodes, begin: Slot::at(EPOCH) })
         };
-        let wants = Arc::new(Wants { version, leases: jobs.map(lease).collect() });
+        let wants = Arc::new(Wants { version, leases: cron_jobs.map(lease).collect() });
         for ledger in self.fabric.ledgers() {
             ledger.wants(wants.clone());
         }
@@ -351,7 +351,7 @@ impl TestCluster {
 
     /// The holder of a cron job's lease, as a node knows it.
     pub(super) fn holder(&self, number: usize, of: usize) -> Option<NodeKey> {
-        self.ledger(number).shared.machines.applied().machine.account(&job(of))?.holder
+        self.ledger(number).shared.machines.applied().machine.account(&cron_job(of))?.holder
     }
 
     /// Whether two nodes' state machines are equal.
@@ -416,7 +416,7 @@ pub(super) fn claim(of: usize, session: SessionId, number: u64, by: u8) -> Quest
         history_limit: 20,
     };
     Question::Propose(Command::Decide(Decide {
-        job: job(of),
+        cron_job: cron_job(of),
         session,
         cursor: slot(number - 1),
         gaps: Vec::new(),

@@ -16,7 +16,7 @@ use super::types::{ELECTION_MAX, ELECTION_MIN};
 use crate::command::{Command, CommandError, Reply};
 use crate::leader::SESSION_TTL;
 use crate::question::{Answer, Question};
-use cluster::{TestCluster, claim, job, node, seeded};
+use cluster::{TestCluster, claim, cron_job, node, seeded};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -62,21 +62,21 @@ async fn five_members_claim_from_everywhere_each_slot_once() {
         assert!(took < 5 * SECOND, "{took:?} until five vote");
         cluster.until_voters(5).await;
         let sessions = cluster.open_all().await;
-        cluster.want(1, 0..20, |job| (0..5).map(|turn| (job + turn) % 5).collect());
+        cluster.want(1, 0..20, |cron_job| (0..5).map(|turn| (cron_job + turn) % 5).collect());
         cluster
             .until("all leases are held", 3 * SECOND, |cluster| {
-                (0..20).all(|job| cluster.holder(0, job) == Some(node(job % 5)))
+                (0..20).all(|cron_job| cluster.holder(0, cron_job) == Some(node(cron_job % 5)))
             })
             .await;
         let mut fences = BTreeSet::new();
         for second in 1..=5 {
             // All holders claim at once, each alongside a node that does not hold the lease.
-            let asked = (0..20).flat_map(|job| {
-                let (holder, other) = (job % 5, (job + 1) % 5);
-                [(holder, true), (other, false)].map(|(number, is_holder)| (job, number, is_holder))
+            let asked = (0..20).flat_map(|cron_job| {
+                let (holder, other) = (cron_job % 5, (cron_job + 1) % 5);
+                [(holder, true), (other, false)].map(|(number, is_holder)| (cron_job, number, is_holder))
             });
-            let asked = asked.map(|(job, number, is_holder)| {
-                let question = claim(job, sessions[number], second, u8::try_from(number).unwrap());
+            let asked = asked.map(|(cron_job, number, is_holder)| {
+                let question = claim(cron_job, sessions[number], second, u8::try_from(number).unwrap());
                 let ledger = cluster.ledger(number).clone();
                 async move { (is_holder, ledger.ask(question).await) }
             });
@@ -143,7 +143,8 @@ async fn a_leader_that_is_cut_off_is_followed_by_another_and_grants_nothing() {
             .await;
         let late = cluster.ledger(old).ask(claim(0, mine, 1, 4)).await;
         assert!(!is_granted(&late), "a second run of the slot was granted: {late:?}");
-        let Answer::History(Some(account)) = cluster.ledger(old).ask(Question::History { job: job(0) }).await else {
+        let Answer::History(Some(account)) = cluster.ledger(old).ask(Question::History { cron_job: cron_job(0) }).await
+        else {
             panic!("no history");
         };
         assert_eq!(account.runs.len(), 1, "{account:?}");
@@ -160,7 +161,7 @@ async fn a_voter_that_hears_no_leader_says_how_old_its_history_is() {
         let sessions = cluster.open_all().await;
         cluster.want(1, 0..1, |_| vec![other]);
         cluster.until("the lease is held", 4 * SECOND, |cluster| cluster.holder(other, 0) == Some(node(other))).await;
-        let asked = Command::Ask { job: job(0), request: [7; 16], at: Wall(1) };
+        let asked = Command::RequestRun { cron_job: cron_job(0), request: [7; 16], at: Wall(1) };
         let answer = cluster.ledger(away).ask(Question::Propose(asked)).await;
         assert!(matches!(answer, Answer::Applied { .. }), "{answer:?}");
         cluster
@@ -168,7 +169,7 @@ async fn a_voter_that_hears_no_leader_says_how_old_its_history_is() {
             .await;
         let account = async |cluster: &TestCluster, number| match cluster
             .ledger(number)
-            .ask(Question::History { job: job(0) })
+            .ask(Question::History { cron_job: cron_job(0) })
             .await
         {
             Answer::History(Some(account)) => account,
@@ -262,7 +263,7 @@ async fn a_voter_that_was_replaced_while_it_was_away_tells_nothing_old() {
         cluster.pass(5 * SECOND).await;
         assert_eq!(cluster.status(replaced).leader, None, "nobody tells it who leads");
         let back = cluster.ledger(replaced);
-        let Answer::History(Some(account)) = back.ask(Question::History { job: job(0) }).await else {
+        let Answer::History(Some(account)) = back.ask(Question::History { cron_job: cron_job(0) }).await else {
             panic!("no history");
         };
         assert_eq!((account.as_of, account.runs.len()), (None, 1), "{account:?}");
@@ -334,7 +335,7 @@ async fn all_hosts_lose_their_power_and_nothing_that_was_granted() {
             }
             cluster.until_voters(3).await;
             for round in 0..=round {
-                let asked = cluster.ledger(2).ask(Question::History { job: job(round) }).await;
+                let asked = cluster.ledger(2).ask(Question::History { cron_job: cron_job(round) }).await;
                 let Answer::History(Some(account)) = asked else { panic!("no history: {asked:?}") };
                 assert_eq!((account.cursor, account.runs.len()), (cluster::slot(25), 25), "round {round}");
             }
@@ -431,7 +432,7 @@ async fn lived(seed: u64) -> (String, u64) {
         let mut cluster = TestCluster::with_snapshots(5, seed, 64).await;
         let old = cluster.until_voters(5).await;
         cluster.open_all().await;
-        cluster.want(1, 0..30, |job| (0..5).map(|turn| (job + turn) % 5).collect());
+        cluster.want(1, 0..30, |cron_job| (0..5).map(|turn| (cron_job + turn) % 5).collect());
         cluster.pass(3 * SECOND).await;
         cluster.cut_off(&[old]);
         cluster.pass(4 * SECOND).await;
@@ -488,11 +489,11 @@ async fn five_hundred_claims_share_a_few_syncs() {
         cluster.want(1, 0..500, |_| vec![leader]);
         cluster
             .until("all leases are held", 5 * SECOND, |cluster| {
-                (0..500).all(|job| cluster.holder(leader, job).is_some())
+                (0..500).all(|cron_job| cluster.holder(leader, cron_job).is_some())
             })
             .await;
         let before = cluster.disk_operations(leader);
-        let asked = (0..500).map(|job| cluster.ledger(leader).ask(claim(job, session, 1, 1)));
+        let asked = (0..500).map(|cron_job| cluster.ledger(leader).ask(claim(cron_job, session, 1, 1)));
         let began = tokio::time::Instant::now();
         let answers = futures::future::join_all(asked).await;
         assert!(answers.iter().all(is_granted));

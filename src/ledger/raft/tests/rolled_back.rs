@@ -149,7 +149,7 @@ async fn goes_on_after(nodes: usize, restored: &[usize], seed: u64) {
         cluster.want(2, 0..1, |_| (0..nodes).collect());
         cluster.until("the lease is held", 10 * SECOND, |cluster| cluster.holder(0, 0) == Some(node(0))).await;
         claims_in_vain(&mut cluster, session).await;
-        let account = cluster.ledger(0).machine().account(&super::job(0)).unwrap();
+        let account = cluster.ledger(0).machine().account(&super::cron_job(0)).unwrap();
         assert_eq!(account.gaps[0].count, 0, "what is not known is recorded as such: {account:?}");
         for _ in 0..10 {
             cluster.pass(SECOND).await;

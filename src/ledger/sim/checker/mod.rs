@@ -15,7 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use narun_core::ids::RunId;
 
 use super::EPOCH;
-use super::catalog::{Catalog, Job};
+use super::catalog::{Catalog, CronJob};
 use super::history::{History, Moment, Start};
 use crate::machine::Machine;
 use crate::question::Account;
@@ -63,7 +63,7 @@ impl Verdict {
 /// One cron job and everything known about it.
 struct Case<'a> {
     evidence: &'a Evidence<'a>,
-    job: &'a Job,
+    cron_job: &'a CronJob,
     account: &'a Account,
     /// In chronological order.
     starts: Vec<&'a Start>,
@@ -85,19 +85,19 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Verdict {
     starts::check_fences(evidence.history, &mut verdict.violations);
     jobs::check(evidence, machine, &mut verdict.violations);
     workflow_runs::check(evidence, machine, &mut verdict.violations);
-    for job in &evidence.catalog.jobs {
-        let Some(account) = machine.account(&job.key) else {
-            verdict.violations.push(format!("{}: the ledger does not know it", job.key.name));
+    for cron_job in &evidence.catalog.cron_jobs {
+        let Some(account) = machine.account(&cron_job.key) else {
+            verdict.violations.push(format!("{}: the ledger does not know it", cron_job.key.name));
             continue;
         };
-        let starts = evidence.history.starts.iter().filter(|start| start.job == job.key).collect();
+        let starts = evidence.history.starts.iter().filter(|start| start.cron_job == cron_job.key).collect();
         let runs = account.runs.iter().map(|run| (run.id, run)).collect();
-        let case = Case { evidence, job, account: &account, starts, runs };
+        let case = Case { evidence, cron_job, account: &account, starts, runs };
         let mut violations = Vec::new();
         starts::check(&case, &mut violations);
         ends::check(&case, &mut violations);
         slots::check(&case, &mut verdict, &mut violations);
-        verdict.violations.extend(violations.into_iter().map(|wrong| format!("{}: {wrong}", job.key.name)));
+        verdict.violations.extend(violations.into_iter().map(|wrong| format!("{}: {wrong}", cron_job.key.name)));
     }
     verdict
 }
@@ -131,8 +131,8 @@ impl Case<'_> {
     /// Hosts that were eligible for the cron job throughout the interval. Empty if the cron job was changed.
     fn wanted(&self, from: Moment, until: Moment) -> BTreeSet<usize> {
         let mut wanted: Option<BTreeSet<usize>> = None;
-        for (number, period) in self.job.periods.iter().enumerate() {
-            let next = self.job.periods.get(number + 1).map_or(Moment::MAX, |next| next.from);
+        for (number, period) in self.cron_job.periods.iter().enumerate() {
+            let next = self.cron_job.periods.get(number + 1).map_or(Moment::MAX, |next| next.from);
             if period.from <= until && next > from {
                 let nodes: BTreeSet<usize> = period.nodes.iter().copied().collect();
                 wanted = Some(wanted.map_or(nodes.clone(), |wanted| &wanted & &nodes));
@@ -143,6 +143,6 @@ impl Case<'_> {
 
     /// Whether the cron job was changed in the interval.
     fn is_changed(&self, from: Moment, until: Moment) -> bool {
-        self.job.periods.iter().any(|period| (from..=until).contains(&period.from))
+        self.cron_job.periods.iter().any(|period| (from..=until).contains(&period.from))
     }
 }

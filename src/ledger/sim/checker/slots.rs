@@ -7,7 +7,7 @@ use narun_spec::CatchUp;
 use super::calm::sound_majority;
 use super::{Case, Verdict, due};
 use crate::run::{Gap, GapReason, RunStatus, Trigger};
-use crate::runner::JobSpec;
+use crate::runner::CronPlan;
 use crate::sim::VIEW_LAG;
 use crate::sim::catalog::slot_of;
 use crate::sim::history::Moment;
@@ -68,15 +68,15 @@ fn check_chapters(
 ) {
     let end = case.evidence.end;
     let mut reached = 0;
-    for (number, period) in case.job.periods.iter().enumerate() {
-        let next = case.job.periods.get(number + 1);
+    for (number, period) in case.cron_job.periods.iter().enumerate() {
+        let next = case.cron_job.periods.get(number + 1);
         let until = next.map_or(end, |next| next.from);
         let Some(spec) = &period.spec else {
             reached = until;
             continue;
         };
         // If only the eligible hosts changed, the slots stay the same.
-        let before = number.checked_sub(1).and_then(|before| case.job.periods[before].spec.as_ref());
+        let before = number.checked_sub(1).and_then(|before| case.cron_job.periods[before].spec.as_ref());
         let is_same = before.is_some_and(|before| before.revision == spec.revision);
         if !is_same {
             reached = if number == 0 { period.from } else { period.from + VIEW_LAG + 5_000 };
@@ -113,11 +113,12 @@ fn check_chapters(
 
 /// Whether a later schedule decides this slot: one was deployed, and the slot did not have to be decided before then.
 fn may_be_anothers(case: &Case<'_>, number: usize, slot: Slot) -> bool {
-    let periods = &case.job.periods;
+    let periods = &case.cron_job.periods;
     let Some(spec) = &periods[number].spec else { return true };
-    let is_other = |later: &JobSpec| {
-        let slots =
-            |spec: &JobSpec| spec.schedule.slots_between(slot.wall(), Slot(slot.0 + 30).wall(), 30).collect::<Vec<_>>();
+    let is_other = |later: &CronPlan| {
+        let slots = |spec: &CronPlan| {
+            spec.schedule.slots_between(slot.wall(), Slot(slot.0 + 30).wall(), 30).collect::<Vec<_>>()
+        };
         slots(later) != slots(spec)
     };
     let Some(next) = periods[number + 1..].iter().find(|next| next.spec.as_ref().is_none_or(is_other)) else {
@@ -136,13 +137,13 @@ fn check_counts(
     number: usize,
     violations: &mut Vec<String>,
 ) {
-    let Some(spec) = &case.job.periods[number].spec else { return };
+    let Some(spec) = &case.cron_job.periods[number].spec else { return };
     for gap in gaps.iter().filter(|gap| due(gap.first) > from && due(gap.last) <= until) {
         let before = Slot(gap.first.0 - 1);
         let count =
-            |spec: &JobSpec| spec.schedule.slots_between(before.wall(), gap.last.wall(), usize::MAX).count() as u64;
+            |spec: &CronPlan| spec.schedule.slots_between(before.wall(), gap.last.wall(), usize::MAX).count() as u64;
         // A gap that is recorded late may follow a later schedule.
-        let later = case.job.periods[number..].iter().filter_map(|period| period.spec.as_ref());
+        let later = case.cron_job.periods[number..].iter().filter_map(|period| period.spec.as_ref());
         if later.map(count).all(|count| count != gap.count) {
             violations.push(format!("{gap:?} has {} slots", count(spec)));
         }
@@ -156,13 +157,13 @@ fn check_record(case: &Case<'_>, slot: Slot, record: Record, verdict: &mut Verdi
     if !is_missed && !slot.0.is_multiple_of(10) {
         return;
     }
-    let Some(spec) = case.job.periods.iter().rev().find(|period| period.from <= due(slot)) else { return };
+    let Some(spec) = case.cron_job.periods.iter().rev().find(|period| period.from <= due(slot)) else { return };
     let Some(spec) = &spec.spec else { return };
     let deadline = due(slot) + spec.policy.starting_deadline_seconds * 1_000;
     // Under `catchUp: all`, a slot waits for the catch-up runs before it.
     let before = if matches!(spec.policy.catch_up, CatchUp::All { .. }) { 90_000 } else { BEFORE };
     let from = due(slot).saturating_sub(before);
-    let is_young = case.job.periods[0].from + BEFORE > due(slot);
+    let is_young = case.cron_job.periods[0].from + BEFORE > due(slot);
     if is_young || deadline > case.evidence.end || case.is_changed(from.saturating_sub(VIEW_LAG + 10_000), deadline) {
         return;
     }
@@ -178,7 +179,7 @@ fn check_record(case: &Case<'_>, slot: Slot, record: Record, verdict: &mut Verdi
 
 /// A deleted spec has no slots.
 fn check_deletions(case: &Case<'_>, violations: &mut Vec<String>) {
-    let periods = &case.job.periods;
+    let periods = &case.cron_job.periods;
     // If the eligible hosts change meanwhile, there are several periods.
     let begins = |number: &usize| periods[*number].spec.is_none() && periods[number - 1].spec.is_some();
     for number in (1..periods.len()).filter(begins) {

@@ -11,7 +11,7 @@ use super::{Case, due};
 use crate::run::{Fence, OnNodeLoss, Overlap, RunStatus, Trigger};
 use crate::sim::VIEW_LAG;
 use crate::sim::history::{Affected, Cause, History, Moment, Start};
-use crate::sim::jobs::is_task;
+use crate::sim::jobs::is_job;
 
 /// How long before its slot a run may start: the clocks of its node and of the leader may each be off by half of this.
 const EARLY: Moment = 4_000;
@@ -35,22 +35,23 @@ const UNWANTED_FOR: Moment = VIEW_LAG + 15_000;
 pub(super) fn check_fences(history: &History, violations: &mut Vec<String>) {
     let mut attempts: BTreeMap<Fence, (RunId, u32)> = BTreeMap::new();
     // Jobs that are assigned together share a fence.
-    for start in history.starts.iter().filter(|start| !is_task(&start.job)) {
+    for start in history.starts.iter().filter(|start| !is_job(&start.cron_job)) {
         let this = (start.run.id, start.run.attempt);
         if *attempts.entry(start.run.fence).or_insert(this) != this {
-            violations.push(format!("{} at {}: its fence was another attempt's", start.job.name, start.at));
+            violations.push(format!("{} at {}: its fence was another attempt's", start.cron_job.name, start.at));
         }
     }
     let mut latest = BTreeMap::new();
     for start in &history.starts {
         let Trigger::Slot(slot) = start.run.trigger else { continue };
         if start.run.attempt == 1 {
-            latest.entry((&start.job, slot)).or_insert(start.run.fence);
+            latest.entry((&start.cron_job, slot)).or_insert(start.run.fence);
         }
     }
-    for (((job, slot), fence), ((next_job, next), later)) in latest.iter().zip(latest.iter().skip(1)) {
-        if job == next_job && later <= fence {
-            violations.push(format!("{}: {next} has fence {}, and {slot} before it {}", job.name, later.0, fence.0));
+    for (((cron_job, slot), fence), ((next_cron_job, next), later)) in latest.iter().zip(latest.iter().skip(1)) {
+        if cron_job == next_cron_job && later <= fence {
+            violations
+                .push(format!("{}: {next} has fence {}, and {slot} before it {}", cron_job.name, later.0, fence.0));
         }
     }
 }
@@ -78,7 +79,7 @@ pub(super) fn check(case: &Case<'_>, violations: &mut Vec<String>) {
 }
 
 fn policy(case: &Case<'_>, start: &Start) -> CronPolicy {
-    case.job.revision(start.run.revision).expect("it was deployed").policy
+    case.cron_job.revision(start.run.revision).expect("it was deployed").policy
 }
 
 /// A run starts neither too early nor too late, nor long after the ledger has marked it as lost.
@@ -121,8 +122,8 @@ fn is_leader_troubled(history: &History, leader: Option<usize>, at: Moment) -> b
 /// Checks that the node is eligible for the cron job.
 fn check_place(case: &Case<'_>, start: &Start, violations: &mut Vec<String>) {
     let from = start.at.saturating_sub(UNWANTED_FOR);
-    let was_wanted = case.job.periods.iter().enumerate().any(|(number, period)| {
-        let next = case.job.periods.get(number + 1).map_or(Moment::MAX, |next| next.from);
+    let was_wanted = case.cron_job.periods.iter().enumerate().any(|(number, period)| {
+        let next = case.cron_job.periods.get(number + 1).map_or(Moment::MAX, |next| next.from);
         period.from <= start.at && next >= from && period.nodes.contains(&start.host)
     });
     let others = case.wanted(from, start.at);

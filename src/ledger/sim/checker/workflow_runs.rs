@@ -7,11 +7,11 @@ use narun_spec::workflow::graph::Outcome;
 
 use super::Evidence;
 use super::starts::is_host_troubled;
-use crate::job::{TaskQuery, TaskState};
+use crate::job::{JobQuery, JobState};
 use crate::machine::Machine;
 use crate::sim::history::{Cause, Moment, Start};
 use crate::sim::workflow_runs::Begun;
-use crate::workflow_run::{Flow, FlowQuery};
+use crate::workflow_run::{WorkflowRun, WorkflowRunQuery};
 
 /// How long after a cancellation a node may still start a job that it was assigned earlier. A node that was paused or
 /// cut off may do so later.
@@ -22,27 +22,36 @@ pub(super) fn check(evidence: &Evidence<'_>, machine: &Machine, violations: &mut
     for start in &evidence.history.starts {
         starts.entry(start.run.id).or_default().push(start);
     }
-    for begun in evidence.history.flows.iter().filter(|flow| flow.is_whole) {
-        let query = FlowQuery { id: Some(begun.id.to_string()), limit: 1, ..FlowQuery::default() };
-        match machine.flows(&query).flows.first() {
-            Some(flow) => check_flow(evidence, machine, flow, begun, &starts, violations),
+    for begun in evidence.history.workflow_runs.iter().filter(|workflow_run| workflow_run.is_whole) {
+        let query = WorkflowRunQuery {
+            id: Some(begun.id.to_string()),
+            limit: 1,
+            ..WorkflowRunQuery::default()
+        };
+        match machine.workflow_runs(&query).workflow_runs.first() {
+            Some(workflow_run) => check_workflow_run(evidence, machine, workflow_run, begun, &starts, violations),
             None => violations.push(format!("flow {} was begun, and is forgotten", begun.id)),
         }
     }
 }
 
 /// Steps that share a workspace run one after another, on the workspace's node.
-fn check_workspaces(flow: &Flow, begun: &Begun, starts: &BTreeMap<RunId, Vec<&Start>>, violations: &mut Vec<String>) {
-    let shares = |number: &usize| !flow.steps[*number].link.workspace.is_empty();
-    let outcome = |number: usize| flow.steps[number].end.as_ref().map(|end| end.outcome);
-    let sharing: Vec<usize> = (0..flow.steps.len()).filter(shares).collect();
+fn check_workspaces(
+    workflow_run: &WorkflowRun,
+    begun: &Begun,
+    starts: &BTreeMap<RunId, Vec<&Start>>,
+    violations: &mut Vec<String>,
+) {
+    let shares = |number: &usize| !workflow_run.steps[*number].link.workspace.is_empty();
+    let outcome = |number: usize| workflow_run.steps[number].end.as_ref().map(|end| end.outcome);
+    let sharing: Vec<usize> = (0..workflow_run.steps.len()).filter(shares).collect();
     // A lost step may keep running unobserved, and cleanup steps then start elsewhere.
     if sharing.iter().any(|number| outcome(*number) == Some(Outcome::Lost)) {
         return;
     }
     let started = |number: &usize| {
-        let task = begun.steps[*number].task.as_ref().expect("every step is a task").id;
-        starts.get(&task).into_iter().flatten().map(|start| (*number, *start)).collect::<Vec<_>>()
+        let job = begun.steps[*number].job.as_ref().expect("every step is a task").id;
+        starts.get(&job).into_iter().flatten().map(|start| (*number, *start)).collect::<Vec<_>>()
     };
     let mut all: Vec<(usize, &Start)> = sharing.iter().flat_map(started).collect();
     all.sort_by_key(|(_, start)| start.at);
@@ -55,29 +64,29 @@ fn check_workspaces(flow: &Flow, begun: &Begun, starts: &BTreeMap<RunId, Vec<&St
             violations
                 .push(format!("flow {}: the steps {before} and {after} were in their workspace at once", begun.id));
         }
-        let is_cleaning = flow.steps[*after].link.is_always;
+        let is_cleaning = workflow_run.steps[*after].link.is_always;
         if first.host != second.host && !is_cleaning {
             violations.push(format!("flow {}: step {after} was not in the workspace of step {before}", begun.id));
         }
     }
 }
 
-fn check_flow(
+fn check_workflow_run(
     evidence: &Evidence<'_>,
     machine: &Machine,
-    flow: &Flow,
+    workflow_run: &WorkflowRun,
     begun: &Begun,
     starts: &BTreeMap<RunId, Vec<&Start>>,
     violations: &mut Vec<String>,
 ) {
     let id = begun.id;
-    if flow.end.is_none() {
-        let steps: Vec<_> = flow.steps.iter().map(|step| (&step.run, &step.end)).collect();
+    if workflow_run.end.is_none() {
+        let steps: Vec<_> = workflow_run.steps.iter().map(|step| (&step.run, &step.end)).collect();
         violations.push(format!("flow {id} has no end: {steps:?}"));
     }
-    check_workspaces(flow, begun, starts, violations);
-    for (number, step) in flow.steps.iter().enumerate() {
-        let planned = begun.steps[number].task.as_ref().expect("every step is a task");
+    check_workspaces(workflow_run, begun, starts, violations);
+    for (number, step) in workflow_run.steps.iter().enumerate() {
+        let planned = begun.steps[number].job.as_ref().expect("every step is a task");
         let of_step = starts.get(&planned.id).map_or(&[][..], Vec::as_slice);
         let cancelled = begun.cancelled.filter(|_| !step.link.is_always);
         let is_late = |start: &&&Start| {
@@ -93,25 +102,26 @@ fn check_flow(
             violations.push(format!("flow {id}: step {number} is {:?}, and was started {of_step:?}", end.outcome));
         }
         // Jobs that finished long ago may have been removed.
-        let query = TaskQuery { id: step.run.map(|run| run.to_string()), limit: 1, ..TaskQuery::default() };
-        let task = machine.tasks(&query).tasks.into_iter().next().filter(|_| step.run.is_some());
-        let is_same = |state: TaskState| match end.outcome {
-            Outcome::Succeeded => state == TaskState::Succeeded,
-            Outcome::Failed => state == TaskState::Failed,
-            Outcome::TimedOut => state == TaskState::TimedOut,
-            Outcome::Cancelled => state == TaskState::Cancelled,
-            Outcome::Lost => matches!(state, TaskState::Lost | TaskState::Dead),
+        let query = JobQuery { id: step.run.map(|run| run.to_string()), limit: 1, ..JobQuery::default() };
+        let job = machine.jobs(&query).jobs.into_iter().next().filter(|_| step.run.is_some());
+        let is_same = |state: JobState| match end.outcome {
+            Outcome::Succeeded => state == JobState::Succeeded,
+            Outcome::Failed => state == JobState::Failed,
+            Outcome::TimedOut => state == JobState::TimedOut,
+            Outcome::Cancelled => state == JobState::Cancelled,
+            Outcome::Lost => matches!(state, JobState::Lost | JobState::Dead),
             Outcome::Skipped | Outcome::Rejected => false,
         };
-        if let Some(task) = task.filter(|task| !is_same(task.state())) {
-            violations.push(format!("flow {id}: step {number} is {:?}, and its task {:?}", end.outcome, task.state()));
+        if let Some(job) = job.filter(|job| !is_same(job.state())) {
+            violations.push(format!("flow {id}: step {number} is {:?}, and its task {:?}", end.outcome, job.state()));
         }
         for need in &step.link.needs {
-            let needed = begun.steps[*need as usize].task.as_ref().expect("every step is a task").id;
+            let needed = begun.steps[*need as usize].job.as_ref().expect("every step is a task").id;
             let before = starts.get(&needed).and_then(|starts| starts.last());
             let is_over = |before: &Start| before.end.is_some_and(|end| of_step.iter().all(|one| one.at >= end.at));
             // A lost step may keep running unobserved.
-            let was_seen = flow.steps[*need as usize].end.as_ref().is_some_and(|end| end.outcome != Outcome::Lost);
+            let was_seen =
+                workflow_run.steps[*need as usize].end.as_ref().is_some_and(|end| end.outcome != Outcome::Lost);
             let by_itself = before.is_some_and(|start| start.end.is_some_and(|end| end.cause == Cause::Itself));
             if was_seen && by_itself && !before.is_some_and(|before| is_over(before)) {
                 violations.push(format!("flow {id}: step {number} was started before step {need} had ended"));

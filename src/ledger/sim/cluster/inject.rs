@@ -79,19 +79,19 @@ impl SimCluster {
                 self.hosts[host].disk_pause.store(pause, Ordering::Relaxed);
                 self.note(span, Event::DiskWell { host });
             }
-            Fault::Redeploy { job } => {
-                if self.catalog.jobs[job].now().spec.is_some() {
-                    let (spec, now) = (self.catalog.revised(job, &mut self.random), self.now());
-                    self.catalog.change(job, now, Some(spec));
+            Fault::Redeploy { cron_job } => {
+                if self.catalog.cron_jobs[cron_job].now().spec.is_some() {
+                    let (spec, now) = (self.catalog.revised(cron_job, &mut self.random), self.now());
+                    self.catalog.change(cron_job, now, Some(spec));
                     self.publish();
                 }
             }
-            Fault::Delete { job, back_after } => {
-                if self.catalog.jobs[job].now().spec.is_some() {
+            Fault::Delete { cron_job, back_after } => {
+                if self.catalog.cron_jobs[cron_job].now().spec.is_some() {
                     let now = self.now();
-                    self.catalog.change(job, now, None);
+                    self.catalog.change(cron_job, now, None);
                     self.publish();
-                    self.note(back_after, Event::Back { job });
+                    self.note(back_after, Event::Back { cron_job });
                 }
             }
             Fault::Drain { host, span } => {
@@ -100,9 +100,9 @@ impl SimCluster {
                     self.note(span, Event::Uncordon { host });
                 }
             }
-            Fault::Constrain { job, to, span } => {
-                if self.constrained.insert(job, to).is_none() {
-                    self.note(span, Event::Free { job });
+            Fault::Constrain { cron_job, to, span } => {
+                if self.constrained.insert(cron_job, to).is_none() {
+                    self.note(span, Event::Free { cron_job });
                 }
                 self.publish();
             }

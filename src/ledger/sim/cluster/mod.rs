@@ -48,14 +48,14 @@ enum Event {
     ClockWell { host: usize },
     Watch { host: usize, life: u64, down: Moment, until: Moment },
     Hear { host: usize, view: Arc<View> },
-    Back { job: usize },
+    Back { cron_job: usize },
     Uncordon { host: usize },
-    Free { job: usize },
+    Free { cron_job: usize },
     Gone { host: usize },
     Submit,
-    Cancel { task: usize },
+    Cancel { job: usize },
     Begin,
-    CancelFlow { flow: usize },
+    CancelWorkflowRun { workflow_run: usize },
 }
 
 pub(super) struct SimCluster {
@@ -84,11 +84,11 @@ impl SimCluster {
         // One spare host, which joins when a member is removed.
         let host = |number| {
             let mut host = Host::new(number, random.random(), &fabric, &history);
-            host.has_tasks = setup.has_tasks;
+            host.has_jobs = setup.has_jobs;
             host
         };
         let hosts = (0..=setup.members).map(host).collect();
-        let catalog = Catalog::new(setup.jobs, setup.members + 1, &mut random);
+        let catalog = Catalog::new(setup.cron_jobs, setup.members + 1, &mut random);
         let mut cluster = Self {
             setup,
             hosts,
@@ -115,10 +115,10 @@ impl SimCluster {
         cluster.note(0, Event::News);
         cluster.note(DEPLOYED_AT, Event::Deploy);
         cluster.note_fault(FAULTS_FROM);
-        if setup.has_tasks {
+        if setup.has_jobs {
             cluster.note(DEPLOYED_AT, Event::Submit);
         }
-        if setup.has_flows {
+        if setup.has_workflow_runs {
             cluster.note(DEPLOYED_AT, Event::Begin);
         }
         cluster
@@ -241,11 +241,11 @@ impl SimCluster {
                 }
             }
             Event::Hear { host, view } => self.hear(host, view),
-            Event::Back { job } => {
-                if self.catalog.jobs[job].now().spec.is_none() {
-                    let spec = self.catalog.revised(job, &mut self.random);
+            Event::Back { cron_job } => {
+                if self.catalog.cron_jobs[cron_job].now().spec.is_none() {
+                    let spec = self.catalog.revised(cron_job, &mut self.random);
                     let now = self.now();
-                    self.catalog.change(job, now, Some(spec));
+                    self.catalog.change(cron_job, now, Some(spec));
                     self.publish();
                 }
             }
@@ -253,14 +253,14 @@ impl SimCluster {
                 self.drained.remove(&host);
                 self.publish();
             }
-            Event::Free { job } => {
-                self.constrained.remove(&job);
+            Event::Free { cron_job } => {
+                self.constrained.remove(&cron_job);
                 self.publish();
             }
             Event::Submit => self.submit().await,
-            Event::Cancel { task } => self.cancel(task),
-            Event::Begin => self.begin_flow(),
-            Event::CancelFlow { flow } => self.cancel_flow(flow),
+            Event::Cancel { job } => self.cancel(job),
+            Event::Begin => self.start_workflow_run(),
+            Event::CancelWorkflowRun { workflow_run } => self.cancel_workflow_run(workflow_run),
             Event::Gone { host } => {
                 if self.hosts[host].process.is_some() {
                     self.trouble(Affected::Host(host), Moment::MAX >> 1);
@@ -330,8 +330,8 @@ impl SimCluster {
     fn publish(&mut self) {
         let (drained, constrained) = (self.drained.clone(), self.constrained.clone());
         let members: Vec<bool> = self.hosts.iter().map(|host| host.is_member).collect();
-        let may_have = |job: usize, host: usize| {
-            members[host] && !drained.contains(&host) && constrained.get(&job).is_none_or(|to| to.contains(&host))
+        let may_have = |cron_job: usize, host: usize| {
+            members[host] && !drained.contains(&host) && constrained.get(&cron_job).is_none_or(|to| to.contains(&host))
         };
         let now = self.now();
         let view = self.catalog.publish(now, may_have);
@@ -353,7 +353,7 @@ impl SimCluster {
         }
         if let Some(process) = &of.process {
             process.ledger.wants(view.wants.clone());
-            let names = self.catalog.jobs.iter().map(|job| job.key.name.clone()).collect();
+            let names = self.catalog.cron_jobs.iter().map(|cron_job| cron_job.key.name.clone()).collect();
             // This fails if the process has just ended.
             let _ = process.inbox.send(Input::Specs(names));
         }

@@ -16,7 +16,7 @@ impl SimCluster {
     pub(super) fn target(&self) -> Target {
         Target {
             hosts: self.hosts.len(),
-            jobs: self.catalog.jobs.len(),
+            cron_jobs: self.catalog.cron_jobs.len(),
             members: self.members(),
             leader: self.leader().map(|(leader, _)| leader),
         }

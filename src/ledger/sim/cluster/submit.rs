@@ -12,13 +12,13 @@ use crate::raft::Ledger;
 use crate::sim::history::Moment;
 use crate::sim::jobs::{Submitted, draw};
 use crate::sim::workflow_runs::{self, Begun};
-use crate::workflow_run::FlowStep;
+use crate::workflow_run::WorkflowRunStep;
 
 /// The interval between two submissions, in milliseconds.
 const EVERY: std::ops::Range<Moment> = 20..600;
 
 /// The interval between two workflow runs, in milliseconds.
-const FLOW_EVERY: std::ops::Range<Moment> = 200..2_500;
+const WORKFLOW_RUN_EVERY: std::ops::Range<Moment> = 200..2_500;
 
 /// How many times a user tries if no response arrives.
 const TRIES: usize = 30;
@@ -32,54 +32,60 @@ impl SimCluster {
         let is_double = self.random.random_range(0..10) == 0;
         let second = is_double.then(|| {
             let again = draw(&mut self.random, super::super::EPOCH);
-            crate::job::NewTask { id: again.id, ..first.clone() }
+            crate::job::NewJob { id: again.id, ..first.clone() }
         });
         for new in [Some(first), second].into_iter().flatten() {
-            let task = self.lock().tasks.len();
-            self.lock().tasks.push(Submitted { new: new.clone(), id: None, cancelled: None });
+            let job = self.lock().jobs.len();
+            self.lock().jobs.push(Submitted { new: new.clone(), id: None, cancelled: None });
             let history = self.history.clone();
-            self.ask_until(Command::Submit { tasks: vec![new] }, move |reply, _| {
+            self.ask_until(Command::Submit { jobs: vec![new] }, move |reply, _| {
                 if let Reply::Submitted(ids) = reply {
-                    history.lock().unwrap_or_else(std::sync::PoisonError::into_inner).tasks[task].id =
+                    history.lock().unwrap_or_else(std::sync::PoisonError::into_inner).jobs[job].id =
                         ids.first().copied();
                 }
             });
             if self.random.random_range(0..8) == 0 {
                 let after = self.random.random_range(5..4_000);
-                self.note(after, Event::Cancel { task });
+                self.note(after, Event::Cancel { job });
             }
         }
     }
 
-    pub(super) fn cancel(&mut self, task: usize) {
-        let Some(id) = self.lock().tasks[task].id else { return };
+    pub(super) fn cancel(&mut self, job: usize) {
+        let Some(id) = self.lock().jobs[job].id else { return };
         let history = self.history.clone();
-        self.ask_until(Command::Cancel { task: id }, move |reply, at| {
+        self.ask_until(Command::Cancel { job: id }, move |reply, at| {
             if matches!(reply, Reply::Done) {
-                history.lock().unwrap_or_else(std::sync::PoisonError::into_inner).tasks[task].cancelled = Some(at);
+                history.lock().unwrap_or_else(std::sync::PoisonError::into_inner).jobs[job].cancelled = Some(at);
             }
         });
     }
 
     /// Starts a workflow run as a node does for a user: first the run, then its steps in two parts.
-    pub(super) fn begin_flow(&mut self) {
-        let after = self.random.random_range(FLOW_EVERY);
+    pub(super) fn start_workflow_run(&mut self) {
+        let after = self.random.random_range(WORKFLOW_RUN_EVERY);
         self.note(after, Event::Begin);
         let (new, steps) = workflow_runs::draw(&mut self.random, super::super::EPOCH);
         if self.random.random_range(0..6) == 0 {
             let after = self.random.random_range(5..6_000);
-            let flow = self.lock().flows.len();
-            self.note(after, Event::CancelFlow { flow });
+            let workflow_run = self.lock().workflow_runs.len();
+            self.note(after, Event::CancelWorkflowRun { workflow_run });
         }
-        let flow = new.id;
-        let place = self.lock().flows.len();
-        self.lock().flows.push(Begun { id: flow, steps: steps.clone(), is_whole: false, cancelled: None });
+        let workflow_run = new.id;
+        let place = self.lock().workflow_runs.len();
+        self.lock().workflow_runs.push(Begun {
+            id: workflow_run,
+            steps: steps.clone(),
+            is_whole: false,
+            cancelled: None,
+        });
         let (first, rest) = steps.split_at(steps.len() / 2);
-        let add = |from: usize, steps: &[FlowStep], is_last| {
+        let add = |from: usize, steps: &[WorkflowRunStep], is_last| {
             let from = u32::try_from(from).expect("a small number");
-            Command::AddSteps { flow, from, steps: steps.to_vec(), is_last }
+            Command::AddSteps { workflow_run, from, steps: steps.to_vec(), is_last }
         };
-        let commands = [Command::BeginFlow(Box::new(new)), add(0, first, false), add(first.len(), rest, true)];
+        let commands =
+            [Command::StartWorkflowRun(Box::new(new)), add(0, first, false), add(first.len(), rest, true)];
         let mut ledgers: Vec<Ledger> = self.fabric.ledgers();
         if ledgers.is_empty() {
             return;
@@ -95,16 +101,17 @@ impl SimCluster {
                     return;
                 }
             }
-            history.lock().unwrap_or_else(std::sync::PoisonError::into_inner).flows[place].is_whole = true;
+            history.lock().unwrap_or_else(std::sync::PoisonError::into_inner).workflow_runs[place].is_whole = true;
         });
     }
 
-    pub(super) fn cancel_flow(&mut self, flow: usize) {
-        let id = self.lock().flows[flow].id;
+    pub(super) fn cancel_workflow_run(&mut self, workflow_run: usize) {
+        let id = self.lock().workflow_runs[workflow_run].id;
         let history = self.history.clone();
-        self.ask_until(Command::CancelFlow { flow: id }, move |reply, at| {
+        self.ask_until(Command::CancelWorkflowRun { workflow_run: id }, move |reply, at| {
             if matches!(reply, Reply::Done) {
-                history.lock().unwrap_or_else(std::sync::PoisonError::into_inner).flows[flow].cancelled = Some(at);
+                history.lock().unwrap_or_else(std::sync::PoisonError::into_inner).workflow_runs[workflow_run]
+                    .cancelled = Some(at);
             }
         });
     }

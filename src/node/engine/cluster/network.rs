@@ -487,7 +487,7 @@ impl Engine {
     pub(crate) fn service_changed(&mut self, name: &ServiceName) {
         let entry = self.catalog.get(&DocKey::service(name));
         self.services.update(name, entry.map(|entry| entry.content()), &self.files, &self.secrets);
-        self.jobs.set_spec(self.now.wall, name, self.services.get(name));
+        self.runs.set_spec(self.now.wall, name, self.services.get(name));
         let current = self.services.get(name).map(|service| &service.current);
         self.programs.set(name, current.and_then(|rev| programs::of_host(&rev.spec, &rev.revision.images)));
         self.dirty.services.insert(name.clone());

@@ -12,7 +12,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use narun_core::ids::{RunId, ServiceName, attempt_digits, flow_digits, flow_service, job_digits, job_service};
+use narun_core::ids::{
+    RunId, ServiceName, attempt_digits, job_digits, job_service, workflow_run_digits, workflow_run_service,
+};
 use narun_core::time::Mono;
 use narun_crdt::catalog::DocKey;
 use narun_crdt::revision::Revision;
@@ -131,7 +133,7 @@ impl Engine {
     /// Handles the result of a scan.
     pub(crate) fn found_data(&mut self, mut found: BTreeSet<(ServiceName, Data)>, out: &mut Out) {
         self.found_attempts(found.extract_if(.., |(name, _)| attempt_digits(name).is_some()), out);
-        let is_asked_for = |name: &ServiceName| job_digits(name).or_else(|| flow_digits(name)).is_some();
+        let is_asked_for = |name: &ServiceName| job_digits(name).or_else(|| workflow_run_digits(name)).is_some();
         self.found_jobs(found.extract_if(.., |(name, _)| is_asked_for(name)), out);
         let now = self.now.mono;
         let passed = self.leftovers.looked_at.map_or(Duration::ZERO, |at| now.since(at));
@@ -174,7 +176,7 @@ impl Engine {
     /// Removes the working directories of finished attempts. Such a directory remains only if the node crashed.
     fn found_attempts(&self, found: impl Iterator<Item = (ServiceName, Data)>, out: &mut Out) {
         for (name, data) in found.filter(|(_, data)| *data != Data::Logs) {
-            if !self.jobs.works_in(&name) {
+            if !self.runs.works_in(&name) {
                 out.act(Effect::RemoveData(name, data));
             }
         }
@@ -185,9 +187,9 @@ impl Engine {
         self.leftovers.workspaces.clear();
         self.leftovers.has_workspace = false;
         let start = |(name, _): (ServiceName, Data)| {
-            let digits = job_digits(&name).or_else(|| flow_digits(&name))?;
+            let digits = job_digits(&name).or_else(|| workflow_run_digits(&name))?;
             let start = u64::from_str_radix(digits, 16).ok()?;
-            if flow_digits(&name).is_some() {
+            if workflow_run_digits(&name).is_some() {
                 self.leftovers.workspaces.insert(start);
             }
             Some(start)
@@ -205,13 +207,13 @@ impl Engine {
         for job in jobs {
             let mut id = [0; 16];
             id[..8].copy_from_slice(&job.to_be_bytes());
-            let workspaces = flow_service(RunId(id));
-            if self.leftovers.workspaces.contains(job) && !self.jobs.works_in(&workspaces) {
+            let workspaces = workflow_run_service(RunId(id));
+            if self.leftovers.workspaces.contains(job) && !self.runs.works_in(&workspaces) {
                 out.act(Effect::RemoveData(workspaces, Data::Files(0)));
                 continue;
             }
             let name = job_service(RunId(id));
-            if !self.jobs.has_attempts(&name) {
+            if !self.runs.has_attempts(&name) {
                 out.act(Effect::RemoveData(name, Data::Logs));
             }
         }
@@ -224,7 +226,7 @@ impl Engine {
         }
         match self.services.get(name) {
             Some(service) => matches!(data, Data::Files(origin) if origin != service.current.revision.origin),
-            None => !self.instances.has(name) && !self.jobs.has_attempts(name),
+            None => !self.instances.has(name) && !self.runs.has_attempts(name),
         }
     }
 
@@ -359,7 +361,8 @@ mod tests {
         let mut node = Node::founder();
         settle(&mut node);
         let (open, over, lost) = (RunId([1; 16]), RunId([2; 16]), RunId([3; 16]));
-        let found = [flow_service(open), flow_service(over), attempt_service(lost)].map(|name| (name, Data::Files(0)));
+        let found = [workflow_run_service(open), workflow_run_service(over), attempt_service(lost)]
+            .map(|name| (name, Data::Files(0)));
         node.input(Input::Files(FilesEvent::Data(found.into())));
         let removed = |effect: &Effect| match effect {
             Effect::RemoveData(name, Data::Files(0)) => Some(name.clone()),
@@ -374,7 +377,7 @@ mod tests {
         assert_eq!(asked, [Question::Absent(vec![start(open), start(over)])]);
         let answer = Answer::Absent(vec![start(over)]);
         node.input(Input::Ledger(LedgerEvent::Answered { id: JOBS_QUESTION, answer }));
-        assert_eq!(node.take(removed), [flow_service(over)]);
+        assert_eq!(node.take(removed), [workflow_run_service(over)]);
     }
 
     #[test]

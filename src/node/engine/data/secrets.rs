@@ -428,10 +428,10 @@ impl Engine {
             }
         }
         for (name, version, sealing, readers) in to_seal {
-            let task = (version, sealing, readers.iter().map(|(reader, _)| *reader).collect());
-            if self.secrets.sealing.get(&name) != Some(&task) {
+            let job = (version, sealing, readers.iter().map(|(reader, _)| *reader).collect());
+            if self.secrets.sealing.get(&name) != Some(&job) {
                 let sealed = self.secrets.of[&name].sealed.clone();
-                self.secrets.sealing.insert(name.clone(), task);
+                self.secrets.sealing.insert(name.clone(), job);
                 out.act(Effect::Seal(Box::new(Sealing { name, version, sealed, readers })));
             }
         }
@@ -458,8 +458,8 @@ impl Engine {
         match event {
             SecretEvent::Sealed { name, version, readers, sealed } => {
                 // Ignored if a newer encryption has been started since.
-                let task = self.secrets.sealing.get(&name).filter(|task| task.0 == version && task.2 == readers);
-                let Some((_, sealing, _)) = task.cloned() else { return };
+                let job = self.secrets.sealing.get(&name).filter(|job| job.0 == version && job.2 == readers);
+                let Some((_, sealing, _)) = job.cloned() else { return };
                 self.secrets.sealing.remove(&name);
                 let Some(secret) = self.secrets.of.get(&name).filter(|secret| secret.version == version) else {
                     return;

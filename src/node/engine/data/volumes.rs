@@ -65,7 +65,7 @@ impl Engine {
         let discarded = self.settings.discarded(&self.me).iter().filter(|held| here.contains(held));
         let is_used = |id: &VolumeId| {
             let InstanceId { service, index } = &id.instance;
-            self.instances.is_active(service, *index) || self.jobs.has_attempts(service)
+            self.instances.is_active(service, *index) || self.runs.has_attempts(service)
         };
         let due = discarded.filter(|held| !is_used(&held.id) && !self.volumes.removing.contains(&held.id));
         let due: Vec<VolumeId> = due.map(|held| held.id.clone()).collect();

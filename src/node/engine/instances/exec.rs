@@ -20,10 +20,10 @@ impl Engine {
             Refusal::new(RefusalCode::Conflict, format!("`{id}` is not running on node `{}`", self.config.name))
                 .hint("`narun service info` and `narun job info` show where instances run")
         };
-        let task = job.and_then(|body| self.rev_of_task(&body));
+        let job_rev = job.and_then(|body| self.rev_of_job(&body));
         let service = self.services.get(&id.service);
-        let (run, rev, ports) = match self.jobs.running_attempt(&id) {
-            Some(run) => (run, task.as_ref().or_else(|| Some(&service?.current)), Vec::new()),
+        let (run, rev, ports) = match self.runs.running_attempt(&id) {
+            Some(run) => (run, job_rev.as_ref().or_else(|| Some(&service?.current)), Vec::new()),
             None => match service.and_then(|service| self.instances.running(service, id.index)) {
                 Some((run, rev, ports)) => (run, Some(rev), ports),
                 None => return Err(gone()),
@@ -36,7 +36,7 @@ impl Engine {
         let Some(start) = start else { return Err(gone()) };
         let placed = match job_digits(&id.service) {
             // A job's working directory is named after its attempt.
-            Some(_) => start.task(&self.config),
+            Some(_) => start.job(&self.config),
             None => start.plan(&self.config),
         };
         let probe =

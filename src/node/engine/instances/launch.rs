@@ -126,7 +126,7 @@ impl Start<'_> {
             confinement,
             identity: None,
             stop: stop_of(self.rev),
-            is_job: self.run.is_some(),
+            is_ledger_run: self.run.is_some(),
             lease_until: self.lease.map(|(until, _)| until),
             check: None,
             called,
@@ -186,7 +186,7 @@ impl Start<'_> {
     }
 
     /// The plan for a job. Its working directory is removed when it finishes.
-    pub(crate) fn task(&self, config: &EngineConfig) -> LaunchPlan {
+    pub(crate) fn job(&self, config: &EngineConfig) -> LaunchPlan {
         let plan = self.plan(config);
         let work_dir = Layout::new(&config.data_dir).instances().join(format!("{JOB_PREFIX}{}", self.name));
         let root = work_dir.to_string_lossy();
@@ -307,7 +307,7 @@ pub(crate) fn beside(plan: LaunchPlan, config: &EngineConfig, probe: Probe, port
         log_dir,
         lease_until: None,
         replaceable: false,
-        is_job: false,
+        is_ledger_run: false,
         before: Vec::new(),
         sockets: Vec::new(),
         notify: None,

@@ -43,7 +43,7 @@ struct Attempt {
     stop: Stop,
     phase: Phase,
     /// What the attempt runs if it belongs to a job, since jobs are not in the catalog.
-    task: Option<Arc<Rev>>,
+    job: Option<Arc<Rev>>,
     /// The additional inputs of a workflow step.
     given: Option<Given>,
     /// The working directory, once the attempt is handed to the keeper.
@@ -77,7 +77,7 @@ impl Attempts {
     }
 
     /// Adds an attempt of a job. Each attempt of a job has its own log.
-    pub(super) fn begin_task(
+    pub(super) fn begin_job(
         &mut self,
         now: Mono,
         named: (InstanceId, RunId),
@@ -92,20 +92,18 @@ impl Attempts {
         now: Mono,
         (id, name): (InstanceId, RunId),
         run: Box<Run>,
-        (task, given): (Option<Arc<Rev>>, Option<Given>),
+        (job, given): (Option<Arc<Rev>>, Option<Given>),
     ) {
         self.has_new = true;
         let (revision, phase) = (Some(run.revision), Phase::Waiting(run, now + WAIT_MAX));
-        self.all.insert(
-            name,
-            Attempt { id, revision, stop: Stop::default(), phase, task, given, work_dir: PathBuf::new() },
-        );
+        self.all
+            .insert(name, Attempt { id, revision, stop: Stop::default(), phase, job, given, work_dir: PathBuf::new() });
     }
 
     /// The revisions of the jobs whose attempts are waiting.
-    pub(super) fn waiting_tasks(&self) -> impl Iterator<Item = &Rev> {
+    pub(super) fn waiting_jobs(&self) -> impl Iterator<Item = &Rev> {
         let waits = |attempt: &&Attempt| matches!(attempt.phase, Phase::Waiting(..));
-        self.all.values().filter(waits).filter_map(|attempt| attempt.task.as_deref())
+        self.all.values().filter(waits).filter_map(|attempt| attempt.job.as_deref())
     }
 
     /// The keeper's run ID of the attempt that runs as this instance.
@@ -191,7 +189,7 @@ impl Attempts {
                     let (id, stop, work_dir) = (plan.instance.clone(), plan.stop, plan.work_dir.clone());
                     self.all.insert(
                         plan.run,
-                        Attempt { revision: None, id, stop, phase, task: None, given: None, work_dir },
+                        Attempt { revision: None, id, stop, phase, job: None, given: None, work_dir },
                     );
                 }
             }
@@ -204,7 +202,7 @@ pub(super) fn owner_of_dir(work_dir: &Path) -> Option<ServiceName> {
     Some(owner_of(work_dir.file_name()?.to_str()?)?.0.service)
 }
 
-fn is_task(kept: &Kept) -> bool {
+fn is_job(kept: &Kept) -> bool {
     job_digits(&kept.plan.instance.service).is_some()
 }
 
@@ -212,28 +210,29 @@ impl Engine {
     /// Applies keeper events that concern attempts, and returns any other event.
     pub(crate) fn apply_attempt(&mut self, event: ProcessEvent, out: &mut Out) -> Option<ProcessEvent> {
         let now = self.now;
-        let jobs = &mut self.jobs;
+        let runs = &mut self.runs;
         match event {
             ProcessEvent::Holding(kept) => {
-                let (attempts, rest): (Vec<Kept>, Vec<Kept>) = kept.into_iter().partition(|kept| kept.plan.is_job);
-                jobs.attempts.take_over(&attempts);
+                let (attempts, rest): (Vec<Kept>, Vec<Kept>) =
+                    kept.into_iter().partition(|kept| kept.plan.is_ledger_run);
+                runs.attempts.take_over(&attempts);
                 for kept in rest.iter().filter(|kept| kept.plan.lease_until.is_some() && kept.ended.is_none()) {
                     self.singletons.found(kept.plan.run);
                     out.act(Effect::Kill { run: kept.plan.run });
                 }
-                let leaves_archive = |kept: &Kept| jobs.runner.leaves_archive(&kept.plan.run);
+                let leaves_archive = |kept: &Kept| runs.runner.leaves_archive(&kept.plan.run);
                 let held = attempts.iter().map(|kept| HeldAttempt {
                     attempt: kept.plan.run,
-                    is_task: is_task(kept),
+                    is_job: is_job(kept),
                     at: kept.started_at,
                     // An attempt that leaves an archive is finished only once the archive is stored.
                     ended: kept.ended.filter(|_| !leaves_archive(kept)),
                 });
                 let held: Vec<HeldAttempt> = held.collect();
-                jobs.runner.holding(now, held);
-                for kept in attempts.iter().filter(|kept| !is_task(kept)) {
-                    jobs.own.recall(self.me, kept);
-                    jobs.own.ended(&kept.plan.run, &jobs.runner);
+                runs.runner.holding(now, held);
+                for kept in attempts.iter().filter(|kept| !is_job(kept)) {
+                    runs.own.recall(self.me, kept);
+                    runs.own.ended(&kept.plan.run, &runs.runner);
                 }
                 for (run, ended) in attempts.iter().filter_map(|kept| Some((kept.plan.run, kept.ended?))) {
                     self.store_archive(run, &ended, out);
@@ -242,35 +241,35 @@ impl Engine {
             }
             ProcessEvent::KeeperLost => {
                 self.singletons.lost();
-                jobs.attempts = Attempts::default();
-                jobs.runner.keeper_lost(now);
-                jobs.own.all_ended(&jobs.runner);
+                runs.attempts = Attempts::default();
+                runs.runner.keeper_lost(now);
+                runs.own.all_ended(&runs.runner);
                 return Some(ProcessEvent::KeeperLost);
             }
-            ProcessEvent::Launched { run, at, .. } if jobs.attempts.all.contains_key(&run) => {
-                jobs.runner.started(now, run, at);
-                jobs.own.started(&run, at);
+            ProcessEvent::Launched { run, at, .. } if runs.attempts.all.contains_key(&run) => {
+                runs.runner.started(now, run, at);
+                runs.own.started(&run, at);
                 self.volumes.look();
             }
-            ProcessEvent::LaunchFailed { run, error } if jobs.attempts.set(run, Phase::Ended) => {
-                jobs.runner.failed_to_start(now, run, error);
-                jobs.own.ended(&run, &jobs.runner);
-                let blobs: Vec<_> = self.run_by(&self.jobs.attempts.all[&run]).flat_map(Rev::blobs).collect();
+            ProcessEvent::LaunchFailed { run, error } if runs.attempts.set(run, Phase::Ended) => {
+                runs.runner.failed_to_start(now, run, error);
+                runs.own.ended(&run, &runs.runner);
+                let blobs: Vec<_> = self.run_by(&self.runs.attempts.all[&run]).flat_map(Rev::blobs).collect();
                 blobs.iter().for_each(|hash| self.copies.doubt(hash));
                 self.dirty.copies |= !blobs.is_empty();
             }
             ProcessEvent::Reported { run, text } => {
                 if let Some(report) = Report::read(&text) {
-                    jobs.runner.reported(run, report);
+                    runs.runner.reported(run, report);
                 }
             }
-            ProcessEvent::Exited { run, ended } if jobs.attempts.set(run, Phase::Ended) => {
+            ProcessEvent::Exited { run, ended } if runs.attempts.set(run, Phase::Ended) => {
                 if self.is_ending && ended.code != Some(0) {
-                    jobs.runner.node_ends(&run);
+                    runs.runner.node_ends(&run);
                 }
                 if !self.store_archive(run, &ended, out) {
-                    self.jobs.runner.ended(run, &ended);
-                    self.jobs.own.ended(&run, &self.jobs.runner);
+                    self.runs.runner.ended(run, &ended);
+                    self.runs.own.ended(&run, &self.runs.runner);
                 }
             }
             other => {
@@ -287,7 +286,7 @@ impl Engine {
     /// Returns true if there is something to report to the ledger.
     pub(super) fn launch_waiting(&mut self, out: &mut Out) -> bool {
         let decided: Vec<(RunId, Verdict)> = self
-            .jobs
+            .runs
             .attempts
             .waiting()
             .map(|(name, id, run, until)| (name, self.look_at_waiting(name, id, run, until)))
@@ -297,7 +296,7 @@ impl Engine {
             match verdict {
                 Verdict::Wait => {}
                 Verdict::Launch(mut plan) => {
-                    if let Some(attempt) = self.jobs.attempts.all.get_mut(&name) {
+                    if let Some(attempt) = self.runs.attempts.all.get_mut(&name) {
                         if let Some(given) = attempt.given.take() {
                             given.add_to(&mut plan, &Layout::new(&self.config.data_dir));
                         }
@@ -307,9 +306,9 @@ impl Engine {
                     out.act(Effect::Launch(plan));
                 }
                 Verdict::Fail(error) => {
-                    self.jobs.attempts.set(name, Phase::Ended);
-                    self.jobs.runner.failed_to_start(self.now, name, error);
-                    self.jobs.own.ended(&name, &self.jobs.runner);
+                    self.runs.attempts.set(name, Phase::Ended);
+                    self.runs.runner.failed_to_start(self.now, name, error);
+                    self.runs.own.ended(&name, &self.runs.runner);
                     has_failed = true;
                 }
             }
@@ -332,7 +331,7 @@ impl Engine {
         };
         let stock = Stock { copies: &self.copies, programs: &self.programs, secrets: &self.secrets };
         let is_here = program.is_here(rev, stock);
-        match self.jobs.runner.permit(self.now.mono, &name) {
+        match self.runs.runner.permit(self.now.mono, &name) {
             Permit::Gone => return Verdict::Fail("its run was closed before it could start".to_owned()),
             Permit::Unconfirmed if is_here && self.now.mono >= until => {
                 return Verdict::Fail(format!("the ledger did not confirm the run within {} s", WAIT_MAX.as_secs()));
@@ -343,9 +342,9 @@ impl Engine {
         if is_here {
             let start =
                 Start { rev, program, id, name, run: Some(run), lease: None, secrets: self.secrets.given(&rev.spec) };
-            let is_task = job_digits(&id.service).is_some();
+            let is_job = job_digits(&id.service).is_some();
             return Verdict::Launch(Box::new(match rev.spec.mode {
-                _ if is_task => start.task(&self.config),
+                _ if is_job => start.job(&self.config),
                 RunMode::Service => start.pre_deploy(&self.config),
                 RunMode::Cron(_) | RunMode::Job(_) => start.plan(&self.config),
             }));
@@ -370,7 +369,7 @@ impl Engine {
     }
 
     fn revision_of(&self, name: &RunId, id: &InstanceId, run: &Run) -> Option<&Rev> {
-        match self.jobs.attempts.all.get(name).and_then(|attempt| attempt.task.as_deref()) {
+        match self.runs.attempts.all.get(name).and_then(|attempt| attempt.job.as_deref()) {
             Some(rev) => Some(rev),
             None => self.services.get(&id.service)?.history.iter().find(|rev| rev.id == run.revision),
         }
@@ -378,18 +377,18 @@ impl Engine {
 
     /// The revisions that this node's attempts run.
     pub(crate) fn attempted(&self) -> impl Iterator<Item = &Rev> {
-        self.jobs.attempts.all.values().flat_map(|attempt| self.run_by(attempt))
+        self.runs.attempts.all.values().flat_map(|attempt| self.run_by(attempt))
     }
 
     /// The revision of an attempt. An adopted attempt may have any revision.
     fn run_by<'a>(&'a self, attempt: &'a Attempt) -> impl Iterator<Item = &'a Rev> {
         let history = self.services.get(&attempt.id.service).into_iter().flat_map(|service| &service.history);
-        history.filter(|rev| attempt.revision.is_none_or(|id| id == rev.id)).chain(attempt.task.as_deref())
+        history.filter(|rev| attempt.revision.is_none_or(|id| id == rev.id)).chain(attempt.job.as_deref())
     }
 
     /// Binaries that attempts of this node wait for.
     pub(crate) fn awaited(&self) -> impl Iterator<Item = (&ServiceName, &Rev)> {
-        let waiting = self.jobs.attempts.waiting();
+        let waiting = self.runs.attempts.waiting();
         waiting.filter_map(|(name, id, run, _)| Some((&id.service, self.revision_of(&name, id, run)?)))
     }
 }

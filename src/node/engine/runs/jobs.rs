@@ -11,7 +11,7 @@ use narun_core::ids::{InstanceId, NodeKey, RunId, ServiceName, job_service};
 use narun_core::time::Mono;
 use narun_crdt::document::RevisionId;
 use narun_crdt::revision::Revision;
-use narun_ledger::job::{ClassSample, Offer, Task, TaskBlob, TaskBody, TaskClass};
+use narun_ledger::job::{ClassSample, Job, JobBlob, JobBody, JobClass, Offer};
 
 use super::steps::Told;
 use crate::Engine;
@@ -23,15 +23,15 @@ use crate::services::{Rev, Service, programs};
 use crate::view::NodeStatus;
 
 /// The first version with jobs. Earlier voters cannot read their commands.
-pub(crate) const TASKS_SINCE: (u32, u32) = (0, 8);
+pub(crate) const JOBS_SINCE: (u32, u32) = (0, 8);
 
 /// How long a class without jobs is remembered. The ledger asks again if another such job arrives.
 const CLASS_KEPT_FOR: Duration = Duration::from_secs(600);
 
 /// What this node knows about jobs.
 #[derive(Debug, Default)]
-pub(super) struct Tasks {
-    classes: BTreeMap<TaskClass, Class>,
+pub(super) struct Jobs {
+    classes: BTreeMap<JobClass, Class>,
     has_offered: bool,
 }
 
@@ -45,38 +45,38 @@ struct Class {
 
 impl Engine {
     /// Decodes a job's revision.
-    pub(crate) fn rev_of_task(&self, body: &TaskBody) -> Option<Rev> {
+    pub(crate) fn rev_of_job(&self, body: &JobBody) -> Option<Rev> {
         let revision = minicbor::decode::<Revision>(&body.0).ok()?;
         Rev::read(RevisionId { number: 1, hash: [0; 4] }, revision, &self.files, &self.secrets)
     }
 
     /// Processes the ledger's updates on jobs, and offers this node's capacity.
     pub(super) fn offer_slots(&mut self) {
-        for ClassSample { class, body } in self.jobs.runner.take_unjudged() {
+        for ClassSample { class, body } in self.runs.runner.take_unjudged() {
             self.judge_class(class, &body);
         }
-        if let Some(blobs) = self.jobs.runner.take_task_blobs() {
+        if let Some(blobs) = self.runs.runner.take_job_blobs() {
             self.want_blobs(&blobs);
         }
         // Voters of earlier versions cannot read the commands that an offer causes. After the first offer, jobs may
         // exist, so keep offering.
-        if !self.jobs.tasks.has_offered && self.all_know("jobs", TASKS_SINCE).is_err() {
+        if !self.runs.jobs.has_offered && self.all_know("jobs", JOBS_SINCE).is_err() {
             return;
         }
-        self.jobs.tasks.has_offered = true;
+        self.runs.jobs.has_offered = true;
         let now = self.now.mono;
         self.forget_classes(now);
         let is_ready = self.caught_up && !self.is_ending && self.drain_of(&self.me) == Drain::No;
         let slots = if is_ready { self.config.slots } else { 0 };
         let mut offer = Offer { slots, ..Offer::default() };
-        for (class, known) in &self.jobs.tasks.classes {
+        for (class, known) in &self.runs.jobs.classes {
             match known.sample.as_ref().map(|sample| self.can_run(sample)) {
                 Some(Some(true)) => offer.able.push(*class),
                 Some(None) => {}
                 Some(Some(false)) | None => offer.unable.push(*class),
             }
         }
-        self.jobs.runner.set_offer(Some(offer));
+        self.runs.runner.set_offer(Some(offer));
     }
 
     /// Whether this node can run jobs of a class. `None` if that is not known yet.
@@ -99,8 +99,8 @@ impl Engine {
     }
 
     /// Explains why no node can run a job. `None` if some node can.
-    pub(crate) fn why_waits(&self, body: &TaskBody) -> Option<String> {
-        let rev = self.rev_of_task(body)?;
+    pub(crate) fn why_waits(&self, body: &JobBody) -> Option<String> {
+        let rev = self.rev_of_job(body)?;
         let sample = Service { name: rev.spec.name.clone(), current: rev, history: Vec::new(), outlived: None };
         let can = |node: &NodeKey| {
             let is_here = matches!(self.cluster.status(node).0, NodeStatus::Alive | NodeStatus::Suspect);
@@ -110,13 +110,13 @@ impl Engine {
         (!can_some).then(|| self.obstacles(&sample, None))
     }
 
-    fn judge_class(&mut self, class: TaskClass, body: &TaskBody) {
+    fn judge_class(&mut self, class: JobClass, body: &JobBody) {
         let asked = self.now.mono;
-        if let Some(known) = self.jobs.tasks.classes.get_mut(&class) {
+        if let Some(known) = self.runs.jobs.classes.get_mut(&class) {
             known.asked = asked;
             return;
         }
-        let sample = self.rev_of_task(body).map(|rev| Service {
+        let sample = self.rev_of_job(body).map(|rev| Service {
             name: name_of(class),
             current: rev,
             history: Vec::new(),
@@ -126,52 +126,48 @@ impl Engine {
             let program = programs::of_host(&sample.current.spec, &sample.current.revision.images);
             self.programs.set(&sample.name, program);
         }
-        self.jobs.tasks.classes.insert(class, Class { sample, asked });
+        self.runs.jobs.classes.insert(class, Class { sample, asked });
     }
 
     fn forget_classes(&mut self, now: Mono) {
-        let old = |_: &TaskClass, class: &mut Class| now.since(class.asked) >= CLASS_KEPT_FOR;
-        let gone: Vec<TaskClass> = self.jobs.tasks.classes.extract_if(.., old).map(|(class, _)| class).collect();
+        let old = |_: &JobClass, class: &mut Class| now.since(class.asked) >= CLASS_KEPT_FOR;
+        let gone: Vec<JobClass> = self.runs.jobs.classes.extract_if(.., old).map(|(class, _)| class).collect();
         for class in gone {
             self.programs.set(&name_of(class), None);
         }
     }
 
     /// Sets the blobs that all jobs need, so that some nodes keep replicas.
-    fn want_blobs(&mut self, blobs: &[TaskBlob]) {
-        let of_task = |TaskBlob { hash, size, author }: &TaskBlob| Use {
-            hash: *hash,
-            size: *size,
-            author: *author,
-            to_run: false,
-        };
-        self.demand.set_jobs(blobs.iter().map(of_task).collect());
+    fn want_blobs(&mut self, blobs: &[JobBlob]) {
+        let of_job =
+            |JobBlob { hash, size, author }: &JobBlob| Use { hash: *hash, size: *size, author: *author, to_run: false };
+        self.demand.set_jobs(blobs.iter().map(of_job).collect());
         self.dirty.copies = true;
     }
 
     /// Adds an attempt of a job. It is launched once its inputs are available.
-    pub(super) fn begin_task(&mut self, attempt: RunId, task: Task) {
-        let Task { context, plan, archives, workspace, .. } = task;
-        let told = Told { flow: attempt, context, plan, archives, workspace };
-        let (now, run) = (self.now, Box::new(task.run));
-        let Some(mut rev) = self.rev_of_task(&task.new.body) else {
+    pub(super) fn begin_job(&mut self, attempt: RunId, job: Job) {
+        let Job { context, plan, archives, workspace, .. } = job;
+        let told = Told { workflow_run: attempt, context, plan, archives, workspace };
+        let (now, run) = (self.now, Box::new(job.run));
+        let Some(mut rev) = self.rev_of_job(&job.new.body) else {
             let error = "this version of narun cannot read the job's specification".to_owned();
-            return self.jobs.runner.failed_to_start(now, attempt, error);
+            return self.runs.runner.failed_to_start(now, attempt, error);
         };
         let id = InstanceId { service: job_service(run.id), index: run.attempt.saturating_sub(1) };
-        let given = match task.new.step {
-            Some(of) => match self.tell_step(&mut rev, attempt, Told { flow: of.flow, ..told }) {
+        let given = match job.new.step {
+            Some(of) => match self.tell_step(&mut rev, attempt, Told { workflow_run: of.workflow_run, ..told }) {
                 Ok(given) => Some(given),
-                Err(error) => return self.jobs.runner.failed_to_start(now, attempt, error),
+                Err(error) => return self.runs.runner.failed_to_start(now, attempt, error),
             },
             None => None,
         };
-        self.jobs.attempts.begin_task(now.mono, (id, attempt), run, (Arc::new(rev), given));
+        self.runs.attempts.begin_job(now.mono, (id, attempt), run, (Arc::new(rev), given));
     }
 
     /// Requests the secrets that waiting jobs need and this node cannot decrypt yet.
     pub(super) fn ask_for_secrets(&mut self, out: &mut Out) {
-        let waiting = self.jobs.attempts.waiting_tasks();
+        let waiting = self.runs.attempts.waiting_jobs();
         let missing = waiting.flat_map(|rev| self.secrets.unreadable(&rev.spec)).cloned();
         let missing: BTreeSet<_> = missing.collect();
         for name in missing {
@@ -182,6 +178,6 @@ impl Engine {
 }
 
 /// The name of a class's sample.
-fn name_of(class: TaskClass) -> ServiceName {
+fn name_of(class: JobClass) -> ServiceName {
     ServiceName::new(&format!("job-class-{:016x}", class.0)).expect("letters, digits and dashes")
 }

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use narun_core::ids::{NodeKey, ServiceName};
 use narun_core::time::Mono;
-use narun_ledger::command::{JobKey, LeaseKey};
+use narun_ledger::command::{CronKey, LeaseKey};
 use narun_ledger::leader::{Wanted, Wants};
 use narun_ledger::time::Slot;
 use narun_ledger::voters::{Candidate, DEAD_FOR};
@@ -87,12 +87,12 @@ impl Leases {
 
     /// All leases of a service and its cron jobs.
     fn of<'a>(&'a self, name: &'a ServiceName) -> impl Iterator<Item = (&'a LeaseKey, &'a Wanted)> {
-        let first = LeaseKey::Cron(JobKey { name: name.clone(), node: None });
-        let jobs = self.wanted.range(first..).take_while(move |(key, _)| match key {
-            LeaseKey::Cron(job) => job.name == *name,
+        let first = LeaseKey::Cron(CronKey { name: name.clone(), node: None });
+        let runs = self.wanted.range(first..).take_while(move |(key, _)| match key {
+            LeaseKey::Cron(cron_job) => cron_job.name == *name,
             LeaseKey::Singleton(_) => false,
         });
-        jobs.chain(self.wanted.get_key_value(&LeaseKey::Singleton(name.clone())))
+        runs.chain(self.wanted.get_key_value(&LeaseKey::Singleton(name.clone())))
     }
 
     fn replace(&mut self, name: &ServiceName, wanted: BTreeMap<LeaseKey, Wanted>) {
@@ -125,8 +125,8 @@ impl Engine {
             Some(service) => self.leases_of(service),
             // This version cannot read the service, but it exists, so the ledger must keep its state.
             None if self.services.unreadable().contains(name) => {
-                let job = JobKey { name: name.clone(), node: None };
-                [(LeaseKey::Cron(job), Wanted::default())].into()
+                let cron_job = CronKey { name: name.clone(), node: None };
+                [(LeaseKey::Cron(cron_job), Wanted::default())].into()
             }
             None => BTreeMap::new(),
         };
@@ -135,7 +135,7 @@ impl Engine {
         let is_suspended = self.services.get(name).is_some_and(|service| service.current.is_suspended());
         let is_withheld =
             self.drain_of(&self.me) != Drain::No && self.leases.of(name).all(|(_, wanted)| wanted.nodes.is_empty());
-        self.jobs.suspend(name, is_suspended || is_withheld);
+        self.runs.suspend(name, is_suspended || is_withheld);
     }
 
     fn leases_of(&self, service: &Service) -> BTreeMap<LeaseKey, Wanted> {
@@ -143,7 +143,7 @@ impl Engine {
         let RunMode::Cron(cron) = &service.current.spec.mode else {
             let spec = &service.current.spec;
             let singleton = spec.singleton.then(|| LeaseKey::Singleton(service.name.clone()));
-            let pre_deploy = JobKey { name: service.name.clone(), node: None };
+            let pre_deploy = CronKey { name: service.name.clone(), node: None };
             let pre_deploy = (!spec.pre_deploy.is_empty()).then_some(LeaseKey::Cron(pre_deploy));
             let leases: Vec<LeaseKey> =
                 singleton.into_iter().chain(pre_deploy).filter(|_| service.wants_instances()).collect();
@@ -154,14 +154,14 @@ impl Engine {
             return leases.into_iter().map(|lease| (lease, Wanted { nodes: nodes.clone(), begin })).collect();
         };
         let eligible = self.eligible(service);
-        let job = |node| LeaseKey::Cron(JobKey { name: service.name.clone(), node });
+        let cron_job = |node| LeaseKey::Cron(CronKey { name: service.name.clone(), node });
         match cron.scope {
             CronScope::Cluster => {
                 let nodes = eligible.into_iter().take(NODES_MAX).collect();
-                [(job(None), Wanted { nodes, begin })].into()
+                [(cron_job(None), Wanted { nodes, begin })].into()
             }
             CronScope::Node => {
-                eligible.into_iter().map(|node| (job(Some(node)), Wanted { nodes: vec![node], begin })).collect()
+                eligible.into_iter().map(|node| (cron_job(Some(node)), Wanted { nodes: vec![node], begin })).collect()
             }
         }
     }

@@ -25,7 +25,7 @@ use narun_core::ids::{InstanceId, NodeKey, RunId, ServiceName};
 use narun_core::time::{Mono, Now, Wall};
 use narun_ledger::command::LeaseKey;
 use narun_ledger::question::LedgerStatus;
-use narun_ledger::runner::{Act, JobRunner, JobSpec, Specs};
+use narun_ledger::runner::{Act, CronPlan, Runner, Specs};
 use narun_ledger::time::Slot;
 use narun_spec::schedule::{Schedule, Zone};
 use narun_spec::{CronPolicy, RunMode};
@@ -40,7 +40,7 @@ use crate::services::pre_deploy::PreDeploys;
 use crate::view::OwnRun;
 use attempts::Attempts;
 use firing::Firing;
-use jobs::Tasks;
+use jobs::Jobs;
 use own::Own;
 use silence::Silence;
 use steps::Storing;
@@ -51,8 +51,8 @@ const ROUNDS_MAX: usize = 16;
 
 /// This node's state for running cron specs.
 #[derive(Debug)]
-pub(crate) struct Jobs {
-    runner: JobRunner,
+pub(crate) struct Runs {
+    runner: Runner,
     specs: Table,
     attempts: Attempts,
     own: Own,
@@ -62,7 +62,7 @@ pub(crate) struct Jobs {
     is_set_back: bool,
     firing: Firing,
     silence: Silence,
-    tasks: Tasks,
+    jobs: Jobs,
     storing: Storing,
     /// The wall clock minus the boot clock when the runner's alarms were set, in milliseconds.
     offset: Option<i128>,
@@ -70,10 +70,10 @@ pub(crate) struct Jobs {
 
 /// The execution plans of cron specs, by name.
 #[derive(Debug, Default)]
-struct Table(BTreeMap<ServiceName, JobSpec>);
+struct Table(BTreeMap<ServiceName, CronPlan>);
 
 impl Specs for Table {
-    fn job(&self, name: &ServiceName) -> Option<&JobSpec> {
+    fn cron_job(&self, name: &ServiceName) -> Option<&CronPlan> {
         self.0.get(name)
     }
 }
@@ -84,7 +84,7 @@ const PRE_DEPLOYS_KEPT: u32 = 50;
 /// How far the two clocks may drift apart before that counts as a wall clock step, in milliseconds.
 const STEP_MIN: i128 = 100;
 
-impl Jobs {
+impl Runs {
     /// The keeper's run ID of the attempt that runs as this instance.
     pub(crate) fn running_attempt(&self, id: &InstanceId) -> Option<RunId> {
         self.attempts.running(id)
@@ -93,7 +93,7 @@ impl Jobs {
     /// Creates the state for this boot of the node.
     pub(crate) fn new(me: NodeKey, life: u64, now: Mono) -> Self {
         Self {
-            runner: JobRunner::new(me, life),
+            runner: Runner::new(me, life),
             specs: Table::default(),
             attempts: Attempts::default(),
             own: Own::default(),
@@ -101,13 +101,13 @@ impl Jobs {
             is_set_back: false,
             firing: Firing::new(now),
             silence: Silence::new(now),
-            tasks: Tasks::default(),
+            jobs: Jobs::default(),
             storing: Storing::default(),
             offset: None,
         }
     }
 
-    pub(crate) fn runner(&self) -> &JobRunner {
+    pub(crate) fn runner(&self) -> &Runner {
         &self.runner
     }
 
@@ -167,7 +167,7 @@ impl Jobs {
 }
 
 /// The execution plan of a cron spec.
-fn spec_of(service: &Service, now: Wall) -> Option<JobSpec> {
+fn spec_of(service: &Service, now: Wall) -> Option<CronPlan> {
     let RunMode::Cron(cron) = &service.current.spec.mode else { return pre_deploy_of(service) };
     // Every part of a stored specification was validated when it was read.
     let schedule = cron.slots(service.name.as_str()).ok()?;
@@ -175,15 +175,15 @@ fn spec_of(service: &Service, now: Wall) -> Option<JobSpec> {
     policy.suspend = service.current.is_suspended();
     // The spec is already resumed, even if the clock of the node that resumed it was ahead.
     let suspended_until = service.resumed_at().map_or(Slot(0), |at| Slot::at(at.min(now)));
-    Some(JobSpec { schedule, policy, revision: service.current.id, suspended_until, is_on_demand: false })
+    Some(CronPlan { schedule, policy, revision: service.current.id, suspended_until, is_on_demand: false })
 }
 
 /// The plan of the `preDeploy` command, which runs before a service is updated.
-fn pre_deploy_of(service: &Service) -> Option<JobSpec> {
+fn pre_deploy_of(service: &Service) -> Option<CronPlan> {
     if service.current.spec.pre_deploy.is_empty() || !service.wants_instances() {
         return None;
     }
-    Some(JobSpec {
+    Some(CronPlan {
         // Unused.
         schedule: Schedule::parse("@yearly", Zone::UTC, service.name.as_str()).ok()?,
         policy: CronPolicy { history_limit: PRE_DEPLOYS_KEPT, ..CronPolicy::default() },
@@ -202,19 +202,19 @@ impl Engine {
             }
             LedgerEvent::Answered { id: JOBS_QUESTION, answer } => self.jobs_answered(&answer, out),
             LedgerEvent::Answered { id, answer } => {
-                self.jobs.firing.heard(self.now, &answer);
-                let before = self.jobs.clock_ahead();
-                self.jobs.runner.answered(self.now, id, answer);
+                self.runs.firing.heard(self.now, &answer);
+                let before = self.runs.clock_ahead();
+                self.runs.runner.answered(self.now, id, answer);
                 // The clock skew is one of the facts that this node reports.
-                self.dirty.cluster |= self.jobs.clock_ahead() != before;
+                self.dirty.cluster |= self.runs.clock_ahead() != before;
             }
-            LedgerEvent::News => self.jobs.runner.has_news(),
+            LedgerEvent::News => self.runs.runner.has_news(),
             LedgerEvent::Standing(standing) => {
-                self.jobs.standing = standing;
+                self.runs.standing = standing;
                 self.dirty.problems = true;
             }
             LedgerEvent::SetBack(is_set_back) => {
-                self.jobs.is_set_back = is_set_back;
+                self.runs.is_set_back = is_set_back;
                 self.dirty.problems = true;
             }
         }
@@ -227,18 +227,18 @@ impl Engine {
     }
 
     /// Sends the requests and launches and stops the attempts that are due.
-    pub(crate) fn settle_jobs(&mut self, out: &mut Out) {
-        let jobs = &mut self.jobs;
-        if jobs.firing.settle(self.now.mono) | jobs.silence.settle(self.now, &jobs.runner) {
+    pub(crate) fn settle_runs(&mut self, out: &mut Out) {
+        let runs = &mut self.runs;
+        if runs.firing.settle(self.now.mono) | runs.silence.settle(self.now, &runs.runner) {
             self.dirty.problems = true;
         }
         if !self.may_ask_ledger() {
             return;
         }
-        self.jobs.look_at_clock(self.now);
+        self.runs.look_at_clock(self.now);
         self.offer_slots();
         for _ in 0..ROUNDS_MAX {
-            let acts = self.jobs.runner.settle(self.now, &self.jobs.specs, &mut self.rng);
+            let acts = self.runs.runner.settle(self.now, &self.runs.specs, &mut self.rng);
             for act in acts {
                 self.carry_out(act, out);
             }
@@ -246,23 +246,23 @@ impl Engine {
                 break;
             }
         }
-        if self.jobs.attempts.take_new_waiting() {
+        if self.runs.attempts.take_new_waiting() {
             self.dirty.copies = true;
         }
         self.ask_for_secrets(out);
-        self.jobs.attempts.kill_overdue(self.now.mono, out);
+        self.runs.attempts.kill_overdue(self.now.mono, out);
     }
 
     /// Releases a lease.
     pub(crate) fn release(&mut self, lease: &LeaseKey, out: &mut Out) {
-        if let Some(act) = self.jobs.runner.release(lease) {
+        if let Some(act) = self.runs.runner.release(lease) {
             self.carry_out(act, out);
         }
     }
 
     /// Closes this node's session, so that the ledger reassigns its leases. No further requests are sent.
     pub(crate) fn close_session(&mut self, out: &mut Out) {
-        if let Some(act) = self.jobs.runner.close() {
+        if let Some(act) = self.runs.runner.close() {
             self.carry_out(act, out);
         }
     }
@@ -270,14 +270,14 @@ impl Engine {
     fn carry_out(&mut self, act: Act, out: &mut Out) {
         match act {
             Act::Ask { id, question } => out.act(Effect::AskLedger { id, question }),
-            Act::Launch { job, attempt, run } => {
-                self.jobs.own.begun(job.name.clone(), attempt, &run);
-                self.jobs.attempts.begin(self.now.mono, job.name, attempt, run);
+            Act::Launch { cron_job, attempt, run } => {
+                self.runs.own.begun(cron_job.name.clone(), attempt, &run);
+                self.runs.attempts.begin(self.now.mono, cron_job.name, attempt, run);
             }
-            Act::LaunchTask { attempt, task } => self.begin_task(attempt, *task),
-            Act::Stop { attempt } => self.jobs.attempts.stop(self.now.mono, attempt, out),
+            Act::LaunchJob { attempt, job } => self.begin_job(attempt, *job),
+            Act::Stop { attempt } => self.runs.attempts.stop(self.now.mono, attempt, out),
             Act::Acknowledge { attempt } => {
-                let work_dir = self.jobs.attempts.forget(attempt);
+                let work_dir = self.runs.attempts.forget(attempt);
                 out.act(Effect::Acknowledge { run: attempt });
                 if let Some(work_dir) = work_dir {
                     self.remove_work_dir(&work_dir, out);
@@ -288,7 +288,7 @@ impl Engine {
 
     /// A cron spec that does not fire because the clock was set back, with a message and a hint.
     pub(crate) fn what_waits_for_the_clock(&self) -> Option<(ServiceName, String, &'static str)> {
-        let (name, until) = self.jobs.silence.job()?;
+        let (name, until) = self.runs.silence.cron_job()?;
         let text = format!(
             "no slot is fired before {until}: the clock was set back, and slots up to that time were already decided and never run twice"
         );
@@ -301,17 +301,17 @@ impl Engine {
                     it does not vote until the other voters readmit it";
         let hint = "readmission needs a majority of the voters not counting this node, or every member reachable if it was the only voter; if they \
                     are permanently lost, see `narun ledger recover --help`";
-        self.jobs.is_set_back.then_some((text, hint))
+        self.runs.is_set_back.then_some((text, hint))
     }
 
     /// Why no slot fires from this node and since when, with a hint. `None` if the node has no schedule to fire.
     pub(crate) fn why_nothing_fires(&self) -> Option<(String, &'static str)> {
         let since: Wall = self
-            .jobs
+            .runs
             .firing
             .silent_since(self.now)
-            .filter(|_| self.jobs.specs.0.values().any(|spec| !spec.is_on_demand))?;
-        let voters = &self.jobs.standing.voters;
+            .filter(|_| self.runs.specs.0.values().any(|spec| !spec.is_on_demand))?;
+        let voters = &self.runs.standing.voters;
         let is_away = |node: &&NodeKey| **node != self.me && !self.cluster.connected().contains(*node);
         let name = |node: &NodeKey| self.name_of(node).map_or_else(|| node.short(), ToString::to_string);
         let away: Vec<String> = voters.iter().filter(is_away).map(name).collect();

@@ -13,7 +13,7 @@ use narun_core::plan::{Kept, LaunchPlan};
 use narun_core::time::Wall;
 use narun_crdt::document::RevisionId;
 use narun_ledger::run::{Fence, OnNodeLoss, Run, RunStatus, Trigger};
-use narun_ledger::runner::{JobRunner, attempt_of};
+use narun_ledger::runner::{Runner, attempt_of};
 use narun_ledger::time::{LedgerTime, Slot};
 
 use crate::view::OwnRun;
@@ -76,7 +76,7 @@ impl Own {
     }
 
     /// Records the outcome of an attempt, if the runner considers it finished.
-    pub(super) fn ended(&mut self, attempt: &RunId, runner: &JobRunner) {
+    pub(super) fn ended(&mut self, attempt: &RunId, runner: &Runner) {
         let Some(end) = runner.end_of_attempt(attempt) else { return };
         let Some(mut known) = self.open.remove(attempt) else { return };
         let run = &mut known.own.run;
@@ -91,7 +91,7 @@ impl Own {
     }
 
     /// Finishes all attempts, after the keeper was lost.
-    pub(super) fn all_ended(&mut self, runner: &JobRunner) {
+    pub(super) fn all_ended(&mut self, runner: &Runner) {
         let all: Vec<RunId> = self.open.keys().copied().collect();
         for attempt in all {
             self.ended(&attempt, runner);
@@ -117,7 +117,7 @@ impl Own {
     }
 
     /// The known runs of a spec: local events, merged with the ledger's last report on open runs.
-    pub(super) fn of(&self, cron: &ServiceName, runner: &JobRunner) -> Vec<OwnRun> {
+    pub(super) fn of(&self, cron: &ServiceName, runner: &Runner) -> Vec<OwnRun> {
         let mut told: BTreeMap<RunId, &Run> = runner.open_here(cron).map(|run| (run.id, run)).collect();
         let known = self.all().filter(|known| known.cron == *cron);
         let mut runs: Vec<OwnRun> = known.map(|known| shown(&known.own, told.remove(&known.own.run.id))).collect();
@@ -145,7 +145,7 @@ fn shown(own: &OwnRun, told: Option<&Run>) -> OwnRun {
 }
 
 /// A run that was assigned to this node but has no local attempt yet.
-fn not_begun(run: &Run, runner: &JobRunner) -> OwnRun {
+fn not_begun(run: &Run, runner: &Runner) -> OwnRun {
     let end = runner.end_of_attempt(&attempt_of(run.id, run.fence)).cloned();
     OwnRun { run: Run { end, ..run.clone() }, is_told: true }
 }

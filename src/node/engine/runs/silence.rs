@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use narun_core::ids::ServiceName;
 use narun_core::time::{Mono, Now};
-use narun_ledger::runner::JobRunner;
+use narun_ledger::runner::Runner;
 use narun_ledger::time::Slot;
 
 /// How far ahead the last decided slot must be. Ordinary clock skew is smaller.
@@ -17,14 +17,14 @@ const LOOK_EVERY: Duration = Duration::from_secs(5);
 /// The result of the last check.
 #[derive(Debug)]
 pub(super) struct Silence {
-    job: Option<(ServiceName, Slot)>,
+    cron_job: Option<(ServiceName, Slot)>,
     due: Option<Mono>,
 }
 
 impl Silence {
     /// Schedules a first check, because the clock may have been set back while this process was not running.
     pub(super) fn new(now: Mono) -> Self {
-        Self { job: None, due: Some(now + LOOK_EVERY) }
+        Self { cron_job: None, due: Some(now + LOOK_EVERY) }
     }
 
     /// Schedules a check after a clock step.
@@ -33,7 +33,7 @@ impl Silence {
     }
 
     /// Returns true if the result changed.
-    pub(super) fn settle(&mut self, now: Now, runner: &JobRunner) -> bool {
+    pub(super) fn settle(&mut self, now: Now, runner: &Runner) -> bool {
         if self.due.is_none_or(|due| due > now.mono) {
             return false;
         }
@@ -41,7 +41,7 @@ impl Silence {
         // The node cannot know until it has a session.
         let looks_on = found.is_some() || !runner.is_present();
         self.due = looks_on.then(|| now.mono + LOOK_EVERY);
-        std::mem::replace(&mut self.job, found) != self.job
+        std::mem::replace(&mut self.cron_job, found) != self.cron_job
     }
 
     pub(super) fn next_deadline(&self) -> Option<Mono> {
@@ -49,7 +49,7 @@ impl Silence {
     }
 
     /// A cron job that does not fire, and until when.
-    pub(super) fn job(&self) -> Option<&(ServiceName, Slot)> {
-        self.job.as_ref()
+    pub(super) fn cron_job(&self) -> Option<&(ServiceName, Slot)> {
+        self.cron_job.as_ref()
     }
 }

@@ -11,7 +11,7 @@ use data_encoding::BASE64;
 
 use narun_core::ids::{
     BlobHash, FileName, InstanceId, RunId, SecretName, ServiceName, VolumeId, VolumeName, attempt_digits,
-    attempt_service, flow_digits, flow_service,
+    attempt_service, workflow_run_digits, workflow_run_service,
 };
 use narun_core::layout::Layout;
 use narun_core::plan::{Ended, GivenFile, GivenSecret, GivenVolume, LaunchPlan};
@@ -35,7 +35,7 @@ const NOT_STORED: i32 = 125;
 /// What the ledger provides for a step that is starting.
 pub(super) struct Told {
     /// The workflow run.
-    pub(super) flow: RunId,
+    pub(super) workflow_run: RunId,
     pub(super) context: Option<String>,
     /// The plan that the step applies, with its name.
     pub(super) plan: Option<(String, String)>,
@@ -105,15 +105,18 @@ impl Given {
 pub(super) type Storing = BTreeMap<RunId, Ended>;
 
 /// Identifies the directory of a workspace within its workflow run.
-fn place_of_workspace(flow: RunId, workspace: &str) -> InstanceId {
+fn place_of_workspace(workflow_run: RunId, workspace: &str) -> InstanceId {
     let BlobHash(hash) = BlobHash::of(workspace.as_bytes());
-    InstanceId { service: flow_service(flow), index: u32::from_be_bytes([hash[0], hash[1], hash[2], hash[3]]) }
+    InstanceId {
+        service: workflow_run_service(workflow_run),
+        index: u32::from_be_bytes([hash[0], hash[1], hash[2], hash[3]]),
+    }
 }
 
 impl Engine {
     /// Adds the workflow context to a step's revision, and returns its additional inputs.
     pub(super) fn tell_step(&self, rev: &mut Rev, attempt: RunId, told: Told) -> Result<Given, String> {
-        let Told { flow, context, plan, archives, workspace } = told;
+        let Told { workflow_run, context, plan, archives, workspace } = told;
         let context = context.ok_or("too many steps with large outputs are starting on this node at once")?;
         let spec = Arc::make_mut(&mut rev.spec);
         let recipe = spec.args.get(1).and_then(|recipe| serde_json::from_str::<Recipe>(recipe).ok());
@@ -143,7 +146,7 @@ impl Engine {
             rev.files.push(Pinned { name, content });
         }
         let place = match (workspace.is_empty(), recipe.artifacts.is_empty()) {
-            (false, _) => Some(place_of_workspace(flow, &workspace)),
+            (false, _) => Some(place_of_workspace(workflow_run, &workspace)),
             (true, false) => Some(InstanceId { service: attempt_service(attempt), index: 0 }),
             (true, true) => None,
         };
@@ -161,11 +164,11 @@ impl Engine {
 
     /// Starts storing an attempt's archive and returns true, if it left one. Its exit is reported afterwards.
     pub(super) fn store_archive(&mut self, attempt: RunId, ended: &Ended, out: &mut Out) -> bool {
-        let Some(work_dir) = self.jobs.attempts.work_dir(&attempt) else { return false };
-        if !self.jobs.runner.leaves_archive(&attempt) {
+        let Some(work_dir) = self.runs.attempts.work_dir(&attempt) else { return false };
+        if !self.runs.runner.leaves_archive(&attempt) {
             return false;
         }
-        if self.jobs.storing.insert(attempt, *ended).is_none() {
+        if self.runs.storing.insert(attempt, *ended).is_none() {
             out.act(Effect::StoreArchive(attempt, work_dir.to_owned()));
         }
         true
@@ -173,25 +176,25 @@ impl Engine {
 
     /// Handles the result of storing an attempt's archive. The step fails if the archive could not be stored.
     pub(crate) fn archive_stored(&mut self, attempt: RunId, stored: Result<(BlobHash, u64), String>) {
-        let Some(ended) = self.jobs.storing.remove(&attempt) else { return };
+        let Some(ended) = self.runs.storing.remove(&attempt) else { return };
         let code = if stored.is_err() && ended.code == Some(0) { Some(NOT_STORED) } else { ended.code };
         let author = self.me;
         let stored = stored.map(|(hash, size)| Archive { hash, size, author });
-        self.jobs.runner.archive_stored(&attempt, stored);
-        self.jobs.runner.ended(attempt, &Ended { code, ..ended });
+        self.runs.runner.archive_stored(&attempt, stored);
+        self.runs.runner.ended(attempt, &Ended { code, ..ended });
     }
 
     /// Removes an attempt's private working directory, once the ledger has recorded its exit.
     pub(super) fn remove_work_dir(&mut self, work_dir: &Path, out: &mut Out) {
         match owner_of_dir(work_dir) {
             Some(owner) if attempt_digits(&owner).is_some() => out.act(Effect::RemoveData(owner, Data::Files(0))),
-            Some(owner) if flow_digits(&owner).is_some() => self.leftovers.worked_in_workspace(),
+            Some(owner) if workflow_run_digits(&owner).is_some() => self.leftovers.worked_in_workspace(),
             _ => {}
         }
     }
 }
 
-impl super::Jobs {
+impl super::Runs {
     /// Whether any attempt uses a working directory of this service.
     pub(crate) fn works_in(&self, service: &ServiceName) -> bool {
         self.attempts.work_in(service)

@@ -7,11 +7,11 @@ use narun_core::image::Image;
 use narun_core::refusal::{Refusal, RefusalCode};
 use narun_crdt::revision::Revision;
 use narun_crdt::shared_file::Pinned;
-use narun_ledger::job::{BLOBS_MAX, BODY_LEN_MAX, NewTask, TaskBlob, TaskBody, TaskClass};
+use narun_ledger::job::{BLOBS_MAX, BODY_LEN_MAX, JobBlob, JobBody, JobClass, NewJob};
 use narun_ledger::run::OnNodeLoss;
 use narun_spec::{OnNodeLoss as LossPolicy, RunMode, ServiceSpec};
 
-use super::jobs::TASKS_SINCE;
+use super::jobs::JOBS_SINCE;
 use crate::Engine;
 use crate::effect::Response;
 use crate::input::Submission;
@@ -22,7 +22,7 @@ impl Engine {
     /// Validates a job and returns what the ledger needs to know about it.
     pub(crate) fn submission(&mut self, submission: Submission) -> Answer {
         let Submission { mut spec, images, files: new } = submission;
-        self.all_know("jobs", TASKS_SINCE)?;
+        self.all_know("jobs", JOBS_SINCE)?;
         let RunMode::Job(job) = spec.mode.clone() else {
             let text = format!("`{}` is not a job", spec.name);
             return Err(Refusal::new(RefusalCode::Invalid, text)
@@ -36,7 +36,7 @@ impl Engine {
         let blobs = blobs(&images, &files, self.me);
         let class = class_of(&spec, &images);
         let revision = self.revision(&spec, Draft::of_job(images, files), None);
-        let body = TaskBody(Revision { number: 1, origin: 0, ..revision }.encode());
+        let body = JobBody(Revision { number: 1, origin: 0, ..revision }.encode());
         let limit =
             |text: String| Err(Refusal::new(RefusalCode::Limit, text).hint("pass long text as a file with `--file`"));
         if body.0.len() > BODY_LEN_MAX {
@@ -46,7 +46,7 @@ impl Engine {
             return limit(format!("the job has {} files; the limit is {BLOBS_MAX}", blobs.len()));
         }
         let id = RunId(self.rng.random());
-        Ok(Response::ToSubmit(Box::new(NewTask {
+        Ok(Response::JobPrepared(Box::new(NewJob {
             id,
             request: id.0,
             queue: job.queue,
@@ -70,14 +70,14 @@ impl Engine {
     }
 }
 
-fn blobs(images: &[Image], files: &[Pinned], author: NodeKey) -> Vec<TaskBlob> {
+fn blobs(images: &[Image], files: &[Pinned], author: NodeKey) -> Vec<JobBlob> {
     let images = images.iter().map(|image| (image.hash, image.size));
     let files = files.iter().map(|file| (file.content.hash, file.content.size));
-    images.chain(files).map(|(hash, size)| TaskBlob { hash, size, author }).collect()
+    images.chain(files).map(|(hash, size)| JobBlob { hash, size, author }).collect()
 }
 
 /// Hashes everything that determines where a job can run (see `eligibility`).
-fn class_of(spec: &ServiceSpec, images: &[Image]) -> TaskClass {
+fn class_of(spec: &ServiceSpec, images: &[Image]) -> JobClass {
     let mut hasher = blake3::Hasher::new();
     let mut add = |text: &str| {
         hasher.update(&(text.len() as u64).to_be_bytes()).update(text.as_bytes());
@@ -87,5 +87,5 @@ fn class_of(spec: &ServiceSpec, images: &[Image]) -> TaskClass {
     images.iter().for_each(|image| add(&image.platform.to_string()));
     spec.secrets().into_iter().for_each(|secret| add(secret.as_str()));
     let hash = hasher.finalize();
-    TaskClass(u64::from_be_bytes(*hash.as_bytes().first_chunk().expect("eight of thirty-two")))
+    JobClass(u64::from_be_bytes(*hash.as_bytes().first_chunk().expect("eight of thirty-two")))
 }

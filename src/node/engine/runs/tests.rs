@@ -6,7 +6,7 @@ use std::time::Duration;
 use narun_blobs::event::BlobEvent;
 use narun_core::plan::{Kept, LaunchPlan};
 use narun_core::refusal::RefusalCode;
-use narun_ledger::command::{Command, JobKey, LeaseKey};
+use narun_ledger::command::{Command, CronKey, LeaseKey};
 use narun_ledger::run::RunStatus;
 
 use super::*;
@@ -33,7 +33,7 @@ fn a_slot_becomes_a_run_with_its_fence_in_its_environment() {
     assert_eq!(value(&plan, "NARUN_JOB_ATTEMPT"), "1");
     assert_eq!(value(&plan, "NARUN_JOB_SCHEDULED_TIME"), run.scheduled.to_string());
     assert_eq!((value(&plan, "NARUN_REPLICA_INDEX"), value(&plan, "NARUN_INSTANCE_ID")), ("-1", "tick-0"));
-    assert!(plan.is_job && !plan.replaceable, "{plan:?}");
+    assert!(plan.is_ledger_run && !plan.replaceable, "{plan:?}");
     assert_eq!(plan.run.0[..12], run.id.0[..12], "the attempt's name begins as the run's");
     assert_eq!(plan.known_run(), run.id, "its output names the run");
     // The exit is reported to the ledger, and then the keeper may forget the run.
@@ -167,7 +167,7 @@ fn leases_go_to_those_who_can_run_a_spec() {
         .unwrap();
     solo.wait(Duration::from_secs(1));
     let me = solo.node.engine.me;
-    let key = |text: &str, node| LeaseKey::Cron(JobKey { name: name(text), node });
+    let key = |text: &str, node| LeaseKey::Cron(CronKey { name: name(text), node });
     let wanted = |solo: &SoloCluster, key| {
         solo.wants.leases.get(&key).map(|wanted| wanted.nodes.iter().copied().collect::<BTreeSet<_>>())
     };
@@ -279,8 +279,9 @@ fn while_slots_have_run_already_that_is_told_and_runs_can_be_asked_for() {
     solo.node.now.wall = Wall(solo.node.now.wall.0 - 30_000);
     assert_eq!(live(&mut solo, 12), 0);
     assert!(solo.problems().iter().any(|text| text.contains("the clock was set back")), "{:?}", solo.problems());
-    let (job, at) = (JobKey { name: name("tick"), node: None }, solo.node.now.wall.plus(Duration::from_millis(1)));
-    solo.apply(Command::Ask { job, request: [9; 16], at });
+    let (cron_job, at) =
+        (CronKey { name: name("tick"), node: None }, solo.node.now.wall.plus(Duration::from_millis(1)));
+    solo.apply(Command::RequestRun { cron_job, request: [9; 16], at });
     assert_eq!(live(&mut solo, 2), 1);
     assert!(live(&mut solo, 26) >= 6);
     assert!(solo.problems().is_empty(), "{:?}", solo.problems());
@@ -312,7 +313,7 @@ fn what_was_suspended_is_known_by_its_revisions() {
     let before = solo.node.now.wall;
     solo.node.request(Request::Start { service: name("tick") }).unwrap();
     solo.wait(Duration::from_secs(3));
-    let spec = &solo.node.engine.jobs.specs.0[&name("tick")];
+    let spec = &solo.node.engine.runs.specs.0[&name("tick")];
     assert!(!spec.policy.suspend && spec.suspended_until >= Slot::at(before));
     let run = solo.launched[0].run;
     solo.end(run, 0);

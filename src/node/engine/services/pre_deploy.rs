@@ -13,7 +13,7 @@ use std::time::Duration;
 use narun_core::ids::ServiceName;
 use narun_core::time::Mono;
 use narun_crdt::revision::Revision;
-use narun_ledger::command::{Command, JobKey};
+use narun_ledger::command::{Command, CronKey};
 use narun_ledger::question::{Account, Answer, Question};
 use narun_ledger::run::{Run, RunStatus, Trigger};
 
@@ -189,10 +189,10 @@ impl Engine {
         if known.due.is_some_and(|due| due > now) {
             return;
         }
-        let job = JobKey { name: name.clone(), node: None };
+        let cron_job = CronKey { name: name.clone(), node: None };
         let question = match std::mem::take(&mut known.is_missing) {
-            true => Question::Propose(Command::Ask { job, request, at: self.now.wall }),
-            false => Question::History { job },
+            true => Question::Propose(Command::RequestRun { cron_job, request, at: self.now.wall }),
+            false => Question::History { cron_job },
         };
         let id = QUESTIONS + self.pre_deploys.asked;
         self.pre_deploys.asked += 1;

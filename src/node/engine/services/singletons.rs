@@ -60,8 +60,8 @@ impl Engine {
     /// Until when this node may run a singleton, and with which fence. `None` if it may not.
     pub(crate) fn lease_of(&self, name: &ServiceName) -> Option<(Mono, Fence)> {
         let lease = LeaseKey::Singleton(name.clone());
-        let fence = *self.jobs.runner().singletons().get(&lease)?;
-        let until = self.jobs.runner().sure_until().filter(|until| *until > self.now.mono)?;
+        let fence = *self.runs.runner().singletons().get(&lease)?;
+        let until = self.runs.runner().sure_until().filter(|until| *until > self.now.mono)?;
         self.leases.is_wanted(&lease, &self.me).then_some((until, fence))
     }
 
@@ -78,7 +78,7 @@ impl Engine {
     /// Marks the services whose lease was gained or lost.
     pub(crate) fn look_at_singletons(&mut self) {
         let held: BTreeSet<ServiceName> = {
-            let names = self.jobs.runner().singletons().keys().filter_map(|lease| match lease {
+            let names = self.runs.runner().singletons().keys().filter_map(|lease| match lease {
                 LeaseKey::Singleton(name) => Some(name),
                 LeaseKey::Cron(_) => None,
             });
@@ -92,7 +92,7 @@ impl Engine {
 
     /// Sends lease extensions to the keeper, and releases leases that should move to another node.
     pub(crate) fn settle_singletons(&mut self, out: &mut Out) {
-        let sure = self.jobs.runner().sure_until();
+        let sure = self.runs.runner().sure_until();
         if self.singletons.told != sure {
             self.singletons.told = sure;
             let runs = self.singletons.held.iter().flat_map(|name| self.instances.runs_of(name));
@@ -100,7 +100,7 @@ impl Engine {
                 out.act_all(sure.map(|until| Effect::Extend { run, until }));
             }
         }
-        let leases: Vec<LeaseKey> = self.jobs.runner().singletons().keys().cloned().collect();
+        let leases: Vec<LeaseKey> = self.runs.runner().singletons().keys().cloned().collect();
         for lease in leases {
             let LeaseKey::Singleton(name) = &lease else { continue };
             if !self.leases.is_wanted(&lease, &self.me) && !self.instances.has(name) {
@@ -111,7 +111,7 @@ impl Engine {
 
     /// When the held leases stop being certain.
     pub(crate) fn singletons_deadline(&self) -> Option<Mono> {
-        self.jobs.runner().sure_until().filter(|until| !self.singletons.held.is_empty() && *until > self.now.mono)
+        self.runs.runner().sure_until().filter(|until| !self.singletons.held.is_empty() && *until > self.now.mono)
     }
 }
 

@@ -1,7 +1,7 @@
 //! Jobs, which the same ledger gives out: each runs once, and none is forgotten.
 
 use narun_ledger::command::{Command, Reply};
-use narun_ledger::job::{TaskQuery, TaskState};
+use narun_ledger::job::{JobQuery, JobState};
 use narun_ledger::question::{Answer, Question};
 use narun_spec::{JobSpec, OnNodeLoss, QUEUE_DEFAULT};
 
@@ -18,7 +18,7 @@ const END_WITHIN: Duration = Duration::from_secs(120);
 async fn submit(world: &mut World, host: usize, number: u64, on_node_loss: OnNodeLoss) -> RunId {
     let program = Program::Ends { code: 0, after_ms: 100 + number * 977 % 6_000 };
     let deployment = Deployment::new("job", &format!("job-{number}"), anywhere(1)).program(program);
-    let job = JobSpec {
+    let spec = JobSpec {
         queue: service_name(QUEUE_DEFAULT),
         priority: 0,
         max_retries: 0,
@@ -30,8 +30,8 @@ async fn submit(world: &mut World, host: usize, number: u64, on_node_loss: OnNod
     let (shelf, blob, size) = (world.hosts[host].shelf.clone(), deployment.blob, deployment.size);
     let stored = tokio::spawn(async move { shelf.import(blob, size).await });
     world.answer(stored).await;
-    let task = match world.ask(host, deployment.submission(job)).await {
-        Some(Ok(Response::ToSubmit(task))) => *task,
+    let job = match world.ask(host, deployment.submission(spec)).await {
+        Some(Ok(Response::JobPrepared(job))) => *job,
         other => panic!("n{host} was asked for a job and answered {other:?}"),
     };
     loop {
@@ -39,7 +39,7 @@ async fn submit(world: &mut World, host: usize, number: u64, on_node_loss: OnNod
         let asked = *world.up().first().expect("somebody runs");
         let ledger = world.hosts[asked].running.as_ref().and_then(|running| running.ledger.clone());
         let ledger = ledger.expect("it runs, with a ledger");
-        let question = Question::Propose(Command::Submit { tasks: vec![task.clone()] });
+        let question = Question::Propose(Command::Submit { jobs: vec![job.clone()] });
         let answer = tokio::spawn(async move { ledger.ask(question).await });
         match world.answer(answer).await {
             Answer::Applied { reply: Reply::Submitted(ids), .. } => return ids[0],
@@ -49,38 +49,38 @@ async fn submit(world: &mut World, host: usize, number: u64, on_node_loss: OnNod
 }
 
 /// Every job has ended, and the world agrees with what is told of it. Gives how many have ended in each state.
-async fn settled(world: &mut World, jobs: &[RunId]) -> BTreeMap<TaskState, usize> {
+async fn settled(world: &mut World, ids: &[RunId]) -> BTreeMap<JobState, usize> {
     let end = tokio::time::Instant::now() + END_WITHIN;
     loop {
         let ledger = world.hosts[*world.up().first().expect("somebody runs")].running.as_ref();
         let ledger = ledger.and_then(|running| running.ledger.clone()).expect("it has a ledger");
-        let query = TaskQuery { limit: 200, ..TaskQuery::default() };
-        let asked = tokio::spawn(async move { ledger.ask(Question::Tasks(query)).await });
-        let Answer::Tasks(page) = world.answer(asked).await else {
+        let query = JobQuery { limit: 200, ..JobQuery::default() };
+        let asked = tokio::spawn(async move { ledger.ask(Question::Jobs(query)).await });
+        let Answer::Jobs(page) = world.answer(asked).await else {
             world.run_for(Duration::from_secs(1)).await;
             continue;
         };
-        assert_eq!(page.tasks.len(), jobs.len(), "each was taken once");
-        let open: Vec<_> = page.tasks.iter().filter(|task| task.run.end.is_none()).collect();
+        assert_eq!(page.jobs.len(), ids.len(), "each was taken once");
+        let open: Vec<_> = page.jobs.iter().filter(|job| job.run.end.is_none()).collect();
         if !open.is_empty() {
             assert!(tokio::time::Instant::now() < end, "they do not end: {open:#?}");
             world.run_for(Duration::from_secs(1)).await;
             continue;
         }
         let mut states = BTreeMap::new();
-        for task in page.tasks {
-            assert!(jobs.contains(&task.run.id));
+        for job in page.jobs {
+            assert!(ids.contains(&job.run.id));
             let stamps: Vec<_> =
-                world.stamps.all().into_iter().filter(|stamp| stamp.run == task.run.id.to_string()).collect();
-            *states.entry(task.state()).or_default() += 1;
-            if task.state() != TaskState::Succeeded {
-                eprintln!("not succeeded: {:?}, {stamps:?}", task.run);
+                world.stamps.all().into_iter().filter(|stamp| stamp.run == job.run.id.to_string()).collect();
+            *states.entry(job.state()).or_default() += 1;
+            if job.state() != JobState::Succeeded {
+                eprintln!("not succeeded: {:?}, {stamps:?}", job.run);
             }
-            if task.run.on_node_loss == narun_ledger::run::OnNodeLoss::Fail {
+            if job.run.on_node_loss == narun_ledger::run::OnNodeLoss::Fail {
                 assert!(stamps.len() <= 1, "it ran more than once: {stamps:?}");
             }
-            if task.state() == TaskState::Succeeded {
-                assert!(stamps.iter().any(|stamp| stamp.ended.is_some()), "it never ran to its end: {task:?}");
+            if job.state() == JobState::Succeeded {
+                assert!(stamps.iter().any(|stamp| stamp.ended.is_some()), "it never ran to its end: {job:?}");
             }
         }
         return states;
@@ -88,12 +88,12 @@ async fn settled(world: &mut World, jobs: &[RunId]) -> BTreeMap<TaskState, usize
 }
 
 /// Hosts die, are cut off, and lose their process while jobs come and run.
-async fn through_faults(mut world: World, on_node_loss: OnNodeLoss) -> BTreeMap<TaskState, usize> {
-    let mut jobs = Vec::new();
+async fn through_faults(mut world: World, on_node_loss: OnNodeLoss) -> BTreeMap<JobState, usize> {
+    let mut ids = Vec::new();
     for number in 0..JOBS {
         let ends = [0, *world.up().last().expect("somebody runs")];
         let host = ends[usize::from(number % 2 == 1)];
-        jobs.push(submit(&mut world, host, number, on_node_loss).await);
+        ids.push(submit(&mut world, host, number, on_node_loss).await);
         world.run_for(SUBMIT_EVERY).await;
         match number {
             4 => world.kill(4).await,
@@ -105,7 +105,7 @@ async fn through_faults(mut world: World, on_node_loss: OnNodeLoss) -> BTreeMap<
             _ => {}
         }
     }
-    settled(&mut world, &jobs).await
+    settled(&mut world, &ids).await
 }
 
 #[test]
@@ -113,8 +113,7 @@ fn jobs_run_once_through_faults_and_lost_ones_are_told() {
     let name = "jobs_run_once_through_faults_and_lost_ones_are_told";
     scenario_with_ledger(name, 5, async |world| {
         let states = through_faults(world, OnNodeLoss::Fail).await;
-        let known =
-            [TaskState::Succeeded, TaskState::Lost].map(|state| states.get(&state).copied().unwrap_or_default());
+        let known = [JobState::Succeeded, JobState::Lost].map(|state| states.get(&state).copied().unwrap_or_default());
         assert_eq!(known.iter().sum::<usize>() as u64, JOBS, "{states:?}");
         assert!(known[0] as u64 > JOBS / 2, "{states:?}");
     });
@@ -124,6 +123,6 @@ fn jobs_run_once_through_faults_and_lost_ones_are_told() {
 fn jobs_that_may_run_again_all_succeed() {
     scenario_with_ledger("jobs_that_may_run_again_all_succeed", 5, async |world| {
         let states = through_faults(world, OnNodeLoss::Rerun).await;
-        assert_eq!(states, BTreeMap::from([(TaskState::Succeeded, usize::try_from(JOBS).unwrap())]));
+        assert_eq!(states, BTreeMap::from([(JobState::Succeeded, usize::try_from(JOBS).unwrap())]));
     });
 }

@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 
 use narun_core::ids::NodeKey;
 use narun_core::time::Wall;
-use narun_ledger::command::JobKey;
+use narun_ledger::command::CronKey;
 use narun_ledger::question::{Account, LedgerStatus};
 use narun_ledger::run::RunStatus;
 use narun_ledger::time::Slot;
@@ -90,7 +90,7 @@ fn leader(world: &World) -> Option<usize> {
 
 /// What the ledger says of a spec.
 async fn told(world: &mut World, name: &str) -> Account {
-    let job = JobKey { name: service_name(name), node: None };
+    let job = CronKey { name: service_name(name), node: None };
     let host = *world.up().first().expect("somebody runs");
     account(world, host, job).await.expect("the ledger knows it")
 }

@@ -18,7 +18,7 @@ use super::watching::Listener;
 use super::*;
 
 const NODES: u8 = 3;
-pub(super) const JOBS: usize = 3;
+pub(super) const CRON_JOBS: usize = 3;
 
 /// A node and its view of the ledger.
 #[derive(Default)]
@@ -39,9 +39,9 @@ struct World {
 }
 
 /// The cron jobs by number. The last one belongs to node 1 (`cronScope: node`).
-pub(super) fn job_of(number: usize) -> JobKey {
+pub(super) fn cron_job_of(number: usize) -> CronKey {
     let own = (number == 2).then(|| node(1));
-    JobKey { node: own, ..job(["a", "b", "own"][number]) }
+    CronKey { node: own, ..cron_job(["a", "b", "own"][number]) }
 }
 
 impl World {
@@ -64,21 +64,23 @@ impl World {
         match act.clone() {
             Act::Open { who, is_new_life } => self.open(who, is_new_life),
             Act::Close { who } => self.close(who),
-            Act::Grant { job, who, is_taken } => self.grant(&job_of(job), who, is_taken),
-            Act::Release { who, job } => self.release(who, &job_of(job)),
+            Act::Grant { cron_job, who, is_taken } => self.grant(&cron_job_of(cron_job), who, is_taken),
+            Act::Release { who, cron_job } => self.release(who, &cron_job_of(cron_job)),
             Act::GrantSingleton { who } => self.grant_singleton(who),
             Act::ReleaseSingleton { who } => self.release_singleton(who),
             Act::Listen { who } => self.listen(who),
-            Act::Decide { who, job, is_informed, gap, claim } => {
-                self.decide(who, &job_of(job), is_informed, gap, claim);
+            Act::Decide { who, cron_job, is_informed, gap, claim } => {
+                self.decide(who, &cron_job_of(cron_job), is_informed, gap, claim);
             }
-            Act::ClaimAsked { who, job, overlap } => self.claim_asked(who, &job_of(job), overlap),
-            Act::Ask { job, request } => self.ask(&job_of(job), request),
-            Act::Started { job, run, is_stale } => self.started(&job_of(job), run, is_stale),
-            Act::Ended { job, run, is_stale, status, again } => self.ended(&job_of(job), run, is_stale, status, again),
-            Act::Attempt { who, job, run, is_stale } => self.attempt(who, &job_of(job), run, is_stale),
-            Act::Retire { job } => self.retire(&job_of(job)),
-            Act::Forget { job } => self.forget(&job_of(job)),
+            Act::ClaimAsked { who, cron_job, overlap } => self.claim_asked(who, &cron_job_of(cron_job), overlap),
+            Act::Ask { cron_job, request } => self.ask(&cron_job_of(cron_job), request),
+            Act::Started { cron_job, run, is_stale } => self.started(&cron_job_of(cron_job), run, is_stale),
+            Act::Ended { cron_job, run, is_stale, status, again } => {
+                self.ended(&cron_job_of(cron_job), run, is_stale, status, again)
+            }
+            Act::Attempt { who, cron_job, run, is_stale } => self.attempt(who, &cron_job_of(cron_job), run, is_stale),
+            Act::Retire { cron_job } => self.retire(&cron_job_of(cron_job)),
+            Act::Forget { cron_job } => self.forget(&cron_job_of(cron_job)),
             Act::Pass { span_ms } => {
                 self.log.now += Duration::from_millis(span_ms);
                 assert_eq!(self.give(Command::Tick), Reply::Done);
@@ -113,47 +115,47 @@ impl World {
         self.record.close(session);
     }
 
-    fn grant(&mut self, job: &JobKey, who: u8, is_taken: bool) {
+    fn grant(&mut self, cron_job: &CronKey, who: u8, is_taken: bool) {
         let session = self.actor(who).session;
-        let is_known = self.record.cursors.contains_key(job);
+        let is_known = self.record.cursors.contains_key(cron_job);
         // The deploy time: after all decided slots if the ledger has forgotten the cron job, otherwise arbitrary.
-        let decided = self.record.slots.get(job).and_then(|slots| slots.keys().last()).copied();
+        let decided = self.record.slots.get(cron_job).and_then(|slots| slots.keys().last()).copied();
         let begin = if is_known { Slot(103) } else { Slot(decided.unwrap_or(BEGIN.0)) };
         let to = (!is_taken).then_some(session);
-        let reply = self.give(Command::Grant { lease: LeaseKey::Cron(job.clone()), to, begin });
+        let reply = self.give(Command::Grant { lease: LeaseKey::Cron(cron_job.clone()), to, begin });
         let expected = match to {
             None if is_known => Reply::Done,
-            None => Reply::Refused(CommandError::NoJob),
+            None => Reply::Refused(CommandError::NoCronJob),
             Some(session) if !self.record.is_open(session) => Reply::Refused(CommandError::NoSession),
-            Some(_) if job.node.is_some_and(|own| own != node(who)) => Reply::Refused(CommandError::Malformed),
+            Some(_) if cron_job.node.is_some_and(|own| own != node(who)) => Reply::Refused(CommandError::Malformed),
             Some(_) => Reply::Done,
         };
         assert_eq!(reply, expected);
         if reply != Reply::Done {
             return;
         }
-        self.record.holders.remove(job);
+        self.record.holders.remove(cron_job);
         if let Some(session) = to {
-            self.record.holders.insert(job.clone(), session);
-            let cursor = *self.record.cursors.entry(job.clone()).or_insert(begin);
-            if self.record.retired.remove(job) && cursor < begin {
-                (cursor.0 + 1..=begin.0).for_each(|slot| self.record.became(job, slot, Became::Nothing));
-                self.record.cursors.insert(job.clone(), begin);
+            self.record.holders.insert(cron_job.clone(), session);
+            let cursor = *self.record.cursors.entry(cron_job.clone()).or_insert(begin);
+            if self.record.retired.remove(cron_job) && cursor < begin {
+                (cursor.0 + 1..=begin.0).for_each(|slot| self.record.became(cron_job, slot, Became::Nothing));
+                self.record.cursors.insert(cron_job.clone(), begin);
             }
         }
     }
 
-    fn release(&mut self, who: u8, job: &JobKey) {
+    fn release(&mut self, who: u8, cron_job: &CronKey) {
         let session = self.actor(who).session;
-        let reply = self.give(Command::Release { lease: LeaseKey::Cron(job.clone()), session });
-        let expected = match self.record.holders.get(job) {
+        let reply = self.give(Command::Release { lease: LeaseKey::Cron(cron_job.clone()), session });
+        let expected = match self.record.holders.get(cron_job) {
             _ if !self.record.is_open(session) => Reply::Refused(CommandError::NoSession),
             Some(holder) if *holder == session => Reply::Done,
             _ => Reply::Refused(CommandError::NotHolder),
         };
         assert_eq!(reply, expected);
         if reply == Reply::Done {
-            self.record.holders.remove(job);
+            self.record.holders.remove(cron_job);
         }
     }
 
@@ -184,8 +186,11 @@ impl World {
         let machine = &self.log.machine;
         let actor = self.actors.entry(who).or_default();
         std::mem::swap(&mut of_twin, &mut actor.listener);
-        let mut listener =
-            Listener { known: of_twin.known, jobs: of_twin.jobs.clone(), singletons: of_twin.singletons.clone() };
+        let mut listener = Listener {
+            known: of_twin.known,
+            cron_jobs: of_twin.cron_jobs.clone(),
+            singletons: of_twin.singletons.clone(),
+        };
         of_twin.listen(&self.twin, &node(who));
         listener.listen(machine, &node(who));
         whole.listen(machine, &node(who));
@@ -202,7 +207,7 @@ impl World {
     fn decide(
         &mut self,
         who: u8,
-        job: &JobKey,
+        cron_job: &CronKey,
         is_informed: bool,
         gap: u64,
         claim_as: Option<(Overlap, OnNodeLoss, u32)>,
@@ -211,7 +216,7 @@ impl World {
             self.listen(who);
         }
         let actor = self.actor(who);
-        let (session, known) = (actor.session, actor.listener.jobs.get(job).map(|update| update.cursor));
+        let (session, known) = (actor.session, actor.listener.cron_jobs.get(cron_job).map(|update| update.cursor));
         let cursor = known.unwrap_or(BEGIN);
         let last = cursor.0 + gap;
         let gaps: Vec<Gap> = (gap > 0).then(|| missed(cursor.0 + 1, last)).into_iter().collect();
@@ -220,12 +225,12 @@ impl World {
             Claim { run: self.draw(), overlap, on_node_loss, attempts_max, history_limit: 1_000, ..one }
         });
         let upto = if claim.is_some() { Slot(last + 1) } else { Slot(last) };
-        let decide = Decide { job: job.clone(), session, cursor, gaps, claim: claim.clone(), upto };
-        let open = self.log.machine.account(job).map(|account| account.runs).unwrap_or_default();
+        let decide = Decide { cron_job: cron_job.clone(), session, cursor, gaps, claim: claim.clone(), upto };
+        let open = self.log.machine.account(cron_job).map(|account| account.runs).unwrap_or_default();
         let in_the_way = open.iter().rev().find(|run| run.end.is_none()).map(|run| run.id);
         let reply = self.give(Command::Decide(decide));
 
-        if let Some(refused) = self.refusal(job, session, cursor) {
+        if let Some(refused) = self.refusal(cron_job, session, cursor) {
             assert_eq!(reply, Reply::Refused(refused));
             return;
         }
@@ -233,30 +238,30 @@ impl World {
             (None, _) if gap == 0 => return assert_eq!(reply, Reply::Refused(CommandError::Malformed)),
             (None, _) => assert_eq!(reply, Reply::Done),
             (Some(claim), Some(run)) if claim.overlap == Overlap::Skip => assert_eq!(reply, Reply::Skipped(run)),
-            (Some(claim), _) => self.granted(job, claim, &reply),
+            (Some(claim), _) => self.granted(cron_job, claim, &reply),
         }
-        (cursor.0 + 1..=last).for_each(|slot| self.record.became(job, slot, Became::Gap));
+        (cursor.0 + 1..=last).for_each(|slot| self.record.became(cron_job, slot, Became::Gap));
         if let Some(claim) = &claim {
             let what = if matches!(reply, Reply::Granted(_)) { Became::Run(claim.run) } else { Became::Gap };
-            self.record.became(job, upto.0, what);
+            self.record.became(cron_job, upto.0, what);
         }
-        self.record.cursors.insert(job.clone(), upto);
+        self.record.cursors.insert(cron_job.clone(), upto);
     }
 
     /// Why a decision must be rejected, according to the model.
-    fn refusal(&self, job: &JobKey, session: SessionId, cursor: Slot) -> Option<CommandError> {
-        let actual = self.record.cursors.get(job).copied();
+    fn refusal(&self, cron_job: &CronKey, session: SessionId, cursor: Slot) -> Option<CommandError> {
+        let actual = self.record.cursors.get(cron_job).copied();
         match actual {
             _ if !self.record.is_open(session) => Some(CommandError::NoSession),
-            None => Some(CommandError::NoJob),
-            _ if self.record.holders.get(job) != Some(&session) => Some(CommandError::NotHolder),
+            None => Some(CommandError::NoCronJob),
+            _ if self.record.holders.get(cron_job) != Some(&session) => Some(CommandError::NotHolder),
             Some(actual) if actual != cursor => Some(CommandError::Cursor(actual)),
             Some(_) => None,
         }
     }
 
-    fn granted(&mut self, job: &JobKey, claim: &Claim, reply: &Reply) {
-        let Reply::Granted(fence) = reply else { panic!("{reply:?} for {claim:?} of {job:?}") };
+    fn granted(&mut self, cron_job: &CronKey, claim: &Claim, reply: &Reply) {
+        let Reply::Granted(fence) = reply else { panic!("{reply:?} for {claim:?} of {cron_job:?}") };
         self.record.fence(*fence);
         let known = RunRecord {
             fences: vec![*fence],
@@ -268,33 +273,39 @@ impl World {
         assert!(self.record.runs.insert(claim.run, known).is_none());
     }
 
-    fn claim_asked(&mut self, who: u8, job: &JobKey, overlap: Overlap) {
+    fn claim_asked(&mut self, who: u8, cron_job: &CronKey, overlap: Overlap) {
         self.listen(who);
         let actor = self.actor(who);
-        let Some(update) = actor.listener.jobs.get(job) else { return };
+        let Some(update) = actor.listener.cron_jobs.get(cron_job) else { return };
         let Some(asked) = update.asked.first().cloned() else { return };
         let (session, cursor) = (actor.session, update.cursor);
         let run = self.draw();
         let claim = Claim { run, overlap, trigger: Trigger::Asked(asked.request), history_limit: 1_000, ..claim(0, 1) };
-        let decide =
-            Decide { job: job.clone(), session, cursor, gaps: Vec::new(), claim: Some(claim.clone()), upto: cursor };
+        let decide = Decide {
+            cron_job: cron_job.clone(),
+            session,
+            cursor,
+            gaps: Vec::new(),
+            claim: Some(claim.clone()),
+            upto: cursor,
+        };
         let reply = self.give(Command::Decide(decide));
-        match self.refusal(job, session, cursor) {
+        match self.refusal(cron_job, session, cursor) {
             Some(refused) => assert_eq!(reply, Reply::Refused(refused)),
             None if matches!(reply, Reply::Skipped(_)) => assert_eq!(overlap, Overlap::Skip),
-            None => self.granted(job, &claim, &reply),
+            None => self.granted(cron_job, &claim, &reply),
         }
     }
 
-    fn ask(&mut self, job: &JobKey, request: u8) {
-        let reply = self.give(Command::Ask { job: job.clone(), request: [request; 16], at: Wall(1) });
-        let is_there = self.record.cursors.contains_key(job) && !self.record.retired.contains(job);
-        assert_eq!(reply, if is_there { Reply::Done } else { Reply::Refused(CommandError::NoJob) });
+    fn ask(&mut self, cron_job: &CronKey, request: u8) {
+        let reply = self.give(Command::RequestRun { cron_job: cron_job.clone(), request: [request; 16], at: Wall(1) });
+        let is_there = self.record.cursors.contains_key(cron_job) && !self.record.retired.contains(cron_job);
+        assert_eq!(reply, if is_there { Reply::Done } else { Reply::Refused(CommandError::NoCronJob) });
     }
 
     /// Picks a run of the cron job, and one of its fences.
-    fn pick(&self, job: &JobKey, pick: Pick, is_stale: bool) -> Option<(RunId, Fence)> {
-        let runs = self.log.machine.account(job)?.runs;
+    fn pick(&self, cron_job: &CronKey, pick: Pick, is_stale: bool) -> Option<(RunId, Fence)> {
+        let runs = self.log.machine.account(cron_job)?.runs;
         let run = pick.get(runs.get(..).filter(|runs| !runs.is_empty())?).id;
         let fences = &self.record.runs[&run].fences;
         Some((run, if is_stale { fences[0] } else { *fences.last()? }))
@@ -305,17 +316,17 @@ impl World {
         known.end.is_none() && known.fences.last() == Some(&fence)
     }
 
-    fn started(&mut self, job: &JobKey, pick: Pick, is_stale: bool) {
-        let Some((run, fence)) = self.pick(job, pick, is_stale) else { return };
+    fn started(&mut self, cron_job: &CronKey, pick: Pick, is_stale: bool) {
+        let Some((run, fence)) = self.pick(cron_job, pick, is_stale) else { return };
         let is_current = self.is_current(run, fence);
-        let reply = self.give(Command::Started { job: job.clone(), run, fence, at: Wall(1) });
+        let reply = self.give(Command::Started { cron_job: cron_job.clone(), run, fence, at: Wall(1) });
         assert!(is_current || reply == Reply::Refused(CommandError::PassedOver), "{reply:?}");
     }
 
-    fn ended(&mut self, job: &JobKey, pick: Pick, is_stale: bool, status: RunStatus, again: bool) {
-        let Some((run, fence)) = self.pick(job, pick, is_stale) else { return };
+    fn ended(&mut self, cron_job: &CronKey, pick: Pick, is_stale: bool, status: RunStatus, again: bool) {
+        let Some((run, fence)) = self.pick(cron_job, pick, is_stale) else { return };
         let (is_current, end) = (self.is_current(run, fence), ended_as(status));
-        let reply = self.give(Command::Ended { job: job.clone(), run, fence, end: end.clone(), again });
+        let reply = self.give(Command::Ended { cron_job: cron_job.clone(), run, fence, end: end.clone(), again });
         let known = self.record.runs.get_mut(&run).unwrap();
         if is_current {
             assert_eq!(reply, Reply::Done);
@@ -327,10 +338,11 @@ impl World {
         }
     }
 
-    fn attempt(&mut self, who: u8, job: &JobKey, pick: Pick, is_stale: bool) {
-        let Some((run, fence)) = self.pick(job, pick, is_stale) else { return };
+    fn attempt(&mut self, who: u8, cron_job: &CronKey, pick: Pick, is_stale: bool) {
+        let Some((run, fence)) = self.pick(cron_job, pick, is_stale) else { return };
         let (session, is_current) = (self.actor(who).session, self.is_current(run, fence));
-        let Reply::Granted(later) = self.give(Command::Attempt { job: job.clone(), run, fence, session }) else {
+        let Reply::Granted(later) = self.give(Command::Attempt { cron_job: cron_job.clone(), run, fence, session })
+        else {
             return;
         };
         assert!(is_current && self.record.is_open(session));
@@ -343,23 +355,23 @@ impl World {
         assert!(known.fences.len() as u32 <= known.attempts_max + reruns);
     }
 
-    fn retire(&mut self, job: &JobKey) {
-        let reply = self.give(Command::Retire { job: job.clone() });
-        if self.record.cursors.contains_key(job) {
+    fn retire(&mut self, cron_job: &CronKey) {
+        let reply = self.give(Command::Retire { cron_job: cron_job.clone() });
+        if self.record.cursors.contains_key(cron_job) {
             assert_eq!(reply, Reply::Done);
-            self.record.holders.remove(job);
-            self.record.retired.insert(job.clone());
+            self.record.holders.remove(cron_job);
+            self.record.retired.insert(cron_job.clone());
         } else {
-            assert_eq!(reply, Reply::Refused(CommandError::NoJob));
+            assert_eq!(reply, Reply::Refused(CommandError::NoCronJob));
         }
     }
 
-    fn forget(&mut self, job: &JobKey) {
-        let account = self.log.machine.account(job);
-        if self.give(Command::Forget { job: job.clone() }) == Reply::Done {
-            assert!(self.record.retired.remove(job));
+    fn forget(&mut self, cron_job: &CronKey) {
+        let account = self.log.machine.account(cron_job);
+        if self.give(Command::Forget { cron_job: cron_job.clone() }) == Reply::Done {
+            assert!(self.record.retired.remove(cron_job));
             assert!(account.unwrap().runs.iter().all(|run| run.end.is_some()));
-            self.record.cursors.remove(job);
+            self.record.cursors.remove(cron_job);
         }
     }
 
@@ -368,12 +380,12 @@ impl World {
         assert_eq!(self.twin, self.log.machine);
         check_index(&self.log.machine);
         check_index(&self.twin);
-        for number in 0..JOBS {
-            let job = job_of(number);
-            let account = self.log.machine.account(&job);
-            assert_eq!(account.as_ref().map(|account| account.cursor), self.record.cursors.get(&job).copied());
-            let holder = self.log.machine.holder(&LeaseKey::Cron(job.clone()));
-            assert_eq!(holder, self.record.holders.get(&job).copied());
+        for number in 0..CRON_JOBS {
+            let cron_job = cron_job_of(number);
+            let account = self.log.machine.account(&cron_job);
+            assert_eq!(account.as_ref().map(|account| account.cursor), self.record.cursors.get(&cron_job).copied());
+            let holder = self.log.machine.holder(&LeaseKey::Cron(cron_job.clone()));
+            assert_eq!(holder, self.record.holders.get(&cron_job).copied());
             for run in account.into_iter().flat_map(|account| account.runs) {
                 self.check_run(&run);
             }
@@ -399,8 +411,8 @@ impl World {
 
     /// Every slot up to the cursor is in a run or a gap, as it was decided.
     fn check_histories(&self) {
-        for job in self.record.cursors.keys() {
-            let account = self.log.machine.account(job).unwrap();
+        for cron_job in self.record.cursors.keys() {
+            let account = self.log.machine.account(cron_job).unwrap();
             let remembered = account.runs.iter().filter_map(|run| match run.trigger {
                 Trigger::Slot(slot) => Some((slot.0, Became::Run(run.id))),
                 Trigger::Asked(_) => None,
@@ -411,7 +423,7 @@ impl World {
                 assert_eq!(found.insert(slot, became), None, "slot {slot} is in two places");
             }
             let of_this = |slot: &u64| found.keys().next().is_some_and(|first| slot >= first);
-            let decided = self.record.slots.get(job).into_iter().flatten();
+            let decided = self.record.slots.get(cron_job).into_iter().flatten();
             let decided = decided.filter(|(slot, became)| **became != Became::Nothing && of_this(slot));
             assert_eq!(decided.map(|(slot, became)| (*slot, *became)).collect::<BTreeMap<_, _>>(), found);
         }

@@ -26,10 +26,10 @@ pub(super) enum Became {
 #[derive(Default)]
 pub(super) struct Record {
     pub(super) sessions: BTreeMap<u8, (SessionId, u64)>,
-    pub(super) holders: BTreeMap<JobKey, SessionId>,
-    pub(super) cursors: BTreeMap<JobKey, Slot>,
-    pub(super) retired: BTreeSet<JobKey>,
-    pub(super) slots: BTreeMap<JobKey, BTreeMap<u64, Became>>,
+    pub(super) holders: BTreeMap<CronKey, SessionId>,
+    pub(super) cursors: BTreeMap<CronKey, Slot>,
+    pub(super) retired: BTreeSet<CronKey>,
+    pub(super) slots: BTreeMap<CronKey, BTreeMap<u64, Became>>,
     pub(super) runs: BTreeMap<RunId, RunRecord>,
     pub(super) singleton: Option<SessionId>,
     pub(super) fence: Fence,
@@ -47,8 +47,8 @@ impl Record {
     }
 
     /// Records a slot's outcome, and checks that the slot was not decided before.
-    pub(super) fn became(&mut self, job: &JobKey, slot: u64, what: Became) {
-        let before = self.slots.entry(job.clone()).or_default().insert(slot, what);
+    pub(super) fn became(&mut self, cron_job: &CronKey, slot: u64, what: Became) {
+        let before = self.slots.entry(cron_job.clone()).or_default().insert(slot, what);
         assert_eq!(before, None, "slot {slot} was decided before");
     }
 

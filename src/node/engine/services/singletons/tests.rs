@@ -31,7 +31,7 @@ fn it_runs_under_a_lease_that_is_put_off_with_each_renewal() {
     let plan = solo.launched[0].clone();
     let until = plan.lease_until.expect("it has one");
     assert!(plan.env.iter().any(|(name, _)| name == "NARUN_FENCE"), "{plan:?}");
-    assert!(!plan.is_job);
+    assert!(!plan.is_ledger_run);
     solo.wait(Duration::from_secs(3));
     assert!(solo.extended.iter().all(|(run, _)| *run == plan.run));
     let last = solo.extended.last().expect("renewals go on").1;
