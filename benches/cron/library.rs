@@ -212,11 +212,11 @@ async fn node(folder: &Path) -> Result<(), Failure> {
     tokio::spawn(serve(transport.clone(), ledger.clone()));
     println!("{own}={}", transport.listen_address());
     let orders = AsyncReader::new(tokio::io::stdin()).lines();
-    let seat = Seat { own, transport, ledger, session: None, claimed: FIRST };
-    seat.obey(orders).await
+    let assignment = Assignment { own, transport, ledger, session: None, claimed: FIRST };
+    assignment.obey(orders).await
 }
 
-struct Seat {
+struct Assignment {
     own: NodeKey,
     transport: Transport,
     ledger: Ledger,
@@ -225,7 +225,7 @@ struct Seat {
     claimed: u64,
 }
 
-impl Seat {
+impl Assignment {
     async fn obey(mut self, mut orders: Lines<AsyncReader<Stdin>>) -> Result<(), Failure> {
         while let Some(order) = orders.next_line().await? {
             let words: Vec<&str> = order.split(' ').collect();
@@ -275,7 +275,7 @@ impl Seat {
         let all_vote = standing.wait_for(|standing| standing.voters.len() == NODES && standing.leader.is_some());
         tokio::time::timeout(PATIENCE, all_vote).await??;
         let session = loop {
-            match self.propose(command::Command::Open { node: self.own, life: 1 }).await {
+            match self.propose(command::Command::Open { node: self.own, boot_id: 1 }).await {
                 Ok((_, Reply::Opened(session))) => break session,
                 answer if Instant::now() > deadline => return Err(format!("no session: {answer:?}").into()),
                 _ => tokio::time::sleep(LOOK_EVERY).await,
@@ -284,7 +284,8 @@ impl Seat {
         self.session = Some(session);
         loop {
             let asked = self.ledger.ask(Question::Renew { session, known: 0, wall: wall(), offer: None }).await;
-            if matches!(&asked, Answer::Renewed(concerns) if concerns.jobs.iter().any(|cron_job| cron_job.is_held)) {
+            if matches!(&asked, Answer::Renewed(concerns) if concerns.cron_jobs.iter().any(|cron_job| cron_job.is_held))
+            {
                 break;
             }
             if Instant::now() > deadline {

@@ -20,7 +20,7 @@ use narun_client::Content;
 use narun_core::ids::{BlobHash, InstanceId, NodeKey, ServiceName};
 use narun_core::refusal::{Refusal, RefusalCode};
 use narun_exec::usage::Usage;
-use narun_gossip::transport::{AddressFailure, Remark, Transport};
+use narun_gossip::transport::{AddressFailure, ReachabilityHint, Transport};
 use narun_ledger::question::{Answer, LedgerStatus, Question};
 use narun_ledger::raft::{AWAITED_WITHIN, Ledger};
 use narun_node::backup::{BackupError, Original};
@@ -31,7 +31,7 @@ use narun_node::usage::ServiceUsage;
 use narun_node::usage::gather::UsageGather;
 
 /// The blob store, as used by the API.
-pub trait BlobDoor: Send + Sync {
+pub trait BlobBackend: Send + Sync {
     /// Stores `content`, and returns its hash and size in bytes once it is durable. If `content` fails or the disk is
     /// full, nothing is left behind.
     fn import(&self, content: BoxStream<'static, io::Result<Bytes>>)
@@ -53,12 +53,12 @@ pub trait BlobDoor: Send + Sync {
 }
 
 /// Backs up the node.
-pub trait BackupDoor: Send + Sync {
+pub trait BackupBackend: Send + Sync {
     /// Copies the node into an empty directory, and returns the number of binaries copied.
     fn copy_to<'a>(&'a self, to: &'a Path) -> BoxFuture<'a, Result<usize, Refusal>>;
 }
 
-impl BackupDoor for Original {
+impl BackupBackend for Original {
     fn copy_to<'a>(&'a self, to: &'a Path) -> BoxFuture<'a, Result<usize, Refusal>> {
         Box::pin(async move {
             let copied = Original::copy_to(self, to).await;
@@ -78,20 +78,20 @@ impl BackupDoor for Original {
 }
 
 /// The logs of all nodes.
-pub trait LogDoor: Send + Sync {
+pub trait LogBackend: Send + Sync {
     /// The matching items; dropping the stream ends the query. Once `over` is cancelled, a query that follows returns
     /// what is left and ends.
     fn query(&self, query: LogQuery, over: CancellationToken) -> Result<BoxStream<'static, LogItem>, Refusal>;
 }
 
-impl LogDoor for Gather {
+impl LogBackend for Gather {
     fn query(&self, query: LogQuery, over: CancellationToken) -> Result<BoxStream<'static, LogItem>, Refusal> {
         Gather::query(self, query, over)
     }
 }
 
 /// The resource usage of instances on all nodes.
-pub trait UsageDoor: Send + Sync {
+pub trait UsageBackend: Send + Sync {
     /// The usage of one service's instances, from all nodes that run any.
     fn query<'a>(&'a self, service: &'a ServiceName) -> BoxFuture<'a, ServiceUsage>;
     /// The usage of this node's instances.
@@ -100,7 +100,7 @@ pub trait UsageDoor: Send + Sync {
     }
 }
 
-impl UsageDoor for UsageGather {
+impl UsageBackend for UsageGather {
     fn query<'a>(&'a self, service: &'a ServiceName) -> BoxFuture<'a, ServiceUsage> {
         Box::pin(UsageGather::query(self, service))
     }
@@ -111,7 +111,7 @@ impl UsageDoor for UsageGather {
 }
 
 /// The ledger, as used by the API.
-pub trait LedgerDoor: Send + Sync {
+pub trait LedgerBackend: Send + Sync {
     /// Sends a request to a voter that can serve it, retrying for a few seconds. [`Answer::NotLeader`] means that no
     /// voter could, and that nothing was done.
     fn ask(&self, question: Question) -> BoxFuture<'_, Answer>;
@@ -124,7 +124,7 @@ pub trait LedgerDoor: Send + Sync {
     fn standing(&self) -> LedgerStatus;
 }
 
-impl LedgerDoor for Ledger {
+impl LedgerBackend for Ledger {
     fn ask(&self, question: Question) -> BoxFuture<'_, Answer> {
         Box::pin(Ledger::ask(self, question))
     }
@@ -139,7 +139,7 @@ impl LedgerDoor for Ledger {
 }
 
 /// The transport's diagnostics.
-pub trait NetworkDoor: Send + Sync {
+pub trait NetworkBackend: Send + Sync {
     /// Named counters of what was refused, dropped or lost since the start, including zero counters.
     fn counted(&self) -> Vec<(&'static str, u64)>;
     /// Members that speak a newer major version of the protocol than this node.
@@ -149,12 +149,12 @@ pub trait NetworkDoor: Send + Sync {
         Vec::new()
     }
     /// Why other nodes cannot reach this node, if known.
-    fn remark(&self) -> Option<Remark> {
+    fn reachability_hint(&self) -> Option<ReachabilityHint> {
         None
     }
 }
 
-impl NetworkDoor for Transport {
+impl NetworkBackend for Transport {
     fn counted(&self) -> Vec<(&'static str, u64)> {
         self.counters().named().collect()
     }
@@ -171,8 +171,8 @@ impl NetworkDoor for Transport {
         self.notices().unreachable.into_iter().map(|(key, failures)| (key, causes(failures))).collect()
     }
 
-    fn remark(&self) -> Option<Remark> {
-        Transport::remark(self)
+    fn reachability_hint(&self) -> Option<ReachabilityHint> {
+        Transport::reachability_hint(self)
     }
 }
 

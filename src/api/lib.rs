@@ -41,19 +41,19 @@ use tokio_util::sync::CancellationToken;
 
 use narun_core::refusal::{Refusal, RefusalCode};
 use narun_node::handle::NodeHandle;
-use narun_node::sessions::SessionDoor;
+use narun_node::sessions::SessionBackend;
 use narun_secrets::vault::Vault;
 
 use access::identity::OwnIdentity;
 use access::sign_in::{Links, PageUrl};
-use access::{Deeds, Gate};
-use backends::{BackupDoor, BlobDoor, LedgerDoor, LogDoor, NetworkDoor, StopSender, UsageDoor};
+use access::{AuditQueue, Gate};
+use backends::{BackupBackend, BlobBackend, LedgerBackend, LogBackend, NetworkBackend, StopSender, UsageBackend};
 use data::uploads;
 pub use jobs::submits::Submits;
 use monitoring::events::Journal;
 pub use monitoring::metrics::Metrics;
 use server::error::ApiError;
-use server::peer::{Caller, Doorkeeper};
+use server::peer::{Caller, SocketListener};
 use server::routes;
 
 /// The state shared by all handlers.
@@ -61,27 +61,27 @@ use server::routes;
 pub struct ApiState {
     /// The engine.
     pub node: NodeHandle,
-    pub blobs: Arc<dyn BlobDoor>,
+    pub blobs: Arc<dyn BlobBackend>,
     /// Uploads that are waiting for their content.
     pub uploads: Arc<uploads::Uploads>,
-    pub backup: Arc<dyn BackupDoor>,
+    pub backup: Arc<dyn BackupBackend>,
     /// All nodes' logs.
-    pub logs: Arc<dyn LogDoor>,
+    pub logs: Arc<dyn LogBackend>,
     /// The resource usage of instances on all nodes.
-    pub usage: Arc<dyn UsageDoor>,
-    pub ledger: Arc<dyn LedgerDoor>,
-    pub network: Arc<dyn NetworkDoor>,
+    pub usage: Arc<dyn UsageBackend>,
+    pub ledger: Arc<dyn LedgerBackend>,
+    pub network: Arc<dyn NetworkBackend>,
     /// The key with which this node decrypts secrets.
     pub vault: Arc<Vault>,
     /// Opens sessions to programs on any node.
-    pub sessions: Arc<dyn SessionDoor>,
+    pub sessions: Arc<dyn SessionBackend>,
     /// Jobs waiting to be proposed to the ledger.
     pub submits: Arc<Submits>,
     /// The cached list of services.
     pub listed: Arc<services::Listed>,
     pub metrics: Arc<Metrics>,
     /// The audit queue.
-    pub deeds: Deeds,
+    pub audit_entries: AuditQueue,
     /// What the node needs to prove its identity.
     pub identity: Arc<OwnIdentity>,
     /// The event journal and the audit log.
@@ -100,7 +100,7 @@ const LAST_ANSWERS_WITHIN: Duration = Duration::from_secs(1);
 /// Serves the API until `shutdown` completes, then briefly waits for responses in flight. After this returns, no client
 /// can connect, which `narun stop` takes to mean that the node has stopped.
 pub async fn serve(
-    listener: Doorkeeper,
+    listener: SocketListener,
     state: ApiState,
     shutdown: impl Future<Output = ()> + Send + 'static,
 ) -> io::Result<()> {
@@ -132,8 +132,8 @@ struct Ending(CancellationToken);
 
 fn router(state: ApiState) -> Router {
     let (table, rules) = routes::table();
-    let (node, deeds) = (state.node.clone(), state.deeds.clone());
-    let gate = Gate { rules: Arc::new(rules), node, deeds, failures: Arc::default(), repeats: Arc::default() };
+    let (node, audit_entries) = (state.node.clone(), state.audit_entries.clone());
+    let gate = Gate { rules: Arc::new(rules), node, audit_entries, failures: Arc::default(), repeats: Arc::default() };
     table
         .fallback(no_such_resource)
         .method_not_allowed_fallback(no_such_method)

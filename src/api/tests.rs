@@ -22,7 +22,7 @@ use narun_engine::view::{InstanceState, InstanceView, RevisionStatus, RevisionVi
 use narun_ledger::question::{Answer as LedgerAnswer, LedgerStatus, Question};
 use narun_node::handle::NodeHandle;
 
-use crate::backends::LedgerDoor;
+use crate::backends::LedgerBackend;
 use crate::testing::*;
 
 #[tokio::test]
@@ -464,7 +464,7 @@ async fn a_slow_answer_is_told_once_with_what_it_waits_for() {
     static TOLD: Mutex<Vec<String>> = Mutex::new(Vec::new());
     /// A ledger that is slow to respond.
     struct Slow;
-    impl LedgerDoor for Slow {
+    impl LedgerBackend for Slow {
         fn ask(&self, _: Question) -> BoxFuture<'_, LedgerAnswer> {
             async {
                 tokio::time::sleep(Duration::from_millis(1_200)).await;

@@ -203,9 +203,9 @@ impl Part {
     fn open(store: &BlobStore, manifest: Manifest, path: PathBuf, claim: Arc<Claim>) -> Result<Self, BlobError> {
         let size = manifest.size();
         let written = std::fs::metadata(&path).map_or(0, |metadata| on_disk(&metadata));
-        let room = || store.check_space(size.saturating_sub(written));
-        store.remove_idle_parts(if room().is_ok() { PART_KEPT_FOR } else { Duration::ZERO });
-        room()?;
+        let space = || store.check_space(size.saturating_sub(written));
+        store.remove_idle_parts(if space().is_ok() { PART_KEPT_FOR } else { Duration::ZERO });
+        space()?;
         let file = File::options().read(true).write(true).create(true).truncate(false).open(&path);
         let file = file.and_then(|file| file.set_len(size).map(|()| file));
         let file = file.map_err(|cause| store.write_error(&path, cause))?;

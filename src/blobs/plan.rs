@@ -35,7 +35,7 @@ pub struct Holders {
 }
 
 /// Selects the nodes that should store a blob, by rendezvous hashing.
-pub fn keepers(hash: &BlobHash, nodes: &Holders) -> Vec<NodeKey> {
+pub fn replica_nodes(hash: &BlobHash, nodes: &Holders) -> Vec<NodeKey> {
     let scored = |nodes: &BTreeSet<NodeKey>| {
         let mut scored: Vec<_> = nodes.iter().map(|node| (score(hash, node), *node)).collect();
         scored.sort_unstable();
@@ -59,12 +59,12 @@ mod tests {
     fn as_many_as_there_are_and_few_move() {
         let hash = BlobHash([7; 32]);
         let mut nodes = Holders { open: (0..2).map(|n| NodeKey([n; 32])).collect(), ..Holders::default() };
-        assert_eq!(keepers(&hash, &nodes).len(), 2);
+        assert_eq!(replica_nodes(&hash, &nodes).len(), 2);
         nodes.open.extend((2..20).map(|n| NodeKey([n; 32])));
-        let before = keepers(&hash, &nodes);
+        let before = replica_nodes(&hash, &nodes);
         assert_eq!(before.len(), COPIES);
         nodes.open.remove(&before[0]);
-        let after = keepers(&hash, &nodes);
+        let after = replica_nodes(&hash, &nodes);
         assert_eq!(after[..2], before[1..], "only the lost copy moves");
     }
 
@@ -73,9 +73,9 @@ mod tests {
         let hash = BlobHash([7; 32]);
         let nodes = |range: std::ops::Range<u8>| range.map(|n| NodeKey([n; 32])).collect::<BTreeSet<_>>();
         let many = Holders { open: nodes(0..3), spared: nodes(3..9) };
-        assert_eq!(keepers(&hash, &many).into_iter().collect::<BTreeSet<_>>(), many.open);
+        assert_eq!(replica_nodes(&hash, &many).into_iter().collect::<BTreeSet<_>>(), many.open);
         let few = Holders { open: nodes(0..2), spared: nodes(2..9) };
-        let chosen = keepers(&hash, &few);
+        let chosen = replica_nodes(&hash, &few);
         assert_eq!(chosen.len(), COPIES);
         assert!(few.open.iter().all(|node| chosen.contains(node)));
     }

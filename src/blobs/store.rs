@@ -230,7 +230,7 @@ impl BlobStore {
 
     /// Fails if there is no space for `wanted` more bytes.
     pub(crate) fn check_space(&self, wanted: u64) -> Result<(), BlobError> {
-        check_room(self.layout().root(), wanted)
+        check_free_space(self.layout().root(), wanted)
     }
 
     /// Converts a write error, reporting a full disk as such.
@@ -351,7 +351,7 @@ impl BlobStore {
 
 /// Fails if writing `wanted` more bytes to the file system of `path` would leave less than [`DISK_RESERVE`], or if the
 /// file system is out of inodes.
-pub fn check_room(path: &Path, wanted: u64) -> Result<(), BlobError> {
+pub fn check_free_space(path: &Path, wanted: u64) -> Result<(), BlobError> {
     let stat = statvfs(path).map_err(|errno| file("query the free space of", path, errno.into()))?;
     // The types differ between platforms.
     #[allow(clippy::useless_conversion)]

@@ -28,7 +28,7 @@ pub(crate) enum Form {
 
 /// Options common to all commands.
 #[derive(Args, Clone, Debug, Default)]
-pub(crate) struct Reach {
+pub(crate) struct Connection {
     /// Node to connect to: `https://HOST:PORT` or `unix:PATH` [env: NARUN_API]
     ///
     /// By default, narun connects to this host's node through `narun.sock` in the data directory.
@@ -58,7 +58,7 @@ pub(crate) struct Reach {
     nats: Vec<String>,
 }
 
-impl Reach {
+impl Connection {
     /// Warns that `--nats` is ignored. It is accepted so that old command lines keep working.
     pub(crate) fn ignore_broker(&self) {
         if !self.nats.is_empty() {

@@ -33,7 +33,7 @@ use narun_workflow::run_step;
 
 use access::{audit, token, ui};
 use cluster::{keeper, ledger, node, remove, start, stop, ticket};
-use connection::Reach;
+use connection::Connection;
 use console::failure::Failure;
 use console::output::Output;
 use data::{backup, export, files, image, import, secret, volume};
@@ -72,7 +72,7 @@ Examples:
 #[command(subcommand_required = true, arg_required_else_help = true)]
 pub(crate) struct Cli {
     #[command(flatten)]
-    reach: Reach,
+    connection: Connection,
     #[command(subcommand)]
     command: Command,
 }
@@ -160,7 +160,7 @@ pub fn main() -> ExitCode {
     let mut output = Output::standard();
     let done = match parse(words) {
         Ok(cli) => {
-            output.json = cli.reach.wants_json();
+            output.json = cli.connection.wants_json();
             cli.run(&mut output)
         }
         Err(failure) => Err(failure),
@@ -187,7 +187,7 @@ fn parse(words: impl IntoIterator<Item = impl Into<std::ffi::OsString> + Clone>)
     let cli = matches
         .and_then(|matches| Cli::from_arg_matches(&matches))
         .map_err(|error| mistyped::explained(&Cli::command(), error, &words))?;
-    cli.reach.ignore_broker();
+    cli.connection.ignore_broker();
     Ok(cli)
 }
 
@@ -196,14 +196,14 @@ impl Cli {
         // These commands do not use the client's async runtime. The keeper must be single-threaded, and a node creates
         // its own runtime.
         match self.command {
-            Command::Keeper(keeper) => return keeper.run(&self.reach),
-            Command::Start(start) => return start.run(&self.reach),
-            Command::Join(join) => return join.run(&self.reach),
+            Command::Keeper(keeper) => return keeper.run(&self.connection),
+            Command::Start(start) => return start.run(&self.connection),
+            Command::Join(join) => return join.run(&self.connection),
             Command::Completion(completion) => return completion.run(output),
             Command::Man(man) => return man.run(output),
             Command::Spec(spec) => return spec.run(output),
-            Command::Ledger(ledger) => return ledger.run(&self.reach, output),
-            Command::Restore(restore) => return restore.run(&self.reach, output),
+            Command::Ledger(ledger) => return ledger.run(&self.connection, output),
+            Command::Restore(restore) => return restore.run(&self.connection, output),
             Command::Workflow(workflow) if workflow.is_local() => return workflow.run_local(output),
             _ => {}
         }
@@ -216,35 +216,35 @@ impl Cli {
 
     /// Runs a command that talks to a node.
     async fn ask(self, output: &mut Output) -> Result<(), Failure> {
-        let reach = &self.reach;
+        let connection = &self.connection;
         match self.command {
-            Command::Stop(stop) => stop.run(reach, output).await,
-            Command::Leave(leave) => leave.run(reach, output).await,
-            Command::Backup(backup) => backup.run(reach, output).await,
-            Command::Export(export) => export.run(reach, output).await,
-            Command::Import(import) => import.run(reach, output).await,
-            Command::Ticket(ticket) => ticket.run(reach, output).await,
-            Command::Token(token) => token.run(reach, output).await,
-            Command::Events(events) => events.run(reach, output).await,
-            Command::Audit(audit) => audit.run(reach, output).await,
-            Command::Node(node) => node.run(reach, output).await,
-            Command::Ui(ui) => ui.run(reach, output).await,
-            Command::Status(status) => status.run(reach, output).await,
-            Command::Why(why) => why.run(reach, output).await,
-            Command::Deploy(deploy) => deploy.run(reach, output).await,
-            Command::Service(service) => service.run(reach, output).await,
-            Command::Cron(cron) => cron.run(reach, output).await,
-            Command::Job(job) => job.run(reach, output).await,
-            Command::Queue(queue) => queue.run(reach, output).await,
-            Command::Workflow(workflow) => workflow.run(reach, output).await,
-            Command::ListImages(list) => image::Image::List(list).run(reach, output).await,
-            Command::Image(image) => image.run(reach, output).await,
-            Command::Files(files) => files.run(reach, output).await,
-            Command::Secret(secret) => secret.run(reach, output).await,
-            Command::Volume(volume) => volume.run(reach, output).await,
-            Command::Logs(logs) => logs.run(reach, output).await,
-            Command::Exec(exec) => exec.run(reach).await,
-            Command::Complete(complete) => complete.run(reach, output).await,
+            Command::Stop(stop) => stop.run(connection, output).await,
+            Command::Leave(leave) => leave.run(connection, output).await,
+            Command::Backup(backup) => backup.run(connection, output).await,
+            Command::Export(export) => export.run(connection, output).await,
+            Command::Import(import) => import.run(connection, output).await,
+            Command::Ticket(ticket) => ticket.run(connection, output).await,
+            Command::Token(token) => token.run(connection, output).await,
+            Command::Events(events) => events.run(connection, output).await,
+            Command::Audit(audit) => audit.run(connection, output).await,
+            Command::Node(node) => node.run(connection, output).await,
+            Command::Ui(ui) => ui.run(connection, output).await,
+            Command::Status(status) => status.run(connection, output).await,
+            Command::Why(why) => why.run(connection, output).await,
+            Command::Deploy(deploy) => deploy.run(connection, output).await,
+            Command::Service(service) => service.run(connection, output).await,
+            Command::Cron(cron) => cron.run(connection, output).await,
+            Command::Job(job) => job.run(connection, output).await,
+            Command::Queue(queue) => queue.run(connection, output).await,
+            Command::Workflow(workflow) => workflow.run(connection, output).await,
+            Command::ListImages(list) => image::Image::List(list).run(connection, output).await,
+            Command::Image(image) => image.run(connection, output).await,
+            Command::Files(files) => files.run(connection, output).await,
+            Command::Secret(secret) => secret.run(connection, output).await,
+            Command::Volume(volume) => volume.run(connection, output).await,
+            Command::Logs(logs) => logs.run(connection, output).await,
+            Command::Exec(exec) => exec.run(connection).await,
+            Command::Complete(complete) => complete.run(connection, output).await,
             Command::Keeper(_)
             | Command::Start(_)
             | Command::Join(_)

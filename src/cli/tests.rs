@@ -43,7 +43,7 @@ async fn run_words(words: &[&str]) -> (Result<(), Failure>, String) {
     let mut output = Output::to(Box::new(written.clone()));
     let done = match parse(words) {
         Ok(cli) => {
-            output.json = cli.reach.wants_json();
+            output.json = cli.connection.wants_json();
             cli.ask(&mut output).await
         }
         Err(failure) => Err(failure),

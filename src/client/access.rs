@@ -2,7 +2,7 @@
 
 use hyper::Method;
 
-use crate::wire::access::{Audit, Deed, MadeLink, MadeToken, NewLink, NewToken, Token};
+use crate::wire::access::{Audit, AuditEntry, MadeLink, MadeToken, NewLink, NewToken, Token};
 use crate::{Client, ClientError, Place, empty, escaped, query_text};
 
 impl Client {
@@ -41,7 +41,7 @@ impl Client {
     }
 
     /// Audit entries, oldest first.
-    pub async fn audit(&self, wanted: &Audit) -> Result<Vec<Deed>, ClientError> {
+    pub async fn audit(&self, wanted: &Audit) -> Result<Vec<AuditEntry>, ClientError> {
         let since = wanted.since_ms.map(|since| ("since_ms", since.to_string()));
         let limit = wanted.limit.map(|limit| ("limit", limit.to_string()));
         let pairs: Vec<(&str, String)> = since.into_iter().chain(limit).collect();

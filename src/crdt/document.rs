@@ -162,12 +162,12 @@ impl Content {
     /// The oldest revisions that must be dropped to fit new revisions of these sizes.
     fn surplus(&self, new: &[usize]) -> Vec<RevisionId> {
         let (mut count, mut len) = (new.len(), new.iter().sum::<usize>());
-        let has_room = |(id, body): &(&RevisionId, &Vec<u8>)| {
+        let has_space = |(id, body): &(&RevisionId, &Vec<u8>)| {
             count += 1;
             len += body.len();
             count == 1 || (count <= REVISIONS_MAX && len <= KEPT_LEN_MAX) || Some(**id) == self.current
         };
-        let (_, surplus): (Vec<_>, Vec<_>) = self.revisions.iter().rev().partition(has_room);
+        let (_, surplus): (Vec<_>, Vec<_>) = self.revisions.iter().rev().partition(has_space);
         surplus.into_iter().map(|(id, _)| *id).collect()
     }
 }

@@ -9,7 +9,7 @@ use crate::document::{REVISION_LEN_MAX, RevisionId};
 use crate::shared_file::Pinned;
 
 /// The size limit of a deploy's user-provided data, in bytes. It leaves space for the fields that narun adds.
-pub const WISH_LEN_MAX: usize = REVISION_LEN_MAX - (8 << 10);
+pub const DESIRED_LEN_MAX: usize = REVISION_LEN_MAX - (8 << 10);
 
 /// A revision of a service.
 #[derive(Clone, PartialEq, Eq, Debug, minicbor::Encode, minicbor::Decode)]
@@ -79,7 +79,7 @@ impl Revision {
     }
 
     /// The encoded size of a specification, its binaries and its files, in bytes.
-    pub fn wish_len(spec: &ServiceSpec, images: &[Image], files: &[Pinned]) -> usize {
+    pub fn desired_len(spec: &ServiceSpec, images: &[Image], files: &[Pinned]) -> usize {
         let rest = minicbor::to_vec((images, files)).expect("encoding into memory cannot fail");
         spec.to_stored().len() + rest.len()
     }

@@ -56,7 +56,7 @@ impl Subject {
     }
 
     /// A node's recent audit entries.
-    pub fn deeds() -> Self {
+    pub fn audit_entries() -> Self {
         Self("deeds".into())
     }
 
@@ -141,7 +141,7 @@ pub struct Facts {
     /// Problems with the host.
     #[n(9)]
     #[cbor(default)]
-    pub troubles: Vec<Trouble>,
+    pub host_problems: Vec<HostProblem>,
     /// For each host program that a service runs, by path: whether this host has it. A path that is absent has not been
     /// checked yet.
     #[n(10)]
@@ -163,7 +163,7 @@ pub struct Facts {
 /// gossiped to all members.
 #[derive(Clone, PartialEq, Eq, Debug, minicbor::Encode, minicbor::Decode)]
 #[cbor(map)]
-pub struct Trouble {
+pub struct HostProblem {
     #[n(0)]
     pub message: String,
     #[n(1)]
@@ -203,16 +203,16 @@ pub struct Volumes {
 /// The most recent audit entries of a node.
 #[derive(Clone, PartialEq, Eq, Debug, Default, minicbor::Encode, minicbor::Decode)]
 #[cbor(map)]
-pub struct Deeds {
+pub struct AuditEntries {
     /// Oldest first.
     #[n(0)]
-    pub deeds: Vec<Deed>,
+    pub audit_entries: Vec<AuditEntry>,
 }
 
 /// An audit entry: one change made by a user.
 #[derive(Clone, PartialEq, Eq, Debug, minicbor::Encode, minicbor::Decode)]
 #[cbor(map)]
-pub struct Deed {
+pub struct AuditEntry {
     /// Counted from 1 on its node.
     #[n(0)]
     pub number: u64,

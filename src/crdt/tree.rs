@@ -16,24 +16,24 @@ pub const BUCKET_HASH_LEN: usize = 8;
 /// The state of an item that two nodes must agree on.
 pub type Version = [u8; 32];
 
-type Lanes = [u64; 4];
+type Indices = [u64; 4];
 
 /// Items by key, with incrementally maintained hashes.
 #[derive(Clone, Debug)]
 pub struct HashTree {
-    sum: Lanes,
+    sum: Indices,
     buckets: Vec<Bucket>,
 }
 
 #[derive(Clone, Debug, Default)]
 struct Bucket {
-    sum: Lanes,
+    sum: Indices,
     items: BTreeMap<Vec<u8>, Version>,
 }
 
 impl Default for HashTree {
     fn default() -> Self {
-        Self { sum: Lanes::default(), buckets: vec![Bucket::default(); BUCKETS] }
+        Self { sum: Indices::default(), buckets: vec![Bucket::default(); BUCKETS] }
     }
 }
 
@@ -103,34 +103,34 @@ pub fn bucket_of(key: &[u8]) -> u8 {
     blake3::hash(key).as_bytes()[0]
 }
 
-fn item_hash(key: &[u8], version: &Version) -> Lanes {
+fn item_hash(key: &[u8], version: &Version) -> Indices {
     let mut hasher = blake3::Hasher::new();
     hasher.update(version);
     hasher.update(key);
     let hash = hasher.finalize();
-    std::array::from_fn(|lane| {
-        let bytes: [u8; 8] = std::array::from_fn(|at| hash.as_bytes()[lane * 8 + at]);
+    std::array::from_fn(|index| {
+        let bytes: [u8; 8] = std::array::from_fn(|at| hash.as_bytes()[index * 8 + at]);
         u64::from_le_bytes(bytes)
     })
 }
 
-fn bytes(lanes: &Lanes) -> [u8; 32] {
+fn bytes(indices: &Indices) -> [u8; 32] {
     let mut bytes = [0; 32];
-    for (place, lane) in bytes.chunks_exact_mut(8).zip(lanes) {
-        place.copy_from_slice(&lane.to_le_bytes());
+    for (place, index) in bytes.chunks_exact_mut(8).zip(indices) {
+        place.copy_from_slice(&index.to_le_bytes());
     }
     bytes
 }
 
-fn add(sum: &mut Lanes, item: Lanes) {
-    for (lane, value) in sum.iter_mut().zip(item) {
-        *lane = lane.wrapping_add(value);
+fn add(sum: &mut Indices, item: Indices) {
+    for (index, value) in sum.iter_mut().zip(item) {
+        *index = index.wrapping_add(value);
     }
 }
 
-fn subtract(sum: &mut Lanes, item: Lanes) {
-    for (lane, value) in sum.iter_mut().zip(item) {
-        *lane = lane.wrapping_sub(value);
+fn subtract(sum: &mut Indices, item: Indices) {
+    for (index, value) in sum.iter_mut().zip(item) {
+        *index = index.wrapping_sub(value);
     }
 }
 

@@ -18,7 +18,7 @@ use narun_node::handle::NodeHandle;
 use narun_node::logs::disk::DiskLogs;
 use narun_node::logs::serve::LogServer;
 use narun_node::logs::{Duplex, LogPeers};
-use narun_node::sessions::SessionDoor;
+use narun_node::sessions::SessionBackend;
 use narun_node::sessions::serve::SessionServer;
 use narun_node::shells::Network;
 use narun_node::usage::serve::UsageServer;
@@ -58,7 +58,7 @@ pub(crate) struct SessionStreams {
     pub(crate) transport: Transport,
 }
 
-impl SessionDoor for SessionStreams {
+impl SessionBackend for SessionStreams {
     fn open(&self, node: NodeKey) -> BoxFuture<'_, Result<Box<dyn Duplex>, String>> {
         Box::pin(async move {
             if node != self.me {
@@ -116,13 +116,13 @@ impl Network for Links {
         self.sender.members(members.iter().map(|member| Peer::clone(member)).collect());
     }
 
-    fn ask_standing(&mut self, member: NodeKey, shown: Vec<Signed>) {
+    fn request_membership_proof(&mut self, member: NodeKey, shown: Vec<Signed>) {
         let (transport, cluster, inputs) = (self.transport.clone(), self.cluster, self.inputs.clone());
         // The task is not tracked: the join timeout bounds it, and the engine rarely sends this request.
         tokio::spawn(async move {
-            match join::ask_standing(&transport, cluster, member, shown).await {
+            match join::request_membership_proof(&transport, cluster, member, shown).await {
                 // Fails only when the node is stopping.
-                Ok(statements) => drop(inputs.send(Input::Network(NetworkEvent::Standing(statements))).await),
+                Ok(statements) => drop(inputs.send(Input::Network(NetworkEvent::MembershipProof(statements))).await),
                 Err(error) => {
                     tracing::debug!(peer = %member.short(), %error, "no response to the membership proof request")
                 }
@@ -170,11 +170,11 @@ pub(crate) async fn serve_joiners(transport: Transport, cluster: ClusterId, node
         async move {
             let request = match asked {
                 Asked::Admit(admit) => Request::Admit(admit),
-                Asked::Standing { key, shown } => Request::Standing { key, shown },
+                Asked::MembershipProof { key, shown } => Request::MembershipProof { key, shown },
             };
             match node.request(request).await? {
                 Response::Admitted(welcome) => Ok(Answer::Welcome(welcome)),
-                Response::Standing(statements) => Ok(Answer::Standing(statements)),
+                Response::MembershipProof(statements) => Ok(Answer::MembershipProof(statements)),
                 other => unreachable!("unexpected response to a non-member: {other:?}"),
             }
         }

@@ -14,7 +14,7 @@ use narun_crdt::admission::ADDRESSES_MAX;
 use narun_engine::input::Input;
 use narun_engine::{EngineConfig, Stored};
 use narun_gossip::event::NetworkEvent;
-use narun_gossip::transport::{Remark, Transport, TransportConfig, TransportError};
+use narun_gossip::transport::{ReachabilityHint, Transport, TransportConfig, TransportError};
 use narun_identity::Identity;
 
 use crate::RunError;
@@ -87,7 +87,7 @@ pub(crate) async fn open(
     let mut place =
         Place { listen: kept.listen.clone(), advertise: kept.advertise.clone(), bound, told, bridges_differ: None };
     place.told = place.addresses(&interfaces::addresses());
-    place.remark(&transport);
+    place.reachability_hint(&transport);
     Ok((transport, place))
 }
 
@@ -149,14 +149,14 @@ impl Place {
                 Err(error) => tracing::debug!(%error, "cannot listen yet"),
             }
         }
-        self.remark(transport);
+        self.reachability_hint(transport);
     }
 
     /// Warns the operator if other nodes cannot reach this node.
-    fn remark(&self, transport: &Transport) {
-        let remark = hidden(&self.listen, self.bound);
-        if transport.set_remark(remark.clone())
-            && let Some(Remark { message, hint }) = remark
+    fn reachability_hint(&self, transport: &Transport) {
+        let reachability_hint = hidden(&self.listen, self.bound);
+        if transport.set_reachability_hint(reachability_hint.clone())
+            && let Some(ReachabilityHint { message, hint }) = reachability_hint
         {
             tracing::warn!("{message}; {hint}");
         }
@@ -225,9 +225,9 @@ fn reachable_at(
 }
 
 /// Explains why other nodes cannot reach a node that was configured with `listen` and is bound to `bound`.
-fn hidden(listen: &str, bound: Option<SocketAddr>) -> Option<Remark> {
+fn hidden(listen: &str, bound: Option<SocketAddr>) -> Option<ReachabilityHint> {
     let Some(bound) = bound else {
-        return Some(Remark {
+        return Some(ReachabilityHint {
             message: format!("is waiting to listen on `{listen}`: this host does not have that address yet"),
             hint: "other nodes cannot connect until the address exists; use `--listen` to choose another address"
                 .to_owned(),
@@ -235,7 +235,7 @@ fn hidden(listen: &str, bound: Option<SocketAddr>) -> Option<Remark> {
     };
     let host = listen.rsplit_once(':').map_or(listen, |(host, _)| host);
     let means_loopback = host == "localhost" || listen.parse::<SocketAddr>().is_ok();
-    (bound.ip().is_loopback() && !means_loopback).then(|| Remark {
+    (bound.ip().is_loopback() && !means_loopback).then(|| ReachabilityHint {
         message: format!(
             "listens on `{listen}`, which resolves to {} on this host: no other host can reach it",
             bound.ip()
@@ -327,7 +327,9 @@ mod tests {
 
     #[test]
     fn a_name_that_stands_for_loopback_is_told() {
-        let at = |listen: &str, bound: &str| hidden(listen, bound.parse().ok()).map(|remark| remark.message);
+        let at = |listen: &str, bound: &str| {
+            hidden(listen, bound.parse().ok()).map(|reachability_hint| reachability_hint.message)
+        };
         let message = at("a.example:7470", "127.0.1.1:7470").unwrap();
         assert!(message.contains("`a.example:7470`") && message.contains("127.0.1.1"), "{message}");
         for (listen, bound) in [

@@ -9,7 +9,7 @@ use futures::future::BoxFuture;
 use tokio::sync::Mutex;
 use tokio_util::io::{ReaderStream, StreamReader};
 
-use narun_api::backends::BlobDoor;
+use narun_api::backends::BlobBackend;
 use narun_api::explain::words;
 use narun_blobs::event::BlobEvent;
 use narun_blobs::exchange::{Exchange, Traffic};
@@ -45,7 +45,7 @@ impl Blobs {
     }
 
     /// The largest upload that fits within the store limit, given the uploads in `arriving`.
-    async fn room(&self, arriving: &BTreeMap<BlobHash, Weak<Part>>) -> Result<u64, Refusal> {
+    async fn space(&self, arriving: &BTreeMap<BlobHash, Weak<Part>>) -> Result<u64, Refusal> {
         let Some(limit) = self.store_max else { return Ok(BLOB_LEN_MAX) };
         let mut arriving: Vec<Arc<Part>> = arriving.values().filter_map(Weak::upgrade).collect();
         let inventory = self.stores.own(Cleanup::default()).await.map_err(unavailable)?.inventory;
@@ -56,11 +56,11 @@ impl Blobs {
     }
 
     fn refusal(&self, error: BlobError) -> Refusal {
-        let (BlobError::TooLong(room), Some(limit)) = (&error, self.store_max) else { return unavailable(error) };
-        let (room, limit) = (words::size(*room), words::size(limit));
+        let (BlobError::TooLong(space), Some(limit)) = (&error, self.store_max) else { return unavailable(error) };
+        let (space, limit) = (words::size(*space), words::size(limit));
         Refusal::new(
             RefusalCode::Limit,
-            format!("the upload is larger than the {room} available on this node: its `--store-limit` is {limit}"),
+            format!("the upload is larger than the {space} available on this node: its `--store-limit` is {limit}"),
         )
         .hint("`narun image list --all` shows what is kept; raise the limit, or try `narun image gc --keep N`")
     }
@@ -71,11 +71,11 @@ impl Blobs {
     }
 }
 
-impl BlobDoor for Blobs {
+impl BlobBackend for Blobs {
     fn import(&self, content: Content) -> BoxFuture<'_, Result<(BlobHash, u64), Refusal>> {
         Box::pin(async move {
-            let room = self.room(&*self.arriving.lock().await).await?;
-            let imported = self.exchange().store().import_reader(StreamReader::new(content), room).await;
+            let space = self.space(&*self.arriving.lock().await).await?;
+            let imported = self.exchange().store().import_reader(StreamReader::new(content), space).await;
             let (hash, size) = imported.map_err(|error| self.refusal(error))?;
             self.tell(hash, size).await;
             Ok((hash, size))
@@ -86,9 +86,9 @@ impl BlobDoor for Blobs {
         Box::pin(async move {
             sizes.retain(|hash, size| *size > ALWAYS_TAKEN_LEN && !self.exchange().store().has(hash));
             // Ignore uploads in progress: they may be these same blobs, or may be interrupted.
-            let room = self.room(&BTreeMap::new()).await?;
-            let fits = room == BLOB_LEN_MAX || sizes.into_values().fold(0, u64::saturating_add) <= room;
-            if fits { Ok(()) } else { Err(self.refusal(BlobError::TooLong(room))) }
+            let space = self.space(&BTreeMap::new()).await?;
+            let fits = space == BLOB_LEN_MAX || sizes.into_values().fold(0, u64::saturating_add) <= space;
+            if fits { Ok(()) } else { Err(self.refusal(BlobError::TooLong(space))) }
         })
     }
 
@@ -107,9 +107,9 @@ impl BlobDoor for Blobs {
             }
             let mut arriving = self.arriving.lock().await;
             arriving.retain(|other, part| *other != hash && part.strong_count() > 0);
-            let room = self.room(&arriving).await?;
-            if manifest.size() > room {
-                return Err(self.refusal(BlobError::TooLong(room)));
+            let space = self.space(&arriving).await?;
+            if manifest.size() > space {
+                return Err(self.refusal(BlobError::TooLong(space)));
             }
             let part = store.open_part(manifest).await.map_err(unavailable)?;
             arriving.insert(hash, Arc::downgrade(&part));

@@ -20,7 +20,7 @@ const LOOK_EVERY: Duration = Duration::from_millis(50);
 
 /// Another process has the same key.
 #[derive(Debug)]
-pub(crate) struct Twin;
+pub(crate) struct DuplicateKey;
 
 /// The lock, held while the node runs. Empty if the host has no runtime directory.
 pub(crate) struct Held(Option<(File, PathBuf)>);
@@ -43,7 +43,7 @@ pub(crate) fn folder() -> Option<PathBuf> {
 }
 
 /// Locks the key's file. Fails if another process holds the lock.
-pub(crate) async fn hold(folder: Option<&Path>, key: &NodeKey) -> Result<Held, Twin> {
+pub(crate) async fn hold(folder: Option<&Path>, key: &NodeKey) -> Result<Held, DuplicateKey> {
     let Some(path) = folder.map(|folder| folder.join(format!("narun-{key}.lock"))) else { return Ok(Held(None)) };
     let deadline = Instant::now() + ENDS_WITHIN;
     loop {
@@ -53,7 +53,7 @@ pub(crate) async fn hold(folder: Option<&Path>, key: &NodeKey) -> Result<Held, T
         match file.try_lock() {
             Ok(()) => return Ok(Held(Some((file, path)))),
             Err(TryLockError::Error(_)) => return Ok(Held(None)),
-            Err(TryLockError::WouldBlock) if Instant::now() >= deadline => return Err(Twin),
+            Err(TryLockError::WouldBlock) if Instant::now() >= deadline => return Err(DuplicateKey),
             Err(TryLockError::WouldBlock) => sleep(LOOK_EVERY).await,
         }
     }

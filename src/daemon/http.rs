@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use tokio::net::TcpListener;
 
-use narun_api::server::https::Door;
+use narun_api::server::https::HttpsListener;
 use narun_api::server::https::proxies::{Proxies, Proxy};
 use narun_api::server::https::tls::{Files, Tls, TlsError};
 use narun_core::ids::NodeName;
@@ -32,7 +32,11 @@ pub enum HttpError {
 
 /// Returns `None` if the listener is disabled, or if the default address is unavailable, for example because another
 /// node on this host uses it.
-pub(crate) async fn open(wanted: &KeptHttp, layout: &Layout, name: &NodeName) -> Result<Option<Door>, HttpError> {
+pub(crate) async fn open(
+    wanted: &KeptHttp,
+    layout: &Layout,
+    name: &NodeName,
+) -> Result<Option<HttpsListener>, HttpError> {
     let Some(address) = wanted.address else { return Ok(None) };
     let listener = match TcpListener::bind(address).await {
         Ok(listener) => listener,
@@ -60,22 +64,22 @@ pub(crate) async fn open(wanted: &KeptHttp, layout: &Layout, name: &NodeName) ->
     };
     let proxies = wanted.proxies.iter().map(|proxy| proxy.parse::<Proxy>()).collect::<Result<_, _>>();
     let proxies = Proxies(proxies.map_err(HttpError::Proxy)?);
-    Ok(Some(Door { listener, tls, allows_plain: wanted.allows_plain, proxies }))
+    Ok(Some(HttpsListener { listener, tls, allows_plain: wanted.allows_plain, proxies }))
 }
 
 /// The listener's port, if other hosts can reach it.
-pub(crate) fn port_for_others(door: &Door) -> Option<u16> {
-    let address = door.listener.local_addr().ok()?;
+pub(crate) fn port_for_others(https: &HttpsListener) -> Option<u16> {
+    let address = https.listener.local_addr().ok()?;
     (!address.ip().to_canonical().is_loopback()).then_some(address.port())
 }
 
 /// The URL of the web UI for a browser on this host.
-pub(crate) fn page_url(door: &Door) -> Option<Arc<str>> {
-    let address = door.listener.local_addr().ok()?;
+pub(crate) fn page_url(https: &HttpsListener) -> Option<Arc<str>> {
+    let address = https.listener.local_addr().ok()?;
     let ip = match address.ip().to_canonical() {
         ip if ip.is_unspecified() => IpAddr::V4(Ipv4Addr::LOCALHOST),
         ip => ip,
     };
-    let scheme = if ip.is_loopback() || door.allows_plain { "http" } else { "https" };
+    let scheme = if ip.is_loopback() || https.allows_plain { "http" } else { "https" };
     Some(format!("{scheme}://{}/", SocketAddr::new(ip, address.port())).into())
 }

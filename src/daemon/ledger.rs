@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use narun_core::ids::NodeKey;
 use narun_core::layout::Layout;
-use narun_database::Room;
+use narun_database::FreeSpace;
 use narun_engine::Stored;
 use narun_engine::effect::{Change, Table};
 use narun_ledger::raft::network::Wire;
@@ -41,7 +41,7 @@ pub(crate) fn open(layout: &Layout, store: &Store, stored: &Stored) -> Result<Le
             "{} is a copy of the file that this node wrote: the data directory was restored or moved, and may lack the node's latest changes",
             layout.root().join(file).display()
         );
-        opened.set_back()?;
+        opened.rolled_back()?;
     }
     let has_one = Change { table: Table::Meta, key: LEDGER.to_vec(), value: Some(vec![1]) };
     store.write(&[has_one, Places::of(layout).row()])?;
@@ -53,7 +53,7 @@ pub(crate) struct Agreement {
     ledger: Ledger,
     running: Running,
     writer: JoinHandle<()>,
-    room: Room,
+    space: FreeSpace,
 }
 
 impl Agreement {
@@ -64,7 +64,7 @@ impl Agreement {
         wire: Arc<dyn Wire>,
         founds: bool,
     ) -> Result<Self, RunError> {
-        let room = store.room();
+        let space = store.space();
         let (log, machines, writer) = store.run();
         let settings = Settings::new(me, u64::from_le_bytes(random()?));
         let clock = Arc::new(|| SystemClock.now());
@@ -72,7 +72,7 @@ impl Agreement {
         if founds && let Err(cause) = ledger.found().await {
             tracing::debug!(%cause, "the ledger is already founded");
         }
-        Ok(Self { ledger, running, writer, room })
+        Ok(Self { ledger, running, writer, space })
     }
 
     pub(crate) fn ledger(&self) -> Ledger {
@@ -80,8 +80,8 @@ impl Agreement {
     }
 
     /// Reports whether the database is waiting for free disk space.
-    pub(crate) fn room(&self) -> Room {
-        self.room.clone()
+    pub(crate) fn space(&self) -> FreeSpace {
+        self.space.clone()
     }
 
     /// Waits until the ledger fails.
@@ -94,7 +94,7 @@ impl Agreement {
 
     /// Stops the ledger. Everything that was acknowledged is on disk.
     pub(crate) async fn stop(self) {
-        self.room.give_up();
+        self.space.give_up();
         self.running.stop().await;
         drop(self.ledger);
         // The writer thread closes the database when its last sender is dropped, which a pending response may still

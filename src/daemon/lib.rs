@@ -32,11 +32,11 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 
 use narun_api::ApiState;
-use narun_api::access::Deeds;
+use narun_api::access::AuditQueue;
 use narun_api::access::identity::OwnIdentity;
 use narun_api::backends::StopSender;
 use narun_api::monitoring::events::Journal;
-use narun_api::server::peer::Doorkeeper;
+use narun_api::server::peer::SocketListener;
 use narun_blobs::exchange::Exchange;
 use narun_blobs::shell::BlobShell;
 use narun_blobs::store::{BlobError, BlobStore};
@@ -72,7 +72,7 @@ use narun_node::ledger_shell::{Questions, watch as watch_ledger};
 use narun_node::lock::{DataDirLock, LockError};
 use narun_node::logs::disk::DiskLogs;
 use narun_node::logs::gather::Gather;
-use narun_node::runtime::{self, Doors, INPUTS_MAX, World};
+use narun_node::runtime::{self, Channels, INPUTS_MAX, World};
 use narun_node::sessions::serve::SessionServer;
 use narun_node::shells::{Clock, DiskError};
 use narun_node::store::{Store, StoreError};
@@ -244,47 +244,47 @@ pub async fn start(options: StartOptions) -> Result<(), RunError> {
     {
         return Err(RunError::Missing { dir: options.data_dir, missing });
     }
-    let ground = Ground::prepare(&options).await?;
-    if let Some(gone) = ground.gone()? {
+    let prepared = Prepared::prepare(&options).await?;
+    if let Some(gone) = prepared.gone()? {
         return Err(RunError::Gone { gone });
     }
-    let (founding, welcome, fresh) = match ground.cluster()? {
-        Some(_) if options.begins_cluster => return Err(RunError::AlreadyMember(ground.layout.root().to_owned())),
+    let (founding, welcome, fresh) = match prepared.cluster()? {
+        Some(_) if options.begins_cluster => return Err(RunError::AlreadyMember(prepared.layout.root().to_owned())),
         Some((founding, welcome)) => (founding, welcome, false),
         None => {
             let name = options.name.clone().unwrap_or_else(|| options.name_default.clone());
             let founding =
-                Founding { founder: ground.identity.key(), name, at: now_wall(), nonce: Founding::nonce(random()?) };
-            ground.store.write(&first_rows(&founding, None))?;
+                Founding { founder: prepared.identity.key(), name, at: now_wall(), nonce: Founding::nonce(random()?) };
+            prepared.store.write(&first_rows(&founding, None))?;
             (founding, None, true)
         }
     };
-    ground.run(founding, welcome, options, if fresh { Beginning::Founded } else { Beginning::Resumed }).await
+    prepared.run(founding, welcome, options, if fresh { Beginning::Founded } else { Beginning::Resumed }).await
 }
 
 /// Joins a cluster with a ticket, then runs the node.
 pub async fn join(options: JoinOptions) -> Result<(), RunError> {
     let JoinOptions { start: options, ticket } = options;
-    let mut ground = Ground::prepare(&options).await?;
-    if ground.gone()?.is_some() {
-        ground = ground.anew(&options).await?;
+    let mut prepared = Prepared::prepare(&options).await?;
+    if prepared.gone()?.is_some() {
+        prepared = prepared.anew(&options).await?;
     }
-    if ground.cluster()?.is_some() {
-        return Err(RunError::AlreadyMember(ground.layout.root().to_owned()));
+    if prepared.cluster()?.is_some() {
+        return Err(RunError::AlreadyMember(prepared.layout.root().to_owned()));
     }
     let name = options.name.clone().unwrap_or_else(|| options.name_default.clone());
-    let (welcome, worked) = join::knock(&ground.identity, &ticket, &name, &ground.place.told()).await?;
+    let (welcome, worked) = join::request_join(&prepared.identity, &ticket, &name, &prepared.place.told()).await?;
     let founding = welcome.founding.clone();
-    ground.store.write(&first_rows(&founding, Some(&welcome)))?;
+    prepared.store.write(&first_rows(&founding, Some(&welcome)))?;
     // The issuing node may not know this address of its own, so record it like that of any dialled member.
     let reached = NetworkEvent::Reached { node: ticket.maker, addresses: worked };
     // This fails only if the queue is full, and the queue is still empty.
-    let _ = ground.inputs.0.try_send(Input::Network(reached));
-    ground.run(founding, Some(welcome), options, Beginning::Joined).await
+    let _ = prepared.inputs.0.try_send(Input::Network(reached));
+    prepared.run(founding, Some(welcome), options, Beginning::Joined).await
 }
 
 /// The resources that a node acquires before it belongs to a cluster.
-struct Ground {
+struct Prepared {
     layout: Layout,
     lock: DataDirLock,
     identity: Identity,
@@ -302,7 +302,7 @@ enum Beginning {
     Resumed,
 }
 
-impl Ground {
+impl Prepared {
     async fn prepare(options: &StartOptions) -> Result<Self, RunError> {
         // Instances may run as the node's user. Hide the node's memory, environment and file descriptors from them, and
         // disable core dumps.
@@ -366,7 +366,7 @@ impl Ground {
             None => None,
         };
 
-        let door = http::open(&kept.http, &layout, &name).await?;
+        let https = http::open(&kept.http, &layout, &name).await?;
         let cluster = founding.cluster();
         let me = identity.key();
         let settled = recovery_guard::settle_recovery(&layout, &identity, &stored).await;
@@ -391,7 +391,7 @@ impl Ground {
             user: address::own_user(),
             slots: kept.slots(capacity.cores),
             store_max: kept.limits.store_max(),
-            http: door.as_ref().and_then(http::port_for_others),
+            http: https.as_ref().and_then(http::port_for_others),
             members_max: MEMBERS_MAX,
         };
         let seed = u64::from_le_bytes(random()?);
@@ -405,7 +405,7 @@ impl Ground {
             Some(
                 duplicate_key::hold(duplicate_key::folder().as_deref(), &me)
                     .await
-                    .map_err(|duplicate_key::Twin| copy())?,
+                    .map_err(|duplicate_key::DuplicateKey| copy())?,
             )
         } else {
             None
@@ -422,14 +422,14 @@ impl Ground {
         let (keeper, keeper_task) =
             KeeperClient::connect_or_start(&layout, exe, vault.clone(), inputs.0.clone()).await?;
         let api_path = options.api_socket.unwrap_or_else(|| layout.api_socket());
-        let listener = Doorkeeper::new(socket::bind(&api_path)?, keeper.keeper());
+        let listener = SocketListener::new(socket::bind(&api_path)?, keeper.keeper());
         let own_socket = OwnFile::at(&api_path);
 
         let (commands, commands_taken) = mpsc::channel(COMMANDS_MAX);
         let (show, view) = watch::channel(Arc::new(View::default()));
         let node = NodeHandle::new(commands, view);
         let (writer, writer_thread) = store.run();
-        let host = HostWatch::new(&layout, [writer.room(), agreement.room()], options.log);
+        let host = HostWatch::new(&layout, [writer.space(), agreement.space()], options.log);
         let exchange = Exchange::new(transport.clone(), blobs, kept.limits, inputs.0.clone());
         let shell = BlobShell::new(exchange.clone());
         let mut tasks = JoinSet::new();
@@ -450,8 +450,8 @@ impl Ground {
             ledger: Questions::new(ledger.clone(), inputs.0.clone()),
             clock: SystemClock,
         };
-        let doors = Doors { inputs: inputs.1, commands: commands_taken, view: show };
-        let mut engine_loop = tokio::spawn(runtime::run(engine, world, doors));
+        let channels = Channels { inputs: inputs.1, commands: commands_taken, view: show };
+        let mut engine_loop = tokio::spawn(runtime::run(engine, world, channels));
         shell.report_holding().await?;
         // Wait for the first view. An earlier request would see no nodes and no services.
         node.shows().await;
@@ -487,21 +487,21 @@ impl Ground {
             uploads: Arc::default(),
             listed: Arc::default(),
             metrics: metrics.clone(),
-            deeds: Deeds::start(node.clone()),
+            audit_entries: AuditQueue::start(node.clone()),
             identity: own,
             journal: journal.clone(),
             links: Arc::default(),
-            page: door.as_ref().and_then(http::page_url),
+            page: https.as_ref().and_then(http::page_url),
             stop,
         };
         let (api_ends, mut api_told) = watch::channel(());
-        let http = door.as_ref().and_then(|door| door.listener.local_addr().ok());
+        let http = https.as_ref().and_then(|https| https.listener.local_addr().ok());
         let mut api_ended = api_told.clone();
         let triggers = narun_api::workflows::triggers::keep(state.clone());
         let api = tokio::spawn(async move {
             let by_http = async {
-                if let Some(door) = door {
-                    narun_api::server::https::serve(door, state.clone(), async { drop(api_ended.changed().await) })
+                if let Some(https) = https {
+                    narun_api::server::https::serve(https, state.clone(), async { drop(api_ended.changed().await) })
                         .await;
                 }
             };
@@ -563,7 +563,7 @@ impl Ground {
         let may_be_taken_over = gone.is_none() && copy.is_none();
         if may_be_taken_over && (ending == Ending::Everything || signals::host_is_stopping().await) {
             // Instances that have not been taken over by then are briefly unavailable.
-            let _ = tokio::time::timeout(TAKEN_OVER_WITHIN, node.request(Request::StepAside)).await;
+            let _ = tokio::time::timeout(TAKEN_OVER_WITHIN, node.request(Request::DrainForShutdown)).await;
         }
         if ending == Ending::Everything {
             // This fails if the engine has already stopped.

@@ -12,8 +12,8 @@ use std::sync::Once;
 
 use redb::{Database, StorageBackend};
 
+pub use room::FreeSpace;
 use room::PatientFile;
-pub use room::Room;
 
 /// Cache size of a database in bytes. The whole database is read once, at startup.
 const CACHE_LEN: usize = 8 << 20;
@@ -47,20 +47,20 @@ pub fn open(path: &Path) -> Result<Database, StoreError> {
 }
 
 /// Like [`open`], but for a running node: writes can be made to wait for free disk space.
-pub fn open_patient(path: &Path) -> Result<(Database, Room), StoreError> {
+pub fn open_patient(path: &Path) -> Result<(Database, FreeSpace), StoreError> {
     if !path.exists() {
         create(path)?;
     }
-    let room = Room::default();
+    let space = FreeSpace::default();
     let open = AssertUnwindSafe(|| {
-        let file = PatientFile::open(path, room.clone())?;
+        let file = PatientFile::open(path, space.clone())?;
         Database::builder().set_cache_size(CACHE_LEN).create_with_backend(file)
     });
     let database = checked(path, move || {
         let AssertUnwindSafe(open) = { open };
         open()
     })?;
-    Ok((database, room))
+    Ok((database, space))
 }
 
 /// Creates an empty database atomically. redb writes the file header last and refuses a file without one, which a power

@@ -22,7 +22,7 @@ const TRY_EVERY: Duration = Duration::from_millis(200);
 
 /// Controls whether a database waits for free space, and reports whether it is waiting. Cheap to clone.
 #[derive(Clone, Debug, Default)]
-pub struct Room(Arc<State>);
+pub struct FreeSpace(Arc<State>);
 
 #[derive(Debug, Default)]
 struct State {
@@ -31,7 +31,7 @@ struct State {
     trouble: Mutex<Option<String>>,
 }
 
-impl Room {
+impl FreeSpace {
     /// Makes writes wait for free space. Until this is called they fail, so that a node that cannot start reports why.
     pub fn wait(&self) {
         self.0.is_patient.store(true, Ordering::Relaxed);
@@ -55,7 +55,7 @@ impl Room {
         loop {
             let written = write();
             match &written {
-                Err(error) if is_lack_of_room(error) && self.0.is_patient.load(Ordering::Relaxed) => {
+                Err(error) if is_lack_of_space(error) && self.0.is_patient.load(Ordering::Relaxed) => {
                     if !self.0.is_stuck.swap(true, Ordering::Relaxed) {
                         *self.lock() = Some(why(error));
                     }
@@ -74,7 +74,7 @@ impl Room {
 
 /// Matches a full disk, an exceeded quota, a read-only file system and the file size limit. All can be fixed while the
 /// node runs.
-fn is_lack_of_room(error: &io::Error) -> bool {
+fn is_lack_of_space(error: &io::Error) -> bool {
     use io::ErrorKind::{FileTooLarge, QuotaExceeded, ReadOnlyFilesystem, StorageFull};
     matches!(error.kind(), StorageFull | QuotaExceeded | ReadOnlyFilesystem | FileTooLarge)
 }
@@ -83,13 +83,13 @@ fn is_lack_of_room(error: &io::Error) -> bool {
 #[derive(Debug)]
 pub(crate) struct PatientFile {
     file: FileBackend,
-    room: Room,
+    space: FreeSpace,
 }
 
 impl PatientFile {
-    pub(crate) fn open(path: &Path, room: Room) -> Result<Self, redb::DatabaseError> {
+    pub(crate) fn open(path: &Path, space: FreeSpace) -> Result<Self, redb::DatabaseError> {
         let file = File::options().read(true).write(true).open(path)?;
-        Ok(Self { file: FileBackend::new(file)?, room })
+        Ok(Self { file: FileBackend::new(file)?, space })
     }
 }
 
@@ -103,7 +103,7 @@ impl StorageBackend for PatientFile {
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
-        self.room.patiently(|| self.file.set_len(len))
+        self.space.patiently(|| self.file.set_len(len))
     }
 
     fn sync_data(&self) -> io::Result<()> {
@@ -111,7 +111,7 @@ impl StorageBackend for PatientFile {
     }
 
     fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
-        self.room.patiently(|| self.file.write(offset, data))
+        self.space.patiently(|| self.file.write(offset, data))
     }
 
     fn close(&self) -> io::Result<()> {
@@ -151,37 +151,37 @@ mod tests {
 
     #[test]
     fn a_write_without_room_waits_until_there_is_some_and_says_why() {
-        let (room, tries) = (Room::default(), AtomicU32::new(0));
+        let (space, tries) = (FreeSpace::default(), AtomicU32::new(0));
         let full = || io::Error::from_raw_os_error(libc::ENOSPC);
-        assert!(room.patiently(|| Err(full())).is_err(), "a starting node fails immediately");
-        room.wait();
+        assert!(space.patiently(|| Err(full())).is_err(), "a starting node fails immediately");
+        space.wait();
         let write = || match tries.fetch_add(1, Ordering::Relaxed) {
             0 => Err(full()),
             _ => {
-                assert_eq!(room.trouble().as_deref(), Some("no space left on device"));
+                assert_eq!(space.trouble().as_deref(), Some("no space left on device"));
                 Ok(())
             }
         };
-        room.patiently(write).unwrap();
-        assert_eq!(room.trouble(), None);
+        space.patiently(write).unwrap();
+        assert_eq!(space.trouble(), None);
         assert!(
-            room.patiently(|| Err(io::Error::from_raw_os_error(libc::EIO))).is_err(),
+            space.patiently(|| Err(io::Error::from_raw_os_error(libc::EIO))).is_err(),
             "a broken disk is not waited for"
         );
     }
 
     #[test]
     fn who_waits_for_room_is_let_go_when_the_process_ends() {
-        let room = Room::default();
-        room.wait();
+        let space = FreeSpace::default();
+        space.wait();
         let waiting = std::thread::spawn({
-            let room = room.clone();
-            move || room.patiently(|| Err(io::ErrorKind::StorageFull.into()))
+            let space = space.clone();
+            move || space.patiently(|| Err(io::ErrorKind::StorageFull.into()))
         });
-        while room.trouble().is_none() {
+        while space.trouble().is_none() {
             std::thread::yield_now();
         }
-        room.give_up();
+        space.give_up();
         assert!(waiting.join().unwrap().is_err());
     }
 }

@@ -17,7 +17,7 @@ use narun_crdt::ticket::Ticket;
 use narun_crdt::trust::Trust;
 use narun_exec::logs::frame::{Frame, Parsed};
 use narun_gossip::membership::Membership;
-use narun_gossip::message::{Message, News, is_of_later_version};
+use narun_gossip::message::{Message, Update, is_of_later_version};
 use narun_gossip::{join, transport};
 use narun_ledger::command::{Command, Stamped};
 use narun_ledger::machine::Machine;
@@ -97,12 +97,12 @@ fn swim(bytes: &[u8]) -> bool {
 
 /// Merges a document update twice: into an empty catalog, and then into the result.
 fn news(bytes: &[u8]) -> bool {
-    match minicbor::decode::<News>(bytes) {
-        Ok(News::Document(delta)) => {
+    match minicbor::decode::<Update>(bytes) {
+        Ok(Update::Document(delta)) => {
             let mut catalog = Catalog::default();
             catalog.merge(&delta).is_ok() && catalog.merge(&delta).is_ok()
         }
-        Ok(News::Record(signed)) => matches!(Roster::default().take(&Gullible, &signed), Taken::New(_)),
+        Ok(Update::Record(signed)) => matches!(Roster::default().take(&Gullible, &signed), Taken::New(_)),
         Err(_) => false,
     }
 }
@@ -176,8 +176,8 @@ fn commands(bytes: &[u8]) -> bool {
 fn snapshot(bytes: &[u8]) -> bool {
     let Ok(mut machine) = Machine::decode(bytes) else { return false };
     let (node, Some(index)) = (NodeKey([1; 32]), machine.applied().checked_add(2)) else { return false };
-    for (index, life) in [(index - 1, 1), (index, 2)] {
-        let (at, command) = (machine.time(), Command::Open { node, life });
+    for (index, boot_id) in [(index - 1, 1), (index, 2)] {
+        let (at, command) = (machine.time(), Command::Open { node, boot_id });
         machine.apply(index, &Stamped { at, command, wall: Wall::default() });
     }
     machine.update_for(&node, 0).is_whole

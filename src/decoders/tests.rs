@@ -20,7 +20,7 @@ use narun_exec::logs::Stream;
 use narun_exec::logs::events::{LogEvent, What};
 use narun_exec::logs::frame::{Kind, Open};
 use narun_exec::usage::{Pressure, Usage};
-use narun_gossip::message::{NewsId, Which};
+use narun_gossip::message::{UpdateId, Which};
 use narun_ledger::command::{Claim, CronKey, Decide, LeaseKey, SessionId};
 use narun_ledger::question::{Answer, Question};
 use narun_ledger::run::{Fence, Gap, GapReason, OnNodeLoss, Overlap, RunEnd, RunStatus, Trigger};
@@ -112,7 +112,7 @@ fn samples() -> Vec<(&'static str, &'static str, Vec<u8>)> {
     };
     let event = LogEvent { number: 2, at_ns: 3, what: What::Output(Stream::Stdout, b"bin\r\n".to_vec()) };
     let mut samples = vec![
-        ("message", "heard", Message::Heard(vec![NewsId([1; 16])]).encode()),
+        ("message", "heard", Message::Heard(vec![UpdateId([1; 16])]).encode()),
         ("message", "roots", Message::Roots { catalog: [1; 32], roster: [2; 32] }.encode()),
         ("message", "buckets", Message::Buckets { which: Which::Roster, hashes: vec![7; 64] }.encode()),
         ("message", "want", Message::Want { documents: vec![catalog.state(&key)], records: Vec::new() }.encode()),
@@ -122,14 +122,14 @@ fn samples() -> Vec<(&'static str, &'static str, Vec<u8>)> {
             Message::Repair { documents: vec![first.clone()], records: vec![record.clone()], more: true }.encode(),
         ),
         ("message", "later", bytes(&(1000_u32, "later"))),
-        ("news", "revision", News::Document(first).encode()),
+        ("news", "revision", Update::Document(first).encode()),
         (
             "news",
             "whole",
-            News::Document(catalog.since(&narun_crdt::catalog::DocState::nothing(key)).unwrap()).encode(),
+            Update::Document(catalog.since(&narun_crdt::catalog::DocState::nothing(key)).unwrap()).encode(),
         ),
-        ("news", "deleted", News::Document(deleted).encode()),
-        ("news", "record", News::Record(record.clone()).encode()),
+        ("news", "deleted", Update::Document(deleted).encode()),
+        ("news", "record", Update::Record(record.clone()).encode()),
         ("record", "facts", bytes(&record)),
         ("welcome", "two", bytes(&welcome)),
         ("ticket", "one", ticket.to_string().into_bytes()),
@@ -191,7 +191,7 @@ fn ledger_samples() -> Vec<(&'static str, &'static str, Vec<u8>)> {
         started: Some(Wall(110_050)),
     };
     let commands = [
-        Command::Open { node, life: 7 },
+        Command::Open { node, boot_id: 7 },
         grant(LeaseKey::Cron(cron_job.clone())),
         grant(LeaseKey::Singleton(cron_job.name.clone())),
         Command::Decide(decide.clone()),

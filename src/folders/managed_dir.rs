@@ -16,7 +16,7 @@ use crate::held::{Folder, Owner, open_place, set_aside};
 
 /// A directory and the paths that were placed in it.
 #[derive(Debug)]
-pub struct Ground {
+pub struct ManagedDir {
     folder: Folder,
     list: PathBuf,
     /// Placed at an earlier start.
@@ -33,7 +33,7 @@ pub struct Stored<'a> {
     pub hash: &'a [u8; 32],
 }
 
-impl Ground {
+impl ManagedDir {
     /// `list` is the file that records what was placed in `folder`.
     pub fn open(folder: Folder, list: PathBuf) -> io::Result<Self> {
         let before = match fs::read(&list) {
@@ -184,7 +184,7 @@ mod tests {
         /// Places a directory with the given files at `site` and a file at `conf`, each only if given.
         fn place(&self, site: Option<&[(&str, &str)]>, conf: Option<&str>, mode: u32) {
             let folder = Folder::open(&self.dir.path().join("work")).unwrap();
-            let mut ground = Ground::open(folder, self.dir.path().join("list")).unwrap();
+            let mut managed = ManagedDir::open(folder, self.dir.path().join("list")).unwrap();
             let marks = |hash: &[u8; 32]| {
                 let time = Duration::new(1, u32::from_le_bytes([hash[0], hash[1], 0, 0]));
                 Marks { owner: None, modes: (mode, mode | 0o111), time: SystemTime::UNIX_EPOCH + time }
@@ -208,21 +208,21 @@ mod tests {
             let items = archive.as_ref().map(|path| archive::items(File::open(path).unwrap()).unwrap());
             let hash = |path: &PathBuf| *blake3::hash(&fs::read(path).unwrap()).as_bytes();
             if let Some(items) = &items {
-                ground.expect(Path::new("site"), items);
+                managed.expect(Path::new("site"), items);
             }
             if file.is_some() {
-                ground.expect(Path::new("conf"), &[]);
+                managed.expect(Path::new("conf"), &[]);
             }
-            ground.clear().unwrap();
+            managed.clear().unwrap();
             if let (Some(path), Some(items)) = (&archive, &items) {
                 let hash = hash(path);
-                ground.folder(Path::new("site"), Stored { path, hash: &hash }, items, &marks(&hash)).unwrap();
+                managed.folder(Path::new("site"), Stored { path, hash: &hash }, items, &marks(&hash)).unwrap();
             }
             if let Some(path) = &file {
                 let hash = hash(path);
-                ground.file(Path::new("conf"), Stored { path, hash: &hash }, false, &marks(&hash)).unwrap();
+                managed.file(Path::new("conf"), Stored { path, hash: &hash }, false, &marks(&hash)).unwrap();
             }
-            ground.finish().unwrap();
+            managed.finish().unwrap();
         }
     }
 

@@ -66,7 +66,7 @@ fn size_of(above: &OwnedFd, name: &OsStr, depth: usize, left: &mut usize) -> Opt
     // A mount point or a deleted directory uses no space here.
     let Ok(directory) = open(above, name) else { return Some(0) };
     let path = path_of(&directory);
-    let mut total = room_of(&path);
+    let mut total = space_of(&path);
     for entry in fs::read_dir(&path).ok()?.flatten() {
         *left = left.checked_sub(1)?;
         let is_directory = entry.file_type().is_ok_and(|kind| kind.is_dir());
@@ -82,7 +82,7 @@ fn size_of(above: &OwnedFd, name: &OsStr, depth: usize, left: &mut usize) -> Opt
 /// The unit of `st_blocks` (inode(7)).
 const BLOCK_LEN: u64 = 512;
 
-fn room_of(path: &Path) -> u64 {
+fn space_of(path: &Path) -> u64 {
     fs::metadata(path).map_or(0, |metadata| metadata.blocks() * BLOCK_LEN)
 }
 

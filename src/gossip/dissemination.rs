@@ -23,7 +23,7 @@ use rand_chacha::ChaCha8Rng;
 use narun_core::ids::NodeKey;
 use narun_core::time::Mono;
 
-use crate::message::{Message, NewsId, Stretch};
+use crate::message::{Message, Stretch, UpdateId};
 
 /// Maximum number of arcs per split. About the square root of 300, so that two hops reach every node and no node sends
 /// more than a few dozen copies. With at most this many peers, each peer is sent the update directly.
@@ -74,14 +74,14 @@ const ASKED_MAX: usize = 1_024;
 pub struct Dissemination {
     me: NodeKey,
     /// Maps each ID to the number of times that the update may still be relayed for other members.
-    seen: BTreeMap<NewsId, u8>,
-    seen_order: VecDeque<NewsId>,
-    kept: BTreeMap<NewsId, Vec<u8>>,
-    kept_order: VecDeque<NewsId>,
+    seen: BTreeMap<UpdateId, u8>,
+    seen_order: VecDeque<UpdateId>,
+    kept: BTreeMap<UpdateId, Vec<u8>>,
+    kept_order: VecDeque<UpdateId>,
     kept_bytes: usize,
-    names: BTreeSet<NewsId>,
+    names: BTreeSet<UpdateId>,
     names_due: Option<Mono>,
-    asked: BTreeMap<NewsId, Asked>,
+    asked: BTreeMap<UpdateId, Asked>,
 }
 
 #[derive(Debug)]
@@ -119,11 +119,11 @@ impl Dissemination {
         peers: &BTreeSet<NodeKey>,
         news: Vec<u8>,
         acknowledge: bool,
-    ) -> (NewsId, Outbox) {
+    ) -> (UpdateId, Outbox) {
         let id = self.receive(now, &news);
         let mut outbox = Outbox::new();
         if acknowledge {
-            outbox.extend(peers.iter().map(|peer| (*peer, Message::News { news: news.clone(), acknowledge })));
+            outbox.extend(peers.iter().map(|peer| (*peer, Message::Update { news: news.clone(), acknowledge })));
         } else {
             // In a small cluster the second round would take the same paths as the first.
             let rounds = if news.len() <= SMALL_BYTES && peers.len() > FANOUT_MAX { ROUNDS } else { 1 };
@@ -137,19 +137,19 @@ impl Dissemination {
 
     /// Whether this update has not been seen yet.
     pub fn is_new(&self, news: &[u8]) -> bool {
-        !self.seen.contains_key(&NewsId::of(news))
+        !self.seen.contains_key(&UpdateId::of(news))
     }
 
     /// Marks an update as rejected: it is not relayed, announced or examined again.
     pub fn refuse(&mut self, news: &[u8]) {
-        let id = NewsId::of(news);
+        let id = UpdateId::of(news);
         self.asked.remove(&id);
         self.see(id);
     }
 
     /// Accepts a validated update: caches it for requests and schedules the announcement of its ID.
-    pub fn receive(&mut self, now: Mono, news: &[u8]) -> NewsId {
-        let id = NewsId::of(news);
+    pub fn receive(&mut self, now: Mono, news: &[u8]) -> UpdateId {
+        let id = UpdateId::of(news);
         self.asked.remove(&id);
         self.see(id);
         self.keep(id, news);
@@ -168,7 +168,7 @@ impl Dissemination {
         news: &[u8],
         stretch: &Stretch,
     ) -> Outbox {
-        let id = NewsId::of(news);
+        let id = UpdateId::of(news);
         let mut outbox = Outbox::new();
         if let Some(left) = self.seen.get_mut(&id)
             && *left > 0
@@ -181,17 +181,17 @@ impl Dissemination {
     }
 
     /// Handles a member's announcement of IDs. Returns a request for the unknown ones.
-    pub fn heard(&mut self, now: Mono, from: NodeKey, names: &[NewsId]) -> Option<Message> {
+    pub fn heard(&mut self, now: Mono, from: NodeKey, names: &[UpdateId]) -> Option<Message> {
         let mut wanted = Vec::new();
-        let mut room = ASKED_MAX.saturating_sub(self.asked.len());
+        let mut space = ASKED_MAX.saturating_sub(self.asked.len());
         for id in names.iter().filter(|id| !self.seen.contains_key(*id)) {
             match self.asked.get_mut(id) {
                 Some(asked) if asked.sources.len() < NAMES_FANOUT && !asked.sources.contains(&from) => {
                     asked.sources.push_back(from);
                 }
                 Some(_) => {}
-                None if room > 0 => {
-                    room -= 1;
+                None if space > 0 => {
+                    space -= 1;
                     let asked = Asked { again_at: now + ASK_TIMEOUT, asks: 1, sources: VecDeque::from([from]) };
                     self.asked.insert(*id, asked);
                     wanted.push(*id);
@@ -203,13 +203,13 @@ impl Dissemination {
     }
 
     /// Returns a message that asks a member again to acknowledge an update, if the update is still cached.
-    pub fn ask_to_acknowledge(&self, id: &NewsId) -> Option<Message> {
-        self.kept.get(id).map(|news| Message::News { news: news.clone(), acknowledge: true })
+    pub fn ask_to_acknowledge(&self, id: &UpdateId) -> Option<Message> {
+        self.kept.get(id).map(|news| Message::Update { news: news.clone(), acknowledge: true })
     }
 
     /// Handles a request for updates. Returns those that are still cached, up to the response size limit.
-    pub fn asked(&self, names: &[NewsId]) -> Vec<Message> {
-        let names: BTreeSet<&NewsId> = names.iter().collect();
+    pub fn asked(&self, names: &[UpdateId]) -> Vec<Message> {
+        let names: BTreeSet<&UpdateId> = names.iter().collect();
         let mut bytes = 0;
         let fits = |news: &&Vec<u8>| {
             let first = bytes == 0;
@@ -217,7 +217,7 @@ impl Dissemination {
             first || bytes <= ANSWER_BYTES_MAX
         };
         let kept = names.into_iter().filter_map(|id| self.kept.get(id)).take_while(fits);
-        kept.map(|news| Message::News { news: news.clone(), acknowledge: false }).collect()
+        kept.map(|news| Message::Update { news: news.clone(), acknowledge: false }).collect()
     }
 
     /// Sends the announcements that are due, and retries requests that timed out.
@@ -225,10 +225,10 @@ impl Dissemination {
         let mut outbox = Outbox::new();
         if self.names_due.is_some_and(|due| due <= now) {
             self.names_due = None;
-            let names: Vec<NewsId> = std::mem::take(&mut self.names).into_iter().collect();
+            let names: Vec<UpdateId> = std::mem::take(&mut self.names).into_iter().collect();
             outbox.extend(self.namesakes(peers).into_iter().map(|peer| (peer, Message::Heard(names.clone()))));
         }
-        let mut again: BTreeMap<NodeKey, Vec<NewsId>> = BTreeMap::new();
+        let mut again: BTreeMap<NodeKey, Vec<UpdateId>> = BTreeMap::new();
         self.asked.retain(|id, asked| {
             if asked.again_at > now {
                 return true;
@@ -262,7 +262,7 @@ impl Dissemination {
         [self.names_due, asked].into_iter().flatten().min()
     }
 
-    fn see(&mut self, id: NewsId) {
+    fn see(&mut self, id: UpdateId) {
         if self.seen.contains_key(&id) {
             return;
         }
@@ -275,7 +275,7 @@ impl Dissemination {
         }
     }
 
-    fn keep(&mut self, id: NewsId, news: &[u8]) {
+    fn keep(&mut self, id: UpdateId, news: &[u8]) {
         if self.kept.insert(id, news.to_vec()).is_none() {
             self.kept_order.push_back(id);
             self.kept_bytes += news.len();
@@ -303,7 +303,7 @@ fn hand_out(
     let members: Vec<NodeKey> = upper.chain(wrapped).filter(|peer| !except.contains(peer)).copied().collect();
     let fanout = (BURST_BYTES / news.len().max(1)).clamp(FANOUT_MIN, FANOUT_MAX);
     if members.len() <= fanout {
-        outbox.extend(members.iter().map(|peer| (*peer, Message::News { news: news.to_vec(), acknowledge: false })));
+        outbox.extend(members.iter().map(|peer| (*peer, Message::Update { news: news.to_vec(), acknowledge: false })));
         return;
     }
     // The parts are contiguous: a member that this node does not know may be known to the relay of its part.
@@ -355,7 +355,7 @@ mod tests {
                 let peers = self.peers_of(&to);
                 let node = self.nodes.get_mut(&to).unwrap();
                 let answers: Outbox = match message {
-                    Message::News { news, .. } => {
+                    Message::Update { news, .. } => {
                         self.copies += 1;
                         self.reached.insert(to);
                         node.receive(now, &news);
@@ -469,7 +469,7 @@ mod tests {
     fn a_question_that_is_not_answered_goes_to_others_and_ends() {
         let mut node = Dissemination::new(key(0));
         let peers: BTreeSet<_> = (1..9).map(key).collect();
-        let id = NewsId([1; 16]);
+        let id = UpdateId([1; 16]);
         assert_eq!(node.heard(Mono(0), key(1), &[id]), Some(Message::Ask(vec![id])));
         assert_eq!(node.heard(Mono(1), key(2), &[id]), None, "it was asked for just now");
         let mut asked = Vec::new();

@@ -21,7 +21,7 @@ pub enum NetworkEvent {
     /// This member responded, but treats this node as a non-member.
     ShutOut(NodeKey),
     /// Unverified statements about this node's membership, returned by a member's join server.
-    Standing(Vec<Signed>),
+    MembershipProof(Vec<Signed>),
     /// A raw message from a member.
     Message {
         /// Authenticated by the connection.

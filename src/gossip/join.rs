@@ -2,7 +2,7 @@
 //!
 //! The joining node dials the ticket's addresses and accepts only the ticket's issuer, whose key the handshake proves.
 //! Only then does it send the secret, so the cluster authenticates to the joining node first. [`serve`] is the issuer's
-//! side and [`knock`] is the joining node's side. Both are shells over a transport stream.
+//! side and [`request_join`] is the joining node's side. Both are shells over a transport stream.
 //!
 //! Wire format: a four-byte big-endian length, then CBOR with integer keys.
 
@@ -19,7 +19,7 @@ use narun_crdt::admission::{ADDRESSES_MAX, Signed, Welcome};
 
 use crate::event::Admit;
 
-pub use client::{JoinError, ask_standing, knock};
+pub use client::{JoinError, request_join, request_membership_proof};
 pub use server::{ATTEMPTS, ATTEMPTS_FROM_ONE, serve};
 
 /// Maximum request length in bytes: several times the maximum number of addresses at their maximum length.
@@ -72,7 +72,7 @@ pub enum Answer {
     Refused(#[n(0)] Refused),
     /// The signed statements that prove the sender's admission or removal.
     #[n(2)]
-    Standing(#[n(0)] Vec<Signed>),
+    MembershipProof(#[n(0)] Vec<Signed>),
 }
 
 /// A non-member's request, as passed to the engine.
@@ -81,7 +81,7 @@ pub enum Asked {
     /// A request to become a member.
     Admit(Admit),
     /// A request for proof of why the sender is not a member.
-    Standing {
+    MembershipProof {
         /// The sender's key, authenticated by the connection.
         key: NodeKey,
         /// The sender's evidence of membership, not verified yet.
@@ -147,7 +147,7 @@ pub fn samples(welcome: &Welcome) -> Vec<(&'static str, Vec<u8>)> {
         ("request", minicbor::to_vec(&request).unwrap()),
         ("welcome", bytes(&Answer::Welcome(Box::new(welcome.clone())))),
         ("refused", bytes(&Answer::Refused(refused))),
-        ("standing", bytes(&Answer::Standing(welcome.admissions.clone()))),
+        ("standing", bytes(&Answer::MembershipProof(welcome.admissions.clone()))),
     ]
 }
 

@@ -21,12 +21,12 @@ pub const MESSAGE_LEN_MAX: usize = 8 << 20;
 /// Identifies an update by a prefix of the hash of its bytes.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, minicbor::Encode, minicbor::Decode)]
 #[cbor(transparent)]
-pub struct NewsId(#[cbor(with = "minicbor::bytes")] pub [u8; 16]);
+pub struct UpdateId(#[cbor(with = "minicbor::bytes")] pub [u8; 16]);
 
 /// An update that is broadcast to all members.
 #[derive(Clone, PartialEq, Eq, Debug, minicbor::Encode, minicbor::Decode)]
 #[cbor(map)]
-pub enum News {
+pub enum Update {
     /// A document was changed.
     #[n(0)]
     Document(#[n(0)] DocDelta),
@@ -35,13 +35,13 @@ pub enum News {
     Record(#[n(0)] Signed),
 }
 
-impl News {
+impl Update {
     pub fn encode(&self) -> Vec<u8> {
         minicbor::to_vec(self).expect("encoding into memory cannot fail")
     }
 }
 
-impl NewsId {
+impl UpdateId {
     /// The ID of an encoded update.
     pub fn of(news: &[u8]) -> Self {
         let hash = blake3::hash(news);
@@ -97,8 +97,8 @@ pub enum Message {
     ),
     /// A complete update.
     #[n(1)]
-    News {
-        /// An encoded [`News`], relayed unchanged.
+    Update {
+        /// An encoded [`Update`], relayed unchanged.
         #[n(0)]
         #[cbor(with = "minicbor::bytes")]
         news: Vec<u8>,
@@ -108,13 +108,13 @@ pub enum Message {
     },
     /// Announces update IDs. The receiver requests the updates that it lacks.
     #[n(2)]
-    Heard(#[n(0)] Vec<NewsId>),
+    Heard(#[n(0)] Vec<UpdateId>),
     /// Requests updates.
     #[n(3)]
-    Ask(#[n(0)] Vec<NewsId>),
+    Ask(#[n(0)] Vec<UpdateId>),
     /// Confirms that the update is on the sender's disk.
     #[n(4)]
-    Acknowledge(#[n(0)] NewsId),
+    Acknowledge(#[n(0)] UpdateId),
     /// The roots of the sender's trees. Starts a round of anti-entropy, which ends there if the receiver's roots are
     /// equal.
     #[n(5)]
@@ -190,7 +190,7 @@ pub enum Message {
     Hello {
         /// The boot counter, and the number of identity renewals since that boot.
         #[n(0)]
-        life: u64,
+        boot_id: u64,
         /// The number of refutations under this identity.
         #[n(1)]
         incarnation: u16,
@@ -201,7 +201,7 @@ pub enum Message {
     /// A complete update, which the receiver immediately forwards to all members whose keys are in an arc.
     #[n(13)]
     Relay {
-        /// An encoded [`News`], relayed unchanged.
+        /// An encoded [`Update`], relayed unchanged.
         #[n(0)]
         #[cbor(with = "minicbor::bytes")]
         news: Vec<u8>,
@@ -286,7 +286,7 @@ mod tests {
         let mut encoder = minicbor::Encoder::new(&mut bytes);
         encoder.array(2).unwrap().u32(4).unwrap().map(2).unwrap();
         encoder.u8(0).unwrap().bytes(&[7; 16]).unwrap().u8(99).unwrap().str("from the future").unwrap();
-        assert_eq!(Message::decode(&bytes), Some(Message::Acknowledge(NewsId([7; 16]))));
+        assert_eq!(Message::decode(&bytes), Some(Message::Acknowledge(UpdateId([7; 16]))));
     }
 
     #[test]
@@ -299,7 +299,7 @@ mod tests {
         };
         let later = kind(1000);
         assert_eq!(Message::decode(&later), None);
-        assert!(is_of_later_version::<Message>(&later) && is_of_later_version::<News>(&later));
+        assert!(is_of_later_version::<Message>(&later) && is_of_later_version::<Update>(&later));
         assert!(!is_of_later_version::<Message>(&kind(4)), "a known kind with the wrong content");
         assert!(!is_of_later_version::<Message>(&later[..later.len() - 1]), "cut");
         assert!(!is_of_later_version::<Message>(&[&later[..], &[0]].concat()), "and more behind it");
@@ -311,7 +311,7 @@ mod tests {
         #[test]
         fn no_bytes_make_decoding_panic(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
             let _ = is_of_later_version::<Message>(&bytes);
-            let _ = is_of_later_version::<News>(&bytes);
+            let _ = is_of_later_version::<Update>(&bytes);
             if let Some(message) = Message::decode(&bytes) {
                 prop_assert_eq!(Message::decode(&message.encode()), Some(message));
             }

@@ -400,8 +400,8 @@ mod tests {
             bytes += encoded.len();
             if let Message::Repair { documents, .. } = &message {
                 let largest = documents.iter().map(|delta| delta.changes.len()).max().unwrap_or(0);
-                let room = REPAIR_BYTES_MAX + largest + 200 * documents.len();
-                assert!(encoded.len() <= room, "a repair of {} bytes", encoded.len());
+                let space = REPAIR_BYTES_MAX + largest + 200 * documents.len();
+                assert!(encoded.len() <= space, "a repair of {} bytes", encoded.len());
             }
             let side = if to_a { &mut *a } else { &mut *b };
             mail.extend(side.answer(Message::decode(&encoded).unwrap()).into_iter().map(|answer| (!to_a, answer)));

@@ -58,19 +58,19 @@ use narun_sys::events::EventSender;
 use crate::event::NetworkEvent;
 
 pub use address::AddressFailure;
-pub use bans::{BAR_MAX, BAR_MIN, FORGIVEN_AFTER};
+pub use bans::{BAN_MAX, BAN_MIN, FORGIVEN_AFTER};
 pub use counters::Counters;
-pub(crate) use counters::DoorFault;
+pub(crate) use counters::JoinFault;
 pub use dial::{PAUSE_MAX, PAUSE_MIN};
 pub use frames::FRAME_LEN_MAX;
-pub use gate::{HANDSHAKES_MAX, STRANGER_STAY_MAX, STRANGERS_MAX};
-pub use greeting::SIGN_OF_LIFE_MAX;
+pub use gate::{HANDSHAKES_MAX, NON_MEMBER_STAY_MAX, NON_MEMBERS_MAX};
+pub use greeting::PROCESS_PROOF_MAX;
 #[cfg(any(test, feature = "testing"))]
 pub use greeting::samples as greeting_samples;
 pub use greeting::understands as understands_greeting;
 pub use incoming::{INCOMING_MAX, Incoming};
 pub use mesh::CONNECTIONS_OF_ONE_MAX;
-pub use origin::{HANDSHAKES_FROM_ONE, HANDSHAKES_FROM_ONE_MAX, ORIGINS_MAX, STRANGERS_FROM_ONE_MAX};
+pub use origin::{HANDSHAKES_FROM_ONE, HANDSHAKES_FROM_ONE_MAX, NON_MEMBERS_FROM_ONE_MAX, ORIGINS_MAX};
 pub use pace::{BYTES, MESSAGES, PRESSING_MAX};
 pub use rate::Rate;
 pub(crate) use rate::{Bucket, Buckets};
@@ -79,7 +79,7 @@ pub use slots::STREAMS_PER_CONNECTION_MAX;
 pub use stream::{Stream, StreamReader, StreamWriter};
 
 use counters::{Tally, count};
-use greeting::Life;
+use greeting::ProcessId;
 use incoming::Acceptors;
 use mesh::{Command, Mesh};
 
@@ -104,7 +104,7 @@ pub enum Protocol {
     /// Join requests: the only protocol that non-members may open.
     Join,
     /// Checks that the peer's process is alive and holds its key. Served by the transport itself.
-    Life,
+    ProcessId,
     /// Blobs by hash, for 0.4.0 nodes.
     Blobs,
     /// Pieces of blobs, in a swarm.
@@ -127,7 +127,7 @@ impl Protocol {
         match self {
             Self::Gossip => "/narun/gossip/1",
             Self::Join => "/narun/join/1",
-            Self::Life => "/narun/life/1",
+            Self::ProcessId => "/narun/life/1",
             Self::Blobs => "/narun/blobs/1",
             Self::Pieces => "/narun/pieces/1",
             Self::Stores => "/narun/stores/1",
@@ -266,12 +266,12 @@ struct Shared {
     outboxes: Outboxes,
     notices: watch::Receiver<Notices>,
     tally: Arc<Tally>,
-    remark: Mutex<Option<Remark>>,
+    reachability_hint: Mutex<Option<ReachabilityHint>>,
 }
 
 /// A locally detectable reason why other nodes cannot reach this node.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Remark {
+pub struct ReachabilityHint {
     pub message: String,
     pub hint: String,
 }
@@ -313,7 +313,7 @@ impl Transport {
         let (commands, commands_taken) = mpsc::channel(COMMANDS_MAX);
         let (members, members_seen) = watch::channel(Vec::new());
         let (notices, notices_seen) = watch::channel(Notices::default());
-        let life = Life::draw().map_err(|error| TransportError::Setup(error.to_string()))?;
+        let process_id = ProcessId::draw().map_err(|error| TransportError::Setup(error.to_string()))?;
         let (diverter, direct) = direct::Diverter::new(identity);
         let mut swarm = gate::swarm(identity, diverter, acceptors.clone(), tally.clone())?;
         let listen = match listen {
@@ -322,7 +322,7 @@ impl Transport {
         };
         let mesh = Mesh::new(mesh::Ends {
             identity: identity.clone(),
-            life,
+            process_id,
             swarm,
             direct,
             commands: commands_taken,
@@ -335,8 +335,19 @@ impl Transport {
         });
         tokio::spawn(mesh.run());
         let notices = notices_seen;
-        let remark = Mutex::default();
-        Ok(Self { shared: Arc::new(Shared { listen, commands, members, acceptors, outboxes, notices, tally, remark }) })
+        let reachability_hint = Mutex::default();
+        Ok(Self {
+            shared: Arc::new(Shared {
+                listen,
+                commands,
+                members,
+                acceptors,
+                outboxes,
+                notices,
+                tally,
+                reachability_hint,
+            }),
+        })
     }
 
     /// Listens on an additional address, which must have an explicit port.
@@ -348,16 +359,16 @@ impl Transport {
     }
 
     /// Sets or clears the reachability hint shown to users. Returns whether it changed.
-    pub fn set_remark(&self, remark: Option<Remark>) -> bool {
-        let mut shown = self.shared.remark.lock().unwrap_or_else(PoisonError::into_inner);
-        let is_news = *shown != remark;
-        *shown = remark;
-        is_news
+    pub fn set_reachability_hint(&self, reachability_hint: Option<ReachabilityHint>) -> bool {
+        let mut shown = self.shared.reachability_hint.lock().unwrap_or_else(PoisonError::into_inner);
+        let is_unseen = *shown != reachability_hint;
+        *shown = reachability_hint;
+        is_unseen
     }
 
     /// The current reachability hint.
-    pub fn remark(&self) -> Option<Remark> {
-        self.shared.remark.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    pub fn reachability_hint(&self) -> Option<ReachabilityHint> {
+        self.shared.reachability_hint.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// The initial listen address, with the actual port.
@@ -412,15 +423,15 @@ impl Transport {
     /// acceptor is not offered.
     ///
     /// # Panics
-    /// For [`Protocol::Gossip`] and [`Protocol::Life`], which the transport serves itself.
+    /// For [`Protocol::Gossip`] and [`Protocol::ProcessId`], which the transport serves itself.
     pub fn accept(&self, protocol: Protocol) -> Incoming {
-        let own = matches!(protocol, Protocol::Gossip | Protocol::Life);
+        let own = matches!(protocol, Protocol::Gossip | Protocol::ProcessId);
         assert!(!own, "streams of {protocol:?} are the transport's own");
         self.shared.acceptors.register(protocol)
     }
 
     /// Accepts join streams: one from each non-member, and retries from members whose welcome was lost.
-    pub fn door(&self) -> Incoming {
+    pub fn server(&self) -> Incoming {
         self.accept(Protocol::Join)
     }
 
@@ -454,8 +465,8 @@ impl Transport {
         }
     }
 
-    pub(crate) fn count_at_door(&self, fault: DoorFault) {
-        count(self.shared.tally.of_door(fault));
+    pub(crate) fn count_join_fault(&self, fault: JoinFault) {
+        count(self.shared.tally.of_join(fault));
     }
 
     /// Closes all connections and the listening port, and waits until they are closed.

@@ -64,7 +64,7 @@ pub enum Command {
         node: NodeKey,
         /// A random ID of the process, so that a repeated request gets the same session.
         #[n(1)]
-        life: u64,
+        boot_id: u64,
     },
     /// Ends a session. By a node that leaves, or by the leader if the session was not renewed in time.
     #[n(1)]

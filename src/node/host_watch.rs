@@ -6,10 +6,10 @@ use std::time::Duration;
 use nix::sys::statvfs::{FsFlags, statvfs};
 use tokio::sync::mpsc;
 
-use narun_blobs::store::{BlobError, DISK_RESERVE, check_room};
+use narun_blobs::store::{BlobError, DISK_RESERVE, check_free_space};
 use narun_core::layout::Layout;
-use narun_crdt::roster::Trouble;
-use narun_database::Room;
+use narun_crdt::roster::HostProblem;
+use narun_database::FreeSpace;
 use narun_engine::input::{HostState, Input};
 
 use crate::own_log::OwnLog;
@@ -21,13 +21,13 @@ const LOOK_EVERY: Duration = Duration::from_secs(1);
 #[derive(Debug)]
 pub struct HostWatch {
     data_dir: PathBuf,
-    databases: [Room; 2],
+    databases: [FreeSpace; 2],
     log: OwnLog,
 }
 
 impl HostWatch {
     /// Monitors a data directory, its two databases and the node's own log.
-    pub fn new(layout: &Layout, databases: [Room; 2], log: OwnLog) -> Self {
+    pub fn new(layout: &Layout, databases: [FreeSpace; 2], log: OwnLog) -> Self {
         Self { data_dir: layout.root().to_owned(), databases, log }
     }
 
@@ -47,32 +47,32 @@ impl HostWatch {
     }
 
     fn look(&self) -> HostState {
-        let unwritable = self.databases.iter().find_map(Room::trouble);
-        let mut troubles = Vec::new();
-        if let Some(what) = unwritable.clone().or_else(|| lacks_room(&self.data_dir)) {
-            troubles.push(Trouble {
+        let unwritable = self.databases.iter().find_map(FreeSpace::trouble);
+        let mut host_problems = Vec::new();
+        if let Some(what) = unwritable.clone().or_else(|| lacks_space(&self.data_dir)) {
+            host_problems.push(HostProblem {
                 message: format!("no space on the disk of `{}`: {what}", self.data_dir.display()),
                 hint: "free up space: until then, program output is lost and nothing new can be deployed there"
                     .to_owned(),
             });
         }
         if let Some(cause) = self.log.trouble() {
-            troubles.push(Trouble {
+            host_problems.push(HostProblem {
                 message: format!("the node's own log cannot be written: {cause}"),
                 hint: "log lines are being dropped; check where the node's standard error goes".to_owned(),
             });
         }
-        HostState { troubles, unwritable }
+        HostState { host_problems, unwritable }
     }
 }
 
 /// Why nothing more can be stored in a directory, if so. A file system that cannot be queried is not reported.
-fn lacks_room(folder: &Path) -> Option<String> {
+fn lacks_space(folder: &Path) -> Option<String> {
     if statvfs(folder).is_ok_and(|stat| stat.flags().contains(FsFlags::ST_RDONLY)) {
         return Some("it is read-only".to_owned());
     }
     // Omit the current figures, which change constantly.
-    match check_room(folder, 0) {
+    match check_free_space(folder, 0) {
         Err(BlobError::Full { .. }) => Some(format!("less than {} MiB is free", DISK_RESERVE >> 20)),
         Err(BlobError::NoFiles { .. }) => Some("it is out of inodes (see `df -i`)".to_owned()),
         _ => None,

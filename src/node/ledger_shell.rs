@@ -53,7 +53,7 @@ impl Agreement for Questions {
         self.ledger.members(members);
     }
 
-    fn set_back(&mut self) {
+    fn rolled_back(&mut self) {
         self.ledger.doubt();
     }
 }
@@ -71,7 +71,7 @@ async fn watch_tasks(ledger: Ledger, inputs: mpsc::Sender<Input>) {
         match ledger.ask_within(question, AWAITED_WITHIN).await {
             Answer::Changed(at) if at > since => {
                 since = at;
-                if inputs.send(Input::Ledger(LedgerEvent::News)).await.is_err() {
+                if inputs.send(Input::Ledger(LedgerEvent::Update)).await.is_err() {
                     return;
                 }
             }
@@ -90,12 +90,12 @@ async fn watch_tasks(ledger: Ledger, inputs: mpsc::Sender<Input>) {
 /// Notifies the engine when the voters or the leader change.
 async fn watch_group(me: NodeKey, ledger: Ledger, inputs: mpsc::Sender<Input>) {
     let (mut own, mut trust) = (ledger.status(), ledger.disk_state());
-    let (mut told, mut told_set_back) = (LedgerStatus::default(), false);
+    let (mut told, mut reported_rollback) = (LedgerStatus::default(), false);
     loop {
-        let is_set_back = matches!(*trust.borrow_and_update(), DiskState::SetBack(_));
-        if is_set_back != told_set_back {
-            told_set_back = is_set_back;
-            if inputs.send(Input::Ledger(LedgerEvent::SetBack(is_set_back))).await.is_err() {
+        let is_rolled_back = matches!(*trust.borrow_and_update(), DiskState::RolledBack(_));
+        if is_rolled_back != reported_rollback {
+            reported_rollback = is_rolled_back;
+            if inputs.send(Input::Ledger(LedgerEvent::RolledBack(is_rolled_back))).await.is_err() {
                 return;
             }
         }
@@ -110,7 +110,7 @@ async fn watch_group(me: NodeKey, ledger: Ledger, inputs: mpsc::Sender<Input>) {
         standing.applied = 0;
         if standing != told && !standing.voters.is_empty() {
             told = standing.clone();
-            if inputs.send(Input::Ledger(LedgerEvent::Standing(standing))).await.is_err() {
+            if inputs.send(Input::Ledger(LedgerEvent::Status(standing))).await.is_err() {
                 return;
             }
         }

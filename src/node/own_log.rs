@@ -141,14 +141,14 @@ fn write_all(sink: &mut impl Write, mut bytes: &[u8]) -> io::Result<()> {
             Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
             Ok(len) => bytes = &bytes[len..],
             Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-            Err(error) if error.kind() == io::ErrorKind::WouldBlock => wait_for_room()?,
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => wait_for_space()?,
             Err(error) => return Err(error),
         }
     }
     Ok(())
 }
 
-fn wait_for_room() -> io::Result<()> {
+fn wait_for_space() -> io::Result<()> {
     let stderr = io::stderr();
     let mut fds = [PollFd::new(std::os::fd::AsFd::as_fd(&stderr), PollFlags::POLLOUT)];
     match poll(&mut fds, PollTimeout::NONE) {

@@ -46,7 +46,7 @@ pub struct World<N, D, P, B, F, L, C> {
 }
 
 /// The loop's channels.
-pub struct Doors {
+pub struct Channels {
     /// What the shells report.
     pub inputs: mpsc::Receiver<Input>,
     /// Client requests.
@@ -60,7 +60,7 @@ pub struct Doors {
 pub async fn run<N, D, P, B, F, L, C>(
     engine: Engine,
     world: World<N, D, P, B, F, L, C>,
-    doors: Doors,
+    channels: Channels,
 ) -> Result<Option<Gone>, DiskError>
 where
     N: Network,
@@ -73,7 +73,7 @@ where
 {
     let mut runtime =
         Runtime { engine, world, waiting: VecDeque::new(), replies: BTreeMap::new(), next_request: 0, gone: None };
-    runtime.run(doors).await
+    runtime.run(channels).await
 }
 
 struct Runtime<N, D, P, B, F, L, C> {
@@ -88,7 +88,7 @@ struct Runtime<N, D, P, B, F, L, C> {
 }
 
 impl<N: Network, D: Disk, P: Processes, B: Blobs, F: Files, L: Agreement, C: Clock> Runtime<N, D, P, B, F, L, C> {
-    async fn run(&mut self, mut doors: Doors) -> Result<Option<Gone>, DiskError> {
+    async fn run(&mut self, mut channels: Channels) -> Result<Option<Gone>, DiskError> {
         let mut batch = vec![Input::Tick];
         // Pending requests, and how many inputs were queued before they arrived. Requests are handled after those
         // inputs, because a deploy is sent once the store has reported that it holds the binary. Later inputs do not
@@ -98,7 +98,7 @@ impl<N: Network, D: Disk, P: Processes, B: Blobs, F: Files, L: Agreement, C: Clo
             let turn = self.engine.handle(self.world.clock.now(), std::mem::take(&mut batch));
             self.carry_out(turn);
             self.refuse_what_waits_for_room();
-            doors.view.send_if_modified(|shown| self.show(shown));
+            channels.view.send_if_modified(|shown| self.show(shown));
 
             let deadline = self.engine.next_deadline();
             tokio::select! {
@@ -112,26 +112,26 @@ impl<N: Network, D: Disk, P: Processes, B: Blobs, F: Files, L: Agreement, C: Clo
                         return Ok(self.gone.take());
                     }
                 }
-                command = doors.commands.recv(), if asked.is_none() => match command {
+                command = channels.commands.recv(), if asked.is_none() => match command {
                     Some(command) => {
                         let mut requests = vec![self.number(command)];
                         while requests.len() < BATCH_MAX
-                            && let Ok(command) = doors.commands.try_recv()
+                            && let Ok(command) = channels.commands.try_recv()
                         {
                             requests.push(self.number(command));
                         }
-                        asked = Some((requests, doors.inputs.len()));
+                        asked = Some((requests, channels.inputs.len()));
                     }
                     None => return Ok(None),
                 },
-                Some(input) = doors.inputs.recv() => {
+                Some(input) = channels.inputs.recv() => {
                     batch.push(input);
                     asked = asked.map(|(requests, before)| (requests, before.saturating_sub(1)));
                 }
                 () = self.world.clock.wait_until(deadline) => batch.push(Input::Tick),
             }
             while batch.len() < BATCH_MAX {
-                let Ok(input) = doors.inputs.try_recv() else { break };
+                let Ok(input) = channels.inputs.try_recv() else { break };
                 batch.push(input);
                 asked = asked.map(|(requests, before)| (requests, before.saturating_sub(1)));
             }
@@ -202,8 +202,8 @@ impl<N: Network, D: Disk, P: Processes, B: Blobs, F: Files, L: Agreement, C: Clo
             Effect::AskLedger { id, question } => ledger.ask(id, question),
             Effect::Wants(wants) => ledger.wants(wants),
             Effect::Candidates(members) => ledger.members(members),
-            Effect::SetBack => ledger.set_back(),
-            Effect::AskStanding(member, shown) => network.ask_standing(member, shown),
+            Effect::RolledBack => ledger.rolled_back(),
+            Effect::RequestMembershipProof(member, shown) => network.request_membership_proof(member, shown),
             Effect::End(gone) => self.gone = Some(gone),
         }
     }

@@ -29,7 +29,7 @@ pub trait Network {
     fn members(&mut self, members: Vec<Arc<Peer>>);
     /// Asks a member's join server why it treats this node as a non-member, and presents these statements. Any response
     /// arrives as a `NetworkEvent`.
-    fn ask_standing(&mut self, member: NodeKey, shown: Vec<Signed>);
+    fn request_membership_proof(&mut self, member: NodeKey, shown: Vec<Signed>);
 }
 
 /// Makes changes durable, in the order given.
@@ -72,7 +72,7 @@ pub trait Agreement {
     /// Sets the members from which the voters are chosen.
     fn members(&mut self, members: Arc<[Candidate]>);
     /// Reports that this node's disk was rolled back to an earlier state.
-    fn set_back(&mut self);
+    fn rolled_back(&mut self);
 }
 
 /// The source of time.

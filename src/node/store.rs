@@ -11,7 +11,7 @@ use std::thread::JoinHandle;
 use redb::{Database, ReadableDatabase, ReadableTable, TableDefinition};
 use tokio::sync::mpsc;
 
-use narun_database::{FORMAT, Room, failure};
+use narun_database::{FORMAT, FreeSpace, failure};
 use narun_engine::Stored;
 use narun_engine::effect::{Change, Committed, Table};
 
@@ -26,7 +26,7 @@ const FORMAT_ROW: &[u8] = b"format";
 pub struct Store {
     path: PathBuf,
     database: Arc<Database>,
-    room: Room,
+    space: FreeSpace,
 }
 
 /// A read handle for copying the database. It keeps the database open.
@@ -48,8 +48,8 @@ impl StoreReader {
 impl Store {
     /// Opens the database at `path`, creating it if needed, and checks its integrity.
     pub fn open(path: &Path) -> Result<Self, StoreError> {
-        let (database, room) = narun_database::open_patient(path)?;
-        Ok(Self { path: path.to_owned(), database: Arc::new(database), room })
+        let (database, space) = narun_database::open_patient(path)?;
+        Ok(Self { path: path.to_owned(), database: Arc::new(database), space })
     }
 
     /// A handle for copying the database, which stays valid while the node runs.
@@ -82,10 +82,10 @@ impl Store {
     /// Moves the database to its own thread, which exits when the writer is dropped. From then on, writes wait for free
     /// space if the disk is full.
     pub fn run(self) -> (StoreWriter, JoinHandle<()>) {
-        self.room.wait();
+        self.space.wait();
         let (confirm, confirmed) = mpsc::unbounded_channel();
-        let (queue, room) = (Arc::new(Queue::default()), self.room.clone());
-        let writer = StoreWriter { queue: queue.clone(), confirmed, room };
+        let (queue, space) = (Arc::new(Queue::default()), self.space.clone());
+        let writer = StoreWriter { queue: queue.clone(), confirmed, space };
         let thread = std::thread::Builder::new().name("narun-store".into());
         let handle = thread.spawn(move || self.serve(&queue, &confirm)).expect("a thread can be started at start");
         (writer, handle)
@@ -148,19 +148,19 @@ pub struct StoreWriter {
     queue: Arc<Queue>,
     /// Bounded by the number of pending batches, each of which holds engine effects.
     confirmed: mpsc::UnboundedReceiver<Result<Committed, DiskError>>,
-    room: Room,
+    space: FreeSpace,
 }
 
 impl StoreWriter {
     /// Shows whether the database is waiting for free disk space.
-    pub fn room(&self) -> Room {
-        self.room.clone()
+    pub fn space(&self) -> FreeSpace {
+        self.space.clone()
     }
 }
 
 impl Drop for StoreWriter {
     fn drop(&mut self) {
-        self.room.give_up();
+        self.space.give_up();
         self.queue.change(|waiting| waiting.is_closed = true);
     }
 }

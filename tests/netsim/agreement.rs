@@ -25,7 +25,7 @@ use narun_node::shells::Agreement;
 use crate::clock::SimClock;
 use crate::disk::{Platter, Speed};
 use crate::ledger_disk::LedgerDisk;
-use crate::life::Life;
+use crate::life::NodeProcess;
 use crate::network::Fabric;
 use crate::random::Stream;
 use crate::trace::Trace;
@@ -39,7 +39,7 @@ pub(crate) enum SimAgreement {
         /// As in the binary.
         questions: Questions,
         /// The process that asks.
-        life: Arc<Life>,
+        life: Arc<NodeProcess>,
         /// The host, for the record.
         host: String,
         /// Where it is recorded.
@@ -77,12 +77,12 @@ impl Agreement for SimAgreement {
         }
     }
 
-    fn set_back(&mut self) {
+    fn rolled_back(&mut self) {
         if let Self::Ledger { questions, life, host, trace } = self
             && life.acts()
         {
             trace.record(host, "was set back", &[]);
-            questions.set_back();
+            questions.rolled_back();
         }
     }
 }
@@ -97,7 +97,7 @@ fn word(question: &Question) -> String {
         }
         Question::Renew { .. } => "Renew".to_owned(),
         Question::History { .. } => "History".to_owned(),
-        Question::Status => "Standing".to_owned(),
+        Question::Status => "Availability".to_owned(),
         Question::Failed => "Failed".to_owned(),
         Question::Jobs(_) => "Tasks".to_owned(),
         Question::Queues => "Queues".to_owned(),
@@ -109,13 +109,13 @@ fn word(question: &Question) -> String {
 }
 
 /// Where a ledger stands.
-pub(crate) struct Ground {
+pub(crate) struct LedgerSite {
     /// Whose it is.
     pub(crate) key: NodeKey,
     /// The host, for the record.
     pub(crate) host: String,
     /// The process that it is part of.
-    pub(crate) life: Arc<Life>,
+    pub(crate) life: Arc<NodeProcess>,
     /// The host's clocks.
     pub(crate) clock: SimClock,
     /// What the disk holds of it.
@@ -142,8 +142,8 @@ pub(crate) struct Process {
 
 impl Process {
     /// Starts it on what the disk holds, as the binary does; the founder of the cluster founds the ledger too, if it was not done yet.
-    pub(crate) async fn start(ground: Ground, founds: bool, inputs: mpsc::Sender<Input>) -> Self {
-        let Ground { key, host, life, clock, disk, platter, fabric, mut stream, snapshot_every, trace } = ground;
+    pub(crate) async fn start(site: LedgerSite, founds: bool, inputs: mpsc::Sender<Input>) -> Self {
+        let LedgerSite { key, host, life, clock, disk, platter, fabric, mut stream, snapshot_every, trace } = site;
         let store = Store::open_on(disk.open(life.clone()), Path::new("ledger.redb"))
             .expect("a disk loses what was not synced and damages nothing");
         let settings =
@@ -194,7 +194,7 @@ impl Process {
 struct SimWire {
     fabric: Fabric,
     key: NodeKey,
-    life: Arc<Life>,
+    life: Arc<NodeProcess>,
     host: String,
     trace: Trace,
 }

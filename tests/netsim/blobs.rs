@@ -15,7 +15,7 @@ use narun_core::layout::Layout;
 use narun_engine::input::Input;
 use narun_node::shells::Blobs;
 
-use crate::life::Life;
+use crate::life::NodeProcess;
 use crate::network::Fabric;
 use crate::outbox::Outbox;
 use crate::trace::Trace;
@@ -135,7 +135,7 @@ impl Shelf {
     }
 
     /// Fetches piece by piece, from one source after the other, until the blob is whole or no source is left.
-    async fn fetch(self, hash: BlobHash, size: u64, life: Arc<Life>) {
+    async fn fetch(self, hash: BlobHash, size: u64, life: Arc<NodeProcess>) {
         let mut reason = "no member holds it".to_owned();
         while let Some(source) = self.next_source(&hash) {
             match self.fetch_from(source, hash, size, &life).await {
@@ -164,7 +164,7 @@ impl Shelf {
         if sources.is_empty() { None } else { Some(sources.remove(0)) }
     }
 
-    async fn fetch_from(&self, source: NodeKey, hash: BlobHash, size: u64, life: &Life) -> Result<(), String> {
+    async fn fetch_from(&self, source: NodeKey, hash: BlobHash, size: u64, life: &NodeProcess) -> Result<(), String> {
         let (fabric, all) = self.0.world.as_ref().expect("a shelf that stands alone fetches nothing");
         let name = fabric.name(&source);
         loop {
@@ -219,7 +219,7 @@ pub(crate) struct SimBlobs {
     /// The shelf.
     pub(crate) shelf: Shelf,
     /// The process that asks.
-    pub(crate) life: Arc<Life>,
+    pub(crate) life: Arc<NodeProcess>,
 }
 
 impl SimBlobs {

@@ -30,7 +30,7 @@ pub(crate) struct Comings {
     /// Hosts that have not asked to be let in.
     outside: Vec<usize>,
     /// Asked, and not answered.
-    at_the_door: BTreeSet<usize>,
+    join_server: BTreeSet<usize>,
     /// To go, and nobody said that they are gone.
     to_go: BTreeSet<usize>,
 }
@@ -47,7 +47,7 @@ impl Comings {
         let mut stream = random::stream(world.plan.seed, "goings");
         let porter = stream.random_range(0..founders);
         let outside = (founders..world.hosts.len()).collect();
-        Self { stream, porter, outside, at_the_door: BTreeSet::new(), to_go: BTreeSet::new() }
+        Self { stream, porter, outside, join_server: BTreeSet::new(), to_go: BTreeSet::new() }
     }
 
     /// When something happens next, counted from now.
@@ -63,7 +63,7 @@ impl Comings {
         if self.stream.random_bool(0.5)
             && let Some(joiner) = self.outside.pop()
         {
-            self.at_the_door.insert(joiner);
+            self.join_server.insert(joiner);
             return self.let_in(world, joiner).await;
         }
         let may_go = |host: &usize| *host != self.porter && world.is_member(*host) && !self.to_go.contains(host);
@@ -82,13 +82,13 @@ impl Comings {
 
     /// What is not known to have happened happens now: all that is broken was healed, and the porter runs.
     pub(crate) async fn finish(&mut self, world: &mut World) {
-        if self.at_the_door.is_empty() && self.to_go.is_empty() {
+        if self.join_server.is_empty() && self.to_go.is_empty() {
             return;
         }
         world.run_for(WORD_SPREADS).await;
-        for joiner in self.at_the_door.clone() {
+        for joiner in self.join_server.clone() {
             self.let_in(world, joiner).await;
-            assert!(!self.at_the_door.contains(&joiner), "n{joiner} is not let in although all is well");
+            assert!(!self.join_server.contains(&joiner), "n{joiner} is not let in although all is well");
         }
         for host in self.to_go.clone() {
             self.remove(world, host).await;
@@ -126,7 +126,7 @@ impl Comings {
         let admit = Admit { key: host.key, name: host.name.clone(), addresses: host.addresses(), secret };
         if let Some(Ok(Response::Admitted(welcome))) = world.ask(self.porter, Request::Admit(admit)).await {
             world.hosts[joiner].belong(&welcome.founding, Some(&welcome));
-            self.at_the_door.remove(&joiner);
+            self.join_server.remove(&joiner);
             world.start(joiner).await;
         }
     }

@@ -11,7 +11,7 @@ use narun_engine::Stored;
 use narun_engine::effect::{Change, Committed, Table};
 use narun_node::shells::{Disk, DiskError};
 
-use crate::life::{Fuse, Life};
+use crate::life::{Fuse, NodeProcess};
 use crate::random::{self, Stream};
 use crate::trace::Trace;
 
@@ -136,7 +136,7 @@ pub(crate) struct SimDisk {
     /// The host's disk.
     pub(crate) platter: Arc<Mutex<Platter>>,
     /// The process that writes.
-    pub(crate) life: Arc<Life>,
+    pub(crate) life: Arc<NodeProcess>,
     /// The host, for the record.
     pub(crate) host: String,
     /// Where it is recorded.
@@ -207,7 +207,7 @@ mod tests {
 
     fn disk(seed: u64) -> SimDisk {
         let platter = Platter::new(random::stream(seed, "disk"));
-        SimDisk { platter, life: Life::new(), host: "n0".into(), trace: Trace::new() }
+        SimDisk { platter, life: NodeProcess::new(), host: "n0".into(), trace: Trace::new() }
     }
 
     fn keys(stored: &Stored) -> Vec<u8> {

@@ -3,23 +3,23 @@
 use narun_core::ids::NodeKey;
 use narun_crdt::admission::Signed;
 use narun_crdt::roster::Record;
-use narun_gossip::message::{Message, News};
+use narun_gossip::message::{Message, Update};
 
 /// The message with every record of others than `forger` altered, under the signature of the true one; none when there was
 /// nothing to alter.
 pub(crate) fn altered(forger: &NodeKey, bytes: &[u8]) -> Option<Vec<u8>> {
     let message = match Message::decode(bytes)? {
-        Message::News { news, acknowledge } => match minicbor::decode::<News>(&news).ok()? {
-            News::Record(signed) => {
-                Message::News { news: News::Record(altered_record(forger, &signed)?).encode(), acknowledge }
+        Message::Update { news, acknowledge } => match minicbor::decode::<Update>(&news).ok()? {
+            Update::Record(signed) => {
+                Message::Update { news: Update::Record(altered_record(forger, &signed)?).encode(), acknowledge }
             }
-            News::Document(_) => return None,
+            Update::Document(_) => return None,
         },
-        Message::Relay { news, stretch } => match minicbor::decode::<News>(&news).ok()? {
-            News::Record(signed) => {
-                Message::Relay { news: News::Record(altered_record(forger, &signed)?).encode(), stretch }
+        Message::Relay { news, stretch } => match minicbor::decode::<Update>(&news).ok()? {
+            Update::Record(signed) => {
+                Message::Relay { news: Update::Record(altered_record(forger, &signed)?).encode(), stretch }
             }
-            News::Document(_) => return None,
+            Update::Document(_) => return None,
         },
         Message::Repair { documents, mut records, more } => {
             for signed in &mut records {

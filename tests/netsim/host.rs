@@ -18,16 +18,16 @@ use narun_ledger::raft::Ledger;
 use narun_ledger::raft::store::Store;
 use narun_node::handle::{COMMANDS_MAX, NodeHandle};
 use narun_node::ledger_shell::Questions;
-use narun_node::runtime::{self, Doors, INPUTS_MAX};
+use narun_node::runtime::{self, Channels, INPUTS_MAX};
 use narun_node::shells::DiskError;
 
-use crate::agreement::{Ground, Process, SimAgreement};
+use crate::agreement::{LedgerSite, Process, SimAgreement};
 use crate::blobs::{Shelf, Shelves, SimBlobs};
 use crate::clock::SimClock;
 use crate::disk::{Platter, SimDisk};
 use crate::files::SimFiles;
 use crate::ledger_disk::LedgerDisk;
-use crate::life::{End, Life};
+use crate::life::{End, NodeProcess};
 use crate::network::{Death, Fabric, SimNetwork};
 use crate::outbox::Outbox;
 use crate::processes::{Keeper, SimProcesses};
@@ -75,7 +75,7 @@ pub(crate) struct Picture {
 
 /// What goes back to an earlier state.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Setback {
+pub(crate) enum Rollback {
     /// The files of the data directory: it can tell.
     OfDirectory,
     /// The whole disk, on which nothing shows that.
@@ -85,7 +85,7 @@ pub(crate) enum Setback {
 /// A node's process.
 pub(crate) struct Running {
     /// Pauses and ends it.
-    pub(crate) life: Arc<Life>,
+    pub(crate) life: Arc<NodeProcess>,
     /// The door to it.
     pub(crate) handle: NodeHandle,
     /// The way to its ledger.
@@ -159,15 +159,17 @@ impl Host {
     }
 
     /// The disk of a host whose node does not run goes back to that.
-    pub(crate) fn put_back(&mut self, picture: &Picture, how: Setback) {
+    pub(crate) fn put_back(&mut self, picture: &Picture, how: Rollback) {
         assert!(self.running.is_none(), "{} runs", self.name);
         self.trace.record(self.name.as_str(), &format!("goes back: {how:?}"), &[]);
         self.platter().put_back(picture.rows.clone());
         self.ledger_disk = picture.ledger.as_ref().map(LedgerDisk::copy);
-        if let Some(disk) = self.ledger_disk.as_ref().filter(|_| how == Setback::OfDirectory) {
+        if let Some(disk) = self.ledger_disk.as_ref().filter(|_| how == Rollback::OfDirectory) {
             // As the binary does once it sees that its files are copies.
-            let store = Store::open_on(disk.open(Life::new()), Path::new("ledger.redb"));
-            store.and_then(|mut store| store.set_back()).expect("a disk loses what was not synced and damages nothing");
+            let store = Store::open_on(disk.open(NodeProcess::new()), Path::new("ledger.redb"));
+            store
+                .and_then(|mut store| store.rolled_back())
+                .expect("a disk loses what was not synced and damages nothing");
         }
     }
 
@@ -204,13 +206,13 @@ impl Host {
         let engine =
             Engine::restore(&rows, config, seed, self.clock.read()).expect("a disk loses batches and damages none");
 
-        let life = Life::new();
+        let life = NodeProcess::new();
         let (inputs, from_shells) = mpsc::channel(INPUTS_MAX);
         let (commands, from_people) = mpsc::channel(COMMANDS_MAX);
         let (view, shown) = watch::channel(engine.view());
         let (host, trace) = (self.name.to_string(), self.trace.clone());
-        let mut process = match self.ground(&life) {
-            Some(ground) => Some(Process::start(ground, founds, inputs.clone()).await),
+        let mut process = match self.site(&life) {
+            Some(site) => Some(Process::start(site, founds, inputs.clone()).await),
             None => None,
         };
         let ledger = process.as_ref().map(Process::ledger);
@@ -245,7 +247,7 @@ impl Host {
         }
         self.keeper.attach(inputs.clone());
         self.shelf.attach(inputs);
-        let node = runtime::run(engine, world, Doors { inputs: from_shells, commands: from_people, view });
+        let node = runtime::run(engine, world, Channels { inputs: from_shells, commands: from_people, view });
         let task = tokio::spawn({
             let life = life.clone();
             async move {
@@ -260,9 +262,9 @@ impl Host {
     }
 
     /// Where the ledger of its node's process stands.
-    fn ground(&self, life: &Arc<Life>) -> Option<Ground> {
+    fn site(&self, life: &Arc<NodeProcess>) -> Option<LedgerSite> {
         let disk = self.ledger_disk.clone()?;
-        Some(Ground {
+        Some(LedgerSite {
             key: self.key,
             host: self.name.to_string(),
             life: life.clone(),

@@ -11,7 +11,7 @@ use narun_engine::effect::Response;
 use narun_engine::view::View;
 
 use crate::trace::Trace;
-use crate::wish::{Deployment, Wish};
+use crate::wish::{Deployment, Operation};
 
 /// The journal of one world; cheap to clone.
 #[derive(Clone)]
@@ -33,7 +33,7 @@ pub(crate) struct Entry {
     /// At which host it was made.
     pub(crate) host: usize,
     /// What was asked for.
-    pub(crate) wish: Wish,
+    pub(crate) operation: Operation,
     /// When.
     pub(crate) begun: Instant,
     /// Which deploys of that service its node had heard of by then, by their marks.
@@ -70,8 +70,8 @@ impl Entry {
     }
 
     fn deployment(&self) -> Option<&Deployment> {
-        match &self.wish {
-            Wish::Deploy(deployment) => Some(deployment),
+        match &self.operation {
+            Operation::Deploy(deployment) => Some(deployment),
             _ => None,
         }
     }
@@ -104,13 +104,13 @@ impl Journal {
     }
 
     /// A wish is made at a node that shows `view`. Gives back its number.
-    pub(crate) fn begin(&self, host: usize, wish: Wish, view: &View) -> usize {
-        let service = view.services.iter().find(|service| service.name == *wish.service());
+    pub(crate) fn begin(&self, host: usize, operation: Operation, view: &View) -> usize {
+        let service = view.services.iter().find(|service| service.name == *operation.service());
         let history = service.map(|service| service.history.as_slice()).unwrap_or_default();
         let saw = history.iter().map(|revision| revision.spec.tag.clone()).collect();
-        self.trace.record(&format!("n{host}"), &format!("asked to {wish}"), &[]);
+        self.trace.record(&format!("n{host}"), &format!("asked to {operation}"), &[]);
         let mut inner = self.lock();
-        inner.entries.push(Entry { host, wish, begun: Instant::now(), saw, done: None });
+        inner.entries.push(Entry { host, operation, begun: Instant::now(), saw, done: None });
         inner.entries.len() - 1
     }
 
@@ -131,7 +131,7 @@ impl Journal {
             Outcome::Refused(refusal) => format!("refused: {refusal}"),
             Outcome::Unknown => "no answer".to_owned(),
         };
-        self.trace.record(&format!("n{}", entry.host), &format!("{}: {text}", entry.wish), &[]);
+        self.trace.record(&format!("n{}", entry.host), &format!("{}: {text}", entry.operation), &[]);
         entry.done = Some((Instant::now(), outcome));
     }
 
@@ -160,7 +160,7 @@ impl Journal {
         for entry in entries.iter().filter(|entry| entry.is_acknowledged() && at.contains(&entry.host)) {
             let Some(deployment) = entry.deployment() else { continue };
             let spoilt = entries.iter().any(|other| {
-                let deletes = matches!(&other.wish, Wish::Delete(service) if *service == deployment.service);
+                let deletes = matches!(&other.operation, Operation::Delete(service) if *service == deployment.service);
                 deletes && !other.is_void() && !other.precedes(entry)
             });
             if !spoilt {
@@ -176,8 +176,9 @@ impl Journal {
         let entries = self.entries();
         let mut buried = BTreeSet::new();
         for entry in entries.iter().filter(|entry| entry.is_acknowledged() && at.contains(&entry.host)) {
-            let Wish::Delete(service) = &entry.wish else { continue };
-            let writes = entries.iter().filter(|other| other.wish.service() == service && !other.wish.deletes());
+            let Operation::Delete(service) = &entry.operation else { continue };
+            let writes =
+                entries.iter().filter(|other| other.operation.service() == service && !other.operation.deletes());
             let knew = |write: &Entry| {
                 let seen = write.deployment().is_some_and(|deployment| entry.saw.contains(&deployment.mark));
                 write.is_void() || write.precedes(entry) || seen
@@ -201,14 +202,14 @@ mod tests {
     use crate::wish::{anywhere, service_name};
 
     /// A wish at a host that is answered at once, a second after the one before.
-    async fn done(journal: &Journal, host: usize, wish: Wish, answer: Option<Response>) {
+    async fn done(journal: &Journal, host: usize, operation: Operation, answer: Option<Response>) {
         tokio::time::sleep(Duration::from_secs(1)).await;
-        let number = journal.begin(host, wish, &View::default());
+        let number = journal.begin(host, operation, &View::default());
         journal.end(number, answer.map(Ok));
     }
 
-    fn deploy(mark: &str) -> Wish {
-        Wish::Deploy(Deployment::new("web", mark, anywhere(1)))
+    fn deploy(mark: &str) -> Operation {
+        Operation::Deploy(Deployment::new("web", mark, anywhere(1)))
     }
 
     fn revised() -> Option<Response> {
@@ -237,13 +238,13 @@ mod tests {
     async fn a_deletion_that_may_have_come_later_excuses_and_an_earlier_one_at_the_same_node_does_not() {
         let journal = Journal::new(Trace::new());
         done(&journal, 0, deploy("a"), revised()).await;
-        done(&journal, 0, Wish::Delete(service_name("web")), deleted()).await;
+        done(&journal, 0, Operation::Delete(service_name("web")), deleted()).await;
         assert!(owed(&journal).is_empty());
         assert_eq!(journal.buried(&[0, 1]).len(), 1);
         done(&journal, 0, deploy("b"), revised()).await;
         assert_eq!(owed(&journal), ["b"]);
         assert!(journal.buried(&[0, 1]).is_empty(), "it was deployed again");
-        done(&journal, 1, Wish::Delete(service_name("web")), None).await;
+        done(&journal, 1, Operation::Delete(service_name("web")), None).await;
         assert!(owed(&journal).is_empty(), "nobody knows whether that was carried out");
     }
 
@@ -251,7 +252,7 @@ mod tests {
     async fn a_deletion_at_a_node_that_did_not_know_all_buries_nothing() {
         let journal = Journal::new(Trace::new());
         done(&journal, 0, deploy("a"), revised()).await;
-        done(&journal, 1, Wish::Delete(service_name("web")), deleted()).await;
+        done(&journal, 1, Operation::Delete(service_name("web")), deleted()).await;
         assert!(journal.buried(&[0, 1]).is_empty());
     }
 }

@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use redb::StorageBackend;
 
-use crate::life::Life;
+use crate::life::NodeProcess;
 
 /// The disk; cheap to clone. It outlives the process and the host's power.
 #[derive(Clone, Default)]
@@ -35,7 +35,7 @@ enum Operation {
 
 impl LedgerDisk {
     /// The disk, as one run of a node's process has it open.
-    pub(crate) fn open(&self, life: Arc<Life>) -> Opened {
+    pub(crate) fn open(&self, life: Arc<NodeProcess>) -> Opened {
         let mut state = self.lock();
         state.opened += 1;
         state.fails = false;
@@ -100,7 +100,7 @@ impl State {
 /// The disk under one run of a node's process.
 pub(crate) struct Opened {
     disk: LedgerDisk,
-    life: Arc<Life>,
+    life: Arc<NodeProcess>,
     number: u64,
 }
 

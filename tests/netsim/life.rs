@@ -1,6 +1,6 @@
 //! One run of one node's process: it can be paused, and it can end at a chosen point.
 //!
-//! Shells ask [`Life::acts`] before each deed. From the moment it is over, nothing that the loop still does reaches the world,
+//! Shells ask [`NodeProcess::acts`] before each deed. From the moment it is over, nothing that the loop still does reaches the world,
 //! so a crash can be placed between any two effects of one turn, although the loop itself is not touched.
 
 use std::future::{Future, poll_fn};
@@ -37,7 +37,7 @@ pub(crate) enum End {
 
 /// One run of one node's process.
 #[derive(Default)]
-pub(crate) struct Life(Mutex<State>);
+pub(crate) struct NodeProcess(Mutex<State>);
 
 #[derive(Default)]
 struct State {
@@ -50,7 +50,7 @@ struct State {
     held: Vec<Waker>,
 }
 
-impl Life {
+impl NodeProcess {
     /// A process that runs.
     pub(crate) fn new() -> Arc<Self> {
         Arc::default()
@@ -154,7 +154,7 @@ impl Life {
     }
 }
 
-impl Gate for Life {
+impl Gate for NodeProcess {
     fn poll_open(&self, context: &mut Context<'_>) -> Poll<()> {
         let mut state = self.lock();
         if state.stalled && !state.over {

@@ -16,7 +16,7 @@ use narun_node::shells::Processes;
 use crate::blobs::Shelf;
 use crate::clock::SimClock;
 use crate::invariants::{one_run, verified};
-use crate::life::Life;
+use crate::life::NodeProcess;
 use crate::outbox::Outbox;
 use crate::program::Program;
 use crate::random::{self, Stream};
@@ -364,7 +364,7 @@ pub(crate) struct SimProcesses {
     /// The keeper.
     pub(crate) keeper: Keeper,
     /// The process that asks.
-    pub(crate) life: Arc<Life>,
+    pub(crate) life: Arc<NodeProcess>,
 }
 
 impl SimProcesses {

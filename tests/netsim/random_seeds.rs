@@ -79,7 +79,7 @@ async fn chaos(mut world: World) {
     let span = random::millis(&mut fate, 20_000, 50_000);
     let mut schedule = faults::schedule(&mut fate, founders, span).into_iter().peekable();
     let start = Instant::now();
-    let mut next_wish = random::millis(&mut stream, 100, 2_000);
+    let mut next_operation = random::millis(&mut stream, 100, 2_000);
     // A chance of its own, so that what comes of a seed is otherwise as it was.
     let mut drains = random::stream(seed, "drains");
     let mut next_drain = random::millis(&mut drains, 1_000, 30_000);
@@ -88,9 +88,9 @@ async fn chaos(mut world: World) {
         while let Some((_, fault)) = schedule.next_if(|(at, _)| *at <= start.elapsed()) {
             faults::strike(&mut world, fault).await;
         }
-        if next_wish <= start.elapsed() {
-            workload::random_wish(&world, &mut stream);
-            next_wish += random::millis(&mut stream, 50, 4_000);
+        if next_operation <= start.elapsed() {
+            workload::random_operation(&world, &mut stream);
+            next_operation += random::millis(&mut stream, 50, 4_000);
         }
         if next_drain <= start.elapsed() {
             workload::random_drain(&world, &mut drains);
@@ -101,7 +101,7 @@ async fn chaos(mut world: World) {
             next_coming = start.elapsed() + comings.pause();
         }
         let next_fault = schedule.peek().map_or(span, |(at, _)| *at);
-        let next = next_fault.min(next_wish).min(next_drain).min(next_coming).min(span);
+        let next = next_fault.min(next_operation).min(next_drain).min(next_coming).min(span);
         world.run_for(next.saturating_sub(start.elapsed()).max(Duration::from_millis(1))).await;
     }
     // Now and then a host does not come back.

@@ -15,7 +15,7 @@ use crate::network::Mode;
 use crate::program::Program;
 use crate::random::{self, Stream};
 use crate::random_seeds::{SEED_VARIABLE, heal_all, seed_asked, variable};
-use crate::wish::{Deployment, Wish, anywhere};
+use crate::wish::{Deployment, Operation, anywhere};
 use crate::world::{Plan, World, simulate};
 use crate::{faults, workload};
 
@@ -115,16 +115,16 @@ async fn story(shape: &Shape, mut world: World) -> Outcome {
     let count = schedule.len() as u64;
     let mut schedule = schedule.into_iter().map(|(at, fault)| (at * shape.stretch, fault)).peekable();
     let start = Instant::now();
-    let mut next_wish = random::millis(&mut stream, 1_000, 8_000);
+    let mut next_operation = random::millis(&mut stream, 1_000, 8_000);
     while start.elapsed() < span {
         while let Some((_, fault)) = schedule.next_if(|(at, _)| *at <= start.elapsed()) {
             faults::strike(&mut world, fault).await;
         }
-        if next_wish <= start.elapsed() {
-            wish(&mut world, &mut stream, &mut specs);
-            next_wish += random::millis(&mut stream, 500, 8_000) * shape.stretch;
+        if next_operation <= start.elapsed() {
+            operation(&mut world, &mut stream, &mut specs);
+            next_operation += random::millis(&mut stream, 500, 8_000) * shape.stretch;
         }
-        let next = schedule.peek().map_or(span, |(at, _)| *at).min(next_wish).min(span);
+        let next = schedule.peek().map_or(span, |(at, _)| *at).min(next_operation).min(span);
         world.run_for(next.saturating_sub(start.elapsed()).max(Duration::from_millis(1))).await;
     }
     for host in &world.hosts {
@@ -169,7 +169,7 @@ async fn deploy(world: &mut World, shape: &Shape, stream: &mut Stream, number: u
     // A spec begins when it was deployed, by the clock of whoever took it.
     let host = stream.random_range(0..SKEWED);
     let asked = world.hosts[host].clock.wall();
-    let answer = workload::demand(world, host, Wish::Deploy(deployment.clone()), 1).await;
+    let answer = workload::demand(world, host, Operation::Deploy(deployment.clone()), 1).await;
     let answered = world.hosts[host].clock.wall();
     match answer {
         Some(Ok(Response::Revised { .. })) => {
@@ -180,7 +180,7 @@ async fn deploy(world: &mut World, shape: &Shape, stream: &mut Stream, number: u
 }
 
 /// A redeploy, a suspension, its end, or a drain.
-fn wish(world: &mut World, stream: &mut Stream, specs: &mut [Spec]) {
+fn operation(world: &mut World, stream: &mut Stream, specs: &mut [Spec]) {
     let up = world.up();
     if up.is_empty() {
         return;
@@ -189,22 +189,22 @@ fn wish(world: &mut World, stream: &mut Stream, specs: &mut [Spec]) {
     let number = stream.random_range(0..specs.len());
     let spec = &mut specs[number];
     let service = spec.deployment.service.clone();
-    let wish = match stream.random_range(0..10) {
+    let operation = match stream.random_range(0..10) {
         // A deploy ends a suspension too, and by a clock that is off nobody can tell until when that was.
         0..4 if spec.is_suspended && is_off(world, host) => return,
         5..8 if is_off(world, host) => return,
         0..4 => {
             spec.deployment.mark = format!("m{number}-{}", world.journal.entries().len());
-            Wish::Deploy(spec.deployment.clone())
+            Operation::Deploy(spec.deployment.clone())
         }
         4 => {
             spec.is_suspended = true;
-            Wish::Stop(service)
+            Operation::Stop(service)
         }
-        5..8 => Wish::Start(service),
+        5..8 => Operation::Start(service),
         _ => return workload::random_drain(world, stream),
     };
-    workload::submit(world, host, wish, 1);
+    workload::submit(world, host, operation, 1);
 }
 
 fn is_off(world: &World, host: usize) -> bool {

@@ -18,12 +18,12 @@ const SPAN: Duration = Duration::from_secs(300);
 const SEED: u64 = 1;
 
 /// Users who ask for something now and then, as in the random worlds.
-async fn wishes(mut world: World) {
+async fn operations(mut world: World) {
     world.found(HOSTS).await;
     let mut stream = random::stream(SEED, "workload");
     let start = Instant::now();
     while start.elapsed() < SPAN {
-        workload::random_wish(&world, &mut stream);
+        workload::random_operation(&world, &mut stream);
         world.run_for(Duration::from_millis(stream.random_range(50..4_000))).await;
     }
 }
@@ -33,7 +33,7 @@ async fn wishes(mut world: World) {
 fn speed() {
     let plan = Plan { seed: SEED, hosts: HOSTS, mode: Mode::Streams, skew_minutes: 0, has_ledger: false };
     let began = std::time::Instant::now();
-    simulate(plan, "cargo test --test netsim speed -- --ignored --nocapture", wishes);
+    simulate(plan, "cargo test --test netsim speed -- --ignored --nocapture", operations);
     let node_seconds = SPAN.as_secs_f64() * HOSTS as f64;
     let rate = node_seconds / began.elapsed().as_secs_f64();
     eprintln!("simulated node-seconds per second: {rate:.0}");

@@ -119,7 +119,7 @@ impl Net {
                 Event::Tick => self.nodes[node].tick(now, &self.peers[node]),
                 Event::Message(from, bytes) => {
                     let message = Message::decode(&bytes).expect("they are messages");
-                    if matches!(message, Message::News { .. } | Message::Relay { .. }) {
+                    if matches!(message, Message::Update { .. } | Message::Relay { .. }) {
                         self.copies += 1;
                         reached.entry(node).or_insert(due - begun);
                     }
@@ -136,7 +136,7 @@ impl Net {
     fn take(&mut self, now: Mono, node: usize, from: usize, message: Message) -> Outbox {
         let (it, from) = (&mut self.nodes[node], self.keys[from]);
         match message {
-            Message::News { news, .. } => {
+            Message::Update { news, .. } => {
                 if it.is_new(&news) {
                     it.receive(now, &news);
                 }

@@ -25,7 +25,7 @@ const HISTORY_LIMIT_MAX: u32 = narun_spec::HISTORY_LIMIT_MAX as u32;
 /// A wish.
 #[derive(Clone, PartialEq, Debug)]
 #[expect(clippy::large_enum_variant, reason = "a scenario has a handful of them")]
-pub(crate) enum Wish {
+pub(crate) enum Operation {
     /// A new revision.
     Deploy(Deployment),
     /// Other numbers.
@@ -269,7 +269,7 @@ fn sound(spec: ServiceSpec) -> ServiceSpec {
     spec
 }
 
-impl Wish {
+impl Operation {
     /// The service that it is about.
     pub(crate) fn service(&self) -> &ServiceName {
         match self {
@@ -305,7 +305,7 @@ impl Wish {
     }
 }
 
-impl fmt::Display for Wish {
+impl fmt::Display for Operation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Deploy(Deployment { service, mark, program, placement, .. }) => {

@@ -12,7 +12,7 @@ use narun_engine::input::Request;
 
 use crate::program::Program;
 use crate::random::{self, Stream};
-use crate::wish::{Deployment, Wish, anywhere, everywhere, on, service_name};
+use crate::wish::{Deployment, Operation, anywhere, everywhere, on, service_name};
 use crate::world::World;
 
 /// What a user hears.
@@ -25,50 +25,50 @@ const PATIENCE: Duration = Duration::from_secs(30);
 const SERVICES: usize = 3;
 
 /// Most wishes for one service: fewer than the revisions that are kept, so that none is forgotten by rights.
-const WISHES_PER_SERVICE_MAX: usize = 16;
+const OPERATIONS_PER_SERVICE_MAX: usize = 16;
 
 /// Makes a wish at a host whose node runs, in the background: whatever comes of it goes into the journal, and comes back. A
 /// deploy must be on the disks of `acks` nodes.
-pub(crate) fn submit(world: &World, host: usize, wish: Wish, acks: u32) -> JoinHandle<Option<Answer>> {
+pub(crate) fn submit(world: &World, host: usize, operation: Operation, acks: u32) -> JoinHandle<Option<Answer>> {
     let (handle, journal, shelf) = (world.handle(host), world.journal.clone(), world.hosts[host].shelf.clone());
-    let number = journal.begin(host, wish.clone(), &handle.view());
+    let number = journal.begin(host, operation.clone(), &handle.view());
     tokio::spawn(async move {
-        if let Wish::Deploy(deployment) = &wish {
+        if let Operation::Deploy(deployment) = &operation {
             shelf.import(deployment.blob, deployment.size).await;
         }
-        let answer = tokio::time::timeout(PATIENCE, handle.request(wish.request(acks))).await.ok();
+        let answer = tokio::time::timeout(PATIENCE, handle.request(operation.request(acks))).await.ok();
         journal.end(number, answer.clone());
         answer
     })
 }
 
 /// Makes a wish and lets the world go on until it is answered.
-pub(crate) async fn demand(world: &mut World, host: usize, wish: Wish, acks: u32) -> Option<Answer> {
-    let answer = submit(world, host, wish, acks);
+pub(crate) async fn demand(world: &mut World, host: usize, operation: Operation, acks: u32) -> Option<Answer> {
+    let answer = submit(world, host, operation, acks);
     world.answer(answer).await
 }
 
 /// One random wish at a random node, if any node runs and the service has not had too many.
-pub(crate) fn random_wish(world: &World, stream: &mut Stream) {
+pub(crate) fn random_operation(world: &World, stream: &mut Stream) {
     let up = world.up();
     if up.is_empty() {
         return;
     }
     let host = *random::pick(stream, &up);
     let service = service_name(&format!("s{}", stream.random_range(0..SERVICES)));
-    let so_far = world.journal.entries().iter().filter(|entry| *entry.wish.service() == service).count();
-    if so_far >= WISHES_PER_SERVICE_MAX {
+    let so_far = world.journal.entries().iter().filter(|entry| *entry.operation.service() == service).count();
+    if so_far >= OPERATIONS_PER_SERVICE_MAX {
         return;
     }
-    let wish = match stream.random_range(0..20) {
-        0..10 => Wish::Deploy(deployment(world, stream, &service)),
-        10..14 => Wish::Scale { service, node: None, replicas: stream.random_range(1..5) },
-        14..16 => Wish::Restart(service),
-        16 => Wish::Stop(service),
-        17..19 => Wish::Start(service),
-        _ => Wish::Delete(service),
+    let operation = match stream.random_range(0..20) {
+        0..10 => Operation::Deploy(deployment(world, stream, &service)),
+        10..14 => Operation::Scale { service, node: None, replicas: stream.random_range(1..5) },
+        14..16 => Operation::Restart(service),
+        16 => Operation::Stop(service),
+        17..19 => Operation::Start(service),
+        _ => Operation::Delete(service),
     };
-    submit(world, host, wish, 1);
+    submit(world, host, operation, 1);
 }
 
 /// Drains one random host or brings it back, at a random node.

@@ -127,7 +127,7 @@ impl Attacker {
         let identity = Identity::generate();
         let node_name = NodeName::new(name).expect("a good name");
         let ticket = victim.ticket(1);
-        join::knock(&identity, &ticket, &node_name, &[]).await.expect("the ticket is good");
+        join::request_join(&identity, &ticket, &node_name, &[]).await.expect("the ticket is good");
         let mut attacker = Self::of(identity, victim).await;
         attacker.connected().await;
         victim.members = victim.node().members();

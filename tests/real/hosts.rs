@@ -272,7 +272,7 @@ fn who_loses_a_fifth_of_what_it_sends_is_not_held_for_dead() {
     let begun = Instant::now();
     let mut deaths = Deaths::default();
     for round in 1..=LOSS_ROUNDS {
-        // News passes all the while, from who loses and to it.
+        // Update passes all the while, from who loses and to it.
         let service = format!("news-{round}");
         hosts.cluster[if round % 2 == 0 { 2 } else { 0 }].deploys(&service, "1", &program);
         while begun.elapsed() < LOSS_TIME * round / LOSS_ROUNDS || !deaths.standing.is_empty() {

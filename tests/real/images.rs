@@ -6,7 +6,7 @@ use std::process::Stdio;
 
 use serde_json::{Value, json};
 
-use narun_blobs::plan::{Holders, keepers};
+use narun_blobs::plan::{Holders, replica_nodes};
 use narun_core::ids::{BlobHash, NodeKey};
 
 use crate::blobs::{MIB, program_of, receives_some, size_of, usage};
@@ -158,7 +158,7 @@ fn lost_copies_are_replaced_at_a_limited_rate() {
     let keys = cluster[0].json(&["node", "list"]);
     let keys: Vec<NodeKey> = column(&keys, "key").iter().map(|key| key.parse().unwrap()).collect();
     let nodes = Holders { open: keys.iter().copied().collect(), ..Holders::default() };
-    let keepers = keepers(&BlobHash::of(&program_of(6 * MIB, 1)), &nodes);
+    let keepers = replica_nodes(&BlobHash::of(&program_of(6 * MIB, 1)), &nodes);
     let spare = keys.iter().position(|key| !keepers.contains(key)).unwrap();
     let lost = (spare + 1) % keys.len();
     cluster[lost].ok(&["files", "add", "data", &cluster.file("data", program_of(6 * MIB, 1))]);

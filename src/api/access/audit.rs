@@ -3,7 +3,7 @@
 use axum::Json;
 use axum::extract::State;
 
-use narun_client::wire::access::{Audit, Deed};
+use narun_client::wire::access::{Audit, AuditEntry};
 use narun_core::refusal::{Refusal, RefusalCode};
 
 use crate::ApiState;
@@ -16,13 +16,13 @@ const TOLD_DEFAULT: usize = 1_000;
 pub(crate) async fn list(
     State(state): State<ApiState>,
     Params(wanted): Params<Audit>,
-) -> Result<Json<Vec<Deed>>, ApiError> {
+) -> Result<Json<Vec<AuditEntry>>, ApiError> {
     let (journal, since_ns) = (state.journal, wanted.since_ms.unwrap_or_default().saturating_mul(1_000_000));
-    let read = tokio::task::spawn_blocking(move || journal.deeds(since_ns)).await;
+    let read = tokio::task::spawn_blocking(move || journal.audit_entries(since_ns)).await;
     let failed = |error: &dyn std::fmt::Display| {
         Refusal::new(RefusalCode::Unavailable, format!("cannot read the audit log: {error}"))
     };
-    let mut deeds = read.map_err(|error| failed(&error))?.map_err(|error| failed(&error))?;
-    deeds.drain(..deeds.len().saturating_sub(wanted.limit.unwrap_or(TOLD_DEFAULT)));
-    Ok(Json(deeds))
+    let mut audit_entries = read.map_err(|error| failed(&error))?.map_err(|error| failed(&error))?;
+    audit_entries.drain(..audit_entries.len().saturating_sub(wanted.limit.unwrap_or(TOLD_DEFAULT)));
+    Ok(Json(audit_entries))
 }

@@ -38,7 +38,7 @@ pub(crate) async fn identity(
         return Err(invalid(format!("the nonce is {} bytes long: the limit is {NONCE_LEN_MAX}", nonce.len())).into());
     }
     let statements = match state.node.request(Request::Prove).await? {
-        Response::Standing(statements) => statements,
+        Response::MembershipProof(statements) => statements,
         other => return Err(unexpected(&other).into()),
     };
     let certificate = match caller.origin {

@@ -26,7 +26,7 @@ use narun_core::confinement::Network;
 use narun_core::refusal::{Refusal, RefusalCode};
 use narun_core::time::Wall;
 use narun_crdt::access::{Bearer, Right, Token};
-use narun_engine::input::{NewDeed, Request as Wish};
+use narun_engine::input::{NewAuditEntry, Request as Desired};
 use narun_engine::view::View;
 use narun_node::clock::SystemClock;
 use narun_node::handle::NodeHandle;
@@ -47,11 +47,11 @@ const FAILURES_WITHIN: Duration = Duration::from_secs(60);
 const ADDRESSES_MAX: usize = 10_000;
 
 /// Maximum number of audit entries queued for gossip. Further entries are dropped.
-const DEEDS_WAITING_MAX: usize = 4_096;
+const AUDIT_WAITING_MAX: usize = 4_096;
 
 /// Size of a batch of audit entries, and the pause between batches. Every member receives every entry.
-const DEEDS_AT_ONCE: usize = 16;
-const DEEDS_PAUSE: Duration = Duration::from_millis(100);
+const AUDIT_AT_ONCE: usize = 16;
+const AUDIT_PAUSE: Duration = Duration::from_millis(100);
 
 /// Suffix of the holder's name in a token that was issued for a browser session.
 pub const PAGE_SUFFIX: &str = " (page)";
@@ -94,9 +94,9 @@ impl Access {
     }
 
     /// Builds an audit entry for this caller.
-    pub(crate) fn deed(&self, action: &str, subject: &str) -> NewDeed {
+    pub(crate) fn audit_entry(&self, action: &str, subject: &str) -> NewAuditEntry {
         let from = self.from.map(|address| address.to_string()).unwrap_or_default();
-        NewDeed { who: self.who.clone(), from, action: action.to_owned(), subject: subject.to_owned() }
+        NewAuditEntry { who: self.who.clone(), from, action: action.to_owned(), subject: subject.to_owned() }
     }
 
     /// The user that the caller may run programs as, if the token allows exactly one.
@@ -157,7 +157,7 @@ pub(crate) struct Subject(pub(crate) Option<String>);
 pub(crate) struct Gate {
     pub(crate) rules: Arc<Rules>,
     pub(crate) node: NodeHandle,
-    pub(crate) deeds: Deeds,
+    pub(crate) audit_entries: AuditQueue,
     pub(crate) failures: Arc<Failures>,
     pub(crate) repeats: Arc<Repeats>,
 }
@@ -191,7 +191,7 @@ pub(crate) async fn guard(
     let is_done = response.status().is_success() || response.status() == StatusCode::SWITCHING_PROTOCOLS;
     if let Some(rule) = rule.filter(|rule| rule.is_noted && is_done) {
         let subject = response.extensions().get::<Subject>().map_or(Some(named), |subject| subject.0.clone());
-        subject.into_iter().for_each(|subject| gate.deeds.note(access.deed(rule.name, &subject)));
+        subject.into_iter().for_each(|subject| gate.audit_entries.note(access.audit_entry(rule.name, &subject)));
     }
     response
 }
@@ -355,21 +355,21 @@ impl Failures {
 
 /// Queue of audit entries to be gossiped.
 #[derive(Clone, Debug)]
-pub struct Deeds(mpsc::Sender<NewDeed>);
+pub struct AuditQueue(mpsc::Sender<NewAuditEntry>);
 
-impl Deeds {
+impl AuditQueue {
     /// Spawns a task that gossips entries to all members until the last clone is dropped.
     pub fn start(node: NodeHandle) -> Self {
-        let (sender, mut waiting) = mpsc::channel::<NewDeed>(DEEDS_WAITING_MAX);
+        let (sender, mut waiting) = mpsc::channel::<NewAuditEntry>(AUDIT_WAITING_MAX);
         tokio::spawn(async move {
             let mut some = Vec::new();
-            while waiting.recv_many(&mut some, DEEDS_AT_ONCE).await > 0 {
-                for deed in some.drain(..) {
-                    if let Err(refusal) = node.request(Wish::NoteDeed(Box::new(deed.clone()))).await {
-                        tracing::warn!(?deed, %refusal, "cannot record an audit entry");
+            while waiting.recv_many(&mut some, AUDIT_AT_ONCE).await > 0 {
+                for audit_entry in some.drain(..) {
+                    if let Err(refusal) = node.request(Desired::RecordAudit(Box::new(audit_entry.clone()))).await {
+                        tracing::warn!(?audit_entry, %refusal, "cannot record an audit entry");
                     }
                 }
-                tokio::time::sleep(DEEDS_PAUSE).await;
+                tokio::time::sleep(AUDIT_PAUSE).await;
             }
         });
         Self(sender)
@@ -381,9 +381,9 @@ impl Deeds {
         Self(mpsc::channel(1).0)
     }
 
-    pub(crate) fn note(&self, deed: NewDeed) {
-        if let Err(mpsc::error::TrySendError::Full(deed)) = self.0.try_send(deed) {
-            tracing::warn!(?deed, "too many changes at once: audit entry dropped");
+    pub(crate) fn note(&self, audit_entry: NewAuditEntry) {
+        if let Err(mpsc::error::TrySendError::Full(audit_entry)) = self.0.try_send(audit_entry) {
+            tracing::warn!(?audit_entry, "too many changes at once: audit entry dropped");
         }
     }
 }

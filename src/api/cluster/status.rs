@@ -9,14 +9,14 @@ use axum::http::StatusCode;
 use narun_client::wire::cron::Ledger;
 use narun_client::wire::{API_VERSION, BackedUp, Backup, Health, Problem, ServiceCount, Status, Version};
 use narun_engine::view::{InstanceState, ServiceView, View};
-use narun_gossip::transport::{PROTOCOL_MAJOR, Remark};
+use narun_gossip::transport::{PROTOCOL_MAJOR, ReachabilityHint};
 use narun_node::clock::SystemClock;
 use narun_node::shells::Clock;
 
 use super::ledger::ledger;
 use super::nodes::node_of;
 use crate::ApiState;
-use crate::backends::NetworkDoor;
+use crate::backends::NetworkBackend;
 use crate::cron::is_suspended;
 use crate::cron::problems::problems;
 use crate::explain::wait::counts;
@@ -97,7 +97,7 @@ fn lost_blobs(view: &View) -> impl Iterator<Item = Problem> {
     })
 }
 
-fn status_of(view: &View, network: &dyn NetworkDoor, ledger: Ledger) -> Status {
+fn status_of(view: &View, network: &dyn NetworkBackend, ledger: Ledger) -> Status {
     let problems = view.problems.iter().map(|problem| Problem {
         subject: problem.subject.clone(),
         message: problem.message.clone(),
@@ -119,7 +119,7 @@ fn status_of(view: &View, network: &dyn NetworkDoor, ledger: Ledger) -> Status {
             hint: format!("if its address has changed, set it with `narun node address {} HOST:PORT`", node.name),
         })
     });
-    let remark = network.remark().into_iter().map(|Remark { message, hint }| Problem {
+    let reachability_hint = network.reachability_hint().into_iter().map(|ReachabilityHint { message, hint }| Problem {
         subject: view.me.name.as_ref().map(ToString::to_string).unwrap_or_default(),
         message,
         hint,
@@ -133,7 +133,7 @@ fn status_of(view: &View, network: &dyn NetworkDoor, ledger: Ledger) -> Status {
         version: env!("CARGO_PKG_VERSION").to_owned(),
         nodes: view.nodes.iter().map(|node| node_of(node)).collect(),
         services: view.services.iter().map(|service| count(view, service)).collect(),
-        problems: newer.chain(remark).chain(unreachable).chain(problems).chain(lost_blobs(view)).collect(),
+        problems: newer.chain(reachability_hint).chain(unreachable).chain(problems).chain(lost_blobs(view)).collect(),
         network: counted.map(|(name, count)| (name.to_owned(), count)).collect(),
         cron_fires: ledger.fires,
         ledger,

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use narun_client::wire::cron::Barred;
 use narun_core::platform::Platform;
-use narun_engine::services::eligibility::{Bar, Obstacle, Told, Work, Worker, bar};
+use narun_engine::services::eligibility::{Ineligible, Obstacle, Told, Work, Worker, ineligible};
 use narun_engine::view::{NodeStatus, NodeView, ServiceView, View, clock_off};
 
 /// The ineligible members: those that the engine's lease rules exclude, and those that are down.
@@ -29,14 +29,14 @@ fn reason(node: &NodeView, service: &ServiceView) -> Option<String> {
     });
     let worker = Worker { name: &node.name, role: node.role, is_drained: node.drain.is_some(), told };
     let work = Work { spec: &service.current.spec, images: &service.current.images };
-    let text = match bar(work, worker) {
-        Some(Bar::Role) => Obstacle::Role.to_string(),
-        Some(Bar::NotNamed) => "the specification names other nodes".to_owned(),
+    let text = match ineligible(work, worker) {
+        Some(Ineligible::Role) => Obstacle::Role.to_string(),
+        Some(Ineligible::NotNamed) => "the specification names other nodes".to_owned(),
         // A down node could not renew a lease, and its last report may be stale.
         _ if node.status == NodeStatus::Down => "it is down".to_owned(),
-        Some(Bar::Drained) => "it is drained".to_owned(),
-        Some(Bar::Untold) => "it has not reported its platform and capacity yet".to_owned(),
-        Some(Bar::Unfit(obstacles)) => hindered(&obstacles),
+        Some(Ineligible::Drained) => "it is drained".to_owned(),
+        Some(Ineligible::Untold) => "it has not reported its platform and capacity yet".to_owned(),
+        Some(Ineligible::Unfit(obstacles)) => hindered(&obstacles),
         None => clock_off(node.clock_ahead_ms?),
     };
     Some(text)
@@ -73,7 +73,7 @@ mod tests {
     }
 
     #[test]
-    fn each_bar_is_named() {
+    fn each_ineligibility_is_named() {
         let n1 = || node("n1", NodeStatus::Alive);
         for (spec, node, found) in [
             ("", n1(), None),

@@ -27,8 +27,8 @@ pub(crate) async fn list(State(state): State<ApiState>) -> Json<Vec<Volume>> {
     let services: BTreeSet<ServiceName> =
         view.volumes.iter().map(|volume| volume.id.instance.service.clone()).collect();
     let asked = services.into_iter().map(|service| {
-        let door = state.usage.clone();
-        async move { door.query(&service).await }
+        let backend = state.usage.clone();
+        async move { backend.query(&service).await }
     });
     let answers: Vec<_> = stream::iter(asked).buffer_unordered(ASKED_AT_ONCE).collect().await;
     let answers = answers.into_iter().flat_map(|answer| answer.volumes);

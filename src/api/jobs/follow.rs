@@ -21,7 +21,7 @@ use narun_exec::logs::happened::Happened;
 use narun_ledger::job::{Job, Watched};
 use narun_ledger::question::Question;
 use narun_ledger::raft::AWAITED_WITHIN;
-use narun_node::sessions::{Answer, Question as Ask, Session, SessionDoor, Typed};
+use narun_node::sessions::{Answer, Question as Ask, Session, SessionBackend, Typed};
 
 use super::{find, waits_for};
 use crate::ApiState;
@@ -252,13 +252,13 @@ impl Follower {
     async fn show_rest(&mut self, attempt: u32, from: From) -> Result<(), Stop> {
         let view = self.state.node.view();
         let known = self.node_of(attempt);
-        let door = &*self.state.sessions;
+        let backend = &*self.state.sessions;
         let question = self.question(attempt, from, false);
         let found = match known {
             // No other node has this attempt.
-            Some(node) => vec![(node, first_answer(door, node, &question).await)],
+            Some(node) => vec![(node, first_answer(backend, node, &question).await)],
             None => {
-                let ask = async |node: NodeKey| (node, first_answer(door, node, &question).await);
+                let ask = async |node: NodeKey| (node, first_answer(backend, node, &question).await);
                 let asked: Vec<_> = view.nodes.iter().map(|node| ask(node.key).boxed()).collect();
                 let mut answers = futures::stream::iter(asked).buffer_unordered(ASKED_AT_ONCE);
                 let mut found = Vec::new();
@@ -312,8 +312,8 @@ impl Follower {
 type Found = Option<(LogEvent, BoxStream<'static, io::Result<Answer>>)>;
 
 /// Queries a node for its log of an attempt. The error is a message for users.
-async fn first_answer(door: &dyn SessionDoor, node: NodeKey, question: &Ask) -> Result<Found, String> {
-    let Session { mut answers, keys } = Session::ask(door, node, question).await?;
+async fn first_answer(backend: &dyn SessionBackend, node: NodeKey, question: &Ask) -> Result<Found, String> {
+    let Session { mut answers, keys } = Session::ask(backend, node, question).await?;
     Ok(match answers.next().await {
         // Keep the input half open: the node would treat its closing as a disconnect.
         Some(Ok(Answer::Event(first))) => Some((first, answers.map(move |answer| (&keys, answer).1).boxed())),

@@ -321,8 +321,8 @@ pub(crate) async fn wait(
     Params(asked): Params<JobWait>,
 ) -> Result<Json<wire::Job>, ApiError> {
     let job = find(&state, &id).await?;
-    let is_news = job.changed > asked.since || job.run.end.is_some();
-    if !is_news {
+    let is_unseen = job.changed > asked.since || job.run.end.is_some();
+    if !is_unseen {
         let question = Question::Await { watched: Watched::One(job.run.id), since: asked.since };
         let changed = state.ledger.ask_within(question, Duration::from_millis(asked.timeout_ms));
         // The job is read again regardless of the response.

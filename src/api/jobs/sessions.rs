@@ -226,7 +226,7 @@ async fn begin(
         let name = crate::cluster::ledger::name_of(&state.node.view(), &node);
         Refusal::new(RefusalCode::Unavailable, format!("cannot reach node `{name}`: {why}"))
     })?;
-    state.deeds.note(access.deed("exec", &new.instance));
+    state.audit_entries.note(access.audit_entry("exec", &new.instance));
     let mut drawn = Drawn::new(new.screen);
     terminal.iter().for_each(|size| drawn.resize(*size));
     Ok((session.answers, session.keys, drawn))

@@ -9,7 +9,7 @@ use narun_ledger::command::{Command, Reply};
 use narun_ledger::job::NewJob;
 use narun_ledger::question::{Answer, Question};
 
-use crate::backends::LedgerDoor;
+use crate::backends::LedgerBackend;
 
 /// Maximum bytes and jobs per entry. The size is half the limit of a ledger request.
 const BATCH_LEN_MAX: usize = 256 << 10;
@@ -33,7 +33,7 @@ pub struct Submits {
 
 impl Submits {
     /// Submits a job. The error is the ledger's response.
-    pub(crate) async fn submit(&self, ledger: &dyn LedgerDoor, job: NewJob) -> Result<RunId, Answer> {
+    pub(crate) async fn submit(&self, ledger: &dyn LedgerBackend, job: NewJob) -> Result<RunId, Answer> {
         let (told, mut submitted) = oneshot::channel();
         self.lock().push((job, told));
         loop {
@@ -78,7 +78,7 @@ impl Submits {
     }
 }
 
-async fn propose(ledger: &dyn LedgerDoor, jobs: Vec<NewJob>) -> Answer {
+async fn propose(ledger: &dyn LedgerBackend, jobs: Vec<NewJob>) -> Answer {
     let question = Question::Propose(Command::Submit { jobs });
     for _ in 1..TURNS {
         let answer = ledger.ask(question.clone()).await;

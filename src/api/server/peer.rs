@@ -14,19 +14,19 @@ use narun_exec::peer;
 use super::https::Connection;
 
 /// The local socket, with the keeper's process ID for recognizing instances.
-pub struct Doorkeeper {
+pub struct SocketListener {
     listener: UnixListener,
     keeper: watch::Receiver<Option<i32>>,
 }
 
-impl Doorkeeper {
+impl SocketListener {
     /// `keeper` holds the keeper's process ID while a keeper is running.
     pub fn new(listener: UnixListener, keeper: watch::Receiver<Option<i32>>) -> Self {
         Self { listener, keeper }
     }
 }
 
-impl Listener for Doorkeeper {
+impl Listener for SocketListener {
     type Io = UnixStream;
     type Addr = Caller;
 
@@ -63,8 +63,8 @@ pub(crate) enum Origin {
     Elsewhere(Connection),
 }
 
-impl Connected<IncomingStream<'_, Doorkeeper>> for Caller {
-    fn connect_info(stream: IncomingStream<'_, Doorkeeper>) -> Self {
+impl Connected<IncomingStream<'_, SocketListener>> for Caller {
+    fn connect_info(stream: IncomingStream<'_, SocketListener>) -> Self {
         stream.remote_addr().clone()
     }
 }

@@ -77,7 +77,7 @@ impl Form {
                     texts.collect::<Result<Vec<_>, _>>().map(|texts| texts.join("\n").into())
                 });
                 let messages = messages.map(|text| text.map_or(Message::Close(None), Message::Text)).boxed();
-                let mut messages = with_signs_of_life(messages, || Message::Ping(Bytes::new()));
+                let mut messages = with_keep_alives(messages, || Message::Ping(Bytes::new()));
                 let tell = async {
                     while let Some(message) = messages.next().await {
                         if out.send(message).await.is_err() {
@@ -96,14 +96,14 @@ impl Form {
         let (kind, body) = match self.is_sse {
             true => {
                 let events = pieces.map(|piece| event(&piece)).boxed();
-                ("text/event-stream", with_signs_of_life(events, || Ok(Bytes::from_static(b":\n\n"))))
+                ("text/event-stream", with_keep_alives(events, || Ok(Bytes::from_static(b":\n\n"))))
             }
             false => {
                 let lines = pieces.map(|Piece(_, piece)| line(&piece)).boxed();
                 // JSON allows leading whitespace, so clients need not know about these keep-alives.
                 let lines = match self.is_local {
                     true => lines,
-                    false => with_signs_of_life(lines, || Ok(Bytes::from_static(b" "))),
+                    false => with_keep_alives(lines, || Ok(Bytes::from_static(b" "))),
                 };
                 ("application/x-ndjson", lines)
             }
@@ -130,7 +130,7 @@ fn event<T: Serialize>(Piece(id, piece): &Piece<T>) -> io::Result<Bytes> {
     Ok(format!("{id}data: {data}\n\n").into())
 }
 
-fn with_signs_of_life<T: Send + 'static>(
+fn with_keep_alives<T: Send + 'static>(
     pieces: BoxStream<'static, T>,
     sign: impl Fn() -> T + Send + 'static,
 ) -> BoxStream<'static, T> {
@@ -184,7 +184,7 @@ mod tests {
             tokio::time::sleep(ALIVE_EVERY * 5 / 2).await;
             "end"
         });
-        let all: Vec<&str> = with_signs_of_life(slow.boxed(), || "alive").collect().await;
+        let all: Vec<&str> = with_keep_alives(slow.boxed(), || "alive").collect().await;
         assert_eq!(all, ["alive", "alive", "end"]);
     }
 }

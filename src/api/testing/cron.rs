@@ -18,7 +18,7 @@ use narun_ledger::question::{Account, Answer, FailedCronJob, LedgerStatus, Quest
 use narun_ledger::run::{Fence, Gap, GapReason, OnNodeLoss, Run, RunEnd, RunStatus, Trigger};
 use narun_ledger::time::{LedgerTime, Slot};
 
-use crate::backends::LedgerDoor;
+use crate::backends::LedgerBackend;
 use crate::testing::{name, revision, view};
 
 /// The keys of the nodes `n1` and `n2`.
@@ -51,7 +51,7 @@ impl FakeLedger {
     }
 }
 
-impl LedgerDoor for FakeLedger {
+impl LedgerBackend for FakeLedger {
     fn ask(&self, question: Question) -> BoxFuture<'_, Answer> {
         let mut held = self.0.lock().unwrap();
         let answer = match held.as_mut() {

@@ -44,23 +44,23 @@ use narun_identity::Identity;
 use narun_ledger::question::{Answer as LedgerAnswer, LedgerStatus, Question};
 use narun_node::handle::{Command, NodeHandle};
 use narun_node::logs::{Duplex, LocalLine, LogItem, LogQuery, LogRecord, Stream};
-use narun_node::sessions::SessionDoor;
+use narun_node::sessions::SessionBackend;
 use narun_node::stores::StoreReport;
 use narun_node::usage::{InstanceUsage, ServiceUsage};
 use narun_spec::ServiceSpec;
 use narun_sys::socket;
 
-use crate::access::Deeds;
+use crate::access::AuditQueue;
 use crate::access::identity::OwnIdentity;
-use crate::backends::{BlobDoor, LedgerDoor, LogDoor, NetworkDoor, StopSender, UsageDoor};
+use crate::backends::{BlobBackend, LedgerBackend, LogBackend, NetworkBackend, StopSender, UsageBackend};
 use crate::monitoring::events::Journal;
-use crate::server::peer::Doorkeeper;
+use crate::server::peer::SocketListener;
 use crate::{ApiState, serve};
 
 /// A network with nonzero counters, in which `n2` speaks a newer protocol version.
 struct Counted;
 
-impl NetworkDoor for Counted {
+impl NetworkBackend for Counted {
     fn counted(&self) -> Vec<(&'static str, u64)> {
         vec![("handshakes_failed", 3), ("impostors", 0)]
     }
@@ -80,7 +80,7 @@ pub fn own_identity() -> OwnIdentity {
 /// A session backend that reaches no node.
 struct NoSessions;
 
-impl SessionDoor for NoSessions {
+impl SessionBackend for NoSessions {
     fn open(&self, _: NodeKey) -> BoxFuture<'_, Result<Box<dyn Duplex>, String>> {
         Box::pin(async { Err("nobody is there".to_owned()) })
     }
@@ -89,7 +89,7 @@ impl SessionDoor for NoSessions {
 /// A backup backend that reports two binaries.
 struct Copied;
 
-impl crate::backends::BackupDoor for Copied {
+impl crate::backends::BackupBackend for Copied {
     fn copy_to<'a>(&'a self, _: &'a std::path::Path) -> BoxFuture<'a, Result<usize, Refusal>> {
         async { Ok(2) }.boxed()
     }
@@ -98,7 +98,7 @@ impl crate::backends::BackupDoor for Copied {
 /// A ledger with no reachable voter.
 struct Closed;
 
-impl LedgerDoor for Closed {
+impl LedgerBackend for Closed {
     fn ask(&self, _: Question) -> BoxFuture<'_, LedgerAnswer> {
         async { LedgerAnswer::NotLeader { leader: None } }.boxed()
     }
@@ -111,7 +111,7 @@ impl LedgerDoor for Closed {
 /// Reports the usage of one instance, and one node that does not respond.
 struct Used;
 
-impl UsageDoor for Used {
+impl UsageBackend for Used {
     fn query<'a>(&'a self, service: &'a ServiceName) -> BoxFuture<'a, ServiceUsage> {
         assert_eq!(*service, name("web"));
         let pressure = Pressure { some: 1234, full: 50 };
@@ -145,7 +145,7 @@ impl Api {
         Self::start_with(view, answer, Arc::new(Closed)).await
     }
 
-    pub async fn start_with(view: View, answer: Answer, ledger: Arc<dyn LedgerDoor>) -> Self {
+    pub async fn start_with(view: View, answer: Answer, ledger: Arc<dyn LedgerBackend>) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("narun.sock");
         let (commands, mut inbox) = mpsc::channel::<Command>(8);
@@ -175,7 +175,7 @@ impl Api {
             uploads: Arc::default(),
             listed: Arc::default(),
             metrics: Arc::default(),
-            deeds: Deeds::nowhere(),
+            audit_entries: AuditQueue::nowhere(),
             identity: own_identity().into(),
             journal: Journal::at(&dir.path().join("journal"), Growth::start()),
             links: Arc::default(),
@@ -185,7 +185,7 @@ impl Api {
         let (shutdown, over) = oneshot::channel::<()>();
         let listener = socket::bind(&path).unwrap();
         let serving =
-            tokio::spawn(serve(Doorkeeper::new(listener, watch::channel(None).1), state.clone(), over.map(drop)));
+            tokio::spawn(serve(SocketListener::new(listener, watch::channel(None).1), state.clone(), over.map(drop)));
         let client = Client::new(path, Duration::from_secs(20));
         Self { client, view, asked, queries, stopped, shutdown: Some(shutdown), serving, state, dir }
     }
@@ -217,7 +217,7 @@ struct Store {
     blobs: Mutex<BTreeMap<BlobHash, u64>>,
 }
 
-impl BlobDoor for Store {
+impl BlobBackend for Store {
     fn import(
         &self,
         mut content: BoxStream<'static, io::Result<Bytes>>,
@@ -282,7 +282,7 @@ struct Lines {
     queries: Arc<Mutex<Vec<LogQuery>>>,
 }
 
-impl LogDoor for Lines {
+impl LogBackend for Lines {
     fn query(&self, query: LogQuery, over: CancellationToken) -> Result<BoxStream<'static, LogItem>, Refusal> {
         let follow = query.follow;
         let is_kept = query.run.as_deref().is_none_or(|digits| "abab".starts_with(digits));
@@ -420,7 +420,7 @@ pub fn view() -> View {
         volumes: Arc::default(),
         tokens: Arc::default(),
         workflows: Arc::default(),
-        deeds: Arc::default(),
+        audit_entries: Arc::default(),
         overlooked: 0,
         me: Arc::new(Me { key: NodeKey([1; 32]), name: Some(node_name("n1")), cluster: ClusterId([2; 32]), boot: 3 }),
         nodes: Arc::new(vec![Arc::new(node("n1", NodeStatus::Alive)), Arc::new(node("n2", NodeStatus::Down))]),

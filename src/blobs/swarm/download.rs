@@ -268,7 +268,7 @@ impl Download {
     fn ask(&mut self, now: Duration, actions: &mut Vec<(NodeKey, Action)>) {
         let mut free: Vec<NodeKey> = self.sources.keys().copied().collect();
         while self.rate.is_none() || self.next_request <= now {
-            free.retain(|node| self.sources[node].has_room());
+            free.retain(|node| self.sources[node].has_space());
             let Some(node) = free.iter().copied().min_by_key(|node| self.sources[node].next_delivery()) else { return };
             let Some((piece, insists)) = self.choose(now, &self.sources[&node]) else {
                 free.retain(|other| *other != node);
@@ -331,7 +331,7 @@ impl Source {
     }
 
     /// Whether the source can take another request: as many as it serves in one round trip, plus one queued.
-    fn has_room(&self) -> bool {
+    fn has_space(&self) -> bool {
         let under_way =
             self.latency.map_or(1.0, |latency| latency.max(QUEUE_TIME_MIN).div_duration_f64(self.pace()).round());
         self.is_welcomed && self.asked.len() <= (under_way as usize).clamp(1, DEPTH_MAX - 1)

@@ -3,9 +3,9 @@
 use chrono::{DateTime, Utc};
 use clap::Args;
 
-use narun_client::wire::access::{self, Deed};
+use narun_client::wire::access::{self, AuditEntry};
 
-use crate::connection::Reach;
+use crate::connection::Connection;
 use crate::console::failure::Failure;
 use crate::console::output::{Output, note};
 use crate::console::table::table;
@@ -27,13 +27,13 @@ pub(crate) struct Audit {
 }
 
 impl Audit {
-    pub(crate) async fn run(self, reach: &Reach, output: &mut Output) -> Result<(), Failure> {
+    pub(crate) async fn run(self, connection: &Connection, output: &mut Output) -> Result<(), Failure> {
         let since_ms = self.since.as_deref().map(|text| since(text, Utc::now())).transpose()?;
-        let deeds = reach.client()?.audit(&access::Audit { since_ms, limit: Some(self.limit) }).await?;
-        if deeds.is_empty() {
+        let audit_entries = connection.client()?.audit(&access::Audit { since_ms, limit: Some(self.limit) }).await?;
+        if audit_entries.is_empty() {
             note("no changes found");
         }
-        output.answer(&deeds, || text(&deeds))
+        output.answer(&audit_entries, || text(&audit_entries))
     }
 }
 
@@ -43,9 +43,9 @@ pub(crate) fn since(text: &str, now: DateTime<Utc>) -> Result<u64, Failure> {
     Ok(u64::try_from(moment.timestamp_millis()).unwrap_or_default())
 }
 
-fn text(deeds: &[Deed]) -> String {
-    let row = |deed: &Deed| {
-        let Deed { timestamp, node, who, from, action, subject, .. } = deed;
+fn text(audit_entries: &[AuditEntry]) -> String {
+    let row = |audit_entry: &AuditEntry| {
+        let AuditEntry { timestamp, node, who, from, action, subject, .. } = audit_entry;
         [
             words::seconds(timestamp),
             node.clone(),
@@ -55,7 +55,7 @@ fn text(deeds: &[Deed]) -> String {
             subject.clone(),
         ]
     };
-    table(["TIMESTAMP", "NODE", "WHO", "FROM", "ACTION", "SUBJECT"], deeds.iter().map(row))
+    table(["TIMESTAMP", "NODE", "WHO", "FROM", "ACTION", "SUBJECT"], audit_entries.iter().map(row))
 }
 
 #[cfg(test)]
@@ -64,7 +64,7 @@ mod tests {
 
     #[test]
     fn a_change_is_a_row() {
-        let deed = Deed {
+        let audit_entry = AuditEntry {
             timestamp: "2026-11-21T10:30:00.000Z".into(),
             node: "n1".into(),
             number: 1,
@@ -74,7 +74,7 @@ mod tests {
             subject: "web".into(),
         };
         assert_eq!(
-            text(&[deed]),
+            text(&[audit_entry]),
             "TIMESTAMP             NODE  WHO   FROM  ACTION         SUBJECT\n2026-11-21T10:30:00Z  n1    root  -     scale-service  web\n"
         );
     }

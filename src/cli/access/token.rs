@@ -7,7 +7,7 @@ use serde_json::json;
 
 use narun_client::wire::access::{self, MadeToken, NewToken};
 
-use crate::connection::Reach;
+use crate::connection::Connection;
 use crate::console::failure::Failure;
 use crate::console::output::Output;
 use crate::console::table::table;
@@ -66,8 +66,8 @@ pub(crate) struct Revoke {
 }
 
 impl Token {
-    pub(crate) async fn run(self, reach: &Reach, output: &mut Output) -> Result<(), Failure> {
-        let client = reach.client()?;
+    pub(crate) async fn run(self, connection: &Connection, output: &mut Output) -> Result<(), Failure> {
+        let client = connection.client()?;
         match self {
             Self::Create(Create { holder, role, run_as, ttl }) => {
                 // Round up to whole seconds.

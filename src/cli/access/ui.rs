@@ -16,7 +16,7 @@ use narun_client::Client;
 use narun_client::wire::Hidden;
 use narun_client::wire::access::{NewLink, NewToken};
 
-use crate::connection::Reach;
+use crate::connection::Connection;
 use crate::console::failure::Failure;
 use crate::console::output::{Output, note};
 use crate::console::words;
@@ -53,9 +53,9 @@ pub(crate) struct Ui {
 }
 
 impl Ui {
-    pub(crate) async fn run(self, reach: &Reach, output: &mut Output) -> Result<(), Failure> {
-        let client = reach.client()?;
-        let no_open = self.no_open || reach.wants_json();
+    pub(crate) async fn run(self, connection: &Connection, output: &mut Output) -> Result<(), Failure> {
+        let client = connection.client()?;
+        let no_open = self.no_open || connection.wants_json();
         let link = client.create_link(&self.token(&client).await?).await?;
         let url = client.page().or_else(|| link.url.as_ref().map(ToString::to_string)).ok_or_else(|| {
             Failure::failed("the web UI is unavailable: this node has no HTTP listener")

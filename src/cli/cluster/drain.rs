@@ -11,7 +11,7 @@ use narun_client::wire::{self, WaitForDrain};
 use narun_spec::{Placement, ServiceSpec};
 
 use super::node_text::left_text;
-use crate::connection::Reach;
+use crate::connection::Connection;
 use crate::console::confirm::confirmed;
 use crate::console::failure::Failure;
 use crate::console::output::{Output, note};
@@ -59,8 +59,8 @@ struct Answer<'a> {
 }
 
 impl Drain {
-    pub(crate) async fn run(self, reach: &Reach, output: &mut Output) -> Result<(), Failure> {
-        let client = reach.client()?;
+    pub(crate) async fn run(self, connection: &Connection, output: &mut Output) -> Result<(), Failure> {
+        let client = connection.client()?;
         // Look up the node first, so that the user is not prompted about an unknown node.
         let name = client.node(&self.node).await?.name;
         let bound = bound_to(&client.services().await?, &name);
@@ -69,8 +69,11 @@ impl Drain {
             return Ok(());
         }
         let changed = client.drain_node(&name).await?.changed;
-        let left =
-            if self.no_wait { client.node(&name).await?.drain } else { Some(emptied(reach, &client, &name).await?) };
+        let left = if self.no_wait {
+            client.node(&name).await?.drain
+        } else {
+            Some(emptied(connection, &client, &name).await?)
+        };
         let left = left.ok_or_else(|| uncordoned(&name))?;
         let answer = Answer { node: &name, changed, state: &left.state, left: &left.left, bound: &bound };
         output.answer(&answer, || format!("node `{name}` is {}\n", left.state))
@@ -94,8 +97,8 @@ fn question(node: &str, bound: &[String]) -> String {
 }
 
 /// Waits until the node is empty. On timeout, the error lists the remaining instances.
-pub(crate) async fn emptied(reach: &Reach, client: &Client, node: &str) -> Result<wire::Drain, Failure> {
-    let within = reach.timeout().unwrap_or(DRAINED_WITHIN);
+pub(crate) async fn emptied(connection: &Connection, client: &Client, node: &str) -> Result<wire::Drain, Failure> {
+    let within = connection.timeout().unwrap_or(DRAINED_WITHIN);
     let deadline = Instant::now() + within;
     let mut said = Vec::new();
     loop {

@@ -7,7 +7,7 @@ use clap::Args;
 use narun_core::layout::Layout;
 use narun_exec::keeper::{self, KeeperLog, Options};
 
-use crate::connection::Reach;
+use crate::connection::Connection;
 use crate::console::failure::Failure;
 
 /// Run the keeper for the node in `--data-dir`
@@ -27,7 +27,7 @@ pub(crate) struct Keeper {
 impl Keeper {
     /// Runs until the node stops the keeper. Must be called before any thread or runtime exists, because the keeper
     /// forks.
-    pub(crate) fn run(self, reach: &Reach) -> Result<(), Failure> {
+    pub(crate) fn run(self, connection: &Connection) -> Result<(), Failure> {
         let mut options = Options::default();
         if let Some(millis) = self.orphan_grace_ms {
             options.orphan_grace = Duration::from_millis(millis);
@@ -35,7 +35,7 @@ impl Keeper {
         if let Some(version) = self.speak_at_most {
             options.speak_at_most = version;
         }
-        let data_dir = reach.data_dir()?;
+        let data_dir = connection.data_dir()?;
         let log = KeeperLog::new(&Layout::new(&data_dir).keeper_log());
         // No other subscriber is installed in this process.
         let _ = tracing_subscriber::fmt().with_max_level(self.log).with_writer(log).with_ansi(false).try_init();

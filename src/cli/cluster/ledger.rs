@@ -10,7 +10,7 @@ use narun_ledger::raft::store::recover::Remains;
 use narun_node::recovery::Recovery;
 use narun_node::recovery_guard::{self, Sight};
 
-use crate::connection::Reach;
+use crate::connection::Connection;
 use crate::console::confirm::confirmed;
 use crate::console::failure::Failure;
 use crate::console::output::Output;
@@ -21,9 +21,9 @@ pub(crate) enum Ledger {
 }
 
 impl Ledger {
-    pub(crate) fn run(self, reach: &Reach, output: &mut Output) -> Result<(), Failure> {
+    pub(crate) fn run(self, connection: &Connection, output: &mut Output) -> Result<(), Failure> {
         let Self::Recover(recover) = self;
-        recover.run(reach, output)
+        recover.run(connection, output)
     }
 }
 
@@ -52,8 +52,8 @@ pub(crate) struct Recover {
 }
 
 impl Recover {
-    fn run(self, reach: &Reach, output: &mut Output) -> Result<(), Failure> {
-        let dir = reach.data_dir()?;
+    fn run(self, connection: &Connection, output: &mut Output) -> Result<(), Failure> {
+        let dir = connection.data_dir()?;
         let recovery = Recovery::of(&dir).map_err(Failure::failed)?;
         let remains = recovery.remains().map_err(Failure::failed)?;
         if remains.is_none() && !self.anew {

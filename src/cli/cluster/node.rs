@@ -11,7 +11,7 @@ use narun_client::wire::{Label as LabelRequest, SetAddresses};
 use super::drain::Drain;
 use super::node_text as text;
 use super::remove::Remove;
-use crate::connection::Reach;
+use crate::connection::Connection;
 use crate::console::failure::Failure;
 use crate::console::output::Output;
 
@@ -97,44 +97,44 @@ pub(crate) struct Uncordon {
 }
 
 impl Node {
-    pub(crate) async fn run(self, reach: &Reach, output: &mut Output) -> Result<(), Failure> {
+    pub(crate) async fn run(self, connection: &Connection, output: &mut Output) -> Result<(), Failure> {
         match self {
             Self::List(List {}) => {
-                let nodes = reach.client()?.nodes().await?;
+                let nodes = connection.client()?.nodes().await?;
                 let now = Utc::now();
                 let rows: Vec<_> = nodes.iter().map(|node| text::Row::new(node, now)).collect();
                 output.answer(&rows, || text::list_text(&nodes, now))
             }
             Self::Info(Info { node }) => {
-                let node = reach.client()?.node(&node).await?;
+                let node = connection.client()?.node(&node).await?;
                 let now = Utc::now();
                 output.answer(&text::Row::new(&node, now), || text::info_text(&node, now))
             }
-            Self::Label(label) => label.run(reach, output).await,
+            Self::Label(label) => label.run(connection, output).await,
             Self::Address(Address { node, addresses, clear: _ }) => {
-                let set = reach.client()?.address_node(&node, &SetAddresses { addresses }).await?;
+                let set = connection.client()?.address_node(&node, &SetAddresses { addresses }).await?;
                 output.answer(&set, || match set.changed {
                     true => format!("the addresses of node `{node}` were updated\n"),
                     false => format!("the addresses of node `{node}` are unchanged\n"),
                 })
             }
-            Self::Drain(drain) => drain.run(reach, output).await,
+            Self::Drain(drain) => drain.run(connection, output).await,
             Self::Uncordon(Uncordon { node }) => {
-                let set = reach.client()?.uncordon_node(&node).await?;
+                let set = connection.client()?.uncordon_node(&node).await?;
                 output.answer(&set, || match set.changed {
                     true => format!("node `{node}` is uncordoned\n"),
                     false => format!("node `{node}` was not drained\n"),
                 })
             }
-            Self::Remove(remove) => remove.run(reach, output).await,
+            Self::Remove(remove) => remove.run(connection, output).await,
         }
     }
 }
 
 impl Label {
-    async fn run(self, reach: &Reach, output: &mut Output) -> Result<(), Failure> {
+    async fn run(self, connection: &Connection, output: &mut Output) -> Result<(), Failure> {
         let request = label_request(&self.labels)?;
-        let labelled = reach.client()?.label_node(&self.node, &request).await?;
+        let labelled = connection.client()?.label_node(&self.node, &request).await?;
         output.answer(&labelled, || format!("{}\n", text::labels(&labelled.labels)))
     }
 }

@@ -8,7 +8,7 @@ use narun_client::{Client, ClientError};
 
 use super::drain::{bound_to, emptied};
 use super::stop::{END_WITHIN, gone};
-use crate::connection::Reach;
+use crate::connection::Connection;
 use crate::console::confirm::confirmed;
 use crate::console::failure::Failure;
 use crate::console::output::{Output, note};
@@ -36,9 +36,9 @@ pub(crate) struct Remove {
 }
 
 impl Remove {
-    pub(crate) async fn run(self, reach: &Reach, output: &mut Output) -> Result<(), Failure> {
+    pub(crate) async fn run(self, connection: &Connection, output: &mut Output) -> Result<(), Failure> {
         let Self { node, yes, force } = self;
-        let client = reach.client()?;
+        let client = connection.client()?;
         let question = format!(
             "This permanently removes `{node}` from the cluster and stops all its instances.{}",
             given_up(&volumes_on(&client, &node).await?)
@@ -79,8 +79,8 @@ pub(crate) struct Leave {
 }
 
 impl Leave {
-    pub(crate) async fn run(self, reach: &Reach, output: &mut Output) -> Result<(), Failure> {
-        let client = reach.client()?;
+    pub(crate) async fn run(self, connection: &Connection, output: &mut Output) -> Result<(), Failure> {
+        let client = connection.client()?;
         let status = client.status().await?;
         let name = status.node.ok_or_else(|| Failure::failed("this node is not a member of a cluster"))?;
         let bound = bound_to(&client.services().await?, &name);
@@ -91,7 +91,7 @@ impl Leave {
         // Skip the drain for the only node: it has nowhere to move instances, and the node reports that itself.
         let drained = !self.now && status.nodes.len() > 1 && {
             let changed = client.drain_node(&name).await?.changed;
-            emptied(reach, &client, &name).await?;
+            emptied(connection, &client, &name).await?;
             changed
         };
         let readable = readable_by(&client, &name).await?;

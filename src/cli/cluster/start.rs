@@ -23,7 +23,7 @@ use narun_node::own_log::OwnLog;
 use narun_spec::{NodeFile, SLOTS_MAX, check_label};
 
 use super::service_manager;
-use crate::connection::Reach;
+use crate::connection::Connection;
 use crate::console::confirm::ask;
 use crate::console::failure::Failure;
 use crate::console::output::note;
@@ -148,16 +148,16 @@ struct Host {
 }
 
 impl Start {
-    pub(crate) fn run(self, reach: &Reach) -> Result<(), Failure> {
-        let options = StartOptions { begins_cluster: self.new_cluster, ..self.host.options(reach)? };
+    pub(crate) fn run(self, connection: &Connection) -> Result<(), Failure> {
+        let options = StartOptions { begins_cluster: self.new_cluster, ..self.host.options(connection)? };
         run_node(Node::Start(options))
     }
 }
 
 impl Join {
-    pub(crate) fn run(self, reach: &Reach) -> Result<(), Failure> {
+    pub(crate) fn run(self, connection: &Connection) -> Result<(), Failure> {
         let ticket = self.ticket()?;
-        let mut start = self.host.options(reach)?;
+        let mut start = self.host.options(connection)?;
         if self.no_start {
             start.announce = Box::new(|ready| {
                 announce(ready);
@@ -194,11 +194,11 @@ impl Join {
 }
 
 impl Host {
-    fn options(self, reach: &Reach) -> Result<StartOptions, Failure> {
-        if reach.timeout().is_some() {
+    fn options(self, connection: &Connection) -> Result<StartOptions, Failure> {
+        if connection.timeout().is_some() {
             return Err(Failure::usage("`--timeout` does not apply here: a node runs until it is stopped"));
         }
-        if reach.wants_json() {
+        if connection.wants_json() {
             return Err(Failure::usage("`--output json` does not apply here: a node prints a log, not results"));
         }
         let file = self.config.as_deref().map(read_config).transpose()?.unwrap_or_default();
@@ -239,8 +239,8 @@ impl Host {
         Ok(StartOptions {
             // The command line and the environment override the configuration file, which overrides the default.
             data_dir: match file.data_dir {
-                Some(dir) if !reach.names_data_dir() => home::expanded(dir.into()),
-                _ => reach.data_dir()?,
+                Some(dir) if !connection.names_data_dir() => home::expanded(dir.into()),
+                _ => connection.data_dir()?,
             },
             name,
             name_default: host_name()?,
@@ -256,7 +256,7 @@ impl Host {
                 repair: limit("repair", self.repair_limit, file.repair_limit, Limit::rate)?,
             },
             begins_cluster: false,
-            api_socket: reach.own_socket()?,
+            api_socket: connection.own_socket()?,
             // Print from a thread, because a suspended terminal (Ctrl-S) blocks writers.
             announce: Box::new(|ready| {
                 service_manager::tell_ready();
@@ -479,9 +479,9 @@ mod tests {
     #[test]
     fn a_label_is_given_once() {
         let host = |label: &[&str]| Host { label: label.iter().map(ToString::to_string).collect(), ..Host::default() };
-        let told = host(&["zone=a", "zone=b"]).options(&Reach::default()).unwrap_err().text();
+        let told = host(&["zone=a", "zone=b"]).options(&Connection::default()).unwrap_err().text();
         assert!(told.contains("`zone` is given twice"), "{told}");
-        let labels = host(&["zone=a", "rack=1"]).options(&Reach::default()).unwrap().labels;
+        let labels = host(&["zone=a", "rack=1"]).options(&Connection::default()).unwrap().labels;
         assert_eq!((labels["zone"].as_str(), labels["rack"].as_str()), ("a", "1"));
     }
 

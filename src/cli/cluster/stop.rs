@@ -12,7 +12,7 @@ use narun_client::wire::Status;
 use narun_core::layout::Layout;
 use narun_exec::keeper;
 
-use crate::connection::Reach;
+use crate::connection::Connection;
 use crate::console::failure::Failure;
 use crate::console::output::{Output, note};
 use crate::console::words;
@@ -37,17 +37,17 @@ const LOOK_EVERY: Duration = Duration::from_millis(50);
 pub(crate) struct Stop {}
 
 impl Stop {
-    pub(crate) async fn run(self, reach: &Reach, output: &mut Output) -> Result<(), Failure> {
-        let client = reach.client()?;
-        let within = reach.timeout().unwrap_or(END_WITHIN);
+    pub(crate) async fn run(self, connection: &Connection, output: &mut Output) -> Result<(), Failure> {
+        let client = connection.client()?;
+        let within = connection.timeout().unwrap_or(END_WITHIN);
         // Warn if stopping interrupts cron scheduling, but stop anyway.
         if let Some(text) = client.status().await.ok().and_then(|status| silenced(&status)) {
             note(text);
         }
-        let process = own_process(reach);
+        let process = own_process(connection);
         match client.stop().await {
             Err(error) if error.is_absent() => {
-                return match left_running(reach, within).await? {
+                return match left_running(connection, within).await? {
                     true => output.answer(&json!({ "stopped": true }), || {
                         "the node was not running; its instances have stopped\n".to_owned()
                     }),
@@ -67,9 +67,9 @@ impl Stop {
 }
 
 /// The `/proc` directory of the local node's process. `None` if the node was selected with `--api`.
-fn own_process(reach: &Reach) -> Option<PathBuf> {
-    let is_own = matches!(reach.own_socket(), Ok(None));
-    let lock = Layout::new(reach.data_dir().ok().filter(|_| is_own)?).lock();
+fn own_process(connection: &Connection) -> Option<PathBuf> {
+    let is_own = matches!(connection.own_socket(), Ok(None));
+    let lock = Layout::new(connection.data_dir().ok().filter(|_| is_own)?).lock();
     let number: u32 = std::fs::read_to_string(lock).ok()?.trim().parse().ok()?;
     Some(PathBuf::from(format!("/proc/{number}")))
 }
@@ -83,9 +83,9 @@ fn lives(process: &Path) -> bool {
 
 /// Stops instances that are running without their node, for example after the node got SIGTERM. Returns false if there
 /// are none.
-async fn left_running(reach: &Reach, within: Duration) -> Result<bool, Failure> {
-    let dir = reach.data_dir()?;
-    if reach.own_socket()?.is_some() || !keeper::lives(&dir) {
+async fn left_running(connection: &Connection, within: Duration) -> Result<bool, Failure> {
+    let dir = connection.data_dir()?;
+    if connection.own_socket()?.is_some() || !keeper::lives(&dir) {
         return Ok(false);
     }
     keeper::end(&dir).map_err(Failure::failed)?;

@@ -7,7 +7,7 @@ use serde_json::json;
 
 use narun_client::wire::{self, MadeTicket, NewTicket};
 
-use crate::connection::Reach;
+use crate::connection::Connection;
 use crate::console::failure::Failure;
 use crate::console::output::Output;
 use crate::console::table::table;
@@ -56,23 +56,23 @@ pub(crate) struct Revoke {
 }
 
 impl Ticket {
-    pub(crate) async fn run(self, reach: &Reach, output: &mut Output) -> Result<(), Failure> {
+    pub(crate) async fn run(self, connection: &Connection, output: &mut Output) -> Result<(), Failure> {
         match self {
             Self::Create(create) => {
                 // Round up to whole seconds.
                 let ttl_seconds = create.ttl.as_secs() + u64::from(create.ttl.subsec_nanos() > 0);
-                let made = reach
+                let made = connection
                     .client()?
                     .create_ticket(&NewTicket { ttl_seconds, uses: create.uses, role: Some(create.role) })
                     .await?;
                 output.answer(&made, || made_text(&made))
             }
             Self::List(List {}) => {
-                let tickets = reach.client()?.tickets().await?;
+                let tickets = connection.client()?.tickets().await?;
                 output.answer(&tickets, || list_text(&tickets))
             }
             Self::Revoke(Revoke { id }) => {
-                reach.client()?.revoke_ticket(&id).await?;
+                connection.client()?.revoke_ticket(&id).await?;
                 output.answer(&json!({ "id": id, "revoked": true }), || format!("ticket `{id}` revoked\n"))
             }
         }

@@ -28,7 +28,7 @@ const TOLD_MAX: usize = 4;
 
 /// Options for attaching to a program.
 #[derive(Clone, Copy, Default)]
-pub(crate) struct Manner {
+pub(crate) struct AttachOptions {
     /// The program has a terminal, and so does this command.
     pub(crate) has_terminal: bool,
     /// Forward this command's input to the program.
@@ -63,15 +63,15 @@ struct Between {
 }
 
 /// Stays attached until the program exits or the user detaches.
-pub(crate) async fn stay(line: Line, manner: Manner) -> Result<End, Failure> {
+pub(crate) async fn stay_attached(line: Line, attach_options: AttachOptions) -> Result<End, Failure> {
     let Line { from, mut to } = line;
-    let raw = if manner.has_terminal { Raw::begin() } else { None };
+    let raw = if attach_options.has_terminal { Raw::begin() } else { None };
     let is_raw = raw.is_some();
     let (tell, told) = mpsc::channel(TOLD_MAX);
     let between = Between { screen: RefCell::default(), has_begun: Cell::new(false), tell };
     let ended = tokio::select! {
-        shown = show(from, manner, is_raw, &between) => shown,
-        left = type_in(&mut to, manner, told, &between) => left,
+        shown = show(from, attach_options, is_raw, &between) => shown,
+        left = type_in(&mut to, attach_options, told, &between) => left,
         () = told_to_end(), if is_raw => {
             Err(Failure::Ended(u8::try_from(SIGNAL_BASE + libc::SIGTERM).unwrap_or(1)))
         }
@@ -100,14 +100,19 @@ async fn told_to_end() {
 }
 
 /// Prints the program's output and handles its events.
-async fn show(mut from: FromProgram, manner: Manner, is_raw: bool, between: &Between) -> Result<End, Failure> {
+async fn show(
+    mut from: FromProgram,
+    attach_options: AttachOptions,
+    is_raw: bool,
+    between: &Between,
+) -> Result<End, Failure> {
     let say = |text: String| match is_raw {
         // In raw mode, a line feed does not return the cursor to the first column.
         true => drop(write(format!("\r\nnarun: {}\r\n", plain(&text)).as_bytes(), false)),
         false => note(format!("narun: {text}")),
     };
-    let has_screen = manner.has_terminal || io::stdout().is_terminal();
-    let mut is_old = manner.begins_old;
+    let has_screen = attach_options.has_terminal || io::stdout().is_terminal();
+    let mut is_old = attach_options.begins_old;
     let (mut has_reader, mut has_gap) = ([true; 2], false);
     let mut last = None;
     loop {
@@ -127,8 +132,8 @@ async fn show(mut from: FromProgram, manner: Manner, is_raw: bool, between: &Bet
                 if !*reader {
                     continue;
                 }
-                match write(&bytes, stream == 1 && !manner.all_to_stderr) {
-                    Err(Failure::NoReader) if manner.awaits_end => {
+                match write(&bytes, stream == 1 && !attach_options.all_to_stderr) {
+                    Err(Failure::NoReader) if attach_options.awaits_end => {
                         *reader = false;
                         // The output stream reports the program's exit.
                         let _ = between.tell.try_send(Told::NoReader { stream });
@@ -138,7 +143,7 @@ async fn show(mut from: FromProgram, manner: Manner, is_raw: bool, between: &Bet
             }
             Come::Event(event) => match *event {
                 JobEvent::End { exit_code, signal, .. } => last = Some(End::Command(exit_code, signal)),
-                JobEvent::Job { job } if has_gap && manner.awaits_end && job.state == "succeeded" => {
+                JobEvent::Job { job } if has_gap && attach_options.awaits_end && job.state == "succeeded" => {
                     return Err(Failure::Said {
                         code: EXIT_NARUN_FAILED,
                         message: "the job succeeded, but the output shown is incomplete: it was not read fast enough"
@@ -152,7 +157,9 @@ async fn show(mut from: FromProgram, manner: Manner, is_raw: bool, between: &Bet
                 JobEvent::Job { job } => return Ok(End::Job(job)),
                 JobEvent::Live => {
                     is_old = false;
-                    if let Some(size) = own_terminal::size().filter(|_| manner.begins_old && manner.has_terminal) {
+                    if let Some(size) =
+                        own_terminal::size().filter(|_| attach_options.begins_old && attach_options.has_terminal)
+                    {
                         // Full-screen programs redraw when the terminal size changes.
                         for rows in [size.rows.saturating_sub(1).max(1), size.rows] {
                             let _ = between.tell.try_send(Told::Resize { columns: size.columns, rows });
@@ -192,16 +199,16 @@ pub(crate) fn write(bytes: &[u8], is_stdout: bool) -> Result<(), Failure> {
 /// Forwards input to the program until the user detaches.
 async fn type_in(
     to: &mut ToProgram,
-    manner: Manner,
+    attach_options: AttachOptions,
     mut told: mpsc::Receiver<Told>,
     between: &Between,
 ) -> Result<End, Failure> {
-    let mut resized = signal(SignalKind::window_change()).ok().filter(|_| manner.has_terminal);
-    if manner.has_terminal {
+    let mut resized = signal(SignalKind::window_change()).ok().filter(|_| attach_options.has_terminal);
+    if attach_options.has_terminal {
         // The program may have been started with a different size.
         resize(to, own_terminal::size()).await;
     }
-    let mut keys = manner.takes_input.then(own_terminal::input);
+    let mut keys = attach_options.takes_input.then(own_terminal::input);
     let mut leaving = Leaving::default();
     loop {
         let next_key = async {
@@ -219,10 +226,10 @@ async fn type_in(
         tokio::select! {
             typed = next_key => match typed {
                 Some(typed) => {
-                    if manner.may_leave && leaving.is_asked(&typed, std::time::Instant::now()) {
+                    if attach_options.may_leave && leaving.is_asked(&typed, std::time::Instant::now()) {
                         return Ok(End::Left);
                     }
-                    if manner.has_terminal && manner.awaits_end && !between.has_begun.get() && typed.contains(&CTRL_C) {
+                    if attach_options.has_terminal && attach_options.awaits_end && !between.has_begun.get() && typed.contains(&CTRL_C) {
                         return Ok(End::Interrupted);
                     }
                     // The output stream reports the program's exit.

@@ -19,7 +19,7 @@ use narun_client::wire::{Revised, Service};
 use narun_spec::schedule::SLOTS_MAX;
 use narun_spec::{RunMode, ServiceSpec};
 
-use crate::connection::Reach;
+use crate::connection::Connection;
 use crate::console::failure::Failure;
 use crate::console::output::{Output, note};
 use crate::console::table::table;
@@ -121,23 +121,23 @@ pub(crate) struct History {
 }
 
 impl Cron {
-    pub(crate) async fn run(self, reach: &Reach, output: &mut Output) -> Result<(), Failure> {
+    pub(crate) async fn run(self, connection: &Connection, output: &mut Output) -> Result<(), Failure> {
         match self {
             Self::List(List {}) => {
-                let crons = reach.client()?.crons().await?;
+                let crons = connection.client()?.crons().await?;
                 output.answer(&crons, || text::list(&crons))
             }
-            Self::Next(next) => next.run(reach, output).await,
-            Self::Run(run) => run.run(reach, output).await,
+            Self::Next(next) => next.run(connection, output).await,
+            Self::Run(run) => run.run(connection, output).await,
             Self::Pause(Pause { cron }) => {
-                let revised = reach.client()?.cron_pause(&cron).await?;
+                let revised = connection.client()?.cron_pause(&cron).await?;
                 output.answer(&revised, || told(&revised, "paused until `narun cron resume`"))
             }
             Self::Resume(Resume { cron }) => {
-                let revised = reach.client()?.cron_resume(&cron).await?;
+                let revised = connection.client()?.cron_resume(&cron).await?;
                 output.answer(&revised, || told(&revised, "resumed"))
             }
-            Self::History(history) => history.run(reach, output).await,
+            Self::History(history) => history.run(connection, output).await,
         }
     }
 }
@@ -151,9 +151,9 @@ fn told(revised: &Revised, done: &str) -> String {
 }
 
 impl History {
-    async fn run(self, reach: &Reach, output: &mut Output) -> Result<(), Failure> {
+    async fn run(self, connection: &Connection, output: &mut Output) -> Result<(), Failure> {
         let wanted = HistoryWanted { node: self.node, limit: self.limit };
-        let history = reach.client()?.cron_history(&self.cron, &wanted).await?;
+        let history = connection.client()?.cron_history(&self.cron, &wanted).await?;
         note_source(&history);
         note_clocks(&history);
         if history.rows.is_empty() {
@@ -207,8 +207,8 @@ pub(crate) async fn note_firing(client: &Client, name: &str, suspend: bool) -> R
 }
 
 impl Next {
-    async fn run(self, reach: &Reach, output: &mut Output) -> Result<(), Failure> {
-        let service = reach.client()?.service(&self.cron).await?;
+    async fn run(self, connection: &Connection, output: &mut Output) -> Result<(), Failure> {
+        let service = connection.client()?.service(&self.cron).await?;
         let spec = spec_of(&service)?;
         if !matches!(spec.mode, RunMode::Cron(_)) {
             return Err(Failure::failed(format!("`{}` is a service; only cron specs have due times", self.cron)));

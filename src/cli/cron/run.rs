@@ -10,7 +10,7 @@ use narun_api::explain::why::outcome;
 use narun_client::wire::cron::{CronHistory, CronRow, HistoryWanted, RunAsked, RunNow};
 use narun_client::{Client, ClientError};
 
-use crate::connection::Reach;
+use crate::connection::Connection;
 use crate::console::failure::Failure;
 use crate::console::output::{Output, note};
 use crate::console::words;
@@ -39,8 +39,8 @@ pub(crate) struct Run {
 }
 
 impl Run {
-    pub(crate) async fn run(self, reach: &Reach, output: &mut Output) -> Result<(), Failure> {
-        let client = reach.client()?;
+    pub(crate) async fn run(self, connection: &Connection, output: &mut Output) -> Result<(), Failure> {
+        let client = connection.client()?;
         let asked = client.cron_run(&self.cron, &RunNow { node: self.node }).await?;
         let RunAsked { service, node, request } = &asked;
         if !self.wait {
@@ -49,7 +49,7 @@ impl Run {
                 format!("requested a run of `{service}`; see `narun cron history {service}` for the result\n")
             });
         }
-        let row = followed(reach, &client, &asked).await?;
+        let row = followed(connection, &client, &asked).await?;
         let id = row.run_id.as_deref().map(words::short).unwrap_or_default();
         let value = json!({ "service": service, "node": node, "request": request, "run": row });
         if row.status == "success" {
@@ -63,8 +63,8 @@ impl Run {
 }
 
 /// Waits until the requested run has finished.
-async fn followed(reach: &Reach, client: &Client, asked: &RunAsked) -> Result<CronRow, Failure> {
-    let deadline = reach.timeout().map(|within| (within, Instant::now() + within));
+async fn followed(connection: &Connection, client: &Client, asked: &RunAsked) -> Result<CronRow, Failure> {
+    let deadline = connection.timeout().map(|within| (within, Instant::now() + within));
     let wanted = HistoryWanted { node: asked.node.clone(), limit: None };
     let mut said = String::new();
     loop {

@@ -9,7 +9,7 @@ use narun_client::wire;
 use narun_core::layout::Layout;
 use narun_node::backup::{copy_stopped, ended_membership, restore};
 
-use crate::connection::Reach;
+use crate::connection::Connection;
 use crate::console::failure::Failure;
 use crate::console::output::{Output, note};
 
@@ -43,11 +43,11 @@ pub(crate) struct Restore {
 }
 
 impl Backup {
-    pub(crate) async fn run(self, reach: &Reach, output: &mut Output) -> Result<(), Failure> {
+    pub(crate) async fn run(self, connection: &Connection, output: &mut Output) -> Result<(), Failure> {
         let to = std::path::absolute(&self.to).map_err(Failure::failed)?;
-        let answer = match reach.client()?.backup(&wire::Backup { to: to.clone() }).await {
+        let answer = match connection.client()?.backup(&wire::Backup { to: to.clone() }).await {
             Err(error) if error.is_absent() => {
-                let dir = reach.data_dir()?;
+                let dir = connection.data_dir()?;
                 let binaries = copy_stopped(&dir, &to).await.map_err(Failure::failed)?;
                 if let Some(gone) = ended_membership(&dir) {
                     note(format!("warning: {gone}: a node restored from this backup cannot rejoin"));
@@ -56,7 +56,7 @@ impl Backup {
             }
             answered => {
                 let answer = answered?;
-                let blobs = reach.client()?.stored_blobs().await.unwrap_or_default();
+                let blobs = connection.client()?.stored_blobs().await.unwrap_or_default();
                 let kept = blobs.iter().filter(|blob| !blob.kept_for.is_empty());
                 let binaries = Layout::new(&answer.to).binaries();
                 let mut files = kept.map(|blob| binaries.join(blob.digest.trim_start_matches("blake3:")));
@@ -79,8 +79,8 @@ impl Backup {
 }
 
 impl Restore {
-    pub(crate) fn run(self, reach: &Reach, output: &mut Output) -> Result<(), Failure> {
-        let dir = reach.data_dir()?;
+    pub(crate) fn run(self, connection: &Connection, output: &mut Output) -> Result<(), Failure> {
+        let dir = connection.data_dir()?;
         restore(&self.from, &dir).map_err(Failure::failed)?;
         let gone = ended_membership(&dir);
         match &gone {

@@ -19,7 +19,7 @@ use narun_client::wire::export::SecretsExport;
 use super::export_format::{
     BLOBS, CATALOG, Catalog, DIGEST, ExportedFile, ExportedSecret, ExportedService, ExportedWorkflow, FORMAT, SECRETS,
 };
-use crate::connection::Reach;
+use crate::connection::Connection;
 use crate::console::failure::Failure;
 use crate::console::output::{Output, note};
 use crate::console::progress::Progress;
@@ -60,8 +60,8 @@ pub(crate) struct Export {
 }
 
 impl Export {
-    pub(crate) async fn run(self, reach: &Reach, output: &mut Output) -> Result<(), Failure> {
-        let client = reach.client()?;
+    pub(crate) async fn run(self, connection: &Connection, output: &mut Output) -> Result<(), Failure> {
+        let client = connection.client()?;
         let to_output = self.to.as_os_str() == "-";
         if !to_output && self.to.exists() && !self.force {
             return Err(

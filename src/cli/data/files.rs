@@ -16,7 +16,7 @@ use narun_folders::archive;
 use narun_folders::copy::{self, Marks};
 use narun_folders::held::Folder;
 
-use crate::connection::Reach;
+use crate::connection::Connection;
 use crate::console::confirm::confirmed;
 use crate::console::failure::Failure;
 use crate::console::output::{Output, note};
@@ -99,8 +99,8 @@ pub(crate) struct Delete {
 }
 
 impl Files {
-    pub(crate) async fn run(self, reach: &Reach, output: &mut Output) -> Result<(), Failure> {
-        let client = reach.client()?;
+    pub(crate) async fn run(self, connection: &Connection, output: &mut Output) -> Result<(), Failure> {
+        let client = connection.client()?;
         match self {
             Self::Add(add) => add.run(&client, output).await,
             Self::List(List {}) => {

@@ -7,7 +7,7 @@ use narun_blobs::inventory::Reason;
 use narun_client::wire::stores::{BlobCopy, Cleaned, Collection, ImageDeletion, Store, StoredBlob};
 use narun_client::{Client, ClientError, wire};
 
-use crate::connection::Reach;
+use crate::connection::Connection;
 use crate::console::confirm::confirmed;
 use crate::console::failure::Failure;
 use crate::console::output::{Output, note};
@@ -88,8 +88,8 @@ pub(crate) struct List {
 }
 
 impl Image {
-    pub(crate) async fn run(self, reach: &Reach, output: &mut Output) -> Result<(), Failure> {
-        let client = reach.client()?;
+    pub(crate) async fn run(self, connection: &Connection, output: &mut Output) -> Result<(), Failure> {
+        let client = connection.client()?;
         let is_new = !matches!(self, Self::List(List { all: false }));
         let Err(failure) = self.ask(&client, output).await else { return Ok(()) };
         if is_new

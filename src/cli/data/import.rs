@@ -23,7 +23,7 @@ use super::export_format::{
     BLOBS, CATALOG, CATALOG_LEN_MAX, Catalog, DIGEST, ExportedFile, ExportedSecret, ExportedService, ExportedWorkflow,
     FORMAT, SECRETS,
 };
-use crate::connection::{Reach, TIMEOUT_DEFAULT};
+use crate::connection::{Connection, TIMEOUT_DEFAULT};
 use crate::console::confirm::confirmed;
 use crate::console::failure::Failure;
 use crate::console::output::{Output, note};
@@ -94,8 +94,8 @@ struct Change {
 }
 
 impl Import {
-    pub(crate) async fn run(self, reach: &Reach, output: &mut Output) -> Result<(), Failure> {
-        let client = reach.client()?;
+    pub(crate) async fn run(self, connection: &Connection, output: &mut Output) -> Result<(), Failure> {
+        let client = connection.client()?;
         let mut package = Package::open(&self.from)?;
         if self.no_secrets {
             package.catalog.secrets.clear();
@@ -124,7 +124,7 @@ impl Import {
             return Ok(());
         }
         let values = self.values(&package)?;
-        self.carry_out(reach, &client, &mut package, &values, &mut changes).await?;
+        self.carry_out(connection, &client, &mut package, &values, &mut changes).await?;
         output.answer(&changes, || text(&changes))?;
         failed(&changes, "could not be imported")
     }
@@ -211,13 +211,13 @@ impl Import {
 
     async fn carry_out(
         &self,
-        reach: &Reach,
+        connection: &Connection,
         client: &Client,
         package: &mut Package,
         values: &[PlainSecret],
         changes: &mut [Change],
     ) -> Result<(), Failure> {
-        let timeout = reach.timeout().unwrap_or(TIMEOUT_DEFAULT);
+        let timeout = connection.timeout().unwrap_or(TIMEOUT_DEFAULT);
         let timeout_ms = u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX);
         let catalog = package.catalog.clone();
         let there = client.services().await?;

@@ -14,7 +14,7 @@ use narun_client::Client;
 use narun_client::wire::{self, Hidden, NewSecret};
 use narun_core::secret_value::VALUE_LEN_MAX;
 
-use crate::connection::Reach;
+use crate::connection::Connection;
 use crate::console::confirm::confirmed;
 use crate::console::failure::Failure;
 use crate::console::output::{Output, note};
@@ -111,8 +111,8 @@ pub(crate) struct Rotate {
 }
 
 impl Secret {
-    pub(crate) async fn run(self, reach: &Reach, output: &mut Output) -> Result<(), Failure> {
-        let client = reach.client()?;
+    pub(crate) async fn run(self, connection: &Connection, output: &mut Output) -> Result<(), Failure> {
+        let client = connection.client()?;
         match self {
             Self::Set(set) => set.run(&client, output).await,
             Self::List(List {}) => {

@@ -8,7 +8,7 @@ use tokio::time::Instant;
 use narun_client::Client;
 use narun_client::wire::volumes::{DeletedVolume, Volume as Row, VolumeDeletion, VolumesDeleted};
 
-use crate::connection::Reach;
+use crate::connection::Connection;
 use crate::console::confirm::confirmed;
 use crate::console::failure::Failure;
 use crate::console::output::{Output, note};
@@ -67,8 +67,8 @@ pub(crate) struct Delete {
 }
 
 impl Volume {
-    pub(crate) async fn run(self, reach: &Reach, output: &mut Output) -> Result<(), Failure> {
-        let client = reach.client()?;
+    pub(crate) async fn run(self, connection: &Connection, output: &mut Output) -> Result<(), Failure> {
+        let client = connection.client()?;
         match self {
             Self::List(List { service }) => {
                 let mut volumes = client.volumes().await?;

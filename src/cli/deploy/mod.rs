@@ -24,7 +24,7 @@ use narun_core::ids::{FileName, NodeName};
 use narun_engine::services::programs::of_host;
 use narun_spec::{Flags, RunMode, ServiceSpec};
 
-use crate::connection::{Reach, TIMEOUT_DEFAULT};
+use crate::connection::{Connection, TIMEOUT_DEFAULT};
 use crate::console::failure::Failure;
 use crate::console::output::{Output, note};
 use crate::cron;
@@ -121,13 +121,13 @@ pub(crate) struct Deploy {
 }
 
 impl Deploy {
-    pub(crate) async fn run(self, reach: &Reach, output: &mut Output) -> Result<(), Failure> {
+    pub(crate) async fn run(self, connection: &Connection, output: &mut Output) -> Result<(), Failure> {
         // Read the file only once, because it may be a pipe.
         let text = self.config.as_deref().map(text_of).transpose()?;
         let mut spec = self.spec(text.as_deref())?;
         self.no_arguments()?;
         let given = given_files(&self.file, &mut spec)?;
-        let client = reach.client()?;
+        let client = connection.client()?;
         let history = match client.history(spec.name.as_str()).await {
             Ok(history) => history,
             // A new service has no history.
@@ -147,7 +147,7 @@ impl Deploy {
             return Err(Failure::usage(text).hint(hint));
         }
         let binaries = binaries::look_at(&self.binaries, spec.command.is_some())?;
-        let acks_timeout = reach.timeout().unwrap_or(TIMEOUT_DEFAULT);
+        let acks_timeout = connection.timeout().unwrap_or(TIMEOUT_DEFAULT);
         let request = wire::Deploy {
             spec: spec.to_yaml(),
             images: binaries.iter().flat_map(images_of).collect(),
@@ -212,7 +212,7 @@ impl Deploy {
                 revised.service
             ));
         }
-        let arrived = self.wait.arrived(reach, &client, &revised.service, revised.revision).await?;
+        let arrived = self.wait.arrived(connection, &client, &revised.service, revised.revision).await?;
         output.answer(&answer(&revised, &request, arrived.as_ref(), &next), || {
             let (service, revision) = (&revised.service, revised.revision);
             let done = match revised.changed {

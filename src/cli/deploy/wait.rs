@@ -9,7 +9,7 @@ use tokio::time::Instant;
 use narun_client::Client;
 use narun_client::wire::{WaitFor, Waited};
 
-use crate::connection::Reach;
+use crate::connection::Connection;
 use crate::console::failure::Failure;
 use crate::console::output::note;
 use crate::console::words;
@@ -41,7 +41,7 @@ impl WaitArgs {
     /// Waits for `revision` if `--wait` was given. The error describes what is missing or what failed.
     pub(crate) async fn arrived(
         self,
-        reach: &Reach,
+        connection: &Connection,
         client: &Client,
         service: &str,
         revision: u32,
@@ -49,7 +49,7 @@ impl WaitArgs {
         if !self.wait {
             return Ok(None);
         }
-        let within = reach.timeout().unwrap_or(WAIT_DEFAULT);
+        let within = connection.timeout().unwrap_or(WAIT_DEFAULT);
         let mut deadline = Instant::now() + within;
         let mut said = Vec::new();
         loop {
@@ -57,7 +57,7 @@ impl WaitArgs {
             let timeout_ms = u64::try_from(left.min(ASK_FOR).as_millis()).unwrap_or(u64::MAX);
             let waited = client.wait(service, &WaitFor { revision, timeout_ms }).await?;
             // Without --timeout, a program that runs once may take as long as it needs.
-            let may_go_on = reach.timeout().is_none() && waited.running.is_some_and(|running| running > 0);
+            let may_go_on = connection.timeout().is_none() && waited.running.is_some_and(|running| running > 0);
             match waited.outcome.as_str() {
                 "done" => return Ok(Some(Arrived { desired: waited.desired, ready: waited.ready })),
                 "failed" => {

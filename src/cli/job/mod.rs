@@ -17,7 +17,7 @@ use serde_json::json;
 use narun_client::wire::jobs::{Job as Row, Jobs};
 use narun_client::{Client, Page};
 
-use crate::connection::Reach;
+use crate::connection::Connection;
 use crate::console::failure::Failure;
 use crate::console::output::{Output, note};
 use crate::console::table::table;
@@ -137,8 +137,8 @@ pub(crate) struct Delete {
 }
 
 impl Job {
-    pub(crate) async fn run(self, reach: &Reach, output: &mut Output) -> Result<(), Failure> {
-        let client = reach.client()?;
+    pub(crate) async fn run(self, connection: &Connection, output: &mut Output) -> Result<(), Failure> {
+        let client = connection.client()?;
         match self {
             Self::Run(run) => run.run(&client, output).await,
             Self::Submit(submit) => {
@@ -151,7 +151,7 @@ impl Job {
                 output.answer(&job, || info(&job))
             }
             Self::Logs(logs) => logs.run(&client, output).await,
-            Self::Monitor(monitor) => monitor.run(reach, &client, output).await,
+            Self::Monitor(monitor) => monitor.run(connection, &client, output).await,
             Self::Attach(attach) => attach.run(&client).await,
             Self::Edit(edit) => edit.run(&client, output).await,
             Self::Create(create) => create.run(&client, output).await,

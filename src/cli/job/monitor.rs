@@ -12,7 +12,7 @@ use narun_client::Client;
 use narun_client::wire::sessions::{At, JobEvent, JobEvents};
 
 use super::outcome;
-use crate::connection::Reach;
+use crate::connection::Connection;
 use crate::console::attach::write;
 use crate::console::failure::Failure;
 use crate::console::output::{Output, note};
@@ -62,7 +62,12 @@ pub(crate) struct Monitor {
 const KINDS: [&str; 7] = ["start", "output", "resize", "end", "missed", "notice", "job"];
 
 impl Monitor {
-    pub(crate) async fn run(self, reach: &Reach, client: &Client, output: &mut Output) -> Result<(), Failure> {
+    pub(crate) async fn run(
+        self,
+        connection: &Connection,
+        client: &Client,
+        output: &mut Output,
+    ) -> Result<(), Failure> {
         let kinds = self.kinds.iter().map(|kind| known_kind(kind)).collect::<Result<Vec<_>, _>>()?;
         let speed = self.speed.or(self.playback.then_some(1.0));
         if speed.is_some_and(|speed| !speed.is_finite() || speed <= 0.0) {
@@ -103,7 +108,7 @@ impl Monitor {
                 None => Ok(()),
             }
         };
-        match reach.timeout() {
+        match connection.timeout() {
             None => monitor.await,
             Some(longest) => tokio::time::timeout(longest, monitor).await.unwrap_or_else(|_| {
                 Err(Failure::failed(format!("the job did not finish within {}", words::span(longest))))

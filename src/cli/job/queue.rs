@@ -4,7 +4,7 @@ use clap::{Args, Subcommand};
 
 use narun_client::wire::jobs::{Queue as Row, QueueChange};
 
-use crate::connection::Reach;
+use crate::connection::Connection;
 use crate::console::failure::Failure;
 use crate::console::output::{Output, note};
 use crate::console::table::table;
@@ -51,8 +51,8 @@ pub(crate) struct Set {
 }
 
 impl Queue {
-    pub(crate) async fn run(self, reach: &Reach, output: &mut Output) -> Result<(), Failure> {
-        let client = reach.client()?;
+    pub(crate) async fn run(self, connection: &Connection, output: &mut Output) -> Result<(), Failure> {
+        let client = connection.client()?;
         let (queue, change) = match self {
             Self::List(List {}) => {
                 let queues = client.queues().await?;

@@ -8,7 +8,7 @@ use narun_client::wire::sessions::JobEvents;
 
 use super::options::Options;
 use super::outcome;
-use crate::console::attach::{self, End, Manner};
+use crate::console::attach::{self, AttachOptions, End};
 use crate::console::failure::Failure;
 use crate::console::output::{Output, note};
 use crate::console::{own_terminal, words};
@@ -76,7 +76,7 @@ impl Run {
     pub(crate) async fn run(self, client: &Client, output: &mut Output) -> Result<(), Failure> {
         let has_terminal = self.options.tty && own_terminal::is_there();
         let job_id = self.options.submit(client).await.map_err(own_failure)?.job_id;
-        let manner = Manner {
+        let attach_options = AttachOptions {
             has_terminal,
             takes_input: has_terminal,
             may_leave: has_terminal,
@@ -86,12 +86,12 @@ impl Run {
         };
         let wanted = JobEvents { follow: true, ..JobEvents::default() };
         let line = client.attach(&job_id, &wanted).await.map_err(|error| left(&job_id, &error.to_string()))?;
-        let stay = attach::stay(line, manner);
-        tokio::pin!(stay);
+        let stay_attached = attach::stay_attached(line, attach_options);
+        tokio::pin!(stay_attached);
         let mut is_cancelled = false;
         let end = loop {
             tokio::select! {
-                end = &mut stay => break end,
+                end = &mut stay_attached => break end,
                 pressed = tokio::signal::ctrl_c() => {
                     if pressed.is_err() || is_cancelled {
                         return Err(left(&job_id, ""));
@@ -130,12 +130,17 @@ impl Attach {
     pub(crate) async fn run(self, client: &Client) -> Result<(), Failure> {
         let job = client.job(&self.job).await.map_err(|error| own_failure(error.into()))?;
         let has_terminal = job.terminal && job.ended_at.is_none() && own_terminal::is_there();
-        let manner =
-            Manner { has_terminal, takes_input: job.terminal, may_leave: true, begins_old: true, ..Manner::default() };
+        let attach_options = AttachOptions {
+            has_terminal,
+            takes_input: job.terminal,
+            may_leave: true,
+            begins_old: true,
+            ..AttachOptions::default()
+        };
         let tail = has_terminal.then_some(TERMINAL_TAIL);
         let wanted = JobEvents { follow: true, tail, ..JobEvents::default() };
         let line = client.attach(&job.job_id, &wanted).await.map_err(|error| own_failure(error.into()))?;
-        match attach::stay(line, manner).await.map_err(own_failure)? {
+        match attach::stay_attached(line, attach_options).await.map_err(own_failure)? {
             End::Job(job) => result(&job),
             End::Command(code, signal) => of_program(code, signal),
             End::Left | End::Interrupted => {
@@ -151,7 +156,7 @@ impl Logs {
         output.flush()?;
         let wanted = JobEvents { follow: self.follow, attempt: self.attempt, ..JobEvents::default() };
         let line = client.attach(&self.job, &wanted).await?;
-        attach::stay(line, Manner { begins_old: true, ..Manner::default() }).await.map(drop)
+        attach::stay_attached(line, AttachOptions { begins_old: true, ..AttachOptions::default() }).await.map(drop)
     }
 }
 

@@ -7,7 +7,7 @@ use futures::StreamExt;
 use narun_client::wire::events::{self, Event, EventLine};
 
 use crate::access::audit::since;
-use crate::connection::Reach;
+use crate::connection::Connection;
 use crate::console::failure::Failure;
 use crate::console::output::{Output, note, plain};
 use crate::console::words;
@@ -50,14 +50,14 @@ pub(crate) struct Events {
 }
 
 impl Events {
-    pub(crate) async fn run(self, reach: &Reach, output: &mut Output) -> Result<(), Failure> {
+    pub(crate) async fn run(self, connection: &Connection, output: &mut Output) -> Result<(), Failure> {
         let since_ms = match self.after {
             Some(_) => None,
             None => Some(since(&self.since, Utc::now())?),
         };
         let wanted =
             events::Events { after: self.after, since_ms, kind: self.kind, follow: self.follow, last: self.last };
-        let mut lines = reach.client()?.events(&wanted).await?;
+        let mut lines = connection.client()?.events(&wanted).await?;
         let mut last = None;
         while let Some(line) = lines.next().await {
             let goes_on = |failure: Failure| match &last {

@@ -6,7 +6,7 @@ use narun_client::wire;
 use narun_client::wire::cron::{Ledger, Voter};
 
 use crate::cluster::node_text;
-use crate::connection::Reach;
+use crate::connection::Connection;
 use crate::console::failure::Failure;
 use crate::console::output::Output;
 use crate::console::table::table;
@@ -26,8 +26,8 @@ pub(crate) struct Status {
 }
 
 impl Status {
-    pub(crate) async fn run(self, reach: &Reach, output: &mut Output) -> Result<(), Failure> {
-        let status = reach.client()?.status().await?;
+    pub(crate) async fn run(self, connection: &Connection, output: &mut Output) -> Result<(), Failure> {
+        let status = connection.client()?.status().await?;
         output.answer(&status, || text(&status))?;
         match status.problems.len() {
             0 => Ok(()),

@@ -6,7 +6,7 @@ use narun_api::explain::why::{Finding, Known, findings, meant};
 use narun_client::wire::cron::{CronHistory, HistoryWanted};
 use narun_client::{Client, ClientError};
 
-use crate::connection::Reach;
+use crate::connection::Connection;
 use crate::console::failure::Failure;
 use crate::console::output::Output;
 
@@ -25,8 +25,8 @@ pub(crate) struct Why {
 const JOB_DIGITS_MIN: usize = 6;
 
 impl Why {
-    pub(crate) async fn run(self, reach: &Reach, output: &mut Output) -> Result<(), Failure> {
-        let client = reach.client()?;
+    pub(crate) async fn run(self, connection: &Connection, output: &mut Output) -> Result<(), Failure> {
+        let client = connection.client()?;
         let (status, services) = (client.status().await?, client.services().await?);
         let cron = services.iter().find(|service| service.service == self.thing && service.revision.mode == "cron");
         let history = match cron {

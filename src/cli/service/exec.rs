@@ -4,8 +4,8 @@ use clap::{ArgAction, Args};
 
 use narun_client::wire::sessions::NewExec;
 
-use crate::connection::Reach;
-use crate::console::attach::{self, End, Manner};
+use crate::connection::Connection;
+use crate::console::attach::{self, AttachOptions, End};
 use crate::console::failure::Failure;
 use crate::console::own_terminal;
 
@@ -52,7 +52,7 @@ pub(crate) struct Exec {
 }
 
 impl Exec {
-    pub(crate) async fn run(self, reach: &Reach) -> Result<(), Failure> {
+    pub(crate) async fn run(self, connection: &Connection) -> Result<(), Failure> {
         let mut new = NewExec { instance: self.instance, node: self.node, command: self.command, ..NewExec::default() };
         for text in &self.env {
             let (name, value) = text
@@ -68,10 +68,11 @@ impl Exec {
                 new.env.entry("TERM".to_owned()).or_insert(kind);
             }
         }
-        let manner = Manner { has_terminal, takes_input: true, awaits_end: true, ..Manner::default() };
+        let attach_options =
+            AttachOptions { has_terminal, takes_input: true, awaits_end: true, ..AttachOptions::default() };
         let done = async {
-            let line = reach.client()?.exec(new).await?;
-            attach::stay(line, manner).await
+            let line = connection.client()?.exec(new).await?;
+            attach::stay_attached(line, attach_options).await
         };
         match done.await {
             Ok(End::Command(Some(0), None)) | Ok(End::Left | End::Job(_)) => Ok(()),

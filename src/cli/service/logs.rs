@@ -11,7 +11,7 @@ use futures::{FutureExt, StreamExt};
 use narun_client::wire::{self, LogEvent, LogLine};
 use narun_node::logs::TAIL_MAX;
 
-use crate::connection::Reach;
+use crate::connection::Connection;
 use crate::console::failure::Failure;
 use crate::console::output::{Output, note};
 use crate::console::words;
@@ -72,14 +72,14 @@ pub(crate) struct Logs {
 }
 
 impl Logs {
-    pub(crate) async fn run(self, reach: &Reach, output: &mut Output) -> Result<(), Failure> {
+    pub(crate) async fn run(self, connection: &Connection, output: &mut Output) -> Result<(), Failure> {
         let query = self.query(Utc::now())?;
         let form = match (self.raw || output.json, std::io::IsTerminal::is_terminal(&std::io::stdout())) {
             (true, _) => Form::Raw,
             (false, true) => Form::Terminal,
             (false, false) => Form::Plain,
         };
-        let mut events = reach.client()?.logs(&query).await?;
+        let mut events = connection.client()?.logs(&query).await?;
         let mut open = OpenLines::default();
         // Lines are sorted by time, so the first line requires a response from every node.
         let mut owes_history = true;

@@ -14,7 +14,7 @@ use narun_client::wire::{Restoration, Revised, Rollback, Scale as ScaleRequest, 
 use narun_client::{Client, ClientError};
 use narun_spec::RunMode;
 
-use crate::connection::Reach;
+use crate::connection::Connection;
 use crate::console::confirm::confirmed;
 use crate::console::failure::Failure;
 use crate::console::output::{Output, note};
@@ -212,8 +212,8 @@ pub(crate) struct Scale {
 }
 
 impl Service {
-    pub(crate) async fn run(self, reach: &Reach, output: &mut Output) -> Result<(), Failure> {
-        let client = reach.client()?;
+    pub(crate) async fn run(self, connection: &Connection, output: &mut Output) -> Result<(), Failure> {
+        let client = connection.client()?;
         match self {
             Self::List(List {}) => {
                 let services = client.services().await?;
@@ -243,38 +243,38 @@ impl Service {
             Self::Delete(delete) => delete.run(&client, output).await,
             Self::Restore(Restore { name, revision, wait }) => {
                 let revised = client.restore_service(&name, Restoration { revision }).await?;
-                finish(reach, &client, output, &revised, wait, "restored").await
+                finish(connection, &client, output, &revised, wait, "restored").await
             }
             Self::RollBack(RollBack { service, revision, wait }) => {
                 let revised = client.roll_back(&service, Rollback { revision }).await?;
-                finish(reach, &client, output, &revised, wait, "rolled back").await
+                finish(connection, &client, output, &revised, wait, "rolled back").await
             }
             Self::Start(Start { service, wait }) => {
                 let revised = client.start_service(&service).await?;
                 if client.service(&service).await?.revision.suspended {
                     note(format!("`{service}` is still paused: resume it with `narun cron resume {service}`"));
                 }
-                finish(reach, &client, output, &revised, wait, "started").await
+                finish(connection, &client, output, &revised, wait, "started").await
             }
             Self::Stop(Stop { service, wait }) => {
                 let revised = client.stop_service(&service).await?;
-                finish(reach, &client, output, &revised, wait, "stopped").await
+                finish(connection, &client, output, &revised, wait, "stopped").await
             }
             Self::Restart(restart) if restart.at_once || !restart.instance.is_empty() => {
                 restart.now(&client, output).await
             }
             Self::Restart(Restart { service, wait, .. }) => {
                 let revised = client.restart_service(&service).await?;
-                finish(reach, &client, output, &revised, wait, "restarted").await
+                finish(connection, &client, output, &revised, wait, "restarted").await
             }
             Self::Reload(Reload { service }) => {
                 let revised = client.reload_service(&service).await?;
-                finish(reach, &client, output, &revised, WaitArgs::default(), "is reloading").await
+                finish(connection, &client, output, &revised, WaitArgs::default(), "is reloading").await
             }
             Self::Scale(Scale { service, replicas, node, wait }) => {
                 let revised = client.scale(&service, &ScaleRequest { replicas, node }).await?;
                 let done = format!("scaled to {}", words::count(replicas as usize, "instance"));
-                finish(reach, &client, output, &revised, wait, &done).await
+                finish(connection, &client, output, &revised, wait, &done).await
             }
         }
     }
@@ -325,14 +325,14 @@ async fn cron_info(client: &Client, service: &ServiceForm, output: &mut Output) 
 
 /// Waits if `--wait` was given, then prints the result.
 async fn finish(
-    reach: &Reach,
+    connection: &Connection,
     client: &Client,
     output: &mut Output,
     revised: &Revised,
     wait: WaitArgs,
     done: &str,
 ) -> Result<(), Failure> {
-    let arrived = wait.arrived(reach, client, &revised.service, revised.revision).await?;
+    let arrived = wait.arrived(connection, client, &revised.service, revised.revision).await?;
     let Revised { service, revision, changed, .. } = revised;
     let value = json!({
         "service": service,

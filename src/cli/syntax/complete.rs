@@ -7,7 +7,7 @@ use clap::{Arg, ArgAction, Args, Command, CommandFactory};
 use narun_client::Client;
 
 use crate::Cli;
-use crate::connection::Reach;
+use crate::connection::Connection;
 use crate::console::failure::Failure;
 use crate::console::output::Output;
 
@@ -46,13 +46,13 @@ struct Candidates {
 }
 
 impl Complete {
-    pub(crate) async fn run(self, reach: &Reach, output: &mut Output) -> Result<(), Failure> {
+    pub(crate) async fn run(self, connection: &Connection, output: &mut Output) -> Result<(), Failure> {
         let mut command = Cli::command();
         command.build();
         let last = self.words.last().map_or("", String::as_str);
         let Candidates { mut words, names } = candidates(&command, &self.words);
         if let Some(names) = names {
-            let client = reach.client()?.within(NAMES_WITHIN);
+            let client = connection.client()?.within(NAMES_WITHIN);
             // Ignore errors: completion must stay silent when no node is reachable.
             words.extend(ask(&client, names).await.unwrap_or_default());
         }

@@ -18,8 +18,8 @@ use narun_client::wire::workflows::{
 use narun_client::{Client, ClientError};
 use narun_spec::workflow;
 
-use crate::connection::Reach;
-use crate::console::attach::{self, Manner};
+use crate::connection::Connection;
+use crate::console::attach::{self, AttachOptions};
 use crate::console::confirm::confirmed;
 use crate::console::failure::Failure;
 use crate::console::output::{Output, note};
@@ -28,7 +28,7 @@ use crate::console::words;
 use crate::deploy::spec::{indented, text_of};
 use crate::local::input_file::shown;
 use download::Download;
-use run_local::{Local, Trial};
+use run_local::{DryRunOptions, Local};
 use text::{drawing, progress};
 
 /// The duration of one long poll for changes.
@@ -109,7 +109,7 @@ pub(crate) struct Run {
     #[arg(long, value_name = "TEXT")]
     request_id: Option<String>,
     #[command(flatten)]
-    trial: Trial,
+    dry_run_options: DryRunOptions,
 }
 
 /// List workflows
@@ -279,8 +279,8 @@ impl Workflow {
         }
     }
 
-    pub(crate) async fn run(self, reach: &Reach, output: &mut Output) -> Result<(), Failure> {
-        let client = reach.client()?;
+    pub(crate) async fn run(self, connection: &Connection, output: &mut Output) -> Result<(), Failure> {
+        let client = connection.client()?;
         match self {
             Self::Deploy(deploy) => deploy.run(&client, output).await,
             Self::Run(run) => run.run(&client, output).await,
@@ -346,10 +346,10 @@ impl Run {
                 return Err(Failure::usage(format!("the input `{name}` is given twice")));
             }
         }
-        if self.trial.dry_run {
+        if self.dry_run_options.dry_run {
             let text = client.workflow(&self.workflow).await?.spec.unwrap_or_default();
             let parsed = workflow::Workflow::parse(&text).map_err(|mistakes| Failure::failed(mistakes.to_string()))?;
-            return self.trial.run(&parsed, &inputs, output);
+            return self.dry_run_options.run(&parsed, &inputs, output);
         }
         let begun = client.run_workflow(&self.workflow, &RunWorkflow { inputs, request_id: self.request_id }).await?;
         match self.wait {
@@ -513,7 +513,7 @@ impl Logs {
                 }
                 let wanted = JobEvents { follow: self.follow, ..JobEvents::default() };
                 let line = client.attach(job, &wanted).await?;
-                attach::stay(line, Manner { begins_old: true, ..Manner::default() }).await?;
+                attach::stay_attached(line, AttachOptions { begins_old: true, ..AttachOptions::default() }).await?;
             }
             shown = jobs.len().max(shown);
             let is_over =

@@ -47,12 +47,12 @@ pub(crate) struct Local {
     #[arg(short, long = "input", value_name = "NAME=VALUE", value_parser = pair)]
     inputs: Vec<(String, String)>,
     #[command(flatten)]
-    trial: Trial,
+    dry_run_options: DryRunOptions,
 }
 
 /// The options of a dry run.
 #[derive(Args, Debug, Default)]
-pub(crate) struct Trial {
+pub(crate) struct DryRunOptions {
     /// Show what would run, without running anything
     #[arg(long)]
     pub(crate) dry_run: bool,
@@ -80,11 +80,11 @@ type Running = Arc<Mutex<(bool, BTreeMap<u32, i32>)>>;
 impl Local {
     pub(crate) fn run(self, output: &mut Output) -> Result<(), Failure> {
         let (parsed, _) = of_file(&self.file)?;
-        self.trial.run(&parsed, &self.inputs.into_iter().collect(), output)
+        self.dry_run_options.run(&parsed, &self.inputs.into_iter().collect(), output)
     }
 }
 
-impl Trial {
+impl DryRunOptions {
     /// Runs a workflow on this host, or only shows what would run.
     pub(crate) fn run(
         &self,

@@ -161,7 +161,8 @@ pub struct Nonce {
 /// An audit entry. `GET /v1/audit`
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
-pub struct Deed {
+#[cfg_attr(feature = "schema", schemars(rename = "Deed"))]
+pub struct AuditEntry {
     /// When the change was made.
     pub timestamp: String,
     /// The node that received the request.

@@ -23,7 +23,7 @@ use narun_secrets::redact::{Redactor, Values};
 use narun_sys::cause::Cause;
 
 use super::report::{Report, Reported};
-use super::spawn::{self, Ends, Grouping, Means, SpawnError, Spawned, Tree, Watched};
+use super::spawn::{self, Ends, Grouping, SpawnContext, SpawnError, Spawned, Tree, Watched};
 use super::told::Told;
 use crate::forward::Forward;
 use crate::logs::frame::{CHUNK_LEN_MAX, Stream};
@@ -94,7 +94,7 @@ enum Stage {
 
 /// A change in a run's state.
 #[derive(PartialEq, Eq, Debug)]
-pub(super) enum News {
+pub(super) enum StateChange {
     /// The program is running.
     Launched,
     /// The program could not be started, and no process remains.
@@ -171,13 +171,18 @@ enum Leftovers {
 
 impl Instance {
     /// Forks a run. `number` identifies its file descriptors in epoll, and `own` lists the processes of its service.
-    pub(super) fn start(plan: LaunchPlan, number: u64, own: &[i32], means: &mut Means) -> Result<Self, SpawnError> {
+    pub(super) fn start(
+        plan: LaunchPlan,
+        number: u64,
+        own: &[i32],
+        context: &mut SpawnContext,
+    ) -> Result<Self, SpawnError> {
         // Under an init, the keeper does not see the program exit, so it could not stop the program's process group.
         let has_init =
-            !matches!(means.grouping, Grouping::Groups { .. }) || !namespaces::asked(&plan.confinement).is_empty();
+            !matches!(context.grouping, Grouping::Groups { .. }) || !namespaces::asked(&plan.confinement).is_empty();
         let shortcut = if has_init { None } else { plain_step::shortcut(&plan) };
         let is_plain_step = shortcut.is_some();
-        let Spawned { child, tree, ends, report, missing } = spawn::spawn(&plan, shortcut, own, means)?;
+        let Spawned { child, tree, ends, report, missing } = spawn::spawn(&plan, shortcut, own, context)?;
         let Ends { stdin, stdout, stderr } = ends;
         let (stdout, stderr, handed) = match plan.is_handed() {
             true => (None, None, stdin.into_iter().chain([stdout]).chain(stderr).map(OwnedFd::from).collect()),
@@ -199,7 +204,7 @@ impl Instance {
             report: Some(report),
             forward: None,
             told: None,
-            descriptors_max: means.open_files.1,
+            descriptors_max: context.open_files.1,
             stage: Stage::Starting { failure: None },
             started_at: wall_now(),
             enforced: Enforced { missing, ..Enforced::default() },
@@ -422,7 +427,7 @@ impl Instance {
     }
 
     /// Reads what the child has reported so far.
-    pub(super) fn read_report(&mut self) -> Option<News> {
+    pub(super) fn read_report(&mut self) -> Option<StateChange> {
         loop {
             let Stage::Starting { failure } = &mut self.stage else { return None };
             match self.report.as_ref().map_or(Reported::Closed, Report::next) {
@@ -458,7 +463,7 @@ impl Instance {
         if let Some(signal) = self.early_signal.take() {
             self.signal(signal);
         }
-        Some(News::Launched)
+        Some(StateChange::Launched)
     }
 
     /// Whether the start report is complete.
@@ -533,7 +538,7 @@ impl Instance {
     }
 
     /// Completes or fails the run if its process tree is gone.
-    pub(super) fn finish(&mut self) -> Option<News> {
+    pub(super) fn finish(&mut self) -> Option<StateChange> {
         match self.tree.group.as_ref().map(|watched| watched.group.is_populated()) {
             Some(Ok(true)) => {
                 self.end_leftovers(Instant::now());
@@ -567,12 +572,12 @@ impl Instance {
             record.remove();
         }
         match &mut self.stage {
-            Stage::Starting { failure } => Some(News::Failed(failure.take().unwrap_or_default())),
+            Stage::Starting { failure } => Some(StateChange::Failed(failure.take().unwrap_or_default())),
             Stage::Ending(ended) => {
                 let ended = *ended;
                 let ended = self.conclude(ended);
                 self.stage = Stage::Over(ended);
-                Some(News::Over(ended))
+                Some(StateChange::Over(ended))
             }
             Stage::Running | Stage::Over(_) => None,
         }

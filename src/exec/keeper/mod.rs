@@ -62,7 +62,7 @@ use crate::sandbox::cgroupfs::Closed;
 use crate::sandbox::seccomp::LastFilter;
 use crate::{open_files, systemd};
 use sockets::Sockets;
-use spawn::{Grouping, Means};
+use spawn::{Grouping, SpawnContext};
 
 /// The longest grace period during a node shutdown. Specifications may allow up to a year, but a host that is shutting
 /// down will not wait that long.
@@ -155,7 +155,7 @@ pub fn run(data_dir: &Path, options: Options) -> Result<(), KeeperError> {
     let listener = socket::listen(&data_dir)
         .map_err(|cause| KeeperError::Listen { path: data_dir.join(socket::SOCKET_NAME), cause })?;
 
-    let means = Means {
+    let context = SpawnContext {
         grouping,
         open_files,
         ignored: Ignored::read(),
@@ -164,7 +164,7 @@ pub fn run(data_dir: &Path, options: Options) -> Result<(), KeeperError> {
         data_dir: data_dir.clone(),
         sockets: Sockets::default(),
     };
-    let mut keeper = serve::Keeper::new(serve::Setup { listener, signals, means, options })?;
+    let mut keeper = serve::Keeper::new(serve::Setup { listener, signals, context, options })?;
     let outcome = keeper.serve();
     if is_replaced(&lock, &data_dir.join(LOCK_NAME)) {
         // The data directory was restored from a copy, so the socket and cgroups with its name belong to another

@@ -20,7 +20,7 @@ use super::escape::Escapees;
 use super::instance::{Instance, Part};
 use super::message::{self, Event, Request};
 use super::node::Node;
-use super::spawn::{Grouping, Means, next_ended};
+use super::spawn::{Grouping, SpawnContext, next_ended};
 use super::{KeeperError, Options, SHUTDOWN_GRACE_MAX, peer, socket};
 use crate::forward::Forward;
 use crate::logs::frame::Stream;
@@ -60,7 +60,7 @@ pub(super) const ECHO_HELD: Duration = Duration::from_millis(20);
 pub(super) struct Setup {
     pub(super) listener: OwnedFd,
     pub(super) signals: SignalFd,
-    pub(super) means: Means,
+    pub(super) context: SpawnContext,
     pub(super) options: Options,
 }
 
@@ -156,7 +156,7 @@ impl Keeper {
 
     /// How the processes of instances are tracked.
     pub(super) fn grouping(&self) -> &Grouping {
-        &self.setup.means.grouping
+        &self.setup.context.grouping
     }
 
     /// Runs until a shutdown is requested and all instances have exited.
@@ -399,7 +399,7 @@ impl Keeper {
                     *lease = until;
                 }
             }
-            Request::KeepSockets { services } => self.setup.means.sockets.keep(&services),
+            Request::KeepSockets { services } => self.setup.context.sockets.keep(&services),
             Request::Terminal { instance } => {
                 let terminal = self.with_terminal(&instance).and_then(|one| one.terminal()?.try_clone().ok());
                 self.tell_with(Event::Terminal { instance }, terminal.map(OwnedFd::from).into_iter().collect());

@@ -201,7 +201,7 @@ fn ends(plan: &LaunchPlan) -> Result<(OwnEnds, Ends), SpawnError> {
 }
 
 /// The context in which the keeper starts programs.
-pub(super) struct Means {
+pub(super) struct SpawnContext {
     pub(super) grouping: Grouping,
     /// The open file limit that the keeper was started with.
     pub(super) open_files: (rlim_t, rlim_t),
@@ -220,9 +220,9 @@ pub(super) fn spawn(
     plan: &LaunchPlan,
     shortcut: Option<Shortcut>,
     own: &[i32],
-    means: &mut Means,
+    context: &mut SpawnContext,
 ) -> Result<Spawned, SpawnError> {
-    let Means { grouping, open_files, ignored, closed_groups, last_filter, data_dir, sockets } = means;
+    let SpawnContext { grouping, open_files, ignored, closed_groups, last_filter, data_dir, sockets } = context;
     sockets.open(plan, own).map_err(SpawnError::Sockets)?;
     let sockets = sockets.of(plan);
     let capabilities = capabilities::own().map_err(LaunchError::from)?;

@@ -30,15 +30,15 @@ pub struct LogLine {
 pub(super) fn scan(bytes: &[u8], open: &mut u32, mut piece: impl FnMut(&[u8], End)) {
     let mut rest = bytes;
     while !rest.is_empty() {
-        let room = LINE_LEN_MAX - *open as usize;
-        let window = &rest[..rest.len().min(room + 1)];
+        let space = LINE_LEN_MAX - *open as usize;
+        let window = &rest[..rest.len().min(space + 1)];
         if let Some(newline) = window.iter().position(|byte| *byte == b'\n') {
             piece(&rest[..newline], End::Newline);
             rest = &rest[newline + 1..];
             *open = 0;
-        } else if rest.len() > room {
-            piece(&rest[..room], End::Full);
-            rest = &rest[room..];
+        } else if rest.len() > space {
+            piece(&rest[..space], End::Full);
+            rest = &rest[space..];
             *open = 0;
         } else {
             piece(rest, End::Open);

@@ -18,7 +18,7 @@ use narun_core::plan::{GivenFile, Identity, LaunchPlan, Refresh, given_dir};
 use narun_folders::archive::{self, Item};
 use narun_folders::copy::{self, Marks};
 use narun_folders::held::{Folder, Owner, open_place};
-use narun_folders::managed_dir::{Ground, Stored};
+use narun_folders::managed_dir::{ManagedDir, Stored};
 use narun_folders::remove::remove;
 use narun_sys::cause::why;
 
@@ -114,8 +114,8 @@ pub(crate) fn place(plan: &LaunchPlan, user: Option<&Identity>, may_wait: bool) 
         let is_outside = path.is_absolute();
         let file = match (&given.secret, &memory) {
             (None, _) => {
-                let ground = if is_outside { &outside } else { &inside };
-                let placed = put(given, ground, &place, &items, owner, plan.check.is_some());
+                let managed = if is_outside { &outside } else { &inside };
+                let placed = put(given, managed, &place, &items, owner, plan.check.is_some());
                 placed.map_err(|error| match (&given.owner, error.kind()) {
                     // chown failed.
                     (Some(owner), io::ErrorKind::InvalidInput | io::ErrorKind::PermissionDenied) => {
@@ -158,9 +158,9 @@ fn failed(path: &Path) -> impl FnOnce(io::Error) -> FilesError + use<> {
 /// Where the files of a plan are placed.
 struct Grounds<'a> {
     /// The working directory.
-    inside: Ground,
+    inside: ManagedDir,
     /// The directory for files that are mounted elsewhere.
-    outside: Ground,
+    outside: ManagedDir,
     /// The path of `outside`.
     copies: PathBuf,
     /// Each file with its destination and, for a directory, the entries of its archive.
@@ -172,7 +172,7 @@ impl<'a> Grounds<'a> {
     fn open(plan: &'a LaunchPlan, beside: &Path) -> Result<Self, FilesError> {
         let copies = beside.join(COPIES);
         DirBuilder::new().recursive(true).mode(0o700).create(&copies).map_err(failed(beside))?;
-        let open = |folder: &Path, list: &str| Ground::open(Folder::open(folder)?, beside.join(list));
+        let open = |folder: &Path, list: &str| ManagedDir::open(Folder::open(folder)?, beside.join(list));
         let mut inside = open(Path::new("."), "placed").map_err(failed(&plan.work_dir))?;
         let mut outside = open(&copies, "copied").map_err(failed(beside))?;
         let mut files = Vec::new();
@@ -243,7 +243,7 @@ fn marks_of(given: &GivenFile, owner: Owner) -> io::Result<([u8; 32], Marks)> {
 
 fn put(
     given: &GivenFile,
-    ground: &Ground,
+    managed: &ManagedDir,
     place: &Path,
     items: &[Item],
     owner: Owner,
@@ -252,14 +252,14 @@ fn put(
     let (hash, marks) = marks_of(given, owner)?;
     if is_check && !is_small(&given.content) {
         return match given.is_folder {
-            true => ground.folder(place, Stored { path: &given.content, hash: &[0; 32] }, &[], &marks),
-            false => ground.mark(place, owner).map(drop),
+            true => managed.folder(place, Stored { path: &given.content, hash: &[0; 32] }, &[], &marks),
+            false => managed.mark(place, owner).map(drop),
         };
     }
     let stored = Stored { path: &given.content, hash: &hash };
     match given.is_folder {
-        true => ground.folder(place, stored, items, &marks),
-        false => ground.file(place, stored, given.is_executable, &marks),
+        true => managed.folder(place, stored, items, &marks),
+        false => managed.file(place, stored, given.is_executable, &marks),
     }
 }
 

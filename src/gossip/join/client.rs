@@ -35,7 +35,7 @@ pub enum JoinError {
     #[error(
         "the node that issued this ticket does not accept join requests: it is not in a cluster, or runs a different version of narun"
     )]
-    NoDoor,
+    NoJoinServer,
     /// The issuer closed the connection.
     #[error("the node that issued this ticket closed the connection: {0}\nhint: try again in a few seconds")]
     Closed(String),
@@ -100,7 +100,7 @@ fn others(failures: &[AddressFailure]) -> String {
 /// sent only to the issuer. Fails within [`JOIN_MAX`]. A failure after the request was sent may have consumed a use of
 /// the ticket, but retrying with the same identity is safe. Returns the welcome and the address that reached the
 /// issuer, both as given and, if different, as resolved.
-pub async fn knock(
+pub async fn request_join(
     identity: &Identity,
     ticket: &Ticket,
     name: &NodeName,
@@ -131,13 +131,13 @@ pub async fn knock(
         Answer::Refused(refused) => {
             Err(JoinError::Refused { code: refused.code, message: refused.message, hint: refused.hint })
         }
-        Answer::Standing(_) => Err(JoinError::Garbled("unexpected response type".to_owned())),
+        Answer::MembershipProof(_) => Err(JoinError::Garbled("unexpected response type".to_owned())),
     }
 }
 
 /// Requests a membership proof from a member that treats this node as a non-member, and sends it the statements
 /// `shown`. The returned statements are not verified here. Fails within [`JOIN_MAX`].
-pub async fn ask_standing(
+pub async fn request_membership_proof(
     transport: &Transport,
     cluster: ClusterId,
     member: NodeKey,
@@ -160,7 +160,7 @@ pub async fn ask_standing(
         ask(stream, &request).await
     };
     match timeout(JOIN_MAX, asking).await.unwrap_or(Err(JoinError::TimedOut))? {
-        Answer::Standing(statements) => Ok(statements),
+        Answer::MembershipProof(statements) => Ok(statements),
         Answer::Refused(refused) => {
             Err(JoinError::Refused { code: refused.code, message: refused.message, hint: refused.hint })
         }
@@ -209,7 +209,7 @@ fn explain(error: OpenError) -> JoinError {
             Some(impostor) => JoinError::WrongNode { address: impostor.address.clone(), failures },
             None => JoinError::Unreachable(failures),
         },
-        OpenError::Unsupported(_) | OpenError::Newer(_) => JoinError::NoDoor,
+        OpenError::Unsupported(_) | OpenError::Newer(_) => JoinError::NoJoinServer,
         OpenError::TimedOut => JoinError::TimedOut,
         // The issuer's key is not a valid public key, so no node can be reached with it.
         OpenError::NotMember(_) => JoinError::Unreachable(Vec::new()),

@@ -13,7 +13,7 @@ use narun_core::refusal::{Refusal, RefusalCode};
 
 use super::{ANSWER_LEN_MAX, Answer, Asked, JOIN_MAX, REQUEST_LEN_MAX, Request};
 use crate::event::Admit;
-use crate::transport::{Bucket, Buckets, DoorFault, ORIGINS_MAX, Rate, STRANGERS_MAX, Stream, Transport};
+use crate::transport::{Bucket, Buckets, JoinFault, NON_MEMBERS_MAX, ORIGINS_MAX, Rate, Stream, Transport};
 
 /// Rate limit on requests from all non-members together. A 256-bit secret cannot be guessed at any rate; the limit
 /// protects the engine and its disk. The burst allows for a rack of hosts that are installed together.
@@ -23,7 +23,7 @@ pub const ATTEMPTS: Rate = Rate { per_second: 20, burst: 40 };
 pub const ATTEMPTS_FROM_ONE: Rate = Rate { per_second: 10, burst: 20 };
 
 /// Maximum number of concurrent requests: all connected non-members, plus members that retry.
-const UNDER_WAY_MAX: usize = 2 * STRANGERS_MAX;
+const UNDER_WAY_MAX: usize = 2 * NON_MEMBERS_MAX;
 
 /// Serves join requests until the transport stops. `decide` must persist an admission before it returns a welcome.
 pub async fn serve<A, F>(transport: &Transport, cluster: ClusterId, decide: A)
@@ -32,17 +32,17 @@ where
     F: Future<Output = Result<Answer, Refusal>> + Send,
 {
     let decide = Arc::new(decide);
-    let mut door = transport.door();
+    let mut server = transport.server();
     let mut attempts = Bucket::new(ATTEMPTS, Instant::now());
     let mut attempts_from = Buckets::new(ATTEMPTS_FROM_ONE, ORIGINS_MAX);
     let mut under_way = JoinSet::new();
-    while let Some((from, stream)) = door.next().await {
+    while let Some((from, stream)) = server.next().await {
         while under_way.try_join_next().is_some() {}
         let now = Instant::now();
         let refused = if stream.origin().is_some_and(|origin| !attempts_from.takes(origin, now)) {
-            Some(DoorFault::Pestered)
+            Some(JoinFault::Pestered)
         } else if under_way.len() >= UNDER_WAY_MAX || !attempts.takes(now) {
-            Some(DoorFault::Hurried)
+            Some(JoinFault::Hurried)
         } else {
             None
         };
@@ -50,13 +50,13 @@ where
         under_way.spawn(async move {
             let attended = async {
                 if let Some(fault) = refused {
-                    transport.count_at_door(fault);
+                    transport.count_join_fault(fault);
                     return answer(stream, Err(busy())).await;
                 }
                 attend(&transport, from, stream, cluster, decide.as_ref()).await;
             };
             if timeout(JOIN_MAX, attended).await.is_err() {
-                transport.count_at_door(DoorFault::Slow);
+                transport.count_join_fault(JoinFault::Slow);
             }
         });
     }
@@ -71,12 +71,12 @@ where
         Ok(request) => request,
         Err((fault, refusal)) => {
             tracing::debug!(peer = %from.short(), ?fault, "rejected an invalid join request");
-            transport.count_at_door(fault);
+            transport.count_join_fault(fault);
             return answer(stream, Err(refusal)).await;
         }
     };
     let decision = match (request.secret, request.checked()) {
-        (None, _) => decide(Asked::Standing { key: from, shown: request.shown }).await,
+        (None, _) => decide(Asked::MembershipProof { key: from, shown: request.shown }).await,
         (Some(secret), Ok(name)) => {
             tracing::info!(peer = %from.short(), node = %name, version = request.version, "received a join request");
             decide(Asked::Admit(Admit { key: from, name, addresses: request.addresses, secret })).await
@@ -86,22 +86,22 @@ where
     answer(stream, decision).await;
 }
 
-async fn read_request(stream: &mut Stream, cluster: ClusterId) -> Result<Request, (DoorFault, Refusal)> {
+async fn read_request(stream: &mut Stream, cluster: ClusterId) -> Result<Request, (JoinFault, Refusal)> {
     let garbled = || {
         let message = "cannot decode the join request: it was sent by a different version of narun";
-        (DoorFault::Garbled, Refusal::new(RefusalCode::Invalid, message))
+        (JoinFault::Garbled, Refusal::new(RefusalCode::Invalid, message))
     };
     let length = stream.read_u32().await.map_err(|_| garbled())? as usize;
     if length > REQUEST_LEN_MAX {
         let message = format!("a request of {length} bytes is too long; the limit is {REQUEST_LEN_MAX}");
-        return Err((DoorFault::Oversized, Refusal::new(RefusalCode::Invalid, message)));
+        return Err((JoinFault::Oversized, Refusal::new(RefusalCode::Invalid, message)));
     }
     let mut bytes = vec![0; length];
     stream.read_exact(&mut bytes).await.map_err(|_| garbled())?;
     let request = minicbor::decode::<Request>(&bytes).map_err(|_| garbled())?;
     if request.cluster != cluster {
         let refusal = Refusal::new(RefusalCode::NotAllowed, "this ticket is for another cluster");
-        return Err((DoorFault::OtherCluster, refusal));
+        return Err((JoinFault::OtherCluster, refusal));
     }
     Ok(request)
 }

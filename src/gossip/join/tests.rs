@@ -27,7 +27,7 @@ struct Maker {
     transport: Transport,
     /// How many requests reached the decision callback.
     asked: Arc<AtomicUsize>,
-    door: AbortHandle,
+    server: AbortHandle,
 }
 
 fn founding(identity: &Identity) -> Founding {
@@ -58,7 +58,7 @@ impl Maker {
         let config = TransportConfig { identity: identity.clone(), listen: "127.0.0.1:0".parse().unwrap() };
         let transport = Transport::start(config, mpsc::channel::<crate::event::NetworkEvent>(16).0).await.unwrap();
         let asked = Arc::new(AtomicUsize::new(0));
-        let door = {
+        let server = {
             let (transport, identity, founding) = (transport.clone(), identity.clone(), founding.clone());
             let (asked, answer) = (asked.clone(), Arc::new(answer));
             tokio::spawn(async move {
@@ -81,7 +81,7 @@ impl Maker {
             })
             .abort_handle()
         };
-        let maker = Self { identity, founding, transport, asked, door };
+        let maker = Self { identity, founding, transport, asked, server };
         maker.until_open().await;
         maker
     }
@@ -119,14 +119,14 @@ impl Maker {
 
 impl Drop for Maker {
     fn drop(&mut self) {
-        self.door.abort();
+        self.server.abort();
     }
 }
 
-async fn knock_as(name: &str, ticket: &Ticket) -> Result<Welcome, JoinError> {
+async fn join_as(name: &str, ticket: &Ticket) -> Result<Welcome, JoinError> {
     let addresses = ["10.0.0.9:7000".to_owned()];
     let (identity, name) = (Identity::generate(), NodeName::new(name).unwrap());
-    let knocking = super::knock(&identity, ticket, &name, &addresses);
+    let knocking = super::request_join(&identity, ticket, &name, &addresses);
     let (welcome, worked) = timeout(PATIENCE, knocking).await.expect("a knock has a deadline of its own")?;
     assert!(ticket.addresses.contains(&worked[0]), "{worked:?}");
     Ok(welcome)
@@ -135,7 +135,7 @@ async fn knock_as(name: &str, ticket: &Ticket) -> Result<Welcome, JoinError> {
 #[tokio::test]
 async fn a_ticket_lets_a_stranger_in() {
     let maker = Maker::start(|welcome| welcome).await;
-    let welcome = knock_as("second", &maker.ticket()).await.unwrap();
+    let welcome = join_as("second", &maker.ticket()).await.unwrap();
     assert_eq!(welcome.name.as_str(), "second");
     assert_eq!(welcome.founding, maker.founding);
     assert_eq!(maker.asked.load(Ordering::SeqCst), 1);
@@ -146,7 +146,7 @@ async fn the_secret_is_shown_to_nobody_but_the_maker() {
     let (maker, other) = (Maker::start(|welcome| welcome).await, Maker::start(|welcome| welcome).await);
     let mut ticket = maker.ticket();
     ticket.addresses = vec![other.address()];
-    let error = knock_as("second", &ticket).await.unwrap_err();
+    let error = join_as("second", &ticket).await.unwrap_err();
     assert!(matches!(&error, JoinError::WrongNode { address, .. } if *address == other.address()), "{error}");
     let expected = format!("the node at `{}` is not the one that issued this ticket", other.address());
     assert_eq!(error.to_string(), expected);
@@ -154,7 +154,7 @@ async fn the_secret_is_shown_to_nobody_but_the_maker() {
 
     // A wrong node at one address does not stop the client from reaching the issuer at another address.
     ticket.addresses.push(maker.address());
-    knock_as("second", &ticket).await.unwrap();
+    join_as("second", &ticket).await.unwrap();
 }
 
 #[tokio::test]
@@ -163,12 +163,12 @@ async fn each_address_that_does_not_answer_is_told_with_its_cause() {
     let mut ticket = maker.ticket();
     let closed = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
     ticket.addresses = vec![closed.clone(), "nonsense".to_owned()];
-    let error = knock_as("second", &ticket).await.unwrap_err();
+    let error = join_as("second", &ticket).await.unwrap_err();
     assert!(matches!(&error, JoinError::Unreachable(failures) if failures.len() == 2), "{error}");
     let text = error.to_string();
     assert!(text.contains(&closed) && text.contains("refused") && text.contains("`nonsense`"), "{text}");
     ticket.addresses.clear();
-    let error = knock_as("second", &ticket).await.unwrap_err();
+    let error = join_as("second", &ticket).await.unwrap_err();
     assert!(matches!(&error, JoinError::Unreachable(failures) if failures.is_empty()), "{error}");
 }
 
@@ -177,7 +177,7 @@ async fn a_refusal_comes_with_the_maker_s_words() {
     let maker = Maker::start(|welcome| welcome).await;
     let mut ticket = maker.ticket();
     ticket.secret = [0; 32];
-    let error = knock_as("second", &ticket).await.unwrap_err();
+    let error = join_as("second", &ticket).await.unwrap_err();
     assert!(matches!(&error, JoinError::Refused { code, .. } if code == "not_allowed"), "{error}");
     assert_eq!(error.to_string(), "refused: this ticket is used up\nhint: make another with `narun ticket create`");
 }
@@ -187,7 +187,7 @@ async fn a_ticket_of_another_cluster_is_refused_before_anything_is_decided() {
     let maker = Maker::start(|welcome| welcome).await;
     let mut ticket = maker.ticket();
     ticket.cluster = ClusterId([5; 32]);
-    let error = knock_as("second", &ticket).await.unwrap_err();
+    let error = join_as("second", &ticket).await.unwrap_err();
     assert!(error.to_string().contains("another cluster"), "{error}");
     assert_eq!(maker.asked.load(Ordering::SeqCst), 0);
     assert_eq!(maker.transport.counters().door_other_cluster, 1);
@@ -200,7 +200,7 @@ async fn a_welcome_that_does_not_check_out_is_refused() {
         welcome
     })
     .await;
-    let error = knock_as("second", &maker.ticket()).await.unwrap_err();
+    let error = join_as("second", &maker.ticket()).await.unwrap_err();
     assert!(matches!(error, JoinError::OtherCluster { .. }), "{error}");
 
     let maker = Maker::start(|mut welcome| {
@@ -208,7 +208,7 @@ async fn a_welcome_that_does_not_check_out_is_refused() {
         welcome
     })
     .await;
-    let error = knock_as("second", &maker.ticket()).await.unwrap_err();
+    let error = join_as("second", &maker.ticket()).await.unwrap_err();
     assert!(matches!(error, JoinError::NotAdmitted), "{error}");
 }
 
@@ -254,7 +254,7 @@ async fn garbage_at_the_door_is_counted_and_harms_nothing() {
     let answer = sent_to(&maker, &framed).await.unwrap();
     assert!(matches!(answer, Answer::Refused(refused) if refused.message.contains("reserved")));
     assert_eq!(maker.asked.load(Ordering::SeqCst), 0);
-    knock_as("second", &maker.ticket()).await.unwrap();
+    join_as("second", &maker.ticket()).await.unwrap();
 }
 
 #[tokio::test]
@@ -263,12 +263,12 @@ async fn many_knocks_at_once_are_slowed_and_told_so() {
     let ticket = maker.ticket();
     let (mut welcome, mut busy) = (0, 0);
     while busy == 0 {
-        let knocks = (0..8).map(|index| {
+        let joins = (0..8).map(|index| {
             let ticket = &ticket;
-            async move { knock_as(&format!("n{index}"), ticket).await }
+            async move { join_as(&format!("n{index}"), ticket).await }
         });
-        for knock in futures::future::join_all(knocks).await {
-            match knock {
+        for request_join in futures::future::join_all(joins).await {
+            match request_join {
                 Ok(_) => welcome += 1,
                 Err(JoinError::Refused { code, .. }) if code == "unavailable" => busy += 1,
                 Err(other) => panic!("{other}"),
@@ -283,7 +283,7 @@ async fn many_knocks_at_once_are_slowed_and_told_so() {
 async fn a_node_without_a_door_says_so() {
     let maker = Maker::start(|welcome| welcome).await;
     let ticket = maker.ticket();
-    maker.door.abort();
+    maker.server.abort();
     let visitor = maker.visitor().await;
     // The protocol is unregistered when the task stops.
     loop {
@@ -292,5 +292,5 @@ async fn a_node_without_a_door_says_so() {
             _ => tokio::task::yield_now().await,
         }
     }
-    assert!(matches!(knock_as("second", &ticket).await.unwrap_err(), JoinError::NoDoor));
+    assert!(matches!(join_as("second", &ticket).await.unwrap_err(), JoinError::NoJoinServer));
 }

@@ -111,7 +111,7 @@ pub enum Liveness {
 pub struct Believed {
     /// The boot counter, and the number of identity renewals since that boot.
     #[n(0)]
-    pub life: u64,
+    pub boot_id: u64,
     /// The number of refutations under this identity.
     #[n(1)]
     pub incarnation: u16,
@@ -122,18 +122,18 @@ pub struct Believed {
 impl Believed {
     /// The boot counter of this identity.
     pub fn boot(&self) -> u64 {
-        packet::boot_of(self.life)
+        packet::boot_of(self.boot_id)
     }
 
     /// Whether this state, reported for a live member, supersedes `said`.
     fn refutes(&self, said: &Believed) -> bool {
-        let later = self.life == said.life && self.incarnation > said.incarnation;
-        self.life > said.life || (later && said.liveness != Liveness::Down)
+        let later = self.boot_id == said.boot_id && self.incarnation > said.incarnation;
+        self.boot_id > said.boot_id || (later && said.liveness != Liveness::Down)
     }
 
     /// Whether this state is harder to refute than `other`.
     fn outweighs(&self, other: &Believed) -> bool {
-        let weight = |it: &Believed| (it.life, it.liveness == Liveness::Down, it.incarnation);
+        let weight = |it: &Believed| (it.boot_id, it.liveness == Liveness::Down, it.incarnation);
         weight(self) > weight(other)
     }
 }
@@ -278,7 +278,7 @@ impl Membership {
             self.links.forget(&key);
             self.suspects.remove(&key);
             let Some(believed) = self.believed.remove(&key) else { continue };
-            let id = SwimId { key: key.0, life: believed.life };
+            let id = SwimId { key: key.0, boot_id: believed.boot_id };
             let down = Member::new(id.clone(), believed.incarnation, State::Down);
             with_foca!(self, now, BTreeSet::new(), |foca, runtime| {
                 // The node was a member until now, so foca knows this identity and neither call can fail.
@@ -331,7 +331,7 @@ impl Membership {
             packet.updates.extend(weighed);
         }
         let sender = Member::new(packet.header.src.clone(), packet.header.src_incarnation, State::Alive);
-        let touched = std::iter::once(&sender).chain(&packet.updates).filter(|member| self.is_news(member));
+        let touched = std::iter::once(&sender).chain(&packet.updates).filter(|member| self.is_unseen(member));
         let touched = touched.map(|member| NodeKey(member.id().key)).collect();
         let softened = packet.encode();
         let bytes = if told == 0 { bytes } else { &softened };
@@ -344,10 +344,10 @@ impl Membership {
     }
 
     /// Handles a member's hello: its identity and incarnation, and its view of this node.
-    pub fn receive_hello(&mut self, now: Mono, from: NodeKey, life: u64, incarnation: u16, you: Option<Believed>) {
+    pub fn receive_hello(&mut self, now: Mono, from: NodeKey, boot_id: u64, incarnation: u16, you: Option<Believed>) {
         if let Some(said) = you {
             let me = self.foca.identity().clone();
-            if said.life == me.life && said.liveness != Liveness::Alive {
+            if said.boot_id == me.boot_id && said.liveness != Liveness::Alive {
                 let said = Member::new(me, said.incarnation, packet::state(said.liveness));
                 if let Some(said) = self.weigh(now, said) {
                     self.apply(now, said);
@@ -355,8 +355,8 @@ impl Membership {
                 }
             }
         }
-        let alive = Member::new(SwimId { key: from.0, life }, incarnation, State::Alive);
-        if self.members.contains(&from) && self.is_news(&alive) {
+        let alive = Member::new(SwimId { key: from.0, boot_id }, incarnation, State::Alive);
+        if self.members.contains(&from) && self.is_unseen(&alive) {
             self.apply(now, alive);
         }
         if you.is_some() {
@@ -385,7 +385,7 @@ impl Membership {
         }
         for (key, said) in self.links.take_questions(now) {
             let known = self.believed.get(&key).copied();
-            let unheard = Believed { life: 0, incarnation: 0, liveness: Liveness::Down };
+            let unheard = Believed { boot_id: 0, incarnation: 0, liveness: Liveness::Down };
             let worst = match (said, known) {
                 (Some(said), Some(known)) if !said.outweighs(&known) => known,
                 (Some(said), _) => said,
@@ -444,7 +444,7 @@ impl Membership {
         };
         let can_ask: BTreeSet<NodeKey> = self.members.iter().filter(is_well).copied().collect();
         let Some(key) = self.inquiry.take(now, all_known, &can_ask) else { return };
-        let to = SwimId { key: key.0, life: self.believed[&key].life };
+        let to = SwimId { key: key.0, boot_id: self.believed[&key].boot_id };
         // Announcing fails only if encoding a few numbers fails.
         let _ = with_foca!(self, now, BTreeSet::new(), |foca, runtime| foca.announce(to, &mut runtime));
     }
@@ -471,13 +471,13 @@ impl Membership {
         if !self.members.contains(&key) {
             return None;
         }
-        let known = self.believed.get(&key).copied().filter(|known| known.life == update.id().life);
+        let known = self.believed.get(&key).copied().filter(|known| known.boot_id == update.id().boot_id);
         let Some(known) = known.filter(|known| known.liveness != Liveness::Down) else { return Some(update) };
         if update.state() != State::Down || !self.links.stands(&key) {
             return Some(update);
         }
         // Another node has declared the member dead, which only a renewed identity can refute. Query the member.
-        let said = Believed { life: known.life, incarnation: update.incarnation(), liveness: Liveness::Down };
+        let said = Believed { boot_id: known.boot_id, incarnation: update.incarnation(), liveness: Liveness::Down };
         self.links.question(now, key, Some(said));
         if update.incarnation() < known.incarnation {
             return None;
@@ -488,10 +488,10 @@ impl Membership {
     }
 
     /// Whether this update could change foca's state of the member.
-    fn is_news(&self, member: &Member<SwimId>) -> bool {
-        let heard = (member.id().life, member.incarnation(), packet::liveness(member.state()));
+    fn is_unseen(&self, member: &Member<SwimId>) -> bool {
+        let heard = (member.id().boot_id, member.incarnation(), packet::liveness(member.state()));
         let known = self.believed.get(&NodeKey(member.id().key));
-        known.is_none_or(|known| (known.life, known.incarnation, known.liveness) != heard)
+        known.is_none_or(|known| (known.boot_id, known.incarnation, known.liveness) != heard)
     }
 
     /// Copies foca's state of the `touched` members.
@@ -503,11 +503,11 @@ impl Membership {
         let members: Vec<Member<SwimId>> = self.foca.iter_membership_state().filter(of_them).cloned().collect();
         for member in members {
             let key = NodeKey(member.id().key);
-            if !self.members.contains(&key) || !self.is_news(&member) {
+            if !self.members.contains(&key) || !self.is_unseen(&member) {
                 continue;
             }
-            let (life, incarnation) = (member.id().life, member.incarnation());
-            let believed = Believed { life, incarnation, liveness: packet::liveness(member.state()) };
+            let (boot_id, incarnation) = (member.id().boot_id, member.incarnation());
+            let believed = Believed { boot_id, incarnation, liveness: packet::liveness(member.state()) };
             let before = self.believed.insert(key, believed);
             self.changed = true;
             self.gossip_at.get_or_insert(now + GOSSIP_DELAY);
@@ -554,7 +554,7 @@ impl Membership {
         let Some(believed) = self.believed.get(&key).filter(|believed| believed.liveness != Liveness::Down) else {
             return;
         };
-        let id = SwimId { key: key.0, life: believed.life };
+        let id = SwimId { key: key.0, boot_id: believed.boot_id };
         self.apply(now, Member::new(id, believed.incarnation, state));
     }
 
@@ -620,7 +620,7 @@ impl Membership {
     /// Reads this node's incarnation from a packet, the only place where foca exposes it.
     fn read_own_incarnation(&mut self, now: Mono) {
         let sent = self.outbox.len();
-        let nobody = SwimId { key: self.me.0, life: 0 };
+        let nobody = SwimId { key: self.me.0, boot_id: 0 };
         let _ = with_foca!(self, now, BTreeSet::new(), |foca, runtime| foca.announce(nobody, &mut runtime));
         let mut made = self.outbox.split_off(sent);
         if let Some((_, Message::Swim(bytes))) = made.pop()
@@ -632,8 +632,8 @@ impl Membership {
 
     /// Sends a hello. `you` is this node's view of the recipient, and requests a hello in return.
     fn hello(&mut self, to: NodeKey, you: Option<Believed>) {
-        let (life, incarnation) = (self.foca.identity().life, self.incarnation);
-        self.outbox.push((to, Message::Hello { life, incarnation, you }));
+        let (boot_id, incarnation) = (self.foca.identity().boot_id, self.incarnation);
+        self.outbox.push((to, Message::Hello { boot_id, incarnation, you }));
     }
 }
 

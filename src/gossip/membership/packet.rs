@@ -13,7 +13,7 @@ use narun_core::ids::NodeKey;
 pub(super) struct SwimId {
     pub(super) key: [u8; 32],
     /// Has the boot counter in its upper bits, so that a restarted node overrides earlier updates about itself.
-    pub(super) life: u64,
+    pub(super) boot_id: u64,
 }
 
 /// The number of low bits that count the renewals between two boots.
@@ -22,20 +22,20 @@ const BOOT_SHIFT: u32 = 24;
 impl SwimId {
     /// The first identity of a boot.
     pub(super) fn at_boot(key: NodeKey, boot: u64) -> Self {
-        Self { key: key.0, life: boot << BOOT_SHIFT }
+        Self { key: key.0, boot_id: boot << BOOT_SHIFT }
     }
 }
 
 /// The boot counter of an identity.
-pub(super) fn boot_of(life: u64) -> u64 {
-    life >> BOOT_SHIFT
+pub(super) fn boot_of(boot_id: u64) -> u64 {
+    boot_id >> BOOT_SHIFT
 }
 
 impl foca::Identity for SwimId {
     type Addr = [u8; 32];
 
     fn renew(&self) -> Option<Self> {
-        Some(Self { key: self.key, life: self.life.checked_add(1)? })
+        Some(Self { key: self.key, boot_id: self.boot_id.checked_add(1)? })
     }
 
     fn addr(&self) -> [u8; 32] {
@@ -43,7 +43,7 @@ impl foca::Identity for SwimId {
     }
 
     fn win_addr_conflict(&self, adversary: &Self) -> bool {
-        self.life > adversary.life
+        self.boot_id > adversary.boot_id
     }
 }
 

@@ -176,8 +176,8 @@ impl Net {
             Event::Connected(from) => node.connect(now, key(from)),
             Event::Broken(from) => node.break_off(now, key(from)),
             Event::Message { from, message: Message::Swim(bytes) } => assert!(node.receive(now, key(from), &bytes)),
-            Event::Message { from, message: Message::Hello { life, incarnation, you } } => {
-                node.receive_hello(now, key(from), life, incarnation, you);
+            Event::Message { from, message: Message::Hello { boot_id, incarnation, you } } => {
+                node.receive_hello(now, key(from), boot_id, incarnation, you);
             }
             Event::Message { message, .. } => panic!("not a membership's message: {message:?}"),
         }
@@ -468,7 +468,7 @@ fn bytes_that_make_no_sense_and_words_in_anothers_name_change_nothing() {
 #[test]
 fn an_old_greeting_revives_nobody() {
     let mut net = Net::settled(10, 22);
-    let old = net.nodes[1].foca.identity().life;
+    let old = net.nodes[1].foca.identity().boot_id;
     net.kill(1);
     net.run(Duration::from_secs(5));
     let now = net.now;

@@ -11,17 +11,17 @@ use tokio::time::Instant;
 use narun_core::ids::NodeKey;
 
 /// Duration of the first ban. A one-off fault costs no more than a restart.
-pub const BAR_MIN: Duration = Duration::from_secs(1);
+pub const BAN_MIN: Duration = Duration::from_secs(1);
 
 /// Maximum duration of a ban. A member whose host was fixed reconnects within this time.
-pub const BAR_MAX: Duration = Duration::from_secs(300);
+pub const BAN_MAX: Duration = Duration::from_secs(300);
 
 /// A member's strikes are reset after this long without a new one, counted from the end of its ban.
 pub const FORGIVEN_AFTER: Duration = Duration::from_secs(600);
 
 /// The strikes and bans of members.
 #[derive(Debug, Default)]
-pub(super) struct Conduct {
+pub(super) struct Bans {
     records: BTreeMap<NodeKey, Record>,
 }
 
@@ -31,14 +31,14 @@ struct Record {
     barred_until: Instant,
 }
 
-impl Conduct {
+impl Bans {
     /// Records a strike. Returns when the member's ban ends.
     pub(super) fn strike(&mut self, key: NodeKey, now: Instant) -> Instant {
         self.records.retain(|_, record| now < record.barred_until + FORGIVEN_AFTER);
         let record = self.records.entry(key).or_insert(Record { strikes: 0, barred_until: now });
-        let bar = BAR_MIN.saturating_mul(2_u32.saturating_pow(record.strikes)).min(BAR_MAX);
+        let ban = BAN_MIN.saturating_mul(2_u32.saturating_pow(record.strikes)).min(BAN_MAX);
         record.strikes += 1;
-        record.barred_until = now + bar;
+        record.barred_until = now + ban;
         record.barred_until
     }
 
@@ -56,16 +56,16 @@ mod tests {
     fn bars_double_up_to_the_longest_and_good_conduct_is_rewarded() {
         let mut now = Instant::now();
         let (one, other) = (NodeKey([1; 32]), NodeKey([2; 32]));
-        let mut conduct = Conduct::default();
-        let mut bars = Vec::new();
+        let mut bans = Bans::default();
+        let mut banned = Vec::new();
         for _ in 0..11 {
-            let until = conduct.strike(one, now);
-            assert!(conduct.is_barred(&one, now) && !conduct.is_barred(&other, now) && !conduct.is_barred(&one, until));
-            bars.push((until - now).as_secs());
+            let until = bans.strike(one, now);
+            assert!(bans.is_barred(&one, now) && !bans.is_barred(&other, now) && !bans.is_barred(&one, until));
+            banned.push((until - now).as_secs());
             now = until;
         }
-        assert_eq!(bars, [1, 2, 4, 8, 16, 32, 64, 128, 256, 300, 300]);
-        let until = conduct.strike(one, now + FORGIVEN_AFTER);
-        assert_eq!(until - now - FORGIVEN_AFTER, BAR_MIN);
+        assert_eq!(banned, [1, 2, 4, 8, 16, 32, 64, 128, 256, 300, 300]);
+        let until = bans.strike(one, now + FORGIVEN_AFTER);
+        assert_eq!(until - now - FORGIVEN_AFTER, BAN_MIN);
     }
 }

@@ -100,7 +100,7 @@ counters! {
 
 /// Why a join request was rejected.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum DoorFault {
+pub(crate) enum JoinFault {
     Hurried,
     Pestered,
     Garbled,
@@ -110,14 +110,14 @@ pub(crate) enum DoorFault {
 }
 
 impl Tally {
-    pub(super) fn of_door(&self, fault: DoorFault) -> &AtomicU64 {
+    pub(super) fn of_join(&self, fault: JoinFault) -> &AtomicU64 {
         match fault {
-            DoorFault::Hurried => &self.door_hurried,
-            DoorFault::Pestered => &self.door_pestered,
-            DoorFault::Garbled => &self.door_garbled,
-            DoorFault::Oversized => &self.door_oversized,
-            DoorFault::OtherCluster => &self.door_other_cluster,
-            DoorFault::Slow => &self.door_slow,
+            JoinFault::Hurried => &self.door_hurried,
+            JoinFault::Pestered => &self.door_pestered,
+            JoinFault::Garbled => &self.door_garbled,
+            JoinFault::Oversized => &self.door_oversized,
+            JoinFault::OtherCluster => &self.door_other_cluster,
+            JoinFault::Slow => &self.door_slow,
         }
     }
 }

@@ -87,9 +87,9 @@ pub(super) struct Windowed(OwnedReadHalf, Window);
 
 impl AsyncRead for Windowed {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        let (Self(reader, window), room) = (self.get_mut(), buffer.remaining());
+        let (Self(reader, window), space) = (self.get_mut(), buffer.remaining());
         ready!(Pin::new(&mut *reader).poll_read(cx, buffer))?;
-        window.count(reader.as_ref(), room - buffer.remaining());
+        window.count(reader.as_ref(), space - buffer.remaining());
         Poll::Ready(Ok(()))
     }
 }

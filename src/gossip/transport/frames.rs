@@ -16,7 +16,7 @@ use narun_sys::events::EventSender;
 
 use super::Stream;
 use super::counters::{Tally, count};
-use super::greeting::{Answer, CopyFound, GREETING_LEN_MAX, Hello, Life, SignOfLife};
+use super::greeting::{Answer, CopyFound, GREETING_LEN_MAX, Hello, ProcessId, ProcessProof};
 use super::pace::{Pace, Verdict};
 use super::rest::{Rest, SILENCE_MIN};
 use crate::event::NetworkEvent;
@@ -63,9 +63,9 @@ pub(super) enum Unread {
 }
 
 /// Identifies this process on a stream that it opened, and waits for the greeting, which identifies the peer's process.
-pub(super) async fn introduce(stream: &mut Stream, life: Life) -> Result<Hello, Unwelcome> {
+pub(super) async fn introduce(stream: &mut Stream, process_id: ProcessId) -> Result<Hello, Unwelcome> {
     let greeting = async {
-        write_value(stream, &Hello::of(life)).await?;
+        write_value(stream, &Hello::of(process_id)).await?;
         read_value::<Answer>(stream).await
     };
     match timeout(GREETING_MAX, greeting).await {
@@ -97,16 +97,19 @@ pub(super) async fn turn_away(mut stream: Stream, found: CopyFound) {
 }
 
 /// Requests a sign of life about `newcomer` from the process at the other end of a stream.
-pub(super) async fn ask_for_life(stream: &mut Stream, newcomer: Life) -> io::Result<Option<SignOfLife>> {
+pub(super) async fn request_process_proof(
+    stream: &mut Stream,
+    newcomer: ProcessId,
+) -> io::Result<Option<ProcessProof>> {
     write_value(stream, &Hello::of(newcomer)).await?;
     read_value(stream).await
 }
 
 /// Responds to a request for a sign of life with the result of `sign`.
-pub(super) async fn give_life(mut stream: Stream, sign: impl FnOnce(Life) -> Option<SignOfLife>) {
+pub(super) async fn send_process_proof(mut stream: Stream, sign: impl FnOnce(ProcessId) -> Option<ProcessProof>) {
     let answered = async {
         let Some(asked) = read_value::<Hello>(&mut stream).await? else { return Ok(()) };
-        let Some(sign) = sign(asked.life) else { return Ok(()) };
+        let Some(sign) = sign(asked.process_id) else { return Ok(()) };
         write_value(&mut stream, &sign).await?;
         stream.read_u8().await.map(drop)
     };
@@ -189,13 +192,13 @@ async fn hear_end(mut reader: impl AsyncRead + Unpin) -> io::Error {
 pub(super) async fn read(
     from: NodeKey,
     stream: Stream,
-    life: Life,
+    process_id: ProcessId,
     inputs: EventSender<NetworkEvent>,
     tally: &Tally,
     rest: &Rest,
 ) -> ReadEnd {
     let mut reader = BufReader::new(stream);
-    if write_value(reader.get_mut(), &Answer::Welcome(Hello::of(life))).await.is_err() {
+    if write_value(reader.get_mut(), &Answer::Welcome(Hello::of(process_id))).await.is_err() {
         return ReadEnd::Closed;
     }
     let mut pace = Pace::new(Instant::now());

@@ -21,7 +21,7 @@ use narun_core::ids::NodeKey;
 use narun_identity::Identity;
 
 use super::address::{node_key, root_cause};
-use super::bans::Conduct;
+use super::bans::Bans;
 use super::batched::Batched;
 use super::counters::{Tally, count};
 use super::direct::{DIVERTED, Diverter};
@@ -34,10 +34,10 @@ use super::{Protocol, Stream, TransportError};
 
 /// Maximum number of connected non-members. A join takes well under a second, so the half that one address may use lets
 /// a whole rack join together.
-pub const STRANGERS_MAX: usize = 32;
+pub const NON_MEMBERS_MAX: usize = 32;
 
 /// How long a non-member may stay connected: the duration of one join, including the disk write.
-pub const STRANGER_STAY_MAX: Duration = Duration::from_secs(10);
+pub const NON_MEMBER_STAY_MAX: Duration = Duration::from_secs(10);
 
 /// Maximum number of inbound handshakes in progress. After a power cut all members of the largest mesh (300 nodes)
 /// reconnect at once; those that are refused redial.
@@ -65,7 +65,7 @@ struct Handshake {
 }
 
 #[derive(Debug)]
-struct Stranger {
+struct NonMember {
     peer: PeerId,
     origin: Option<Origin>,
     until: Instant,
@@ -79,7 +79,7 @@ enum Refused {
     #[error("too many handshakes from this address")]
     Hurried,
     #[error("too many non-members are connected")]
-    Strangers,
+    NonMembers,
     #[error("the member is temporarily banned for exceeding a limit")]
     Barred,
     #[error("the node is not a member")]
@@ -89,12 +89,12 @@ enum Refused {
 /// narun's `NetworkBehaviour`.
 pub(super) struct Gate {
     members: BTreeSet<PeerId>,
-    strangers: BTreeMap<ConnectionId, Stranger>,
+    non_members: BTreeMap<ConnectionId, NonMember>,
     handshakes: BTreeMap<ConnectionId, Handshake>,
     /// The remote origin of each connection.
     came_from: BTreeMap<ConnectionId, Origin>,
     origins: Origins,
-    conduct: Conduct,
+    bans: Bans,
     outgoing: VecDeque<ToSwarm<Arrival, OpenRequest>>,
     acceptors: Arc<Acceptors>,
     tally: Arc<Tally>,
@@ -110,11 +110,11 @@ pub(super) fn swarm(
     let setup = |error: &dyn std::error::Error| TransportError::Setup(error.to_string());
     let gate = Gate {
         members: BTreeSet::new(),
-        strangers: BTreeMap::new(),
+        non_members: BTreeMap::new(),
         handshakes: BTreeMap::new(),
         came_from: BTreeMap::new(),
         origins: Origins::new(),
-        conduct: Conduct::default(),
+        bans: Bans::default(),
         outgoing: VecDeque::new(),
         acceptors,
         tally,
@@ -147,16 +147,16 @@ impl Gate {
     pub(super) fn set_members(&mut self, members: BTreeSet<PeerId>) -> Vec<(ConnectionId, PeerId)> {
         self.members = members;
         let members = &self.members;
-        let promoted = self.strangers.extract_if(.., |_, stranger| members.contains(&stranger.peer));
+        let promoted = self.non_members.extract_if(.., |_, non_member| members.contains(&non_member.peer));
         let promoted: Vec<_> = promoted.collect();
-        promoted.iter().filter_map(|(_, stranger)| stranger.origin).for_each(|origin| self.origins.leave(origin));
-        promoted.into_iter().map(|(connection, stranger)| (connection, stranger.peer)).collect()
+        promoted.iter().filter_map(|(_, non_member)| non_member.origin).for_each(|origin| self.origins.leave(origin));
+        promoted.into_iter().map(|(connection, non_member)| (connection, non_member.peer)).collect()
     }
 
     /// Bans a member that exceeded a limit, and returns when the ban ends. The caller must close the existing
     /// connections.
     pub(super) fn strike(&mut self, key: NodeKey, now: Instant) -> Instant {
-        self.conduct.strike(key, now)
+        self.bans.strike(key, now)
     }
 
     /// Opens a stream on one connection. If the connection breaks first, the request is dropped, which its sender
@@ -168,15 +168,15 @@ impl Gate {
 
     /// When the next non-member's time limit expires.
     pub(super) fn deadline(&self) -> Option<Instant> {
-        self.strangers.values().map(|stranger| stranger.until).min()
+        self.non_members.values().map(|non_member| non_member.until).min()
     }
 
     /// Returns the connections of non-members whose time limit has expired. The caller must close them.
     pub(super) fn overdue(&mut self, now: Instant) -> Vec<ConnectionId> {
-        let overdue: Vec<_> = self.strangers.extract_if(.., |_, stranger| stranger.until <= now).collect();
-        for (_, stranger) in &overdue {
+        let overdue: Vec<_> = self.non_members.extract_if(.., |_, non_member| non_member.until <= now).collect();
+        for (_, non_member) in &overdue {
             count(&self.tally.strangers_overdue);
-            stranger.origin.into_iter().for_each(|origin| self.origins.leave(origin));
+            non_member.origin.into_iter().for_each(|origin| self.origins.leave(origin));
         }
         overdue.into_iter().map(|(connection, _)| connection).collect()
     }
@@ -188,28 +188,28 @@ impl Gate {
         Some(handshake.begun)
     }
 
-    fn let_stranger_in(
+    fn admit_non_member(
         &mut self,
         connection: ConnectionId,
         peer: PeerId,
         origin: Option<Origin>,
         now: Instant,
     ) -> Result<(), ConnectionDenied> {
-        if self.strangers.len() >= STRANGERS_MAX {
+        if self.non_members.len() >= NON_MEMBERS_MAX {
             count(&self.tally.strangers_refused);
-            return Err(ConnectionDenied::new(Refused::Strangers));
+            return Err(ConnectionDenied::new(Refused::NonMembers));
         }
         if origin.is_some_and(|origin| !self.origins.enter(origin)) {
             count(&self.tally.strangers_crowded);
-            return Err(ConnectionDenied::new(Refused::Strangers));
+            return Err(ConnectionDenied::new(Refused::NonMembers));
         }
-        let until = now + STRANGER_STAY_MAX;
-        self.strangers.insert(connection, Stranger { peer, origin, until, entered: false });
+        let until = now + NON_MEMBER_STAY_MAX;
+        self.non_members.insert(connection, NonMember { peer, origin, until, entered: false });
         Ok(())
     }
 
     fn refuse_barred(&self, peer: &PeerId, now: Instant) -> Result<(), ConnectionDenied> {
-        if node_key(peer).is_some_and(|key| self.conduct.is_barred(&key, now)) {
+        if node_key(peer).is_some_and(|key| self.bans.is_barred(&key, now)) {
             count(&self.tally.members_barred);
             return Err(ConnectionDenied::new(Refused::Barred));
         }
@@ -221,9 +221,9 @@ impl Gate {
         if self.members.contains(peer) {
             return true;
         }
-        match self.strangers.get_mut(&connection) {
-            Some(stranger) if protocol == Protocol::Join && !stranger.entered => {
-                stranger.entered = true;
+        match self.non_members.get_mut(&connection) {
+            Some(non_member) if protocol == Protocol::Join && !non_member.entered => {
+                non_member.entered = true;
                 return true;
             }
             Some(_) if protocol == Protocol::Join => count(&self.tally.strangers_insisting),
@@ -271,7 +271,7 @@ impl NetworkBehaviour for Gate {
         self.end_handshake(connection);
         let (now, origin) = (Instant::now(), Origin::of(remote));
         if !self.members.contains(&peer) {
-            self.let_stranger_in(connection, peer, origin, now)?;
+            self.admit_non_member(connection, peer, origin, now)?;
         } else {
             self.refuse_barred(&peer, now)?;
         }
@@ -305,8 +305,8 @@ impl NetworkBehaviour for Gate {
         match event {
             FromSwarm::ConnectionClosed(closed) => {
                 self.came_from.remove(&closed.connection_id);
-                if let Some(stranger) = self.strangers.remove(&closed.connection_id) {
-                    stranger.origin.into_iter().for_each(|origin| self.origins.leave(origin));
+                if let Some(non_member) = self.non_members.remove(&closed.connection_id) {
+                    non_member.origin.into_iter().for_each(|origin| self.origins.leave(origin));
                 }
             }
             FromSwarm::ListenFailure(failure) => {

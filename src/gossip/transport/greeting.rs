@@ -5,7 +5,7 @@
 //! duplicate that runs on a copy of its data directory. So every process generates a random *process ID* at startup and
 //! sends it at the start of each link. If a new process ID arrives while the first process is still connected, the
 //! first is asked for a *sign of life*: its signature over the newcomer's ID. If it responds within
-//! [`SIGN_OF_LIFE_MAX`], the newcomer is refused and is sent the signature; otherwise the newcomer takes over.
+//! [`PROCESS_PROOF_MAX`], the newcomer is refused and is sent the signature; otherwise the newcomer takes over.
 //!
 //! The signature prevents members from shutting each other down. A node exits only if another process has signed this
 //! process's ID with the node's own key. No other node can forge that signature or replay an earlier one.
@@ -19,7 +19,7 @@ use narun_crdt::admission::{ADDRESSES_MAX, Signatures};
 
 /// How long a process has to prove that it is alive. It responds within a round trip unless its host is overloaded. A
 /// node that restarted behind a dead connection is accepted after this long.
-pub const SIGN_OF_LIFE_MAX: Duration = Duration::from_secs(3);
+pub const PROCESS_PROOF_MAX: Duration = Duration::from_secs(3);
 
 /// Maximum length of a greeting frame in bytes: several addresses of maximum length and a signature.
 pub(super) const GREETING_LEN_MAX: usize = 4 << 10;
@@ -30,9 +30,9 @@ const DOMAIN: &[u8] = b"narun/life/1\0";
 /// The random ID that a process generates at startup.
 #[derive(Clone, Copy, PartialEq, Eq, Encode, Decode)]
 #[cbor(transparent)]
-pub(super) struct Life(#[cbor(with = "minicbor::bytes")] pub(super) [u8; 16]);
+pub(super) struct ProcessId(#[cbor(with = "minicbor::bytes")] pub(super) [u8; 16]);
 
-impl Life {
+impl ProcessId {
     /// Generates an ID. Fails if the system has no source of randomness.
     pub(super) fn draw() -> Result<Self, getrandom::Error> {
         let mut bytes = [0; 16];
@@ -41,7 +41,7 @@ impl Life {
     }
 }
 
-impl fmt::Debug for Life {
+impl fmt::Debug for ProcessId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Life({:02x}{:02x}{:02x}{:02x})", self.0[0], self.0[1], self.0[2], self.0[3])
     }
@@ -53,7 +53,7 @@ impl fmt::Debug for Life {
 pub(super) struct Hello {
     /// The sender's process ID.
     #[n(0)]
-    pub(super) life: Life,
+    pub(super) process_id: ProcessId,
     /// Whether the sender abandons a connection when the peer moves its link to a newer one. A 0.4.0 node does not, and
     /// omits this field.
     #[n(1)]
@@ -63,8 +63,8 @@ pub(super) struct Hello {
 
 impl Hello {
     /// The hello that this version sends.
-    pub(super) fn of(life: Life) -> Self {
-        Self { life, follows: true }
+    pub(super) fn of(process_id: ProcessId) -> Self {
+        Self { process_id, follows: true }
     }
 }
 
@@ -85,7 +85,7 @@ pub(super) enum Answer {
 pub(super) struct CopyFound {
     /// The other process's sign of life.
     #[n(0)]
-    pub(super) sign: SignOfLife,
+    pub(super) sign: ProcessProof,
     /// The addresses at which the refusing node reaches the other process.
     #[n(1)]
     pub(super) addresses: Vec<String>,
@@ -94,26 +94,26 @@ pub(super) struct CopyFound {
 /// Proof that a process is alive and holds the key.
 #[derive(Clone, PartialEq, Eq, Debug, Encode, Decode)]
 #[cbor(map)]
-pub(super) struct SignOfLife {
+pub(super) struct ProcessProof {
     /// The signer's process ID.
     #[n(0)]
-    pub(super) life: Life,
+    pub(super) process_id: ProcessId,
     /// A signature over the queried process ID and the signer's own.
     #[n(1)]
     #[cbor(with = "minicbor::bytes")]
     pub(super) signature: Vec<u8>,
 }
 
-impl SignOfLife {
+impl ProcessProof {
     /// The sign of life of the process `life`, queried about the process `asked`. Returns `None` if the IDs are equal,
     /// which means that the process's own hello was reflected back to it.
-    pub(super) fn give(signatures: &dyn Signatures, life: Life, asked: Life) -> Option<Self> {
-        (asked != life).then(|| Self { life, signature: signatures.sign(&signed(asked, life)) })
+    pub(super) fn give(signatures: &dyn Signatures, process_id: ProcessId, asked: ProcessId) -> Option<Self> {
+        (asked != process_id).then(|| Self { process_id, signature: signatures.sign(&signed(asked, process_id)) })
     }
 
     /// Whether a different process with `key` produced this sign in response to a query about `asked`.
-    pub(super) fn is_of(&self, signatures: &dyn Signatures, key: &narun_core::ids::NodeKey, asked: Life) -> bool {
-        self.life != asked && signatures.verify(key, &signed(asked, self.life), &self.signature)
+    pub(super) fn is_of(&self, signatures: &dyn Signatures, key: &narun_core::ids::NodeKey, asked: ProcessId) -> bool {
+        self.process_id != asked && signatures.verify(key, &signed(asked, self.process_id), &self.signature)
     }
 }
 
@@ -129,13 +129,14 @@ impl CopyFound {
 pub fn understands(bytes: &[u8]) -> bool {
     minicbor::decode::<Hello>(bytes).is_ok()
         | minicbor::decode::<Answer>(bytes).is_ok()
-        | minicbor::decode::<SignOfLife>(bytes).is_ok()
+        | minicbor::decode::<ProcessProof>(bytes).is_ok()
 }
 
 /// One named sample of each frame.
 #[cfg(any(test, feature = "testing"))]
 pub fn samples() -> Vec<(&'static str, Vec<u8>)> {
-    let (hello, sign) = (Hello::of(Life([1; 16])), SignOfLife { life: Life([2; 16]), signature: vec![3; 64] });
+    let (hello, sign) =
+        (Hello::of(ProcessId([1; 16])), ProcessProof { process_id: ProcessId([2; 16]), signature: vec![3; 64] });
     let copy = Answer::Copy(CopyFound { sign: sign.clone(), addresses: vec!["10.0.0.1:7".to_owned()] });
     vec![
         ("hello", minicbor::to_vec(&hello).unwrap()),
@@ -145,8 +146,8 @@ pub fn samples() -> Vec<(&'static str, Vec<u8>)> {
     ]
 }
 
-fn signed(asked: Life, life: Life) -> Vec<u8> {
-    [DOMAIN, &asked.0, &life.0].concat()
+fn signed(asked: ProcessId, process_id: ProcessId) -> Vec<u8> {
+    [DOMAIN, &asked.0, &process_id.0].concat()
 }
 
 #[cfg(test)]
@@ -159,16 +160,16 @@ mod tests {
 
     #[test]
     fn only_another_life_of_the_same_key_can_say_that_one_is_a_copy() {
-        let (identity, stranger) = (Identity::generate(), Identity::generate());
-        let [mine, other, earlier] = [1, 2, 3].map(|byte| Life([byte; 16]));
+        let (identity, non_member) = (Identity::generate(), Identity::generate());
+        let [mine, other, earlier] = [1, 2, 3].map(|byte| ProcessId([byte; 16]));
         let key = identity.key();
-        let sign = SignOfLife::give(&identity, other, mine).unwrap();
+        let sign = ProcessProof::give(&identity, other, mine).unwrap();
         assert!(sign.is_of(&identity, &key, mine));
         assert!(!sign.is_of(&identity, &key, earlier), "asked about another number: kept from before");
-        assert!(!SignOfLife::give(&stranger, other, mine).unwrap().is_of(&identity, &key, mine), "another key");
-        let relabelled = SignOfLife { life: earlier, ..sign };
+        assert!(!ProcessProof::give(&non_member, other, mine).unwrap().is_of(&identity, &key, mine), "another key");
+        let relabelled = ProcessProof { process_id: earlier, ..sign };
         assert!(!relabelled.is_of(&identity, &key, mine));
-        assert_eq!(SignOfLife::give(&identity, mine, mine), None, "its own words");
+        assert_eq!(ProcessProof::give(&identity, mine, mine), None, "its own words");
     }
 
     #[test]
@@ -176,12 +177,15 @@ mod tests {
         let mut bytes = Vec::new();
         let mut encoder = minicbor::Encoder::new(&mut bytes);
         encoder.map(2).unwrap().u8(0).unwrap().bytes(&[7; 16]).unwrap().u8(9).unwrap().str("later").unwrap();
-        assert_eq!(minicbor::decode::<Hello>(&bytes).unwrap(), Hello { life: Life([7; 16]), follows: false });
+        assert_eq!(
+            minicbor::decode::<Hello>(&bytes).unwrap(),
+            Hello { process_id: ProcessId([7; 16]), follows: false }
+        );
     }
 
     #[test]
     fn what_a_peer_says_is_shown_only_where_it_is_plain() {
-        let sign = SignOfLife { life: Life([0; 16]), signature: Vec::new() };
+        let sign = ProcessProof { process_id: ProcessId([0; 16]), signature: Vec::new() };
         let addresses = ["10.0.0.1:7", "\x1b[2Jboo", "a b"].map(str::to_owned).to_vec();
         assert_eq!(CopyFound { sign, addresses }.shown_addresses(), ["10.0.0.1:7"]);
     }

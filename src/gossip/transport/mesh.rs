@@ -37,7 +37,7 @@ use super::counters::{Tally, count};
 use super::dial::{Dial, HEAD_START};
 use super::frames::{ReadEnd, Unread, Unwelcome};
 use super::gate::{Arrival, Gate};
-use super::greeting::{Hello, Life, SignOfLife};
+use super::greeting::{Hello, ProcessId, ProcessProof};
 use super::handler::OpenRequest;
 use super::incoming::Acceptors;
 use super::rest::Rest;
@@ -69,7 +69,7 @@ pub(super) enum Command {
 pub(super) struct Ends {
     pub(super) identity: Identity,
     /// This process's ID.
-    pub(super) life: Life,
+    pub(super) process_id: ProcessId,
     pub(super) swarm: Swarm<Gate>,
     pub(super) direct: direct::Accepted,
     pub(super) commands: mpsc::Receiver<Command>,
@@ -100,7 +100,7 @@ struct Member {
     addresses: Vec<String>,
     dial: Dial,
     /// Each connection with the peer's process ID, once known.
-    connections: BTreeMap<ConnectionId, Option<Life>>,
+    connections: BTreeMap<ConnectionId, Option<ProcessId>>,
     /// The most recent connection, and when it was established.
     latest: Option<(ConnectionId, Instant)>,
     link: Link,
@@ -112,7 +112,7 @@ struct Member {
     holds_on: bool,
     /// The member is not dialled before this time, even if a stream is requested.
     left_alone_until: Option<Instant>,
-    trial: Option<links::Trial>,
+    challenge: Option<links::Challenge>,
     /// The limits on inbound and outbound streams.
     slots_in: Slots,
     slots_out: Slots,
@@ -144,7 +144,7 @@ enum Refused {
     /// The member uses a newer version of the protocol.
     Newer,
     /// The member appears to regard this node as a non-member.
-    Stranger,
+    NonMember,
 }
 
 /// The result of a subtask.
@@ -174,7 +174,7 @@ enum Done {
     Tried {
         key: NodeKey,
         connection: ConnectionId,
-        sign: Option<SignOfLife>,
+        sign: Option<ProcessProof>,
     },
     TurnedAway {
         key: NodeKey,
@@ -281,9 +281,9 @@ impl Mesh {
 
     fn deadline(&self) -> Instant {
         let dials = self.members.values().filter_map(|member| member.dial.deadline());
-        let strangers = self.ends.swarm.behaviour().deadline();
+        let non_members = self.ends.swarm.behaviour().deadline();
         let bulk = self.members.values().filter_map(|member| member.bulk.deadline());
-        dials.chain(strangers).chain(bulk).min().unwrap_or_else(|| Instant::now() + REST)
+        dials.chain(non_members).chain(bulk).min().unwrap_or_else(|| Instant::now() + REST)
     }
 
     fn on_time(&mut self) {
@@ -459,7 +459,7 @@ impl Member {
             reached_at: None,
             holds_on: false,
             left_alone_until: None,
-            trial: None,
+            challenge: None,
             slots_in: Slots::default(),
             slots_out: Slots::default(),
             connected: false,

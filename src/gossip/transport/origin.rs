@@ -17,7 +17,7 @@ pub const HANDSHAKES_FROM_ONE: Rate = Rate { per_second: 50, burst: 500 };
 pub const HANDSHAKES_FROM_ONE_MAX: usize = super::HANDSHAKES_MAX / 2;
 
 /// Maximum number of non-members from one address: half of the total, so that one client cannot block joins.
-pub const STRANGERS_FROM_ONE_MAX: usize = super::STRANGERS_MAX / 2;
+pub const NON_MEMBERS_FROM_ONE_MAX: usize = super::NON_MEMBERS_MAX / 2;
 
 /// Maximum number of tracked addresses: far more than a cluster has, and a few hundred kilobytes.
 pub const ORIGINS_MAX: usize = 4096;
@@ -59,13 +59,13 @@ pub(super) enum Excess {
 pub(super) struct Origins {
     begun: Buckets<Origin>,
     handshakes: Count,
-    strangers: Count,
+    non_members: Count,
 }
 
 impl Origins {
     pub(super) fn new() -> Self {
         let begun = Buckets::new(HANDSHAKES_FROM_ONE, ORIGINS_MAX);
-        Self { begun, handshakes: Count::default(), strangers: Count::default() }
+        Self { begun, handshakes: Count::default(), non_members: Count::default() }
     }
 
     /// Records a new connection, and checks whether its handshake may start.
@@ -83,12 +83,12 @@ impl Origins {
 
     /// Counts one more non-member from `origin`. Returns false if the limit is reached.
     pub(super) fn enter(&mut self, origin: Origin) -> bool {
-        self.strangers.enter(origin, STRANGERS_FROM_ONE_MAX)
+        self.non_members.enter(origin, NON_MEMBERS_FROM_ONE_MAX)
     }
 
     /// Records that a non-member disconnected.
     pub(super) fn leave(&mut self, origin: Origin) {
-        self.strangers.leave(origin);
+        self.non_members.leave(origin);
     }
 }
 
@@ -157,7 +157,7 @@ mod tests {
         }
         assert_eq!(hurried, HANDSHAKES_FROM_ONE_MAX + 2, "what was begun before counts");
 
-        for _ in 0..STRANGERS_FROM_ONE_MAX {
+        for _ in 0..NON_MEMBERS_FROM_ONE_MAX {
             assert!(origins.enter(one));
         }
         assert!(!origins.enter(one) && origins.enter(other));

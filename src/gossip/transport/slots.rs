@@ -22,7 +22,7 @@ pub(super) const fn slots_of(protocol: Protocol) -> usize {
         // Allows one retry after a lost welcome.
         Protocol::Join => 2,
         // One new process is checked at a time, plus the next one.
-        Protocol::Life => 2,
+        Protocol::ProcessId => 2,
         // Several per fetch, because closing streams overlap with new ones.
         Protocol::Blobs | Protocol::Pieces => 32,
         // One per running `narun image` command.
@@ -86,9 +86,11 @@ mod tests {
 
     #[test]
     fn a_connection_carries_all_slots_both_ways() {
-        use Protocol::{Blobs, Gossip, Join, Ledger, Life, Logs, Pieces, Sessions, Stores, Usage};
-        let all: usize =
-            [Gossip, Join, Life, Blobs, Pieces, Stores, Logs, Usage, Sessions, Ledger].into_iter().map(slots_of).sum();
+        use Protocol::{Blobs, Gossip, Join, Ledger, Logs, Pieces, ProcessId, Sessions, Stores, Usage};
+        let all: usize = [Gossip, Join, ProcessId, Blobs, Pieces, Stores, Logs, Usage, Sessions, Ledger]
+            .into_iter()
+            .map(slots_of)
+            .sum();
         assert!(2 * all <= STREAMS_PER_CONNECTION_MAX, "{all}");
     }
 }

@@ -109,13 +109,13 @@ async fn member_by_hand(one: &Node) -> (Identity, Stream, Stream, Transport) {
     let mut gossip = caller.shared.acceptors.register(Protocol::Gossip);
     let mut stream = caller.open(one.key(), Protocol::Gossip).await.unwrap();
     let (_, mut link) = timeout(PATIENCE, gossip.next()).await.unwrap().unwrap();
-    let life = Life([9; 16]);
+    let process_id = ProcessId([9; 16]);
     frames::hear_hello(&mut link).await.unwrap();
-    let welcome = minicbor::to_vec(greeting::Answer::Welcome(greeting::Hello::of(life))).unwrap();
+    let welcome = minicbor::to_vec(greeting::Answer::Welcome(greeting::Hello::of(process_id))).unwrap();
     link.write_u32(welcome.len() as u32).await.unwrap();
     link.write_all(&welcome).await.unwrap();
     link.flush().await.unwrap();
-    frames::introduce(&mut stream, life).await.expect("a member is greeted");
+    frames::introduce(&mut stream, process_id).await.expect("a member is greeted");
     (member, stream, link, caller)
 }
 
@@ -175,27 +175,27 @@ async fn three_members_form_a_mesh_and_large_messages_pass() {
 async fn a_stranger_gets_nothing_but_the_door() {
     let mut one = Node::start().await;
     let mut blobs = one.transport.accept(Protocol::Blobs);
-    let mut door = one.transport.door();
-    let stranger = Identity::generate();
+    let mut server = one.transport.server();
+    let non_member = Identity::generate();
 
     for (tries, protocol) in [(1, Protocol::Gossip), (2, Protocol::Blobs)] {
-        let caller = caller(&stranger, &one).await;
+        let caller = caller(&non_member, &one).await;
         assert!(gets_nothing(&caller, &one, protocol).await);
         one.until_counted("a trespasser", |counters| counters.strangers_trespassing == tries).await;
     }
     // A protocol without an acceptor is not offered.
-    let caller = caller(&stranger, &one).await;
+    let caller = caller(&non_member, &one).await;
     let error = caller.open(one.key(), Protocol::Logs).await.unwrap_err();
     assert_eq!(error, OpenError::Unsupported("/narun/logs/1"));
 
     // Only one join stream is allowed.
     let mut stream = caller.open(one.key(), Protocol::Join).await.unwrap();
     stream.write_all(b"knock").await.unwrap();
-    let (from, mut inside) = timeout(PATIENCE, door.next()).await.unwrap().unwrap();
-    assert_eq!(from, stranger.key());
-    let mut knock = [0; 5];
-    inside.read_exact(&mut knock).await.unwrap();
-    assert_eq!(&knock, b"knock");
+    let (from, mut inside) = timeout(PATIENCE, server.next()).await.unwrap().unwrap();
+    assert_eq!(from, non_member.key());
+    let mut request_join = [0; 5];
+    inside.read_exact(&mut request_join).await.unwrap();
+    assert_eq!(&request_join, b"knock");
     assert!(gets_nothing(&caller, &one, Protocol::Join).await);
     one.until_counted("a second knock", |counters| counters.strangers_insisting == 1).await;
 
@@ -206,13 +206,13 @@ async fn a_stranger_gets_nothing_but_the_door() {
 #[tokio::test]
 async fn few_strangers_are_let_in_and_not_for_long() {
     let one = Node::start().await;
-    let mut door = one.transport.door();
+    let mut server = one.transport.server();
     let began = Instant::now();
     let mut inside = Vec::new();
-    for _ in 0..STRANGERS_FROM_ONE_MAX {
+    for _ in 0..NON_MEMBERS_FROM_ONE_MAX {
         let caller = caller(&Identity::generate(), &one).await;
         let stream = caller.open(one.key(), Protocol::Join).await.unwrap();
-        inside.push((caller, stream, door.next().await.unwrap()));
+        inside.push((caller, stream, server.next().await.unwrap()));
     }
     let late = caller(&Identity::generate(), &one).await;
     late.open(one.key(), Protocol::Join).await.expect_err("one too many");
@@ -221,8 +221,8 @@ async fn few_strangers_are_let_in_and_not_for_long() {
     for (_, stream, _) in &mut inside {
         assert!(ends_without_a_byte(stream).await);
     }
-    assert!(began.elapsed() >= STRANGER_STAY_MAX);
-    one.until_counted("all of them", |counters| counters.strangers_overdue >= STRANGERS_FROM_ONE_MAX as u64).await;
+    assert!(began.elapsed() >= NON_MEMBER_STAY_MAX);
+    one.until_counted("all of them", |counters| counters.strangers_overdue >= NON_MEMBERS_FROM_ONE_MAX as u64).await;
 }
 
 #[tokio::test]
@@ -244,8 +244,8 @@ async fn a_member_takes_and_opens_streams_and_dials_on_demand() {
     stream.read_to_end(&mut answered).await.unwrap();
     assert_eq!(answered, b"answer");
 
-    let stranger = Identity::generate().key();
-    assert_eq!(one.transport.open(stranger, Protocol::Blobs).await.unwrap_err(), OpenError::NotMember(stranger));
+    let non_member = Identity::generate().key();
+    assert_eq!(one.transport.open(non_member, Protocol::Blobs).await.unwrap_err(), OpenError::NotMember(non_member));
 }
 
 #[tokio::test]
@@ -432,9 +432,9 @@ async fn a_member_that_does_not_read_costs_a_bounded_queue() {
 async fn stopping_frees_the_port_and_ends_all_that_wait() {
     let one = Node::start().await;
     let address = one.transport.listen_address();
-    let mut door = one.transport.door();
+    let mut server = one.transport.server();
     one.transport.stop().await;
-    assert!(door.next().await.is_none());
+    assert!(server.next().await.is_none());
     assert_eq!(one.transport.open(one.key(), Protocol::Blobs).await.unwrap_err(), OpenError::Stopped);
     std::net::TcpListener::bind(address).unwrap();
 }

@@ -48,7 +48,7 @@ impl Cluster {
         let now = Now { mono: Mono(50_000), wall: Wall(1_800_000_000_000) };
         let mut machine = Machine::default();
         for number in 1..=nodes {
-            let command = Command::Open { node: node(number), life: 1 };
+            let command = Command::Open { node: node(number), boot_id: 1 };
             machine.apply(u64::from(number), &Stamped { at: LedgerTime::default(), command, wall: now.wall });
         }
         Self {

@@ -18,13 +18,13 @@ const KEPT_MAX: usize = 10_000;
 const PAGE_MAX: usize = 500;
 
 #[derive(Clone, Debug, Default)]
-pub(super) struct News {
+pub(super) struct RecentEvents {
     all: VecDeque<Happening>,
     /// Events up to this log index may be missing.
     floor: u64,
 }
 
-impl News {
+impl RecentEvents {
     pub(super) fn since(floor: u64) -> Self {
         Self { all: VecDeque::new(), floor }
     }

@@ -46,14 +46,14 @@ impl Machine {
         let is_full = self.state.jobs.all.len() + jobs.len() > JOBS_MAX
             || index.bodies_len + added > BODIES_LEN_MAX
             || index.blobs.len() + blobs.count() > ALL_BLOBS_MAX
-            || jobs.iter().any(|new| !self.has_room_for(&new.queue));
+            || jobs.iter().any(|new| !self.has_space_for(&new.queue));
         if is_full {
             return Err(CommandError::Full);
         }
         Ok(Reply::Submitted(jobs.iter().map(|new| self.submit_one(entry, new)).collect()))
     }
 
-    fn has_room_for(&self, queue: &ServiceName) -> bool {
+    fn has_space_for(&self, queue: &ServiceName) -> bool {
         let queues = &self.index.jobs.queues;
         queues.contains_key(queue) || self.state.jobs.queues.contains_key(queue) || queues.len() < QUEUES_MAX
     }
@@ -177,7 +177,7 @@ impl Machine {
         queue: &ServiceName,
         settings: QueueSettings,
     ) -> Result<Reply, CommandError> {
-        if !self.has_room_for(queue) {
+        if !self.has_space_for(queue) {
             return Err(CommandError::Full);
         }
         self.state.jobs.queues.insert(queue.clone(), settings);

@@ -42,7 +42,7 @@ pub use self::snapshot::{Frozen, SnapshotError};
 use narun_core::ids::NodeKey;
 use narun_core::time::Wall;
 
-use self::events::News;
+use self::events::RecentEvents;
 use self::index::{Facets, Index};
 use self::state::{CronJob, State};
 use crate::command::{Command, CommandError, CronKey, Reply, SessionId, Stamped};
@@ -53,7 +53,7 @@ use crate::time::{LedgerTime, Slot};
 pub struct Machine {
     state: State,
     index: Index,
-    news: News,
+    news: RecentEvents,
 }
 
 /// Ignores the index and the recent events: a state machine restored from a snapshot knows fewer past changes.
@@ -98,7 +98,7 @@ impl Machine {
 
     fn execute(&mut self, entry: Entry, command: &Command) -> Result<Reply, CommandError> {
         match command {
-            Command::Open { node, life } => self.open(entry, *node, *life),
+            Command::Open { node, boot_id } => self.open(entry, *node, *boot_id),
             Command::Close { session } => self.close(entry, *session),
             Command::Grant { lease, to, begin } => self.grant(entry, lease, *to, *begin),
             Command::Release { lease, session } => self.release(entry, lease, *session),

@@ -20,9 +20,9 @@ pub(super) const RERUNS_MAX: u32 = 3;
 const SESSIONS_MAX: usize = 4_096;
 
 impl Machine {
-    pub(super) fn open(&mut self, entry: Entry, node: NodeKey, life: u64) -> Result<Reply, CommandError> {
+    pub(super) fn open(&mut self, entry: Entry, node: NodeKey, boot_id: u64) -> Result<Reply, CommandError> {
         if let Some(id) = self.session_of(&node) {
-            if self.state.sessions.get(&id).is_some_and(|session| session.life == life) {
+            if self.state.sessions.get(&id).is_some_and(|session| session.boot_id == boot_id) {
                 return Ok(Reply::Opened(id));
             }
             self.close(entry, id)?;
@@ -31,7 +31,7 @@ impl Machine {
             return Err(CommandError::Full);
         }
         let id = SessionId(entry.index);
-        self.state.sessions.insert(id, Session { node, life });
+        self.state.sessions.insert(id, Session { node, boot_id });
         self.index.open(entry.index, node, id);
         for key in self.index.runs.get(&node).cloned().unwrap_or_default() {
             self.change(entry, &key, |cron_job| cron_job.take_back(&node));

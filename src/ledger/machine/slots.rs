@@ -119,8 +119,8 @@ impl CronJob {
                 run.is_replaced = true;
             }
         }
-        let has_room = (overlap != Overlap::Skip || bug!(SkipIgnored)) && self.open.len() < OPEN_MAX;
-        self.open.first().filter(|_| !has_room).map(|run| run.id)
+        let has_space = (overlap != Overlap::Skip || bug!(SkipIgnored)) && self.open.len() < OPEN_MAX;
+        self.open.first().filter(|_| !has_space).map(|run| run.id)
     }
 
     /// A skipped slot is recorded. A skipped request stays in the queue.

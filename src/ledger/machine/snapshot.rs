@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 
 use super::Machine;
-use super::events::News;
+use super::events::RecentEvents;
 use super::index::Index;
 use super::state::State;
 
@@ -49,7 +49,7 @@ impl Machine {
         let state = with_bugs(state);
         check(&state).map_err(SnapshotError::Contradiction)?;
         let index = Index::build(&state);
-        let news = News::since(state.applied);
+        let news = RecentEvents::since(state.applied);
         Ok(Self { state, index, news })
     }
 }

@@ -84,7 +84,7 @@ pub(super) struct Session {
     pub(super) node: NodeKey,
     /// See `life` in [`Command::Open`](crate::ledger::command::Command::Open).
     #[n(1)]
-    pub(super) life: u64,
+    pub(super) boot_id: u64,
 }
 
 /// A cron job: one series of slots.

@@ -215,7 +215,7 @@ impl Machine {
         };
         self.index.workflow_runs.add(&workflow_run);
         self.state.workflow_runs.all.insert(new.id, Arc::new(workflow_run));
-        self.make_room_for_workflow_runs();
+        self.evict_for_workflow_runs();
         Ok(Reply::Submitted(vec![new.id]))
     }
 
@@ -292,7 +292,7 @@ impl Machine {
                 workflow_run.expires = None;
             }
         });
-        self.make_room_for_workflow_runs();
+        self.evict_for_workflow_runs();
         Ok(Reply::Done)
     }
 
@@ -363,7 +363,7 @@ impl Machine {
             });
             self.tell_workflow_run(entry, id, !asked.is_empty());
         }
-        self.make_room_for_workflow_runs();
+        self.evict_for_workflow_runs();
         Reply::Done
     }
 
@@ -442,9 +442,9 @@ impl Machine {
         if !self.workflow_run(&of.workflow_run).is_some_and(is_its) || bug!(StepEndForgotten) {
             return;
         }
-        self.make_room_for_archives();
-        let has_room = self.index.workflow_runs.archives.len() < ARCHIVES_MAX;
-        let end = if has_room || end.report.archive.is_none() { end } else { without_archive(end) };
+        self.evict_for_archives();
+        let has_space = self.index.workflow_runs.archives.len() < ARCHIVES_MAX;
+        let end = if has_space || end.report.archive.is_none() { end } else { without_archive(end) };
         self.end_step(entry, &of.workflow_run, of.step, end);
     }
 
@@ -465,7 +465,7 @@ impl Machine {
     }
 
     /// Evicts the archives of finished runs, which only a retry needs, to make space for new ones.
-    fn make_room_for_archives(&mut self) {
+    fn evict_for_archives(&mut self) {
         while self.index.workflow_runs.archives.len() >= ARCHIVES_MAX
             && let Some((_, id)) = self.index.workflow_runs.archived.first().copied()
         {
@@ -502,7 +502,7 @@ impl Machine {
         self.state.workflow_runs.all.range(ids).any(|(_, workflow_run)| workflow_run.end.is_none())
     }
 
-    fn make_room_for_workflow_runs(&mut self) {
+    fn evict_for_workflow_runs(&mut self) {
         while self.index.workflow_runs.len > ALL_LEN_MAX
             && let Some((_, id)) = self.index.workflow_runs.ended.first().copied()
         {

@@ -95,7 +95,7 @@ pub enum DiskState {
     /// No voter knows of a promise that the disk lacks.
     Sound,
     /// The disk was rolled back to this position. The node does not participate until it is removed from the voters.
-    SetBack(Position),
+    RolledBack(Position),
     /// The node was removed from the voters at this log position (term and index), and follows the leader.
     Returning((u64, u64)),
 }
@@ -182,7 +182,7 @@ impl RollbackGuard {
     ) -> Response {
         match (self.disk_state(), request) {
             // This node's own state is incomplete, so it cannot report what it has seen.
-            (DiskState::SetBack(position), _) => Response::Forgot(position),
+            (DiskState::RolledBack(position), _) => Response::Forgot(position),
             (_, Request::Recall) => Response::Recalled(lock(&self.seen).get(&from).copied()),
             (DiskState::Unchecked, _) => {
                 Response::Refused("this node has not finished its own rollback check".to_owned())
@@ -281,7 +281,7 @@ enum ReturnAnswer {
 impl RollbackCheck {
     /// Decides immediately if there are no other voters. Must be called before the ledger is used.
     pub(super) fn begin(&self) {
-        if self.log.is_set_back() {
+        if self.log.is_rolled_back() {
             self.take_no_part();
         } else if self.other_voters().is_empty() {
             self.take_part();
@@ -323,7 +323,7 @@ impl RollbackCheck {
                     }
                     true = self.has_forgotten() => self.forget().await?,
                 },
-                DiskState::SetBack(position) => match self.ask_to_return(position).await {
+                DiskState::RolledBack(position) => match self.ask_to_return(position).await {
                     ReturnAnswer::Released(at) => drop(self.guard.disk_state.send_replace(DiskState::Returning(at))),
                     ReturnAnswer::Alone => self.begin_alone().await?,
                     ReturnAnswer::Wait => sleep(RETURN_EVERY).await,
@@ -331,7 +331,7 @@ impl RollbackCheck {
                 DiskState::Returning(released) => {
                     sleep(RETURN_EVERY).await;
                     if self.has_returned(released) {
-                        self.log.mark_set_back(false).await?;
+                        self.log.mark_rolled_back(false).await?;
                         tracing::info!("this node has caught up and votes in the ledger again");
                         self.take_part();
                     }
@@ -351,7 +351,7 @@ impl RollbackCheck {
         // If this node is the leader, the others must elect a new one.
         self.raft.runtime_config().heartbeat(false);
         lock(&self.guard.unheard).clear();
-        self.guard.disk_state.send_replace(DiskState::SetBack(self.log.position()));
+        self.guard.disk_state.send_replace(DiskState::RolledBack(self.log.position()));
     }
 
     async fn forget(&self) -> io::Result<()> {
@@ -360,7 +360,7 @@ impl RollbackCheck {
              ledger until the other voters readmit it"
         );
         self.take_no_part();
-        self.log.mark_set_back(true).await
+        self.log.mark_rolled_back(true).await
     }
 
     /// Reads from storage, because Raft's metrics lag.
@@ -471,7 +471,7 @@ impl RollbackCheck {
         let now = (self.clock)().wall;
         let (vote, snapshot) = recover::alone(&self.log, &self.machines, self.own, now);
         self.raft.install_full_snapshot(vote, snapshot).await.map_err(|error| io::Error::other(error.to_string()))?;
-        self.log.mark_set_back(false).await?;
+        self.log.mark_rolled_back(false).await?;
         lock(&self.guard.asked).clear();
         tracing::warn!(
             "the ledger continues from an earlier state of this node's disk: cron slots up to now are not run again, and all new fences are \

@@ -41,34 +41,34 @@ const fn streams_max(channel: Channel) -> usize {
 /// The streams to all members.
 pub struct Streams {
     transport: Transport,
-    lanes: Mutex<BTreeMap<(NodeKey, Channel), Arc<Lane>>>,
+    pools: Mutex<BTreeMap<(NodeKey, Channel), Arc<StreamPool>>>,
 }
 
 /// The streams of one channel to one member.
-struct Lane {
+struct StreamPool {
     /// Whether the requests are large enough to delay other traffic.
     is_large: bool,
-    room: Semaphore,
+    space: Semaphore,
     /// Idle open streams, most recently used last.
     idle: Mutex<Vec<Stream>>,
 }
 
 impl Streams {
     pub fn new(transport: Transport) -> Self {
-        Self { transport, lanes: Mutex::default() }
+        Self { transport, pools: Mutex::default() }
     }
 
     /// Drops the streams to nodes that are not members any more.
     pub fn keep(&self, is_member: impl Fn(&NodeKey) -> bool) {
-        lock(&self.lanes).retain(|(node, _), _| is_member(node));
+        lock(&self.pools).retain(|(node, _), _| is_member(node));
     }
 
-    fn lane(&self, to: NodeKey, channel: Channel) -> Arc<Lane> {
+    fn pool(&self, to: NodeKey, channel: Channel) -> Arc<StreamPool> {
         let new = || {
-            let (is_large, room) = (channel == Channel::Snapshot, Semaphore::new(streams_max(channel)));
-            Arc::new(Lane { is_large, room, idle: Mutex::default() })
+            let (is_large, space) = (channel == Channel::Snapshot, Semaphore::new(streams_max(channel)));
+            Arc::new(StreamPool { is_large, space, idle: Mutex::default() })
         };
-        lock(&self.lanes).entry((to, channel)).or_insert_with(new).clone()
+        lock(&self.pools).entry((to, channel)).or_insert_with(new).clone()
     }
 }
 
@@ -76,7 +76,7 @@ fn lock<T>(held: &Mutex<T>) -> MutexGuard<'_, T> {
     held.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-impl Lane {
+impl StreamPool {
     /// Takes an idle stream that is still open.
     fn take(&self) -> Option<Stream> {
         loop {
@@ -105,7 +105,7 @@ impl Lane {
     ) -> Result<Vec<u8>, Broken> {
         let unreached = |cause: &dyn std::fmt::Display| Broken::Unreached(cause.to_string());
         let reach = async {
-            let place = self.room.acquire().await.map_err(|error| unreached(&error))?;
+            let place = self.space.acquire().await.map_err(|error| unreached(&error))?;
             let stream = match self.take() {
                 Some(stream) => stream,
                 None => self.open(transport, to).await.map_err(|error| unreached(&error))?,
@@ -134,9 +134,9 @@ impl Wire for Streams {
         request: Vec<u8>,
         within: Duration,
     ) -> BoxFuture<'static, Result<Vec<u8>, Broken>> {
-        let (lane, transport) = (self.lane(to, channel), self.transport.clone());
+        let (pool, transport) = (self.pool(to, channel), self.transport.clone());
         let deadline = Instant::now() + within;
-        Box::pin(async move { lane.ask(&transport, to, &request, deadline).await })
+        Box::pin(async move { pool.ask(&transport, to, &request, deadline).await })
     }
 }
 

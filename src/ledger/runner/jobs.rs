@@ -400,7 +400,7 @@ impl Runner {
     }
 
     /// Notifies the runner that the ledger has changes for this node.
-    pub fn has_news(&mut self) {
+    pub fn has_updates(&mut self) {
         self.session.hurry();
     }
 

@@ -159,10 +159,10 @@ struct CronView {
 
 impl Runner {
     /// `life` must differ for every process of this node.
-    pub fn new(me: NodeKey, life: u64) -> Self {
+    pub fn new(me: NodeKey, boot_id: u64) -> Self {
         Self {
             me,
-            session: SessionRenewal::new(life),
+            session: SessionRenewal::new(boot_id),
             known: 0,
             clock_ahead: None,
             cron_jobs: BTreeMap::new(),
@@ -391,9 +391,9 @@ impl Runner {
         let Some(cron_job) = self.cron_jobs.get_mut(key) else { return };
         cron_job.questions.slots.settle();
         // This response is stale if a renewal has already brought newer state of the cron job.
-        let is_news = |index: &u64, cron_job: &CronView| *index > cron_job.upto;
+        let is_unseen = |index: &u64, cron_job: &CronView| *index > cron_job.upto;
         match answer {
-            Answer::Applied { index, reply: Reply::Granted(fence) } if is_news(index, cron_job) => {
+            Answer::Applied { index, reply: Reply::Granted(fence) } if is_unseen(index, cron_job) => {
                 let Some(claim) = decide.claim.as_ref() else { return };
                 cron_job.grants.insert(claim.run, Grant { fence: *fence, at: asked });
                 cron_job.cursor = decide.upto;
@@ -407,7 +407,7 @@ impl Runner {
                 // The ledger time of the claim is not known here, and nothing here depends on it.
                 cron_job.open.push(claim.granted(*fence, me, LedgerTime::default()));
             }
-            Answer::Applied { index, reply: Reply::Done | Reply::Skipped(_) } if is_news(index, cron_job) => {
+            Answer::Applied { index, reply: Reply::Done | Reply::Skipped(_) } if is_unseen(index, cron_job) => {
                 (cron_job.cursor, cron_job.upto) = (decide.upto, *index);
             }
             Answer::Applied { reply: reply @ (Reply::Granted(_) | Reply::Done | Reply::Skipped(_)), .. } => {

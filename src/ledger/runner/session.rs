@@ -22,7 +22,7 @@ pub(super) const ASK_AGAIN: Duration = Duration::from_millis(250);
 
 #[derive(Debug)]
 pub(super) struct SessionRenewal {
-    life: u64,
+    boot_id: u64,
     id: Option<SessionId>,
     /// When to open or renew the session. `None` while that request is in flight.
     due: Option<Mono>,
@@ -38,9 +38,9 @@ pub(super) struct SessionRenewal {
 }
 
 impl SessionRenewal {
-    pub(super) fn new(life: u64) -> Self {
+    pub(super) fn new(boot_id: u64) -> Self {
         Self {
-            life,
+            boot_id,
             id: None,
             due: Some(Mono(0)),
             is_hurried: false,
@@ -104,7 +104,7 @@ impl Runner {
         (self.session.due, self.session.is_hurried) = (None, false);
         match self.session.id {
             None => {
-                let open = Command::Open { node: self.me, life: self.session.life };
+                let open = Command::Open { node: self.me, boot_id: self.session.boot_id };
                 self.ask(Topic::Open, Question::Propose(open), acts);
             }
             Some(session) => {

@@ -76,9 +76,9 @@ impl Fabric {
     /// The connection of a host's next process.
     pub(crate) fn port(self: &Arc<Self>, own: NodeKey) -> Arc<dyn Wire> {
         let mut state = self.lock();
-        let life = state.lives.entry(own).or_default();
-        *life += 1;
-        Arc::new(Port { own, life: *life, fabric: self.clone() })
+        let boot_id = state.lives.entry(own).or_default();
+        *boot_id += 1;
+        Arc::new(Port { own, boot_id: *boot_id, fabric: self.clone() })
     }
 
     /// Lets the process receive messages.
@@ -118,7 +118,7 @@ impl Fabric {
     }
 
     /// Waits for as long as a message takes. None if it does not arrive.
-    async fn carry(&self, life: u64, from: NodeKey, to: NodeKey) -> Option<()> {
+    async fn carry(&self, boot_id: u64, from: NodeKey, to: NodeKey) -> Option<()> {
         let (delay, is_lost) = {
             let mut state = self.lock();
             let MessageFaults { lost, slow: (slow, longest), .. } = state.faults;
@@ -130,14 +130,14 @@ impl Fabric {
         };
         sleep(delay).await;
         let state = self.lock();
-        let is_cut = state.cut.contains(&(from, to)) || state.lives.get(&from) != Some(&life);
+        let is_cut = state.cut.contains(&(from, to)) || state.lives.get(&from) != Some(&boot_id);
         (!is_cut && !is_lost).then_some(())
     }
 
     /// Serves a request in a separate task, because the requester may time out in the meantime. `None` if the response
     /// does not arrive.
     async fn served(self: &Arc<Self>, from: NodeKey, to: NodeKey, request: Vec<u8>) -> Option<Result<Vec<u8>, Broken>> {
-        let (endpoint, life) = {
+        let (endpoint, boot_id) = {
             let state = self.lock();
             (state.endpoints.get(&to).cloned(), state.lives.get(&to).copied().unwrap_or_default())
         };
@@ -150,7 +150,7 @@ impl Fabric {
             Err(error) => return Some(Err(Broken::Lost(error.to_string()))),
         };
         self.note(to, from, &answer);
-        self.carry(life, to, from).await?;
+        self.carry(boot_id, to, from).await?;
         Some(Ok(answer))
     }
 
@@ -176,7 +176,7 @@ impl Fabric {
 /// One process's connection to the network.
 struct Port {
     own: NodeKey,
-    life: u64,
+    boot_id: u64,
     fabric: Arc<Fabric>,
 }
 
@@ -188,13 +188,13 @@ impl Wire for Port {
         request: Vec<u8>,
         within: Duration,
     ) -> BoxFuture<'static, Result<Vec<u8>, Broken>> {
-        let (own, life, fabric, deadline) = (self.own, self.life, self.fabric.clone(), Instant::now() + within);
+        let (own, boot_id, fabric, deadline) = (self.own, self.boot_id, self.fabric.clone(), Instant::now() + within);
         Box::pin(async move {
             fabric.note(own, to, &request);
             // The message is delivered even while the requesting process is paused. The process finds the response when
             // it resumes.
             let way = tokio::spawn(async move {
-                fabric.carry(life, own, to).await?;
+                fabric.carry(boot_id, own, to).await?;
                 fabric.double(own, to, &request);
                 fabric.served(own, to, request).await
             });

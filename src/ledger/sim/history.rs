@@ -17,7 +17,7 @@ pub(super) type Moment = u64;
 #[derive(Default)]
 pub(super) struct History {
     pub(super) starts: Vec<Start>,
-    pub(super) troubles: Vec<Trouble>,
+    pub(super) incidents: Vec<Incident>,
     /// Power cuts of hosts. The keeper then forgets programs that have ended.
     pub(super) power_cuts: Vec<(usize, Moment)>,
     /// The voters, at each change.
@@ -69,7 +69,7 @@ pub(super) enum Cause {
 }
 
 /// A fault and its time.
-pub(super) struct Trouble {
+pub(super) struct Incident {
     pub(super) of: Affected,
     pub(super) from: Moment,
     pub(super) until: Moment,
@@ -87,7 +87,7 @@ pub(super) enum Affected {
     Clock,
 }
 
-impl Trouble {
+impl Incident {
     /// Whether the fault overlaps the time between two moments.
     pub(super) fn is_in(&self, from: Moment, until: Moment) -> bool {
         self.from <= until && self.until >= from
@@ -95,8 +95,8 @@ impl Trouble {
 }
 
 impl History {
-    pub(super) fn trouble(&mut self, of: Affected, from: Moment, until: Moment) {
-        self.troubles.push(Trouble { of, from, until });
+    pub(super) fn incident(&mut self, of: Affected, from: Moment, until: Moment) {
+        self.incidents.push(Incident { of, from, until });
     }
 
     pub(super) fn count(&mut self, fault: &'static str) {

@@ -74,7 +74,7 @@ pub(super) enum Input {
 /// A process has ended after its last step.
 pub(super) struct ProcessExit {
     pub(super) host: usize,
-    pub(super) life: u64,
+    pub(super) boot_id: u64,
 }
 
 pub(super) struct Host {
@@ -89,7 +89,7 @@ pub(super) struct Host {
     /// The catalog as this host knows it.
     pub(super) view: Arc<Mutex<Arc<View>>>,
     pub(super) process: Option<Process>,
-    pub(super) life: u64,
+    pub(super) boot_id: u64,
     pub(super) is_member: bool,
     pub(super) is_paused: bool,
     pub(super) down_since: Option<Moment>,
@@ -122,7 +122,7 @@ impl Host {
             keeper,
             view: Arc::default(),
             process: None,
-            life: 0,
+            boot_id: 0,
             is_member: false,
             is_paused: false,
             down_since: Some(0),
@@ -138,9 +138,9 @@ impl Host {
         exits: &UnboundedSender<ProcessExit>,
     ) {
         assert!(self.process.is_none(), "host {} runs", self.number);
-        self.life += 1;
+        self.boot_id += 1;
         (self.down_since, self.is_paused) = (None, false);
-        let seed = self.seed.wrapping_mul(0x9e37_79b9).wrapping_add(self.life);
+        let seed = self.seed.wrapping_mul(0x9e37_79b9).wrapping_add(self.boot_id);
         let store = Store::open_on(self.disk.taken_over(), std::path::Path::new("ledger.redb"));
         let store = match store {
             Ok(store) => store,
@@ -176,7 +176,7 @@ impl Host {
             has_jobs: self.has_jobs,
             classes: BTreeSet::new(),
         };
-        let (exits, exit) = (exits.clone(), ProcessExit { host: self.number, life: self.life });
+        let (exits, exit) = (exits.clone(), ProcessExit { host: self.number, boot_id: self.boot_id });
         let node = tokio::spawn(scope(
             seed,
             behind(gate.clone(), async move {

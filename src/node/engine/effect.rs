@@ -105,9 +105,9 @@ pub enum Effect {
     /// All members and their health, for choosing the voters.
     Candidates(Arc<[Candidate]>),
     /// Members know of a boot of this node that its disk has no record of, so the ledger's storage was rolled back too.
-    SetBack,
+    RolledBack,
     /// Ask a member's join server why it rejects this node, and present this node's membership proof.
-    AskStanding(NodeKey, Vec<Signed>),
+    RequestMembershipProof(NodeKey, Vec<Signed>),
     /// This node's removal is persisted: stop its instances and exit.
     End(Gone),
 }
@@ -212,7 +212,7 @@ pub enum Response {
     /// This node has left the cluster, and another member has confirmed it.
     Left,
     /// The signed statements that prove a node's admission or removal.
-    Standing(Vec<Signed>),
+    MembershipProof(Vec<Signed>),
     /// What this process knows of its own runs.
     OwnRuns(Vec<OwnRun>),
 }

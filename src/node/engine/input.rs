@@ -15,7 +15,7 @@ use narun_core::plan::ProcessEvent;
 use narun_core::terminal::Size;
 use narun_crdt::access::Right;
 use narun_crdt::admission::{Role, Signed};
-use narun_crdt::roster::Trouble;
+use narun_crdt::roster::HostProblem;
 use narun_crdt::secret::Reader;
 use narun_gossip::event::{Admit, NetworkEvent};
 use narun_ledger::job::JobBody;
@@ -114,7 +114,7 @@ pub enum SecretEvent {
 /// The health of a host.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct HostState {
-    pub troubles: Vec<Trouble>,
+    pub host_problems: Vec<HostProblem>,
     /// Why the node's database is currently unwritable, if it is. Pending changes wait, and new ones are rejected.
     pub unwritable: Option<String>,
 }
@@ -125,11 +125,11 @@ pub enum LedgerEvent {
     /// The response to the request with this ID.
     Answered { id: u64, answer: Answer },
     /// Something has changed for this node, so it should not wait for its next renewal.
-    News,
+    Update,
     /// The voters and the leader, as seen by a member of the Raft group: this node, or the node that it asked.
-    Standing(LedgerStatus),
+    Status(LedgerStatus),
     /// Whether this node's disk was rolled back and the other voters have not yet readmitted it.
-    SetBack(bool),
+    RolledBack(bool),
 }
 
 /// A request to the engine, usually for a change. Reads use the [`View`](super::view::View) instead, except for data
@@ -229,7 +229,7 @@ pub enum Request {
         addresses: Vec<String>,
     },
     /// Start the shutdown drain: other nodes take over what they can. The response is sent once they have.
-    StepAside,
+    DrainForShutdown,
     /// This node is shutting down with all its instances. Nothing more is started.
     End,
     /// Place nothing new on a node, and move its instances elsewhere.
@@ -273,11 +273,11 @@ pub enum Request {
     /// Delete a workflow. Its runs continue.
     DeleteWorkflow { name: ServiceName },
     /// Record an audit entry.
-    NoteDeed(Box<NewDeed>),
+    RecordAudit(Box<NewAuditEntry>),
     /// A join request from a non-member, with a ticket's secret.
     Admit(Admit),
     /// A node that is treated as a non-member asks for its membership proof.
-    Standing {
+    MembershipProof {
         /// Authenticated by the connection.
         key: NodeKey,
         /// The statements that the node presents as proof of membership, not yet verified.
@@ -316,7 +316,7 @@ impl Request {
             | Self::Exec(_)
             | Self::WhyWaits(_)
             | Self::PrepareJob(_) => true,
-            Self::Standing { shown, .. } => shown.is_empty(),
+            Self::MembershipProof { shown, .. } => shown.is_empty(),
             Self::Deploy(deploy) => deploy.dry_run,
             Self::Release { dry_run, .. } => *dry_run,
             _ => false,
@@ -434,7 +434,7 @@ pub struct NewToken {
 
 /// An audit entry for a change made through this node.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct NewDeed {
+pub struct NewAuditEntry {
     pub who: String,
     /// The client's address, or empty for this host.
     pub from: String,

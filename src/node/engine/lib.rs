@@ -74,11 +74,11 @@ use cluster::addresses::Worked;
 use cluster::handover::Handover;
 use cluster::links::LinkWatch;
 use cluster::node_settings::Settings;
-use cluster::reports::Known;
-use cluster::shutdown_drain::SteppingAside;
+use cluster::reports::Reports;
+use cluster::shutdown_drain::ShutdownDrain;
 use cluster::tickets::Tickets;
-use cluster::trust::Belonging;
-use cluster::{Cluster, Standing, network};
+use cluster::trust::TrustState;
+use cluster::{Availability, Cluster, network};
 use data::files::Files;
 use data::leftovers::Leftovers;
 use data::secrets::Secrets;
@@ -91,8 +91,8 @@ use readmodel::ReadModel;
 use runs::Runs;
 use runs::leases::Leases;
 use services::Services;
-use services::dry_runs::Trials;
-use services::placement::{Drain, Seat};
+use services::dry_runs::DryRuns;
+use services::placement::{Assignment, Drain};
 use services::pre_deploy::PreDeploys;
 use services::programs::Programs;
 use services::singletons::Singletons;
@@ -164,7 +164,7 @@ struct Dirty {
     /// The view of tickets and tokens.
     tickets: bool,
     /// The audit log.
-    deeds: bool,
+    audit_entries: bool,
     /// Only the problem list.
     problems: bool,
     /// The whole view.
@@ -207,22 +207,22 @@ pub struct Engine {
 
     cluster: Cluster,
     links: LinkWatch,
-    belonging: Belonging,
+    trust_state: TrustState,
     /// Each member's availability and boot counter when services were last settled for all members.
-    standings: Vec<(NodeKey, Standing, u64)>,
+    standings: Vec<(NodeKey, Availability, u64)>,
     peers: Vec<Arc<Peer>>,
     /// The members' addresses when this node joined.
     welcomed: BTreeMap<NodeKey, Vec<String>>,
     /// The addresses at which this node has reached members.
     worked: Worked,
-    known: Known,
+    known: Reports,
     services: Services,
     files: Files,
     secrets: Secrets,
     settings: Settings,
     /// The drain progress of each drained member.
     drains: BTreeMap<NodeKey, Drain>,
-    seats: BTreeMap<ServiceName, Vec<Seat>>,
+    assignments: BTreeMap<ServiceName, Vec<Assignment>>,
     demand: Demand,
     copies: Copies,
     overfull: Option<retention::Overfull>,
@@ -236,8 +236,8 @@ pub struct Engine {
     pre_deploys: PreDeploys,
     singletons: Singletons,
     handover: Handover,
-    stepping_aside: SteppingAside,
-    trials: Trials,
+    shutdown_drain: ShutdownDrain,
+    dry_runs: DryRuns,
     /// When each service's instances next need attention.
     deadlines: BTreeMap<ServiceName, Mono>,
     tickets: Tickets,
@@ -316,7 +316,7 @@ impl Engine {
             self.pre_deploys.next_deadline(),
             self.handover.next_deadline(),
             self.hears_first,
-            self.trials.next_deadline(),
+            self.dry_runs.next_deadline(),
             self.programs.next_deadline(),
             self.leftovers.next_deadline(),
             self.acks.next_deadline(),

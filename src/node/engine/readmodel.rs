@@ -14,7 +14,7 @@ use narun_crdt::roster::{Facts, InstanceReport, PendingRevision, State};
 
 use crate::Engine;
 use crate::instances::supervisor::ENDED_WELL;
-use crate::services::placement::Seat;
+use crate::services::placement::Assignment;
 use crate::services::{Rev, Service};
 use crate::view::{
     CopiesView, InstanceState, InstanceView, Me, NodeStatus, NodeView, Problem, ProblemCode, RevisionView, ServiceView,
@@ -54,7 +54,7 @@ impl ReadModel {
             tickets: keep(&old.tickets, new.tickets),
             tokens: keep(&old.tokens, new.tokens),
             workflows: keep(&old.workflows, new.workflows),
-            deeds: keep(&old.deeds, new.deeds),
+            audit_entries: keep(&old.audit_entries, new.audit_entries),
             problems: keep(&old.problems, new.problems),
             overlooked: new.overlooked,
         };
@@ -68,7 +68,7 @@ impl ReadModel {
             && Arc::ptr_eq(&old.tickets, &view.tickets)
             && Arc::ptr_eq(&old.tokens, &view.tokens)
             && Arc::ptr_eq(&old.workflows, &view.workflows)
-            && Arc::ptr_eq(&old.deeds, &view.deeds)
+            && Arc::ptr_eq(&old.audit_entries, &view.audit_entries)
             && Arc::ptr_eq(&old.problems, &view.problems)
             && old.overlooked == view.overlooked;
         if !same {
@@ -118,9 +118,9 @@ impl Engine {
         let some_holders = std::mem::take(&mut dirty.holders) || all;
         let some_files = std::mem::take(&mut dirty.files) || all;
         let some_tickets = std::mem::take(&mut dirty.tickets) || all;
-        let some_deeds = std::mem::take(&mut dirty.deeds) || all;
+        let some_audit_entries = std::mem::take(&mut dirty.audit_entries) || all;
         let some_problems = std::mem::take(&mut dirty.problems);
-        if !(some_nodes || some_holders || some_files || some_tickets || some_deeds || some_problems) {
+        if !(some_nodes || some_holders || some_files || some_tickets || some_audit_entries || some_problems) {
             return false;
         }
         let mut view = View::clone(&self.read_model.view);
@@ -151,8 +151,8 @@ impl Engine {
             view.tickets = Arc::new(self.tickets.view(self.now.wall));
             view.tokens = Arc::new(self.token_views());
         }
-        if some_deeds {
-            view.deeds = Arc::new(self.known.deeds().clone());
+        if some_audit_entries {
+            view.audit_entries = Arc::new(self.known.audit_entries().clone());
         }
         view.problems = Arc::new(self.problems(&view.nodes, &view.services, &view.instances));
         self.read_model.update(view)
@@ -245,8 +245,8 @@ impl Engine {
 
     fn service_view(&self, service: &Service) -> ServiceView {
         let mut desired: BTreeMap<Option<NodeName>, u32> = BTreeMap::new();
-        for seat in self.seats.get(&service.name).into_iter().flatten() {
-            *desired.entry(seat.name.clone()).or_default() += 1;
+        for assignment in self.assignments.get(&service.name).into_iter().flatten() {
+            *desired.entry(assignment.name.clone()).or_default() += 1;
         }
         if self.awaits_word_on_program(service) {
             *desired.entry(None).or_default() += 1;
@@ -264,16 +264,16 @@ impl Engine {
     }
 
     fn instance_views(&self) -> Vec<InstanceView> {
-        let wanting = self.seats.keys();
+        let wanting = self.assignments.keys();
         let names: BTreeSet<&ServiceName> = self.known.reported_services().chain(wanting).collect();
         names.into_iter().flat_map(|name| self.instance_views_of(name)).collect()
     }
 
     fn instance_views_of(&self, name: &ServiceName) -> Vec<InstanceView> {
         let service = self.services.get(name);
-        let mut seats: BTreeMap<(u32, NodeKey), &Seat> = BTreeMap::new();
-        for seat in self.seats.get(name).into_iter().flatten() {
-            seats.extend(seat.node.map(|node| ((seat.index, node), seat)));
+        let mut assignments: BTreeMap<(u32, NodeKey), &Assignment> = BTreeMap::new();
+        for assignment in self.assignments.get(name).into_iter().flatten() {
+            assignments.extend(assignment.node.map(|node| ((assignment.index, node), assignment)));
         }
         let mut views = Vec::new();
         for (key, report) in self.known.reports(name) {
@@ -281,18 +281,18 @@ impl Engine {
             for instance in &report.instances {
                 let mut view = self.blank_instance(name, instance.index, *key, node.clone());
                 fill(&mut view, instance);
-                view.wanted = seats.remove(&(instance.index, *key)).is_some();
+                view.wanted = assignments.remove(&(instance.index, *key)).is_some();
                 view.current = service.is_some_and(|service| service.current.launch_hash == instance.launch_hash);
                 views.push(view);
             }
         }
-        for ((index, key), seat) in seats {
+        for ((index, key), assignment) in assignments {
             let Some(node) = self.name_of(&key) else { continue };
             let mut view = self.blank_instance(name, index, key, node.clone());
             view.wanted = true;
             view.current = true;
             view.revision = service.map_or(0, |service| service.current.revision.number);
-            if let Some(withheld) = &seat.withheld {
+            if let Some(withheld) = &assignment.withheld {
                 view.state = InstanceState::Stopped;
                 view.error = Some(withheld.to_string());
             }
@@ -376,10 +376,10 @@ impl Engine {
             tell(&name, ProblemCode::OldTimeZones, text, hint);
         }
         if let Some((name, text, hint)) = self.what_waits_for_the_clock() {
-            tell(&name, ProblemCode::ClockSetBack, text, hint);
+            tell(&name, ProblemCode::ClockRolledBack, text, hint);
         }
         for node in nodes.iter().filter(|node| node.status != NodeStatus::Down) {
-            for trouble in self.known.facts(&node.key).into_iter().flat_map(|facts| &facts.troubles) {
+            for trouble in self.known.facts(&node.key).into_iter().flat_map(|facts| &facts.host_problems) {
                 let kind = trouble.message.split(':').next().unwrap_or_default();
                 tell(&node.name, ProblemCode::Host(kind.to_owned()), trouble.message.clone(), &trouble.hint);
             }
@@ -484,8 +484,8 @@ impl Engine {
             };
             tell(&id, code, text, hint);
         }
-        if let Some((text, hint)) = self.why_set_back() {
-            tell(&self.config.name, ProblemCode::DiskSetBack, text.to_owned(), hint);
+        if let Some((text, hint)) = self.rollback_reason() {
+            tell(&self.config.name, ProblemCode::DiskRolledBack, text.to_owned(), hint);
         }
         if let Some((text, hint)) = self.why_nothing_fires() {
             tell(&self.config.name, ProblemCode::NoSlotFires, text, hint);

@@ -9,7 +9,7 @@ use narun_core::time::Mono;
 use narun_crdt::admission::ADDRESSES_MAX;
 use narun_crdt::catalog::{DocKey, Entry};
 use narun_crdt::document::RevisionId;
-use narun_crdt::revision::{Revision, WISH_LEN_MAX};
+use narun_crdt::revision::{DESIRED_LEN_MAX, Revision};
 use narun_crdt::roster::{InstanceReport, State};
 use narun_crdt::shared_file::Pinned;
 use narun_crdt::ticket::Ticket;
@@ -82,7 +82,7 @@ impl Engine {
                 self.instances.end(self.now);
                 Ok(Response::NodeSet { changed: true })
             }
-            Request::StepAside => return self.step_aside(id),
+            Request::DrainForShutdown => return self.drain_for_shutdown(id),
             Request::Deploy(deploy) => match self.deploy(id, *deploy, out) {
                 Some(answer) => answer,
                 None => return,
@@ -130,9 +130,9 @@ impl Engine {
             Request::RevokeToken { id } => self.revoke_token(&id, out),
             Request::PutWorkflow { name, text, by, is_paused } => self.put_workflow(&name, (text, is_paused), by, out),
             Request::DeleteWorkflow { name } => self.delete_workflow(&name, out),
-            Request::NoteDeed(new) => self.note_deed(*new, out),
+            Request::RecordAudit(new) => self.record_audit(*new, out),
             Request::Admit(admit) => self.admit(&admit, out),
-            Request::Standing { key, shown } => self.standing_of(&key, &shown, out),
+            Request::MembershipProof { key, shown } => self.membership_proof_of(&key, &shown, out),
             Request::RemoveNode { node, force } => match self.remove_in_order(id, &node, force, out) {
                 Some(answer) => answer,
                 None => return,
@@ -141,7 +141,7 @@ impl Engine {
                 Some(answer) => answer,
                 None => return,
             },
-            Request::Prove => Ok(Response::Standing(self.own_proof())),
+            Request::Prove => Ok(Response::MembershipProof(self.own_proof())),
             Request::OwnRuns { cron } => Ok(Response::OwnRuns(self.runs.own_runs(&cron))),
         };
         if is_reading { out.answer(id, response) } else { out.reply(id, response) }
@@ -272,9 +272,9 @@ impl Engine {
         if spec.on_change.is_live() {
             self.all_know("this `onChange`", VOLUMES_SINCE)?;
         }
-        let len = Revision::wish_len(spec, images, &files);
-        if len > WISH_LEN_MAX {
-            let text = format!("`{}` takes {len} bytes in the catalog; the limit is {WISH_LEN_MAX}", spec.name);
+        let len = Revision::desired_len(spec, images, &files);
+        if len > DESIRED_LEN_MAX {
+            let text = format!("`{}` takes {len} bytes in the catalog; the limit is {DESIRED_LEN_MAX}", spec.name);
             return Err(Refusal::new(RefusalCode::Limit, text).hint("put long text in a file that the program reads"));
         }
         // Each node checks for a host program itself.
@@ -519,7 +519,7 @@ impl Engine {
         draft: Draft,
         acknowledge: bool,
         out: &mut Out,
-    ) -> (Response, narun_gossip::message::NewsId) {
+    ) -> (Response, narun_gossip::message::UpdateId) {
         let key = DocKey::service(&spec.name);
         // A service that is recreated after a deletion has no parent revision, so its slots count from now.
         let alive = self.catalog.get(&key).filter(|entry| entry.content().deleted_at.is_none());

@@ -29,10 +29,10 @@ use crate::cluster::addresses::Worked;
 use crate::cluster::handover::Handover;
 use crate::cluster::links::LinkWatch;
 use crate::cluster::node_settings::Settings;
-use crate::cluster::reports::Known;
-use crate::cluster::shutdown_drain::SteppingAside;
+use crate::cluster::reports::Reports;
+use crate::cluster::shutdown_drain::ShutdownDrain;
 use crate::cluster::tickets::Tickets;
-use crate::cluster::trust::{Belonging, GONE, gone_row};
+use crate::cluster::trust::{GONE, TrustState, gone_row};
 use crate::data::files::Files;
 use crate::data::leftovers::Leftovers;
 use crate::data::secrets::Secrets;
@@ -44,7 +44,7 @@ use crate::readmodel::ReadModel;
 use crate::runs::Runs;
 use crate::runs::leases::Leases;
 use crate::services::Services;
-use crate::services::dry_runs::Trials;
+use crate::services::dry_runs::DryRuns;
 use crate::services::pre_deploy::PreDeploys;
 use crate::services::programs::Programs;
 use crate::services::singletons::Singletons;
@@ -176,18 +176,18 @@ impl Engine {
             host: HostState::default(),
             cluster: Cluster::new(me, now),
             links: LinkWatch::default(),
-            belonging: Belonging::new(Trust::new(&config.founding), now.mono),
+            trust_state: TrustState::new(Trust::new(&config.founding), now.mono),
             standings: Vec::new(),
             peers: Vec::new(),
             welcomed: welcomed.map(|peer| (peer.key, peer.addresses.clone())).collect(),
             worked: Worked::default(),
-            known: Known::default(),
+            known: Reports::default(),
             services: Services::default(),
             files: Files::default(),
             secrets: Secrets::new(Reader::new(me, &config.recipient)),
             settings: Settings::default(),
             drains: BTreeMap::new(),
-            seats: BTreeMap::new(),
+            assignments: BTreeMap::new(),
             demand: Demand::default(),
             copies: Copies::default(),
             overfull: None,
@@ -201,8 +201,8 @@ impl Engine {
             singletons: Singletons::default(),
             handover: Handover::default(),
             pre_deploys: PreDeploys::default(),
-            stepping_aside: SteppingAside::No,
-            trials: Trials::default(),
+            shutdown_drain: ShutdownDrain::No,
+            dry_runs: DryRuns::default(),
             deadlines: BTreeMap::new(),
             tickets: Tickets::default(),
             tokens: Tokens::default(),

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use narun_blobs::event::BlobEvent;
-use narun_blobs::plan::{Holders, keepers};
+use narun_blobs::plan::{Holders, replica_nodes};
 use narun_core::ids::{BlobHash, NodeKey, ServiceName};
 use narun_core::image::Image;
 use narun_core::plan::ProcessEvent;
@@ -17,12 +17,12 @@ use narun_spec::schedule::Zone;
 
 use crate::blobs::copies::Need;
 use crate::blobs::demand::Use;
-use crate::cluster::Standing;
-use crate::instances::launch::{Program, Stock};
-use crate::instances::{Concerns, Surroundings};
+use crate::cluster::Availability;
+use crate::instances::launch::{LocalResources, Program};
+use crate::instances::{Concerns, SettleContext};
 use crate::out::Out;
 use crate::services::eligibility::Fit;
-use crate::services::placement::{Candidate, Drain, Seat, seats};
+use crate::services::placement::{Assignment, Candidate, Drain, assignments};
 use crate::services::{Rev, Service};
 use crate::{Dirty, Engine};
 
@@ -50,7 +50,7 @@ impl Engine {
         self.settle_singletons(out);
         self.settle_secrets(out);
         self.settle_handover(out);
-        self.settle_trials(out);
+        self.settle_dry_runs(out);
         self.settle_programs(out);
         self.settle_leftovers(out);
         self.settle_volumes(out);
@@ -148,7 +148,7 @@ impl Engine {
             zones: Some(Zone::database_release().to_owned()),
             departing: self.handover.announced(),
             clock_ahead_ms: self.runs.clock_ahead(),
-            troubles: self.host.troubles.iter().cloned().chain(self.store_trouble()).collect(),
+            host_problems: self.host.host_problems.iter().cloned().chain(self.store_problem()).collect(),
             programs: self.programs.told().clone(),
             recipient: Some(self.config.recipient.clone()),
             stopping: self.is_stopping(&self.me),
@@ -183,7 +183,7 @@ impl Engine {
                 *round += 1;
                 assert!(*round <= ROUNDS_MAX, "settling `{name}` does not end");
                 self.settle_leases(name);
-                self.settle_seats(name);
+                self.settle_assignments(name);
                 self.settle_demand(name);
                 // Other nodes may now have to run the service and read its secrets.
                 self.dirty.secrets |= self.services.get(name).is_some_and(|service| service.current.spec.has_secrets());
@@ -199,30 +199,34 @@ impl Engine {
             self.settle_drains();
         }
         self.instances.tell_listening(out);
-        self.settle_stepping_aside(out);
+        self.settle_shutdown_drain(out);
     }
 
-    fn settle_seats(&mut self, name: &ServiceName) {
+    fn settle_assignments(&mut self, name: &ServiceName) {
         let service = self.services.get(name).filter(|service| service.wants_instances());
         let Some(service) = service else {
-            if self.seats.remove(name).is_some() {
-                self.seats_changed(name);
+            if self.assignments.remove(name).is_some() {
+                self.assignments_changed(name);
             }
             return;
         };
-        let seats = if service.current.spec.singleton { self.singleton_seats(service) } else { self.seats_of(service) };
-        if self.seats.get(name) != Some(&seats) {
-            self.seats.insert(name.clone(), seats);
-            self.seats_changed(name);
+        let assignments = if service.current.spec.singleton {
+            self.singleton_assignments(service)
+        } else {
+            self.assignments_of(service)
+        };
+        if self.assignments.get(name) != Some(&assignments) {
+            self.assignments.insert(name.clone(), assignments);
+            self.assignments_changed(name);
         }
     }
 
-    pub(crate) fn seats_of(&self, service: &Service) -> Vec<Seat> {
+    pub(crate) fn assignments_of(&self, service: &Service) -> Vec<Assignment> {
         let now = self.now.mono;
         let candidate = |(key, member): (&NodeKey, &narun_crdt::admission::Admission)| Candidate {
             key: *key,
             name: member.name.clone(),
-            standing: self.cluster.standing(now, key),
+            availability: self.cluster.availability(now, key),
             fit: self.fit(service, key),
             drain: self.drain_of(key),
         };
@@ -230,11 +234,11 @@ impl Engine {
         let boot_of = |key: &NodeKey| if *key == self.me { self.boot } else { self.cluster.boot(key) };
         let incumbents = self.known.incumbents(&service.name, service.current.launch_hash, boot_of);
         let homes = self.homes(service, &incumbents);
-        seats(&service.name, &service.current.spec.placement, &candidates, &incumbents, &homes)
+        assignments(&service.name, &service.current.spec.placement, &candidates, &incumbents, &homes)
     }
 
     /// New assignments may change the binaries needed here and the counts in the view.
-    fn seats_changed(&mut self, name: &ServiceName) {
+    fn assignments_changed(&mut self, name: &ServiceName) {
         self.dirty.copies = true;
         self.dirty.rows.insert(name.clone());
     }
@@ -242,8 +246,9 @@ impl Engine {
     /// Updates which blobs a service's retained revisions refer to, and which of them run on this node.
     fn settle_demand(&mut self, name: &ServiceName) {
         let is_mine = |service: &Service| {
-            let seats = self.seats.get(&service.name).into_iter().flatten();
-            seats.into_iter().any(|seat| seat.is_of(&self.me)) || self.leases.is_ready(&service.name, &self.me)
+            let assignments = self.assignments.get(&service.name).into_iter().flatten();
+            assignments.into_iter().any(|assignment| assignment.is_of(&self.me))
+                || self.leases.is_ready(&service.name, &self.me)
         };
         // A local instance is restarted from its own revision until the current one can replace it.
         let here = self.known.report(name, &self.me).map_or(&[][..], |report| &report.instances);
@@ -271,16 +276,16 @@ impl Engine {
 
     /// The members that can hold replicas.
     pub(crate) fn blob_holders(&self) -> Holders {
-        let standing = |key: &NodeKey| self.cluster.standing(self.now.mono, key) > Standing::Gone;
+        let availability = |key: &NodeKey| self.cluster.availability(self.now.mono, key) > Availability::Gone;
         let members = self.cluster.members().iter().filter(|(_, member)| member.role.carries_work());
         let (spared, open) =
-            members.map(|(key, _)| *key).filter(standing).partition(|node| self.drain_of(node) != Drain::No);
+            members.map(|(key, _)| *key).filter(availability).partition(|node| self.drain_of(node) != Drain::No);
         Holders { open, spared }
     }
 
     fn settle_copies(&mut self, out: &mut Out) {
         let (now, needs, nodes) = (self.now.mono, self.needs(), self.blob_holders());
-        let is_keeper = |hash: &BlobHash| keepers(hash, &nodes).contains(&self.me);
+        let is_keeper = |hash: &BlobHash| replica_nodes(hash, &nodes).contains(&self.me);
         out.act_all(self.copies.settle(now, &needs, is_keeper, self.caught_up));
         if self.knows_references() {
             out.act_all(self.copies.sweep_unused(now));
@@ -364,22 +369,22 @@ impl Engine {
         let now = self.now.mono;
         let empty = Vec::new();
         let (cluster, secrets, pre_deploys) = (&self.cluster, &self.secrets, &self.pre_deploys);
-        let stock = Stock { copies: &self.copies, programs: &self.programs, secrets };
+        let resources = LocalResources { copies: &self.copies, programs: &self.programs, secrets };
         let lingering = self.lingering(name);
-        let around = Surroundings {
+        let around = SettleContext {
             now: self.now,
             me: self.me,
             config: &self.config,
             known: &self.known,
-            seats: self.seats.get(name).unwrap_or(&empty),
-            is_gone: &|node| cluster.standing(now, node) == Standing::Gone,
+            assignments: self.assignments.get(name).unwrap_or(&empty),
+            is_gone: &|node| cluster.availability(now, node) == Availability::Gone,
             lingering: &lingering,
             lease: self.lease_of(name),
             is_executable: &|rev: &Rev, program: &Program<'_>| {
-                program.is_here(rev, stock) && pre_deploys.trouble(rev).is_none()
+                program.is_here(rev, resources) && pre_deploys.trouble(rev).is_none()
             },
             trouble: &|rev: &Rev, program: &Program<'_>| {
-                program.trouble(rev, stock).or_else(|| pre_deploys.trouble(rev).map(str::to_owned))
+                program.trouble(rev, resources).or_else(|| pre_deploys.trouble(rev).map(str::to_owned))
             },
             has_failed: pre_deploys.has_failed(name),
             secrets: &|rev: &Rev| secrets.given(&rev.spec),
@@ -403,16 +408,18 @@ impl Engine {
         let hash = service.current.launch_hash;
         let is_there = |node: &NodeKey, index| {
             let boot_of = |key: &NodeKey| self.cluster.boot(key);
-            let stands = self.cluster.standing(self.now.mono, node) == Standing::Good;
+            let stands = self.cluster.availability(self.now.mono, node) == Availability::Good;
             stands && self.known.is_ready(name, node, index, hash, boot_of)
         };
-        let elsewhere = |seat: &&Seat| seat.node.is_some_and(|node| node != self.me && !is_there(&node, seat.index));
-        self.seats.get(name).into_iter().flatten().filter(elsewhere).map(|seat| seat.index).collect()
+        let elsewhere = |assignment: &&Assignment| {
+            assignment.node.is_some_and(|node| node != self.me && !is_there(&node, assignment.index))
+        };
+        self.assignments.get(name).into_iter().flatten().filter(elsewhere).map(|assignment| assignment.index).collect()
     }
 
     pub(crate) fn apply_process(&mut self, event: ProcessEvent, out: &mut Out) {
         let Some(event) = self.apply_attempt(event, out) else { return };
-        let Some(event) = self.apply_trial(event, out) else { return };
+        let Some(event) = self.apply_dry_run(event, out) else { return };
         let is_failed_launch = matches!(event, ProcessEvent::LaunchFailed { .. });
         let is_launched = matches!(event, ProcessEvent::Launched { .. });
         let (known, me) = (&self.known, self.me);

@@ -500,8 +500,8 @@ fn a_forged_record_is_counted_against_its_sender() {
     let mut record: narun_crdt::roster::Record = minicbor::decode(&signed.body).unwrap();
     record.stamp.version += 10;
     signed.body = minicbor::to_vec(&record).unwrap();
-    let news = narun_gossip::message::News::Record(signed).encode();
-    let bytes = narun_gossip::message::Message::News { news, acknowledge: false }.encode();
+    let news = narun_gossip::message::Update::Record(signed).encode();
+    let bytes = narun_gossip::message::Message::Update { news, acknowledge: false }.encode();
     a.input(Input::Network(NetworkEvent::Message { from: NodeKey([2; 32]), bytes }));
     let view = a.engine.view();
     assert!(view.problems.iter().any(|problem| problem.subject == "n2" && problem.message.contains("tampered")));
@@ -517,8 +517,8 @@ fn what_an_earlier_life_said_of_its_connections_is_taken_back() {
     let earlier = Stamp { boot: a.engine.boot_before, version: 9 };
     let signatures = a.engine.config.signatures.clone();
     let signed = Roster::default().write(&*signatures, Subject::links(), earlier, Some(&missing)).unwrap();
-    let news = narun_gossip::message::News::Record(signed).encode();
-    let bytes = narun_gossip::message::Message::News { news, acknowledge: false }.encode();
+    let news = narun_gossip::message::Update::Record(signed).encode();
+    let bytes = narun_gossip::message::Message::Update { news, acknowledge: false }.encode();
     a.input(Input::Network(NetworkEvent::Message { from: other, bytes }));
     let said: Record = minicbor::decode(&a.engine.roster.signed(&me, &Subject::links()).unwrap().body).unwrap();
     assert!(said.content.is_empty() && said.stamp.boot == a.engine.boot, "{said:?}");
@@ -532,8 +532,8 @@ pub(crate) fn hear_version(a: &mut Node, b: &Node, version: &str) {
     let stamp = Stamp { boot: b.engine.boot, version: 1_000 };
     let signatures = b.engine.config.signatures.clone();
     let signed = Roster::default().write(&*signatures, Subject::facts(), stamp, Some(&facts)).unwrap();
-    let news = narun_gossip::message::News::Record(signed).encode();
-    let bytes = narun_gossip::message::Message::News { news, acknowledge: false }.encode();
+    let news = narun_gossip::message::Update::Record(signed).encode();
+    let bytes = narun_gossip::message::Message::Update { news, acknowledge: false }.encode();
     a.input(Input::Network(NetworkEvent::Message { from: b.engine.me, bytes }));
 }
 
@@ -687,7 +687,7 @@ fn a_node_that_was_set_back_speaks_on_above_what_members_know() {
         exchange(&mut a, &mut b);
     }
     assert!(b.engine.boot > known, "{} after {known}", b.engine.boot);
-    assert!(b.effects.iter().any(|effect| matches!(effect, Effect::SetBack)));
+    assert!(b.effects.iter().any(|effect| matches!(effect, Effect::RolledBack)));
     b.deploy("{name: web, tag: v9, nodes: [{name: n2, replicas: 1}]}").unwrap();
     b.obey();
     exchange(&mut a, &mut b);
@@ -701,12 +701,12 @@ fn a_node_that_is_taken_for_dead_in_its_present_life_was_not_set_back() {
     let (mut a, mut b) = two_nodes();
     let (one, boot) = (a.engine.me, b.engine.boot);
     for incarnation in 0..3 {
-        let life = a.engine.membership.believed()[&b.engine.me].life;
-        let you = Some(Believed { life, incarnation, liveness: Liveness::Down });
-        let question = Message::Hello { life: 1 << 24, incarnation: 0, you }.encode();
+        let boot_id = a.engine.membership.believed()[&b.engine.me].boot_id;
+        let you = Some(Believed { boot_id, incarnation, liveness: Liveness::Down });
+        let question = Message::Hello { boot_id: 1 << 24, incarnation: 0, you }.encode();
         b.input(Input::Network(NetworkEvent::Message { from: one, bytes: question }));
         exchange(&mut a, &mut b);
     }
     assert_eq!(b.engine.boot, boot);
-    assert!(!b.effects.iter().any(|effect| matches!(effect, Effect::SetBack)));
+    assert!(!b.effects.iter().any(|effect| matches!(effect, Effect::RolledBack)));
 }

@@ -13,7 +13,7 @@ use narun_core::ports::GivenPort;
 use narun_core::time::Wall;
 use narun_crdt::access::Token;
 use narun_crdt::admission::Role;
-use narun_crdt::roster::{Deed, PendingRevision};
+use narun_crdt::roster::{AuditEntry, PendingRevision};
 use narun_crdt::shared_file::Content;
 use narun_crdt::workflow_file::WorkflowFile;
 use narun_ledger::run::Run;
@@ -44,7 +44,7 @@ pub struct View {
     /// All workflows, by name.
     pub workflows: Arc<Vec<WorkflowView>>,
     /// The latest audit entries, by the node through which the change was made.
-    pub deeds: Arc<BTreeMap<NodeKey, Vec<Deed>>>,
+    pub audit_entries: Arc<BTreeMap<NodeKey, Vec<AuditEntry>>>,
     /// The current problems, worst first, each with a hint.
     pub problems: Arc<Vec<Problem>>,
     /// How often a full settle found work that the dirty flags had missed. Anything but zero is a bug.
@@ -468,7 +468,7 @@ pub enum ProblemCode {
     WrongClock,
     OldTimeZones,
     /// Slots wait for a clock that was set back.
-    ClockSetBack,
+    ClockRolledBack,
     /// A problem that a node reports about its host. The roster has no code for it, so the start of the message serves
     /// as the kind.
     Host(String),
@@ -488,7 +488,7 @@ pub enum ProblemCode {
     CrashLoop,
     Finished,
     Stopped,
-    DiskSetBack,
+    DiskRolledBack,
     NoSlotFires,
     Overlooked,
     /// A member has sent invalid messages of this kind.

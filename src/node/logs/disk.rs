@@ -48,7 +48,7 @@ impl LocalLogs for DiskLogs {
             return read(dir, start, false);
         }
         // Read the history first, so that its end can be signalled, then follow from its last complete line.
-        let history = Some(read(dir.clone(), with_room(start), false));
+        let history = Some(read(dir.clone(), with_space(start), false));
         let last = match start {
             Start::After(seq) => seq,
             Start::Beginning | Start::Tail(_) | Start::Since(_) => 0,
@@ -62,7 +62,7 @@ impl LocalLogs for DiskLogs {
 }
 
 /// Unfinished lines count towards a tail, but a follower gets them only once they are complete, so request extra lines.
-fn with_room(start: Start) -> Start {
+fn with_space(start: Start) -> Start {
     match start {
         Start::Tail(lines) => Start::Tail(lines.saturating_add(UNFINISHED_MAX)),
         other => other,

@@ -42,19 +42,19 @@ const ANSWERS_MAX: usize = 256;
 pub struct LogServer {
     logs: Arc<dyn LocalLogs>,
     node: NodeName,
-    room: Semaphore,
+    space: Semaphore,
 }
 
 impl LogServer {
     /// Creates a server for the logs of the node named `node`.
     pub fn new(logs: Arc<dyn LocalLogs>, node: NodeName) -> Self {
-        Self { logs, node, room: Semaphore::new(ANSWERS_MAX) }
+        Self { logs, node, space: Semaphore::new(ANSWERS_MAX) }
     }
 
     /// Serves one stream until the response is complete or the client disconnects. Closes the stream immediately if too
     /// many requests are being served; the client retries.
     pub async fn serve(&self, stream: impl AsyncRead + AsyncWrite + Send + Unpin) -> Result<(), StreamError> {
-        let _place = self.room.try_acquire().map_err(|_| StreamError::Busy)?;
+        let _place = self.space.try_acquire().map_err(|_| StreamError::Busy)?;
         serve(stream, self.logs.clone(), self.node.clone()).await
     }
 }

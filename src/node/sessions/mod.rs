@@ -99,7 +99,7 @@ pub enum Typed {
 }
 
 /// Connects to the session server of any node.
-pub trait SessionDoor: Send + Sync + 'static {
+pub trait SessionBackend: Send + Sync + 'static {
     /// Opens a stream to this node or another. The error is a message for users.
     fn open(&self, node: NodeKey) -> BoxFuture<'_, Result<Box<dyn Duplex>, String>>;
 }
@@ -116,8 +116,8 @@ pub struct Keys(WriteHalf<Box<dyn Duplex>>);
 
 impl Session {
     /// Opens a session on a node. The error is a message for users.
-    pub async fn ask(door: &dyn SessionDoor, node: NodeKey, question: &Question) -> Result<Self, String> {
-        let mut stream = door.open(node).await?;
+    pub async fn ask(backend: &dyn SessionBackend, node: NodeKey, question: &Question) -> Result<Self, String> {
+        let mut stream = backend.open(node).await?;
         let asked = async {
             stream.write_all(&encode(question)).await?;
             stream.flush().await

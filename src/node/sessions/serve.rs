@@ -52,13 +52,13 @@ pub struct SessionServer {
     keeper: KeeperClient,
     layout: Layout,
     growth: Growth,
-    room: Semaphore,
+    space: Semaphore,
     present: Mutex<Present>,
 }
 
 impl SessionServer {
     pub fn new(node: NodeHandle, keeper: KeeperClient, layout: Layout, growth: Growth) -> Self {
-        Self { node, keeper, layout, growth, room: Semaphore::new(SESSIONS_MAX), present: Mutex::default() }
+        Self { node, keeper, layout, growth, space: Semaphore::new(SESSIONS_MAX), present: Mutex::default() }
     }
 
     /// Serves one session until it ends or the client disconnects.
@@ -66,7 +66,7 @@ impl SessionServer {
         let (mut reading, mut writing) = tokio::io::split(stream);
         let question = timeout(QUESTION_WITHIN, read_frame(&mut reading));
         let question: Question = question.await.map_err(|_| StreamError::Silent(QUESTION_WITHIN))??;
-        let last = match self.room.try_acquire() {
+        let last = match self.space.try_acquire() {
             Err(_) => Answer::Refused(format!("too many sessions on this node: the limit is {SESSIONS_MAX}"), None),
             Ok(_place) => match question {
                 Question::Attempt { instance, from, follow } => {

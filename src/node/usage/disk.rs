@@ -25,7 +25,7 @@ const ENTRIES_MAX: usize = 1_000_000;
 
 /// What can be measured.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(super) enum Room {
+pub(super) enum DiskItem {
     /// The working directory and the logs of an instance, with the origin of its service.
     Instance(InstanceId, u32),
     /// A volume.
@@ -36,7 +36,7 @@ pub(super) enum Room {
 #[derive(Clone, Debug)]
 pub struct DiskUse {
     layout: Layout,
-    known: Arc<Mutex<BTreeMap<Room, Figure>>>,
+    known: Arc<Mutex<BTreeMap<DiskItem, Figure>>>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -53,24 +53,24 @@ impl DiskUse {
     }
 
     /// The known sizes of these directories, in bytes.
-    pub(super) async fn of(&self, rooms: Vec<Room>) -> BTreeMap<Room, u64> {
-        let due = self.take_due(&rooms);
+    pub(super) async fn of(&self, items: Vec<DiskItem>) -> BTreeMap<DiskItem, u64> {
+        let due = self.take_due(&items);
         if !due.is_empty() {
             let this = self.clone();
             // The measurement continues after the timeout.
             let _ = timeout(WAITS_FOR, tokio::task::spawn_blocking(move || this.measure(due))).await;
         }
         let known = self.known();
-        rooms.into_iter().filter_map(|one| known.get(&one)?.bytes.map(|bytes| (one, bytes))).collect()
+        items.into_iter().filter_map(|one| known.get(&one)?.bytes.map(|bytes| (one, bytes))).collect()
     }
 
     /// Selects the directories that are due, and marks them so that no other caller measures them too.
-    fn take_due(&self, rooms: &[Room]) -> Vec<Room> {
+    fn take_due(&self, items: &[DiskItem]) -> Vec<DiskItem> {
         let mut known = self.known();
         // An entry that has not been requested for this long has most likely gone.
         known.retain(|_, figure| figure.at.elapsed() < 6 * GOOD_FOR);
-        let is_due = |one: &&Room| known.get(*one).is_none_or(|figure| figure.at.elapsed() >= GOOD_FOR);
-        let due: Vec<Room> = rooms.iter().filter(is_due).cloned().collect();
+        let is_due = |one: &&DiskItem| known.get(*one).is_none_or(|figure| figure.at.elapsed() >= GOOD_FOR);
+        let due: Vec<DiskItem> = items.iter().filter(is_due).cloned().collect();
         for one in &due {
             let bytes = known.get(one).and_then(|figure| figure.bytes);
             known.insert(one.clone(), Figure { bytes, at: Instant::now() });
@@ -83,11 +83,11 @@ impl DiskUse {
         quota::of(&self.layout.volume(id))
     }
 
-    fn measure(&self, rooms: Vec<Room>) {
-        for one in rooms {
+    fn measure(&self, items: Vec<DiskItem>) {
+        for one in items {
             let folders = match &one {
-                Room::Instance(id, origin) => vec![self.layout.work_dir(id, *origin), self.layout.log_dir(id)],
-                Room::Volume(id) => vec![self.layout.volume(id)],
+                DiskItem::Instance(id, origin) => vec![self.layout.work_dir(id, *origin), self.layout.log_dir(id)],
+                DiskItem::Volume(id) => vec![self.layout.volume(id)],
             };
             let sizes = folders.iter().map(|folder| size(folder, ENTRIES_MAX));
             let bytes = sizes.sum::<Option<u64>>();
@@ -97,7 +97,7 @@ impl DiskUse {
         }
     }
 
-    fn known(&self) -> MutexGuard<'_, BTreeMap<Room, Figure>> {
+    fn known(&self) -> MutexGuard<'_, BTreeMap<DiskItem, Figure>> {
         self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -118,15 +118,15 @@ mod tests {
         let file = layout.work_dir(&instance, 0).join("file");
         std::fs::write(&file, vec![7; 1 << 20]).unwrap();
         let disk = DiskUse::new(layout);
-        let room = Room::Instance(instance, 0);
+        let space = DiskItem::Instance(instance, 0);
         let size = loop {
             // On a busy machine the first response may lack the size.
-            if let Some(size) = disk.of(vec![room.clone()]).await.get(&room) {
+            if let Some(size) = disk.of(vec![space.clone()]).await.get(&space) {
                 break *size;
             }
         };
         assert!(size >= 1 << 20, "{size}");
         std::fs::remove_file(file).unwrap();
-        assert_eq!(disk.of(vec![room.clone()]).await, [(room, size)].into());
+        assert_eq!(disk.of(vec![space.clone()]).await, [(space, size)].into());
     }
 }

@@ -5,7 +5,7 @@ use narun_engine::view::View;
 use narun_exec::cgroup::Reader;
 use narun_exec::usage::Usage;
 
-use super::disk::Room;
+use super::disk::DiskItem;
 use super::wire::{Answer, INSTANCES_MAX, VOLUMES_MAX};
 use super::{InstanceUsage, Known, VolumeUsage};
 
@@ -18,8 +18,8 @@ pub(super) async fn own(view: &View, service: &ServiceName, known: &Known) -> Re
         return Ok(Answer::default());
     }
     let origin = view.service(service.as_str()).map_or(0, |service| service.current.origin);
-    let rooms = running.iter().map(|(instance, ..)| Room::Instance(instance.clone(), origin));
-    let room = disk.of(rooms.chain(volumes.iter().cloned().map(Room::Volume)).collect());
+    let items = running.iter().map(|(instance, ..)| DiskItem::Instance(instance.clone(), origin));
+    let space = disk.of(items.chain(volumes.iter().cloned().map(DiskItem::Volume)).collect());
     // Reads a few small files per instance, so keep it off the async threads.
     let read = tokio::task::spawn_blocking(move || {
         if running.is_empty() {
@@ -34,16 +34,16 @@ pub(super) async fn own(view: &View, service: &ServiceName, known: &Known) -> Re
         };
         Ok(running.into_iter().map(usage).collect())
     });
-    let (read, room) = tokio::join!(read, room);
+    let (read, space) = tokio::join!(read, space);
     let mut instances: Vec<InstanceUsage> = read.unwrap_or_else(|_| Err("this node is stopping".to_owned()))?;
     for one in &mut instances {
         let id = InstanceId { service: service.clone(), index: one.index };
-        one.disk = room.get(&Room::Instance(id, origin)).copied();
+        one.disk = space.get(&DiskItem::Instance(id, origin)).copied();
     }
     let volume = |id: VolumeId| {
         // The kernel tracks the usage of a volume with a quota.
         let quota = disk.quota(&id);
-        let used = quota.map(|quota| quota.used).or_else(|| room.get(&Room::Volume(id.clone())).copied());
+        let used = quota.map(|quota| quota.used).or_else(|| space.get(&DiskItem::Volume(id.clone())).copied());
         VolumeUsage { id, used, limit: quota.map(|quota| quota.limit) }
     };
     Ok(Answer { instances, volumes: volumes.into_iter().map(volume).collect(), past: known.past.of(service) })

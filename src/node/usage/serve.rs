@@ -23,17 +23,17 @@ const ANSWERS_MAX: usize = 16;
 pub struct UsageServer {
     node: NodeHandle,
     known: Known,
-    room: Semaphore,
+    space: Semaphore,
 }
 
 impl UsageServer {
     pub fn new(node: NodeHandle, known: Known) -> Self {
-        Self { node, known, room: Semaphore::new(ANSWERS_MAX) }
+        Self { node, known, space: Semaphore::new(ANSWERS_MAX) }
     }
 
     /// Serves one stream. Closes it immediately if too many requests are being served.
     pub async fn serve(&self, stream: impl AsyncRead + AsyncWrite + Send + Unpin) -> Result<(), StreamError> {
-        let _place = self.room.try_acquire().map_err(|_| StreamError::Busy)?;
+        let _place = self.space.try_acquire().map_err(|_| StreamError::Busy)?;
         let answered = tokio::time::timeout(ANSWER_WITHIN, answer(&self.node, &self.known, stream)).await;
         answered.unwrap_or(Err(StreamError::Silent(ANSWER_WITHIN)))
     }

@@ -31,9 +31,9 @@ async fn bench() -> Bench {
     let all = Shelves::default();
     let mut shelves = Vec::new();
     for key in &keys {
-        let (name, life, inputs) = (fabric.name(key), Life::new(), mpsc::channel(64).0);
+        let (name, life, inputs) = (fabric.name(key), NodeProcess::new(), mpsc::channel(64).0);
         shelves.push(Shelf::new(&name, *key, Layout::new("/"), fabric.clone(), &all, trace.clone()));
-        fabric.attach(*key, inputs, crate::network::tests::door(), life.clone());
+        fabric.attach(*key, inputs, crate::network::tests::server(), life.clone());
         let mut net = SimNetwork { fabric: fabric.clone(), key: *key, life, host: name, trace: trace.clone() };
         net.members(keys.iter().map(|key| Arc::new(Peer { key: *key, addresses: Vec::new() })).collect());
     }
@@ -43,7 +43,7 @@ async fn bench() -> Bench {
         shelf.put(hash, SIZE);
     }
     let (inputs, events) = mpsc::channel(64);
-    let life = Life::new();
+    let life = NodeProcess::new();
     shelves[0].attach(inputs);
     let blobs = SimBlobs { shelf: shelves[0].clone(), life };
     let mut bench = Bench { fabric, keys, shelves, events, blobs, hash };

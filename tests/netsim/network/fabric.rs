@@ -21,7 +21,7 @@ use narun_node::handle::NodeHandle;
 
 use super::wire::{Parcel, Wire, dial_after, give_up_after};
 use super::{Mode, Weather, word};
-use crate::life::Life;
+use crate::life::NodeProcess;
 use crate::random::Stream;
 use crate::trace::Trace;
 
@@ -86,8 +86,8 @@ pub(crate) struct Carried {
 struct Port {
     inputs: mpsc::Sender<Input>,
     /// The door of the node, for strangers.
-    door: NodeHandle,
-    life: Arc<Life>,
+    server: NodeHandle,
+    life: Arc<NodeProcess>,
     /// What answers requests, once there is one.
     ledger: Option<Ledger>,
     members: BTreeMap<NodeKey, Arc<Peer>>,
@@ -149,10 +149,10 @@ impl Fabric {
     }
 
     /// A node's process came up. It takes no connections before it said who its members are.
-    pub(crate) fn attach(&self, key: NodeKey, inputs: mpsc::Sender<Input>, door: NodeHandle, life: Arc<Life>) {
+    pub(crate) fn attach(&self, key: NodeKey, inputs: mpsc::Sender<Input>, server: NodeHandle, life: Arc<NodeProcess>) {
         self.lock()
             .ports
-            .insert(key, Port { inputs, door, life, ledger: None, members: BTreeMap::new(), paused: None });
+            .insert(key, Port { inputs, server, life, ledger: None, members: BTreeMap::new(), paused: None });
     }
 
     /// A node went.
@@ -248,20 +248,22 @@ impl Fabric {
     }
 
     /// A stranger knocks at a node's door and asks how it stands; the answer comes to its inputs.
-    pub(super) fn ask_standing(&self, key: NodeKey, of: NodeKey, shown: Vec<Signed>) {
+    pub(super) fn request_membership_proof(&self, key: NodeKey, of: NodeKey, shown: Vec<Signed>) {
         let mut state = self.lock();
         let Some(asker) = state.ports.get(&key).map(|port| port.inputs.clone()) else { return };
-        let Some(door) = state.ports.get(&of).map(|port| port.door.clone()) else { return };
+        let Some(server) = state.ports.get(&of).map(|port| port.server.clone()) else { return };
         if state.wire(key, of).cut || state.wire(of, key).cut {
             return;
         }
         let (there, back) = (state.latency(key, of), state.latency(of, key));
         tokio::spawn(async move {
             tokio::time::sleep(there).await;
-            if let Ok(Response::Standing(statements)) = door.request(Request::Standing { key, shown }).await {
+            if let Ok(Response::MembershipProof(statements)) =
+                server.request(Request::MembershipProof { key, shown }).await
+            {
                 tokio::time::sleep(back).await;
                 // The asker may have ended in the meantime.
-                let _ = asker.send(Input::Network(NetworkEvent::Standing(statements))).await;
+                let _ = asker.send(Input::Network(NetworkEvent::MembershipProof(statements))).await;
             }
         });
     }
@@ -562,7 +564,7 @@ impl Fabric {
             NetworkEvent::ShutOut(from) => ("not let in", from, &[]),
             NetworkEvent::Reached { node, .. } => ("reached", node, &[]),
             NetworkEvent::Moved(_) => unreachable!("a host's own addresses do not come over the network"),
-            NetworkEvent::Standing(_) => unreachable!("an answer at a door is no parcel"),
+            NetworkEvent::MembershipProof(_) => unreachable!("an answer at a door is no parcel"),
             NetworkEvent::Message { from, bytes } => (word(bytes), from, bytes),
         };
         if !port.members.contains_key(from) && matches!(event, NetworkEvent::Message { .. }) {

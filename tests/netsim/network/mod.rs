@@ -18,7 +18,7 @@ use narun_crdt::admission::{Peer, Signed};
 use narun_node::shells::Network;
 
 use crate::forgery;
-use crate::life::Life;
+use crate::life::NodeProcess;
 use crate::trace::Trace;
 
 pub(crate) use fabric::{Death, Fabric};
@@ -85,7 +85,7 @@ pub(crate) struct SimNetwork {
     /// Whose end.
     pub(crate) key: NodeKey,
     /// The process that sends.
-    pub(crate) life: Arc<Life>,
+    pub(crate) life: Arc<NodeProcess>,
     /// The host, for the record.
     pub(crate) host: String,
     /// Where it is recorded.
@@ -111,10 +111,10 @@ impl Network for SimNetwork {
         }
     }
 
-    fn ask_standing(&mut self, member: NodeKey, shown: Vec<Signed>) {
+    fn request_membership_proof(&mut self, member: NodeKey, shown: Vec<Signed>) {
         if self.life.acts() {
             self.trace.record(&self.host, &format!("asks {} how it stands", self.fabric.name(&member)), &[]);
-            self.fabric.ask_standing(self.key, member, shown);
+            self.fabric.request_membership_proof(self.key, member, shown);
         }
     }
 }

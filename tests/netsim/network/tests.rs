@@ -21,7 +21,7 @@ struct Bench {
 }
 
 /// The door of a node that has no engine: nobody answers.
-pub(crate) fn door() -> NodeHandle {
+pub(crate) fn server() -> NodeHandle {
     NodeHandle::new(mpsc::channel(1).0, watch::channel(Arc::default()).1)
 }
 
@@ -34,8 +34,8 @@ async fn bench(count: u8, mode: Mode, seed: u64) -> Bench {
     let (mut ends, mut nets) = (Vec::new(), Vec::new());
     for key in &keys {
         let (inputs, end) = mpsc::channel(4096);
-        let life = Life::new();
-        fabric.attach(*key, inputs, door(), life.clone());
+        let life = NodeProcess::new();
+        fabric.attach(*key, inputs, server(), life.clone());
         ends.push(end);
         nets.push(SimNetwork { fabric: fabric.clone(), key: *key, life, host: fabric.name(key), trace: trace.clone() });
     }

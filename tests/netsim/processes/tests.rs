@@ -28,7 +28,7 @@ impl Bench {
     fn node(&self) -> (SimProcesses, mpsc::Receiver<Input>) {
         let (inputs, events) = mpsc::channel(64);
         self.keeper.attach(inputs);
-        (SimProcesses { keeper: self.keeper.clone(), life: Life::new() }, events)
+        (SimProcesses { keeper: self.keeper.clone(), life: NodeProcess::new() }, events)
     }
 
     fn plan(&self, run: u8, program: Program) -> LaunchPlan {

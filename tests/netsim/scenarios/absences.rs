@@ -52,10 +52,10 @@ fn a_host_that_was_off_for_eight_days_brings_nothing_back_and_loses_nothing() {
         deployed(&mut world, away, Deployment::new("mine", "m", on(&[0], 1))).await;
         world.kill(away).await;
 
-        done(&mut world, 0, Wish::Delete(service_name("old"))).await;
+        done(&mut world, 0, Operation::Delete(service_name("old"))).await;
         for number in 0..110 {
             let replicas = number % 2 + 1;
-            done(&mut world, 1, Wish::Scale { service: service_name("busy"), node: None, replicas }).await;
+            done(&mut world, 1, Operation::Scale { service: service_name("busy"), node: None, replicas }).await;
         }
         world.run_for(Duration::from_secs(70)).await;
         let long = row(&world, 1, Table::Catalog, "busy").map_or(0, |row| row.len());
@@ -113,7 +113,7 @@ fn one_who_was_away_catches_up_and_nobody_is_flooded() {
             let host = number % away;
             let deployment = Deployment::new(&format!("s{number}"), &format!("m{number}"), on(&[host], 1));
             // One binary for all: what is looked at here is what is said of them.
-            submit(&world, host, Wish::Deploy(Deployment { blob: BlobHash::of(b"one"), ..deployment }), 1);
+            submit(&world, host, Operation::Deploy(Deployment { blob: BlobHash::of(b"one"), ..deployment }), 1);
             if host == 0 {
                 world.run_for(Duration::from_millis(100)).await;
             }

@@ -201,7 +201,7 @@ fn of_two_hosts_let_in_under_one_name_on_two_sides_the_later_one_goes() {
             })
             .await;
         // The later one is told why, when it asks, by whoever has heard of both: the side that let it in, before all others.
-        let answer = world.ask(3, Request::Standing { key: second, shown: Vec::new() }).await;
-        assert!(matches!(answer, Some(Ok(Response::Standing(proof))) if !proof.is_empty()));
+        let answer = world.ask(3, Request::MembershipProof { key: second, shown: Vec::new() }).await;
+        assert!(matches!(answer, Some(Ok(Response::MembershipProof(proof))) if !proof.is_empty()));
     });
 }

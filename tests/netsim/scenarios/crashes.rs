@@ -10,7 +10,7 @@ use crate::wish::{anywhere, everywhere, on};
 /// everywhere in the end. Gives back whether anything of the deploy is there.
 async fn crash_in_a_deploy(world: &mut World, fuse: Fuse, after: Duration) -> (bool, bool) {
     world.light(0, fuse);
-    let task = workload::submit(world, 0, Wish::Deploy(Deployment::new("web", "m1", anywhere(2))), 1);
+    let task = workload::submit(world, 0, Operation::Deploy(Deployment::new("web", "m1", anywhere(2))), 1);
     world.until(REST, "ended", |world| if world.runs(0) { Err("n0 lives".into()) } else { Ok(()) }).await;
     world.run_for(after).await;
     world.start(0).await;
@@ -51,7 +51,7 @@ fn a_crash_between_any_two_effects_of_a_deploy_breaks_no_promise() {
             let service = format!("web{effects}");
             world.light(0, Fuse::Effects(effects));
             let deployment = Deployment::new(&service, &format!("m{effects}"), anywhere(1));
-            workload::submit(&world, 0, Wish::Deploy(deployment), 1);
+            workload::submit(&world, 0, Operation::Deploy(deployment), 1);
             world.until(REST, "ended", |world| if world.runs(0) { Err("n0 lives".into()) } else { Ok(()) }).await;
             world.run_for(Duration::from_millis(700)).await;
             world.start(0).await;
@@ -93,8 +93,8 @@ fn what_is_stopped_or_deleted_right_after_a_start_ends_at_once() {
         world.crash(1).await;
         world.crash(0).await;
         world.start(0).await;
-        done(&mut world, 0, Wish::Stop(service_name("stopped"))).await;
-        done(&mut world, 0, Wish::Delete(service_name("deleted"))).await;
+        done(&mut world, 0, Operation::Stop(service_name("stopped"))).await;
+        done(&mut world, 0, Operation::Delete(service_name("deleted"))).await;
         world.run_for(Duration::from_secs(2)).await;
         for service in ["stopped", "deleted"] {
             let here = living(&world, service).into_values().flatten().filter(|(host, _)| *host == 0).count();
@@ -134,7 +134,7 @@ fn all_hosts_die_at_once_and_come_back() {
     scenario("all_hosts_die_at_once_and_come_back", 4, async |mut world| {
         deployed(&mut world, 0, Deployment::new("web", "m1", anywhere(4))).await;
         at_rest(&mut world, &[]).await;
-        done(&mut world, 1, Wish::Scale { service: service_name("web"), node: None, replicas: 3 }).await;
+        done(&mut world, 1, Operation::Scale { service: service_name("web"), node: None, replicas: 3 }).await;
         deployed(&mut world, 2, Deployment::new("pinned", "m2", on(&[3], 1))).await;
         at_rest(&mut world, &[]).await;
         for host in 0..4 {
@@ -157,7 +157,7 @@ fn a_keeper_that_dies_costs_its_instances_a_restart_and_no_more() {
         deployed(&mut world, 0, Deployment::new("pinned", "m2", on(&[1], 2))).await;
         at_rest(&mut world, &[]).await;
         // Just launched: the loop waits for it to be ready, and now for a keeper first.
-        done(&mut world, 0, Wish::Restart(service_name("pinned"))).await;
+        done(&mut world, 0, Operation::Restart(service_name("pinned"))).await;
         world.run_for(Duration::from_millis(600)).await;
         world.hosts[1].keeper.die(true);
         at_rest(&mut world, &[]).await;
@@ -175,7 +175,7 @@ fn a_node_whose_disk_fails_stops_and_breaks_no_promise() {
         deployed(&mut world, 0, Deployment::new("web", "m1", anywhere(2))).await;
         at_rest(&mut world, &[]).await;
         world.hosts[0].platter().fail_next();
-        workload::submit(&world, 0, Wish::Deploy(Deployment::new("web", "m2", anywhere(2))), 1);
+        workload::submit(&world, 0, Operation::Deploy(Deployment::new("web", "m2", anywhere(2))), 1);
         world.until(REST, "stopped", |world| if world.runs(0) { Err("n0 lives".into()) } else { Ok(()) }).await;
         assert_eq!(world.journal.acknowledged(), 1, "what is not on the disk is not acknowledged");
         world.run_for(Duration::from_secs(5)).await;

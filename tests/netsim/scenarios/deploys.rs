@@ -74,8 +74,8 @@ fn a_revision_that_cannot_start_replaces_nothing() {
 #[test]
 fn a_deploy_with_acks_stands_on_that_many_disks() {
     scenario("a_deploy_with_acks_stands_on_that_many_disks", 3, async |mut world| {
-        let wish = Wish::Deploy(Deployment::new("web", "m1", anywhere(1)));
-        let answer = workload::demand(&mut world, 0, wish, 3).await;
+        let operation = Operation::Deploy(Deployment::new("web", "m1", anywhere(1)));
+        let answer = workload::demand(&mut world, 0, operation, 3).await;
         assert!(matches!(answer, Some(Ok(_))), "{answer:?}");
         assert_eq!(world.journal.acknowledged(), 1);
         for host in 0..3 {
@@ -95,8 +95,8 @@ fn a_deploy_with_acks_stands_on_that_many_disks() {
 fn acks_that_do_not_come_are_said_and_the_deploy_stands() {
     scenario("acks_that_do_not_come_are_said_and_the_deploy_stands", 3, async |mut world| {
         world.kill(2).await;
-        let wish = Wish::Deploy(Deployment::new("web", "m1", anywhere(1)));
-        let answer = workload::demand(&mut world, 0, wish, 3).await;
+        let operation = Operation::Deploy(Deployment::new("web", "m1", anywhere(1)));
+        let answer = workload::demand(&mut world, 0, operation, 3).await;
         let code = match answer {
             Some(Err(refusal)) => refusal.code,
             other => panic!("three disks cannot have it: {other:?}"),
@@ -115,7 +115,7 @@ fn stop_start_and_restart_do_what_they_say() {
         deployed(&mut world, 0, Deployment::new("web", "m1", anywhere(3)).program(Program::Stubborn)).await;
         at_rest(&mut world, &[]).await;
         let first = living(&world, "web");
-        done(&mut world, 1, Wish::Restart(web())).await;
+        done(&mut world, 1, Operation::Restart(web())).await;
         world
             .until(REST, "replaced", |world| {
                 let now = living(world, "web");
@@ -123,10 +123,10 @@ fn stop_start_and_restart_do_what_they_say() {
                 replaced.then_some(()).ok_or(format!("{now:?}"))
             })
             .await;
-        done(&mut world, 2, Wish::Stop(web())).await;
+        done(&mut world, 2, Operation::Stop(web())).await;
         at_rest(&mut world, &[]).await;
         assert!(living(&world, "web").is_empty());
-        done(&mut world, 0, Wish::Start(web())).await;
+        done(&mut world, 0, Operation::Start(web())).await;
         at_rest(&mut world, &[]).await;
         assert_eq!(living(&world, "web").len(), 3);
     });
@@ -136,12 +136,12 @@ fn stop_start_and_restart_do_what_they_say() {
 fn what_is_not_there_is_refused_or_deleted_already() {
     scenario("what_is_not_there_is_refused_or_deleted_already", 3, async |mut world| {
         let web = || service_name("web");
-        assert_eq!(refused(&mut world, 0, Wish::Stop(web())).await, RefusalCode::NotFound);
-        let scale = Wish::Scale { service: web(), node: None, replicas: 2 };
+        assert_eq!(refused(&mut world, 0, Operation::Stop(web())).await, RefusalCode::NotFound);
+        let scale = Operation::Scale { service: web(), node: None, replicas: 2 };
         assert_eq!(refused(&mut world, 1, scale).await, RefusalCode::NotFound);
-        assert_eq!(done(&mut world, 2, Wish::Delete(web())).await, Response::Deleted { existed: false });
+        assert_eq!(done(&mut world, 2, Operation::Delete(web())).await, Response::Deleted { existed: false });
         deployed(&mut world, 0, Deployment::new("web", "m1", anywhere(2))).await;
-        assert_eq!(done(&mut world, 0, Wish::Delete(web())).await, Response::Deleted { existed: true });
+        assert_eq!(done(&mut world, 0, Operation::Delete(web())).await, Response::Deleted { existed: true });
         at_rest(&mut world, &[]).await;
         assert!(living(&world, "web").is_empty());
         deployed(&mut world, 0, Deployment::new("web", "m2", anywhere(2))).await;
@@ -206,7 +206,7 @@ fn what_has_finished_is_not_run_again_whatever_becomes_of_its_node() {
         at_rest(&mut world, &[]).await;
         assert_eq!((finished(&world), count(&world)), (before.clone(), 4));
         // Its user's word does it.
-        done(&mut world, 3, Wish::Restart(service_name("job"))).await;
+        done(&mut world, 3, Operation::Restart(service_name("job"))).await;
         world
             .until(Duration::from_secs(60), "all finished once more", |world| {
                 let now = finished(world);

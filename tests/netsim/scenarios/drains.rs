@@ -89,8 +89,8 @@ fn a_drain_leaves_no_gap_and_uncordon_takes_nothing_away() {
         let before = living(&world, "web");
         drain(&mut world, 3, 1).await;
         // Traffic meanwhile: whatever it asks for, the drained host gets nothing of it.
-        workload::submit(&world, 2, Wish::Scale { service: service_name("other"), node: None, replicas: 5 }, 1);
-        workload::submit(&world, 0, Wish::Deploy(Deployment::new("more", "m5", everywhere(2))), 1);
+        workload::submit(&world, 2, Operation::Scale { service: service_name("other"), node: None, replicas: 5 }, 1);
+        workload::submit(&world, 0, Operation::Deploy(Deployment::new("more", "m5", everywhere(2))), 1);
         emptied_without_a_gap(&mut world, 3, 1, "web", 6).await;
         at_rest(&mut world, &[]).await;
         assert_eq!(runs_on(&world, 1), BTreeSet::new());

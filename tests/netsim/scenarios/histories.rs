@@ -22,8 +22,8 @@ fn web(world: &World, host: usize) -> Option<std::sync::Arc<ServiceView>> {
     world.view(host).services.iter().find(|service| service.name == service_name("web")).cloned()
 }
 
-fn scale(replicas: u32) -> Wish {
-    Wish::Scale { service: service_name("web"), node: None, replicas }
+fn scale(replicas: u32) -> Operation {
+    Operation::Scale { service: service_name("web"), node: None, replicas }
 }
 
 /// Bytes of all that a node has on its disk.
@@ -123,17 +123,23 @@ fn what_is_changed_after_it_was_deleted_elsewhere_lives_on_and_says_so() {
     scenario_with_skew(name, 4, 120, async |mut world| {
         let web_ = || service_name("web");
         let late = Deployment::new("web", "late", anywhere(2));
-        let changes = [Wish::Deploy(late), scale(3), Wish::Restart(web_()), Wish::Stop(web_()), Wish::Start(web_())];
+        let changes = [
+            Operation::Deploy(late),
+            scale(3),
+            Operation::Restart(web_()),
+            Operation::Stop(web_()),
+            Operation::Start(web_()),
+        ];
         for (round, change) in changes.into_iter().enumerate() {
             let mark = format!("base{round}");
             deployed(&mut world, 0, Deployment::new("web", &mark, anywhere(2))).await;
-            if matches!(change, Wish::Start(_)) {
-                done(&mut world, 0, Wish::Stop(web_())).await;
+            if matches!(change, Operation::Start(_)) {
+                done(&mut world, 0, Operation::Stop(web_())).await;
             }
             at_rest(&mut world, &[]).await;
             split(&world, &[0, 1]);
             world.run_for(Duration::from_secs(15)).await;
-            done(&mut world, 0, Wish::Delete(web_())).await;
+            done(&mut world, 0, Operation::Delete(web_())).await;
             world.run_for(Duration::from_secs(5)).await;
             let text = change.to_string();
             done(&mut world, 3, change).await;
@@ -153,7 +159,7 @@ fn what_is_changed_after_it_was_deleted_elsewhere_lives_on_and_says_so() {
             }
         }
         // Whoever deletes it now has seen everything.
-        done(&mut world, 1, Wish::Delete(web_())).await;
+        done(&mut world, 1, Operation::Delete(web_())).await;
         at_rest(&mut world, &[]).await;
         for host in 0..4 {
             assert!(web(&world, host).is_none(), "n{host} still has it");
@@ -177,9 +183,9 @@ fn a_deletion_and_the_end_of_a_history_on_two_sides_end_the_same_everywhere() {
                 for number in 0..9 {
                     done(&mut world, 0, scale(number % 2 + 2)).await;
                 }
-                done(&mut world, 0, Wish::Delete(service_name("web"))).await;
+                done(&mut world, 0, Operation::Delete(service_name("web"))).await;
             } else {
-                done(&mut world, 0, Wish::Delete(service_name("web"))).await;
+                done(&mut world, 0, Operation::Delete(service_name("web"))).await;
                 for number in 0..9 {
                     done(&mut world, 3, scale(number % 2 + 2)).await;
                 }

@@ -102,7 +102,7 @@ fn a_deletion_while_one_sleeps_is_final() {
         at_rest(&mut world, &[]).await;
         world.kill(2).await;
         world.run_for(Duration::from_secs(1)).await;
-        done(&mut world, 0, Wish::Delete(service_name("web"))).await;
+        done(&mut world, 0, Operation::Delete(service_name("web"))).await;
         world.run_for(Duration::from_secs(40)).await;
         world.start(2).await;
         watch(&mut world, Duration::from_secs(30), |world| {
@@ -124,7 +124,7 @@ fn a_node_that_joins_late_learns_all_and_takes_part() {
         simulate(plan, &replay, async |mut world| {
             world.found(3).await;
             deployed(&mut world, 0, Deployment::new("agent", "m1", everywhere(1))).await;
-            done(&mut world, 1, Wish::Delete(service_name("agent"))).await;
+            done(&mut world, 1, Operation::Delete(service_name("agent"))).await;
             deployed(&mut world, 2, Deployment::new("agent", "m2", everywhere(1))).await;
             at_rest(&mut world, &[]).await;
             assert_eq!(hosts_of(&world, "agent").len(), 3);

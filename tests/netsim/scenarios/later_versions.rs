@@ -10,7 +10,7 @@ use narun_crdt::document::{Actor, Document, Epoch, RevisionId};
 use narun_crdt::revision::Revision;
 use narun_crdt::roster::{RECORD_DOMAIN, Stamp};
 use narun_engine::effect::Table;
-use narun_gossip::message::{Message, News, Stretch};
+use narun_gossip::message::{Message, Stretch, Update};
 
 use super::*;
 use crate::signatures::SimSignatures;
@@ -62,7 +62,7 @@ fn body(bytes: &[u8], epoch: Epoch, id: &RevisionId) -> Option<Vec<u8>> {
 }
 
 /// What a node of a later version would say to one of this version, to be passed on to all.
-fn said(news: &News) -> Vec<u8> {
+fn said(news: &Update) -> Vec<u8> {
     let everybody = Stretch { from: NodeKey([0; 32]), to: NodeKey([255; 32]) };
     Message::Relay { news: news.encode(), stretch: everybody }.encode()
 }
@@ -90,14 +90,14 @@ fn what_a_later_version_says_reaches_the_third_as_it_was_said() {
         let revised = changed.content().revisions.remove(&id).expect("it was put there");
         let mut coloured = AutoCommit::load(&changed.save()).expect("a document");
         coloured.put(ROOT, "colour", "blue").expect("a scalar");
-        let web_news = News::Document(DocDelta { key: web.clone(), epoch, changes: coloured.save() });
+        let web_update = Update::Document(DocDelta { key: web.clone(), epoch, changes: coloured.save() });
 
         // A kind of document that this version has no word for.
         let future = DocKey::checked("future/x").expect("a key of an unknown kind");
         let mut unheard = Document::default();
         let future_id = unheard.put_revision(actor, |_| b"in words to come".to_vec());
-        let future_news =
-            News::Document(DocDelta { key: future.clone(), epoch: unheard.epoch(), changes: unheard.save() });
+        let future_update =
+            Update::Document(DocDelta { key: future.clone(), epoch: unheard.epoch(), changes: unheard.save() });
 
         // A record on a subject, and with a field, that this version does not know.
         let stamp = Stamp { boot: 1, version: 900_000 };
@@ -133,7 +133,7 @@ fn what_a_later_version_says_reaches_the_third_as_it_was_said() {
             world.fabric.cut(key_of(&world, b), key_of(&world, a));
         }
         world.run_for(Duration::from_secs(15)).await;
-        for news in [&web_news, &future_news, &News::Record(signed.clone())] {
+        for news in [&web_update, &future_update, &Update::Record(signed.clone())] {
             // Twice: some of what is said here is lost on its way.
             for _ in 0..2 {
                 world.send_as(later, ordinary, said(news));

@@ -32,7 +32,7 @@ use narun_engine::effect::Response;
 
 use crate::network::Mode;
 use crate::random_seeds::{REST, SEED_VARIABLE, seeds};
-use crate::wish::{Deployment, Wish, service_name};
+use crate::wish::{Deployment, Operation, service_name};
 use crate::world::{Plan, World, simulate};
 use crate::{invariants, workload};
 
@@ -72,9 +72,9 @@ async fn at_rest(world: &mut World, dead: &[usize]) {
 }
 
 /// A wish that must be carried out.
-async fn done(world: &mut World, host: usize, wish: Wish) -> Response {
-    let text = wish.to_string();
-    match workload::demand(world, host, wish, 1).await {
+async fn done(world: &mut World, host: usize, operation: Operation) -> Response {
+    let text = operation.to_string();
+    match workload::demand(world, host, operation, 1).await {
         Some(Ok(response)) => response,
         other => panic!("n{host} did not {text}: {other:?}"),
     }
@@ -82,15 +82,15 @@ async fn done(world: &mut World, host: usize, wish: Wish) -> Response {
 
 /// A deploy that must be carried out.
 async fn deployed(world: &mut World, host: usize, deployment: Deployment) -> u32 {
-    match done(world, host, Wish::Deploy(deployment)).await {
+    match done(world, host, Operation::Deploy(deployment)).await {
         Response::Revised { revision, .. } => revision,
         other => panic!("a deploy was answered with {other:?}"),
     }
 }
 
 /// A wish that must be refused, with what code.
-async fn refused(world: &mut World, host: usize, wish: Wish) -> RefusalCode {
-    match workload::demand(world, host, wish, 1).await {
+async fn refused(world: &mut World, host: usize, operation: Operation) -> RefusalCode {
+    match workload::demand(world, host, operation, 1).await {
         Some(Err(refusal)) => refusal.code,
         other => panic!("not refused: {other:?}"),
     }

@@ -3,8 +3,8 @@
 use super::*;
 use crate::wish::{anywhere, on};
 
-fn scale(replicas: u32) -> Wish {
-    Wish::Scale { service: service_name("web"), node: None, replicas }
+fn scale(replicas: u32) -> Operation {
+    Operation::Scale { service: service_name("web"), node: None, replicas }
 }
 
 #[test]

@@ -40,7 +40,7 @@ fn a_minority_takes_deploys_and_scales_and_they_count_after_healing() {
         split(&world, &[4]);
         world.run_for(Duration::from_secs(30)).await;
         deployed(&mut world, 4, Deployment::new("lonely", "m1", everywhere(1))).await;
-        done(&mut world, 4, Wish::Scale { service: service_name("web"), node: None, replicas: 5 }).await;
+        done(&mut world, 4, Operation::Scale { service: service_name("web"), node: None, replicas: 5 }).await;
         deployed(&mut world, 1, Deployment::new("other", "m2", on(&[1], 1))).await;
         world.fabric.heal_all();
         at_rest(&mut world, &[]).await;
@@ -87,7 +87,7 @@ fn each_side_stays_usable_and_says_who_is_out_of_reach_and_they_meet_without_a_s
             let at = side[0];
             let own = format!("own{at}");
             deployed(&mut world, at, Deployment::new(&own, &own, anywhere(2))).await;
-            done(&mut world, side[1], Wish::Restart(service_name("web"))).await;
+            done(&mut world, side[1], Operation::Restart(service_name("web"))).await;
             world
                 .until(Duration::from_secs(30), "carried out", |world| match living(world, &own).len() {
                     2 => Ok(()),
@@ -119,7 +119,7 @@ fn a_deletion_on_one_side_and_a_deploy_on_the_other_end_the_same_everywhere() {
         at_rest(&mut world, &[]).await;
         split(&world, &[0, 1]);
         world.run_for(Duration::from_secs(20)).await;
-        done(&mut world, 0, Wish::Delete(service_name("web"))).await;
+        done(&mut world, 0, Operation::Delete(service_name("web"))).await;
         deployed(&mut world, 3, Deployment::new("web", "late", anywhere(2))).await;
         world.run_for(Duration::from_secs(5)).await;
         world.fabric.heal_all();
@@ -200,7 +200,7 @@ fn an_acknowledgement_counts_what_is_on_the_disk_and_not_what_only_arrived() {
         }
         // The change reaches a node that has not been given yet what it builds on.
         world.run_for(Duration::from_millis(3)).await;
-        let answer = workload::submit(&world, 0, Wish::Deploy(Deployment::new("web", "last", anywhere(1))), 3);
+        let answer = workload::submit(&world, 0, Operation::Deploy(Deployment::new("web", "last", anywhere(1))), 3);
         let answer = world.answer(answer).await;
         assert!(matches!(answer, Some(Ok(_))), "{answer:?}");
         for host in 0..3 {

@@ -99,15 +99,15 @@ fn all_join_at_once_and_everybody_knows_everybody() {
         let ticket = Request::CreateTicket { ttl: Duration::from_secs(600), uses, role: Role::MEMBER, secret };
         assert!(matches!(world.ask(0, ticket).await, Some(Ok(Response::Ticket(_)))));
         let (begun, before) = (Instant::now(), world.fabric.bytes());
-        let knock = |joiner: &Host| {
+        let request_join = |joiner: &Host| {
             world.journal.admit(joiner.key);
             let admit = Admit { key: joiner.key, name: joiner.name.clone(), addresses: joiner.addresses(), secret };
-            let door = world.handle(0);
-            tokio::spawn(async move { door.request(Request::Admit(admit)).await })
+            let server = world.handle(0);
+            tokio::spawn(async move { server.request(Request::Admit(admit)).await })
         };
-        let knocks: Vec<_> = world.hosts[1..].iter().map(knock).collect();
-        for (joiner, knock) in (1..).zip(knocks) {
-            match world.answer(knock).await {
+        let knocks: Vec<_> = world.hosts[1..].iter().map(request_join).collect();
+        for (joiner, request_join) in (1..).zip(knocks) {
+            match world.answer(request_join).await {
                 Ok(Response::Admitted(welcome)) => world.hosts[joiner].belong(&welcome.founding, Some(&welcome)),
                 other => panic!("n{joiner} was not admitted: {other:?}"),
             }
@@ -136,7 +136,7 @@ fn two_halves_that_both_wrote_meet_without_a_storm() {
         for number in 0..DEPLOYS {
             for (half, host) in [("left", number % HALF), ("right", HALF + number % HALF)] {
                 let name = format!("{half}{number}");
-                submit(&world, host, Wish::Deploy(Deployment::new(&name, &name, on(&[host], 1))), 1);
+                submit(&world, host, Operation::Deploy(Deployment::new(&name, &name, on(&[host], 1))), 1);
             }
             world.run_for(Duration::from_millis(200)).await;
         }

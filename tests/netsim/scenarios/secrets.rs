@@ -54,7 +54,7 @@ fn secrets_follow_the_programs_that_need_them() {
         world.until(REST, "web elsewhere", |world| is_given(world, "web", 1, 2)).await;
         let host = (1..7).find(|host| *host != runner).unwrap();
         store(&mut world, host, &name).await;
-        done(&mut world, host, Wish::Restart(service_name("web"))).await;
+        done(&mut world, host, Operation::Restart(service_name("web"))).await;
         world.until(REST, "web with the new value", |world| is_given(world, "web", 2, 2)).await;
     });
 }
@@ -73,7 +73,7 @@ fn many_nodes_can_read_a_secret_and_its_next_value() {
             world.crash(host).await;
         }
         store(&mut world, count - 1, &secret).await;
-        done(&mut world, count - 1, Wish::Restart(service_name("agent"))).await;
+        done(&mut world, count - 1, Operation::Restart(service_name("agent"))).await;
         world.until(REST, "the others with the new value", |world| is_given(world, "agent", 2, count - 10)).await;
         for host in 10..20 {
             world.start(host).await;

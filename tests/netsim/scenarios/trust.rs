@@ -4,7 +4,7 @@ use narun_core::ids::NodeName;
 use narun_crdt::admission::{ADMISSION_DOMAIN, Admission, Role, Signed};
 use narun_crdt::catalog::{DocDelta, DocKey};
 use narun_crdt::document::{Actor, Document};
-use narun_gossip::message::{Message, News};
+use narun_gossip::message::{Message, Update};
 
 use super::*;
 use crate::host::key_of;
@@ -56,8 +56,8 @@ fn admission_of_a_stranger(world: &World, signer: usize) -> Vec<u8> {
     let actor = Actor { key: world.hosts[signer].key, boot: 900 };
     document.put_revision(actor, |_| minicbor::to_vec(&signed).expect("encoding into memory cannot fail"));
     let key = DocKey::admission(&stranger);
-    let news = News::Document(DocDelta { key, epoch: document.epoch(), changes: document.save() }).encode();
-    Message::News { news, acknowledge: false }.encode()
+    let news = Update::Document(DocDelta { key, epoch: document.epoch(), changes: document.save() }).encode();
+    Message::Update { news, acknowledge: false }.encode()
 }
 
 #[test]

@@ -27,7 +27,7 @@ pub(super) struct Tree(pub(super) Vec<Link>);
 #[derive(Debug)]
 pub(super) struct Route {
     /// Each link has two lanes: up, then down.
-    lanes: Vec<usize>,
+    indices: Vec<usize>,
     pub(super) delay: Duration,
 }
 
@@ -54,8 +54,9 @@ impl Tree {
         let to_root = |host| std::iter::successors(Some(host), |at: &usize| self.0[*at].parent).collect::<Vec<_>>();
         let (up, down) = (to_root(from), to_root(to));
         let ups = up.iter().filter(|link| !down.contains(link)).map(|link| 2 * link);
-        let lanes: Vec<_> = ups.chain(down.iter().filter(|link| !up.contains(link)).map(|link| 2 * link + 1)).collect();
-        Route { delay: lanes.iter().map(|lane| self.0[lane / 2].delay).sum(), lanes }
+        let indices: Vec<_> =
+            ups.chain(down.iter().filter(|link| !up.contains(link)).map(|link| 2 * link + 1)).collect();
+        Route { delay: indices.iter().map(|index| self.0[index / 2].delay).sum(), indices }
     }
 
     /// The rate of each flow (max-min fairness): the fullest lane decides for its flows, and the others share what is left.
@@ -63,18 +64,18 @@ impl Tree {
         let mut left: Vec<f64> = self.0.iter().flat_map(|link| [link.up, link.down]).collect();
         let mut users = vec![Vec::new(); left.len()];
         for (flow, route) in flows.iter().enumerate() {
-            route.lanes.iter().for_each(|lane| users[*lane].push(flow));
+            route.indices.iter().for_each(|index| users[*index].push(flow));
         }
         let mut rates = vec![0.0; flows.len()];
         loop {
-            let used = (0..left.len()).filter(|lane| !users[*lane].is_empty());
-            let shares = used.map(|lane| (left[lane] / users[lane].len() as f64, lane));
+            let used = (0..left.len()).filter(|index| !users[*index].is_empty());
+            let shares = used.map(|index| (left[index] / users[index].len() as f64, index));
             let Some((share, fullest)) = shares.min_by(|a, b| a.0.total_cmp(&b.0)) else { return rates };
             for flow in users[fullest].clone() {
                 rates[flow] = share;
-                for lane in &flows[flow].lanes {
-                    left[*lane] -= share;
-                    users[*lane].retain(|user| *user != flow);
+                for index in &flows[flow].indices {
+                    left[*index] -= share;
+                    users[*index].retain(|user| *user != flow);
                 }
             }
         }

@@ -6,8 +6,8 @@ use tokio::io::AsyncWriteExt;
 
 use narun_crdt::admission::Signed;
 use narun_crdt::roster::Record;
-use narun_gossip::message::{Message, News};
-use narun_gossip::transport::{BAR_MIN, FRAME_LEN_MAX, Protocol};
+use narun_gossip::message::{Message, Update};
+use narun_gossip::transport::{BAN_MIN, FRAME_LEN_MAX, Protocol};
 
 use super::{Attacker, Victim, attack, memory};
 use crate::cluster::WAIT_MAX;
@@ -34,18 +34,19 @@ fn what_a_member_makes_up_is_refused_and_its_sender_named() {
         let victims_key = victim.key;
         let record = liar
             .message(|bytes| {
-                let Message::News { news, .. } = Message::decode(bytes)? else { return None };
-                let News::Record(signed) = minicbor::decode(&news).ok()? else { return None };
+                let Message::Update { news, .. } = Message::decode(bytes)? else { return None };
+                let Update::Record(signed) = minicbor::decode(&news).ok()? else { return None };
                 let record: Record = minicbor::decode(&signed.body).ok()?;
                 (record.node == victims_key).then_some(signed)
             })
             .await;
-        let news = |signed: Signed| Message::News { news: News::Record(signed).encode(), acknowledge: true }.encode();
+        let news =
+            |signed: Signed| Message::Update { news: Update::Record(signed).encode(), acknowledge: true }.encode();
 
         send_until_told(&liar, &victim, "liar", b"\xde\xad\xbe\xef", "messages that make no sense").await;
         let swim = Message::Swim(vec![0x5a; 64]).encode();
         send_until_told(&liar, &victim, "liar", &swim, "membership messages that make no sense").await;
-        let garbled = Message::News { news: b"\xff\xff".to_vec(), acknowledge: true }.encode();
+        let garbled = Message::Update { news: b"\xff\xff".to_vec(), acknowledge: true }.encode();
         send_until_told(&liar, &victim, "liar", &garbled, "news that make no sense").await;
         let mut altered: Record = minicbor::decode(&record.body).unwrap();
         altered.stamp.version += 1_000_000;
@@ -110,7 +111,7 @@ fn a_member_that_breaks_the_frame_s_limit_is_barred_for_longer_each_time() {
                     let _ = stream.write_all(&hello).await;
                     let _ = stream.write_u32(FRAME_LEN_MAX as u32 + 1).await;
                     let _ = stream.flush().await;
-                    tokio::time::sleep(BAR_MIN / 10).await;
+                    tokio::time::sleep(BAN_MIN / 10).await;
                 }
             }
         }

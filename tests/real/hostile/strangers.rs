@@ -12,7 +12,7 @@ use tokio_util::compat::TokioAsyncReadCompatExt;
 use narun_core::ids::NodeName;
 use narun_gossip::join;
 use narun_gossip::transport::{
-    HANDSHAKES_FROM_ONE_MAX, Protocol, STRANGER_STAY_MAX, STRANGERS_FROM_ONE_MAX, Transport,
+    HANDSHAKES_FROM_ONE_MAX, NON_MEMBER_STAY_MAX, NON_MEMBERS_FROM_ONE_MAX, Protocol, Transport,
 };
 use narun_identity::Identity;
 
@@ -94,7 +94,7 @@ fn a_key_that_is_not_admitted_gets_no_stream_but_the_door_s() {
             Protocol::Pieces,
             Protocol::Stores,
             Protocol::Logs,
-            Protocol::Life,
+            Protocol::ProcessId,
             Protocol::Sessions,
         ] {
             let stranger = Attacker::stranger(&victim).await;
@@ -118,8 +118,10 @@ fn a_ticket_for_one_admits_one_of_two_that_come_at_once() {
         let ticket = victim.ticket(1);
         let (one, two) = (Identity::generate(), Identity::generate());
         let names = ["n2", "n3"].map(|name| NodeName::new(name).unwrap());
-        let knocks =
-            tokio::join!(join::knock(&one, &ticket, &names[0], &[]), join::knock(&two, &ticket, &names[1], &[]));
+        let knocks = tokio::join!(
+            join::request_join(&one, &ticket, &names[0], &[]),
+            join::request_join(&two, &ticket, &names[1], &[])
+        );
         let (lucky, loser, error) = match knocks {
             (Ok(_), Err(error)) => ((&one, &names[0]), &two, error),
             (Err(error), Ok(_)) => ((&two, &names[1]), &one, error),
@@ -127,8 +129,8 @@ fn a_ticket_for_one_admits_one_of_two_that_come_at_once() {
         };
         assert!(error.to_string().contains("used up"), "{error}");
         // The member may ask again, in case its welcome was lost; the other one may not, whoever's name it takes.
-        join::knock(lucky.0, &ticket, lucky.1, &[]).await.expect("it is a member already");
-        let stolen = join::knock(loser, &ticket, lucky.1, &[]).await.expect_err("the ticket is used up");
+        join::request_join(lucky.0, &ticket, lucky.1, &[]).await.expect("it is a member already");
+        let stolen = join::request_join(loser, &ticket, lucky.1, &[]).await.expect_err("the ticket is used up");
         assert!(stolen.to_string().contains("refused"), "{stolen}");
         victim.members = victim.node().members();
         assert_eq!(victim.members.len(), 2, "{:?}", victim.members);
@@ -148,14 +150,14 @@ fn a_flood_of_knocks_is_slowed_and_the_door_opens_afterwards() {
             assert!(Instant::now() < deadline, "the door was never too busy");
             let knocks = (0..12).map(|_| async {
                 let name = NodeName::new("n9").unwrap();
-                join::knock(&Identity::generate(), &forged, &name, &[]).await.expect_err("the secret is wrong");
+                join::request_join(&Identity::generate(), &forged, &name, &[]).await.expect_err("the secret is wrong");
             });
             futures::future::join_all(knocks).await;
         }
         victim.is_well();
         let (mine, name) = (Identity::generate(), NodeName::new("n2").unwrap());
         loop {
-            match join::knock(&mine, &good, &name, &[]).await {
+            match join::request_join(&mine, &good, &name, &[]).await {
                 Ok(_) => break,
                 Err(error) => assert!(Instant::now() < deadline, "never let in: {error}"),
             }
@@ -169,7 +171,7 @@ fn who_dawdles_at_the_door_is_sent_away() {
     let mut victim = Victim::start();
     attack(async {
         let mut dawdlers = Vec::new();
-        for _ in 0..STRANGERS_FROM_ONE_MAX + 4 {
+        for _ in 0..NON_MEMBERS_FROM_ONE_MAX + 4 {
             let stranger = Transport::outward(&Identity::generate()).await.expect("a transport");
             stranger.set_members(vec![victim.peer()]);
             if let Ok(mut stream) = stranger.open(victim.key, Protocol::Join).await {
@@ -186,7 +188,7 @@ fn who_dawdles_at_the_door_is_sent_away() {
             let mut said = Vec::new();
             let _ = tokio::time::timeout(WAIT_MAX, stream.read_to_end(&mut said)).await.expect("it is cut");
         }
-        assert!(began.elapsed() < STRANGER_STAY_MAX + Duration::from_secs(10), "{:?}", began.elapsed());
+        assert!(began.elapsed() < NON_MEMBER_STAY_MAX + Duration::from_secs(10), "{:?}", began.elapsed());
     });
     eventually("the dawdlers to be counted", || {
         (victim.counted("strangers_overdue") + victim.counted("door_slow") >= 10).then_some(())

@@ -46,8 +46,8 @@ pub(super) fn findings(known: &Known<'_>) -> Vec<Finding> {
     match known.history {
         Err(why) => find("unknown", false, why.clone(), None),
         Ok(history) => {
-            if let Some(bar) = lease(history).filter(|_| known.ledger.fires && !revision.suspended) {
-                find(bar.state, false, bar.message, bar.hint);
+            if let Some(problem) = lease(history).filter(|_| known.ledger.fires && !revision.suspended) {
+                find(problem.state, false, problem.message, problem.hint);
             }
             if let Some(until) = ahead(history, known.now) {
                 let until = words::seconds(&until.to_string());
@@ -124,7 +124,7 @@ pub fn outcome(row: &CronRow) -> String {
 const AHEAD_MIN: Duration = Duration::from_secs(5);
 
 /// A problem with a lease.
-struct Bar {
+struct LeaseProblem {
     state: &'static str,
     message: String,
     hint: Option<String>,
@@ -132,7 +132,7 @@ struct Bar {
 
 /// Explains why no node holds the lease, if the ledger reports none. With `cronScope: node`, ineligible nodes are
 /// ignored.
-fn lease(history: &CronHistory) -> Option<Bar> {
+fn lease(history: &CronHistory) -> Option<LeaseProblem> {
     if history.only_node.is_some() {
         return None;
     }
@@ -144,13 +144,13 @@ fn lease(history: &CronHistory) -> Option<Bar> {
     }
     if history.barred.is_empty() {
         let message = "no node holds its lease at the moment: it is assigned within seconds".to_owned();
-        return Some(Bar { state: "no lease", message, hint: None });
+        return Some(LeaseProblem { state: "no lease", message, hint: None });
     }
     let barred = history.barred.iter().map(|barred| format!("{} ({})", barred.node, barred.reason));
     let message = format!("no node holds its lease; ineligible nodes: {}", barred.collect::<Vec<_>>().join("; "));
     let hint =
         "make one of these nodes available, or change the specification's nodes, constraints or binaries".to_owned();
-    Some(Bar { state: "no node", message, hint: Some(hint) })
+    Some(LeaseProblem { state: "no node", message, hint: Some(hint) })
 }
 
 /// The time up to which all cron jobs are decided, if it is in the future.

@@ -10,10 +10,10 @@ use std::time::Duration;
 
 use serde::de::DeserializeOwned;
 
-use narun_client::wire::access::Deed;
+use narun_client::wire::access::AuditEntry;
 use narun_client::wire::events::Event;
 use narun_core::ids::{NodeKey, RunId};
-use narun_crdt::roster::Deed as Reported;
+use narun_crdt::roster::AuditEntry as Reported;
 use narun_engine::view::View;
 use narun_exec::logs::Stream;
 use narun_exec::logs::events::{EventReader, From, LogEvent, What};
@@ -36,14 +36,14 @@ pub(super) const AWAY: &str = "away";
 #[derive(Clone)]
 pub struct Journal {
     events: PathBuf,
-    deeds: PathBuf,
+    audit_entries: PathBuf,
     pub(super) growth: Growth,
 }
 
 impl Journal {
     /// A journal in `folder`, which need not exist yet.
     pub fn at(folder: &std::path::Path, growth: Growth) -> Self {
-        Self { events: folder.join("events"), deeds: folder.join("audit"), growth }
+        Self { events: folder.join("events"), audit_entries: folder.join("audit"), growth }
     }
 
     pub(super) fn events_dir(&self) -> PathBuf {
@@ -51,15 +51,15 @@ impl Journal {
     }
 
     /// Reads the retained audit entries since `since_ns`. Blocks on the disk.
-    pub(crate) fn deeds(&self, since_ns: u64) -> std::io::Result<Vec<Deed>> {
-        let mut reader = EventReader::open(&self.deeds, From { since_ns, ..From::default() });
-        let mut deeds = Vec::new();
+    pub(crate) fn audit_entries(&self, since_ns: u64) -> std::io::Result<Vec<AuditEntry>> {
+        let mut reader = EventReader::open(&self.audit_entries, From { since_ns, ..From::default() });
+        let mut audit_entries = Vec::new();
         loop {
             let some = reader.next_events()?;
             if some.is_empty() {
-                return Ok(deeds);
+                return Ok(audit_entries);
             }
-            deeds.extend(some.iter().filter_map(read::<Deed>));
+            audit_entries.extend(some.iter().filter_map(read::<AuditEntry>));
         }
     }
 
@@ -68,8 +68,8 @@ impl Journal {
         let mut views = node.views();
         let mut before = views.borrow_and_update().clone();
         let mut changes = Changes::since(&before);
-        let mut last = self.last_deeds().await;
-        let (mut events, mut deeds) = (None, None);
+        let mut last = self.last_audit_entries().await;
+        let (mut events, mut audit_entries) = (None, None);
         if self.events.exists() {
             let away = Event { kind: AWAY.to_owned(), ..Event::default() };
             write(&mut events, &self.events, std::iter::once(timed(away))).await;
@@ -79,9 +79,9 @@ impl Journal {
             let new = changes.between(&before, &after);
             metrics.count_kills(&after, &new);
             write(&mut events, &self.events, new.into_iter().map(timed)).await;
-            if !Arc::ptr_eq(&before.deeds, &after.deeds) || deeds.is_none() {
-                let new = new_deeds(&after, &mut last);
-                write(&mut deeds, &self.deeds, new.into_iter()).await;
+            if !Arc::ptr_eq(&before.audit_entries, &after.audit_entries) || audit_entries.is_none() {
+                let new = new_audit_entries(&after, &mut last);
+                write(&mut audit_entries, &self.audit_entries, new.into_iter()).await;
             }
             before = after;
             if views.changed().await.is_err() {
@@ -92,12 +92,12 @@ impl Journal {
     }
 
     /// The number of the last recorded audit entry of each node.
-    async fn last_deeds(&self) -> BTreeMap<String, u64> {
+    async fn last_audit_entries(&self) -> BTreeMap<String, u64> {
         let journal = self.clone();
-        let known = tokio::task::spawn_blocking(move || journal.deeds(0)).await.ok().and_then(Result::ok);
+        let known = tokio::task::spawn_blocking(move || journal.audit_entries(0)).await.ok().and_then(Result::ok);
         let mut last = BTreeMap::new();
-        for deed in known.unwrap_or_default() {
-            last.insert(deed.node, deed.number);
+        for audit_entry in known.unwrap_or_default() {
+            last.insert(audit_entry.node, audit_entry.number);
         }
         last
     }
@@ -111,31 +111,31 @@ fn timed(event: Event) -> Event {
 }
 
 /// The audit entries that members report and that are not recorded yet, oldest first.
-fn new_deeds(view: &View, last: &mut BTreeMap<String, u64>) -> Vec<Deed> {
+fn new_audit_entries(view: &View, last: &mut BTreeMap<String, u64>) -> Vec<AuditEntry> {
     let mut new: Vec<(NodeKey, &Reported)> = Vec::new();
-    for (node, deeds) in view.deeds.iter() {
-        new.extend(deeds.iter().map(|deed| (*node, deed)));
+    for (node, audit_entries) in view.audit_entries.iter() {
+        new.extend(audit_entries.iter().map(|audit_entry| (*node, audit_entry)));
     }
-    new.sort_by_key(|(node, deed)| (deed.at, *node, deed.number));
-    let named = |(node, deed): (NodeKey, &Reported)| {
+    new.sort_by_key(|(node, audit_entry)| (audit_entry.at, *node, audit_entry.number));
+    let named = |(node, audit_entry): (NodeKey, &Reported)| {
         let node = view
             .nodes
             .iter()
             .find(|known| known.key == node)
             .map_or_else(|| node.short().to_string(), |known| known.name.to_string());
         let known = last.entry(node.clone()).or_default();
-        if deed.number <= *known {
+        if audit_entry.number <= *known {
             return None;
         }
-        *known = deed.number;
-        Some(Deed {
-            timestamp: deed.at.to_string(),
+        *known = audit_entry.number;
+        Some(AuditEntry {
+            timestamp: audit_entry.at.to_string(),
             node,
-            number: deed.number,
-            who: deed.who.clone(),
-            from: Some(deed.from.clone()).filter(|from| !from.is_empty()),
-            action: deed.action.clone(),
-            subject: deed.subject.clone(),
+            number: audit_entry.number,
+            who: audit_entry.who.clone(),
+            from: Some(audit_entry.from.clone()).filter(|from| !from.is_empty()),
+            action: audit_entry.action.clone(),
+            subject: audit_entry.subject.clone(),
         })
     };
     new.into_iter().filter_map(named).collect()

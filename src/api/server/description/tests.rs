@@ -10,7 +10,7 @@ use schemars::{JsonSchema, SchemaGenerator};
 use serde_json::{Map, Value, json};
 
 use narun_client::wire::access::{
-    Audit, Deed, EndOfSession, Identity, MadeLink, MadeSession, MadeToken, NewLink, NewSession, NewToken, Nonce,
+    Audit, AuditEntry, EndOfSession, Identity, MadeLink, MadeSession, MadeToken, NewLink, NewSession, NewToken, Nonce,
     Session, Token,
 };
 use narun_client::wire::cron::{Cron, CronHistory, CronsWanted, HistoryWanted, Ledger, RunAsked, RunNow};
@@ -191,7 +191,7 @@ fn forms(of: &mut SchemaGenerator) -> BTreeMap<&'static str, Form> {
         "list-tokens": gives<Vec<Token>>;
         "create-token": takes<NewToken> gives<MadeToken>;
         "revoke-token": nothing;
-        "audit": query<Audit> gives<Vec<Deed>>;
+        "audit": query<Audit> gives<Vec<AuditEntry>>;
         "events": query<Events> lines<EventLine>;
         "logs": query<Logs> lines<LogEvent>;
     }
@@ -349,7 +349,7 @@ fn willing(request: &Request) -> Result<Response, Refusal> {
         Request::Leave { .. } => Response::Left,
         Request::CreateToken(_) => Response::TokenMade { expires: Wall(1_000) },
         Request::RevokeToken { .. } | Request::RevokeTicket { .. } => Response::Revoked,
-        Request::Prove => Response::Standing(Vec::new()),
+        Request::Prove => Response::MembershipProof(Vec::new()),
         Request::OwnRuns { .. } => Response::OwnRuns(Vec::new()),
         _ => Response::Revised { revision: 3, changed: true },
     })

@@ -10,7 +10,7 @@ use tokio_util::sync::CancellationToken;
 const PLACES_MAX: usize = 1_024;
 
 #[derive(Debug, Default)]
-pub(super) struct Crowd(Mutex<Inside>);
+pub(super) struct ConnectionLimit(Mutex<Inside>);
 
 #[derive(Debug, Default)]
 struct Inside {
@@ -23,12 +23,12 @@ struct Inside {
 /// A connection's permit, released on drop.
 #[derive(Debug)]
 pub(super) struct Place {
-    crowd: Arc<Crowd>,
+    connection_limit: Arc<ConnectionLimit>,
     number: u64,
     turned_out: CancellationToken,
 }
 
-impl Crowd {
+impl ConnectionLimit {
     fn inside(&self) -> MutexGuard<'_, Inside> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -44,7 +44,7 @@ impl Crowd {
         inside.next += 1;
         inside.strangers.insert(number, turned_out.clone());
         drop(inside);
-        Some(Place { crowd: self.clone(), number, turned_out })
+        Some(Place { connection_limit: self.clone(), number, turned_out })
     }
 }
 
@@ -56,16 +56,16 @@ impl Place {
 
     /// Marks the connection as authenticated.
     pub(super) fn prove(&self) {
-        let mut inside = self.crowd.inside();
+        let mut inside = self.connection_limit.inside();
         inside.known += usize::from(inside.strangers.remove(&self.number).is_some());
     }
 }
 
 impl Drop for Place {
     fn drop(&mut self) {
-        let mut inside = self.crowd.inside();
-        let was_stranger = inside.strangers.remove(&self.number).is_some() || self.turned_out.is_cancelled();
-        inside.known -= usize::from(!was_stranger);
+        let mut inside = self.connection_limit.inside();
+        let was_unauthenticated = inside.strangers.remove(&self.number).is_some() || self.turned_out.is_cancelled();
+        inside.known -= usize::from(!was_unauthenticated);
     }
 }
 
@@ -75,18 +75,18 @@ mod tests {
 
     #[test]
     fn strangers_make_room_and_others_stay() {
-        let crowd = Arc::new(Crowd::default());
-        let mut places: Vec<Place> = (0..PLACES_MAX).map(|_| crowd.enter().unwrap()).collect();
+        let connection_limit = Arc::new(ConnectionLimit::default());
+        let mut places: Vec<Place> = (0..PLACES_MAX).map(|_| connection_limit.enter().unwrap()).collect();
         places[0].prove();
-        let late = crowd.enter().unwrap();
+        let late = connection_limit.enter().unwrap();
         assert!(!places[0].turned_out.is_cancelled() && places[1].turned_out.is_cancelled());
         places.iter().skip(2).for_each(Place::prove);
         late.prove();
-        assert!(crowd.enter().is_none(), "all have shown a token");
+        assert!(connection_limit.enter().is_none(), "all have shown a token");
         places.truncate(2);
-        assert!(crowd.enter().is_some());
+        assert!(connection_limit.enter().is_some());
         drop((places, late));
-        let inside = crowd.inside();
+        let inside = connection_limit.inside();
         assert_eq!((inside.strangers.len(), inside.known), (0, 0));
     }
 }

@@ -32,7 +32,7 @@ use tower_service::Service;
 
 use super::peer::{Caller, Origin};
 use crate::{ApiState, Ending, LAST_ANSWERS_WITHIN, router};
-use connection_limit::{Crowd, Place};
+use connection_limit::{ConnectionLimit, Place};
 use proxies::Proxies;
 use tls::Tls;
 
@@ -52,7 +52,7 @@ const SPEAK_TLS: &str = "HTTP/1.1 400 Bad Request\r\ncontent-type: application/j
     {\"error\":{\"code\":\"invalid\",\"message\":\"this node requires HTTPS for remote clients\",\"hint\":\"use `https://`\"}}";
 
 /// A node's HTTPS listener.
-pub struct Door {
+pub struct HttpsListener {
     pub listener: TcpListener,
     pub tls: Tls,
     /// Whether remote clients may use plain HTTP too.
@@ -87,13 +87,13 @@ struct Shared {
 }
 
 /// Serves the API until `shutdown` completes, then briefly waits for responses in flight.
-pub async fn serve(door: Door, state: ApiState, shutdown: impl Future<Output = ()>) {
-    let Door { listener, tls, allows_plain, proxies } = door;
+pub async fn serve(https: HttpsListener, state: ApiState, shutdown: impl Future<Output = ()>) {
+    let HttpsListener { listener, tls, allows_plain, proxies } = https;
     let last = Ending(CancellationToken::new());
     let router = router(state).layer(axum::Extension(last.clone()));
     let end = CancellationToken::new();
     let shared = Arc::new(Shared { router, tls, allows_plain, proxies, end: end.clone() });
-    let crowd = Arc::new(Crowd::default());
+    let connection_limit = Arc::new(ConnectionLimit::default());
     let (mut tasks, mut shutdown) = (JoinSet::new(), pin!(shutdown));
     loop {
         tokio::select! {
@@ -103,7 +103,7 @@ pub async fn serve(door: Door, state: ApiState, shutdown: impl Future<Output = (
             accepted = listener.accept() => match accepted {
                 Ok((stream, peer)) => {
                     // If authenticated connections hold all permits, the new connection is closed.
-                    if let Some(place) = crowd.enter() {
+                    if let Some(place) = connection_limit.enter() {
                         tasks.spawn(shared.clone().welcome(stream, peer, place));
                     }
                 }

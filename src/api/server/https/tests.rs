@@ -30,7 +30,7 @@ struct Open {
 
 fn willing(request: &Request) -> Result<Response, Refusal> {
     match request {
-        Request::Prove => Ok(Response::Standing(Vec::new())),
+        Request::Prove => Ok(Response::MembershipProof(Vec::new())),
         _ => revised(request),
     }
 }
@@ -67,9 +67,9 @@ impl Open {
             vec!["localhost".to_owned()],
         )
         .unwrap();
-        let door = Door { listener, tls, allows_plain: false, proxies: Proxies::default() };
+        let https = HttpsListener { listener, tls, allows_plain: false, proxies: Proxies::default() };
         let (end, ended) = oneshot::channel::<()>();
-        tokio::spawn(serve(door, api.state.clone(), async { drop(ended.await) }));
+        tokio::spawn(serve(https, api.state.clone(), async { drop(ended.await) }));
         Self { api, address, _end: end }
     }
 

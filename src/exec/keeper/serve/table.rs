@@ -11,7 +11,7 @@ use narun_core::plan::{LaunchPlan, Stop};
 use narun_core::terminal::Size;
 
 use super::{ECHO_HELD, HANDED_GRACE, INSTANCES_MAX, Keeper, RETELL_EVERY, Token};
-use crate::keeper::instance::{Instance, News, Part};
+use crate::keeper::instance::{Instance, Part, StateChange};
 use crate::keeper::message::{Event, VERSION_CONFINES};
 use crate::keeper::spawn::Grouping;
 use crate::logs::frame::Stream;
@@ -107,7 +107,7 @@ impl Keeper {
                 of_service.filter(|one| one.is_alive()).flat_map(Instance::processes).collect()
             }
         };
-        let mut instance = match Instance::start(plan, number, &own, &mut self.setup.means) {
+        let mut instance = match Instance::start(plan, number, &own, &mut self.setup.context) {
             Ok(instance) => instance,
             Err(error) => {
                 self.close_log(&log_dir);
@@ -254,11 +254,11 @@ impl Keeper {
 
     pub(super) fn read_report(&mut self, run: RunId) {
         let Some(instance) = self.instances.get_mut(&run) else { return };
-        let news = instance.read_report();
+        let change = instance.read_report();
         if instance.report_is_over() {
             Self::close_part(&self.epoll, instance, Part::Report);
         }
-        if news == Some(News::Launched)
+        if change == Some(StateChange::Launched)
             && instance.plan().check.is_none()
             && let Some((pid, at)) = instance.launched()
         {
@@ -283,15 +283,15 @@ impl Keeper {
     /// Finishes a run whose child was reaped, if its process tree is gone.
     pub(super) fn finish(&mut self, run: RunId) {
         let Some(instance) = self.instances.get_mut(&run) else { return };
-        let news = instance.finish();
+        let change = instance.finish();
         if let (Some(notice), Some((log, _))) = (instance.take_notice(), self.logs.get_mut(&instance.plan().log_dir)) {
             tracing::info!(instance = %instance.plan().instance, %run, "{}", notice.trim_end());
             log.append(instance.plan().known_run(), Stream::Narun, notice.as_bytes());
         }
-        let Some(news) = news else { return };
+        let Some(change) = change else { return };
         if let Some((log, _)) = self.logs.get_mut(&instance.plan().log_dir) {
             instance.drain(log);
-            if let News::Over(ended) = &news
+            if let StateChange::Over(ended) = &change
                 && instance.plan().is_ledger_run
             {
                 log.note(instance.plan().known_run(), &Happened::Ended(ended.code, ended.signal));
@@ -322,12 +322,12 @@ impl Keeper {
         self.numbers.remove(&number);
         self.ending.remove(&run);
         // No process can escape a PID namespace.
-        if matches!(self.setup.means.grouping, Grouping::Groups { .. }) {
+        if matches!(self.setup.context.grouping, Grouping::Groups { .. }) {
             self.escapees.look();
         }
         let is_check = check.is_some();
-        match news {
-            News::Over(ended) if is_check => {
+        match change {
+            StateChange::Over(ended) if is_check => {
                 self.instances.remove(&run);
                 let probe = check.as_ref().and_then(LaunchPlan::probe);
                 if probe.is_some_and(|probe| probe.is_handed) {
@@ -342,12 +342,12 @@ impl Keeper {
                 }
                 self.tell(Event::Checked { run, error, ended: None });
             }
-            News::Over(ended) => {
+            StateChange::Over(ended) => {
                 self.end_beside(run);
                 tracing::info!(instance = name, %run, code = ended.code, signal = ended.signal, "exited");
                 self.tell(Event::Exited { run, ended, report });
             }
-            News::Failed(error) => {
+            StateChange::Failed(error) => {
                 if is_check {
                     // The node reports this error itself, and repeats the check frequently.
                     tracing::debug!(instance = name, %run, error, "start check failed");
@@ -357,7 +357,7 @@ impl Keeper {
                 self.instances.remove(&run);
                 self.tell(not_started(run, is_check, error));
             }
-            News::Launched => unreachable!("only `read_report` returns `Launched`"),
+            StateChange::Launched => unreachable!("only `read_report` returns `Launched`"),
         }
     }
 

@@ -1,7 +1,7 @@
 //! Connections and links: how they are established, which process is at the other end, and how they are closed. Shell.
 //!
 //! Every link starts with a greeting in which both processes send their IDs (`greeting.rs`). A second process with the
-//! key of a connected process is put on hold (`Trial`) while the first is asked for a sign of life.
+//! key of a connected process is put on hold (`Challenge`) while the first is asked for a sign of life.
 //!
 //! Each side has its own link, and the two notice a dead connection at different times. The first to notice reconnects,
 //! and the other follows it to the newer connection (`welcome`).
@@ -21,7 +21,7 @@ use super::super::counters::count;
 use super::super::dial::HEAD_START;
 use super::super::frames::{self, GREETING_MAX, ReadEnd, Unread, Unwelcome};
 use super::super::gate::Arrival;
-use super::super::greeting::{CopyFound, Hello, Life, SIGN_OF_LIFE_MAX, SignOfLife};
+use super::super::greeting::{CopyFound, Hello, PROCESS_PROOF_MAX, ProcessId, ProcessProof};
 use super::super::handler::OpenRequest;
 use super::super::{Displaced, OUTBOX_MAX, OpenError, Protocol, Stream};
 use super::{CONNECTIONS_OF_ONE_MAX, Done, Link, Member, Mesh, Refused, chance};
@@ -29,9 +29,9 @@ use crate::event::NetworkEvent;
 
 /// A new process with the key of a process that is already connected.
 #[derive(Debug)]
-pub(super) struct Trial {
+pub(super) struct Challenge {
     connection: ConnectionId,
-    life: Life,
+    process_id: ProcessId,
     /// The new process's link, which has not been greeted yet.
     stream: Stream,
 }
@@ -78,8 +78,8 @@ impl Mesh {
         let waiting = std::mem::take(&mut member.waiting);
         // Open no link beside a join request: if the peer regards this node as a non-member, it would close the
         // connection.
-        let knocks = waiting.iter().any(|request| request.protocol == Protocol::Join);
-        if gossips && !knocks && member.link == Link::None {
+        let joins = waiting.iter().any(|request| request.protocol == Protocol::Join);
+        if gossips && !joins && member.link == Link::None {
             self.greet(key, peer, connection);
         }
         self.ends.notices.send_if_modified(|notices| notices.reached(&key));
@@ -100,20 +100,20 @@ impl Mesh {
         if let Some(member) = self.members.get_mut(&key) {
             member.link = Link::Greeting(connection);
         }
-        let life = self.ends.life;
+        let process_id = self.ends.process_id;
         self.tasks.spawn(async move {
             let broken = |cause: &str| Err(Unwelcome::Broken(cause.to_owned()));
             let opened = opened.await;
             let newer = matches!(opened, Ok(Err(OpenError::Newer(_))));
             let greeted = match opened {
-                Ok(Ok(mut stream)) => frames::introduce(&mut stream, life).await.map(|theirs| (stream, theirs)),
+                Ok(Ok(mut stream)) => frames::introduce(&mut stream, process_id).await.map(|theirs| (stream, theirs)),
                 Ok(Err(error)) => broken(&error.to_string()),
                 Err(_) => broken("the connection was closed"),
             };
             let refused = match &greeted {
                 Err(_) if newer => Some(Refused::Newer),
                 // The peer's gate silently drops the streams of non-members.
-                Err(Unwelcome::Broken(_)) => Some(Refused::Stranger),
+                Err(Unwelcome::Broken(_)) => Some(Refused::NonMember),
                 _ => None,
             };
             Done::Greeted { key, connection, greeted, refused }
@@ -127,7 +127,7 @@ impl Mesh {
         if member.connections.remove(&connection).is_none() {
             return;
         }
-        member.trial.take_if(|trial| trial.connection == connection);
+        member.challenge.take_if(|challenge| challenge.connection == connection);
         let linked = member.link.is_on(connection);
         if linked {
             member.link = Link::None;
@@ -177,7 +177,7 @@ impl Mesh {
         };
         match protocol {
             Protocol::Gossip if self.ends.inputs.is_some() => self.hear(from, connection, stream),
-            Protocol::Life => self.give_life(stream),
+            Protocol::ProcessId => self.send_process_proof(stream),
             _ => {
                 if !self.ends.acceptors.hand_over(protocol, from, stream) {
                     count(&self.ends.tally.streams_dropped);
@@ -198,7 +198,7 @@ impl Mesh {
                 if refused == Some(Refused::Newer) {
                     self.tell_of_newer(key);
                 }
-                if refused == Some(Refused::Stranger) && self.members.contains_key(&key) {
+                if refused == Some(Refused::NonMember) && self.members.contains_key(&key) {
                     self.news.push_back(NetworkEvent::ShutOut(key));
                 }
                 self.on_greeted(key, connection, greeted);
@@ -302,7 +302,7 @@ impl Mesh {
         let Some(member) = self.members.get_mut(&key).filter(|member| member.link == Link::Greeting(connection)) else {
             return;
         };
-        let (stream, Hello { life, follows }) = match greeted {
+        let (stream, Hello { process_id, follows }) = match greeted {
             Ok(greeted) => greeted,
             Err(Unwelcome::Broken(cause)) => {
                 // Usually the member has not learned of this node's admission yet.
@@ -314,11 +314,11 @@ impl Mesh {
                 return self.close(key, connection, "refused as a duplicate node");
             }
         };
-        if member.rival_of(connection, life).is_some() {
+        if member.rival_of(connection, process_id).is_some() {
             // That process will open its own link, and is checked then.
             return self.close(key, connection, "a different process responded");
         }
-        member.connections.insert(connection, Some(life));
+        member.connections.insert(connection, Some(process_id));
         member.link = Link::Up(connection);
         member.holds_on = !follows;
         member.dial.greeted();
@@ -351,7 +351,7 @@ impl Mesh {
     /// signed it with this node's key.
     fn hear_of_another(&mut self, by: NodeKey, found: &CopyFound) {
         let identity = &self.ends.identity;
-        if !found.sign.is_of(identity, &identity.key(), self.ends.life) {
+        if !found.sign.is_of(identity, &identity.key(), self.ends.process_id) {
             tracing::warn!(peer = %by.short(), "peer reported this node as a duplicate without valid proof");
             return count(&self.ends.tally.copies_unproven);
         }
@@ -375,8 +375,8 @@ impl Mesh {
         if !member.connections.contains_key(&connection) {
             return;
         }
-        let life = match hello {
-            Ok(hello) => hello.life,
+        let process_id = match hello {
+            Ok(hello) => hello.process_id,
             // The member also notices, and reconnects.
             Err(Unread::Broken) => return,
             Err(Unread::Garbled) => {
@@ -385,29 +385,29 @@ impl Mesh {
                 return self.strike(key, "invalid greeting");
             }
         };
-        match member.rival_of(connection, life) {
-            None => self.welcome(key, connection, life, stream),
-            Some(_) if member.trial.is_some() => {
+        match member.rival_of(connection, process_id) {
+            None => self.welcome(key, connection, process_id, stream),
+            Some(_) if member.challenge.is_some() => {
                 self.close(key, connection, "another process with the same key is being checked")
             }
             Some(standing) => {
                 let peer = member.peer;
-                member.trial = Some(Trial { connection, life, stream });
-                self.try_newcomer(key, peer, standing, (connection, life));
+                member.challenge = Some(Challenge { connection, process_id, stream });
+                self.try_newcomer(key, peer, standing, (connection, process_id));
             }
         }
     }
 
-    fn welcome(&mut self, key: NodeKey, connection: ConnectionId, life: Life, stream: Stream) {
+    fn welcome(&mut self, key: NodeKey, connection: ConnectionId, process_id: ProcessId, stream: Stream) {
         let Some(inputs) = self.ends.inputs.clone() else { return };
         let Some(member) = self.members.get_mut(&key) else { return };
-        member.connections.insert(connection, Some(life));
+        member.connections.insert(connection, Some(process_id));
         if member.link == Link::None {
             // The member has accepted this node after all, on a connection that had only carried a join request.
             let peer = member.peer;
             self.greet(key, peer, connection);
         }
-        let (own, tally, rest) = (self.ends.life, self.ends.tally.clone(), self.rest.clone());
+        let (own, tally, rest) = (self.ends.process_id, self.ends.tally.clone(), self.rest.clone());
         let reader = self.tasks.spawn(async move {
             let end = frames::read(key, stream, own, inputs, &tally, &rest).await;
             Done::Read { key, connection, end }
@@ -425,32 +425,41 @@ impl Mesh {
     }
 
     /// Requests a sign of life from the process on the connection `standing`.
-    fn try_newcomer(&mut self, key: NodeKey, peer: PeerId, standing: ConnectionId, newcomer: (ConnectionId, Life)) {
+    fn try_newcomer(
+        &mut self,
+        key: NodeKey,
+        peer: PeerId,
+        standing: ConnectionId,
+        newcomer: (ConnectionId, ProcessId),
+    ) {
         let (reply, opened) = oneshot::channel();
-        let request = OpenRequest { protocol: Protocol::Life, is_large: false, slot: None, reply };
+        let request = OpenRequest { protocol: Protocol::ProcessId, is_large: false, slot: None, reply };
         self.ends.swarm.behaviour_mut().open(peer, standing, request);
-        let (connection, life) = newcomer;
+        let (connection, process_id) = newcomer;
         let identity = self.ends.identity.clone();
         self.tasks.spawn(async move {
             let asking = async {
                 let mut stream = opened.await.ok()?.ok()?;
-                let sign = frames::ask_for_life(&mut stream, life).await.ok()??;
-                sign.is_of(&identity, &key, life).then_some(sign)
+                let sign = frames::request_process_proof(&mut stream, process_id).await.ok()??;
+                sign.is_of(&identity, &key, process_id).then_some(sign)
             };
-            let sign = timeout(SIGN_OF_LIFE_MAX, asking).await.ok().flatten();
+            let sign = timeout(PROCESS_PROOF_MAX, asking).await.ok().flatten();
             Done::Tried { key, connection, sign }
         });
     }
 
-    fn on_tried(&mut self, key: NodeKey, connection: ConnectionId, sign: Option<SignOfLife>) {
+    fn on_tried(&mut self, key: NodeKey, connection: ConnectionId, sign: Option<ProcessProof>) {
         let Some(member) = self.members.get_mut(&key) else { return };
         // The new process may have disconnected or been replaced in the meantime.
-        let Some(trial) = member.trial.take_if(|trial| trial.connection == connection) else { return };
+        let Some(challenge) = member.challenge.take_if(|challenge| challenge.connection == connection) else { return };
         let Some(sign) = sign else {
-            let old = member.connections.iter().filter(|(_, life)| life.is_some_and(|life| life != trial.life));
+            let old = member
+                .connections
+                .iter()
+                .filter(|(_, process_id)| process_id.is_some_and(|process_id| process_id != challenge.process_id));
             let old: Vec<ConnectionId> = old.map(|(connection, _)| *connection).collect();
             tracing::info!(peer = %key.short(), "a new process has replaced the peer's previous process");
-            self.welcome(key, connection, trial.life, trial.stream);
+            self.welcome(key, connection, challenge.process_id, challenge.stream);
             for connection in old {
                 self.close(key, connection, "replaced by a new process");
             }
@@ -460,16 +469,16 @@ impl Mesh {
         tracing::warn!(peer = %key.short(), ?addresses, "refused a second process with the key of a live peer");
         count(&self.ends.tally.copies_refused);
         self.tasks.spawn(async move {
-            frames::turn_away(trial.stream, CopyFound { sign, addresses }).await;
+            frames::turn_away(challenge.stream, CopyFound { sign, addresses }).await;
             Done::TurnedAway { key, connection }
         });
     }
 
     /// Responds to a member's request for a sign of life.
-    fn give_life(&mut self, stream: Stream) {
-        let (identity, life) = (self.ends.identity.clone(), self.ends.life);
+    fn send_process_proof(&mut self, stream: Stream) {
+        let (identity, process_id) = (self.ends.identity.clone(), self.ends.process_id);
         self.tasks.spawn(async move {
-            frames::give_life(stream, |asked| SignOfLife::give(&identity, life, asked)).await;
+            frames::send_process_proof(stream, |asked| ProcessProof::give(&identity, process_id, asked)).await;
             Done::Served
         });
     }
@@ -477,8 +486,8 @@ impl Mesh {
 
 impl Member {
     /// A connection from a process other than `life`.
-    fn rival_of(&self, connection: ConnectionId, life: Life) -> Option<ConnectionId> {
+    fn rival_of(&self, connection: ConnectionId, process_id: ProcessId) -> Option<ConnectionId> {
         let mut others = self.connections.iter().filter(|(other, _)| **other != connection);
-        others.find(|(_, other)| other.is_some_and(|other| other != life)).map(|(other, _)| *other)
+        others.find(|(_, other)| other.is_some_and(|other| other != process_id)).map(|(other, _)| *other)
     }
 }

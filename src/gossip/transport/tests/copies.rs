@@ -61,7 +61,7 @@ async fn a_process_that_does_not_answer_is_followed_by_its_successor() {
     let mut successor = Node::start_as(gone, "127.0.0.1:0").await;
     successor.transport.set_members(vec![one.peer()]);
     successor.connected(&[one.key()]).await;
-    assert!(began.elapsed() >= SIGN_OF_LIFE_MAX, "the old one was asked first");
+    assert!(began.elapsed() >= PROCESS_PROOF_MAX, "the old one was asked first");
     assert!(began.elapsed() < SILENCE_MIN, "it did not wait for the old connection to be given up");
     until("one hears the successor", || {
         one.transport.network().send(successor.key(), b"and you are?".to_vec());
@@ -82,7 +82,7 @@ async fn a_restart_is_let_in_at_once() {
         let mut again = Node::start_as(identity, "127.0.0.1:0").await;
         again.transport.set_members(vec![one.peer()]);
         again.connected(&[one.key()]).await;
-        assert!(began.elapsed() < SIGN_OF_LIFE_MAX, "no trial: the old connection is closed ({address})");
+        assert!(began.elapsed() < PROCESS_PROOF_MAX, "no trial: the old connection is closed ({address})");
         assert_eq!(again.transport.notices().displaced, None);
         one.connected(&[again.key()]).await;
         again.transport.stop().await;
@@ -100,8 +100,8 @@ async fn nobody_is_talked_to_death() {
     one.transport.set_members(vec![Peer { key: liar.key(), addresses: Vec::new() }]);
     let _stream = caller.open(one.key(), Protocol::Gossip).await.unwrap();
     let (_, mut link) = timeout(PATIENCE, links.next()).await.unwrap().unwrap();
-    let asked = frames::hear_hello(&mut link).await.unwrap().life;
-    let sign = greeting::SignOfLife::give(&liar, Life([1; 16]), asked).unwrap();
+    let asked = frames::hear_hello(&mut link).await.unwrap().process_id;
+    let sign = greeting::ProcessProof::give(&liar, ProcessId([1; 16]), asked).unwrap();
     let found = greeting::CopyFound { sign, addresses: vec!["10.0.0.1:1".to_owned()] };
     frames::turn_away(link, found).await;
     one.until_counted("the lie", |counters| counters.copies_unproven == 1).await;

@@ -16,7 +16,7 @@ async fn who_breaks_a_limit_again_and_again_is_let_in_ever_later() {
         let deadline = Instant::now() + PATIENCE;
         let mut stream = loop {
             if let Ok(mut stream) = caller.open(one.key(), Protocol::Gossip).await
-                && frames::introduce(&mut stream, Life([1; 16])).await.is_ok()
+                && frames::introduce(&mut stream, ProcessId([1; 16])).await.is_ok()
             {
                 break stream;
             }
@@ -28,7 +28,7 @@ async fn who_breaks_a_limit_again_and_again_is_let_in_ever_later() {
         stream.flush().await.unwrap();
         one.until_counted("a frame too long", |counters| counters.frames_oversized == strikes).await;
     }
-    assert!(gaps[1] >= BAR_MIN && gaps[2] >= 2 * BAR_MIN, "{gaps:?}");
+    assert!(gaps[1] >= BAN_MIN && gaps[2] >= 2 * BAN_MIN, "{gaps:?}");
     assert!(one.transport.counters().members_barred >= 2);
 }
 

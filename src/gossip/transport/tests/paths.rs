@@ -177,14 +177,14 @@ async fn pieces_pass_without_a_direct_connection() {
 #[tokio::test]
 async fn direct_connections_are_for_connected_members_within_their_limit() {
     let (one, two, _relay) = relayed().await;
-    let (stranger, absent) = (Identity::generate(), Identity::generate());
+    let (non_member, absent) = (Identity::generate(), Identity::generate());
     two.transport.set_members([one.key(), absent.key()].map(|key| Peer { key, addresses: Vec::new() }).into());
     let mut held = Vec::new();
     for _ in 0..slots::slots_of(Protocol::Pieces) {
         held.push(pieces(&one, &two).await);
     }
     let _incoming = two.transport.accept(Protocol::Pieces);
-    for identity in [&stranger, &absent, &one.identity] {
+    for identity in [&non_member, &absent, &one.identity] {
         let dialled = direct::dial(&tls::Tls::new(identity), two.key(), two.transport.listen_address()).await;
         assert!(ends_without_a_byte(&mut Stream::direct(dialled.unwrap(), Default::default())).await);
     }

@@ -85,11 +85,11 @@ impl Log {
     }
 
     fn open(&mut self, number: u8) -> SessionId {
-        self.open_life(number, 1)
+        self.open_boot(number, 1)
     }
 
-    fn open_life(&mut self, number: u8, life: u64) -> SessionId {
-        match self.give(Command::Open { node: node(number), life }) {
+    fn open_boot(&mut self, number: u8, boot_id: u64) -> SessionId {
+        match self.give(Command::Open { node: node(number), boot_id }) {
             Reply::Opened(session) => session,
             other => panic!("not opened: {other:?}"),
         }

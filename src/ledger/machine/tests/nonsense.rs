@@ -50,7 +50,7 @@ fn wild() -> impl Strategy<Value = Command> {
         ..ended_as(status)
     });
     prop_oneof![
-        (0..9_u8, 0..3_u64).prop_map(|(who, life)| Command::Open { node: node(who), life }),
+        (0..9_u8, 0..3_u64).prop_map(|(who, boot_id)| Command::Open { node: node(who), boot_id }),
         session().prop_map(|session| Command::Close { session }),
         (lease(), proptest::option::of(session()), number()).prop_map(|(lease, to, begin)| Command::Grant {
             lease,

@@ -5,8 +5,8 @@ use super::*;
 #[test]
 fn a_life_that_asks_twice_gets_one_session() {
     let mut log = Log::default();
-    let session = log.open_life(1, 7);
-    assert_eq!(log.open_life(1, 7), session);
+    let session = log.open_boot(1, 7);
+    assert_eq!(log.open_boot(1, 7), session);
     assert_eq!(log.machine.session(session), Some(node(1)));
 }
 
@@ -14,7 +14,7 @@ fn a_life_that_asks_twice_gets_one_session() {
 fn another_life_ends_the_session_and_its_leases() {
     let (mut log, cron_job) = (Log::default(), cron_job("backup"));
     let first = log.holder(1, &cron_job);
-    let second = log.open_life(1, 2);
+    let second = log.open_boot(1, 2);
     assert_ne!(first, second);
     assert_eq!(log.machine.session(first), None);
     assert_eq!(log.machine.session_of(&node(1)), Some(second));
@@ -48,7 +48,7 @@ fn a_run_that_was_started_waits_for_its_node() {
     log.close(session);
     log.pass(ORPHAN_GRACE - Duration::from_millis(1));
     assert_eq!(log.status(&cron_job, run_id(1)), None);
-    log.open_life(1, 2);
+    log.open_boot(1, 2);
     log.pass(ORPHAN_GRACE * 2);
     assert_eq!(log.run(&cron_job, run_id(1)).orphaned, None);
     assert_eq!(log.ended(&cron_job, run_id(1), fence, RunStatus::Success, false), Reply::Done);
@@ -66,7 +66,7 @@ fn nobody_waits_longer_than_the_grace() {
     log.pass(ORPHAN_GRACE);
     assert_eq!(log.status(&cron_job, run_id(1)), Some(RunStatus::Lost));
     assert_eq!(log.run(&cron_job, run_id(1)).end.unwrap().at, Wall(1_000_000).plus(log.now));
-    log.open_life(1, 2);
+    log.open_boot(1, 2);
     let late = log.ended(&cron_job, run_id(1), fence, RunStatus::Success, false);
     assert_eq!(late, Reply::Refused(CommandError::PassedOver));
 }

@@ -16,11 +16,11 @@ const SECTOR_LEN: usize = 512;
 pub(crate) struct Disk {
     platter: Arc<Mutex<Platter>>,
     /// The process that owns this handle. Once a later process has taken over the disk, this handle fails.
-    life: u64,
+    boot_id: u64,
 }
 
 struct Platter {
-    life: u64,
+    boot_id: u64,
     /// What survives a power cut.
     durable: Vec<u8>,
     /// What a process sees.
@@ -50,7 +50,7 @@ impl Disk {
     /// An empty disk. `seed` determines what a power cut destroys.
     pub(crate) fn new(seed: u64) -> Self {
         let platter = Platter {
-            life: 0,
+            boot_id: 0,
             durable: Vec::new(),
             seen: Vec::new(),
             unsynced: Vec::new(),
@@ -59,15 +59,15 @@ impl Disk {
             has_power: true,
             random: StdRng::seed_from_u64(seed),
         };
-        Self { platter: Arc::new(Mutex::new(platter)), life: 0 }
+        Self { platter: Arc::new(Mutex::new(platter)), boot_id: 0 }
     }
 
     /// Hands the disk to the host's next process. The previous process cannot use it any more.
     pub(crate) fn taken_over(&self) -> Self {
         self.restart(None);
         let mut platter = self.lock();
-        platter.life += 1;
-        Self { platter: self.platter.clone(), life: platter.life }
+        platter.boot_id += 1;
+        Self { platter: self.platter.clone(), boot_id: platter.boot_id }
     }
 
     /// Simulates killing the process. The kernel still flushes its writes to disk.
@@ -128,8 +128,8 @@ fn put(image: &mut Vec<u8>, at: usize, bytes: &[u8]) {
 
 impl Platter {
     /// Counts an operation of this process. Fails without power.
-    fn step(&mut self, life: u64) -> io::Result<()> {
-        if self.life != life {
+    fn step(&mut self, boot_id: u64) -> io::Result<()> {
+        if self.boot_id != boot_id {
             return Err(io::Error::other("another process has the disk"));
         }
         if self.has_power {
@@ -138,7 +138,7 @@ impl Platter {
                 self.cut();
             }
         }
-        self.check(life)
+        self.check(boot_id)
     }
 
     fn sync(&mut self) {
@@ -150,8 +150,8 @@ impl Platter {
         }
     }
 
-    fn check(&self, life: u64) -> io::Result<()> {
-        if self.has_power && self.life == life { Ok(()) } else { Err(io::Error::other("the power is gone")) }
+    fn check(&self, boot_id: u64) -> io::Result<()> {
+        if self.has_power && self.boot_id == boot_id { Ok(()) } else { Err(io::Error::other("the power is gone")) }
     }
 
     fn cut(&mut self) {
@@ -200,20 +200,20 @@ fn range(offset: u64, len: usize, end: usize) -> io::Result<std::ops::Range<usiz
 impl StorageBackend for Disk {
     fn len(&self) -> io::Result<u64> {
         let platter = self.lock();
-        platter.check(self.life)?;
+        platter.check(self.boot_id)?;
         Ok(platter.seen.len() as u64)
     }
 
     fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
         let platter = self.lock();
-        platter.check(self.life)?;
+        platter.check(self.boot_id)?;
         out.copy_from_slice(&platter.seen[range(offset, out.len(), platter.seen.len())?]);
         Ok(())
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
         let (mut platter, len) = (self.lock(), usize::try_from(len).map_err(io::Error::other)?);
-        platter.step(self.life)?;
+        platter.step(self.boot_id)?;
         platter.seen.resize(len, 0);
         platter.unsynced.push(Operation::SetLen(len));
         Ok(())
@@ -221,18 +221,18 @@ impl StorageBackend for Disk {
 
     fn sync_data(&self) -> io::Result<()> {
         let mut platter = self.lock();
-        platter.step(self.life)?;
+        platter.step(self.boot_id)?;
         platter.sync();
         Ok(())
     }
 
     fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
         let mut platter = self.lock();
-        platter.check(self.life)?;
+        platter.check(self.boot_id)?;
         let at = range(offset, data.len(), platter.seen.len())?;
         // Recorded before the cut, because the write may have been in progress.
         platter.unsynced.push(Operation::Write(at.start, data.to_vec()));
-        platter.step(self.life)?;
+        platter.step(self.boot_id)?;
         platter.seen[at].copy_from_slice(data);
         Ok(())
     }

@@ -74,14 +74,14 @@ impl Log {
     }
 
     /// Whether the disk is known to have been rolled back.
-    pub fn is_set_back(&self) -> bool {
-        lock(&self.held).is_set_back
+    pub fn is_rolled_back(&self) -> bool {
+        lock(&self.held).is_rolled_back
     }
 
     /// Returns once the mark is on disk.
-    pub async fn mark_set_back(&self, is_set_back: bool) -> Result<(), io::Error> {
-        lock(&self.held).is_set_back = is_set_back;
-        self.queue.write_through(vec![Write::SetBack(is_set_back)]).await
+    pub async fn mark_rolled_back(&self, is_rolled_back: bool) -> Result<(), io::Error> {
+        lock(&self.held).is_rolled_back = is_rolled_back;
+        self.queue.write_through(vec![Write::RolledBack(is_rolled_back)]).await
     }
 }
 
@@ -170,13 +170,13 @@ impl RaftLogReader<TypeConfig> for Reader {
 }
 
 fn fitting(entries: &BTreeMap<u64, (Entry, usize)>, start: u64, end: u64) -> Vec<Entry> {
-    let mut room = APPEND_LEN_MAX;
+    let mut space = APPEND_LEN_MAX;
     let mut found = Vec::new();
     for (entry, len) in entries.range(start..end).map(|(_, held)| held) {
-        if *len > room && !found.is_empty() {
+        if *len > space && !found.is_empty() {
             break;
         }
-        room = room.saturating_sub(*len);
+        space = space.saturating_sub(*len);
         found.push(entry.clone());
     }
     found

@@ -26,7 +26,7 @@ use std::sync::Arc;
 
 use redb::StorageBackend;
 
-use narun_database::{Room, StoreError};
+use narun_database::{FreeSpace, StoreError};
 
 use seal::Seal;
 
@@ -39,7 +39,7 @@ pub struct Store {
     path: PathBuf,
     database: Arc<redb::Database>,
     contents: rows::Contents,
-    room: Room,
+    space: FreeSpace,
     /// None if the database is not a file.
     seal: Option<Seal>,
 }
@@ -80,7 +80,7 @@ impl Store {
     /// Opens a file whose origin is known.
     pub fn open_of(path: &Path, origin: Origin) -> Result<Self, StoreError> {
         let is_new = !path.exists();
-        let (database, room) = narun_database::open_patient(path)?;
+        let (database, space) = narun_database::open_patient(path)?;
         let store = Self::read(database, path)?;
         let io = |error: std::io::Error| StoreError::Io { path: seal::path_beside(path), cause: error.to_string() };
         let (mut seal, sealed) = Seal::open(path).map_err(io)?;
@@ -91,7 +91,7 @@ impl Store {
             return Err(StoreError::Damaged { path: path.to_owned(), cause: cause.to_owned() });
         }
         seal.note(commits);
-        Ok(Self { room, seal: Some(seal), ..store })
+        Ok(Self { space, seal: Some(seal), ..store })
     }
 
     /// Opens a database on another backend. `name` is shown in errors.
@@ -101,7 +101,13 @@ impl Store {
 
     fn read(database: redb::Database, path: &Path) -> Result<Self, StoreError> {
         let contents = rows::read(&database, path)?;
-        Ok(Self { path: path.to_owned(), database: Arc::new(database), contents, room: Room::default(), seal: None })
+        Ok(Self {
+            path: path.to_owned(),
+            database: Arc::new(database),
+            contents,
+            space: FreeSpace::default(),
+            seal: None,
+        })
     }
 
     pub fn reader(&self) -> StoreReader {
@@ -110,17 +116,17 @@ impl Store {
 
     /// Records that this node's disk was rolled back, so its later promises are lost. The node participates again once
     /// the others have removed it from the voters and added it back.
-    pub fn set_back(&mut self) -> Result<(), StoreError> {
-        let written = rows::write(&self.database, [rows::Write::SetBack(true)].iter());
+    pub fn rolled_back(&mut self) -> Result<(), StoreError> {
+        let written = rows::write(&self.database, [rows::Write::RolledBack(true)].iter());
         let commits = written.map_err(|error| narun_database::failure(&self.path, error))?;
         self.seal.iter_mut().for_each(|seal| seal.note(commits));
-        self.contents.log.is_set_back = true;
+        self.contents.log.is_rolled_back = true;
         Ok(())
     }
 
     /// Reports whether the database is waiting for free disk space.
-    pub fn room(&self) -> Room {
-        self.room.clone()
+    pub fn space(&self) -> FreeSpace {
+        self.space.clone()
     }
 
     /// Moves the database to a writer thread, which exits when the log and the state machine are dropped. After this
@@ -130,7 +136,7 @@ impl Store {
     ///
     /// If no thread can be started.
     pub fn run(self) -> (Log, MachineStore, std::thread::JoinHandle<()>) {
-        self.room.wait();
+        self.space.wait();
         let (queue, waiting) = writer::queue();
         let database = self.database;
         let (log, machines) = parts(self.contents, &self.path, &database, queue);

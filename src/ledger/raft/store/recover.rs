@@ -78,7 +78,7 @@ pub(in crate::raft) fn recover_in(
         Write::Purge(last),
         Write::Committed(last),
         Write::Vote(Vote::new(*last.leader_id, own)),
-        Write::SetBack(false),
+        Write::RolledBack(false),
     ];
     rows::write(database, writes.iter()).map_err(|error| failure(path, error))
 }

@@ -31,7 +31,7 @@ const PURGED_ROW: &str = "purged";
 /// What the snapshot covers.
 const SNAPSHOT_ROW: &str = "snapshot";
 /// Present from the detection of a disk rollback until the node votes again. Older versions ignore it.
-const SET_BACK_ROW: &str = "set_back";
+const ROLLED_BACK_ROW: &str = "set_back";
 /// The number of commits to the database; see [`super::seal`]. Older versions leave it unchanged.
 const COMMITS_ROW: &str = "commits";
 
@@ -53,8 +53,8 @@ pub(super) enum Write {
     Purge(LogId),
     /// Replaces the snapshot.
     Snapshot(SnapshotMeta, Bytes),
-    /// See [`SET_BACK_ROW`].
-    SetBack(bool),
+    /// See [`ROLLED_BACK_ROW`].
+    RolledBack(bool),
 }
 
 /// The vote and the log as read from disk.
@@ -65,8 +65,8 @@ pub(super) struct LogContents {
     pub(super) purged: Option<LogId>,
     /// Entries with their encoded length.
     pub(super) entries: BTreeMap<u64, (Entry, usize)>,
-    /// See [`SET_BACK_ROW`].
-    pub(super) is_set_back: bool,
+    /// See [`ROLLED_BACK_ROW`].
+    pub(super) is_rolled_back: bool,
 }
 
 #[derive(Default)]
@@ -128,8 +128,8 @@ pub(super) fn write<'a>(database: &Database, writes: impl Iterator<Item = &'a Wr
                     }
                     meta.insert(SNAPSHOT_ROW, &encode(covers)[..])?;
                 }
-                Write::SetBack(true) => drop(meta.insert(SET_BACK_ROW, &[1][..])?),
-                Write::SetBack(false) => drop(meta.remove(SET_BACK_ROW)?),
+                Write::RolledBack(true) => drop(meta.insert(ROLLED_BACK_ROW, &[1][..])?),
+                Write::RolledBack(false) => drop(meta.remove(ROLLED_BACK_ROW)?),
             }
         }
     }
@@ -227,7 +227,7 @@ impl Rows {
             committed: self.optional(COMMITTED_ROW)?,
             purged,
             entries: BTreeMap::new(),
-            is_set_back: self.meta.contains_key(SET_BACK_ROW),
+            is_rolled_back: self.meta.contains_key(ROLLED_BACK_ROW),
         };
         for (index, row) in &self.log {
             let entry: Entry = decode(row).map_err(|cause| format!("entry {index}: {cause}"))?;

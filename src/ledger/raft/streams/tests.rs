@@ -83,9 +83,9 @@ async fn three_nodes_agree_over_real_connections_and_files() {
     let voters = nodes[0].ledger.status().borrow().voters.clone();
     let outside = nodes.iter().find(|node| !voters.contains(&node.key)).unwrap();
     let mut took = Vec::new();
-    for life in 1..=100 {
+    for boot_id in 1..=100 {
         let began = Instant::now();
-        let answer = outside.ledger.ask(Question::Propose(Command::Open { node: outside.key, life })).await;
+        let answer = outside.ledger.ask(Question::Propose(Command::Open { node: outside.key, boot_id })).await;
         assert!(matches!(answer, Answer::Applied { reply: Reply::Opened(_), .. }), "{answer:?}");
         took.push(began.elapsed());
     }
@@ -101,7 +101,7 @@ async fn three_nodes_agree_over_real_connections_and_files() {
     let began = Instant::now();
     let asker = &nodes[0];
     let answer = loop {
-        let open = Command::Open { node: asker.key, life: 500 };
+        let open = Command::Open { node: asker.key, boot_id: 500 };
         match asker.ledger.ask(Question::Propose(open)).await {
             // The request reached the leader just as it stopped.
             Answer::Unknown | Answer::NotLeader { .. } if began.elapsed() < PATIENCE => {}

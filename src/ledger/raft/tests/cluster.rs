@@ -33,7 +33,7 @@ use crate::voters::Candidate;
 const EPOCH: Wall = Wall(1_700_000_000_000);
 
 /// How often the members' health is distributed to all nodes.
-const NEWS_EVERY: Duration = Duration::from_millis(500);
+const UPDATES_EVERY: Duration = Duration::from_millis(500);
 
 pub(super) fn node(number: usize) -> NodeKey {
     NodeKey([u8::try_from(number + 1).unwrap(); 32])
@@ -99,7 +99,7 @@ impl TestCluster {
             cluster.start(number).await;
         }
         cluster.ledger(0).found().await.unwrap();
-        cluster.spread_news();
+        cluster.spread_updates();
         cluster
     }
 
@@ -133,7 +133,7 @@ impl TestCluster {
         let (ledger, running) = Ledger::start(settings, (log, machines), wire, clock).await.unwrap();
         fabric.open(own, ledger.clone(), Gate::default());
         host.process = Some(Process { ledger, running, writer });
-        self.spread_news();
+        self.spread_updates();
     }
 
     /// Recovers a new group from a stopped host's disk.
@@ -152,12 +152,12 @@ impl TestCluster {
     }
 
     /// Rolls a host's disk back to an earlier copy.
-    pub(super) async fn set_back(&mut self, number: usize, earlier: Disk, known: Noticed) {
+    pub(super) async fn rolled_back(&mut self, number: usize, earlier: Disk, known: Noticed) {
         if self.hosts[number].process.is_some() {
             self.crash(number).await;
         }
         if known == Noticed::Yes {
-            Store::open_on(earlier.clone(), Path::new("ledger.redb")).unwrap().set_back().unwrap();
+            Store::open_on(earlier.clone(), Path::new("ledger.redb")).unwrap().rolled_back().unwrap();
         }
         self.hosts[number].disk = earlier;
         self.start(number).await;
@@ -173,7 +173,7 @@ impl TestCluster {
         host.down_since = Some(Instant::now());
         drop((ledger, writer));
         running.stop().await;
-        self.spread_news();
+        self.spread_updates();
     }
 
     /// Stops a host's process cleanly.
@@ -191,7 +191,7 @@ impl TestCluster {
     /// Removes a host from the members.
     pub(super) fn remove(&mut self, number: usize) {
         self.hosts[number].is_removed = true;
-        self.spread_news();
+        self.spread_updates();
     }
 
     /// Fails a host's disk while its process runs, and returns how the ledger stopped.
@@ -199,7 +199,7 @@ impl TestCluster {
         let host = &mut self.hosts[number];
         host.disk.cut();
         let process = host.process.as_mut().expect("it runs");
-        let open = Command::Open { node: node(number), life: 99 };
+        let open = Command::Open { node: node(number), boot_id: 99 };
         let answer = process.ledger.ask(Question::Propose(open)).await;
         assert!(matches!(answer, Answer::Unknown | Answer::NotLeader { .. }), "{answer:?}");
         process.running.ended().await
@@ -222,7 +222,7 @@ impl TestCluster {
     }
 
     /// Sends the members and their health to every node.
-    pub(super) fn spread_news(&mut self) {
+    pub(super) fn spread_updates(&mut self) {
         self.news = Instant::now();
         let candidate = |(number, host): (usize, &Host)| Candidate {
             node: node(number),
@@ -245,8 +245,8 @@ impl TestCluster {
     }
 
     async fn wait_a_little(&mut self) {
-        if self.news.elapsed() >= NEWS_EVERY {
-            self.spread_news();
+        if self.news.elapsed() >= UPDATES_EVERY {
+            self.spread_updates();
         }
         sleep(Duration::from_millis(10)).await;
     }
@@ -294,8 +294,8 @@ impl TestCluster {
 
     /// Opens a session and keeps it alive.
     pub(super) async fn open(&mut self, number: usize) -> SessionId {
-        let (ledger, life) = (self.ledger(number).clone(), self.hosts[number].starts);
-        let command = Command::Open { node: node(number), life };
+        let (ledger, boot_id) = (self.ledger(number).clone(), self.hosts[number].starts);
+        let command = Command::Open { node: node(number), boot_id };
         let session = match ledger.ask(Question::Propose(command)).await {
             Answer::Applied { reply: Reply::Opened(session), .. } => session,
             other => panic!("node {number} gets no session: {other:?}"),

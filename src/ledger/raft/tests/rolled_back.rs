@@ -56,7 +56,7 @@ async fn a_restored_copy_of_a_voter_is_let_in_anew() {
         let (mut cluster, session) = claiming(3, 21).await;
         let copy = cluster.copy_of(2);
         claim_until(&cluster, session, 20).await;
-        cluster.set_back(2, copy, Noticed::Yes).await;
+        cluster.rolled_back(2, copy, Noticed::Yes).await;
         votes_again(&mut cluster, 2).await;
         // It votes again, so another one may fail.
         cluster.crash(1).await;
@@ -77,7 +77,7 @@ async fn the_others_know_more_than_a_disk_that_went_back_as_a_whole() {
             claim_until(&cluster, session, 20).await;
             // After a while, what a leader has reported as committed must be on its disk.
             cluster.pass(12 * SECOND).await;
-            cluster.set_back(number, snapshot, Noticed::No).await;
+            cluster.rolled_back(number, snapshot, Noticed::No).await;
             cluster
                 .until("it finds out", 3 * SECOND, |cluster| {
                     !matches!(*cluster.ledger(number).disk_state().borrow(), DiskState::Unchecked)
@@ -100,7 +100,7 @@ async fn a_restored_voter_elects_nobody_who_missed_what_it_has_forgotten() {
         cluster.until("two lead", ELECTED_WITHIN, |cluster| cluster.leader_of(&[0, 1]).is_some()).await;
         claim_until(&cluster, session, 10).await;
         cluster.crash(0).await;
-        cluster.set_back(1, copy, Noticed::Yes).await;
+        cluster.rolled_back(1, copy, Noticed::Yes).await;
         cluster.start(2).await;
         cluster.pass(20 * SECOND).await;
         assert_eq!(cluster.status(2).leader, None, "the two that are left have not heard of the last claims");
@@ -137,7 +137,7 @@ async fn goes_on_after(nodes: usize, restored: &[usize], seed: u64) {
         let fence = claim_until(&cluster, session, 10).await;
         cluster.pass(12 * SECOND).await;
         for (number, copy) in copies {
-            cluster.set_back(number, copy, Noticed::Yes).await;
+            cluster.rolled_back(number, copy, Noticed::Yes).await;
         }
         let voters = if nodes < 3 { 1 } else { nodes };
         cluster

@@ -9,8 +9,8 @@ use crate::sim::history::{Affected, Moment};
 /// the voters. Every other host was cut off from all of them or from none.
 pub(super) fn sound_majority(evidence: &Evidence<'_>, from: Moment, until: Moment) -> Option<BTreeSet<usize>> {
     let history = evidence.history;
-    let troubles: Vec<_> = history.troubles.iter().filter(|trouble| trouble.is_in(from, until)).collect();
-    if troubles.iter().any(|trouble| matches!(trouble.of, Affected::MessageFaults)) {
+    let incidents: Vec<_> = history.incidents.iter().filter(|incident| incident.is_in(from, until)).collect();
+    if incidents.iter().any(|incident| matches!(incident.of, Affected::MessageFaults)) {
         return None;
     }
     // The voters must be known and must not change.
@@ -19,11 +19,12 @@ pub(super) fn sound_majority(evidence: &Evidence<'_>, from: Moment, until: Momen
     if changes {
         return None;
     }
-    let is_up = |host: &usize| !troubles.iter().any(|trouble| matches!(&trouble.of, Affected::Host(of) if of == host));
+    let is_up =
+        |host: &usize| !incidents.iter().any(|incident| matches!(&incident.of, Affected::Host(of) if of == host));
     let up: Vec<usize> = (0..evidence.hosts).filter(is_up).collect();
-    let cuts: Vec<_> = troubles
+    let cuts: Vec<_> = incidents
         .iter()
-        .filter_map(|trouble| match &trouble.of {
+        .filter_map(|incident| match &incident.of {
             Affected::Ways(ways) => Some(ways),
             _ => None,
         })

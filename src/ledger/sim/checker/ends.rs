@@ -71,7 +71,7 @@ fn check_loss(case: &Case<'_>, run: &Run, end: &RunEnd, starts: &[&Start], viola
     let last = starts.iter().map(|start| start.end.map_or(case.evidence.end, |end| end.at)).max();
     let until = ended.max(last.unwrap_or_default()) + 3_000;
     // The ledger uses the leader's clock for runs that it ends itself, and that may be wrong.
-    let is_stamp_wrong = case.evidence.history.troubles.iter().any(|trouble| matches!(trouble.of, Affected::Clock));
+    let is_stamp_wrong = case.evidence.history.incidents.iter().any(|incident| matches!(incident.of, Affected::Clock));
     if end.error.is_none() && is_stamp_wrong {
         return;
     }

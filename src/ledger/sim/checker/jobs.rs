@@ -114,7 +114,7 @@ fn check_stop(evidence: &Evidence<'_>, job: &Job, start: &Start, violations: &mu
     let end = start.end.map_or(evidence.end, |end| end.at);
     let is_well = |from: Moment, until: Moment| {
         let concerns = |of: &Affected| !matches!(of, Affected::Host(host) if *host != start.host);
-        !history.troubles.iter().any(|trouble| concerns(&trouble.of) && trouble.is_in(from, until))
+        !history.incidents.iter().any(|incident| concerns(&incident.of) && incident.is_in(from, until))
     };
     let was_stopped = start.end.is_some_and(|end| end.cause != Cause::Itself);
     if end > due + STOPS_WITHIN && is_well(start.at, due + STOPS_WITHIN) && !was_stopped {

@@ -94,10 +94,10 @@ fn check_chapters(
                 continue;
             }
             verdict.slots += 1;
-            let is_near = |trouble: &super::super::history::Trouble| {
-                trouble.is_in(due(slot).saturating_sub(10_000), due(slot) + 10_000)
+            let is_near = |incident: &super::super::history::Incident| {
+                incident.is_in(due(slot).saturating_sub(10_000), due(slot) + 10_000)
             };
-            verdict.near += u64::from(case.evidence.history.troubles.iter().any(is_near));
+            verdict.near += u64::from(case.evidence.history.incidents.iter().any(is_near));
             let gap = gaps.iter().find(|gap| gap.first <= slot && slot <= gap.last);
             let record = records.get(&slot).copied().or(gap.map(|gap| Record::Gap(gap.reason)));
             match record {

@@ -89,7 +89,7 @@ fn check_time(case: &Case<'_>, start: &Start, violations: &mut Vec<String>) {
     let history = case.evidence.history;
     let due = due(slot);
     let is_clock_wrong = |from, until| {
-        history.troubles.iter().any(|trouble| matches!(trouble.of, Affected::Clock) && trouble.is_in(from, until))
+        history.incidents.iter().any(|incident| matches!(incident.of, Affected::Clock) && incident.is_in(from, until))
     };
     // A leader with a wrong clock lets itself claim slots early, until it notices.
     let led =
@@ -98,9 +98,9 @@ fn check_time(case: &Case<'_>, start: &Start, violations: &mut Vec<String>) {
         violations.push(format!("{slot} was started {} ms too early, on host {}", due - start.at, start.host));
     }
     let deadline = due + policy.starting_deadline_seconds * 1_000;
-    let was_in_trouble = is_host_troubled(history, start.host, start.at.saturating_sub(5_000), start.at);
+    let had_incident = is_host_troubled(history, start.host, start.at.saturating_sub(5_000), start.at);
     let waits = policy.catch_up != CatchUp::None || policy.concurrency == Concurrency::Replace || run.attempt > 1;
-    if start.at > deadline + LATE && !waits && !was_in_trouble {
+    if start.at > deadline + LATE && !waits && !had_incident {
         violations.push(format!("{slot} was started {} ms after its deadline", start.at - deadline));
     }
     let record = case.runs.get(&run.id).filter(|record| record.fence == run.fence);
@@ -213,10 +213,10 @@ fn check_attempts(case: &Case<'_>, violations: &mut Vec<String>) {
 
 /// Whether a fault affected a host between two moments.
 pub(super) fn is_host_troubled(history: &History, host: usize, from: Moment, until: Moment) -> bool {
-    history.troubles.iter().any(|trouble| match &trouble.of {
-        Affected::Host(of) => *of == host && trouble.is_in(from, until),
-        Affected::Ways(ways) => ways.iter().any(|(a, b)| *a == host || *b == host) && trouble.is_in(from, until),
-        Affected::MessageFaults => trouble.is_in(from, until),
+    history.incidents.iter().any(|incident| match &incident.of {
+        Affected::Host(of) => *of == host && incident.is_in(from, until),
+        Affected::Ways(ways) => ways.iter().any(|(a, b)| *a == host || *b == host) && incident.is_in(from, until),
+        Affected::MessageFaults => incident.is_in(from, until),
         Affected::Clock => false,
     })
 }

@@ -21,9 +21,9 @@ impl SimCluster {
             Fault::TornWrite { host, operations, down } => {
                 if self.hosts[host].process.is_some() {
                     self.hosts[host].disk.cut_after(operations);
-                    let (life, until) = (self.hosts[host].life, self.now() + 3_000);
-                    self.trouble(Affected::Host(host), 3_500 + down);
-                    self.note(20, Event::Watch { host, life, down, until });
+                    let (boot_id, until) = (self.hosts[host].boot_id, self.now() + 3_000);
+                    self.incident(Affected::Host(host), 3_500 + down);
+                    self.note(20, Event::Watch { host, boot_id, down, until });
                 }
             }
             Fault::Step { host, steps, with_power, down } => {
@@ -43,7 +43,7 @@ impl SimCluster {
                 }
             }
             Fault::Cut { ways, span } => {
-                self.trouble(Affected::Ways(ways.clone()), span);
+                self.incident(Affected::Ways(ways.clone()), span);
                 self.noted += 1;
                 let cut = self.noted;
                 self.cuts.insert(cut, ways);
@@ -56,26 +56,26 @@ impl SimCluster {
                     process.gate.shut();
                     of.is_paused = true;
                     of.down_since = Some(of.clock.moment());
-                    let life = of.life;
-                    self.trouble(Affected::Host(host), span);
-                    self.note(span, Event::GoOn { host, life });
+                    let boot_id = of.boot_id;
+                    self.incident(Affected::Host(host), span);
+                    self.note(span, Event::GoOn { host, boot_id });
                 }
             }
             Fault::Clock { host, ahead, span } => {
                 if self.hosts[host].clock.ahead() == 0 {
-                    self.trouble(Affected::Host(host), span);
-                    self.trouble(Affected::Clock, span);
+                    self.incident(Affected::Host(host), span);
+                    self.incident(Affected::Clock, span);
                     self.set_clock(host, ahead);
                     self.note(span, Event::ClockWell { host });
                 }
             }
             Fault::MessageFaults { messages, span } => {
-                self.trouble(Affected::MessageFaults, span);
+                self.incident(Affected::MessageFaults, span);
                 self.fabric.lock().faults = messages;
                 self.note(span, Event::Clear);
             }
             Fault::SlowDisk { host, pause, span } => {
-                self.trouble(Affected::Host(host), span + pause / 500);
+                self.incident(Affected::Host(host), span + pause / 500);
                 self.hosts[host].disk_pause.store(pause, Ordering::Relaxed);
                 self.note(span, Event::DiskWell { host });
             }
@@ -112,12 +112,12 @@ impl SimCluster {
 
     /// A member is removed, and the spare host joins.
     async fn replace_member(&mut self) {
-        let Some(comes) = (0..self.hosts.len()).find(|host| self.hosts[*host].life == 0) else { return };
+        let Some(comes) = (0..self.hosts.len()).find(|host| self.hosts[*host].boot_id == 0) else { return };
         let goes = self.random.random_range(0..self.setup.members);
         self.hosts[comes].is_member = true;
         self.start(comes).await;
         self.hosts[goes].is_member = false;
-        self.spread_news();
+        self.spread_updates();
         self.publish();
         // The node exits when it learns of its removal.
         self.note(3_000, Event::Gone { host: goes });

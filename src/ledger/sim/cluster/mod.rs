@@ -24,7 +24,7 @@ use super::host::{Host, Input, ProcessExit};
 use super::{DISK_PAUSE_US, Setup, node};
 
 /// How often members learn of each other's health, in milliseconds.
-const NEWS_EVERY: Moment = 500;
+const UPDATES_EVERY: Moment = 500;
 
 /// How long after a fault its effects are excused, while the host recovers.
 const AFTERMATH: Moment = 1_500;
@@ -37,16 +37,16 @@ const FAULTS_FROM: Moment = 9_000;
 const SETTLED_WITHIN: usize = 500;
 
 enum Event {
-    News,
+    Update,
     Deploy,
     Fault,
-    Start { host: usize, life: u64 },
-    GoOn { host: usize, life: u64 },
+    Start { host: usize, boot_id: u64 },
+    GoOn { host: usize, boot_id: u64 },
     Heal { cut: u64 },
     Clear,
     DiskWell { host: usize },
     ClockWell { host: usize },
-    Watch { host: usize, life: u64, down: Moment, until: Moment },
+    Watch { host: usize, boot_id: u64, down: Moment, until: Moment },
     Hear { host: usize, view: Arc<View> },
     Back { cron_job: usize },
     Uncordon { host: usize },
@@ -112,7 +112,7 @@ impl SimCluster {
         let founder = &cluster.hosts[0].process.as_ref().expect("it runs").ledger;
         founder.found().await.expect("it is empty");
         cluster.lock().members.push((0, setup.members));
-        cluster.note(0, Event::News);
+        cluster.note(0, Event::Update);
         cluster.note(DEPLOYED_AT, Event::Deploy);
         cluster.note_fault(FAULTS_FROM);
         if setup.has_jobs {
@@ -169,10 +169,10 @@ impl SimCluster {
         let pending = std::mem::take(&mut self.agenda);
         for ((due, number), event) in pending {
             match event {
-                Event::News | Event::Hear { .. } => drop(self.agenda.insert((due, number), event)),
+                Event::Update | Event::Hear { .. } => drop(self.agenda.insert((due, number), event)),
                 Event::Fault | Event::Submit | Event::Begin => {}
                 // The host would lose power at a later write.
-                Event::Watch { host, life, .. } if self.hosts[host].life != life => {}
+                Event::Watch { host, boot_id, .. } if self.hosts[host].boot_id != boot_id => {}
                 Event::Watch { host, .. } => self.crash(host, true, 0).await,
                 other => self.handle_event(other).await,
             }
@@ -194,12 +194,12 @@ impl SimCluster {
 
     async fn handle_event(&mut self, event: Event) {
         match event {
-            Event::News => {
-                self.spread_news();
+            Event::Update => {
+                self.spread_updates();
                 if std::env::var_os("NARUN_TRIAL_TELL").is_some_and(|how| how == "2") {
                     self.tell();
                 }
-                self.note(NEWS_EVERY, Event::News);
+                self.note(UPDATES_EVERY, Event::Update);
             }
             Event::Deploy => {
                 let now = self.now();
@@ -214,13 +214,13 @@ impl SimCluster {
                 let earliest = self.now() + self.random.random_range(least..most);
                 self.note_fault(earliest);
             }
-            Event::Start { host, life } => {
+            Event::Start { host, boot_id } => {
                 let of = &self.hosts[host];
-                if of.life == life && of.process.is_none() && of.is_member {
+                if of.boot_id == boot_id && of.process.is_none() && of.is_member {
                     self.start(host).await;
                 }
             }
-            Event::GoOn { host, life } => self.go_on(host, life),
+            Event::GoOn { host, boot_id } => self.go_on(host, boot_id),
             Event::Heal { cut } => {
                 self.cuts.remove(&cut);
                 self.lay_cuts();
@@ -228,13 +228,13 @@ impl SimCluster {
             Event::Clear => self.fabric.lock().faults = MessageFaults::default(),
             Event::DiskWell { host } => self.hosts[host].disk_pause.store(DISK_PAUSE_US, Ordering::Relaxed),
             Event::ClockWell { host } => self.set_clock(host, 0),
-            Event::Watch { host, life, down, until } => {
+            Event::Watch { host, boot_id, down, until } => {
                 let of = &self.hosts[host];
-                if of.life == life && of.process.is_some() {
+                if of.boot_id == boot_id && of.process.is_some() {
                     if !of.disk.has_power() {
                         self.crash(host, true, down).await;
                     } else if self.now() < until {
-                        self.note(20, Event::Watch { host, life, down, until });
+                        self.note(20, Event::Watch { host, boot_id, down, until });
                     } else {
                         self.crash(host, true, down).await;
                     }
@@ -263,7 +263,7 @@ impl SimCluster {
             Event::CancelWorkflowRun { workflow_run } => self.cancel_workflow_run(workflow_run),
             Event::Gone { host } => {
                 if self.hosts[host].process.is_some() {
-                    self.trouble(Affected::Host(host), Moment::MAX >> 1);
+                    self.incident(Affected::Host(host), Moment::MAX >> 1);
                     let fabric = self.fabric.clone();
                     self.hosts[host].crash(&fabric, true).await;
                 }
@@ -271,16 +271,16 @@ impl SimCluster {
         }
     }
 
-    fn trouble(&mut self, of: Affected, span: Moment) {
+    fn incident(&mut self, of: Affected, span: Moment) {
         let now = self.now();
-        self.lock().trouble(of, now, now + span + AFTERMATH);
+        self.lock().incident(of, now, now + span + AFTERMATH);
     }
 
     async fn start(&mut self, host: usize) {
         let (fabric, history, exits) = (self.fabric.clone(), self.history.clone(), self.exits.0.clone());
         let every = self.setup.snapshot_every;
         self.hosts[host].start((&fabric, &history), every, &exits).await;
-        self.spread_news();
+        self.spread_updates();
     }
 
     /// Kills a process or cuts its host's power, and restarts it later.
@@ -288,26 +288,26 @@ impl SimCluster {
         if self.hosts[host].process.is_none() {
             return;
         }
-        self.trouble(Affected::Host(host), down);
+        self.incident(Affected::Host(host), down);
         let fabric = self.fabric.clone();
         self.hosts[host].crash(&fabric, with_power).await;
         self.step_limits.remove(&host);
-        let life = self.hosts[host].life;
+        let boot_id = self.hosts[host].boot_id;
         let after = if self.is_calm { 0 } else { down };
-        self.note(after, Event::Start { host, life });
-        self.spread_news();
+        self.note(after, Event::Start { host, boot_id });
+        self.spread_updates();
     }
 
     async fn handle_exit(&mut self, exit: ProcessExit) {
         let (with_power, down) = self.step_limits.remove(&exit.host).unwrap_or((false, 0));
-        if self.hosts[exit.host].life == exit.life {
+        if self.hosts[exit.host].boot_id == exit.boot_id {
             self.crash(exit.host, with_power, down).await;
         }
     }
 
-    fn go_on(&mut self, host: usize, life: u64) {
+    fn go_on(&mut self, host: usize, boot_id: u64) {
         let of = &mut self.hosts[host];
-        if let Some(process) = of.process.as_ref().filter(|_| of.life == life && of.is_paused) {
+        if let Some(process) = of.process.as_ref().filter(|_| of.boot_id == boot_id && of.is_paused) {
             (of.is_paused, of.down_since) = (false, None);
             process.gate.open();
         }

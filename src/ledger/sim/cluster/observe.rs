@@ -47,7 +47,7 @@ impl SimCluster {
     }
 
     /// Reports to every host which members it can reach.
-    pub(super) fn spread_news(&mut self) {
+    pub(super) fn spread_updates(&mut self) {
         let cut: BTreeSet<(usize, usize)> = self.cuts.values().flatten().copied().collect();
         let sees = |a: usize, b: usize| !cut.contains(&(a, b)) && !cut.contains(&(b, a));
         let members = self.members();

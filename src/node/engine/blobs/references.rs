@@ -167,15 +167,15 @@ impl Engine {
 
     /// The past revisions of a service beyond its newest versions.
     fn older(&self, service: &Service, keep: u32) -> Vec<Reference> {
-        let (mut kept, mut room): (BTreeSet<BlobHash>, _) = (service.current.blobs().collect(), keep);
+        let (mut kept, mut space): (BTreeSet<BlobHash>, _) = (service.current.blobs().collect(), keep);
         let mut older = Vec::new();
         for rev in service.kept() {
             if rev.blobs().all(|hash| kept.contains(&hash)) {
                 continue;
             }
-            if room > 0 || self.role(service, rev) != Role::Past {
+            if space > 0 || self.role(service, rev) != Role::Past {
                 kept.extend(rev.blobs());
-                room = room.saturating_sub(1);
+                space = space.saturating_sub(1);
             } else {
                 older.push(Reference::Revision(service.name.clone(), rev.id, Role::Past));
             }

@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use narun_blobs::inventory::{Cleanup, Inventory, Reason};
-use narun_blobs::plan::keepers;
+use narun_blobs::plan::replica_nodes;
 use narun_core::ids::{BlobHash, NodeKey};
 use narun_core::time::Mono;
-use narun_crdt::roster::Trouble;
+use narun_crdt::roster::HostProblem;
 
 use crate::Engine;
 use crate::effect::Response;
@@ -60,8 +60,8 @@ impl Engine {
     }
 
     /// The problem that this node reports while its store exceeds the limit.
-    pub(crate) fn store_trouble(&self) -> Option<Trouble> {
-        self.reports_overfull.then(|| Trouble {
+    pub(crate) fn store_problem(&self) -> Option<HostProblem> {
+        self.reports_overfull.then(|| HostProblem {
             message: "its store is over `--store-limit`: all remaining blobs are in use or referenced".to_owned(),
             hint: "`narun image list --all` shows why; `narun image gc --keep N` releases older revisions".to_owned(),
         })
@@ -80,8 +80,8 @@ impl Engine {
                 self.cluster.connected().contains(node) && self.known.holders(hash).any(|holder| holder == node)
             };
             // All nodes rank the replica nodes the same way, so two nodes never rely on each other.
-            let keepers = keepers(hash, &nodes);
-            !keepers.is_empty() && keepers.iter().all(holds)
+            let replica_nodes = replica_nodes(hash, &nodes);
+            !replica_nodes.is_empty() && replica_nodes.iter().all(holds)
         };
         let reason = |hash: &BlobHash| match needs.get(hash) {
             need if running.contains(hash) || need.is_some_and(|need| need.to_run) => Reason::InUse,

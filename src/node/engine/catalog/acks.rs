@@ -8,7 +8,7 @@ use narun_core::refusal::{Refusal, RefusalCode};
 use narun_core::time::Mono;
 use narun_crdt::catalog::DocKey;
 use narun_crdt::document::Epoch;
-use narun_gossip::message::NewsId;
+use narun_gossip::message::UpdateId;
 
 use crate::effect::Response;
 
@@ -20,7 +20,7 @@ const ASK_AGAIN: Duration = Duration::from_secs(1);
 #[derive(Debug)]
 struct Waiting {
     request: u64,
-    news: NewsId,
+    news: UpdateId,
     wanted: u32,
     have: BTreeSet<NodeKey>,
     deadline: Mono,
@@ -41,7 +41,7 @@ impl Acks {
         &mut self,
         now: Mono,
         request: u64,
-        news: NewsId,
+        news: UpdateId,
         wanted: u32,
         deadline: Mono,
         response: Response,
@@ -66,7 +66,7 @@ impl Acks {
     }
 
     /// Records that the document was sent again as `news`. A node that has persisted that update also has the change.
-    pub(crate) fn renew(&mut self, key: &DocKey, epoch: Epoch, news: NewsId) {
+    pub(crate) fn renew(&mut self, key: &DocKey, epoch: Epoch, news: UpdateId) {
         for waiting in &mut self.waiting {
             if let Some((_, told)) = waiting.document.as_mut().filter(|(document, _)| document == key) {
                 *told = epoch;
@@ -81,7 +81,7 @@ impl Acks {
     }
 
     /// Returns the members to ask again, each with the update to acknowledge.
-    pub(crate) fn ask_again(&mut self, now: Mono, connected: &BTreeSet<NodeKey>) -> Vec<(NodeKey, NewsId)> {
+    pub(crate) fn ask_again(&mut self, now: Mono, connected: &BTreeSet<NodeKey>) -> Vec<(NodeKey, UpdateId)> {
         let mut asked = Vec::new();
         for waiting in self.waiting.iter_mut().filter(|waiting| waiting.ask_again <= now) {
             waiting.ask_again = now + ASK_AGAIN;
@@ -91,7 +91,7 @@ impl Acks {
     }
 
     /// Records a node's acknowledgement. Returns the responses of the requests that it completes.
-    pub(crate) fn acknowledge(&mut self, news: NewsId, node: NodeKey) -> Vec<(u64, Response)> {
+    pub(crate) fn acknowledge(&mut self, news: UpdateId, node: NodeKey) -> Vec<(u64, Response)> {
         for waiting in self.waiting.iter_mut().filter(|waiting| waiting.news == news) {
             waiting.have.insert(node);
         }

@@ -7,7 +7,7 @@ use narun_blobs::event::BlobEvent;
 use narun_core::image::Image;
 use narun_core::refusal::RefusalCode;
 use narun_crdt::catalog::DocKey;
-use narun_crdt::revision::WISH_LEN_MAX;
+use narun_crdt::revision::DESIRED_LEN_MAX;
 use narun_spec::{EnvVar, ServiceSpec};
 
 use crate::effect::Effect;
@@ -41,9 +41,9 @@ fn deploy(len: usize, acks: u32) -> Request {
 fn a_specification_that_no_document_can_hold_is_refused_before_anything_changes() {
     let (mut node, _) = two_nodes();
     node.input(Input::Blob(BlobEvent::Stored(BINARY, 100)));
-    let refusal = node.request(deploy(2 * WISH_LEN_MAX, 1)).unwrap_err();
+    let refusal = node.request(deploy(2 * DESIRED_LEN_MAX, 1)).unwrap_err();
     assert_eq!(refusal.code, RefusalCode::Limit);
-    assert!(refusal.to_string().contains(&format!("the limit is {WISH_LEN_MAX}")), "{refusal}");
+    assert!(refusal.to_string().contains(&format!("the limit is {DESIRED_LEN_MAX}")), "{refusal}");
     assert!(node.engine.view().services.is_empty());
 }
 

@@ -214,7 +214,7 @@ mod tests {
         };
         let mut cluster = Cluster::new(ME, at(0));
         cluster.set_members(at(0), &[ME, OTHER].map(|key| (key, admission(key))).into());
-        let alive = Believed { life: 1 << 24, incarnation: 0, liveness: Liveness::Alive };
+        let alive = Believed { boot_id: 1 << 24, incarnation: 0, liveness: Liveness::Alive };
         cluster.observe(at(0), &BTreeMap::from([(OTHER, alive)]));
         cluster
     }

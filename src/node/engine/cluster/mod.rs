@@ -43,7 +43,7 @@ struct Seen {
 
 /// A node's availability for placement.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum Standing {
+pub enum Availability {
     /// The node's instances must move.
     Gone,
     /// The node keeps its instances and gets no new ones.
@@ -206,22 +206,22 @@ impl Cluster {
     }
 
     /// A member's availability for placement.
-    pub fn standing(&self, now: Mono, key: &NodeKey) -> Standing {
-        self.seen.get(key).map_or(Standing::Gone, |seen| self.standing_of(now, seen))
+    pub fn availability(&self, now: Mono, key: &NodeKey) -> Availability {
+        self.seen.get(key).map_or(Availability::Gone, |seen| self.membership_proof_of(now, seen))
     }
 
     /// Each member's availability and highest boot counter.
-    pub fn standings(&self, now: Mono) -> Vec<(NodeKey, Standing, u64)> {
-        self.seen.iter().map(|(key, seen)| (*key, self.standing_of(now, seen), seen.boot)).collect()
+    pub fn standings(&self, now: Mono) -> Vec<(NodeKey, Availability, u64)> {
+        self.seen.iter().map(|(key, seen)| (*key, self.membership_proof_of(now, seen), seen.boot)).collect()
     }
 
-    fn standing_of(&self, now: Mono, seen: &Seen) -> Standing {
+    fn membership_proof_of(&self, now: Mono, seen: &Seen) -> Availability {
         match seen.status {
-            NodeStatus::Alive | NodeStatus::Suspect => Standing::Good,
-            NodeStatus::Unknown if now.since(self.started) < BOOT_GRACE => Standing::Unheard,
-            NodeStatus::Unknown => Standing::Grace,
-            NodeStatus::Down if now.since(seen.since) < REPLACE_AFTER => Standing::Grace,
-            NodeStatus::Down => Standing::Gone,
+            NodeStatus::Alive | NodeStatus::Suspect => Availability::Good,
+            NodeStatus::Unknown if now.since(self.started) < BOOT_GRACE => Availability::Unheard,
+            NodeStatus::Unknown => Availability::Grace,
+            NodeStatus::Down if now.since(seen.since) < REPLACE_AFTER => Availability::Grace,
+            NodeStatus::Down => Availability::Gone,
         }
     }
 
@@ -289,6 +289,6 @@ mod tests {
             assert!(!cluster.observe(now(second), &believed), "at {second} s");
             assert_eq!(cluster.status(&other), (NodeStatus::Down, Wall(11_000)));
         }
-        assert_eq!(cluster.standing(now(21).mono, &other), Standing::Gone);
+        assert_eq!(cluster.availability(now(21).mono, &other), Availability::Gone);
     }
 }

@@ -8,7 +8,7 @@ use narun_crdt::admission::{Peer, Signed};
 use narun_crdt::catalog::{DocDelta, DocKey, DocState, Entry, Forgotten, Merged};
 use narun_crdt::roster::{Subject, Taken, record_key};
 use narun_gossip::event::NetworkEvent;
-use narun_gossip::message::{Message, News, Stretch, Tombstone, is_of_later_version};
+use narun_gossip::message::{Message, Stretch, Tombstone, Update, is_of_later_version};
 use narun_gossip::sync::{self, Offer, Roots};
 
 use super::addresses::to_dial;
@@ -29,7 +29,7 @@ pub(crate) enum Refused {
     NotAMember,
     Message,
     SwimMessage,
-    News,
+    Update,
     Document,
     ForgedRecord,
     ForgedStatement,
@@ -41,7 +41,7 @@ impl fmt::Display for Refused {
             Self::NotAMember => "messages from a non-member",
             Self::Message => "malformed messages",
             Self::SwimMessage => "malformed membership messages",
-            Self::News => "malformed updates",
+            Self::Update => "malformed updates",
             Self::Document => "corrupt documents",
             Self::ForgedRecord => "tampered records",
             Self::ForgedStatement => "admissions or removals without a valid signature",
@@ -74,7 +74,7 @@ impl Engine {
                 self.membership.break_off(self.now.mono, key);
             }
             NetworkEvent::ShutOut(key) => self.shut_out_by(key, out),
-            NetworkEvent::Standing(statements) => self.hear_standing(&statements, out),
+            NetworkEvent::MembershipProof(statements) => self.receive_membership_proof(&statements, out),
             NetworkEvent::Message { from, bytes } => {
                 if !self.cluster.is_member(&from) {
                     // Messages from a member that was just removed may still be in flight.
@@ -104,14 +104,14 @@ impl Engine {
                     self.refuse(from, Refused::SwimMessage);
                 }
             }
-            Message::Hello { life, incarnation, you } => {
+            Message::Hello { boot_id, incarnation, you } => {
                 if let Some(said) = you {
-                    self.hear_own_life(said.boot(), false, out);
+                    self.hear_own_boot(said.boot(), false, out);
                 }
-                self.membership.receive_hello(self.now.mono, from, life, incarnation, you);
+                self.membership.receive_hello(self.now.mono, from, boot_id, incarnation, you);
             }
-            Message::News { news, acknowledge } => self.receive_news(from, &news, acknowledge, out),
-            Message::Relay { news, stretch } => self.relay_news(from, &news, &stretch, out),
+            Message::Update { news, acknowledge } => self.receive_update(from, &news, acknowledge, out),
+            Message::Relay { news, stretch } => self.relay_update(from, &news, &stretch, out),
             Message::Heard(names) => {
                 if let Some(ask) = self.dissemination.heard(self.now.mono, from, &names) {
                     out.send(from, &ask);
@@ -162,17 +162,17 @@ impl Engine {
         }
     }
 
-    fn receive_news(&mut self, from: NodeKey, bytes: &[u8], acknowledge: bool, out: &mut Out) {
+    fn receive_update(&mut self, from: NodeKey, bytes: &[u8], acknowledge: bool, out: &mut Out) {
         if self.dissemination.is_new(bytes) {
-            let news = match minicbor::decode::<News>(bytes) {
+            let news = match minicbor::decode::<Update>(bytes) {
                 Ok(news) => news,
                 // Not relayed: anti-entropy spreads it between the nodes that understand it.
-                Err(_) if is_of_later_version::<News>(bytes) => return,
-                Err(_) => return self.refuse(from, Refused::News),
+                Err(_) if is_of_later_version::<Update>(bytes) => return,
+                Err(_) => return self.refuse(from, Refused::Update),
             };
             let good = match news {
-                News::Document(delta) => self.take_document(from, &delta, out),
-                News::Record(signed) => self.take_record(from, &signed, out),
+                Update::Document(delta) => self.take_document(from, &delta, out),
+                Update::Record(signed) => self.take_record(from, &signed, out),
             };
             if !good {
                 // Do not relay it: the relaying node would be blamed for it.
@@ -181,13 +181,13 @@ impl Engine {
             self.dissemination.receive(self.now.mono, bytes);
         }
         if acknowledge {
-            self.acknowledge_news(from, bytes, out);
+            self.acknowledge_update(from, bytes, out);
         }
     }
 
     /// Applies an update and relays it without waiting for the disk, since another node vouches for its content.
-    fn relay_news(&mut self, from: NodeKey, bytes: &[u8], stretch: &Stretch, out: &mut Out) {
-        self.receive_news(from, bytes, false, out);
+    fn relay_update(&mut self, from: NodeKey, bytes: &[u8], stretch: &Stretch, out: &mut Out) {
+        self.receive_update(from, bytes, false, out);
         let connected = self.cluster.connected();
         for (to, message) in self.dissemination.relay(&mut self.rng, connected, from, bytes, stretch) {
             out.send(to, &message);
@@ -196,13 +196,13 @@ impl Engine {
 
     /// Acknowledges an update once it is on this node's disk. An update with missing dependencies is dropped, and is
     /// sent again after this node has received them.
-    fn acknowledge_news(&self, from: NodeKey, bytes: &[u8], out: &mut Out) {
-        match minicbor::decode::<News>(bytes) {
-            Ok(News::Document(delta)) if !self.catalog.contains(&delta) => {
+    fn acknowledge_update(&self, from: NodeKey, bytes: &[u8], out: &mut Out) {
+        match minicbor::decode::<Update>(bytes) {
+            Ok(Update::Document(delta)) if !self.catalog.contains(&delta) => {
                 out.send(from, &sync::roots(&self.catalog, &self.roster));
             }
             Ok(_) => {
-                let id = narun_gossip::message::NewsId::of(bytes);
+                let id = narun_gossip::message::UpdateId::of(bytes);
                 out.send_when_durable(from, &Message::Acknowledge(id));
             }
             Err(_) => {}
@@ -291,7 +291,7 @@ impl Engine {
             }
             Taken::New(record) if record.node == self.me => {
                 // An earlier boot wrote this record and lost it. Applying it makes this boot publish the current state.
-                self.hear_own_life(record.stamp.boot, true, out);
+                self.hear_own_boot(record.stamp.boot, true, out);
                 self.record_known(&record);
             }
             Taken::New(record) => {
@@ -304,15 +304,15 @@ impl Engine {
     }
 
     /// Handles a boot counter of this node that members know of. If the disk does not know it, the disk was rolled
-    /// back. `is_news` means that their record is new to this node, so it comes from another boot even if the counter
+    /// back. `is_unseen` means that their record is new to this node, so it comes from another boot even if the counter
     /// equals the current one.
-    fn hear_own_life(&mut self, boot: u64, is_news: bool, out: &mut Out) {
-        let is_later = boot > self.boot || (is_news && boot == self.boot);
+    fn hear_own_boot(&mut self, boot: u64, is_unseen: bool, out: &mut Out) {
+        let is_later = boot > self.boot || (is_unseen && boot == self.boot);
         if !is_later && !(self.boot_before + 1..self.boot).contains(&boot) {
             return;
         }
         self.boot_before = boot;
-        out.act(Effect::SetBack);
+        out.act(Effect::RolledBack);
         if is_later {
             self.live_on_above(boot, out);
         }
@@ -353,7 +353,7 @@ impl Engine {
                     self.links.look();
                 }
             }
-            About::Deeds => self.dirty.deeds = true,
+            About::AuditEntries => self.dirty.audit_entries = true,
             About::Catalog | About::Unknown => {}
         }
     }
@@ -391,7 +391,7 @@ impl Engine {
         out.put(Table::Roster, &record_key(&self.me, &subject), row);
         let record = minicbor::decode(&signed.body).expect("it was encoded just now");
         self.record_known(&record);
-        let news = News::Record(signed).encode();
+        let news = Update::Record(signed).encode();
         let connected = self.cluster.connected();
         let (_, outbox) = self.dissemination.tell(self.now.mono, &mut self.rng, connected, news, false);
         for (to, message) in outbox {
@@ -401,14 +401,14 @@ impl Engine {
     }
 
     /// Gossips a local change to a document once it is durable. Returns the update's ID.
-    pub(crate) fn spread_document(&mut self, delta: DocDelta, out: &mut Out) -> narun_gossip::message::NewsId {
+    pub(crate) fn spread_document(&mut self, delta: DocDelta, out: &mut Out) -> narun_gossip::message::UpdateId {
         self.spread_document_and(delta, false, out)
     }
 
     /// Gossips a delta unless an identical one was already received. Every node that merges the same changes produces
     /// the same delta.
     fn spread_once(&mut self, delta: DocDelta, out: &mut Out) {
-        if self.dissemination.is_new(&News::Document(delta.clone()).encode()) {
+        if self.dissemination.is_new(&Update::Document(delta.clone()).encode()) {
             self.spread_document(delta, out);
         }
     }
@@ -423,8 +423,8 @@ impl Engine {
         delta: DocDelta,
         acknowledge: bool,
         out: &mut Out,
-    ) -> narun_gossip::message::NewsId {
-        let news = News::Document(delta).encode();
+    ) -> narun_gossip::message::UpdateId {
+        let news = Update::Document(delta).encode();
         let connected = self.cluster.connected();
         let (id, outbox) = self.dissemination.tell(self.now.mono, &mut self.rng, connected, news, acknowledge);
         for (to, message) in outbox {
@@ -451,7 +451,7 @@ impl Engine {
         if key.as_admission().is_some() || key.as_removal().is_some() {
             self.statements_changed(key, out);
         } else {
-            self.wish_changed(key);
+            self.desired_changed(key);
         }
     }
 
@@ -459,11 +459,11 @@ impl Engine {
     pub(crate) fn document_forgotten(&mut self, key: &DocKey, row: Vec<u8>, out: &mut Out) {
         out.remove(Table::Catalog, key.as_bytes());
         out.put(Table::Forgotten, key.as_bytes(), row);
-        self.wish_changed(key);
+        self.desired_changed(key);
     }
 
     /// Applies a change of the desired state in a document.
-    fn wish_changed(&mut self, key: &DocKey) {
+    fn desired_changed(&mut self, key: &DocKey) {
         if let Some(name) = key.as_service() {
             self.service_changed(&name);
         } else if let Some(node) = key.as_node() {

@@ -4,15 +4,15 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use narun_core::ids::{BlobHash, NodeKey, ServiceName};
 use narun_crdt::roster::{
-    CatalogReport, Deed, Deeds, Facts, HeldVolume, Holdings, InstanceReport, Links, Record, Report, State, Subject,
-    Volumes,
+    AuditEntries, AuditEntry, CatalogReport, Facts, HeldVolume, Holdings, InstanceReport, Links, Record, Report, State,
+    Subject, Volumes,
 };
 
 use crate::services::placement::Incumbent;
 
 /// Reports by subject.
 #[derive(Debug, Default)]
-pub(crate) struct Known {
+pub(crate) struct Reports {
     facts: BTreeMap<NodeKey, Facts>,
     /// The nodes that report that they are about to stop.
     stopping: BTreeSet<NodeKey>,
@@ -22,7 +22,7 @@ pub(crate) struct Known {
     catalogs: BTreeMap<NodeKey, CatalogReport>,
     links: BTreeMap<NodeKey, Links>,
     volumes: BTreeMap<NodeKey, Vec<HeldVolume>>,
-    deeds: BTreeMap<NodeKey, Vec<Deed>>,
+    audit_entries: BTreeMap<NodeKey, Vec<AuditEntry>>,
     /// The nodes with volumes of each service.
     volume_nodes: BTreeMap<ServiceName, BTreeSet<NodeKey>>,
     /// Each report with the boot counter under which it was written.
@@ -42,13 +42,13 @@ pub(crate) enum About {
     Links,
     /// The volumes of these services.
     Volumes(BTreeSet<ServiceName>),
-    Deeds,
+    AuditEntries,
     Service(ServiceName),
     /// Something that a later version reports.
     Unknown,
 }
 
-impl Known {
+impl Reports {
     /// Applies a record. An unreadable record counts as empty.
     pub(crate) fn take(&mut self, record: &Record) -> About {
         let node = record.node;
@@ -76,9 +76,13 @@ impl Known {
             let volumes = decode::<Volumes>(record).unwrap_or_default().volumes;
             let services = self.take_volumes(node, volumes);
             About::Volumes(services)
-        } else if record.subject == Subject::deeds() {
-            set(&mut self.deeds, node, decode::<Deeds>(record).map(|deeds| deeds.deeds));
-            About::Deeds
+        } else if record.subject == Subject::audit_entries() {
+            set(
+                &mut self.audit_entries,
+                node,
+                decode::<AuditEntries>(record).map(|audit_entries| audit_entries.audit_entries),
+            );
+            About::AuditEntries
         } else if let Some(service) = record.subject.as_service() {
             let reports = self.reports.entry(service.clone()).or_default();
             let report = decode::<Report>(record).filter(|report| !report.instances.is_empty());
@@ -105,7 +109,7 @@ impl Known {
         self.catalogs.remove(node);
         self.links.remove(node);
         self.take_volumes(*node, Vec::new());
-        self.deeds.remove(node);
+        self.audit_entries.remove(node);
         self.boots.remove(node);
         self.services_of.remove(node);
         self.reports.retain(|_, reports| {
@@ -168,13 +172,13 @@ impl Known {
     }
 
     /// The latest audit entries of a node.
-    pub(crate) fn deeds_on(&self, node: &NodeKey) -> &[Deed] {
-        self.deeds.get(node).map_or(&[], Vec::as_slice)
+    pub(crate) fn audit_entries_on(&self, node: &NodeKey) -> &[AuditEntry] {
+        self.audit_entries.get(node).map_or(&[], Vec::as_slice)
     }
 
     /// The latest audit entries of all nodes.
-    pub(crate) fn deeds(&self) -> &BTreeMap<NodeKey, Vec<Deed>> {
-        &self.deeds
+    pub(crate) fn audit_entries(&self) -> &BTreeMap<NodeKey, Vec<AuditEntry>> {
+        &self.audit_entries
     }
 
     /// The volumes of all nodes.
@@ -247,10 +251,10 @@ impl Known {
         let Some((boot, report)) = self.reports.get(service).and_then(|reports| reports.get(node)) else {
             return false;
         };
-        let is_of_this_life = *boot >= self.boots.get(node).copied().unwrap_or(0).max(boot_of(node));
+        let is_of_this_boot = *boot >= self.boots.get(node).copied().unwrap_or(0).max(boot_of(node));
         let counts = |one: &InstanceReport| matches!(one.state(), State::Running | State::Finished);
         let is_up = |one: &InstanceReport| one.ready && counts(one) && one.launch_hash == launch_hash;
-        is_of_this_life && report.instances.iter().any(|one| one.index == index && is_up(one))
+        is_of_this_boot && report.instances.iter().any(|one| one.index == index && is_up(one))
     }
 
     /// The nodes that report each index of a service whose desired launch hash is `launch_hash`. `boot_of` gives a
@@ -265,10 +269,10 @@ impl Known {
         let mut incumbents: BTreeMap<u32, Vec<Incumbent>> = BTreeMap::new();
         for (node, (boot, report)) in self.reports.get(service).into_iter().flatten() {
             let spoken = self.boots.get(node).copied().unwrap_or(0);
-            let is_of_this_life = *boot >= spoken.max(boot_of(node));
+            let is_of_this_boot = *boot >= spoken.max(boot_of(node));
             // A stopping instance is replaced on the same node, unless it already runs elsewhere.
             for instance in &report.instances {
-                let running = instance.state() == State::Running && is_of_this_life;
+                let running = instance.state() == State::Running && is_of_this_boot;
                 let finished = instance.state() == State::Finished && instance.launch_hash == launch_hash;
                 incumbents.entry(instance.index).or_default().push(Incumbent { node: *node, running, finished });
             }

@@ -14,7 +14,7 @@ use crate::view::NodeStatus;
 
 /// Whether this node is about to stop.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub(crate) enum SteppingAside {
+pub(crate) enum ShutdownDrain {
     #[default]
     No,
     /// Other nodes are taking over. This request is answered once they have.
@@ -25,25 +25,25 @@ pub(crate) enum SteppingAside {
 
 impl Engine {
     /// Starts the shutdown drain. The response is sent when it completes.
-    pub(crate) fn step_aside(&mut self, request: u64) {
-        self.stepping_aside = SteppingAside::Until(request);
+    pub(crate) fn drain_for_shutdown(&mut self, request: u64) {
+        self.shutdown_drain = ShutdownDrain::Until(request);
         self.dirty.cluster = true;
     }
 
     /// Whether a member is about to stop.
     pub(crate) fn is_stopping(&self, node: &NodeKey) -> bool {
         if *node == self.me {
-            return self.stepping_aside != SteppingAside::No;
+            return self.shutdown_drain != ShutdownDrain::No;
         }
         self.known.stopping().contains(node) && self.cluster.status(node).0 != NodeStatus::Down
     }
 
     /// Responds once no local instance is waiting for its successor on another node.
-    pub(crate) fn settle_stepping_aside(&mut self, out: &mut Out) {
-        let SteppingAside::Until(request) = self.stepping_aside else { return };
+    pub(crate) fn settle_shutdown_drain(&mut self, out: &mut Out) {
+        let ShutdownDrain::Until(request) = self.shutdown_drain else { return };
         let here: Vec<&ServiceName> = self.instances.services().collect();
         if here.into_iter().all(|name| self.lingering(name).is_empty() && !self.instances.is_leaving(name)) {
-            self.stepping_aside = SteppingAside::Done;
+            self.shutdown_drain = ShutdownDrain::Done;
             out.reply(request, Ok(Response::NodeSet { changed: true }));
         }
     }
@@ -60,7 +60,7 @@ mod tests {
         let mut node = Node::founder();
         node.deploy("{name: web, tag: v1}").unwrap();
         node.obey();
-        node.request(Request::StepAside).unwrap();
+        node.request(Request::DrainForShutdown).unwrap();
         assert!(node.take(|effect| matches!(effect, Effect::Signal { .. }).then_some(())).is_empty(), "it goes on");
     }
 }

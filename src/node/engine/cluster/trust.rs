@@ -15,7 +15,7 @@ use narun_crdt::document::{REVISIONS_MAX, RevisionId};
 use narun_crdt::roster::{Subject, record_key};
 use narun_crdt::trust::{ADMISSIONS_MAX, Gone, Trust};
 use narun_gossip::event::Admit;
-use narun_gossip::message::{Message, News, NewsId};
+use narun_gossip::message::{Message, Update, UpdateId};
 
 use crate::Engine;
 use crate::effect::{Effect, Response, Table};
@@ -37,7 +37,7 @@ const LEAVE_WITHIN: Duration = Duration::from_secs(30);
 const EARLY_MAX: usize = 1_024;
 
 /// This node's membership state, apart from the member list itself.
-pub(crate) struct Belonging {
+pub(crate) struct TrustState {
     trust: Trust,
     /// Former members.
     gone: BTreeMap<NodeKey, Gone>,
@@ -56,7 +56,7 @@ struct End {
     told: bool,
 }
 
-impl Belonging {
+impl TrustState {
     pub(crate) fn new(trust: Trust, now: Mono) -> Self {
         Self { trust, gone: BTreeMap::new(), early: BTreeMap::new(), ask_again: now, end: None }
     }
@@ -74,7 +74,7 @@ impl Engine {
         let content = self.catalog.get(key).map(|entry| entry.content());
         for body in content.into_iter().flat_map(|content| content.revisions.values()) {
             if let Ok(signed) = minicbor::decode::<Signed>(body) {
-                self.belonging.trust.take(&*self.config.signatures, &signed);
+                self.trust_state.trust.take(&*self.config.signatures, &signed);
             }
         }
     }
@@ -83,7 +83,7 @@ impl Engine {
     pub(crate) fn read_welcome(&mut self) {
         let welcome = self.config.welcome.iter();
         for signed in welcome.flat_map(|welcome| welcome.admissions.iter().chain(&welcome.removals)) {
-            self.belonging.trust.take(&*self.config.signatures, signed);
+            self.trust_state.trust.take(&*self.config.signatures, signed);
         }
     }
 
@@ -97,7 +97,7 @@ impl Engine {
         let known = self.catalog.get(&delta.key).map(|entry| &entry.content().revisions);
         let is_signed = |body: &Vec<u8>| {
             let signed = minicbor::decode::<Signed>(body);
-            signed.is_ok_and(|signed| self.belonging.trust.is_signed(&*self.config.signatures, &signed))
+            signed.is_ok_and(|signed| self.trust_state.trust.is_signed(&*self.config.signatures, &signed))
         };
         // A full document drops its oldest revisions by itself.
         let is_kept = |known: &BTreeMap<RevisionId, Vec<u8>>| {
@@ -108,18 +108,18 @@ impl Engine {
 
     /// Recomputes the members.
     pub(crate) fn refresh_members(&mut self, out: &mut Out) {
-        let verdict = self.belonging.trust.verdict();
+        let verdict = self.trust_state.trust.verdict();
         let changed = self.cluster.set_members(self.now, &verdict.members);
-        if self.belonging.gone != verdict.gone {
-            let before = std::mem::replace(&mut self.belonging.gone, verdict.gone.clone());
+        if self.trust_state.gone != verdict.gone {
+            let before = std::mem::replace(&mut self.trust_state.gone, verdict.gone.clone());
             let is_new = |key: &&NodeKey| **key != self.me && !before.contains_key(*key);
-            let newly: Vec<NodeKey> = self.belonging.gone.keys().filter(is_new).copied().collect();
+            let newly: Vec<NodeKey> = self.trust_state.gone.keys().filter(is_new).copied().collect();
             for key in newly {
                 self.forget_node(&key, out);
             }
         }
-        if let Some(gone) = self.belonging.gone.get(&self.me)
-            && self.belonging.end.is_none()
+        if let Some(gone) = self.trust_state.gone.get(&self.me)
+            && self.trust_state.end.is_none()
         {
             self.begin_end(gone.clone(), None, out);
         }
@@ -132,12 +132,12 @@ impl Engine {
 
     /// Computes the members after a restore. The consequences of each removal were persisted with it.
     pub(crate) fn refresh_restored(&mut self) {
-        let verdict = self.belonging.trust.verdict();
+        let verdict = self.trust_state.trust.verdict();
         for key in verdict.gone.keys() {
             self.roster.remove_node(key);
             self.known.forget(key);
         }
-        self.belonging.gone.clone_from(&verdict.gone);
+        self.trust_state.gone.clone_from(&verdict.gone);
         self.cluster.set_members(self.now, &verdict.members);
         self.membership.set_members(self.now.mono, self.cluster.members().keys().copied().collect());
     }
@@ -158,9 +158,9 @@ impl Engine {
 
     /// Buffers a record until its node is admitted. Drops it if the node was removed.
     pub(crate) fn keep_early(&mut self, key: &NodeKey, subject: &Subject, signed: &Signed) {
-        let room = self.belonging.early.len() < EARLY_MAX;
-        if room && !self.belonging.gone.contains_key(key) {
-            self.belonging.early.insert(record_key(key, subject), signed.clone());
+        let space = self.trust_state.early.len() < EARLY_MAX;
+        if space && !self.trust_state.gone.contains_key(key) {
+            self.trust_state.early.insert(record_key(key, subject), signed.clone());
         }
     }
 
@@ -170,12 +170,12 @@ impl Engine {
         let is_due = |key: &Vec<u8>, _: &mut Signed| {
             key.first_chunk::<32>().is_some_and(|node| cluster.is_member(&NodeKey(*node)))
         };
-        self.belonging.early.extract_if(.., is_due).map(|(_, signed)| signed).collect()
+        self.trust_state.early.extract_if(.., is_due).map(|(_, signed)| signed).collect()
     }
 
     /// Whether a key belongs to a former member.
     pub(crate) fn is_gone(&self, key: &NodeKey) -> bool {
-        self.belonging.gone.contains_key(key)
+        self.trust_state.gone.contains_key(key)
     }
 
     pub(crate) fn admit(&mut self, admit: &Admit, out: &mut Out) -> Answer {
@@ -187,7 +187,7 @@ impl Engine {
             let text = format!("this node is already a member, named `{}`", member.name);
             return Err(Refusal::new(RefusalCode::Conflict, text).hint("`narun start` resumes it"));
         }
-        if let Some(gone) = self.belonging.gone.get(&admit.key) {
+        if let Some(gone) = self.trust_state.gone.get(&admit.key) {
             return Err(Refusal::new(RefusalCode::NotAllowed, gone)
                 .hint("a removed key cannot rejoin: join with an empty data directory"));
         }
@@ -204,7 +204,7 @@ impl Engine {
                 format!("the cluster is full: the limit is {members_max} members"),
             ));
         }
-        if self.belonging.trust.admissions_made() >= ADMISSIONS_MAX {
+        if self.trust_state.trust.admissions_made() >= ADMISSIONS_MAX {
             let text = format!("the cluster has reached its lifetime limit of {ADMISSIONS_MAX} admitted nodes");
             return Err(Refusal::new(RefusalCode::Limit, text).hint("create a new cluster and migrate to it"));
         }
@@ -231,7 +231,7 @@ impl Engine {
             addresses: addresses.into_iter().cloned().collect(),
         };
         let members = members.map(peer).collect();
-        let (admissions, removals) = self.belonging.trust.signed();
+        let (admissions, removals) = self.trust_state.trust.signed();
         Response::Admitted(Box::new(Welcome {
             founding: self.config.founding.clone(),
             name: admit.name.clone(),
@@ -244,7 +244,7 @@ impl Engine {
     /// Removes a member.
     pub(crate) fn remove(&mut self, name: &NodeName, out: &mut Out) -> Answer {
         let Some(member) = self.cluster.by_name(name).cloned() else {
-            if self.belonging.gone.values().any(|gone| gone.name == *name) {
+            if self.trust_state.gone.values().any(|gone| gone.name == *name) {
                 return Ok(Response::Removed { existed: false });
             }
             return Err(Refusal::new(RefusalCode::NotFound, format!("there is no node `{name}` in this cluster"))
@@ -257,7 +257,7 @@ impl Engine {
         let delta = self.write_removal(member.key, &member.name, out);
         self.spread_document(delta.clone(), out);
         // Notify the removed node before disconnecting it.
-        let news = Message::News { news: News::Document(delta).encode(), acknowledge: false };
+        let news = Message::Update { news: Update::Document(delta).encode(), acknowledge: false };
         if self.cluster.connected().contains(&member.key) {
             out.send_when_durable(member.key, &news);
         }
@@ -268,7 +268,7 @@ impl Engine {
     /// Writes a removal, without gossiping it or updating the members.
     fn write_removal(&mut self, key: NodeKey, name: &NodeName, out: &mut Out) -> DocDelta {
         // Re-sign the removals that the removed node made, so that they stay valid.
-        for theirs in self.belonging.trust.removals_by(&key) {
+        for theirs in self.trust_state.trust.removals_by(&key) {
             let ours = Removal { by: self.me, by_name: self.config.name.clone(), ..theirs };
             let signed = Signed::new(&*self.config.signatures, REMOVAL_DOMAIN, &ours);
             self.state(&DocKey::removal(&ours.key), &signed, out);
@@ -280,7 +280,7 @@ impl Engine {
             by: self.me,
             by_name: self.config.name.clone(),
             at: self.now.wall,
-            admissions: self.belonging.trust.admissions_by(&key),
+            admissions: self.trust_state.trust.admissions_by(&key),
         };
         let signed = Signed::new(&*self.config.signatures, REMOVAL_DOMAIN, &removal);
         let body = minicbor::to_vec(&signed).expect("encoding into memory cannot fail");
@@ -292,7 +292,7 @@ impl Engine {
     }
 
     /// Stores, applies and gossips a signed statement about a member.
-    fn state(&mut self, document: &DocKey, signed: &Signed, out: &mut Out) -> NewsId {
+    fn state(&mut self, document: &DocKey, signed: &Signed, out: &mut Out) -> UpdateId {
         let body = minicbor::to_vec(signed).expect("encoding into memory cannot fail");
         let (_, delta) = self.catalog.put_revision(document, self.actor(), |_| body);
         self.document_changed(document, out);
@@ -314,7 +314,7 @@ impl Engine {
         let name = self.config.name.clone();
         let delta = self.write_removal(self.me, &name, out);
         // Sent once, to all members: a member that has received it accepts nothing more from this node.
-        let news = News::Document(delta).encode();
+        let news = Update::Document(delta).encode();
         let connected = self.cluster.connected();
         let (news, outbox) = self.dissemination.tell(self.now.mono, &mut self.rng, connected, news, true);
         for (to, message) in outbox {
@@ -324,7 +324,7 @@ impl Engine {
         self.close_session(out);
         let deadline = self.now.mono + LEAVE_WITHIN;
         self.acks.wait(self.now.mono, id, news, 2, deadline, Response::Left);
-        let gone = self.belonging.trust.verdict().gone.get(&self.me).cloned();
+        let gone = self.trust_state.trust.verdict().gone.get(&self.me).cloned();
         self.begin_end(gone.expect("this node has just said so"), Some(id), out);
         None
     }
@@ -332,13 +332,13 @@ impl Engine {
     fn begin_end(&mut self, gone: Gone, leaving: Option<u64>, out: &mut Out) {
         let row = minicbor::to_vec(&gone).expect("encoding into memory cannot fail");
         out.put(Table::Meta, GONE, row);
-        self.belonging.end = Some(End { gone, leaving, told: false });
+        self.trust_state.end = Some(End { gone, leaving, told: false });
     }
 
     /// Stops the node once it is no longer a member. A leaving node first responds to the request.
     pub(crate) fn settle_end(&mut self, out: &mut Out) {
         let is_waited_for = |request: u64| self.acks.is_waited_for(request);
-        if let Some(end) = &mut self.belonging.end
+        if let Some(end) = &mut self.trust_state.end
             && !end.told
             && !end.leaving.is_some_and(is_waited_for)
         {
@@ -349,14 +349,14 @@ impl Engine {
 
     /// Whether this node is no longer a member and has nothing left to send.
     pub(crate) fn is_over(&self) -> bool {
-        self.belonging.end.as_ref().is_some_and(|end| end.told || end.leaving.is_none())
+        self.trust_state.end.as_ref().is_some_and(|end| end.told || end.leaving.is_none())
     }
 
     /// Handles a member that treats this node as a non-member. The member has either not seen this node's admission
     /// yet, or knows of its removal.
     pub(crate) fn shut_out_by(&mut self, member: NodeKey, out: &mut Out) {
         let now = self.now.mono;
-        let leaving = self.belonging.end.as_ref().and_then(|end| end.leaving);
+        let leaving = self.trust_state.end.as_ref().and_then(|end| end.leaving);
         if let Some(request) = leaving.filter(|_| self.cluster.connected().is_empty()) {
             // All members have disconnected this node, so they know that it leaves. Their acknowledgements were lost
             // with the connections.
@@ -365,21 +365,21 @@ impl Engine {
             }
             return;
         }
-        if now >= self.belonging.ask_again && self.cluster.is_member(&member) {
-            self.belonging.ask_again = now + ASK_EVERY;
-            out.act(Effect::AskStanding(member, self.belonging.trust.proof(&self.me)));
+        if now >= self.trust_state.ask_again && self.cluster.is_member(&member) {
+            self.trust_state.ask_again = now + ASK_EVERY;
+            out.act(Effect::RequestMembershipProof(member, self.trust_state.trust.proof(&self.me)));
         }
     }
 
     /// Handles a member's response to that request. Only validly signed statements count.
-    pub(crate) fn hear_standing(&mut self, statements: &[Signed], out: &mut Out) {
-        let mut trust = self.belonging.trust.clone();
+    pub(crate) fn receive_membership_proof(&mut self, statements: &[Signed], out: &mut Out) {
+        let mut trust = self.trust_state.trust.clone();
         for signed in statements {
             trust.take(&*self.config.signatures, signed);
         }
         // Use them only if they show this node's removal; gossip delivers everything else.
         if let Some(gone) = trust.verdict().gone.get(&self.me).cloned()
-            && self.belonging.end.is_none()
+            && self.trust_state.end.is_none()
         {
             self.begin_end(gone, None, out);
         }
@@ -387,16 +387,16 @@ impl Engine {
 
     /// The signed statements that prove this node's membership.
     pub(crate) fn own_proof(&self) -> Vec<Signed> {
-        self.belonging.trust.proof(&self.me)
+        self.trust_state.trust.proof(&self.me)
     }
 
     /// Returns the signed statements that prove a former member's removal. If `shown` proves a membership that this
     /// node has not heard of, accepts it, because the admitting node may be gone.
-    pub(crate) fn standing_of(&mut self, key: &NodeKey, shown: &[Signed], out: &mut Out) -> Answer {
-        if self.belonging.gone.contains_key(key) {
-            return Ok(Response::Standing(self.belonging.trust.proof(key)));
+    pub(crate) fn membership_proof_of(&mut self, key: &NodeKey, shown: &[Signed], out: &mut Out) -> Answer {
+        if self.trust_state.gone.contains_key(key) {
+            return Ok(Response::MembershipProof(self.trust_state.trust.proof(key)));
         }
-        let mut trust = self.belonging.trust.clone();
+        let mut trust = self.trust_state.trust.clone();
         let news: Vec<&Signed> = shown.iter().filter(|signed| trust.document_of(signed).is_none()).collect();
         for signed in &news {
             trust.take(&*self.config.signatures, signed);
@@ -407,7 +407,7 @@ impl Engine {
                     self.state(&document, signed, out);
                 }
             }
-            return Ok(Response::Standing(Vec::new()));
+            return Ok(Response::MembershipProof(Vec::new()));
         }
         Err(Refusal::new(RefusalCode::NotAllowed, "this node is not known here"))
     }

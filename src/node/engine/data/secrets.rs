@@ -16,7 +16,7 @@ use narun_spec::{OnChange, ServiceSpec};
 
 use super::volumes::VOLUMES_SINCE;
 use crate::Engine;
-use crate::cluster::Standing;
+use crate::cluster::Availability;
 use crate::effect::{Effect, Response};
 use crate::input::{NewSecret, SealedSecret, SecretEvent};
 use crate::out::Out;
@@ -28,7 +28,7 @@ use crate::view::SecretView;
 const SECRETS_MAX: usize = 10_000;
 
 /// How many nodes store a secret that no service uses. Two of them may fail at once.
-const KEEPERS: usize = 3;
+const REPLICA_NODES: usize = 3;
 
 /// First version with secrets.
 const SECRETS_SINCE: (u32, u32) = (0, 6);
@@ -355,9 +355,11 @@ impl Engine {
             if names.is_empty() {
                 continue;
             }
-            let seats = self.seats.get(&service.name).into_iter().flatten();
-            let seated: BTreeSet<_> =
-                seats.filter(|seat| seat.withheld.is_none()).filter_map(|seat| seat.node).collect();
+            let assignments = self.assignments.get(&service.name).into_iter().flatten();
+            let seated: BTreeSet<_> = assignments
+                .filter(|assignment| assignment.withheld.is_none())
+                .filter_map(|assignment| assignment.node)
+                .collect();
             let runs = |node: &&NodeKey| seated.contains(*node) || self.leases.is_ready(&service.name, node);
             let nodes: Vec<NodeKey> = able.keys().filter(runs).copied().collect();
             for name in names {
@@ -385,15 +387,16 @@ impl Engine {
         let now = self.now.mono;
         // The author first, then current readers, so that a joining node does not displace one.
         let keeper = |(node, (reader, _)): (&NodeKey, &(Reader, String))| {
-            let is_gone = self.cluster.standing(now, node) == Standing::Gone;
+            let is_gone = self.cluster.availability(now, node) == Availability::Gone;
             (node != author, is_gone, !before.contains(reader), score(name, node), *node)
         };
-        let mut keepers: Vec<_> = audience.able.iter().map(keeper).collect();
-        keepers.sort_unstable();
-        let keepers: BTreeSet<NodeKey> = keepers.into_iter().take(KEEPERS).map(|(.., node)| node).collect();
+        let mut replica_nodes: Vec<_> = audience.able.iter().map(keeper).collect();
+        replica_nodes.sort_unstable();
+        let replica_nodes: BTreeSet<NodeKey> =
+            replica_nodes.into_iter().take(REPLICA_NODES).map(|(.., node)| node).collect();
         let users = audience.users.get(name);
         let is_user = |node: &NodeKey| users.is_some_and(|users| users.contains(node)) || asked_by.contains(node);
-        chosen(&|node| keepers.contains(node) || is_user(node))
+        chosen(&|node| replica_nodes.contains(node) || is_user(node))
     }
 
     /// Starts new encryptions for secrets that some reader cannot decrypt yet, if this node is the one to do it.
@@ -447,7 +450,7 @@ impl Engine {
                 let has_key = recipient.is_some_and(|recipient| Reader::new(reader.node, recipient) == **reader);
                 has_key
                     && self.cluster.is_member(&reader.node)
-                    && self.cluster.standing(now, &reader.node) == Standing::Good
+                    && self.cluster.availability(now, &reader.node) == Availability::Good
             }
         };
         let able = secret.readers.iter().filter(has_key);

@@ -257,9 +257,11 @@ impl Engine {
             let service = self.services.get(&instance.service);
             let service = service.filter(|service| service.current.revision.origin == *origin);
             let is_wanted = |service: &Service| {
-                let seats = self.seats.get(&service.name).into_iter().flatten();
+                let assignments = self.assignments.get(&service.name).into_iter().flatten();
                 service.current.spec.volumes.iter().any(|volume| volume.name == *name)
-                    && seats.into_iter().any(|seat| seat.index == instance.index && seat.node == Some(*node))
+                    && assignments
+                        .into_iter()
+                        .any(|assignment| assignment.index == instance.index && assignment.node == Some(*node))
             };
             let state = match service {
                 _ if self.settings.discarded(node).contains(held) => VolumeState::Deleting,

@@ -30,7 +30,7 @@ const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin
 
 /// The local resources that programs depend on.
 #[derive(Clone, Copy)]
-pub(crate) struct Stock<'a> {
+pub(crate) struct LocalResources<'a> {
     pub(crate) copies: &'a Copies,
     pub(crate) programs: &'a Programs,
     pub(crate) secrets: &'a Secrets,
@@ -47,23 +47,23 @@ pub(crate) enum Program<'a> {
 
 impl Program<'_> {
     /// Whether the program itself is available.
-    pub(crate) fn is_found(&self, stock: Stock<'_>) -> bool {
+    pub(crate) fn is_found(&self, resources: LocalResources<'_>) -> bool {
         match self {
-            Self::Image(image) => stock.copies.is_executable(&image.hash),
-            Self::Host(path) => stock.programs.has(path) == Some(true),
+            Self::Image(image) => resources.copies.is_executable(&image.hash),
+            Self::Host(path) => resources.programs.has(path) == Some(true),
         }
     }
 
     /// Whether the program can be started now, with the files and secrets of its revision.
-    pub(crate) fn is_here(&self, rev: &Rev, stock: Stock<'_>) -> bool {
-        self.is_found(stock)
-            && rev.files.iter().all(|file| stock.copies.is_executable(&file.content.hash))
-            && stock.secrets.trouble(&rev.spec).is_none()
+    pub(crate) fn is_here(&self, rev: &Rev, resources: LocalResources<'_>) -> bool {
+        self.is_found(resources)
+            && rev.files.iter().all(|file| resources.copies.is_executable(&file.content.hash))
+            && resources.secrets.trouble(&rev.spec).is_none()
     }
 
     /// Why the program cannot be started, if known.
-    pub(crate) fn trouble(&self, rev: &Rev, stock: Stock<'_>) -> Option<String> {
-        let Stock { copies, programs, secrets } = stock;
+    pub(crate) fn trouble(&self, rev: &Rev, resources: LocalResources<'_>) -> Option<String> {
+        let LocalResources { copies, programs, secrets } = resources;
         let trouble = match self {
             Self::Image(image) => copies.trouble(&image.hash, &"the binary"),
             Self::Host(path) => {

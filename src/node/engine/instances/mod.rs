@@ -23,15 +23,15 @@ use narun_ledger::run::Fence;
 use narun_spec::{Health, OnChange, Placement, Probe, Restart};
 
 use crate::EngineConfig;
-use crate::cluster::reports::Known;
+use crate::cluster::reports::Reports;
 use crate::effect::Effect;
 use crate::out::Out;
-use crate::services::placement::Seat;
+use crate::services::placement::Assignment;
 use crate::services::{Rev, Service};
 use launch::{Program, Start, program_for, stop_of};
 use refreshes::{Given, Refreshes};
 use successors::{Successors, Verdict};
-use supervisor::{Act, READY_AFTER, Supervisor, Target, Wish};
+use supervisor::{Act, Desired, READY_AFTER, Supervisor, Target};
 
 /// An instance whose successor is ready, or about to be.
 #[derive(Clone, Copy, Debug)]
@@ -71,13 +71,13 @@ pub(crate) struct Instances {
 }
 
 /// The context for settling one service.
-pub(crate) struct Surroundings<'a> {
+pub(crate) struct SettleContext<'a> {
     pub(crate) now: Now,
     pub(crate) me: NodeKey,
     pub(crate) config: &'a EngineConfig,
-    pub(crate) known: &'a Known,
+    pub(crate) known: &'a Reports,
     /// All of the service's assignments in the cluster, in order.
-    pub(crate) seats: &'a [Seat],
+    pub(crate) assignments: &'a [Assignment],
     /// Indices that belong on other nodes, but that this node keeps running until they are ready there.
     pub(crate) lingering: &'a BTreeSet<u32>,
     /// The lease's expiry time and fence, for a singleton whose lease this node holds.
@@ -106,7 +106,7 @@ struct Version<'a> {
 }
 
 impl<'a> Version<'a> {
-    fn of(rev: &'a Rev, name: &ServiceName, around: &Surroundings<'_>) -> Self {
+    fn of(rev: &'a Rev, name: &ServiceName, around: &SettleContext<'_>) -> Self {
         let program = program_for(rev, around.config);
         Self {
             rev,
@@ -119,8 +119,8 @@ impl<'a> Version<'a> {
         }
     }
 
-    fn wish(&self) -> Wish {
-        Wish {
+    fn desired(&self) -> Desired {
+        Desired {
             target: Target { launch_hash: self.rev.launch_hash, revision: self.rev.revision.number },
             executable: self.executable,
             may_replace: true,
@@ -136,7 +136,7 @@ impl<'a> Version<'a> {
         }
     }
 
-    fn plan(&self, id: &InstanceId, run: RunId, around: &Surroundings<'_>) -> LaunchPlan {
+    fn plan(&self, id: &InstanceId, run: RunId, around: &SettleContext<'_>) -> LaunchPlan {
         let program = self.program.expect("only what has an executable is launched");
         Start { secrets: (around.secrets)(self.rev), ..self.start(id, run, program, around.lease) }.plan(around.config)
     }
@@ -162,7 +162,7 @@ struct Asked<'a> {
 
 impl<'a> Asked<'a> {
     /// Computes the state for the instances in `here`.
-    fn of(service: &'a Service, here: &BTreeMap<u32, Supervisor>, around: &Surroundings<'_>) -> Self {
+    fn of(service: &'a Service, here: &BTreeMap<u32, Supervisor>, around: &SettleContext<'_>) -> Self {
         let current = Version::of(&service.current, &service.name, around);
         let some_outdated = here.values().any(|one| one.target().launch_hash != service.current.launch_hash);
         Self {
@@ -182,7 +182,7 @@ impl<'a> Asked<'a> {
 /// The desired state of an instance, and the revision to start it from.
 struct Choice<'a> {
     version: Version<'a>,
-    wish: Wish,
+    desired: Desired,
 }
 
 impl Instances {
@@ -402,24 +402,24 @@ impl Instances {
         &mut self,
         name: &ServiceName,
         service: Option<&Service>,
-        around: &Surroundings<'_>,
+        around: &SettleContext<'_>,
         rng: &mut ChaCha8Rng,
         out: &mut Out,
     ) {
-        let mine = around.seats.iter().enumerate().filter(|(_, seat)| seat.is_of(&around.me));
-        let mut seats: BTreeMap<u32, usize> = mine.map(|(at, seat)| (seat.index, at)).collect();
+        let mine = around.assignments.iter().enumerate().filter(|(_, assignment)| assignment.is_of(&around.me));
+        let mut assignments: BTreeMap<u32, usize> = mine.map(|(at, assignment)| (assignment.index, at)).collect();
         let mut here = self.here.remove(name).unwrap_or_default();
         let mut outgoing = self.outgoing.remove(name).unwrap_or_default();
         let asked = service.map(|service| Asked::of(service, &here, around));
         match &asked {
             Some(asked) => {
-                let new: Vec<u32> = seats.keys().copied().filter(|index| !here.contains_key(index)).collect();
+                let new: Vec<u32> = assignments.keys().copied().filter(|index| !here.contains_key(index)).collect();
                 here.extend(begin(&new, asked, name, around));
             }
-            None => seats.clear(),
+            None => assignments.clear(),
         }
-        self.successors.retain(name, |index| asked.is_some() && seats.contains_key(index));
-        let (seated, surplus): (Vec<u32>, Vec<u32>) = here.keys().partition(|index| seats.contains_key(index));
+        self.successors.retain(name, |index| asked.is_some() && assignments.contains_key(index));
+        let (seated, surplus): (Vec<u32>, Vec<u32>) = here.keys().partition(|index| assignments.contains_key(index));
         // Surplus instances stop from the highest index down; desired instances start from the lowest up.
         for index in surplus.into_iter().rev().chain(seated) {
             let one = here.get_mut(&index).expect("settled instances are in the table");
@@ -430,20 +430,20 @@ impl Instances {
             if let Some(rev) = asked.as_ref().and_then(|asked| asked.satisfied_by(one.target().launch_hash)) {
                 one.stop_by(stop_of(rev));
             }
-            let choice = match (&asked, seats.get(&index)) {
-                (Some(asked), Some(seat)) => Some(self.choose(asked, &id, one, *seat, around, rng, out)),
+            let choice = match (&asked, assignments.get(&index)) {
+                (Some(asked), Some(assignment)) => Some(self.choose(asked, &id, one, *assignment, around, rng, out)),
                 _ => None,
             };
             if let (Some(asked), Some(choice)) = (&asked, &choice)
-                && goes_on(asked, one, &choice.wish)
+                && goes_on(asked, one, &choice.desired)
                 && !outgoing.contains_key(&index)
             {
-                let successor = one.successor(choice.wish.target);
+                let successor = one.successor(choice.desired.target);
                 outgoing.insert(index, std::mem::replace(one, successor));
             }
             let before = one.run();
-            let wish = match &choice {
-                Some(choice) => Some(choice.wish),
+            let desired = match &choice {
+                Some(choice) => Some(choice.desired),
                 None if !one.is_idle()
                     && self.goes_on(&id, one, around.lingering.contains(&index), around.now.mono) =>
                 {
@@ -451,8 +451,8 @@ impl Instances {
                 }
                 None => None,
             };
-            let act = one.settle(around.now, wish.as_ref(), rng);
-            let is_gone = wish.is_none() && one.is_idle();
+            let act = one.settle(around.now, desired.as_ref(), rng);
+            let is_gone = desired.is_none() && one.is_idle();
             if let Some(choice) = &choice {
                 one.waits_for_binary(choice.version.trouble.clone());
             }
@@ -478,8 +478,8 @@ impl Instances {
                     }
                 }
                 None => {
-                    if let (Some(asked), Some(seat), Some(choice)) = (&asked, seats.get(&index), &choice) {
-                        self.refresh(asked, &choice.version, &id, one, *seat, around, rng, out);
+                    if let (Some(asked), Some(assignment), Some(choice)) = (&asked, assignments.get(&index), &choice) {
+                        self.refresh(asked, &choice.version, &id, one, *assignment, around, rng, out);
                     }
                 }
             }
@@ -525,7 +525,7 @@ impl Instances {
         name: &ServiceName,
         outgoing: &mut BTreeMap<u32, Supervisor>,
         here: &BTreeMap<u32, Supervisor>,
-        around: &Surroundings<'_>,
+        around: &SettleContext<'_>,
         rng: &mut ChaCha8Rng,
         out: &mut Out,
     ) {
@@ -534,8 +534,8 @@ impl Instances {
             let is_needed = successor.is_some_and(|successor| !successor.is_ready());
             let id = InstanceId { service: name.clone(), index: *index };
             let goes_on = successor.is_some() && self.goes_on(&id, one, is_needed, around.now.mono);
-            let wish = goes_on.then(|| as_it_is(one));
-            match one.settle(around.now, wish.as_ref(), rng) {
+            let desired = goes_on.then(|| as_it_is(one));
+            match one.settle(around.now, desired.as_ref(), rng) {
                 Some(Act::Signal(run, signal, why)) => out.act(Effect::Signal { run, signal, why }),
                 Some(Act::Kill(run)) => out.act(Effect::Kill { run }),
                 Some(Act::Launch(_) | Act::Probe(_)) | None => {}
@@ -556,8 +556,8 @@ impl Instances {
         version: &Version<'_>,
         id: &InstanceId,
         one: &Supervisor,
-        seat: usize,
-        around: &Surroundings<'_>,
+        assignment: usize,
+        around: &SettleContext<'_>,
         rng: &mut ChaCha8Rng,
         out: &mut Out,
     ) {
@@ -578,7 +578,7 @@ impl Instances {
         let Some(given) = refreshes::given(&plan) else { return };
         let launch_hash = version.rev.launch_hash;
         if !self.refreshes.is_due(around.now.mono, &run, given)
-            || !has_turn(asked.service, seat, (launch_hash, given), around)
+            || !has_turn(asked.service, assignment, (launch_hash, given), around)
         {
             return;
         }
@@ -613,14 +613,14 @@ impl Instances {
         asked: &Asked<'a>,
         id: &InstanceId,
         one: &Supervisor,
-        seat: usize,
-        around: &Surroundings<'_>,
+        assignment: usize,
+        around: &SettleContext<'_>,
         rng: &mut ChaCha8Rng,
         out: &mut Out,
     ) -> Choice<'a> {
         let Asked { current, .. } = asked;
         let (service, index, hash) = (&id.service, id.index, current.rev.launch_hash);
-        let take_current = || Choice { version: current.clone(), wish: current.wish() };
+        let take_current = || Choice { version: current.clone(), desired: current.desired() };
         let runs = !one.is_idle();
         let before = asked.satisfied_by(one.target().launch_hash);
         let is_worth_keeping = runs || before.is_some() && one.was_ready();
@@ -631,10 +631,10 @@ impl Instances {
         let keep = || match before {
             Some(rev) => {
                 let version = Version::of(rev, service, around);
-                let wish = Wish { target: one.target(), may_replace: false, ..version.wish() };
-                Choice { version, wish }
+                let desired = Desired { target: one.target(), may_replace: false, ..version.desired() };
+                Choice { version, desired }
             }
-            None => Choice { version: current.clone(), wish: as_it_is(one) },
+            None => Choice { version: current.clone(), desired: as_it_is(one) },
         };
         let hold = |successors: &mut Successors, cannot_start, reason| {
             let pending = PendingRevision { revision: current.rev.revision.number, cannot_start, reason };
@@ -644,7 +644,7 @@ impl Instances {
             hold(&mut self.successors, current.program.is_none() || around.has_failed, current.trouble.clone());
             return keep();
         }
-        if runs && seat > asked.replaceable {
+        if runs && assignment > asked.replaceable {
             self.successors.forget(service, index);
             return keep();
         }
@@ -667,8 +667,8 @@ impl Instances {
                 self.successors.hold(service, index, hash, None);
                 let kept = keep();
                 // A stopped instance waits for the check, which takes milliseconds.
-                let wish = Wish { executable: runs && kept.wish.executable, ..kept.wish };
-                Choice { wish, ..kept }
+                let desired = Desired { executable: runs && kept.desired.executable, ..kept.desired };
+                Choice { desired, ..kept }
             }
         }
     }
@@ -747,7 +747,7 @@ fn probe(
     id: &InstanceId,
     one: &Supervisor,
     name: RunId,
-    around: &Surroundings<'_>,
+    around: &SettleContext<'_>,
 ) -> Option<Effect> {
     let Health { probe, timing } = version.rev.spec.health.as_ref()?;
     let within = Duration::from_secs(timing.timeout_seconds);
@@ -791,8 +791,8 @@ fn probe(
 }
 
 /// Whether an instance should keep running until its replacement is ready.
-fn goes_on(asked: &Asked<'_>, one: &Supervisor, wish: &Wish) -> bool {
-    let is_replaced = wish.may_replace && wish.target.launch_hash != one.target().launch_hash;
+fn goes_on(asked: &Asked<'_>, one: &Supervisor, desired: &Desired) -> bool {
+    let is_replaced = desired.may_replace && desired.target.launch_hash != one.target().launch_hash;
     asked.current.rev.spec.updates.start_first && is_replaced && one.is_ready()
 }
 
@@ -808,8 +808,8 @@ fn take_back(asked: &Asked<'_>, one: &mut Supervisor, outgoing: Option<&mut Supe
 }
 
 /// The desired state that leaves a running instance alone and never restarts it.
-fn as_it_is(one: &Supervisor) -> Wish {
-    Wish {
+fn as_it_is(one: &Supervisor) -> Desired {
+    Desired {
         target: one.target(),
         executable: false,
         may_replace: false,
@@ -830,7 +830,7 @@ fn satisfied_by(service: &Service, launch_hash: BlobHash) -> Option<&Rev> {
 
 /// Creates supervisors for instances that this node does not track yet. Exits from before a node restart are
 /// remembered, although nothing is running.
-fn begin(indices: &[u32], asked: &Asked<'_>, name: &ServiceName, around: &Surroundings<'_>) -> Vec<(u32, Supervisor)> {
+fn begin(indices: &[u32], asked: &Asked<'_>, name: &ServiceName, around: &SettleContext<'_>) -> Vec<(u32, Supervisor)> {
     if indices.is_empty() {
         return Vec::new();
     }
@@ -846,14 +846,14 @@ fn begin(indices: &[u32], asked: &Asked<'_>, name: &ServiceName, around: &Surrou
         }
         match lost.get(index).copied().filter(ran_well) {
             Some(lost) if before.is_none() => Supervisor::taking_over(target(lost)),
-            _ => Supervisor::new(asked.current.wish().target).remembering(before),
+            _ => Supervisor::new(asked.current.desired().target).remembering(before),
         }
     };
     indices.iter().map(|index| (*index, new(index))).collect()
 }
 
 /// The instances that lost nodes last reported as running, for a service whose instances fail over.
-fn lost<'a>(service: &Service, around: &Surroundings<'a>) -> BTreeMap<u32, &'a InstanceReport> {
+fn lost<'a>(service: &Service, around: &SettleContext<'a>) -> BTreeMap<u32, &'a InstanceReport> {
     let is_taken_over = matches!(service.current.spec.placement, Placement::Cluster { .. });
     let reports = around.known.reports(&service.name).filter(|(node, _)| is_taken_over && (around.is_gone)(node));
     let running = reports.flat_map(|(_, report)| &report.instances).filter(|one| one.state() == State::Running);
@@ -884,32 +884,32 @@ pub(crate) enum Concerns {
 
 /// Instances get new files one at a time, each after all earlier instances with the same launch hash. Lost nodes are
 /// not waited for.
-fn has_turn(service: &Service, seat: usize, wanted: (BlobHash, Given), around: &Surroundings<'_>) -> bool {
+fn has_turn(service: &Service, assignment: usize, wanted: (BlobHash, Given), around: &SettleContext<'_>) -> bool {
     let (launch_hash, given) = wanted;
-    let has_it = |seat: &Seat| {
-        let Some(node) = seat.node.filter(|node| seat.withheld.is_none() && !(around.is_gone)(node)) else {
+    let has_it = |assignment: &Assignment| {
+        let Some(node) = assignment.node.filter(|node| assignment.withheld.is_none() && !(around.is_gone)(node)) else {
             return true;
         };
         let report = around.known.report(&service.name, &node);
-        let one = report.and_then(|report| report.instances.iter().find(|one| one.index == seat.index));
+        let one = report.and_then(|report| report.instances.iter().find(|one| one.index == assignment.index));
         one.is_none_or(|one| one.pid.is_none() || one.launch_hash != launch_hash || one.given == Some(given))
     };
-    around.seats.iter().take(seat).all(has_it)
+    around.assignments.iter().take(assignment).all(has_it)
 }
 
 /// Returns the position of the last assignment whose instance may be replaced. An outdated instance is replaced once
 /// all earlier ones are ready at the new revision, except for up to `max_unavailable` of them. Lost nodes are not
 /// waited for.
-fn replaceable(service: &Service, around: &Surroundings<'_>) -> usize {
+fn replaceable(service: &Service, around: &SettleContext<'_>) -> usize {
     let mut reports: BTreeMap<NodeKey, BTreeMap<u32, &InstanceReport>> = BTreeMap::new();
-    let is_settled = |seat: &Seat| {
-        let Some(node) = seat.node.filter(|node| seat.withheld.is_none() && !(around.is_gone)(node)) else {
+    let is_settled = |assignment: &Assignment| {
+        let Some(node) = assignment.node.filter(|node| assignment.withheld.is_none() && !(around.is_gone)(node)) else {
             return true;
         };
         let of_node = reports.entry(node).or_insert_with(|| by_index(around.known.report(&service.name, &node)));
-        of_node.get(&seat.index).is_some_and(|one| one.ready && one.launch_hash == service.current.launch_hash)
+        of_node.get(&assignment.index).is_some_and(|one| one.ready && one.launch_hash == service.current.launch_hash)
     };
     let missing_max = service.current.spec.updates.max_unavailable as usize;
-    let unsettled = around.seats.iter().map(is_settled).enumerate().filter(|(_, is_settled)| !is_settled);
-    unsettled.map(|(seat, _)| seat).nth(missing_max - 1).unwrap_or(around.seats.len())
+    let unsettled = around.assignments.iter().map(is_settled).enumerate().filter(|(_, is_settled)| !is_settled);
+    unsettled.map(|(assignment, _)| assignment).nth(missing_max - 1).unwrap_or(around.assignments.len())
 }

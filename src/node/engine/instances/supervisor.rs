@@ -67,7 +67,7 @@ pub struct Target {
 
 /// The desired state of an instance that should run on this node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Wish {
+pub struct Desired {
     pub target: Target,
     /// Whether the executable is present and verified.
     pub executable: bool,
@@ -330,18 +330,19 @@ impl Supervisor {
 
     /// Takes the next step towards the desired state. `None` means that the instance should not be on this node; it is
     /// [gone](Supervisor::is_idle) once nothing is running.
-    pub fn settle(&mut self, now: Now, wish: Option<&Wish>, rng: &mut impl Rng) -> Option<Act> {
-        let act = self.settle_phase(now, wish, rng);
-        self.watch_time(now.mono, wish);
+    pub fn settle(&mut self, now: Now, desired: Option<&Desired>, rng: &mut impl Rng) -> Option<Act> {
+        let act = self.settle_phase(now, desired, rng);
+        self.watch_time(now.mono, desired);
         act
     }
 
     /// Tracks whether the instance missed its deadline to become ready for the first time.
-    fn watch_time(&mut self, now: Mono, wish: Option<&Wish>) {
-        let wish = wish.filter(|wish| wish.target.launch_hash == self.target.launch_hash);
+    fn watch_time(&mut self, now: Mono, desired: Option<&Desired>) {
+        let desired = desired.filter(|desired| desired.target.launch_hash == self.target.launch_hash);
         let has_ended = self.phase == Phase::Finished;
         let is_proven = self.was_ready || (has_ended && self.has_ended_well());
-        let up_within = wish.and_then(|wish| wish.up_within).filter(|_| self.phase != Phase::Fetching || self.is_late);
+        let up_within =
+            desired.and_then(|desired| desired.up_within).filter(|_| self.phase != Phase::Fetching || self.is_late);
         match up_within {
             Some(up_within) if !is_proven => {
                 let by = *self.ready_by.get_or_insert(now + up_within);
@@ -359,25 +360,25 @@ impl Supervisor {
         timing.is_none_or(|timing| self.checkup.is_fresh(now, timing))
     }
 
-    fn settle_phase(&mut self, now: Now, wish: Option<&Wish>, rng: &mut impl Rng) -> Option<Act> {
+    fn settle_phase(&mut self, now: Now, desired: Option<&Desired>, rng: &mut impl Rng) -> Option<Act> {
         match self.phase {
-            Phase::Starting | Phase::Running { .. } => self.settle_running(now.mono, wish, rng),
+            Phase::Starting | Phase::Running { .. } => self.settle_running(now.mono, desired, rng),
             Phase::Stopping { pid, kill_at, killed: false } if kill_at <= now.mono => {
                 self.phase = Phase::Stopping { pid, kill_at, killed: true };
                 self.run.map(Act::Kill)
             }
             Phase::Stopping { .. } => None,
             Phase::Fetching | Phase::Over { .. } | Phase::Backoff { .. } | Phase::Finished => {
-                self.settle_idle(now, wish?, rng)
+                self.settle_idle(now, desired?, rng)
             }
         }
     }
 
-    fn settle_running(&mut self, now: Mono, wish: Option<&Wish>, rng: &mut impl Rng) -> Option<Act> {
-        self.health = wish.and_then(|wish| wish.health);
-        self.ready_after = wish.map_or(READY_AFTER, |wish| wish.ready_after);
-        self.proven_after = wish.map_or(READY_AFTER, |wish| wish.proven_after);
-        self.watchdog_seconds = wish.map_or(0, |wish| wish.watchdog_seconds);
+    fn settle_running(&mut self, now: Mono, desired: Option<&Desired>, rng: &mut impl Rng) -> Option<Act> {
+        self.health = desired.and_then(|desired| desired.health);
+        self.ready_after = desired.map_or(READY_AFTER, |desired| desired.ready_after);
+        self.proven_after = desired.map_or(READY_AFTER, |desired| desired.proven_after);
+        self.watchdog_seconds = desired.map_or(0, |desired| desired.watchdog_seconds);
         if let Phase::Running { pid, since, ready: false } = self.phase
             && now.since(since) >= self.ready_after
             && (self.health.is_none() || self.checkup.is_sure())
@@ -391,12 +392,12 @@ impl Supervisor {
         if matches!(self.phase, Phase::Running { since, ready: true, .. } if now.since(since) >= FORGIVEN_AFTER) {
             self.error = None;
         }
-        let outdated = match wish {
-            Some(wish) if wish.target.launch_hash == self.target.launch_hash => {
-                self.target = wish.target;
+        let outdated = match desired {
+            Some(desired) if desired.target.launch_hash == self.target.launch_hash => {
+                self.target = desired.target;
                 false
             }
-            Some(wish) => wish.may_replace,
+            Some(desired) => desired.may_replace,
             None => true,
         };
         if outdated {
@@ -470,12 +471,12 @@ impl Supervisor {
         self.run.map(|run| if killed { Act::Kill(run) } else { Act::Signal(run, signal, why) })
     }
 
-    fn settle_idle(&mut self, now: Now, wish: &Wish, rng: &mut impl Rng) -> Option<Act> {
-        if wish.target.launch_hash != self.target.launch_hash {
-            *self = self.successor(wish.target);
+    fn settle_idle(&mut self, now: Now, desired: &Desired, rng: &mut impl Rng) -> Option<Act> {
+        if desired.target.launch_hash != self.target.launch_hash {
+            *self = self.successor(desired.target);
         }
-        self.target = wish.target;
-        self.judge(now, wish.restart, rng);
+        self.target = desired.target;
+        self.judge(now, desired.restart, rng);
         let due = match self.phase {
             Phase::Backoff { until, .. } => until <= now.mono,
             Phase::Fetching => true,
@@ -484,7 +485,7 @@ impl Supervisor {
         if !due {
             return None;
         }
-        if !wish.executable {
+        if !desired.executable {
             self.phase = Phase::Fetching;
             return None;
         }
@@ -493,7 +494,7 @@ impl Supervisor {
         self.phase = Phase::Starting;
         self.ended_by_itself = false;
         self.unwell_after = None;
-        (self.health, self.checkup) = (wish.health, Checkup::default());
+        (self.health, self.checkup) = (desired.health, Checkup::default());
         Some(Act::Launch(run))
     }
 

@@ -75,9 +75,9 @@ impl Engine {
             };
             return (!is_down).then(|| why.to_owned());
         }
-        let seats = self.seats.get(&one.service);
-        let seat = seats.into_iter().flatten().find(|seat| seat.index == one.index);
-        match seat.and_then(|seat| seat.node) {
+        let assignments = self.assignments.get(&one.service);
+        let assignment = assignments.into_iter().flatten().find(|assignment| assignment.index == one.index);
+        match assignment.and_then(|assignment| assignment.node) {
             None => (!is_down).then(|| BEING_STOPPED.to_owned()),
             Some(node) if node == one.node_key => {
                 Some(format!("no other node can take it: {}", self.obstacles(service, Some(&one.node_key))))

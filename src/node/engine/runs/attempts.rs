@@ -18,7 +18,7 @@ use narun_spec::workflow::recipe::Report;
 use super::steps::Given;
 use crate::Engine;
 use crate::effect::Effect;
-use crate::instances::launch::{Program, Start, Stock, program_for};
+use crate::instances::launch::{LocalResources, Program, Start, program_for};
 use crate::out::Out;
 use crate::services::Rev;
 
@@ -72,7 +72,7 @@ impl Attempts {
         let of_service =
             self.all.values().filter(|one| one.id.service == service && !matches!(one.phase, Phase::Ended));
         let taken: BTreeSet<u32> = of_service.map(|one| one.id.index).collect();
-        let index = (0..).find(|lane| !taken.contains(lane)).expect("there are more numbers than attempts");
+        let index = (0..).find(|index| !taken.contains(index)).expect("there are more numbers than attempts");
         self.wait(now, (InstanceId { service, index }, name), run, (None, None));
     }
 
@@ -329,8 +329,8 @@ impl Engine {
         let Some(program) = program_for(rev, &self.config) else {
             return Verdict::Fail(format!("`{}` has no binary for {}", id.service, self.config.platform));
         };
-        let stock = Stock { copies: &self.copies, programs: &self.programs, secrets: &self.secrets };
-        let is_here = program.is_here(rev, stock);
+        let resources = LocalResources { copies: &self.copies, programs: &self.programs, secrets: &self.secrets };
+        let is_here = program.is_here(rev, resources);
         match self.runs.runner.permit(self.now.mono, &name) {
             Permit::Gone => return Verdict::Fail("its run was closed before it could start".to_owned()),
             Permit::Unconfirmed if is_here && self.now.mono >= until => {
@@ -352,7 +352,7 @@ impl Engine {
         if self.now.mono < until {
             return Verdict::Wait;
         }
-        let trouble = program.trouble(rev, stock);
+        let trouble = program.trouble(rev, resources);
         let trouble = trouble.unwrap_or_else(|| "no reachable node has it".to_owned());
         let (waited, name) = (
             WAIT_MAX.as_secs(),
@@ -361,7 +361,7 @@ impl Engine {
                 Program::Host(path) => path,
             },
         );
-        let what = match program.is_found(stock) {
+        let what = match program.is_found(resources) {
             true => "a required file or secret".to_owned(),
             false => format!("its binary `{name}`"),
         };

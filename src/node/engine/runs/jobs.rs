@@ -17,7 +17,7 @@ use super::steps::Told;
 use crate::Engine;
 use crate::blobs::demand::Use;
 use crate::out::Out;
-use crate::services::eligibility::{Bar, Obstacle};
+use crate::services::eligibility::{Ineligible, Obstacle};
 use crate::services::placement::Drain;
 use crate::services::{Rev, Service, programs};
 use crate::view::NodeStatus;
@@ -86,12 +86,12 @@ impl Engine {
         if program.is_some_and(|program| self.programs.has(program).is_none()) {
             return None;
         }
-        match self.bar(sample, &self.me, member) {
+        match self.ineligible(sample, &self.me, member) {
             // A drain is independent of the class.
-            None | Some(Bar::Drained) => Some(true),
-            Some(Bar::Untold) => None,
+            None | Some(Ineligible::Drained) => Some(true),
+            Some(Ineligible::Untold) => None,
             // The facts lag behind the lookup, so use the lookup's result.
-            Some(Bar::Unfit(obstacles)) if matches!(obstacles[..], [Obstacle::NoProgram(_)]) => {
+            Some(Ineligible::Unfit(obstacles)) if matches!(obstacles[..], [Obstacle::NoProgram(_)]) => {
                 program.and_then(|program| self.programs.has(program))
             }
             Some(_) => Some(false),
@@ -104,7 +104,12 @@ impl Engine {
         let sample = Service { name: rev.spec.name.clone(), current: rev, history: Vec::new(), outlived: None };
         let can = |node: &NodeKey| {
             let is_here = matches!(self.cluster.status(node).0, NodeStatus::Alive | NodeStatus::Suspect);
-            is_here && self.cluster.members().get(node).is_some_and(|member| self.bar(&sample, node, member).is_none())
+            is_here
+                && self
+                    .cluster
+                    .members()
+                    .get(node)
+                    .is_some_and(|member| self.ineligible(&sample, node, member).is_none())
         };
         let can_some = self.cluster.members().keys().any(can);
         (!can_some).then(|| self.obstacles(&sample, None))

@@ -18,7 +18,7 @@ use narun_ledger::voters::{Candidate, DEAD_FOR};
 use narun_spec::{CronScope, RunMode};
 
 use crate::Engine;
-use crate::cluster::Standing;
+use crate::cluster::Availability;
 use crate::effect::Effect;
 use crate::out::Out;
 use crate::services::Service;
@@ -170,10 +170,10 @@ impl Engine {
     pub(crate) fn eligible(&self, service: &Service) -> Vec<NodeKey> {
         let seed = first_eight(blake3::hash(service.name.as_str().as_bytes()).as_bytes());
         let members = self.cluster.members().iter();
-        let members = members.filter(|(key, member)| self.bar(service, key, member).is_none());
+        let members = members.filter(|(key, member)| self.ineligible(service, key, member).is_none());
         let now = self.now.mono;
         let mut ranked: Vec<(bool, u64, NodeKey)> = members
-            .map(|(key, _)| (self.cluster.standing(now, key) != Standing::Good, score(seed, key), *key))
+            .map(|(key, _)| (self.cluster.availability(now, key) != Availability::Good, score(seed, key), *key))
             .collect();
         ranked.sort_unstable();
         ranked.into_iter().map(|(.., key)| key).collect()
@@ -184,8 +184,8 @@ impl Engine {
         self.tell_candidates(out);
         let now = self.now.mono;
         // Until this node has caught up, it would mistake services that it has not heard of for deleted ones.
-        let is_news = self.leases.is_changed || self.leases.version == 0;
-        if !self.caught_up || !is_news || self.leases.pause > now {
+        let is_unseen = self.leases.is_changed || self.leases.version == 0;
+        if !self.caught_up || !is_unseen || self.leases.pause > now {
             return;
         }
         self.leases.version += 1;

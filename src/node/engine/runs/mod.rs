@@ -58,8 +58,8 @@ pub(crate) struct Runs {
     own: Own,
     /// The voters and the leader, as last reported.
     standing: LedgerStatus,
-    /// See [`LedgerEvent::SetBack`].
-    is_set_back: bool,
+    /// See [`LedgerEvent::RolledBack`].
+    is_rolled_back: bool,
     firing: Firing,
     silence: Silence,
     jobs: Jobs,
@@ -91,14 +91,14 @@ impl Runs {
     }
 
     /// Creates the state for this boot of the node.
-    pub(crate) fn new(me: NodeKey, life: u64, now: Mono) -> Self {
+    pub(crate) fn new(me: NodeKey, boot_id: u64, now: Mono) -> Self {
         Self {
-            runner: Runner::new(me, life),
+            runner: Runner::new(me, boot_id),
             specs: Table::default(),
             attempts: Attempts::default(),
             own: Own::default(),
             standing: LedgerStatus::default(),
-            is_set_back: false,
+            is_rolled_back: false,
             firing: Firing::new(now),
             silence: Silence::new(now),
             jobs: Jobs::default(),
@@ -208,13 +208,13 @@ impl Engine {
                 // The clock skew is one of the facts that this node reports.
                 self.dirty.cluster |= self.runs.clock_ahead() != before;
             }
-            LedgerEvent::News => self.runs.runner.has_news(),
-            LedgerEvent::Standing(standing) => {
+            LedgerEvent::Update => self.runs.runner.has_updates(),
+            LedgerEvent::Status(standing) => {
                 self.runs.standing = standing;
                 self.dirty.problems = true;
             }
-            LedgerEvent::SetBack(is_set_back) => {
-                self.runs.is_set_back = is_set_back;
+            LedgerEvent::RolledBack(is_rolled_back) => {
+                self.runs.is_rolled_back = is_rolled_back;
                 self.dirty.problems = true;
             }
         }
@@ -296,12 +296,12 @@ impl Engine {
     }
 
     /// The message and hint shown while this node's disk is rolled back and the node is not yet readmitted.
-    pub(crate) fn why_set_back(&self) -> Option<(&'static str, &'static str)> {
+    pub(crate) fn rollback_reason(&self) -> Option<(&'static str, &'static str)> {
         let text = "its disk was rolled back to an earlier state (a restored backup or snapshot) and has lost ledger writes that it acknowledged: \
                     it does not vote until the other voters readmit it";
         let hint = "readmission needs a majority of the voters not counting this node, or every member reachable if it was the only voter; if they \
                     are permanently lost, see `narun ledger recover --help`";
-        self.runs.is_set_back.then_some((text, hint))
+        self.runs.is_rolled_back.then_some((text, hint))
     }
 
     /// Why no slot fires from this node and since when, with a hint. `None` if the node has no schedule to fire.

@@ -48,12 +48,12 @@ fn a_slot_becomes_a_run_with_its_fence_in_its_environment() {
 fn runs_that_overlap_have_lanes_of_their_own() {
     let mut solo = SoloCluster::with(&EACH_SECOND.replace("replicas", "concurrencyPolicy: allow, replicas"));
     solo.wait(Duration::from_secs(3));
-    let lanes = |solo: &SoloCluster| solo.launched.iter().map(|plan| plan.instance.index).collect::<Vec<_>>();
-    assert_eq!(lanes(&solo)[..3], [0, 1, 2]);
+    let indices = |solo: &SoloCluster| solo.launched.iter().map(|plan| plan.instance.index).collect::<Vec<_>>();
+    assert_eq!(indices(&solo)[..3], [0, 1, 2]);
     let first = solo.launched[0].run;
     solo.end(first, 0);
     solo.wait(Duration::from_secs(1));
-    assert_eq!(lanes(&solo)[3], 0, "the lowest free one");
+    assert_eq!(indices(&solo)[3], 0, "the lowest free one");
 }
 
 #[test]

@@ -41,8 +41,8 @@ const FIRST_VERSION: (u64, u64) = (0, 5);
 
 /// The dry runs that are waiting for responses, and the checks running on this node.
 #[derive(Debug, Default)]
-pub(crate) struct Trials {
-    dry_runs: BTreeMap<u64, DryRun>,
+pub(crate) struct DryRuns {
+    pending: BTreeMap<u64, DryRun>,
     here: BTreeMap<RunId, Asker>,
 }
 
@@ -67,14 +67,14 @@ enum Asker {
     Member(NodeKey, u64),
 }
 
-impl Trials {
+impl DryRuns {
     pub(crate) fn next_deadline(&self) -> Option<Mono> {
-        self.dry_runs.values().map(|asked| asked.deadline).min()
+        self.pending.values().map(|asked| asked.deadline).min()
     }
 
     /// Records a node's response.
     fn answered(&mut self, request: u64, node: &NodeKey, obstacle: Option<Obstacle>) {
-        if let Some(asked) = self.dry_runs.get_mut(&request)
+        if let Some(asked) = self.pending.get_mut(&request)
             && asked.waits_for.remove(node)
         {
             asked.obstacles.extend(obstacle);
@@ -108,7 +108,7 @@ impl Engine {
                 if node == self.me {
                     let run = self.check_here(&service.current, &first_lines, out);
                     dry_run.waits_for.extend(run.map(|_| node));
-                    self.trials.here.extend(run.map(|run| (run, Asker::Request(request))));
+                    self.dry_runs.here.extend(run.map(|run| (run, Asker::Request(request))));
                 } else if self.can_try(&node) {
                     let (revision, first_lines) = (revision.clone(), first_lines.clone());
                     out.send(node, &Message::Try { id: request, revision, first_lines });
@@ -116,7 +116,7 @@ impl Engine {
                 }
             }
         }
-        self.trials.dry_runs.insert(request, dry_run);
+        self.dry_runs.pending.insert(request, dry_run);
     }
 
     fn can_try(&self, node: &NodeKey) -> bool {
@@ -137,8 +137,9 @@ impl Engine {
         let nodes = match &service.current.spec.mode {
             RunMode::Cron(cron) if cron.scope == CronScope::Node => self.eligible(service).into_iter().collect(),
             RunMode::Service if !service.current.spec.singleton => {
-                let seats = self.seats_of(service).into_iter().filter(|seat| seat.withheld.is_none());
-                seats.filter_map(|seat| seat.node).collect()
+                let assignments =
+                    self.assignments_of(service).into_iter().filter(|assignment| assignment.withheld.is_none());
+                assignments.filter_map(|assignment| assignment.node).collect()
             }
             _ => self.eligible(service).into_iter().take(1).collect(),
         };
@@ -172,16 +173,16 @@ impl Engine {
         first_lines: &BTreeMap<BlobHash, String>,
         out: &mut Out,
     ) {
-        let for_members = self.trials.here.values().filter(|asker| matches!(asker, Asker::Member(..))).count();
+        let for_members = self.dry_runs.here.values().filter(|asker| matches!(asker, Asker::Member(..))).count();
         let Some(service) = service_of(revision).filter(|_| for_members < FOR_MEMBERS_MAX) else { return };
         let run = self.check_here(&service.current, first_lines, out);
-        self.trials.here.extend(run.map(|run| (run, Asker::Member(from, id))));
+        self.dry_runs.here.extend(run.map(|run| (run, Asker::Member(from, id))));
     }
 
     /// Handles a member's response to a check.
     pub(crate) fn receive_tried(&mut self, from: NodeKey, id: u64, error: Option<String>) {
         let obstacle = error.map(|reason| self.obstacle(&from, reason));
-        self.trials.answered(id, &from, obstacle);
+        self.dry_runs.answered(id, &from, obstacle);
     }
 
     fn obstacle(&self, node: &NodeKey, reason: String) -> Obstacle {
@@ -189,13 +190,13 @@ impl Engine {
     }
 
     /// Applies keeper events that concern dry runs, and returns any other event.
-    pub(crate) fn apply_trial(&mut self, event: ProcessEvent, out: &mut Out) -> Option<ProcessEvent> {
+    pub(crate) fn apply_dry_run(&mut self, event: ProcessEvent, out: &mut Out) -> Option<ProcessEvent> {
         match event {
-            ProcessEvent::Checked { run, error } => match self.trials.here.remove(&run) {
+            ProcessEvent::Checked { run, error } => match self.dry_runs.here.remove(&run) {
                 Some(Asker::Request(request)) => {
                     let me = self.me;
                     let obstacle = error.map(|reason| self.obstacle(&me, reason));
-                    self.trials.answered(request, &me, obstacle);
+                    self.dry_runs.answered(request, &me, obstacle);
                     None
                 }
                 Some(Asker::Member(node, id)) => {
@@ -206,7 +207,7 @@ impl Engine {
             },
             ProcessEvent::KeeperLost => {
                 // The requesters continue without a response after their timeout.
-                self.trials.here.clear();
+                self.dry_runs.here.clear();
                 Some(ProcessEvent::KeeperLost)
             }
             other => Some(other),
@@ -214,10 +215,10 @@ impl Engine {
     }
 
     /// Responds to the dry runs that have all responses or have timed out.
-    pub(crate) fn settle_trials(&mut self, out: &mut Out) {
+    pub(crate) fn settle_dry_runs(&mut self, out: &mut Out) {
         let now = self.now.mono;
         let is_over = |_: &u64, asked: &mut DryRun| asked.waits_for.is_empty() || asked.deadline <= now;
-        for (request, asked) in self.trials.dry_runs.extract_if(.., is_over) {
+        for (request, asked) in self.dry_runs.pending.extract_if(.., is_over) {
             let DryRun { revision, changed, mut obstacles, any_of, .. } = asked;
             if any_of.is_some_and(|nodes| obstacles.len() < nodes) {
                 obstacles.clear();

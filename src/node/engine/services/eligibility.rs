@@ -60,7 +60,7 @@ impl fmt::Display for Obstacle {
 
 /// Why a node cannot hold a lease of a service.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Bar {
+pub enum Ineligible {
     /// The node is an operator-only member.
     Role,
     /// The specification names other nodes.
@@ -126,13 +126,14 @@ impl Engine {
     }
 
     /// Why a member cannot hold a lease of a service, or `None` if it can.
-    pub(crate) fn bar(&self, service: &Service, node: &NodeKey, member: &Admission) -> Option<Bar> {
+    pub(crate) fn ineligible(&self, service: &Service, node: &NodeKey, member: &Admission) -> Option<Ineligible> {
         let told = self.known.facts(node).map(Told::from);
         let is_drained = self.drain_of(node) != Drain::No;
-        let bar = bar(Work::of(service), Worker { name: &member.name, role: member.role, is_drained, told });
-        bar.or_else(|| {
+        let ineligible =
+            ineligible(Work::of(service), Worker { name: &member.name, role: member.role, is_drained, told });
+        ineligible.or_else(|| {
             let closed = self.closed_to(service, node);
-            (!closed.is_empty()).then_some(Bar::Unfit(closed))
+            (!closed.is_empty()).then_some(Ineligible::Unfit(closed))
         })
     }
 }
@@ -145,23 +146,23 @@ impl<'a> Work<'a> {
 
 /// Why a node cannot hold a lease of a service, or `None` if it can. Both the engine and the explanations for users
 /// rely on this one function.
-pub fn bar(work: Work<'_>, node: Worker<'_>) -> Option<Bar> {
+pub fn ineligible(work: Work<'_>, node: Worker<'_>) -> Option<Ineligible> {
     if !node.role.carries_work() {
-        return Some(Bar::Role);
+        return Some(Ineligible::Role);
     }
     if let Placement::Named(places) = &work.spec.placement {
         let is_it = |place: &NamedPlace| matches!(&place.node, Place::Node(name) if name == node.name);
         if !places.iter().any(is_it) {
-            return Some(Bar::NotNamed);
+            return Some(Ineligible::NotNamed);
         }
     }
     if node.is_drained {
-        return Some(Bar::Drained);
+        return Some(Ineligible::Drained);
     }
     match fit(work, node.role, node.told) {
         Fit::Fits => None,
-        Fit::Unknown => Some(Bar::Untold),
-        Fit::Unfit(obstacles) => Some(Bar::Unfit(obstacles)),
+        Fit::Unknown => Some(Ineligible::Untold),
+        Fit::Unfit(obstacles) => Some(Ineligible::Unfit(obstacles)),
     }
 }
 

@@ -13,7 +13,7 @@ use narun_core::ids::{NodeKey, NodeName, ServiceName};
 use narun_spec::{Place, Placement};
 
 use super::eligibility::{Fit, Obstacle};
-use crate::cluster::Standing;
+use crate::cluster::Availability;
 
 /// A member as placement sees it.
 #[derive(Clone, Debug)]
@@ -21,7 +21,7 @@ pub struct Candidate {
     pub key: NodeKey,
     pub name: NodeName,
     /// Whether the node keeps its instances and gets new ones.
-    pub standing: Standing,
+    pub availability: Availability,
     /// Whether the node can run the service.
     pub fit: Fit,
     pub drain: Drain,
@@ -50,7 +50,7 @@ pub struct Incumbent {
 
 /// The assignment of a desired instance.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub struct Seat {
+pub struct Assignment {
     pub index: u32,
     /// The node's name, or `None` if no node can take the instance.
     pub name: Option<NodeName>,
@@ -81,7 +81,7 @@ impl fmt::Display for Withheld {
     }
 }
 
-impl Seat {
+impl Assignment {
     /// Whether `node` should be running this instance.
     pub fn is_of(&self, node: &NodeKey) -> bool {
         self.node == Some(*node) && self.withheld.is_none()
@@ -90,30 +90,30 @@ impl Seat {
 
 /// The assignments of all desired instances of a service, sorted by index and node name. `homes` gives the node that
 /// has an instance's data; the instance goes nowhere else, even while that node is down.
-pub fn seats(
+pub fn assignments(
     service: &ServiceName,
     placement: &Placement,
     candidates: &[Candidate],
     incumbents: &BTreeMap<u32, Vec<Incumbent>>,
     homes: &BTreeMap<u32, NodeKey>,
-) -> Vec<Seat> {
-    let mut seats = match placement {
+) -> Vec<Assignment> {
+    let mut assignments = match placement {
         Placement::Named(places) => {
-            let mut seats = Vec::new();
+            let mut assignments = Vec::new();
             for place in places {
                 let Place::Node(name) = &place.node else { continue };
                 let node = candidates.iter().find(|candidate| candidate.name == *name);
-                seats.extend((0..place.replicas).map(|index| Seat {
+                assignments.extend((0..place.replicas).map(|index| Assignment {
                     index,
                     name: Some(name.clone()),
                     node: node.map(|node| node.key),
                     withheld: node.and_then(|node| withheld(node, index, incumbents)),
                 }));
             }
-            seats
+            assignments
         }
         Placement::EachNode { replicas } => {
-            let seat = |candidate: &Candidate, index| Seat {
+            let assignment = |candidate: &Candidate, index| Assignment {
                 index,
                 name: Some(candidate.name.clone()),
                 node: Some(candidate.key),
@@ -122,13 +122,13 @@ pub fn seats(
             let fitting = candidates.iter().filter(|candidate| candidate.fit == Fit::Fits);
             let each = fitting.flat_map(|candidate| (0..*replicas).map(move |index| (candidate, index)));
             each.filter(|(candidate, index)| !is_drained_of(candidate, *index, incumbents))
-                .map(|(candidate, index)| seat(candidate, index))
+                .map(|(candidate, index)| assignment(candidate, index))
                 .collect()
         }
         Placement::Cluster { replicas } => spread(service, *replicas, candidates, incumbents, homes),
     };
-    seats.sort();
-    seats
+    assignments.sort();
+    assignments
 }
 
 fn withheld(node: &Candidate, index: u32, incumbents: &BTreeMap<u32, Vec<Incumbent>>) -> Option<Withheld> {
@@ -167,12 +167,12 @@ fn spread(
     candidates: &[Candidate],
     incumbents: &BTreeMap<u32, Vec<Incumbent>>,
     homes: &BTreeMap<u32, NodeKey>,
-) -> Vec<Seat> {
+) -> Vec<Assignment> {
     let home = |index: &u32| candidates.iter().find(|candidate| homes.get(index) == Some(&candidate.key));
-    let waits = candidates.iter().any(|candidate| candidate.standing == Standing::Unheard);
+    let waits = candidates.iter().any(|candidate| candidate.availability == Availability::Unheard);
     let is_open = |candidate: &&Candidate| {
         let fits = candidate.fit == Fit::Fits && candidate.drain == Drain::No;
-        fits && candidate.standing == Standing::Good && !waits
+        fits && candidate.availability == Availability::Good && !waits
     };
     let open: Vec<&Candidate> = candidates.iter().filter(is_open).collect();
     let mut load: BTreeMap<NodeKey, u32> = BTreeMap::new();
@@ -189,15 +189,15 @@ fn spread(
             kept.insert(index, candidate);
             continue;
         }
-        let standing = claims.iter().filter_map(|claim| {
+        let availability = claims.iter().filter_map(|claim| {
             let candidate = candidates.iter().find(|candidate| candidate.key == claim.node)?;
             let suited = !matches!(candidate.fit, Fit::Unfit(_));
-            (suited && candidate.standing > Standing::Gone).then_some((claim, candidate))
+            (suited && candidate.availability > Availability::Gone).then_some((claim, candidate))
         });
         // If two nodes run one index after a partition, both pick the same winner. A node that takes over from a
         // drained node owns the index from its first report, although the drained node still runs it.
-        let best = standing.max_by_key(|(claim, candidate)| {
-            (candidate.drain == Drain::No, claim.running, candidate.standing, score(service, index, &candidate.key))
+        let best = availability.max_by_key(|(claim, candidate)| {
+            (candidate.drain == Drain::No, claim.running, candidate.availability, score(service, index, &candidate.key))
         });
         if let Some((_, candidate)) = best
             && (candidate.drain == Drain::No || open.is_empty())
@@ -206,7 +206,7 @@ fn spread(
             *load.entry(candidate.key).or_default() += 1;
         }
     }
-    let mut seats = Vec::new();
+    let mut assignments = Vec::new();
     for index in 0..replicas {
         let chosen = kept.get(&index).copied().or_else(|| {
             let emptiest = open.iter().min_by_key(|candidate| {
@@ -215,14 +215,14 @@ fn spread(
             });
             emptiest.inspect(|candidate| *load.entry(candidate.key).or_default() += 1).copied()
         });
-        seats.push(Seat {
+        assignments.push(Assignment {
             index,
             name: chosen.map(|candidate| candidate.name.clone()),
             node: chosen.map(|candidate| candidate.key),
             withheld: home(&index).and_then(|home| withheld(home, index, incumbents)),
         });
     }
-    seats
+    assignments
 }
 
 /// A node's rendezvous score for an index. It is the same on every node and independent of the other nodes.

@@ -181,7 +181,10 @@ impl Engine {
             (known.state, known.due) = (State::Done, None);
             return;
         }
-        let is_mine = self.seats.get(name).is_some_and(|seats| seats.iter().any(|seat| seat.is_of(&self.me)));
+        let is_mine = self
+            .assignments
+            .get(name)
+            .is_some_and(|assignments| assignments.iter().any(|assignment| assignment.is_of(&self.me)));
         if !is_mine {
             known.due = None;
             return;

@@ -80,9 +80,9 @@ impl Programs {
                 *is_there = true;
             }
         }
-        let is_news = self.here != found;
+        let is_unseen = self.here != found;
         self.here = found;
-        is_news
+        is_unseen
     }
 
     /// The programs to check for, if a check is due.

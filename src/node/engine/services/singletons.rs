@@ -16,9 +16,9 @@ use narun_ledger::command::LeaseKey;
 use narun_ledger::run::Fence;
 
 use super::Service;
-use super::placement::Seat;
+use super::placement::Assignment;
 use crate::Engine;
-use crate::cluster::reports::Known;
+use crate::cluster::reports::Reports;
 use crate::effect::Effect;
 use crate::out::Out;
 
@@ -66,13 +66,13 @@ impl Engine {
     }
 
     /// A singleton's only assignment: this node if it holds the lease, otherwise the node that reports running it.
-    pub(crate) fn singleton_seats(&self, service: &Service) -> Vec<Seat> {
+    pub(crate) fn singleton_assignments(&self, service: &Service) -> Vec<Assignment> {
         let node = match self.lease_of(&service.name) {
             Some(_) => Some(self.me),
             None => running_elsewhere(&self.known, &service.name, &self.me),
         };
         let name = node.and_then(|node| self.name_of(&node)).cloned();
-        vec![Seat { index: 0, name, node, withheld: None }]
+        vec![Assignment { index: 0, name, node, withheld: None }]
     }
 
     /// Marks the services whose lease was gained or lost.
@@ -115,7 +115,7 @@ impl Engine {
     }
 }
 
-fn running_elsewhere(known: &Known, name: &ServiceName, me: &NodeKey) -> Option<NodeKey> {
+fn running_elsewhere(known: &Reports, name: &ServiceName, me: &NodeKey) -> Option<NodeKey> {
     let reports = known.reports(name).filter(|(node, _)| *node != me);
     reports.filter(|(_, report)| report.instances.iter().any(|one| one.pid.is_some())).map(|(node, _)| *node).next()
 }

@@ -4,7 +4,7 @@ use narun_ledger::run::GapReason;
 use narun_spec::{Concurrency, CronPolicy};
 
 use super::*;
-use crate::wish::Wish;
+use crate::wish::Operation;
 
 fn concurrency(name: &str, concurrency: Concurrency) -> Deployment {
     let slow = Program::Ends { code: 0, after_ms: 2_600 };
@@ -103,7 +103,7 @@ fn a_spec_that_changes_is_suspended_deleted_and_comes_back_fires_each_slot_once(
         let Tally { missed, suspended, .. } = audit(&mut world, &[spec.clone()]).await;
         assert!(missed == 0 && (9..=13).contains(&suspended), "{missed} missed, {suspended} suspended");
 
-        done(&mut world, 1, Wish::Delete(service_name("tick"))).await;
+        done(&mut world, 1, Operation::Delete(service_name("tick"))).await;
         world.run_for(Duration::from_secs(2)).await;
         let from = world.stamps.now();
         world.run_for(Duration::from_secs(8)).await;

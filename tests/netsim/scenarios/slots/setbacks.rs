@@ -3,13 +3,13 @@
 use rand::RngExt;
 
 use super::*;
-use crate::host::{Picture, Setback};
+use crate::host::{Picture, Rollback};
 use crate::random;
 
 /// How long a voter that was set back may take until it votes again, once a majority can be reached without it.
 const BACK_WITHIN: Duration = Duration::from_secs(30);
 
-async fn put_back(world: &mut World, host: usize, picture: &Picture, how: Setback) {
+async fn put_back(world: &mut World, host: usize, picture: &Picture, how: Rollback) {
     if world.runs(host) {
         world.kill(host).await;
     }
@@ -36,7 +36,7 @@ fn a_voter_restored_from_a_copy_helps_nobody_to_run_a_slot_again() {
         world.kill(2).await;
         world.run_for(Duration::from_secs(12)).await;
         world.kill(0).await;
-        put_back(&mut world, 1, &copy, Setback::OfDirectory).await;
+        put_back(&mut world, 1, &copy, Rollback::OfDirectory).await;
         for host in [1, 2] {
             world.start(host).await;
         }
@@ -57,7 +57,7 @@ fn members_tell_a_machine_that_its_disk_was_set_back() {
         let snapshots: Vec<Picture> = world.hosts.iter().map(|host| host.picture()).collect();
         for (host, snapshot) in snapshots.iter().enumerate() {
             world.run_for(Duration::from_secs(15)).await;
-            put_back(&mut world, host, snapshot, Setback::OfMachine).await;
+            put_back(&mut world, host, snapshot, Rollback::OfMachine).await;
             world.run_for(Duration::from_secs(3)).await;
             world.start(host).await;
             until_voters(&mut world, 3).await;
@@ -73,7 +73,7 @@ fn a_cluster_of_one_goes_on_from_its_copy_with_greater_fences() {
         world.run_for(Duration::from_secs(5)).await;
         let copy = world.hosts[0].picture();
         world.run_for(Duration::from_secs(15)).await;
-        put_back(&mut world, 0, &copy, Setback::OfDirectory).await;
+        put_back(&mut world, 0, &copy, Rollback::OfDirectory).await;
         let fence = stamps(&world, "tick").iter().map(|stamp| stamp.fence).max().expect("it ran");
         world.start(0).await;
         fires(&mut world, "tick").await;
@@ -99,7 +99,7 @@ fn directories_that_go_back_at_any_moment_run_no_slot_twice() {
                 world.run_for(Duration::from_millis(stream.random_range(10..6_000))).await;
             }
             for (host, copy) in &copies {
-                put_back(&mut world, *host, copy, Setback::OfDirectory).await;
+                put_back(&mut world, *host, copy, Rollback::OfDirectory).await;
             }
             for (host, _) in &copies {
                 world.run_for(Duration::from_millis(stream.random_range(10..2_000))).await;

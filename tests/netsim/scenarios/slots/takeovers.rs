@@ -5,7 +5,7 @@ use narun_ledger::run::Run;
 use narun_spec::{Concurrency, CronPolicy, OnNodeLoss};
 
 use super::*;
-use crate::wish::Wish;
+use crate::wish::Operation;
 
 /// How late the next slot may be where the holder is lost.
 const LATE_MAX: Duration = Duration::from_secs(3);
@@ -344,7 +344,7 @@ fn a_node_whose_ledger_cannot_be_written_ends_and_comes_back() {
         world.run_for(Duration::from_secs(6)).await;
         world.heal(&[]).await;
         world.run_for(Duration::from_secs(10)).await;
-        done(&mut world, leader, Wish::Start(service_name("tick"))).await;
+        done(&mut world, leader, Operation::Start(service_name("tick"))).await;
         assert_eq!(audit(&mut world, &[spec]).await.missed, 0);
     });
 }

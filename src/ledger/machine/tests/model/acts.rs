@@ -9,7 +9,7 @@ use crate::run::{OnNodeLoss, Overlap, RunStatus};
 /// The next event. Its numbers select among the existing objects.
 #[derive(Clone, Debug)]
 pub(super) enum Act {
-    Open { who: u8, is_new_life: bool },
+    Open { who: u8, is_new_boot: bool },
     Close { who: u8 },
     Grant { cron_job: usize, who: u8, is_taken: bool },
     Release { who: u8, cron_job: usize },
@@ -37,7 +37,7 @@ pub(super) fn act() -> impl Strategy<Value = Act> {
     let is_stale = || proptest::bool::weighted(0.2);
     prop_oneof![
         6 => (who.clone(), proptest::bool::weighted(0.3))
-            .prop_map(|(who, is_new_life)| Act::Open { who, is_new_life }),
+            .prop_map(|(who, is_new_boot)| Act::Open { who, is_new_boot }),
         2 => who.clone().prop_map(|who| Act::Close { who }),
         8 => (cron_job.clone(), who.clone(), proptest::bool::weighted(0.1))
             .prop_map(|(cron_job, who, is_taken)| Act::Grant { cron_job, who, is_taken }),

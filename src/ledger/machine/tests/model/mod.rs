@@ -24,7 +24,7 @@ pub(super) const CRON_JOBS: usize = 3;
 #[derive(Default)]
 struct Actor {
     session: SessionId,
-    life: u64,
+    boot_id: u64,
     listener: Listener,
 }
 
@@ -62,7 +62,7 @@ impl World {
 
     fn act(&mut self, act: &Act) {
         match act.clone() {
-            Act::Open { who, is_new_life } => self.open(who, is_new_life),
+            Act::Open { who, is_new_boot } => self.open(who, is_new_boot),
             Act::Close { who } => self.close(who),
             Act::Grant { cron_job, who, is_taken } => self.grant(&cron_job_of(cron_job), who, is_taken),
             Act::Release { who, cron_job } => self.release(who, &cron_job_of(cron_job)),
@@ -90,20 +90,20 @@ impl World {
         self.check();
     }
 
-    fn open(&mut self, who: u8, is_new_life: bool) {
+    fn open(&mut self, who: u8, is_new_boot: bool) {
         let actor = self.actor(who);
-        actor.life += u64::from(is_new_life);
-        let life = actor.life;
-        let reply = self.give(Command::Open { node: node(who), life });
+        actor.boot_id += u64::from(is_new_boot);
+        let boot_id = actor.boot_id;
+        let reply = self.give(Command::Open { node: node(who), boot_id });
         let session = match self.record.sessions.get(&who) {
-            Some((session, of)) if *of == life => *session,
+            Some((session, of)) if *of == boot_id => *session,
             before => {
                 before.map(|(session, _)| *session).into_iter().for_each(|session| self.record.close(session));
                 SessionId(self.log.machine.applied())
             }
         };
         assert_eq!(reply, Reply::Opened(session));
-        self.record.sessions.insert(who, (session, life));
+        self.record.sessions.insert(who, (session, boot_id));
         self.actor(who).session = session;
     }
 
@@ -437,7 +437,7 @@ proptest! {
     fn no_slot_is_decided_twice_whoever_says_what_and_when(acts in proptest::collection::vec(act(), 1..160)) {
         let mut world = World::default();
         for who in 1..=NODES {
-            world.act(&Act::Open { who, is_new_life: true });
+            world.act(&Act::Open { who, is_new_boot: true });
         }
         for act in &acts {
             world.act(act);

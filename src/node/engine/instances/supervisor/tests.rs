@@ -10,8 +10,8 @@ fn target(n: u8) -> Target {
     Target { launch_hash: BlobHash([n; 32]), revision: u32::from(n) }
 }
 
-fn wish(n: u8) -> Wish {
-    Wish {
+fn desired(n: u8) -> Desired {
+    Desired {
         target: target(n),
         executable: true,
         may_replace: true,
@@ -34,7 +34,7 @@ fn exit(code: i32) -> Ended {
 
 fn running(n: u8, rng: &mut ChaCha8Rng) -> Supervisor {
     let mut one = Supervisor::new(target(n));
-    assert!(matches!(one.settle(at(Mono(0)), Some(&wish(n)), rng), Some(Act::Launch(_))));
+    assert!(matches!(one.settle(at(Mono(0)), Some(&desired(n)), rng), Some(Act::Launch(_))));
     one.launched(Mono(0), 100, Wall(0), Enforced::default());
     one
 }
@@ -43,14 +43,14 @@ fn running(n: u8, rng: &mut ChaCha8Rng) -> Supervisor {
 fn it_waits_for_its_binary_then_starts_and_becomes_ready() {
     let mut rng = ChaCha8Rng::seed_from_u64(1);
     let mut one = Supervisor::new(target(1));
-    let without = Wish { executable: false, ..wish(1) };
+    let without = Desired { executable: false, ..desired(1) };
     assert_eq!(one.settle(at(Mono(0)), Some(&without), &mut rng), None);
     assert_eq!(one.report(0).state(), State::Fetching);
-    assert!(matches!(one.settle(at(Mono(5)), Some(&wish(1)), &mut rng), Some(Act::Launch(_))));
+    assert!(matches!(one.settle(at(Mono(5)), Some(&desired(1)), &mut rng), Some(Act::Launch(_))));
     one.launched(Mono(10), 100, Wall(0), Enforced::default());
     assert!(!one.report(0).ready);
     assert_eq!(one.next_deadline(), Some(Mono(10) + READY_AFTER));
-    assert_eq!(one.settle(at(Mono(10) + READY_AFTER), Some(&wish(1)), &mut rng), None);
+    assert_eq!(one.settle(at(Mono(10) + READY_AFTER), Some(&desired(1)), &mut rng), None);
     assert!(one.report(0).ready);
 }
 
@@ -72,7 +72,7 @@ fn stopping_asks_first_and_kills_after_the_grace_once() {
 fn another_revision_of_equal_launch_keeps_the_process() {
     let mut rng = ChaCha8Rng::seed_from_u64(1);
     let mut one = running(1, &mut rng);
-    let scaled = Wish { target: Target { revision: 9, ..target(1) }, ..wish(1) };
+    let scaled = Desired { target: Target { revision: 9, ..target(1) }, ..desired(1) };
     assert_eq!(one.settle(at(Mono(1)), Some(&scaled), &mut rng), None);
     assert_eq!(one.report(0).revision, 9);
 }
@@ -81,11 +81,11 @@ fn another_revision_of_equal_launch_keeps_the_process() {
 fn an_outdated_process_is_replaced_only_when_it_may_be() {
     let mut rng = ChaCha8Rng::seed_from_u64(1);
     let mut one = running(1, &mut rng);
-    let not_yet = Wish { may_replace: false, ..wish(2) };
+    let not_yet = Desired { may_replace: false, ..desired(2) };
     assert_eq!(one.settle(at(Mono(1)), Some(&not_yet), &mut rng), None);
-    assert!(matches!(one.settle(at(Mono(2)), Some(&wish(2)), &mut rng), Some(Act::Signal(..))));
+    assert!(matches!(one.settle(at(Mono(2)), Some(&desired(2)), &mut rng), Some(Act::Signal(..))));
     one.exited(Mono(3), exit(0));
-    assert!(matches!(one.settle(at(Mono(3)), Some(&wish(2)), &mut rng), Some(Act::Launch(_))));
+    assert!(matches!(one.settle(at(Mono(3)), Some(&desired(2)), &mut rng), Some(Act::Launch(_))));
     assert_eq!(one.report(0).restarts, 0, "a replacement is not a restart");
 }
 
@@ -95,11 +95,11 @@ fn fails(one: &mut Supervisor, rng: &mut ChaCha8Rng, times: u32, code: i32) -> M
     for _ in 0..times {
         now = one.next_deadline().unwrap_or(now).max(now);
         if one.is_idle() {
-            assert!(matches!(one.settle(at(now), Some(&wish(1)), rng), Some(Act::Launch(_))));
+            assert!(matches!(one.settle(at(now), Some(&desired(1)), rng), Some(Act::Launch(_))));
             one.launched(now, 100, Wall(0), Enforced::default());
         }
         one.exited(now, exit(code));
-        assert_eq!(one.settle(at(now), Some(&wish(1)), rng), None);
+        assert_eq!(one.settle(at(now), Some(&desired(1)), rng), None);
     }
     now
 }
@@ -122,22 +122,22 @@ fn what_fails_again_and_again_is_shown_as_a_crash_loop_and_never_given_up() {
     }
     // The program finally works, and its earlier failures are forgotten.
     let due = one.next_deadline().unwrap();
-    assert!(matches!(one.settle(at(due), Some(&wish(1)), &mut rng), Some(Act::Launch(_))));
+    assert!(matches!(one.settle(at(due), Some(&desired(1)), &mut rng), Some(Act::Launch(_))));
     one.launched(due, 100, Wall(0), Enforced::default());
-    one.settle(at(due + READY_AFTER), Some(&wish(1)), &mut rng);
+    one.settle(at(due + READY_AFTER), Some(&desired(1)), &mut rng);
     let report = one.report(0);
     assert_eq!((report.state(), report.error.is_some()), (State::Running, true), "still reported while it is up");
     assert_eq!(one.next_deadline(), Some(due + FORGIVEN_AFTER));
-    one.settle(at(due + FORGIVEN_AFTER), Some(&wish(1)), &mut rng);
+    one.settle(at(due + FORGIVEN_AFTER), Some(&desired(1)), &mut rng);
     assert_eq!((one.report(0).error, one.next_deadline()), (None, None));
     let healthy = due + Duration::from_secs(300);
     one.exited(healthy, exit(1));
-    one.settle(at(healthy), Some(&wish(1)), &mut rng);
+    one.settle(at(healthy), Some(&desired(1)), &mut rng);
     assert_eq!(one.report(0).state(), State::Backoff);
     assert!(one.next_deadline().unwrap().since(healthy) < Duration::from_millis(200));
     // A new revision skips the backoff.
     fails(&mut one, &mut rng, 10, 1);
-    assert!(matches!(one.settle(at(last), Some(&wish(2)), &mut rng), Some(Act::Launch(_))));
+    assert!(matches!(one.settle(at(last), Some(&desired(2)), &mut rng), Some(Act::Launch(_))));
 }
 
 #[test]
@@ -148,11 +148,11 @@ fn what_ends_well_is_started_again_after_a_second_for_ever() {
     for _ in 0..50 {
         now = now + Duration::from_secs(11);
         one.exited(now, exit(0));
-        assert_eq!(one.settle(at(now), Some(&wish(1)), &mut rng), None);
+        assert_eq!(one.settle(at(now), Some(&desired(1)), &mut rng), None);
         assert_eq!(one.report(0).state(), State::Backoff);
         let due = one.next_deadline().unwrap();
         assert_eq!(due.since(now), Duration::from_secs(1));
-        assert!(matches!(one.settle(at(due), Some(&wish(1)), &mut rng), Some(Act::Launch(_))));
+        assert!(matches!(one.settle(at(due), Some(&desired(1)), &mut rng), Some(Act::Launch(_))));
         one.launched(due, 100, Wall(0), Enforced::default());
         now = due;
     }
@@ -165,17 +165,17 @@ fn what_ends_well_is_started_again_after_a_second_for_ever() {
 fn a_start_that_fails_is_tried_again_and_says_why() {
     let mut rng = ChaCha8Rng::seed_from_u64(1);
     let mut one = Supervisor::new(target(1));
-    one.settle(at(Mono(0)), Some(&wish(1)), &mut rng);
+    one.settle(at(Mono(0)), Some(&desired(1)), &mut rng);
     one.launch_failed(Mono(0), "cannot run `x`".into());
-    assert_eq!(one.settle(at(Mono(0)), Some(&Wish { restart: Restart::Never, ..wish(1) }), &mut rng), None);
+    assert_eq!(one.settle(at(Mono(0)), Some(&Desired { restart: Restart::Never, ..desired(1) }), &mut rng), None);
     let report = one.report(0);
     assert_eq!((report.state(), report.error.as_deref()), (State::Backoff, Some("cannot run `x`")));
     let due = one.next_deadline().unwrap();
-    assert!(matches!(one.settle(at(due), Some(&wish(1)), &mut rng), Some(Act::Launch(_))));
+    assert!(matches!(one.settle(at(due), Some(&desired(1)), &mut rng), Some(Act::Launch(_))));
 }
 
-fn under(restart: Restart) -> Wish {
-    Wish { restart, ..wish(1) }
+fn under(restart: Restart) -> Desired {
+    Desired { restart, ..desired(1) }
 }
 
 #[test]
@@ -216,7 +216,7 @@ fn what_has_finished_is_started_by_a_new_revision_or_another_policy_alone() {
     assert_eq!(again.settle(at(much_later), Some(&under(Restart::Never)), &mut rng), None);
     assert_eq!(again.report(0), report);
     let mut other = Supervisor::new(target(2)).remembering(Some(&report));
-    let new = Wish { restart: Restart::Never, ..wish(2) };
+    let new = Desired { restart: Restart::Never, ..desired(2) };
     assert!(matches!(other.settle(at(much_later), Some(&new), &mut rng), Some(Act::Launch(_))));
 
     assert!(matches!(one.clone().settle(at(much_later), Some(&new), &mut rng), Some(Act::Launch(_))));
@@ -239,7 +239,7 @@ fn what_an_older_version_had_given_up_is_started_after_the_upgrade() {
     assert!(matches!(again.settle(at(Mono(9)), Some(&under(Restart::OnFailure)), &mut rng), Some(Act::Launch(_))));
     again.launched(Mono(9), 100, Wall(0), Enforced::default());
     again.exited(Mono(9), exit(1));
-    again.settle(at(Mono(9)), Some(&wish(1)), &mut rng);
+    again.settle(at(Mono(9)), Some(&desired(1)), &mut rng);
     let told = again.report(0);
     assert_eq!((told.state(), told.restarts), (State::CrashLoop, 6), "it is in the same loop as before");
     // It stays finished if the policy has since changed to `Never`.
@@ -262,10 +262,10 @@ fn a_start_that_waits_says_until_when() {
     let mut rng = ChaCha8Rng::seed_from_u64(1);
     let mut one = running(1, &mut rng);
     one.exited(Mono(500), exit(1));
-    assert_eq!(one.settle(at(Mono(500)), Some(&wish(1)), &mut rng), None);
+    assert_eq!(one.settle(at(Mono(500)), Some(&desired(1)), &mut rng), None);
     let due = one.next_deadline().unwrap();
     assert_eq!(one.report(0).retry_at, Some(at(due).wall));
-    one.settle(at(due), Some(&wish(1)), &mut rng);
+    one.settle(at(due), Some(&desired(1)), &mut rng);
     assert_eq!(one.report(0).retry_at, None);
 }
 
@@ -341,8 +341,8 @@ fn step() -> impl Strategy<Value = Step> {
 /// Probes every ten seconds, is unhealthy after two failures, and has a start period of five seconds.
 const TIMING: Timing = Timing { interval_seconds: 10, timeout_seconds: 2, retries: 2, start_seconds: 5 };
 
-fn checked(n: u8) -> Wish {
-    Wish { health: Some(TIMING), up_within: Some(TIMING.up_within()), ..wish(n) }
+fn checked(n: u8) -> Desired {
+    Desired { health: Some(TIMING), up_within: Some(TIMING.up_within()), ..desired(n) }
 }
 
 /// Settles at a time when a probe is due, and answers that probe.
@@ -381,7 +381,7 @@ fn a_program_with_a_health_check_is_ready_when_it_is_well() {
     let act = one.settle(at(Mono(42_500)), Some(&checked(1)), &mut rng);
     assert_eq!(act, Some(Act::Signal(one.run().unwrap(), 15, Some("its health check failed: 503".into()))));
     one.exited(Mono(42_600), exit(0));
-    let rare = Wish { restart: Restart::OnFailure, ..checked(1) };
+    let rare = Desired { restart: Restart::OnFailure, ..checked(1) };
     assert_eq!(one.settle(at(Mono(42_600)), Some(&rare), &mut rng), None);
     let report = one.report(0);
     assert_eq!((report.state(), report.restarts), (State::Backoff, 1), "whatever its exit code says");
@@ -393,7 +393,7 @@ fn a_program_with_a_health_check_is_ready_when_it_is_well() {
 fn a_start_that_is_never_well_is_late_and_says_what_ran_before() {
     let mut rng = ChaCha8Rng::seed_from_u64(1);
     let mut one = running(2, &mut rng);
-    one.settle(at(Mono(0) + READY_AFTER), Some(&wish(2)), &mut rng);
+    one.settle(at(Mono(0) + READY_AFTER), Some(&desired(2)), &mut rng);
     one.settle(at(Mono(2_000)), Some(&checked(1)), &mut rng);
     one.exited(Mono(2_000), exit(0));
     assert!(matches!(one.settle(at(Mono(2_000)), Some(&checked(1)), &mut rng), Some(Act::Launch(_))));
@@ -429,8 +429,8 @@ proptest! {
             now = now + Duration::from_millis(wait);
             match step {
                 Step::Settle(wished) => {
-                    let wish = wished.map(|(n, restart)| Wish { restart, ..wish(n) });
-                    if let Some(Act::Launch(_)) = one.settle(at(now), wish.as_ref(), &mut rng) {
+                    let desired = wished.map(|(n, restart)| Desired { restart, ..desired(n) });
+                    if let Some(Act::Launch(_)) = one.settle(at(now), desired.as_ref(), &mut rng) {
                         prop_assert!(!alive && !asked, "a second process was asked for");
                         asked = true;
                     }
