@@ -46,6 +46,20 @@ impl Drop for SmallDisk {
 /// More secrets of 100 KB than the file of a new database has room for.
 const SECRETS_MAX: usize = 200;
 
+/// Logs continuously. If the file `BURST` exists, also writes 1 MB and then removes the file.
+const APP: &str = r#"
+    i=0
+    while :; do
+        i=$((i+1))
+        echo line $i
+        if [ -e BURST ]; then
+            yes "$(printf '%099d' 0)" | head -n 10000
+            rm BURST
+        fi
+        sleep 0.02
+    done
+"#;
+
 #[test]
 fn a_full_disk_ends_nothing_and_is_told() {
     if !is_root() {
@@ -58,7 +72,8 @@ fn a_full_disk_ends_nothing_and_is_told() {
     let mut cluster = hosts;
     cluster.admit(node);
     let node = &cluster[0];
-    let app = cluster.script("app", "i=0; while :; do i=$((i+1)); echo line $i; sleep 0.02; done");
+    let burst = cluster.dir().join("burst");
+    let app = cluster.script("app", &APP.replace("BURST", burst.to_str().unwrap()));
     node.ok(&["deploy", "--name", "app", "--tag", "v1", &app, "--wait"]);
     let tick = cluster.script("tick", "exit 0");
     let cron = ["--run-mode", "cron", "--cron-schedule", "* * * * * *"];
@@ -78,6 +93,9 @@ fn a_full_disk_ends_nothing_and_is_told() {
         (answer.code != 0).then_some(answer)
     });
     refused.expect("a disk without room takes no more").refused(1, &["make room on its disk"]);
+    // The last page of the log file still has free space, so output is lost only after that page is full.
+    fs::write(&burst, "").unwrap();
+    eventually("the app to write more than its log can hold", || (!burst.exists()).then_some(()));
     // What ends meanwhile is started again.
     // SAFETY: an instance of this test's node.
     unsafe { libc::kill(pid, libc::SIGKILL) };
