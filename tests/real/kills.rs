@@ -190,6 +190,36 @@ fn a_node_killed_at_random_moments_disturbs_and_forgets_nothing() {
     }
 }
 
+#[test]
+fn a_launch_in_progress_survives_a_node_crash() {
+    let mut cluster = Cluster::start(1);
+    let (stamps, gate) = (cluster.dir().join("stamps"), cluster.dir().join("gate"));
+    // `preStart` keeps the launch in progress until the gate file exists.
+    let spec = format!(
+        "name: app\ntag: v1\nports: [{{name: http}}]\n\
+         preStart: [sh, -c, 'echo $NARUN_RUN_ID >> {}; until [ -e {} ]; do sleep 0.02; done']\n",
+        stamps.display(),
+        gate.display()
+    );
+    cluster[0].ok(&["deploy", "--config", &cluster.file("app.yaml", spec), &cluster.sleeper()]);
+    let launches = || fs::read_to_string(&stamps).unwrap_or_default();
+    let first = eventually("`preStart` to run", || launches().strip_suffix('\n').map(str::to_owned));
+
+    cluster[0].crash();
+    cluster[0].start();
+    let node = &cluster[0];
+    eventually("the instance to be starting", || {
+        node.instances("app").iter().any(|one| one.state == "starting").then_some(())
+    });
+    fs::write(&gate, "").unwrap();
+
+    let instance = node.running("app", 1).remove(0);
+    assert_eq!(launches(), format!("{first}\n"), "the instance was launched again");
+    assert_eq!((instance.run, instance.restarts), (first, 0));
+    let info = node.json(&["service", "info", "app"]);
+    assert!(info["instances"][0]["ports"]["http"].is_u64(), "{info}");
+}
+
 /// Each run's lines are all there, in order, once.
 fn no_line_is_lost(node: &Node, service: &str, folder: &Path) {
     // What was said by now is in the log by the time that it is asked for: the keeper reads it as soon as it can.
