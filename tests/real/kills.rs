@@ -157,7 +157,11 @@ fn a_node_killed_at_random_moments_disturbs_and_forgets_nothing() {
         .collect();
     let (mut exits, mut replaced) = (0, 0);
     for one in &all {
-        let said = Stamps::read(&stamps, &one.name);
+        // An instance is reported as running before its script has written the first stamp.
+        let said = eventually(&format!("the start stamp of {}", one.name), || {
+            let said = Stamps::read(&stamps, &one.name);
+            said.starts.iter().any(|(run, ..)| *run == one.run).then_some(said)
+        });
         let told = format!("{one:#?}\n{said:#?}");
         match one.name.split('-').next() {
             Some("steady") => {
