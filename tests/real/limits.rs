@@ -549,12 +549,10 @@ fn any_node_tells_what_the_instances_of_all_use() {
         return;
     }
     let mut cluster = Cluster::start(2);
-    // Some memory that stays, a second process, and work for a quarter of a core.
-    let script = cluster.script(
-        "worker",
-        "sleep 600 & x=$(head -c 4000000 /dev/zero | tr '\\0' x); while :; do :; done; echo $x > /dev/null",
-    );
-    let fields = "name: used\ntag: v1\nnodes: [{name: n1, replicas: 1}, {name: n2, replicas: 1}]\nmemoryMaxMB: 64\ncpuCores: 0.25\n";
+    // `dd` blocks on the full pipe and keeps its buffer. The CPU quota is small because an instance is throttled only if it
+    // can get more than its quota, and a busy host offers little.
+    let script = cluster.script("worker", "dd if=/dev/zero bs=5M count=1 | sleep 600 & while :; do :; done");
+    let fields = "name: used\ntag: v1\nnodes: [{name: n1, replicas: 1}, {name: n2, replicas: 1}]\nmemoryMaxMB: 64\ncpuCores: 0.02\n";
     let spec = cluster.file("spec.yaml", fields);
     cluster[0].ok(&["deploy", "--config", &spec, &script, "--wait"]);
     let usage = |node: usize| cluster[node].json(&["service", "info", "used"])["usage"].clone();
@@ -562,7 +560,9 @@ fn any_node_tells_what_the_instances_of_all_use() {
         let usage = usage(1);
         let all = usage["instances"].as_array()?;
         let above = |one: &Value, key: &str, least: u64| one[key].as_u64().is_some_and(|number| number > least);
-        let is_at_work = |one: &Value| above(one, "throttled_us", 0) && above(one, "memory", 4 * MEBIBYTE);
+        let is_at_work = |one: &Value| {
+            above(one, "throttled_us", 0) && above(one, "cpu_us", 10_000) && above(one, "memory", 4 * MEBIBYTE)
+        };
         (all.len() == 2 && all.iter().all(is_at_work)).then(|| usage.clone())
     });
     assert_eq!(told["silent"], Value::Array(Vec::new()));
@@ -572,7 +572,6 @@ fn any_node_tells_what_the_instances_of_all_use() {
         assert_eq!((number("memory_max"), &one["memory_is_summed"]), (64 * MEBIBYTE, &Value::from(false)));
         assert!(number("memory") <= 64 * MEBIBYTE, "{one}");
         assert!(number("memory_peak") >= number("memory"), "{one}");
-        assert!(number("cpu_us") > 10_000, "{one}");
         assert!((2..10).contains(&number("pids")), "{one}");
         assert_eq!((number("pids_max"), number("oom_kills")), (u64::from(PIDS_MAX), 0));
         if place("cpu").unwrap().is_unified {
