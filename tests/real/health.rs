@@ -147,7 +147,7 @@ fn a_program_begins_where_it_is_told_with_as_many_files() {
 
 /// Answers on its port unless it is told to do something else.
 const MOODS: &str = r#"
-import http.server, os, sys, time
+import os, sys, time
 mood, port = sys.argv[1], int(os.environ["NARUN_PORT_HTTP"])
 if mood == "exits": sys.exit(1)
 if mood == "hangs": time.sleep(600)
@@ -155,13 +155,16 @@ if mood == "is late": time.sleep(30)
 if mood == "listens elsewhere": port += 1
 if mood == "eats memory": held = b"x" * (1 << 30)
 if mood == "is killed": os.kill(os.getpid(), 9)
+import http.server
 class Handler(http.server.BaseHTTPRequestHandler):
     def do_GET(self):
         if mood == "is slow": time.sleep(5)
         self.send_response(500 if mood == "fails" else 200)
         self.end_headers()
         if mood == "dies of it": os._exit(2)
-http.server.ThreadingHTTPServer(("127.0.0.1", port), Handler).serve_forever()
+# Without threads, "dies of it" cannot answer a second probe before it exits.
+Server = http.server.HTTPServer if mood == "dies of it" else http.server.ThreadingHTTPServer
+Server(("127.0.0.1", port), Handler).serve_forever()
 "#;
 
 #[test]
@@ -172,10 +175,13 @@ fn bad_updates_of_all_kinds_are_undone() {
     let cluster = Cluster::start(1);
     let node = &cluster[0];
     let server = cluster.file("server.py", MOODS);
+    // An update is rolled back after `startSeconds + intervalSeconds * retries`. All ten programs must reach their own failure
+    // by then, or the reported reason is a refused connection.
     let deploy = |number: usize, mood: &str, more: &str| {
         let text = format!(
-            "name: web-{number}\ntag: v1\ncommand: python3\nargs: [{mood}]\nports: [{{name: http}}]\nmemoryMaxMB: 200\n\
-             health: {{http: {{}}, intervalSeconds: 2, timeoutSeconds: 1, retries: 2}}\nenforce: best-effort\n{more}"
+            "name: web-{number}\ntag: v1\ncommand: python3\nargs: [{mood}]\nports: [{{name: http}}]\nmemoryMaxMB: 48\n\
+             health: {{http: {{}}, intervalSeconds: 2, timeoutSeconds: 1, retries: 2, startSeconds: 8}}\n\
+             enforce: best-effort\n{more}"
         );
         node.run(&["deploy", "--config", &cluster.file("web.yaml", text), &server, "--wait"])
     };
