@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
-import { command, done, eventually, go, json, more, nodes, open } from "./browser.mjs";
+import { command, done, eventually, go, json, logLines, more, nodes, open } from "./browser.mjs";
 
 const [node] = nodes;
 const page = await open(node);
@@ -62,18 +62,25 @@ await output
 await eventually("two instances", async () => (await running("hello-app")).length === 2);
 
 // Restart one, and all at once; the output goes on.
+const firstLines = (count) =>
+  eventually(
+    `the first line of ${count} runs`,
+    async () => (await logLines(output)).filter((line) => line.startsWith("line 1 of")).length === count,
+  );
+await firstLines(2);
 const [before] = await running("hello-app");
 await button(`Restart ${before.instance}`).click();
 await eventually("another process", async () =>
   (await running("hello-app")).some((one) => one.instance === before.instance && one.pid !== before.pid),
 );
+await firstLines(3);
 const pids = (await running("hello-app")).map((one) => one.pid);
 await agree("Restart all at once");
 await eventually("other processes", async () => {
   const now = await running("hello-app");
   return now.length === 2 && now.every((one) => !pids.includes(one.pid));
 });
-await eventually("output of the new ones", async () => (await output.innerText()).match(/line 1 of/g)?.length >= 3);
+await firstLines(5);
 
 // Scale, stop, start, deploy with a change, and go back.
 await button("Scale").click();
@@ -152,8 +159,9 @@ await dialog
   .fill("echo one; printf '10 %%\\r90 %%\\n'; printf '\\033[1;31mred\\033[0m\\n'; exit 3");
 await page.keyboard.press("Control+Enter");
 await output.getByText("red", { exact: true }).waitFor();
-assert.match(await output.innerText(), /one[^]*\n.*90 %/);
-assert(!(await output.innerText()).includes("10 %"), "what was written over is gone");
+const printed = (await logLines(output)).join("\n");
+assert.match(printed, /one[^]*\n.*90 %/);
+assert(!printed.includes("10 %"), "what was written over is gone");
 await page.getByText("failed, code 3").waitFor();
 await button("Edit and run again").click();
 await dialog.getByLabel("Command").fill("sleep 600");

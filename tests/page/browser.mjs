@@ -89,6 +89,12 @@ export async function go(page, part) {
   await page.getByRole("heading", { level: 1 }).waitFor();
 }
 
+/**
+ * Returns the text of every line in a log view. `innerText` is not suitable: the lines have `content-visibility: auto`, so
+ * it omits those that are scrolled out of view or not painted yet.
+ */
+export const logLines = (log) => log.locator("> div > span").allTextContents();
+
 /** Takes a picture, for people. */
 export async function shot(page, name) {
   if (shots) await page.screenshot({ path: path.join(shots, `${name}.png`) });
