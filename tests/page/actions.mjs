@@ -134,9 +134,15 @@ const rows = dialog.locator(".rows > div");
 await eventually("a line that ends at the edge", async () =>
   (await rows.allInnerTexts()).some((row) => /^ +end$/.test(row) && row.length > 100),
 );
+// The three key presses must arrive within one second, so the page's clock is frozen while they are sent.
+await page.evaluate(() => {
+  const now = performance.now();
+  performance.now = () => now;
+});
 await page.keyboard.press("Control+]");
 await page.keyboard.press("Control+]");
 await page.keyboard.press("Control+]");
+await page.evaluate(() => delete performance.now);
 assert.equal(await page.evaluate(() => document.activeElement.tagName), "BUTTON", "the keyboard can leave a terminal");
 await page.keyboard.press("Escape");
 
