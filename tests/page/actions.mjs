@@ -107,6 +107,8 @@ await eventually(
   "the earlier revision",
   async () => (await json(node, "service", "info", "hello-app")).revision.cause === "rollback",
 );
+// A shell that is opened in the old instance would exit with it.
+await eventually("the instance to be replaced", async () => (await running("hello-app")).some((one) => one.current));
 
 // Search and download.
 await page.getByRole("searchbox").fill("line 3 of");
