@@ -1,7 +1,7 @@
 // What happens around a page that stays open: much output, a node that dies, and one that comes back.
 
 import assert from "node:assert/strict";
-import { ask, command, done, eventually, go, json, more, nodes, open } from "./browser.mjs";
+import { ask, command, done, eventually, go, json, logLines, more, nodes, open } from "./browser.mjs";
 
 const [first] = nodes;
 const page = await open(first);
@@ -9,7 +9,8 @@ const page = await open(first);
 // 100 MB of output, and the page does not grow. The last line is there.
 await go(page, "services/flood");
 const output = page.getByRole("log");
-const last = () => output.locator("> div").last().innerText();
+// A locator would inspect every element at each poll, on the thread that has to process the flood.
+const last = () => page.evaluate(() => document.querySelector("[role=log]")?.lastElementChild?.textContent ?? "");
 await eventually("the last line", async () => (await last()).endsWith("the last line"), 600_000);
 await command(first, "service", "restart", "flood", "--at-once");
 await eventually("the flood", async () => /7$/.test(await last()));
@@ -36,7 +37,7 @@ await go(page, "services/roams");
 await eventually("it to run elsewhere", async () =>
   (await json(first, "service", "info", "roams")).instances.some((one) => one.state === "running" && one.node !== home),
 );
-await eventually("its output from there", async () => (await log.innerText()).match(/here I am/g)?.length >= 1);
+await eventually("its output from there", async () => (await logLines(log)).includes("here I am"));
 
 // The page's own node ends, and is started again. The page says so, names another node, and goes on by itself.
 await go(page, "services");
