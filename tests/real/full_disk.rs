@@ -66,7 +66,8 @@ fn a_full_disk_ends_nothing_and_is_told() {
         return skip("a_full_disk_ends_nothing_and_is_told", "only root can mount a small disk");
     }
     let hosts = Cluster::empty();
-    let node = hosts.host("n1");
+    let mut node = hosts.host("n1");
+    node.options = vec!["--http", "off"];
     let disk = SmallDisk::at(node.data_dir(), "size=48m");
     // Ended before its disk is taken away.
     let mut cluster = hosts;

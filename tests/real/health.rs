@@ -172,7 +172,7 @@ fn bad_updates_of_all_kinds_are_undone() {
     if !Path::new("/usr/bin/python3").exists() {
         return skip("bad_updates_of_all_kinds_are_undone", "it needs Python");
     }
-    let cluster = Cluster::start(1);
+    let cluster = Cluster::start_with(1, &["--http", "off"]);
     let node = &cluster[0];
     let server = cluster.file("server.py", MOODS);
     // An update is rolled back after `startSeconds + intervalSeconds * retries`. All ten programs must reach their own failure

@@ -111,7 +111,7 @@ impl Drop for Over<'_> {
 #[test]
 fn a_node_killed_at_random_moments_disturbs_and_forgets_nothing() {
     let kills = std::env::var("NARUN_KILLS").ok().map_or(KILLS, |kills| kills.parse().expect("a number of kills"));
-    let mut cluster = Cluster::start(1);
+    let mut cluster = Cluster::start_with(1, &["--http", "off"]);
     let stamps = cluster.dir().join("stamps");
     fs::create_dir(&stamps).unwrap();
     let program = cluster.script("stamps", &PROGRAM.replace("STAMPS", stamps.to_str().unwrap()));
@@ -196,7 +196,7 @@ fn a_node_killed_at_random_moments_disturbs_and_forgets_nothing() {
 
 #[test]
 fn a_launch_in_progress_survives_a_node_crash() {
-    let mut cluster = Cluster::start(1);
+    let mut cluster = Cluster::start_with(1, &["--http", "off"]);
     let (stamps, gate) = (cluster.dir().join("stamps"), cluster.dir().join("gate"));
     // `preStart` keeps the launch in progress until the gate file exists.
     let spec = format!(

@@ -548,7 +548,7 @@ fn any_node_tells_what_the_instances_of_all_use() {
     if !can_limit("any_node_tells_what_the_instances_of_all_use", &["memory", "cpu", "pids"]) {
         return;
     }
-    let mut cluster = Cluster::start(2);
+    let mut cluster = Cluster::start_with(2, &["--http", "off"]);
     // `dd` blocks on the full pipe and keeps its buffer. The CPU quota is small because an instance is throttled only if it
     // can get more than its quota, and a busy host offers little.
     let script = cluster.script("worker", "dd if=/dev/zero bs=5M count=1 | sleep 600 & while :; do :; done");

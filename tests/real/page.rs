@@ -92,7 +92,7 @@ fn every_part_of_the_page_is_complete_and_accessible() {
 
 #[test]
 fn everything_can_be_done_on_the_page() {
-    let mut cluster = Cluster::start(2);
+    let mut cluster = Cluster::start_with(2, &["--http", "off"]);
     let tick = cluster.script("tick", "echo ticked");
     cluster[0].ok(&["deploy", "--name", "tick", "--tag", "v1", "--cron-schedule", "@every 2s", &tick]);
     drive(&mut cluster, "actions.mjs", json!({ "user": "nobody" }));
@@ -105,7 +105,7 @@ fn workflows_are_run_and_answered_on_the_page() {
 
 #[test]
 fn the_page_outlives_floods_and_lost_nodes() {
-    let mut cluster = Cluster::start(3);
+    let mut cluster = Cluster::start_with(3, &["--http", "off"]);
     // 100 MB.
     let flood =
         cluster.script("flood", "yes \"$(printf '%099d' 7)\" | head -n 1000000; echo 'the last line'; sleep 600");
