@@ -439,7 +439,7 @@ impl Default for Stop {
 pub struct Kept {
     #[n(0)]
     pub plan: LaunchPlan,
-    /// The PID of the first process.
+    /// The PID of the first process or, while the run is starting, of the keeper's child.
     #[n(1)]
     pub pid: u32,
     #[n(2)]
@@ -454,6 +454,10 @@ pub struct Kept {
     /// The report of a finished job, from [`REPORT_FILE`].
     #[n(5)]
     pub report: Option<String>,
+    /// Whether the launch is still in progress. [`ProcessEvent::Launched`] or [`ProcessEvent::LaunchFailed`] follows.
+    #[n(6)]
+    #[cbor(default)]
+    pub is_starting: bool,
 }
 
 /// A process's exit status, from waitid(2).

@@ -209,6 +209,7 @@ impl Keeper {
             ended: None,
             enforced: Enforced::default(),
             report: None,
+            is_starting: false,
         };
         state.runs.insert(run, Run { kept, program: None, stamp: None });
         let after = random::millis(&mut state.stream, 2, 40);

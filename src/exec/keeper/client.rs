@@ -42,6 +42,7 @@ use narun_sys::events::EventSender;
 
 use super::sessions::Sessions;
 use super::socket::Socket;
+use narun_core::ports::GivenPort;
 use crate::sandbox::identity::{self, LookUpError};
 use crate::systemd;
 use crate::verified::{self, Sound, Verified};
@@ -115,6 +116,7 @@ impl KeeperClient {
             verified: Verified::default(),
             waiting: VecDeque::new(),
             launches: BTreeMap::new(),
+            inherited: BTreeMap::new(),
             kills: BTreeSet::new(),
             leaving: None,
             version: connected.version,
@@ -273,6 +275,8 @@ struct Task {
     waiting: VecDeque<Ask>,
     /// Unanswered launches, which are resent after reconnecting.
     launches: BTreeMap<RunId, Box<LaunchPlan>>,
+    /// The ports of unanswered launches that a previous node process requested. These launches are never sent again.
+    inherited: BTreeMap<RunId, Vec<GivenPort>>,
     /// Kills of runs that have not finished, which are also resent.
     kills: BTreeSet<RunId>,
     /// The shutdown in progress, if any.
@@ -315,6 +319,8 @@ impl Task {
     async fn run(&mut self, connected: Connected) {
         let Connected { mut link, kept, .. } = connected;
         self.holds(&kept);
+        let starting = kept.iter().filter(|kept| kept.is_starting);
+        self.inherited = starting.map(|kept| (kept.plan.run, kept.plan.ports.clone())).collect();
         self.tell_reports(&kept).await;
         let mut holding = ProcessEvent::Holding(kept);
         loop {
@@ -664,13 +670,14 @@ impl Task {
     async fn report(&mut self, event: Event, mut given: Vec<OwnedFd>) {
         let event = match event {
             Event::Launched { run, pid, at, enforced } => {
-                let ports = self.launches.remove(&run).map(|plan| plan.ports).unwrap_or_default();
+                let ports = self.answered(&run).unwrap_or_default();
                 self.held.insert(run);
                 ProcessEvent::Launched { run, pid, at, enforced, ports }
             }
             Event::LaunchFailed { run, error } => {
                 self.ports.ended(&run);
-                self.launches.remove(&run);
+                self.answered(&run);
+                self.held.remove(&run);
                 self.kills.remove(&run);
                 ProcessEvent::LaunchFailed { run, error }
             }
@@ -703,6 +710,11 @@ impl Task {
         self.tell(event).await;
     }
 
+    /// Marks a launch as answered. Returns its ports, or `None` if the launch was not pending.
+    fn answered(&mut self, run: &RunId) -> Option<Vec<GivenPort>> {
+        self.launches.remove(run).map(|plan| plan.ports).or_else(|| self.inherited.remove(run))
+    }
+
     /// Reconnects to the same keeper. Returns `None` once the keeper is gone and all its instances have exited.
     async fn reconnect(&mut self) -> Result<Option<Connected>, NotNeeded> {
         let mut pause = RETRY_FIRST;
@@ -731,9 +743,14 @@ impl Task {
         let known: BTreeSet<RunId> = kept.iter().map(|kept| kept.plan.run).collect();
         self.kills.retain(|run| known.contains(run) || self.launches.contains_key(run));
         self.tell_reports(&kept).await;
-        for Kept { plan, pid, started_at, ended, enforced, .. } in kept {
+        let failed: Vec<_> = self.inherited.extract_if(.., |run, _| !known.contains(run)).collect();
+        for (run, _) in failed {
+            let error = "the launch failed while the node was disconnected from the keeper".to_owned();
+            self.tell(ProcessEvent::LaunchFailed { run, error }).await;
+        }
+        for Kept { plan, pid, started_at, ended, enforced, .. } in kept.into_iter().filter(|kept| !kept.is_starting) {
             let run = plan.run;
-            if self.launches.remove(&run).is_some() {
+            if self.answered(&run).is_some() {
                 self.tell(ProcessEvent::Launched { run, pid, at: started_at, enforced, ports: plan.ports }).await;
             }
             if let Some(ended) = ended {
@@ -769,6 +786,7 @@ impl Task {
             self.tell(failed(&plan, "the keeper exited before it could start the program".to_owned())).await;
         }
         self.kills.clear();
+        self.inherited.clear();
         self.tell(ProcessEvent::KeeperLost).await;
     }
 

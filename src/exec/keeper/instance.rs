@@ -260,16 +260,16 @@ impl Instance {
         }
     }
 
-    /// The state reported to a reconnecting node, or `None` before the program is running.
+    /// The state reported to a reconnecting node, or `None` for a check.
     pub(super) fn kept(&self) -> Option<Kept> {
-        let (pid, started_at) = self.launched().filter(|_| self.plan.check.is_none())?;
-        Some(Kept {
+        self.plan.check.is_none().then(|| Kept {
             plan: self.plan.clone(),
-            pid,
-            started_at,
+            pid: self.launched().map_or(self.child.as_raw().unsigned_abs(), |(pid, _)| pid),
+            started_at: self.started_at,
             ended: self.over(),
             enforced: self.enforced.clone(),
             report: self.left_behind.clone(),
+            is_starting: self.is_starting(),
         })
     }
 

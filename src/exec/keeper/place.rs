@@ -128,8 +128,9 @@ impl Place {
         let mut all = Vec::new();
         loop {
             match link.async_io(Interest::READABLE, Socket::receive).await.map_err(failed)? {
-                Some(Event::Holding { kept, last }) => {
+                Some(Event::Holding { kept, last, starting }) => {
                     all.extend(kept);
+                    all.extend(starting);
                     if last {
                         return Ok((version, all));
                     }

@@ -428,15 +428,16 @@ impl Keeper {
     }
 
     fn list(&mut self) {
-        let mut kept: Vec<Kept> = self.instances.values().filter_map(Instance::kept).collect();
+        let mut runs: Vec<Kept> = self.instances.values().filter_map(Instance::kept).collect();
         loop {
-            let rest = kept.split_off(kept.len().min(HOLDING_PART));
+            let rest = runs.split_off(runs.len().min(HOLDING_PART));
             let last = rest.is_empty();
-            self.tell(Event::Holding { kept, last });
+            let (starting, kept) = runs.into_iter().partition(|run| run.is_starting);
+            self.tell(Event::Holding { kept, last, starting });
             if last {
                 return;
             }
-            kept = rest;
+            runs = rest;
         }
     }
 }

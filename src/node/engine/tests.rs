@@ -338,6 +338,7 @@ fn a_restarted_node_finds_its_instances_again() {
             ended: (n == 1).then_some(Ended { code: Some(3), signal: None, at: Wall(9), ..Ended::default() }),
             enforced: Enforced::default(),
             report: None,
+            is_starting: false,
         })
         .collect();
 

@@ -335,7 +335,7 @@ impl Instances {
                     }
                     Some(_) => {}
                 }
-            } else if kept.ended.is_none() {
+            } else if kept.ended.is_none() && !kept.is_starting {
                 one.launched(now.mono, kept.pid, kept.started_at, kept.enforced);
                 one.has_ports(kept.plan.ports);
             }

@@ -192,6 +192,7 @@ mod tests {
             ended: None,
             enforced: Enforced::default(),
             report: None,
+            is_starting: false,
         });
         let mut again = Node::start_with(1, None, node.stored.clone(), 100_000, kept.collect());
         again.input(Input::Blob(BlobEvent::Stored(BINARY, 100)));

@@ -29,6 +29,7 @@ fn kept(plan: &LaunchPlan, pid: u32, ended: Option<Ended>) -> Kept {
         ended,
         enforced: Enforced::default(),
         report: None,
+        is_starting: false,
     }
 }
 
@@ -174,6 +175,25 @@ fn an_exit_between_two_lives_is_counted_once() {
     node.stored = before;
     let again = restarted(&node, runs);
     assert_eq!(seen(&again), (Some(second.run), 1, Some(7)));
+}
+
+#[test]
+fn a_launch_in_progress_is_adopted_and_not_repeated() {
+    let mut node = Node::founder();
+    node.deploy("{name: web, tag: v1}").unwrap();
+    let plan = node.obey().remove(0);
+    let mut node = restarted(&node, vec![Kept { is_starting: true, ..kept(&plan, 5, None) }]);
+    node.wait(Duration::from_secs(60));
+    assert!(node.obey().is_empty());
+    let seen = |node: &Node| {
+        let one = instances(node).remove(0);
+        (one.state, one.run, one.pid, one.restarts)
+    };
+    assert_eq!(seen(&node), (InstanceState::Starting, Some(plan.run), None, 0));
+
+    let (run, enforced) = (plan.run, Enforced::default());
+    node.input(Input::Process(ProcessEvent::Launched { run, pid: 6, at: Wall(9), enforced, ports: Vec::new() }));
+    assert_eq!(seen(&node), (InstanceState::Running, Some(plan.run), Some(6), 0));
 }
 
 #[test]

@@ -246,7 +246,10 @@ impl Supervisor {
     pub fn adopt(kept: &Kept, now: Mono, before: Option<&InstanceReport>) -> Self {
         let target = Target { launch_hash: kept.plan.launch_hash, revision: kept.plan.revision };
         let mut adopted = Self::new(target).remembering(before);
-        adopted.phase = Phase::Running { pid: kept.pid, since: now, ready: false };
+        adopted.phase = match kept.is_starting {
+            true => Phase::Starting,
+            false => Phase::Running { pid: kept.pid, since: now, ready: false },
+        };
         adopted.run = Some(kept.plan.run);
         adopted.started_at = Some(kept.started_at);
         adopted.error = None;

@@ -273,7 +273,7 @@ impl Engine {
                 }
             }
             other => {
-                if let ProcessEvent::Exited { run, .. } = &other {
+                if let ProcessEvent::Exited { run, .. } | ProcessEvent::LaunchFailed { run, .. } = &other {
                     self.singletons.ended(run);
                 }
                 return Some(other);

@@ -119,7 +119,15 @@ fn a_process_that_comes_back_finds_its_runs_at_the_keeper() {
     solo.wait(Duration::from_secs(2));
     let plan = solo.launched[0].clone();
     let started_at = solo.node.now.wall;
-    let kept = Kept { plan: plan.clone(), pid: 7, started_at, ended: None, enforced: Default::default(), report: None };
+    let kept = Kept {
+        plan: plan.clone(),
+        pid: 7,
+        started_at,
+        ended: None,
+        enforced: Default::default(),
+        report: None,
+        is_starting: false,
+    };
     let stored: Stored = solo.node.stored.clone();
     let mono = solo.node.now.mono.0;
     solo.node = Node::start_with(1, None, stored, mono, vec![kept]);
@@ -387,7 +395,15 @@ fn of_what_an_earlier_process_began_the_keeper_s_word_is_told() {
     let plan = solo.launched[0].clone();
     let run = solo.account("tick").runs.last().unwrap().clone();
     let started_at = solo.node.now.wall;
-    let kept = Kept { plan: plan.clone(), pid: 7, started_at, ended: None, enforced: Default::default(), report: None };
+    let kept = Kept {
+        plan: plan.clone(),
+        pid: 7,
+        started_at,
+        ended: None,
+        enforced: Default::default(),
+        report: None,
+        is_starting: false,
+    };
     solo.is_dark = true;
     let mono = solo.node.now.mono.0;
     solo.node = Node::start_with(1, None, solo.node.stored.clone(), mono, vec![kept]);

@@ -87,7 +87,15 @@ fn what_an_earlier_life_started_ends_before_this_one_has_a_session() {
     let mut solo = running();
     let plan = solo.launched[0].clone();
     let started_at = solo.node.now.wall;
-    let kept = Kept { plan: plan.clone(), pid: 7, started_at, ended: None, enforced: Default::default(), report: None };
+    let kept = Kept {
+        plan: plan.clone(),
+        pid: 7,
+        started_at,
+        ended: None,
+        enforced: Default::default(),
+        report: None,
+        is_starting: false,
+    };
     let session = solo.machine.session_of(&solo.node.engine.me);
     solo.node = Node::start_with(1, None, solo.node.stored.clone(), solo.node.now.mono.0, vec![kept]);
     solo.node.input(Input::Blob(BlobEvent::Stored(BINARY, 100)));
