@@ -297,7 +297,9 @@ impl Instances {
         let mut reported: BTreeMap<ServiceName, BTreeMap<u32, InstanceReport>> = BTreeMap::new();
         // Only the latest start of an instance counts; an earlier one that is still running is in its way.
         kept.sort_by_key(|kept| std::cmp::Reverse((kept.ended.is_none(), kept.started_at)));
+        let mut seen = BTreeSet::new();
         for kept in kept {
+            let is_latest = seen.insert(kept.plan.instance.clone());
             if kept.ended.is_none() {
                 self.refreshes.started(&kept.plan);
             }
@@ -311,12 +313,12 @@ impl Instances {
             let here = self.here.entry(service).or_default();
             let known = here.get(&index);
             // The exit was reported before the node restarted; only the acknowledgement to the keeper is missing.
-            let is_told = reported.is_some_and(|one| one.run == Some(run) && one.exit == kept.ended);
-            if known.is_none() && kept.ended.is_some() && is_told {
+            let is_told = reported.is_some_and(|report| is_exit_counted(report, &kept));
+            if known.is_none() && is_told {
                 out.act_when_durable(Effect::Acknowledge { run });
                 continue;
             }
-            if known.is_none() || known.is_some_and(|one| one.is_idle() && one.run() != Some(run)) {
+            if known.is_none_or(|one| is_latest && one.is_idle() && one.run() != Some(run)) {
                 here.insert(index, Supervisor::adopt(&kept, now.mono, reported));
             }
             let one = here.get_mut(&index).expect("it is there now");
@@ -330,7 +332,7 @@ impl Instances {
                     }
                     None => out.act(Effect::Kill { run }),
                     // The node stopped after the next start but before it reported this exit.
-                    Some(ended) if reported.is_some_and(|one| one.run == Some(run) && one.exit != kept.ended) => {
+                    Some(ended) if reported.is_some() && !is_told => {
                         one.missed(ended, kept.plan.launch_hash);
                     }
                     Some(_) => {}
@@ -739,6 +741,15 @@ impl Instances {
             .chain(self.successors.next_deadline(name))
             .min()
     }
+}
+
+/// Whether a stored report already accounts for the exit of a run that the keeper still holds.
+///
+/// A crash can lose any number of acknowledgements, and the report may already name a later run. The runs of an instance exit
+/// in order, so the report covers its own exit and all earlier exits.
+fn is_exit_counted(report: &InstanceReport, kept: &Kept) -> bool {
+    let (Some(reported), Some(ended)) = (report.exit, kept.ended) else { return false };
+    reported == ended || report.run != Some(kept.plan.run) && ended.at <= reported.at
 }
 
 /// Builds an instance's health probe.

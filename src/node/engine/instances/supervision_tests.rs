@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use narun_blobs::event::BlobEvent;
 use narun_core::confinement::Enforced;
-use narun_core::ids::{NodeName, ServiceName};
+use narun_core::ids::{NodeName, RunId, ServiceName};
 use narun_core::plan::{Ended, Kept, LaunchPlan, ProcessEvent};
 use narun_core::time::Wall;
 
@@ -208,6 +208,39 @@ fn an_exit_that_was_told_is_not_counted_again() {
     assert_eq!(launched.len(), 1);
     let one = instances(&again).remove(0);
     assert_eq!((one.restarts, one.exit), (1, Some(ended(7))));
+}
+
+#[test]
+fn a_reported_exit_is_not_counted_again_if_the_next_launch_was_lost() {
+    let mut node = Node::founder();
+    node.deploy("{name: web, tag: v1}").unwrap();
+    let first = node.obey().remove(0);
+    exits(&mut node, &first, 7);
+    node.wait(Duration::from_secs(1));
+    assert_eq!(instances(&node)[0].state, InstanceState::Starting);
+
+    // The keeper received neither the acknowledgement nor the second launch.
+    let mut node = restarted(&node, vec![kept(&first, 5, Some(ended(7)))]);
+    node.wait(Duration::from_secs(1));
+    assert_eq!(node.obey().len(), 1);
+    assert_eq!(instances(&node)[0].restarts, 1);
+}
+
+#[test]
+fn several_unacknowledged_exits_are_counted_once_each() {
+    let mut node = Node::founder();
+    node.deploy("{name: web, tag: v1}").unwrap();
+    let first = node.obey().remove(0);
+    let exit = |number: u8| Ended { at: Wall(10 * u64::from(number)), ..ended(number.into()) };
+    let run = |number: u8| {
+        let run = if number == 1 { first.run } else { RunId([number; 16]) };
+        kept(&LaunchPlan { run, ..first.clone() }, number.into(), Some(exit(number)))
+    };
+    for _ in 0..3 {
+        node = restarted(&node, vec![run(1), run(2), run(3)]);
+        let one = instances(&node).remove(0);
+        assert_eq!((one.restarts, one.exit), (3, Some(exit(3))));
+    }
 }
 
 #[test]

@@ -602,7 +602,10 @@ impl Supervisor {
 
     /// Records the exit of the previous start, which was not reported before the current one was found.
     pub fn missed(&mut self, exit: Ended, launch_hash: BlobHash) {
-        self.exit = Some(exit);
+        // The exit of a later run may be known already.
+        if self.exit.is_none_or(|last| last.at <= exit.at) {
+            self.exit = Some(exit);
+        }
         // A replacement is not a restart.
         if launch_hash == self.target.launch_hash {
             self.restarts = self.restarts.saturating_add(1);
