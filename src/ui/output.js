@@ -26,6 +26,9 @@ const TYPED = 300;
 const FLOOD = 200;
 const PAUSE = 250;
 
+/** During a flood, the pause is at least this many times as long as the last drawing took. */
+const PAUSE_FACTOR = 4;
+
 /** After this time without a drawing, the next one is made at once, in milliseconds. */
 const STILL = 30;
 
@@ -265,6 +268,8 @@ class Output {
       this.lines.firstElementChild?.remove();
     this.lines.append(made);
     this.toEnd();
+    // On a slow machine a fixed pause would leave almost no time to receive the flood.
+    if (this.pause > 0) this.pause = Math.max(PAUSE, PAUSE_FACTOR * (performance.now() - this.drawnAt));
   }
 
   /** Whether lines come long after others that were written later. @param {Row[]} fresh */
