@@ -7,9 +7,7 @@ use narun_crdt::document::RevisionId;
 use crate::job::{JobGrant, JobReport, NewJob, QueueSettings};
 use crate::run::{Fence, Gap, OnNodeLoss, Overlap, Run, RunEnd, Trigger};
 use crate::time::{LedgerTime, Slot};
-use crate::workflow_run::{
-    ApprovalDecision, NewWorkflowRun, WorkflowRunMoves, WorkflowRunStep,
-};
+use crate::workflow_run::{ApprovalDecision, NewWorkflowRun, WorkflowRunMoves, WorkflowRunStep};
 
 /// What a lease is for.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, minicbor::Encode, minicbor::Decode)]

@@ -235,8 +235,7 @@ impl WorkflowRun {
         if let Some(brief) = &self.brief {
             return brief.clone();
         }
-        let asks =
-            |step: &&WorkflowRunStep| step.question.is_some() && step.begun.is_some() && step.end.is_none();
+        let asks = |step: &&WorkflowRunStep| step.question.is_some() && step.begun.is_some() && step.end.is_none();
         let question = self.steps.iter().find(asks).and_then(|step| step.question.clone());
         let state = match self.end {
             Some(end) => end.outcome.word(),
@@ -272,9 +271,7 @@ impl WorkflowRun {
 
     /// Approximate size in bytes.
     pub fn len(&self) -> usize {
-        self.new.text.len()
-            + texts_len(&self.new.inputs)
-            + self.steps.iter().map(WorkflowRunStep::len).sum::<usize>()
+        self.new.text.len() + texts_len(&self.new.inputs) + self.steps.iter().map(WorkflowRunStep::len).sum::<usize>()
     }
 
     /// Always false.

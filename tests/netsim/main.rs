@@ -5,11 +5,11 @@
 //! `invariants` say what must hold. `scenarios` are named; `random_seeds` draws as many worlds as one likes:
 //!
 //! ```text
-//! cargo test --test netsim                                        the named ones and some hundred seeds
-//! NARUN_SIM_SEEDS=5000 cargo test --test netsim random_seeds      more seeds
-//! NARUN_SIM_SEED=42 cargo test --test netsim random_seeds         one of them
-//! NARUN_SIM_SLOTS=100000 cargo test --test netsim random_slots    more slots of cron specs
-//! NARUN_SIM_HOURS=24 cargo test --test netsim long_lives          worlds with cron specs that last longer
+//! cargo test -p narun-netsim                                        the named ones and some hundred seeds
+//! NARUN_SIM_SEEDS=5000 cargo test -p narun-netsim random_seeds      more seeds
+//! NARUN_SIM_SEED=42 cargo test -p narun-netsim random_seeds         one of them
+//! NARUN_SIM_SLOTS=100000 cargo test -p narun-netsim random_slots    more slots of cron specs
+//! NARUN_SIM_HOURS=24 cargo test -p narun-netsim long_lives          worlds with cron specs that last longer
 //! NARUN_SIM_TRACE=1                                               with it: every event, when it happens
 //! ```
 

@@ -209,7 +209,7 @@ impl Keeper {
             ended: None,
             enforced: Enforced::default(),
             report: None,
-            is_starting: false,
+            is_starting: true,
         };
         state.runs.insert(run, Run { kept, program: None, stamp: None });
         let after = random::millis(&mut state.stream, 2, 40);
@@ -277,6 +277,7 @@ impl Keeper {
         }
         let Some(held) = state.runs.get_mut(&run).filter(|held| held.lives()) else { return };
         held.program = Some(program);
+        held.kept.is_starting = false;
         let volumes: Vec<VolumeId> = held.kept.plan.volumes.iter().map(|volume| volume.id.clone()).collect();
         held.stamp = held.kept.plan.is_ledger_run.then(|| self.0.stamps.begin(&self.0.host, &held.kept.plan));
         let event = ProcessEvent::Launched {

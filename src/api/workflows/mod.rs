@@ -31,8 +31,7 @@ use narun_ledger::job::{NewJob, PAGE_MAX, Watched};
 use narun_ledger::question::{Answer, Question};
 use narun_ledger::run::Overlap;
 use narun_ledger::workflow_run::{
-    ApprovalDecision, NewWorkflowRun, StepEnd, StepOf, WorkflowRun, WorkflowRunPage,
-    WorkflowRunQuery, WorkflowRunStep,
+    ApprovalDecision, NewWorkflowRun, StepEnd, StepOf, WorkflowRun, WorkflowRunPage, WorkflowRunQuery, WorkflowRunStep,
 };
 use narun_node::clock::SystemClock;
 use narun_node::shells::Clock;
@@ -118,20 +117,15 @@ pub(crate) async fn list(State(state): State<ApiState>) -> Json<Vec<Workflow>> {
         return Json(Vec::new());
     }
     // The workflows are listed even if the ledger is unavailable.
-    let last = runs(&state, WorkflowRunQuery { is_newest: true, ..WorkflowRunQuery::default() })
-        .await
-        .unwrap_or_default();
+    let last =
+        runs(&state, WorkflowRunQuery { is_newest: true, ..WorkflowRunQuery::default() }).await.unwrap_or_default();
     Json(view.workflows.iter().map(|known| Workflow { spec: None, ..shown(known, &last) }).collect())
 }
 
 /// `GET /v1/workflows/{name}`
 pub(crate) async fn info(State(state): State<ApiState>, Path(name): Path<String>) -> Result<Json<Workflow>, ApiError> {
     let known = find_workflow(&state.node.view(), &name)?;
-    let query = WorkflowRunQuery {
-        workflow: Some(known.name.clone()),
-        limit: 1,
-        ..WorkflowRunQuery::default()
-    };
+    let query = WorkflowRunQuery { workflow: Some(known.name.clone()), limit: 1, ..WorkflowRunQuery::default() };
     Ok(Json(shown(&known, &runs(&state, query).await.unwrap_or_default())))
 }
 
@@ -327,11 +321,7 @@ pub(crate) async fn begin(
 }
 
 /// Submits a run to the ledger, and returns the ID of the new or already existing run.
-async fn send(
-    state: &ApiState,
-    new: NewWorkflowRun,
-    steps: Vec<WorkflowRunStep>,
-) -> Result<RunId, Refusal> {
+async fn send(state: &ApiState, new: NewWorkflowRun, steps: Vec<WorkflowRunStep>) -> Result<RunId, Refusal> {
     let own = new.id;
     let failed = "cannot start the workflow";
     let id = match ask(state, Command::StartWorkflowRun(Box::new(new))).await {
@@ -347,11 +337,7 @@ async fn send(
 }
 
 /// Records a run that could not start, because there is no client to report the error to.
-pub(crate) async fn send_failed(
-    state: &ApiState,
-    new: NewWorkflowRun,
-    error: &Refusal,
-) -> Result<RunId, Refusal> {
+pub(crate) async fn send_failed(state: &ApiState, new: NewWorkflowRun, error: &Refusal) -> Result<RunId, Refusal> {
     let id = RunId(random()?);
     let failed = StepEnd { error: Some(error.message.clone()), ..StepEnd::new(Outcome::Failed, new.at) };
     let step = WorkflowRunStep { end: Some(failed), ..WorkflowRunStep::new("begin", Link::default()) };
@@ -490,10 +476,7 @@ async fn ask(state: &ApiState, command: Command) -> Answer {
     answer
 }
 
-pub(crate) async fn runs(
-    state: &ApiState,
-    query: WorkflowRunQuery,
-) -> Result<WorkflowRunPage, Refusal> {
+pub(crate) async fn runs(state: &ApiState, query: WorkflowRunQuery) -> Result<WorkflowRunPage, Refusal> {
     match state.ledger.ask(Question::WorkflowRuns(query)).await {
         Answer::WorkflowRuns(page) => Ok(page),
         answer => Err(refused(state, &answer, "cannot look up runs").await),
@@ -507,12 +490,9 @@ async fn find(state: &ApiState, digits: &str) -> Result<WorkflowRun, Refusal> {
         return Err(invalid(format!("invalid run ID `{digits}`: expected up to 32 hexadecimal digits"))
             .hint("`narun workflow runs` lists the runs"));
     }
-    let mut found = runs(
-        state,
-        WorkflowRunQuery { id: Some(digits.clone()), limit: 2, ..WorkflowRunQuery::default() },
-    )
-    .await?
-    .workflow_runs;
+    let mut found = runs(state, WorkflowRunQuery { id: Some(digits.clone()), limit: 2, ..WorkflowRunQuery::default() })
+        .await?
+        .workflow_runs;
     match (found.pop(), found.pop()) {
         (Some(workflow_run), None) => Ok(workflow_run),
         (Some(_), Some(_)) => {
@@ -592,10 +572,8 @@ pub(crate) async fn wait(
     if workflow_run.end.is_none() && (is_busy || !has_changed(&workflow_run)) {
         let news = async {
             if !has_changed(&workflow_run) {
-                let question = Question::Await {
-                    watched: Watched::WorkflowRun(Some(workflow_run.new.id)),
-                    since: asked.since,
-                };
+                let question =
+                    Question::Await { watched: Watched::WorkflowRun(Some(workflow_run.new.id)), since: asked.since };
                 // The run is read again regardless of the response.
                 drop(state.ledger.ask_within(question, Duration::from_millis(asked.timeout_ms)).await);
             }
@@ -621,12 +599,8 @@ pub(crate) async fn cancel(
     Path(id): Path<String>,
 ) -> Result<Json<WorkflowRun>, ApiError> {
     let workflow_run = find(&state, &id).await?;
-    propose(
-        &state,
-        Command::CancelWorkflowRun { workflow_run: workflow_run.new.id },
-        "the run was not cancelled",
-    )
-    .await?;
+    propose(&state, Command::CancelWorkflowRun { workflow_run: workflow_run.new.id }, "the run was not cancelled")
+        .await?;
     let workflow_run = find(&state, &workflow_run.new.id.to_string()).await?;
     Ok(Json(run_of(&state.node.view(), &workflow_run)))
 }
@@ -701,12 +675,8 @@ pub(crate) async fn delete_run(
             .hint(format!("`narun workflow cancel {}` cancels it", workflow_run.new.id))
             .into());
     }
-    propose(
-        &state,
-        Command::DiscardWorkflowRun { workflow_run: workflow_run.new.id },
-        "the run was not deleted",
-    )
-    .await?;
+    propose(&state, Command::DiscardWorkflowRun { workflow_run: workflow_run.new.id }, "the run was not deleted")
+        .await?;
     Ok(Json(run_of(&state.node.view(), &workflow_run)))
 }
 
@@ -744,9 +714,8 @@ async fn decide(
         return Err(Refusal::new(RefusalCode::NotAllowed, text).hint("another user must approve it").into());
     }
     let conflict = |text: String| Refusal::new(RefusalCode::Conflict, text);
-    let asks = |step: &&(usize, &WorkflowRunStep)| {
-        step.1.question.is_some() && step.1.begun.is_some() && step.1.end.is_none()
-    };
+    let asks =
+        |step: &&(usize, &WorkflowRunStep)| step.1.question.is_some() && step.1.begun.is_some() && step.1.end.is_none();
     let asking: Vec<(usize, &WorkflowRunStep)> =
         workflow_run.steps.iter().enumerate().filter(|step| asks(&step)).collect();
     let named = asking.iter().filter(|(_, step)| asked.step.as_ref().is_none_or(|name| *name == step.name));

@@ -35,6 +35,7 @@ use narun_core::confinement::Confinement;
 use narun_core::ids::{InstanceId, RunId, ServiceName};
 use narun_core::layout::Layout;
 use narun_core::plan::{Identity, Kept, LaunchPlan, PortProbe, ProcessEvent};
+use narun_core::ports::GivenPort;
 use narun_core::terminal::Size;
 use narun_core::time::Mono;
 use narun_secrets::vault::Vault;
@@ -42,7 +43,6 @@ use narun_sys::events::EventSender;
 
 use super::sessions::Sessions;
 use super::socket::Socket;
-use narun_core::ports::GivenPort;
 use crate::sandbox::identity::{self, LookUpError};
 use crate::systemd;
 use crate::verified::{self, Sound, Verified};

@@ -22,8 +22,8 @@ use crate::question::Happened;
 use crate::run::{Overlap, RunStatus};
 use crate::time::{LedgerTime, Slot};
 use crate::workflow_run::{
-    ApprovalDecision, NewWorkflowRun, StepEnd, TEXT_LEN_MAX, WorkflowRun, WorkflowRunEnd,
-    WorkflowRunMoves, WorkflowRunPage, WorkflowRunQuery, WorkflowRunStep, texts_len,
+    ApprovalDecision, NewWorkflowRun, StepEnd, TEXT_LEN_MAX, WorkflowRun, WorkflowRunEnd, WorkflowRunMoves,
+    WorkflowRunPage, WorkflowRunQuery, WorkflowRunStep, texts_len,
 };
 
 /// Maximum number of unfinished workflow runs.
@@ -173,11 +173,7 @@ impl WorkflowRunIndex {
 }
 
 impl Machine {
-    pub(super) fn start_workflow_run(
-        &mut self,
-        entry: Entry,
-        new: &NewWorkflowRun,
-    ) -> Result<Reply, CommandError> {
+    pub(super) fn start_workflow_run(&mut self, entry: Entry, new: &NewWorkflowRun) -> Result<Reply, CommandError> {
         let known = self.index.workflow_runs.requests.get(&new.request).copied();
         if let Some(id) = known.or(self.state.workflow_runs.all.contains_key(&new.id).then_some(new.id)) {
             if id == new.id || self.workflow_run(&id).is_some_and(|workflow_run| workflow_run.is_whole) {
@@ -410,9 +406,8 @@ impl Machine {
         self.change_workflow_run(entry, id, |workflow_run| {
             workflow_run.is_cancelled = true;
             // Cancel pending approvals.
-            let asks = |step: &&mut WorkflowRunStep| {
-                step.question.is_some() && step.begun.is_some() && step.end.is_none()
-            };
+            let asks =
+                |step: &&mut WorkflowRunStep| step.question.is_some() && step.begun.is_some() && step.end.is_none();
             for step in workflow_run.steps.iter_mut().filter(asks) {
                 step.end = Some(StepEnd::new(Outcome::Cancelled, entry.wall));
             }
@@ -596,8 +591,7 @@ impl Machine {
     /// Lists workflow runs, newest first.
     pub fn workflow_runs(&self, query: &WorkflowRunQuery) -> WorkflowRunPage {
         let limit = usize::try_from(query.limit.clamp(1, PAGE_MAX)).unwrap_or(usize::MAX);
-        let mut page =
-            WorkflowRunPage { changed: self.index.workflow_runs.changed, ..WorkflowRunPage::default() };
+        let mut page = WorkflowRunPage { changed: self.index.workflow_runs.changed, ..WorkflowRunPage::default() };
         if query.with_slots {
             page.slots.clone_from(&self.state.workflow_runs.slots);
         }

@@ -17,7 +17,7 @@ const CAUGHT_UP_WITHIN: Duration = Duration::from_secs(30);
 
 /// One world: what happens here takes hours, of which each costs seconds.
 fn one_world<F: Future<Output = ()>>(name: &str, plan: Plan, story: impl FnOnce(World) -> F) {
-    let replay = format!("cargo test --test netsim {name} -- --nocapture");
+    let replay = format!("cargo test -p narun-netsim {name} -- --nocapture");
     simulate(plan, &replay, story);
 }
 

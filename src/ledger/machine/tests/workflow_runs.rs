@@ -5,9 +5,7 @@ use std::collections::BTreeMap;
 use narun_spec::workflow::graph::Link;
 
 use super::*;
-use crate::workflow_run::{
-    NewWorkflowRun, WorkflowRun, WorkflowRunQuery, WorkflowRunStep,
-};
+use crate::workflow_run::{NewWorkflowRun, WorkflowRun, WorkflowRunQuery, WorkflowRunStep};
 
 fn workflow_run(number: u8, request: u8, slot: Option<u64>, overlap: Overlap) -> Box<NewWorkflowRun> {
     Box::new(NewWorkflowRun {
@@ -30,10 +28,7 @@ fn workflow_run(number: u8, request: u8, slot: Option<u64>, overlap: Overlap) ->
 
 /// An approval step.
 fn step() -> WorkflowRunStep {
-    WorkflowRunStep {
-        question: Some("Go on?".to_owned()),
-        ..WorkflowRunStep::new("sure", Link::default())
-    }
+    WorkflowRunStep { question: Some("Go on?".to_owned()), ..WorkflowRunStep::new("sure", Link::default()) }
 }
 
 fn rest(number: u8) -> Command {
@@ -41,9 +36,7 @@ fn rest(number: u8) -> Command {
 }
 
 fn known(log: &Log) -> Vec<WorkflowRun> {
-    log.machine
-        .workflow_runs(&WorkflowRunQuery { limit: 9, ..WorkflowRunQuery::default() })
-        .workflow_runs
+    log.machine.workflow_runs(&WorkflowRunQuery { limit: 9, ..WorkflowRunQuery::default() }).workflow_runs
 }
 
 #[test]

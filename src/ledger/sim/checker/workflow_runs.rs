@@ -23,11 +23,7 @@ pub(super) fn check(evidence: &Evidence<'_>, machine: &Machine, violations: &mut
         starts.entry(start.run.id).or_default().push(start);
     }
     for begun in evidence.history.workflow_runs.iter().filter(|workflow_run| workflow_run.is_whole) {
-        let query = WorkflowRunQuery {
-            id: Some(begun.id.to_string()),
-            limit: 1,
-            ..WorkflowRunQuery::default()
-        };
+        let query = WorkflowRunQuery { id: Some(begun.id.to_string()), limit: 1, ..WorkflowRunQuery::default() };
         match machine.workflow_runs(&query).workflow_runs.first() {
             Some(workflow_run) => check_workflow_run(evidence, machine, workflow_run, begun, &starts, violations),
             None => violations.push(format!("flow {} was begun, and is forgotten", begun.id)),

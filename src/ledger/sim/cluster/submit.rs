@@ -84,8 +84,7 @@ impl SimCluster {
             let from = u32::try_from(from).expect("a small number");
             Command::AddSteps { workflow_run, from, steps: steps.to_vec(), is_last }
         };
-        let commands =
-            [Command::StartWorkflowRun(Box::new(new)), add(0, first, false), add(first.len(), rest, true)];
+        let commands = [Command::StartWorkflowRun(Box::new(new)), add(0, first, false), add(first.len(), rest, true)];
         let mut ledgers: Vec<Ledger> = self.fabric.ledgers();
         if ledgers.is_empty() {
             return;
