@@ -2,14 +2,19 @@
 
 use std::io::Write;
 
-/// `scripts/test.sh` names a file here, and shows at the end what was written into it.
+/// Names the file from which `scripts/test.sh` prints the skipped tests at the end.
 const SKIPS_VARIABLE: &str = "NARUN_TEST_SKIPS";
 
-/// Says that the calling test does not run here, past the test harness, which shows only what failing tests print. In CI it fails
-/// instead: there, everything has to be there.
+/// Reports that the calling test cannot run on this machine. In CI, which installs everything, the test fails instead.
 pub fn skip(why: &str) {
     assert!(std::env::var_os("CI").is_none(), "skipped in CI: {why}");
-    // The harness names the thread of each test after it.
+    skip_even_in_ci(why);
+}
+
+/// Reports a skipped test whose input is not part of the repository. Bypasses the harness, which hides the output of
+/// passing tests.
+pub fn skip_even_in_ci(why: &str) {
+    // The harness names each thread after its test.
     let thread = std::thread::current();
     let line = format!("SKIPPED: {}: {why}\n", thread.name().unwrap_or("a test"));
     let _ = std::io::stderr().write_all(line.as_bytes());

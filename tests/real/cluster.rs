@@ -176,6 +176,13 @@ impl Node {
         self.listen = listen;
     }
 
+    /// The options of the first start. Nodes must not compete for the default HTTPS port; 0.4.0 has no such port.
+    fn first_options(&self) -> Vec<&'static str> {
+        let has_default_port = !self.options.contains(&"--http") && !self.program.ends_with("narun-47d9444");
+        let http: &[&str] = if has_default_port { &["--http", "off"] } else { &[] };
+        [&self.options, http].concat()
+    }
+
     pub(crate) fn data_dir(&self) -> &Path {
         self.layout.root()
     }
@@ -239,12 +246,13 @@ impl Node {
     pub(crate) fn found(&mut self) {
         let name = self.name.clone();
         let listen = self.listen.clone();
-        self.launch(&[&["start", "--name", &name, "--listen", &listen], &self.options[..]].concat());
+        self.launch(&[&["start", "--name", &name, "--listen", &listen], &self.first_options()[..]].concat());
     }
 
     /// Begins a cluster, while whoever reads the node's log goes away at once.
     pub(crate) fn found_unread(&mut self) {
         let mut command = self.command(&["start", "--name", &self.name, "--listen", &self.listen]);
+        command.args(self.first_options());
         command.process_group(0).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped());
         let mut child = command.spawn().expect("the binary starts");
         drop(child.stderr.take());
@@ -256,7 +264,7 @@ impl Node {
     pub(crate) fn join(&mut self, ticket: &str) {
         let name = self.name.clone();
         let listen = self.listen.clone();
-        self.launch(&[&["join", ticket, "--name", &name, "--listen", &listen], &self.options[..]].concat());
+        self.launch(&[&["join", ticket, "--name", &name, "--listen", &listen], &self.first_options()[..]].concat());
     }
 
     /// Starts the node again as a user does.

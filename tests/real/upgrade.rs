@@ -1,85 +1,147 @@
-//! What an earlier release stored and runs: its data opens whole, and its nodes and ours form one cluster during an upgrade.
+//! Compatibility with the released versions: their data opens whole, and their nodes share a cluster with new ones.
 //!
-//! `NARUN_TEST_RELEASES` names a folder with released binaries and data directories, packed by xz.
+//! `NARUN_TEST_RELEASES` names a directory with their binaries and data directories (see CONTRIBUTING.md).
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use narun_sys::testing::skip_even_in_ci;
+use serde_json::Value;
 use tempfile::TempDir;
 
 use crate::blobs::{MIB, program_of};
 use crate::cluster::{Node, eventually, text};
 use crate::host::exe;
-use crate::skip::skip;
 
-/// The folder of the released files.
 const RELEASES_VARIABLE: &str = "NARUN_TEST_RELEASES";
 
-/// Version 0.4.0, the first one whose data and wire formats are kept.
-const FIRST_KEPT: &str = "47d9444";
+/// The commits of the releases, which name their files.
+const V0_4_0: &str = "47d9444";
+const V0_12_1: &str = "103e1cc";
 
-/// Unpacks a released file with this shell command, which finds it as `$1`. None where there are no releases.
+/// The token in the data of 0.12.1 expires on 2027-12-25, and a node later forgets it.
+const TOKEN_EXPIRY: Duration = Duration::from_secs(1_829_692_800);
+
+/// Unpacks a released file with a shell command, which gets it as `$1`. Returns `None` if there are no releases.
 fn unpack(dir: &Path, file: &str, command: &str) -> Option<()> {
     let Some(releases) = std::env::var_os(RELEASES_VARIABLE).map(PathBuf::from) else {
-        skip("an upgrade", &format!("{RELEASES_VARIABLE} names no folder with released versions"));
+        skip_even_in_ci(&format!("{RELEASES_VARIABLE} does not name a directory with the released versions"));
         return None;
     };
     let mut shell = Command::new("sh");
     shell.args(["-c", command, "sh"]).arg(releases.join(file)).current_dir(dir);
-    assert!(shell.status().expect("a shell").success(), "{file} cannot be unpacked");
+    assert!(shell.status().expect("a shell").success(), "cannot unpack {file}");
     Some(())
 }
 
-/// The program of the earlier release.
-fn released_program(dir: &Path) -> Option<PathBuf> {
-    unpack(dir, &format!("narun-{FIRST_KEPT}.xz"), r#"xz -dc "$1" > narun-released"#)?;
-    let program = dir.join("narun-released");
+fn released_program(dir: &Path, release: &str) -> Option<PathBuf> {
+    let name = format!("narun-{release}");
+    unpack(dir, &format!("{name}.xz"), &format!(r#"xz -dc "$1" > {name}"#))?;
+    let program = dir.join(name);
     std::fs::set_permissions(&program, std::fs::Permissions::from_mode(0o755)).expect("its mode");
     Some(program)
 }
 
-#[test]
-fn data_of_the_first_kept_release_opens_whole() {
-    let dir = TempDir::new().expect("a temporary directory");
-    let mut node = Node::new(dir.path(), "keep");
-    let host = node.data_dir().parent().expect("the host's folder").to_owned();
-    let unpacking = r#"tar xJf "$1" && rmdir data && mv d data"#;
-    if unpack(&host, &format!("data-{FIRST_KEPT}.tar.xz"), unpacking).is_none() {
-        return;
-    }
-    node.launch(&["start", "--listen", "127.0.0.1:0"]);
+/// Starts the current version on the data directory of a release.
+fn node_with_data_of(dir: &Path, release: &str) -> Option<Node> {
+    let mut node = Node::new(dir, "keep");
+    let host = node.data_dir().parent().expect("the host's directory").to_owned();
+    unpack(&host, &format!("data-{release}.tar.xz"), r#"tar xJf "$1" && rmdir data && mv d data"#)?;
+    node.launch(&["start", "--listen", "127.0.0.1:0", "--http", "off"]);
+    Some(node)
+}
 
-    assert_eq!(node.running("busybox-web", 3).len(), 3);
-    let history = node.json(&["service", "history", "busybox-web"]);
-    let causes: Vec<_> = history.as_array().expect("a list").iter().map(|revision| text(&revision["cause"])).collect();
-    assert_eq!(causes, ["scale", "deploy", "deploy"]);
-    let names: Vec<_> =
-        node.json(&["service", "list"]).as_array().expect("a list").iter().map(|row| text(&row["service"])).collect();
-    for name in ["busybox-nightly", "busybox-tick", "busybox-web"] {
-        assert!(names.iter().any(|found| found == name), "{name} is missing: {names:?}");
-    }
-    assert!(!names.iter().any(|found| found == "busybox-gone"), "what was deleted stays deleted");
-    // The ledger's account of runs, and their output.
-    let runs = node.json(&["cron", "history", "busybox-tick", "-n", "100"]);
-    let runs = runs.as_array().expect("a list");
-    assert!(runs.iter().filter(|run| run["status"] == "success").count() >= 5, "{runs:#?}");
-    assert!(node.messages(&["--app", "busybox-tick"]).iter().any(|line| line == "tick 2026-12-17T18:34:11.000Z"));
-    // Paused as it was; it goes on where it is told to.
-    node.ok(&["cron", "resume", "busybox-tick"]);
-    let before = runs.iter().map(|run| text(&run["scheduled_at"])).max().expect("runs");
-    eventually("the schedule to go on", || {
-        let runs = node.json(&["cron", "history", "busybox-tick", "-n", "5"]);
-        let is_new = |run: &serde_json::Value| run["status"] == "success" && text(&run["scheduled_at"]) > before;
+/// One key of every row that a command lists.
+fn column(node: &Node, command: &str, key: &str) -> Vec<String> {
+    let rows = node.json(&command.split(' ').collect::<Vec<_>>());
+    rows.as_array().expect("a list").iter().map(|row| text(&row[key])).collect()
+}
+
+/// Resumes a paused schedule, and waits for a run that is later than all stored runs.
+fn schedule_continues(node: &Node, name: &str) {
+    let before = column(node, &format!("cron history {name} -n 100"), "scheduled_at").into_iter().max().expect("runs");
+    node.ok(&["cron", "resume", name]);
+    eventually("the schedule to continue", || {
+        let runs = node.json(&["cron", "history", name, "-n", "5"]);
+        let is_new = |run: &Value| run["status"] == "success" && text(&run["scheduled_at"]) > before;
         runs.as_array().expect("a list").iter().any(is_new).then_some(())
     });
 }
 
 #[test]
-fn a_cluster_works_through_a_rolling_upgrade() {
+fn data_of_0_4_0_opens_whole() {
     let dir = TempDir::new().expect("a temporary directory");
-    let Some(released) = released_program(dir.path()) else { return };
+    let Some(node) = node_with_data_of(dir.path(), V0_4_0) else { return };
+
+    assert_eq!(node.running("busybox-web", 3).len(), 3);
+    assert_eq!(column(&node, "service history busybox-web", "cause"), ["scale", "deploy", "deploy"]);
+    let names = column(&node, "service list", "service");
+    for name in ["busybox-nightly", "busybox-tick", "busybox-web"] {
+        assert!(names.iter().any(|found| found == name), "{name} is missing: {names:?}");
+    }
+    assert!(!names.iter().any(|found| found == "busybox-gone"), "a deleted service stays deleted");
+    let runs = column(&node, "cron history busybox-tick -n 100", "status");
+    assert!(runs.iter().filter(|status| *status == "success").count() >= 5, "{runs:?}");
+    assert!(node.messages(&["--app", "busybox-tick"]).iter().any(|line| line == "tick 2026-12-17T18:34:11.000Z"));
+    schedule_continues(&node, "busybox-tick");
+}
+
+#[test]
+fn data_of_0_12_1_opens_whole() {
+    let dir = TempDir::new().expect("a temporary directory");
+    let Some(node) = node_with_data_of(dir.path(), V0_12_1) else { return };
+
+    // The program prints its tag, the length of its secret, its file, its folder, and the starts noted in its volume.
+    let line = |tag: &str, starts: u32| format!("{tag} pw=21 colour = green <h1>hi</h1> starts={starts}");
+    let output = eventually("a third start", || Some(node.messages(&["--app", "web"])).filter(|all| all.len() >= 3));
+    assert_eq!(output, [line("v1", 1), line("v2", 2), line("v2", 3)]);
+    assert_eq!(column(&node, "service history web", "tag"), ["v2", "v1"]);
+    assert_eq!(column(&node, "files list", "name"), ["app.conf", "site"]);
+    assert_eq!(column(&node, "secret list", "name"), ["db-password"]);
+    if SystemTime::now() < UNIX_EPOCH + TOKEN_EXPIRY {
+        assert_eq!(column(&node, "token list", "holder"), ["ci"]);
+    }
+    assert_eq!(column(&node, "audit", "action")[..4], ["set-secret", "add-file", "add-file", "deploy"]);
+    assert!(
+        node.ok(&["events", "--since", "2026-01-01T00:00:00Z", "--type", "secret-changed"]).contains("db-password")
+    );
+
+    let runs = column(&node, "cron history tick -n 100", "status");
+    assert_eq!(runs.iter().filter(|status| *status == "success").count(), 5, "{runs:?}");
+    schedule_continues(&node, "tick");
+
+    assert_eq!(column(&node, "job list", "state"), ["succeeded", "succeeded", "queued", "failed", "succeeded"]);
+    assert_eq!(node.ok(&["job", "logs", "2e73f7c846"]), "job output\n");
+    node.ok(&["queue", "resume", "later"]);
+    let succeeds = |noun: &str, id: &str| {
+        eventually(id, || (node.json(&[noun, "info", id])["state"] == "succeeded").then_some(()));
+    };
+    succeeds("job", "08015db675");
+    assert_eq!(node.ok(&["job", "logs", "08015db675"]), "ran later\n");
+
+    // The waiting run still has its encrypted plan and the outputs of its first step.
+    assert_eq!(column(&node, "workflow runs", "state"), ["waiting", "succeeded"]);
+    node.ok(&["workflow", "approve", "67e5abc6dd", "--plan", "a7a649cd77"]);
+    succeeds("workflow", "67e5abc6dd");
+    assert!(node.ok(&["workflow", "logs", "67e5abc6dd"]).contains("v=1"));
+}
+
+#[test]
+fn a_cluster_of_0_4_0_works_through_a_rolling_upgrade() {
+    rolling_upgrade(V0_4_0);
+}
+
+#[test]
+fn a_cluster_of_0_12_1_works_through_a_rolling_upgrade() {
+    rolling_upgrade(V0_12_1);
+}
+
+fn rolling_upgrade(release: &str) {
+    let dir = TempDir::new().expect("a temporary directory");
+    let Some(released) = released_program(dir.path(), release) else { return };
     let mut nodes = ["n1", "n2", "n3"].map(|name| Node::new(dir.path(), name));
     let names = ["n1", "n2", "n3"];
     for node in &mut nodes {
@@ -91,7 +153,7 @@ fn a_cluster_works_through_a_rolling_upgrade() {
     nodes[2].join(&ticket);
     nodes[0].sees(&names);
 
-    // A service on each node, and a schedule whose runs write down their slot where no version of narun has a say.
+    // A service on each node, and a schedule whose runs record their slot outside of narun.
     let stamps = dir.path().join("stamps");
     let file = |name: &str, script: &str| {
         let path = dir.path().join(name);
@@ -112,20 +174,30 @@ fn a_cluster_works_through_a_rolling_upgrade() {
     for turn in 0..nodes.len() {
         let pids = |node: &Node| node.running("web", 3).iter().map(|instance| instance.pid()).collect::<Vec<_>>();
         let before = pids(&nodes[turn]);
-        // As a package does it: the program is replaced, and the node's process restarted.
+        // Like a package upgrade: replace the binary and restart the node.
         nodes[turn].signal(libc::SIGTERM);
         nodes[turn].ends();
         nodes[turn].install(exe());
-        nodes[turn].start();
+        nodes[turn].launch(&["start", "--http", "off"]);
         for node in &nodes {
             node.sees(&names);
         }
         assert_eq!(pids(&nodes[turn]), before, "an upgrade restarts no instance");
         more_runs("runs during the upgrade");
-        // Each version takes what the other one wrote.
+        if release == V0_12_1 {
+            // Each version submits a job that needs a secret, and the cluster runs it on any node.
+            for node in &nodes {
+                let value = format!("value-of-{}-in-turn-{turn}", node.name);
+                node.feed(&["secret", "set", &value], &value).done();
+                let (secret, script) = (format!("V={value}"), r#"printf %s "$V" | wc -c"#);
+                let output = node.ok(&["job", "run", "--secret", &secret, "--", "/bin/sh", "-c", script]);
+                assert_eq!(output, format!("{}\n", value.len()));
+            }
+        }
+        // Each version accepts what the other wrote.
         for (author, node) in nodes.iter().enumerate() {
             let tag = format!("v{turn}{author}");
-            // Earlier versions ask for 16 MiB at a time.
+            // 0.4.0 requests 16 MiB at a time.
             let (size, program) = (if turn == 0 { 17 * MIB } else { 100_000 }, dir.path().join("program"));
             std::fs::write(&program, program_of(size, (3 * turn + author) as u8)).expect("a file");
             node.ok(&[
