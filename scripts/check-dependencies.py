@@ -32,7 +32,7 @@ def built_packages(targets):
     dependency only might ask for. `cargo tree` knows which are really built."""
     built = set()
     for target in targets:
-        tree = cargo("tree", "--locked", "--target", target, "--edges", "normal,build,dev", "--prefix", "none", "--format", "{p}")
+        tree = cargo("tree", "--locked", "--workspace", "--target", target, "--edges", "normal,build,dev", "--prefix", "none", "--format", "{p}")
         # A line is `name vVERSION (where from)`.
         built |= {(words[0], words[1].lstrip("v")) for words in map(str.split, tree.splitlines()) if len(words) > 1}
     metadata = json.loads(cargo("metadata", "--format-version", "1", "--locked"))

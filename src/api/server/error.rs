@@ -1,4 +1,4 @@
-//! Converts refusals to HTTP responses, and malformed requests to refusals. Pure.
+//! Converts refusals to HTTP responses, and malformed requests to refusals. Wiring.
 
 use axum::Json;
 use axum::extract::{FromRequest, FromRequestParts, Query, Request};

@@ -1,6 +1,6 @@
 //! The output of instances, stored in segment files on the node that ran them.
 //!
-//! Pure: `frame` is the disk format, `lines` splits chunks into lines, and `happened` defines the events recorded
+//! Without I/O: `frame` is the disk format, `lines` splits chunks into lines, and `happened` defines the events recorded
 //! besides output. Shells: `writer` appends (only in the keeper, so each instance has one writer), `segments` reads
 //! frames, `reader` returns lines, and `follow` waits for more. `events` streams a run chunk by chunk, woken
 //! immediately by `growth`. The writer and the readers share only the files.

@@ -1,5 +1,5 @@
 //! The greeting that precedes all messages on a link, and how a copied data directory is distinguished from a restart.
-//! Pure.
+//! Pure, apart from the random process ID.
 //!
 //! A key identifies a node, but two processes may hold it: a crashed process and its successor, or a process and a
 //! duplicate that runs on a copy of its data directory. So every process generates a random *process ID* at startup and

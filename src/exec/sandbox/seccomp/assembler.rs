@@ -1,5 +1,5 @@
 //! Compiles filter rules to classic BPF (Documentation/userspace-api/seccomp_filter.rst,
-//! Documentation/networking/filter.rst). Pure.
+//! Documentation/networking/filter.rst). Pure, apart from libc's constants.
 //!
 //! The filter is installed at every start, at a cost proportional to its size: the kernel checks, translates and
 //! compiles each instruction, and then runs the filter for every system call number to cache those that are always
