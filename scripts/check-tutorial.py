@@ -127,7 +127,9 @@ def run(steps: list[Step], narun: Path, root: Path) -> list[str]:
     files = [root / f"output-{index}" for index in range(len(steps))]
     script = root / "tutorial.sh"
     script.write_text(
-        "".join(f"{{\n{step.commands}}} >{shlex.quote(str(file))} 2>&1\n" for step, file in zip(steps, files))
+        "".join(
+            f"{{\n{step.commands}}} >{shlex.quote(str(file))} 2>&1\n" for step, file in zip(steps, files, strict=True)
+        )
     )
     try:
         subprocess.run(
@@ -148,7 +150,7 @@ def run(steps: list[Step], narun: Path, root: Path) -> list[str]:
         # The tutorial's last step removes the node logs, so they are printed only after a failure.
         for log in sorted(work.glob("*/*.log")):
             print(f"--- {log.name}", *log.read_text().splitlines()[-20:], sep="\n")
-        for step, file in zip(steps, files):
+        for step, file in zip(steps, files, strict=True):
             if file.exists():
                 print(f"--- {step.section}\n{step.commands}\n{file.read_text()}", flush=True)
     return [file.read_text() for file in files]
@@ -156,7 +158,7 @@ def run(steps: list[Step], narun: Path, root: Path) -> list[str]:
 
 def check_facts(steps: list[Step], outputs: list[str]) -> None:
     for section, patterns in EXPECTED.items():
-        output = "".join(output for step, output in zip(steps, outputs) if step.section == section)
+        output = "".join(output for step, output in zip(steps, outputs, strict=True) if step.section == section)
         for pattern, minimum in patterns:
             found = len(re.findall(pattern, output, re.MULTILINE))
             if found < minimum:
@@ -165,7 +167,7 @@ def check_facts(steps: list[Step], outputs: list[str]) -> None:
 
 def check_samples(text: str, steps: list[Step], outputs: list[str]) -> None:
     """Checks that the tables in the sample output have the columns that narun prints."""
-    for step, output in zip(steps, outputs):
+    for step, output in zip(steps, outputs, strict=True):
         if step.sample is None:
             continue
         shown, printed = ([line.split() for line in TABLE_HEADER.findall(one)] for one in (text[step.sample], output))
@@ -174,7 +176,7 @@ def check_samples(text: str, steps: list[Step], outputs: list[str]) -> None:
 
 
 def with_new_samples(text: str, steps: list[Step], outputs: list[str]) -> str:
-    for step, output in reversed(list(zip(steps, outputs))):
+    for step, output in reversed(list(zip(steps, outputs, strict=True))):
         if step.sample is not None:
             text = text[: step.sample.start] + output + text[step.sample.stop :]
     return text

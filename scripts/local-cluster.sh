@@ -44,7 +44,7 @@ A cluster of real nodes on this machine.
 
 Environment:
   NARUN_CLUSTER_DIR   the cluster's folder (now: @folder@)
-  NARUN_BIN           the program to run, instead of building one with `cargo build --release`
+  NARUN_BIN           the program to run, instead of building one with `cargo build --profile quick`
 TEXT
 }
 
@@ -240,8 +240,8 @@ program() {
         return
     fi
     say "building narun (the first time takes some minutes)"
-    (cd "$repository" && cargo build --release --locked) >&2
-    (cd "$repository" && realpath "${CARGO_TARGET_DIR:-target}/release/narun")
+    (cd "$repository" && cargo build --profile quick --locked) >&2
+    (cd "$repository" && realpath "${CARGO_TARGET_DIR:-target}/quick/narun")
 }
 
 up() {
@@ -268,13 +268,13 @@ up() {
     [[ -z $namespaces ]] || make_namespaces "$size"
 
     prepare_node 1
-    launch 1 start --name n1 --listen "$(listen 1)"
+    launch 1 start --name n1 --listen "$(listen 1)" --http "$LISTEN"
     wait_until "$READY_SECONDS" "n1 serves" is_up 1
     if ((size > 1)); then
         ticket=$(ask 1 ticket create --uses $((size - 1)))
         for ((k = 2; k <= size; k++)); do
             prepare_node "$k"
-            launch "$k" join "$ticket" --name "n$k" --listen "$(listen "$k")"
+            launch "$k" join "$ticket" --name "n$k" --listen "$(listen "$k")" --http "$LISTEN"
         done
         for ((k = 2; k <= size; k++)); do
             wait_until "$READY_SECONDS" "n$k serves" is_up "$k"

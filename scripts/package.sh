@@ -3,7 +3,7 @@
 #
 #   scripts/package.sh
 #
-# NARUN_BIN names a program that is built already; without it, a release build is made. Needs dpkg-deb.
+# NARUN_BIN names a program that is built already; without it, the `dist` profile is built. Needs dpkg-deb.
 
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -11,8 +11,8 @@ cd "$(dirname "$0")/.."
 readonly OUT=${CARGO_TARGET_DIR:-target}/package
 
 if [[ -z ${NARUN_BIN-} ]]; then
-    cargo build --release --locked
-    NARUN_BIN=${CARGO_TARGET_DIR:-target}/release/narun
+    cargo build --profile dist --locked
+    NARUN_BIN=${CARGO_TARGET_DIR:-target}/dist/narun
 fi
 version=$("$NARUN_BIN" --version | cut -d' ' -f2)
 architecture=$(dpkg --print-architecture)

@@ -1,8 +1,12 @@
 #!/usr/bin/env bash
-# Runs the tests, after installing the few Debian packages that they use, where it may. With words, it runs `cargo test` with them.
+# Builds and runs the tests, after installing the Debian packages that they use if it is run as root.
 #
-# A test that cannot run here appends a line to the file that NARUN_TEST_SKIPS names; they are shown at the end. In CI
-# (CI=true) a skipped test is a failure.
+#   scripts/test.sh             all tests
+#   scripts/test.sh --long      the same with large simulations, then the sandbox tests on two other kernels
+#   scripts/test.sh ARG...      `cargo test --workspace ARG...`, such as `--test real cron::`
+#
+# A test that cannot run here appends a line to the file that NARUN_TEST_SKIPS names; these lines are printed at the end.
+# In CI (CI=true) a missing program or privilege is a failure.
 
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -75,7 +79,7 @@ fi
 
 # What drives the browser.
 if command -v npm >/dev/null && [[ ! -d tests/page/node_modules ]]; then
-    npm ci --prefix tests/page --no-audit --no-fund >&2 || echo "test: the tests of the page will be skipped" >&2
+    npm ci --prefix tests/page --no-audit --no-fund >&2 || echo "test: the tests of the web UI will be skipped" >&2
 fi
 
 NARUN_TEST_SKIPS=$(mktemp)
@@ -97,26 +101,31 @@ cleanup() {
 trap cleanup EXIT
 trap 'exit 130' INT TERM
 
-# start NAME NICENESS: runs the tests of that name beside what follows.
+# Released versions, for the upgrade tests. They are skipped without them.
+if [[ -z ${NARUN_TEST_RELEASES-} && -d ../shared/releases ]]; then
+    NARUN_TEST_RELEASES=$(realpath ../shared/releases)
+    export NARUN_TEST_RELEASES
+fi
+
+# Every command selects the whole workspace: the enabled features are then the same, and nothing is compiled twice.
+cargo_test=(cargo test --locked --workspace --no-fail-fast)
+
+# start NAME NICENESS ARG...: runs tests in the background.
 start() {
-    local program
-    program=$(sed -n "s|.* tests/$1/main.rs (\(.*\))|\1|p" "$outputs/build")
     set -m
-    nice -n "$2" "$program" </dev/null >"$outputs/$1" 2>&1 &
+    nice -n "$2" "${cargo_test[@]}" "${@:3}" </dev/null >"$outputs/$1" 2>&1 &
     beside+=($!)
     set +m
 }
 
-# Tests with real processes mostly wait. The library's own come second, and the simulator has what is left: no clock measures it.
-#
-# The simulator computes for minutes, so narun is optimised for it, and the tests with real processes share that build. The library's
-# tests are optimised a little: more takes longer than it saves them.
+# The compiler finishes before any test starts. Tests with real processes mostly wait, so several run per core. The unit
+# tests have a lower priority, and the simulator, which no real clock affects, has the lowest.
 all_tests() {
     local status=0 group
-    CARGO_PROFILE_DEV_OPT_LEVEL=2 cargo test --locked --no-run --test netsim --test real 2>&1 | tee "$outputs/build" || return
-    start real 0
-    start netsim 19
-    CARGO_PROFILE_DEV_OPT_LEVEL=1 nice -n 5 cargo test --locked --lib || status=$?
+    "${cargo_test[@]}" --no-run || return
+    start real 0 --test real -- --test-threads=$((2 * $(nproc)))
+    start netsim 19 --test netsim
+    nice -n 5 "${cargo_test[@]}" --lib || status=$?
     echo "test: waiting for the simulator and the tests with real processes"
     for group in "${beside[@]}"; do
         wait "$group" || status=$?
@@ -126,17 +135,23 @@ all_tests() {
     return "$status"
 }
 
+# Every quarter of an hour of every calendar, clusters of 200 nodes, 20,000 slots under overlapping faults, and eight hours
+# of cluster time under lasting faults. Virtual machines need root.
+long_tests() {
+    NARUN_CALENDARS=all NARUN_SIM_NODES=200 NARUN_SIM_SLOTS=20000 NARUN_SIM_HOURS=8 all_tests &&
+        scripts/vm.sh setup && scripts/vm-tests.sh
+}
+
 status=0
-if (($# > 0)); then
-    cargo test --locked "$@" || status=$?
-else
-    all_tests || status=$?
-fi
+case ${1-} in
+"") all_tests || status=$? ;;
+--long) long_tests || status=$? ;;
+*) "${cargo_test[@]}" "$@" || status=$? ;;
+esac
 
 if [[ -s $NARUN_TEST_SKIPS ]]; then
     echo
     echo "test: $(wc -l <"$NARUN_TEST_SKIPS") skipped:"
     sort "$NARUN_TEST_SKIPS"
-    [[ ${CI-} != true ]] || status=1
 fi
 exit "$status"
