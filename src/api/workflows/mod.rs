@@ -14,8 +14,8 @@ use axum::response::{IntoResponse, Response};
 use axum::{Extension, Json};
 
 use narun_client::wire::workflows::{
-    Decision, LastRun, NewWorkflow, RunWorkflow, Workflow, WorkflowArtifacts, WorkflowBegun, WorkflowDeleted,
-    WorkflowDeployed, WorkflowInput, WorkflowPhase, WorkflowPlan, WorkflowRun, WorkflowRuns, WorkflowStep,
+    self as wire, Decision, LastRun, NewWorkflow, RunWorkflow, Workflow, WorkflowArtifacts, WorkflowBegun,
+    WorkflowDeleted, WorkflowDeployed, WorkflowInput, WorkflowPhase, WorkflowPlan, WorkflowRuns, WorkflowStep,
     WorkflowWait,
 };
 use narun_core::ids::{NodeName, RunId};
@@ -525,7 +525,8 @@ pub(crate) async fn list_runs(
     };
     let page = runs(&state, query).await?;
     let view = state.node.view();
-    let rows: Vec<WorkflowRun> = page.workflow_runs.iter().map(|workflow_run| run_of(&view, workflow_run)).collect();
+    let rows: Vec<wire::WorkflowRun> =
+        page.workflow_runs.iter().map(|workflow_run| run_of(&view, workflow_run)).collect();
     let Some(before) = page.next else { return Ok(Json(rows).into_response()) };
     let mut pairs = vec![("before", before.to_string())];
     pairs.extend(asked.workflow.map(|workflow| ("workflow", workflow)));
@@ -540,13 +541,13 @@ pub(crate) async fn list_runs(
 pub(crate) async fn run_info(
     State(state): State<ApiState>,
     Path(id): Path<String>,
-) -> Result<Json<WorkflowRun>, ApiError> {
+) -> Result<Json<wire::WorkflowRun>, ApiError> {
     let workflow_run = find(&state, &id).await?;
     Ok(Json(with_reasons(&state, run_of(&state.node.view(), &workflow_run)).await))
 }
 
 /// Adds what a run's queued steps are waiting for.
-async fn with_reasons(state: &ApiState, mut run: WorkflowRun) -> WorkflowRun {
+async fn with_reasons(state: &ApiState, mut run: wire::WorkflowRun) -> wire::WorkflowRun {
     /// Maximum number of steps looked up. The others usually wait for the same thing.
     const LOOKED_UP_MAX: usize = 5;
     for step in run.steps.iter_mut().filter(|step| step.state == "queued").take(LOOKED_UP_MAX) {
@@ -565,7 +566,7 @@ pub(crate) async fn wait(
     Extension(Ending(ending)): Extension<Ending>,
     Path(id): Path<String>,
     Params(asked): Params<WorkflowWait>,
-) -> Result<Json<WorkflowRun>, ApiError> {
+) -> Result<Json<wire::WorkflowRun>, ApiError> {
     let mut workflow_run = find(&state, &id).await?;
     let has_changed = |workflow_run: &WorkflowRun| workflow_run.changed > asked.since;
     let is_busy = asked.since > 0 && workflow_run.steps.len() > MANY_STEPS;
@@ -597,7 +598,7 @@ pub(crate) async fn wait(
 pub(crate) async fn cancel(
     State(state): State<ApiState>,
     Path(id): Path<String>,
-) -> Result<Json<WorkflowRun>, ApiError> {
+) -> Result<Json<wire::WorkflowRun>, ApiError> {
     let workflow_run = find(&state, &id).await?;
     propose(&state, Command::CancelWorkflowRun { workflow_run: workflow_run.new.id }, "the run was not cancelled")
         .await?;
@@ -667,7 +668,7 @@ pub(crate) async fn artifacts(
 pub(crate) async fn delete_run(
     State(state): State<ApiState>,
     Path(id): Path<String>,
-) -> Result<Json<WorkflowRun>, ApiError> {
+) -> Result<Json<wire::WorkflowRun>, ApiError> {
     let workflow_run = find(&state, &id).await?;
     if workflow_run.end.is_none() {
         let text = format!("run `{}` has not finished", workflow_run.new.id);
@@ -686,7 +687,7 @@ pub(crate) async fn approve(
     Extension(access): Extension<Access>,
     Path(id): Path<String>,
     Body(asked): Body<Decision>,
-) -> Result<Json<WorkflowRun>, ApiError> {
+) -> Result<Json<wire::WorkflowRun>, ApiError> {
     decide(&state, &access, &id, &asked, true).await
 }
 
@@ -696,7 +697,7 @@ pub(crate) async fn reject(
     Extension(access): Extension<Access>,
     Path(id): Path<String>,
     Body(asked): Body<Decision>,
-) -> Result<Json<WorkflowRun>, ApiError> {
+) -> Result<Json<wire::WorkflowRun>, ApiError> {
     decide(&state, &access, &id, &asked, false).await
 }
 
@@ -706,7 +707,7 @@ async fn decide(
     id: &str,
     asked: &Decision,
     is_approved: bool,
-) -> Result<Json<WorkflowRun>, ApiError> {
+) -> Result<Json<wire::WorkflowRun>, ApiError> {
     let workflow_run = find(state, id).await?;
     let is_bound = access.token.as_ref().is_some_and(|token| token.right != Right::Admin);
     if is_approved && is_bound && workflow_run.new.person == access.person() {
@@ -760,9 +761,9 @@ async fn decide(
     Ok(Json(run_of(&state.node.view(), &workflow_run)))
 }
 
-fn run_of(view: &View, workflow_run: &WorkflowRun) -> WorkflowRun {
+fn run_of(view: &View, workflow_run: &WorkflowRun) -> wire::WorkflowRun {
     let brief = workflow_run.brief();
-    WorkflowRun {
+    wire::WorkflowRun {
         steps_total: brief.steps,
         steps_ended: brief.ended,
         question: brief.question,
