@@ -1,4 +1,4 @@
-//! What nodes store: uploads that send little, `narun image`, the size limit, and the repair of lost copies.
+//! Blob storage: incremental uploads, `narun image`, the size limit, and the repair of lost replicas.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -12,7 +12,7 @@ use narun_core::ids::{BlobHash, NodeKey};
 use crate::blobs::{MIB, program_of, receives_some, size_of, usage};
 use crate::cluster::{Cluster, Node, eventually, text};
 
-/// Deploys a version of `web` with 2 MiB to all nodes.
+/// Deploys a 2 MiB version of `web` to all nodes.
 fn deploy(cluster: &Cluster, version: u8) {
     let program = cluster.file("web", program_of(2 * MIB, version));
     cluster[0].ok(&["deploy", "--name", "web", "--tag", &format!("v{version}"), "--node", "all", &program, "--wait"]);
@@ -22,7 +22,7 @@ fn column(rows: &Value, key: &str) -> Vec<String> {
     rows.as_array().unwrap().iter().map(|row| text(&row[key])).collect()
 }
 
-/// Waits until the nodes that have an image keep it for these reasons.
+/// Waits until the nodes that store `image` report these states.
 fn is_kept_as(node: &Node, image: &str, states: &[&str]) {
     eventually(&format!("`{image}` to be kept as {states:?}"), || {
         let mut found = column(&node.json(&["image", "info", image])[0]["nodes"], "state");
@@ -46,7 +46,7 @@ fn only_what_nothing_needs_is_removed() {
     node.run(&["image", "delete", "web", "--force", "-y"]).refused(1, &["nothing was deleted"]);
     node.run(&["image", "delete", "web:v1"]).refused(1, &["rollback to revision 1", "--force"]);
     node.run(&["image", "delete", "web:v1", "--force"]).refused(1, &["-y"]);
-    node.run(&["image", "delete", "web:v9"]).refused(1, &["no image is called `web:v9`"]);
+    node.run(&["image", "delete", "web:v9"]).refused(1, &["no image is named `web:v9`"]);
 
     let total = |cluster: &Cluster| cluster.nodes.iter().map(on_disk).sum::<usize>();
     let planned = node.json(&["image", "gc", "--dry-run"]);
@@ -54,13 +54,13 @@ fn only_what_nothing_needs_is_removed() {
     assert_eq!(node.json(&["image", "gc"]), planned);
     eventually("three copies of each old version", || (total(&cluster) == 4 * 4 + 3 * 3 * 2).then_some(()));
 
-    assert!(node.ok(&["image", "delete", "web:v2", "--force", "-y"]).contains("gave up a rollback to revision 2"));
-    assert!(node.ok(&["image", "gc", "--keep", "1", "-y"]).contains("gave up a rollback to revision 1"));
+    assert!(node.ok(&["image", "delete", "web:v2", "--force", "-y"]).contains("discarded a rollback to revision 2"));
+    assert!(node.ok(&["image", "gc", "--keep", "1", "-y"]).contains("discarded a rollback to revision 1"));
     eventually("one old version", || (total(&cluster) == 4 * 4 + 3 * 2).then_some(()));
     cluster[1].crash();
     cluster[1].start();
     assert_eq!(column(&cluster[1].json(&["list-images"]), "tag"), ["v3", "v4"]);
-    cluster[1].run(&["service", "rollback", "web", "2"]).refused(1, &["was given up"]);
+    cluster[1].run(&["service", "rollback", "web", "2"]).refused(1, &["was released"]);
     cluster[1].ok(&["service", "rollback", "web", "--wait"]);
     is_kept_as(&cluster[0], "web:v3", &["in-use"; 4]);
 
@@ -72,7 +72,7 @@ fn only_what_nothing_needs_is_removed() {
     );
     cluster[0].run(&["image", "delete", "web"]).refused(1, &["restore of the deleted service"]);
     cluster[0].ok(&["image", "delete", "web", "--force", "-y"]);
-    cluster[0].run(&["service", "restore", "web"]).refused(1, &["was given up"]);
+    cluster[0].run(&["service", "restore", "web"]).refused(1, &["was released"]);
     eventually("empty stores", || {
         cluster[0].ok(&["image", "gc"]);
         (total(&cluster) == 0).then_some(())
@@ -113,7 +113,7 @@ fn a_store_keeps_to_its_limit_or_says_why_not() {
     cluster[0].launch(&["start", "--config", &config]);
     let is_told = || cluster[0].run(&["status"]).stdout.contains("over `--store-limit`");
     eventually("the problem to show", || is_told().then_some(()));
-    assert_eq!(on_disk(&cluster[0]), 8, "all of it is referred to");
+    assert_eq!(on_disk(&cluster[0]), 8, "every blob is referenced");
     cluster[0].ok(&["image", "gc", "--keep", "0", "-y"]);
     let start = |seed: u8| {
         let mut add =
@@ -121,7 +121,7 @@ fn a_store_keeps_to_its_limit_or_says_why_not() {
         add.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap()
     };
     let taken = [5, 6, 7, 8].map(start).map(|mut upload| usize::from(upload.wait().unwrap().success()));
-    assert_eq!(taken.iter().sum::<usize>(), 1, "uploads at the same time share the room");
+    assert_eq!(taken.iter().sum::<usize>(), 1, "concurrent uploads share the free space");
     eventually("the problem to go", || (!is_told()).then_some(()));
 }
 
@@ -143,7 +143,7 @@ fn an_upload_sends_only_what_the_node_lacks() {
     };
     assert!(add("large", &large).contains("MiB of 96.0 MiB, the node has the rest"));
 
-    // A changed copy, inside of a folder.
+    // A modified copy inside a directory.
     let (folder, before) = (cluster.dir().join("folder"), usage(&cluster[1], "received"));
     content.splice(40 * MIB..40 * MIB, *b"one more line\n");
     fs::create_dir(&folder).unwrap();

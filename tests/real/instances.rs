@@ -1,4 +1,4 @@
-//! Instances of programs that nobody here wrote: that they run as asked, go on, come back, move, and end.
+//! Instances of third-party programs: they run as specified, survive node restarts, restart, move and stop.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -10,12 +10,11 @@ use crate::cluster::{Cluster, Instance, Node, eventually, free_port, http_get, p
 use crate::host::lives;
 use crate::skip::skip;
 
-/// The process numbers of instances.
 fn pids(instances: &[Instance]) -> Vec<i32> {
     instances.iter().map(Instance::pid).collect()
 }
 
-/// Waits until an instance's file has this many lines; gives them as numbers.
+/// Waits until the instance's `pids` file has `count` lines, and returns them as numbers.
 fn numbers(node: &Node, instance: &str, count: usize) -> Vec<i32> {
     let instance = instance.rsplit_once('-').expect("a name and an index");
     let id = narun_core::ids::InstanceId {
@@ -31,7 +30,7 @@ fn numbers(node: &Node, instance: &str, count: usize) -> Vec<i32> {
 }
 
 fn kill(pid: i32) {
-    // SAFETY: an instance that this test has asked for.
+    // SAFETY: the process is an instance that this test deployed.
     unsafe { libc::kill(pid, libc::SIGKILL) };
 }
 
@@ -53,7 +52,7 @@ fn busybox_serves_pages_and_runs_scripts() {
     assert_eq!(eventually("a page", || http_get(port, "/index.html")), "hello from busybox\n");
     assert_eq!(cluster[0].running("busybox-web", 1)[0].node, "n2");
 
-    // The environment is what is documented, and nothing else.
+    // The environment contains exactly the documented variables.
     let script = "env | sort; pwd; stat -c %a .; echo \"$#:$1:$2\"; exec sleep 600";
     let words = [
         "deploy",
@@ -115,7 +114,7 @@ fn busybox_serves_pages_and_runs_scripts() {
         user,
     ];
     expected.extend([work_dir, "700", "2:one two:"].map(str::to_owned));
-    // The shell itself sets these, whatever it is given.
+    // The shell always sets these variables itself.
     let own = |line: &&String| ["PWD=", "SHLVL=", "OLDPWD=", "_="].iter().any(|name| line.starts_with(name));
     let lines: Vec<_> = lines.iter().filter(|line| !own(line)).cloned().collect();
     assert_eq!(lines, expected);
@@ -142,7 +141,7 @@ fn redis_answers() {
     };
     eventually("redis to answer", || ask("PING\r\n").filter(|answer| answer == "+PONG\r\n"));
     assert_eq!(ask("SET here yes\r\n").as_deref(), Some("+OK\r\n"));
-    // It is told to end, and ends by itself.
+    // Redis receives the stop signal and exits cleanly.
     cluster[0].ok(&["service", "stop", "redis", "--wait"]);
     assert_eq!(ask("PING\r\n"), None);
     let log = cluster[0].messages(&["--app", "redis"]).join("\n");
@@ -180,7 +179,7 @@ fn what_falls_over_comes_back() {
     });
     assert_eq!((second.restarts, &second.exit["signal"]), (1, &9.into()), "{second:?}");
 
-    // What cannot stay up is tried again and again; once what it lacked is put right, its user need not wait for the next try.
+    // A crashing instance is retried indefinitely. Once the cause is fixed, `service start` skips the backoff.
     let switch = cluster.dir().join("switch");
     let program = cluster.script("fickle", &format!("test -e {} || exit 3\nexec sleep 600", switch.display()));
     node.ok(&["deploy", "--name", "fickle", "--tag", "v1", &program]);
@@ -188,14 +187,14 @@ fn what_falls_over_comes_back() {
         let instance = node.instances("fickle").pop()?;
         (instance.restarts >= 5 && instance.pid.is_none() && !instance.error.is_empty()).then_some(instance)
     });
-    assert!(failing.error.contains('3'), "the exit code is told: {failing:?}");
+    assert!(failing.error.contains('3'), "the exit code is reported: {failing:?}");
     assert_eq!(failing.exit["code"], 3);
     let status = node.ok(&["status"]);
     assert!(status.contains("Problems") && status.contains("fickle"), "{status}");
     fs::write(&switch, "").unwrap();
     node.ok(&["service", "start", "fickle", "--wait"]);
     node.running("fickle", 1);
-    eventually("all to be well", || node.ok(&["status"]).contains("Nothing is wrong").then_some(()));
+    eventually("all to be well", || node.ok(&["status"]).contains("No problems").then_some(()));
 }
 
 #[test]
@@ -206,7 +205,7 @@ fn scale_stop_restart_delete_and_replace() {
     node.ok(&["deploy", "--name", "work", "--tag", "v1", "--replicas", "3", &program, "--wait"]);
     let three = pids(&node.running("work", 3));
 
-    // Down, the highest first, and up: who stays is not disturbed.
+    // Scaling down removes the highest index first. Scaling does not disturb the remaining instances.
     node.ok(&["service", "scale", "work", "2", "--wait"]);
     eventually("two", || (node.instances("work").len() == 2).then_some(()));
     assert_eq!(pids(&node.running("work", 2)), three[..2]);
@@ -218,7 +217,7 @@ fn scale_stop_restart_delete_and_replace() {
     node.ok(&["service", "scale", "work", "3", "--wait"]);
     let before = node.running("work", 3);
 
-    // Restart and a new revision replace one index at a time, in order: never are two of them away.
+    // A restart or a new revision replaces one index at a time, in order, so at most one instance is down.
     for (words, tag) in [
         (vec!["service", "restart", "work"], "v1"),
         (vec!["deploy", "--name", "work", "--tag", "v2", "--replicas", "3", "--env", "NEW=1", &program], "v2"),
@@ -228,7 +227,7 @@ fn scale_stop_restart_delete_and_replace() {
         let mut fewest = 3;
         eventually("all to be replaced", || {
             let now = node.instances("work");
-            // Looked at by what the kernel says: what the node says may be a moment old.
+            // Ask the kernel, because the node's view may be stale.
             let up = now.iter().filter(|instance| instance.runs()).count();
             fewest = fewest.min(up);
             let new = now.iter().filter(|i| !before.contains(&i.run) && i.runs() && i.ready && i.current).count();
@@ -241,7 +240,7 @@ fn scale_stop_restart_delete_and_replace() {
     }
     assert!(before.iter().all(|instance| !lives(instance.pid())));
 
-    // Stopped, and started.
+    // Stop and start.
     let running = pids(&node.running("work", 3));
     node.ok(&["service", "stop", "work", "--wait"]);
     assert!(running.iter().all(|pid| !lives(*pid)));
@@ -250,7 +249,7 @@ fn scale_stop_restart_delete_and_replace() {
     node.ok(&["service", "start", "work", "--wait"]);
     let running = pids(&node.running("work", 3));
 
-    // Deleted: asked about where nobody can say yes, and no failure the second time.
+    // Deleting requires `-y` without a terminal, and is idempotent.
     node.run(&["service", "delete", "work"]).refused(1, &["-y"]);
     assert_eq!(pids(&node.running("work", 3)), running);
     node.ok(&["service", "delete", "work", "-y"]);
@@ -279,7 +278,7 @@ fn nothing_that_was_forked_survives_a_stop() {
     assert!(all.iter().all(|pid| lives(*pid)));
     node.ok(&["service", "stop", "runaways", "--wait", "--timeout", "40s"]);
     assert_eq!(all.iter().filter(|pid| lives(**pid)).count(), 0);
-    // And nothing when the first process ends by itself.
+    // No descendant survives when the main process exits on its own either.
     node.ok(&["service", "start", "runaways", "--wait"]);
     let all = numbers(node, "runaways-0", 6).split_off(3);
     kill(node.running("runaways", 1)[0].pid());
@@ -311,7 +310,7 @@ fn instances_outlive_their_node_process() {
         }
         assert!(lives(ticks.pid()));
         if !gentle {
-            // One ends in the gap, when nobody but the keeper is there.
+            // One instance exits while only the keeper is running.
             fs::write(&ends, "").unwrap();
             eventually("an end in the gap", || (!lives(ending.pid())).then_some(()));
         }
@@ -323,7 +322,7 @@ fn instances_outlive_their_node_process() {
         assert_eq!((&restarted.exit["code"], restarted.restarts), (&42.into(), 1), "{told}");
         assert_ne!(restarted.run, ending.run);
     }
-    // Nothing of the output is missing or there twice.
+    // No output is lost or duplicated.
     let messages = cluster[0].messages(&["--app", "ticks"]);
     let expected: Vec<_> = (1..=messages.len()).map(|n| n.to_string()).collect();
     assert_eq!(messages, expected);
@@ -341,7 +340,7 @@ fn what_a_dead_host_ran_is_run_elsewhere() {
     cluster[2].die();
     assert!(!lives(pinned) && before.iter().filter(|i| i.node == "n3").all(|i| !lives(i.pid())));
 
-    // Seen as down within seconds, moved a grace later.
+    // The node is marked down within seconds, and its instances move after the grace period.
     let moved = eventually("three on two nodes", || {
         let mut alive = cluster[0].instances("free");
         alive.retain(|instance| instance.node != "n3" && instance.runs());
@@ -350,7 +349,7 @@ fn what_a_dead_host_ran_is_run_elsewhere() {
     for stayed in before.iter().filter(|instance| instance.node != "n3") {
         assert!(moved.iter().any(|instance| instance.pid() == stayed.pid()), "{stayed:?} was disturbed");
     }
-    // Each node finds out by itself, another one perhaps a little later.
+    // Each node detects the failure independently, so this node may lag.
     eventually("what was named stays there, on a node that is down", || {
         let list = cluster[1].json(&["service", "list"]);
         let row = list.as_array()?.iter().find(|row| row["service"] == "pinned")?;
@@ -358,7 +357,7 @@ fn what_a_dead_host_ran_is_run_elsewhere() {
     });
     assert!(cluster[1].ok(&["status"]).contains("n3"));
 
-    // The host comes back: what was named runs there again, and nothing runs twice.
+    // When the host returns, the pinned instance runs there again and no instance runs twice.
     cluster[2].start();
     cluster.settled();
     let back = cluster[0].running("pinned", 1);

@@ -1,4 +1,4 @@
-//! Jobs: what is submitted at one node runs once on some node, and every node knows what became of it.
+//! Jobs: a job submitted on any node runs once, and every node knows its result.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use crate::cluster::{Cluster, Node, eventually, narun_at, text};
 
-/// The job, once it is in that state.
+/// Waits until the job is in `state`, and returns the job.
 fn job_is(node: &Node, id: &str, state: &str) -> Value {
     eventually(&format!("the job to be {state}"), || {
         let job = node.json(&["job", "info", id]);
@@ -35,7 +35,7 @@ fn a_job_hands_on_its_output_and_its_exit_code() {
     let late = first.run(&["job", "run", "--timeout-seconds", "1", "--", "/bin/sleep", "60"]);
     assert_eq!(late.code, 124, "{}", late.stderr);
 
-    // A file is uploaded, a script may come through a pipe, and both leave nothing behind.
+    // A file is uploaded, and a script can be piped in. Neither leaves files behind.
     let script = cluster.file("up.sh", "#!/bin/sh\necho \"$@\" >kept; cat kept\n");
     let folder = std::path::Path::new(&script).parent().unwrap().to_owned();
     let mut uploads = second.command(&["job", "run", "--node", "n3", "./up.sh", "--flag", "x y"]);
@@ -44,7 +44,7 @@ fn a_job_hands_on_its_output_and_its_exit_code() {
     assert_eq!(first.feed(&["job", "run", "--script", "-", "a"], "echo got $1").done(), "got a\n");
     let left = || cluster.nodes.iter().flat_map(|node| std::fs::read_dir(node.layout.instances()).unwrap()).count();
     eventually("the working directories to be removed", || (left() == 0).then_some(()));
-    assert!(first.run(&["job", "run", "--", "nosuchprogram"]).stderr.contains("no program `nosuchprogram`"));
+    assert!(first.run(&["job", "run", "--", "nosuchprogram"]).stderr.contains("program `nosuchprogram` was not found"));
 }
 
 #[test]
@@ -68,7 +68,7 @@ fn jobs_are_retried_cancelled_and_deleted_from_any_node() {
     assert_eq!(job_is(first, &again, "running")["retry_of"], json!(sleeps));
     first.ok(&["job", "cancel", &again]);
 
-    // A queue that is paused keeps its jobs.
+    // A paused queue keeps its jobs.
     first.ok(&["queue", "pause", "builds"]);
     let [low, high] = ["1", "9"].map(|priority| {
         submitted(second, &["--queue", "builds", "--priority", priority, "--node", "n2", "--", "/bin/true"])
@@ -77,7 +77,7 @@ fn jobs_are_retried_cancelled_and_deleted_from_any_node() {
     third.ok(&["queue", "resume", "builds"]);
     [low, high].iter().for_each(|id| drop(job_is(third, id, "succeeded")));
 
-    // One request is one job, at whichever nodes it arrives.
+    // One request ID creates one job, whichever nodes receive it.
     let twice = [first, second].map(|node| submitted(node, &["--request-id", "import-1", "--", "/bin/true"]));
     assert_eq!(twice[0], twice[1]);
     job_is(first, &twice[0], "succeeded");
@@ -96,7 +96,7 @@ fn a_lost_node_loses_its_jobs_or_gives_them_back() {
     for id in [&alone, &again] {
         assert_eq!(job_is(&cluster[0], id, "running")["node"], "n3");
     }
-    // Its process alone is no loss.
+    // A crash of only the node process loses no job.
     cluster.named("n3").crash();
     cluster.named("n3").start();
     for id in [&alone, &again] {
@@ -117,7 +117,7 @@ fn a_lost_node_loses_its_jobs_or_gives_them_back() {
 #[test]
 fn every_exit_code_and_signal_is_told() {
     let cluster = Cluster::start(2);
-    // Those that end a program, but for what stops it.
+    // The signals whose default action terminates a process.
     let fatal = (1..=64).filter(|signal| !matches!(signal, 17..=23 | 28 | 32 | 33));
     let ends = (0..=255).map(|code| (format!("exit {code}"), Some(code), None));
     let ends = ends.chain(fatal.map(|signal| (format!("ulimit -c 0; kill -{signal} $$"), None, Some(signal))));
@@ -138,10 +138,10 @@ fn every_exit_code_and_signal_is_told() {
     }
 }
 
-/// How many jobs there are while nodes are killed; `NARUN_JOBS` says otherwise.
+/// Number of jobs submitted while nodes are killed. `NARUN_JOBS` overrides it.
 const JOBS: usize = 300;
 
-/// Between two kills, in milliseconds.
+/// Interval between kills, in milliseconds.
 const KILL_EVERY_MS: std::ops::Range<u64> = 200..2_000;
 
 #[test]
@@ -160,7 +160,7 @@ fn jobs_run_once_while_nodes_are_killed() {
         let submits = scope.spawn(move || {
             let _over = Over(is_over);
             let submit = |number: usize| {
-                // Whichever node answers: it is the same job.
+                // The request ID makes this the same job on every node.
                 eventually("a node that takes the job", || {
                     folders.iter().cycle().skip(number).take(folders.len()).find_map(|folder| {
                         let request = format!("job-{number}");
@@ -176,7 +176,7 @@ fn jobs_run_once_while_nodes_are_killed() {
         while !is_over.load(Ordering::Relaxed) {
             std::thread::sleep(Duration::from_millis(random.random_range(KILL_EVERY_MS)));
             let killed = &mut cluster.nodes[random.random_range(0..3)];
-            // Every fourth time the whole host dies, with the jobs that it runs.
+            // One time in four, the whole host dies with its running jobs.
             if random.random_range(0..4) == 0 {
                 killed.die();
             } else {
@@ -206,7 +206,7 @@ fn jobs_run_once_while_nodes_are_killed() {
         let (begun, ended) = (count(&id, "begins"), count(&id, "ends"));
         match job["state"].as_str() {
             Some("succeeded") => assert_eq!((begun, ended), (1, 1), "{job:#}"),
-            // The host died; before the program began, or after.
+            // The host died, either before or after the program started.
             Some("lost") => assert!(begun <= 1, "it ran twice: {job:#}"),
             _ => panic!("no job fails or is forgotten: {states:?} {job:#}"),
         }
@@ -214,7 +214,7 @@ fn jobs_run_once_while_nodes_are_killed() {
     assert!(states["succeeded"] > jobs / 2, "{states:?}");
 }
 
-/// Ends the kills, also where a submission has failed.
+/// Stops the kill loop, even if a submission panics.
 struct Over<'a>(&'a AtomicBool);
 
 impl Drop for Over<'_> {
@@ -231,7 +231,7 @@ fn the_whole_output_of_a_job_arrives_and_its_log_stays_bounded() {
     let mut run = cluster[0].command(&["job", "run", "--node", "n2", "--", "/bin/sh", "-c", &script]);
     let done = run.output().unwrap();
     let told = String::from_utf8_lossy(&done.stderr);
-    // A reader that is slower than the program misses the oldest part. That is no success.
+    // A reader that is slower than the program misses the oldest output, and the command then fails.
     let is_whole = done.stdout.len() == megabytes.parse::<usize>().unwrap() << 20;
     assert_eq!(done.status.code(), Some(if is_whole { 0 } else { 125 }), "{told}");
     assert!(is_whole || told.contains("the log was full"), "{told}");
@@ -241,7 +241,7 @@ fn the_whole_output_of_a_job_arrives_and_its_log_stays_bounded() {
     assert!(kept < 100 << 20, "{kept} bytes are kept");
 }
 
-/// All files below a folder.
+/// Lists all files under a directory, recursively.
 fn walked(folder: &std::path::Path) -> Vec<std::path::PathBuf> {
     let entries = std::fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| entry.path());
     entries.flat_map(|path| if path.is_dir() { walked(&path) } else { vec![path] }).collect()

@@ -1,4 +1,4 @@
-//! The keeper with real processes: what the node can rely on, whatever the programs do.
+//! The keeper with real processes: the guarantees it gives the node, whatever the programs do.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -13,7 +13,7 @@ use narun_node::shells::Processes;
 use crate::host::{self, Host, eventually, lives};
 use crate::skip::skip;
 
-/// The lines of a file that an instance writes to, once there are `count`.
+/// Waits until an instance has written `count` PIDs to a file, and returns them.
 async fn pids(path: &std::path::Path, count: usize) -> Vec<i32> {
     eventually("process numbers in a file", || {
         let text = fs::read_to_string(path).ok()?;
@@ -23,8 +23,9 @@ async fn pids(path: &std::path::Path, count: usize) -> Vec<i32> {
     .await
 }
 
-/// A script whose descendants try to get away: in a session of their own, orphaned, deaf to signals; each writes its number to
-/// `pids` in its working directory. The number is that of /proc, which a PID namespace of its own does not change.
+/// A script whose descendants try to escape by starting a session, becoming orphans or ignoring signals. Each appends
+/// its PID to `pids` in the working directory. The PID is read from /proc, so a private PID namespace does not change
+/// it.
 const RUNAWAYS: &str = r#"
     export ME='read pid rest < /proc/self/stat; echo $pid >> pids'
     eval "$ME"
@@ -33,7 +34,7 @@ const RUNAWAYS: &str = r#"
     (setsid sh -c '(trap "" TERM; eval "$ME"; sleep 600) & exit 0' &)
 "#;
 
-/// How many process numbers [`RUNAWAYS`] writes.
+/// Number of PIDs that [`RUNAWAYS`] writes.
 const RUNAWAYS_COUNT: usize = 5;
 
 #[tokio::test]
@@ -102,7 +103,7 @@ async fn a_stop_comes_to_its_end_without_the_node() {
         eventually("the server", || (host.text(&plan, Stream::Stdout) == ["up"]).then_some(())).await;
         node.client.signal(plan.run, libc::SIGTERM, None);
         eventually("the first process to end", || (!lives(script)).then_some(())).await;
-        // The connection breaks, and the node never says that the grace is over.
+        // The connection breaks, so the node never reports that the grace period has expired.
         host.interrupt();
         node.exit(&plan).await;
     }
@@ -119,7 +120,7 @@ async fn killing_leaves_no_descendant() {
     node.client.kill(plan.run);
     let ended = node.exit(&plan).await;
     assert_eq!((ended.code, ended.signal), (None, Some(libc::SIGKILL)));
-    // Not later: the exit was reported after the last of them.
+    // No waiting is needed: the exit is reported only after the last descendant is gone.
     assert_eq!(pids.iter().filter(|pid| lives(**pid)).count(), 0);
 }
 
@@ -127,7 +128,7 @@ async fn killing_leaves_no_descendant() {
 async fn a_natural_exit_leaves_no_descendant_either() {
     let mut host = Host::new();
     let mut node = host.node().await;
-    // It ends once all have written their numbers.
+    // The script exits once all descendants have written their PIDs.
     let wait = format!("while [ $(wc -l < pids) -lt {RUNAWAYS_COUNT} ]; do sleep 0.02; done; exit 5");
     let plan = host.script("runaway", &format!("{RUNAWAYS}\n{wait}"));
     assert_eq!(node.run(&plan).await, (Some(5), None));
@@ -192,7 +193,7 @@ async fn instances_exits_and_output_outlive_the_node() {
     let found = |plan: &narun_core::plan::LaunchPlan| node.held.iter().find(|kept| kept.plan == *plan).cloned();
     let (found_stays, found_ends) = (found(&stays).unwrap(), found(&ends).unwrap());
     assert_eq!((found_stays.pid.cast_signed(), found_stays.ended), (stays_pid, None));
-    // Its process had ended; the keeper may have been about to see to what that leaves.
+    // The process has exited, but the keeper may still be cleaning up after it.
     let ended = match found_ends.ended {
         Some(ended) => ended,
         None => node.exit(&ends).await,
@@ -200,7 +201,7 @@ async fn instances_exits_and_output_outlive_the_node() {
     assert_eq!((ended.code, ended.signal), (Some(9), None));
     assert_eq!(host.text(&ends, Stream::Stdout), ["in the gap"]);
 
-    // Until it is acknowledged, and no longer.
+    // The keeper retains an exit only until it is acknowledged.
     node.client.acknowledge(ends.run);
     node.client.acknowledge(stays.run);
     let other = host.script("other", "exit 0");
@@ -291,7 +292,7 @@ async fn a_full_disk_costs_output_and_nothing_else() {
     let text = |line: &LogLine| String::from_utf8_lossy(&line.bytes).into_owned();
     assert_eq!(lines.first().map(text), Some("before".to_owned()));
     assert_eq!(lines.last().map(text), Some("after".to_owned()));
-    // One notice, or some: a shorter chunk may have fitted in between.
+    // There may be several notices, because a shorter chunk may have fit in between.
     let notices = lines.iter().filter(|line| line.stream == Stream::Narun).map(text);
     let lost: usize = notices
         .map(|notice| {
@@ -309,7 +310,7 @@ async fn output_that_ends_with_the_program_is_not_lost() {
     let mut host = Host::new();
     let mut node = host.node().await;
     for _ in 0..20 {
-        // As much as a pipe holds, so that the program ends before the keeper has read it.
+        // The output fits in a pipe, so the program exits before the keeper reads it.
         let plan = host.script("burst", "head -c 65000 /dev/zero | tr '\\0' y; kill -9 $$");
         assert_eq!(node.run(&plan).await, (None, Some(libc::SIGKILL)));
         assert_eq!(host.text(&plan, Stream::Stdout).iter().map(String::len).sum::<usize>(), 65_000);
@@ -329,13 +330,13 @@ async fn a_launch_that_fails_says_at_which_step() {
     let binary = host.file("text", "neither this nor that");
     let plan = host.plan("text", &binary);
     let error = node.launch_failing(&plan).await;
-    let what = "it is neither a program for this machine nor a script that begins with `#!`";
+    let what = "it is neither an executable for this machine nor a script that starts with `#!`";
     assert_eq!(error, format!("cannot run `{}`: {what}", binary.display()));
 
     let binary = host.file("orphan", "#!/opt/no/such/python\n");
     let plan = host.plan("orphan", &binary);
     let error = node.launch_failing(&plan).await;
-    let what = "its first line names the interpreter `/opt/no/such/python`, which is not there";
+    let what = "its first line names the interpreter `/opt/no/such/python`, which does not exist";
     assert_eq!(error, format!("cannot run `{}`: {what}", binary.display()));
 
     let mut plan = host.script("interpreter", "exit 0");
@@ -351,7 +352,7 @@ async fn a_launch_that_fails_says_at_which_step() {
     let mut plan = host.script("workdir", "exit 0");
     plan.work_dir = plan.binary.join("beneath-a-file");
     let error = node.launch_failing(&plan).await;
-    assert_eq!(error, format!("cannot make the working directory `{}`: not a directory", plan.work_dir.display()));
+    assert_eq!(error, format!("cannot create the working directory `{}`: not a directory", plan.work_dir.display()));
 
     let plan = host.script("writable", "exit 0");
     fs::set_permissions(&plan.binary, fs::Permissions::from_mode(0o777)).unwrap();
@@ -360,9 +361,9 @@ async fn a_launch_that_fails_says_at_which_step() {
 
     let mut plan = host.script("zero", "exit 0");
     plan.args = vec!["a\0b".to_owned()];
-    assert_eq!(node.launch_failing(&plan).await, "argument 1 holds a zero byte, which no program can be given");
+    assert_eq!(node.launch_failing(&plan).await, "argument 1 contains a NUL byte, which cannot be passed to a program");
 
-    // Nothing of all that is left behind.
+    // The failed launches leave nothing behind.
     node.vanish().await;
     assert_eq!(host.node().await.held, []);
 }
@@ -397,7 +398,7 @@ async fn a_program_sees_its_plan_and_nothing_else() {
     plan.args = vec!["one".into(), String::new(), "two words".into()];
     node.run(&plan).await;
     let lines = host.text(&plan, Stream::Stdout);
-    // `ls` itself opens the folder as descriptor 3.
+    // `ls` itself opens the directory as file descriptor 3.
     let limit =
         String::from_utf8(std::process::Command::new("sh").args(["-c", "ulimit -n"]).output().unwrap().stdout).unwrap();
     let mut expected: Vec<String> = vec![plan.work_dir.display().to_string()];
@@ -478,7 +479,7 @@ async fn shutdown_ends_everything_politely_first() {
     assert_eq!(node.exit(&polite).await.code, Some(0));
     assert_eq!(node.exit(&deaf).await.signal, Some(libc::SIGKILL));
     assert!(!host.layout.keeper_socket().exists());
-    // The next one begins with nothing.
+    // The next keeper starts empty.
     assert_eq!(host.node().await.held, []);
 }
 
@@ -488,7 +489,7 @@ async fn shutdown_is_carried_out_whatever_becomes_of_the_connection() {
     let mut node = host.node().await;
     let plan = host.script("some", "sleep 600");
     let pid = node.launch(&plan).await;
-    // Nobody takes the events any more, the connection breaks, and two ask at once.
+    // Events are not consumed, the connection breaks, and two callers request a shutdown concurrently.
     let client = node.deaf();
     host.interrupt();
     let grace = Duration::from_secs(5);
@@ -499,7 +500,7 @@ async fn shutdown_is_carried_out_whatever_becomes_of_the_connection() {
     let node = host.node().await;
     host.kill_keeper();
     node.client.shutdown(grace).await;
-    // No keeper was started anew.
+    // No new keeper was started.
     host.is_swept().await;
 }
 
@@ -546,7 +547,7 @@ async fn without_its_node_a_keeper_stops_what_others_take_over() {
     let stays = host.script("stays", "while :; do sleep 0.05; done");
     let (moves_pid, stays_pid) = (node.launch(&moves).await, node.launch(&stays).await);
     eventually("the trap is set", || (host.text(&moves, Stream::Stdout) == ["ready"]).then_some(())).await;
-    // As long as the node is there nothing happens, however long that is.
+    // The orphan grace period does not run while the node is connected.
     tokio::time::sleep(Duration::from_millis(1500)).await;
     assert!(lives(moves_pid));
     node.vanish().await;
@@ -586,7 +587,7 @@ async fn there_is_one_keeper_for_a_data_directory() {
     let status = host.start_keeper(&[]).wait().unwrap();
     assert!(!status.success());
     let log = fs::read_to_string(host.layout.keeper_log()).unwrap();
-    assert!(log.contains("a keeper is running already for"), "{log}");
+    assert!(log.contains("a keeper is already running for"), "{log}");
 }
 
 #[tokio::test]
@@ -603,7 +604,7 @@ async fn a_keeper_that_cannot_start_is_reported_with_its_last_words() {
     )
     .await;
     let error = started.expect_err("no keeper can start").to_string();
-    assert!(error.contains("the keeper ended at once (exit status: 1)"), "{error}");
+    assert!(error.contains("the keeper exited at startup (exit status: 1)"), "{error}");
     assert!(error.contains("cannot lock"), "{error}");
     fs::remove_dir(host.layout.root().join(LOCK_NAME)).unwrap();
 }
@@ -631,11 +632,11 @@ async fn an_instance_cannot_speak_with_the_keeper() {
     let binary = host.file("intruder", &program);
     let mut plan = host.plan("intruder", &binary);
     plan.interpreter = Some("python3".to_owned());
-    // As root it would not even see the socket.
+    // Without this, an instance of a root keeper could not even see the socket.
     plan.confinement.reach = Some(Reach::Host);
     assert_eq!(node.run(&plan).await, (Some(0), None), "{:?}", host.log(&plan));
-    assert_eq!(host.text(&plan, Stream::Stdout), ["answer b''"], "the connection was closed without a word");
-    // The node's own connection stands as before.
+    assert_eq!(host.text(&plan, Stream::Stdout), ["answer b''"], "the connection was closed without a response");
+    // The node's own connection still works.
     let plan = host.script("after", "exit 0");
     assert_eq!(node.run(&plan).await, (Some(0), None));
 }
@@ -658,7 +659,7 @@ async fn a_broken_connection_is_made_again_unnoticed() {
     let mut node = host.node().await;
     let mut plans = Vec::new();
     for i in 0..10 {
-        // A rival's connection takes the place of the node's, whatever is under way on it.
+        // A competing connection replaces the node's, even with requests in flight.
         let plan = host.script(&format!("quick-{i}"), &format!("echo {i}; exit {i}"));
         node.client.launch(plan.clone());
         host.interrupt();
@@ -682,7 +683,7 @@ async fn trees_are_held_together_by_what_this_user_may_use() {
     let host = Host::new();
     let _node = host.node().await;
     let log = fs::read_to_string(host.layout.keeper_log()).unwrap();
-    let expected = if host::is_unprivileged() { "PID namespaces" } else { "control groups" };
+    let expected = if host::is_unprivileged() { "PID namespaces" } else { "with cgroups" };
     if host::is_root() && !host::is_unprivileged() && !log.contains(expected) {
         return skip(
             "trees_are_held_together_by_what_this_user_may_use",
@@ -692,7 +693,7 @@ async fn trees_are_held_together_by_what_this_user_may_use() {
     assert!(log.contains(expected), "{log}");
 }
 
-/// All tests of this file again, as a user who may write to no control group.
+/// Reruns the tests of this file as a user who cannot write to any cgroup.
 #[test]
 fn all_of_this_holds_for_an_unprivileged_user() {
     host::again_unprivileged("keeper::", "keeper::killing_leaves_no_descendant");

@@ -1,5 +1,5 @@
-//! A node that is killed at random moments while its instances run, crash and are redeployed. What happened is known from stamps that
-//! the instances write themselves, past narun: nobody was started, ended or forgotten without a reason.
+//! Kills a node at random times while its instances run, crash and are redeployed. The instances write their own
+//! stamps, bypassing narun, which show that no instance was started, stopped or forgotten without a reason.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -14,19 +14,20 @@ use serde_json::Value;
 use crate::cluster::{Cluster, Instance, Node, eventually, narun_at, text};
 use crate::host::lives;
 
-/// How often the node is killed; `NARUN_KILLS` says otherwise.
+/// Number of times the node is killed. `NARUN_KILLS` overrides it.
 const KILLS: u32 = 30;
 
-/// Longest life of the node, counted from when it was started or from when it served.
+/// Maximum time before the next kill, measured from the node's start or from when it became ready.
 const LIFE_MAX_MS: u64 = 700;
 
-/// How many instances there are of each kind: a hundred together.
+/// Number of instances of each kind, 100 in total.
 const STEADY: usize = 60;
 const CRASHING: usize = 20;
 const REDEPLOYED: usize = 20;
 
-/// Says what it does to a file of its own: `start RUN TAG PID`, `line RUN N` after it has printed N, `exit RUN CODE` right before that. What
-/// crashes does so after some seconds, a different time each, until it is told to be calm: fewer times than its budget allows.
+/// Appends stamps to a per-instance file: `start RUN TAG PID`, `line RUN N` after printing N, and `exit RUN CODE` just
+/// before exiting. A crashing instance exits after a few seconds, depending on its index, until the file `calm` exists.
+/// It crashes fewer times than its restart budget allows.
 const PROGRAM: &str = r#"
     mine="STAMPS/$NARUN_INSTANCE_ID"
     echo "start $NARUN_RUN_ID $TAG $$" >> "$mine"
@@ -43,14 +44,14 @@ const PROGRAM: &str = r#"
     done
 "#;
 
-/// What an instance says of itself.
+/// The stamps that one instance wrote.
 #[derive(Debug, Default)]
 struct Stamps {
-    /// Run, tag and process of each start, in order.
+    /// Run ID, tag and PID of each start, in order.
     starts: Vec<(String, u64, i32)>,
-    /// Run and code of each exit by itself, in order.
+    /// Run ID and exit code of each voluntary exit, in order.
     exits: Vec<(String, u64)>,
-    /// How many lines each run has printed at least.
+    /// Lower bound on the number of lines that each run printed.
     lines: BTreeMap<String, u64>,
 }
 
@@ -67,7 +68,7 @@ impl Stamps {
                 }
                 ("exit", Some(code)) => stamps.exits.push((words[1].to_owned(), code)),
                 ("line", Some(n)) => drop(stamps.lines.insert(words[1].to_owned(), n)),
-                // Cut off by the end of its writer.
+                // The line was truncated when its writer exited.
                 _ => {}
             }
         }
@@ -75,7 +76,7 @@ impl Stamps {
     }
 }
 
-/// The deploy of one of the three services.
+/// Returns the arguments that deploy one of the three services.
 fn words<'a>(service: &'a str, replicas: &'a str, env: &'a [String; 2], program: &'a str) -> Vec<&'a str> {
     let [kind, tag] = env;
     vec!["deploy", "--name", service, "--tag", "v1", "--replicas", replicas, "--env", kind, "--env", tag, program]
@@ -85,21 +86,21 @@ fn env(kind: &str, tag: u64) -> [String; 2] {
     [format!("KIND={kind}"), format!("TAG={tag}")]
 }
 
-/// Deploys one service again and again, each time under the next number; gives the first one that was not used.
+/// Redeploys one service repeatedly with increasing tags, and returns the first unused tag.
 fn redeploy(data_dir: &Path, program: &str, over: &AtomicBool) -> u64 {
     let mut tag = 1;
     while !over.load(Ordering::Relaxed) {
         let env = env("redeployed", tag);
         tag += 1;
         if narun_at(data_dir, &words("redeployed", &REDEPLOYED.to_string(), &env, program)).code == 0 {
-            // Time to get somewhere with it: one index after another is replaced, a second each.
+            // Let the update make progress: it replaces one index per second.
             std::thread::sleep(Duration::from_secs(3));
         }
     }
     tag
 }
 
-/// Ends the thread that deploys, also where the test has failed.
+/// Stops the deploying thread, even if the test panics.
 struct Over<'a>(&'a AtomicBool);
 
 impl Drop for Over<'_> {
@@ -128,15 +129,15 @@ fn a_node_killed_at_random_moments_disturbs_and_forgets_nothing() {
         let over = Over(&over);
         let killed = &mut cluster[0];
         for kill in 0..kills {
-            // Every other life begins to count when the node serves, however long that takes on a busy machine.
+            // On every other round, wait until the node is ready, however long that takes on a busy machine.
             if kill % 2 == 0 {
                 killed.serves();
             }
             std::thread::sleep(Duration::from_millis(random.random_range(0..LIFE_MAX_MS)));
-            assert!(killed.is_up(), "it has ended by itself: {}", killed.log());
+            assert!(killed.is_up(), "the node exited unexpectedly: {}", killed.log());
             killed.crash();
             killed.spawn(&["start"]);
-            // A budget of restarts lasts for a while only.
+            // Stop the crashes before the restart budget runs out.
             if kill == kills.min(KILLS) * 3 / 4 {
                 fs::write(stamps.join("calm"), "").unwrap();
             }
@@ -147,7 +148,7 @@ fn a_node_killed_at_random_moments_disturbs_and_forgets_nothing() {
     });
     eprintln!("{kills} kills in {:.1} s; {tag} deploys", begun.elapsed().as_secs_f64());
 
-    // One whose answer was lost with the node may have been taken all the same: another one, that was not.
+    // A deploy whose response was lost may still have been accepted, so finish with an unused tag.
     let node = &cluster[0];
     node.ok(&words("redeployed", &REDEPLOYED.to_string(), &env("redeployed", tag), &program));
     let all: Vec<Instance> = ["steady", "crashing", "redeployed"]
@@ -165,10 +166,10 @@ fn a_node_killed_at_random_moments_disturbs_and_forgets_nothing() {
         let told = format!("{one:#?}\n{said:#?}");
         match one.name.split('-').next() {
             Some("steady") => {
-                assert_eq!((said.starts.len(), one.restarts), (1, 0), "a start that nobody asked for: {told}");
+                assert_eq!((said.starts.len(), one.restarts), (1, 0), "unexpected start: {told}");
             }
             Some("crashing") => {
-                assert_eq!(said.starts.len(), said.exits.len() + 1, "a start that nobody asked for: {told}");
+                assert_eq!(said.starts.len(), said.exits.len() + 1, "unexpected start: {told}");
                 assert_eq!(one.restarts, said.exits.len() as u64, "each exit is counted: {told}");
                 let last = said.exits.last().map(|(_, code)| *code);
                 assert_eq!(one.exit["code"].as_u64(), last, "the last exit code: {told}");
@@ -224,16 +225,16 @@ fn a_launch_in_progress_survives_a_node_crash() {
     assert!(info["instances"][0]["ports"]["http"].is_u64(), "{info}");
 }
 
-/// Each run's lines are all there, in order, once.
+/// Asserts that the log has every line of each run exactly once and in order.
 fn no_line_is_lost(node: &Node, service: &str, folder: &Path) {
-    // What was said by now is in the log by the time that it is asked for: the keeper reads it as soon as it can.
+    // Every line stamped so far must reach the log, because the keeper reads output as soon as it can.
     let said = |instance: &Instance| Stamps::read(folder, &instance.name).lines;
     let said: BTreeMap<String, u64> = node.instances(service).iter().flat_map(said).collect();
     eventually(&format!("every line of {service}"), || {
         let mut kept: BTreeMap<String, Vec<u64>> = BTreeMap::new();
         for line in node.ok(&["logs", "--raw", "--app", service]).lines() {
             let line: Value = serde_json::from_str(line).expect("JSON on each line");
-            let n = text(&line["message"]).parse().unwrap_or_else(|_| panic!("a line that nobody wrote: {line}"));
+            let n = text(&line["message"]).parse().unwrap_or_else(|_| panic!("unexpected line: {line}"));
             kept.entry(text(&line["run_id"])).or_default().push(n);
         }
         for (run, lines) in &kept {

@@ -1,5 +1,5 @@
-//! Limits of real processes, on whatever hierarchies of control groups this host has: each controller by itself is looked for where it
-//! is. What version 2 alone can do is asked for where it has the controller.
+//! Resource limits on real processes, with whichever cgroup hierarchies this host has. Each controller is located
+//! separately. Features specific to cgroup v2 are tested only where v2 has the controller.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -21,18 +21,19 @@ use crate::skip::skip;
 
 const MEBIBYTE: u64 = 1 << 20;
 
-/// A program that uses up all memory that it gets, and gives up at 2 GiB where nothing holds it: no test may use up the host's.
+/// A program that allocates memory without bound. It stops at 2 GiB if no limit applies, so that no test exhausts the
+/// host's memory.
 const BOMB: &str = "ulimit -v 2097152; exec tail /dev/zero";
 
-/// Where a controller is.
+/// The hierarchy that has a controller.
 #[derive(Clone, PartialEq, Eq, Debug)]
 struct Place {
     is_unified: bool,
-    /// Where its hierarchy is mounted.
+    /// The hierarchy's mount point.
     point: PathBuf,
 }
 
-/// Looks for a controller: in a hierarchy of version 1, then in version 2.
+/// Finds a controller, trying cgroup v1 first and then v2.
 fn place(controller: &str) -> Option<Place> {
     let mountinfo = fs::read_to_string("/proc/self/mountinfo").unwrap();
     let mounts = |kind: &str| {
@@ -52,7 +53,7 @@ fn place(controller: &str) -> Option<Place> {
     offered.split_whitespace().any(|one| one == controller).then_some(Place { is_unified: true, point })
 }
 
-/// The group of a process that a controller's files are in. Mounts of tests show whole hierarchies.
+/// Returns the cgroup of a process for a controller. Assumes that whole hierarchies are mounted.
 fn group_of(pid: i32, place: &Place, controller: &str) -> PathBuf {
     let text = fs::read_to_string(format!("/proc/{pid}/cgroup")).unwrap();
     let path = text.lines().find_map(|line| {
@@ -83,10 +84,10 @@ fn keyed(path: &Path, key: &str) -> u64 {
     line.unwrap_or_else(|| panic!("no {key} in {}: {text}", path.display())).parse().unwrap()
 }
 
-/// Whether this process may limit by these controllers; says so where a test is skipped.
+/// Returns whether this process can use these controllers, and reports the test as skipped if not.
 fn can_limit(test: &str, controllers: &[&str]) -> bool {
     if !host::is_root() || host::is_unprivileged() {
-        skip(test, "only root can write to control groups here");
+        skip(test, "only root can write to cgroups here");
         return false;
     }
     if let Some(lacking) = controllers.iter().find(|controller| place(controller).is_none()) {
@@ -112,14 +113,14 @@ async fn a_memory_bomb_is_killed_and_counted() {
     }
     let mut host = Host::new();
     let mut node = host.node().await;
-    // As `memoryMB: 64` has it: kept for it, and the most as well.
+    // Equivalent to `memoryMB: 64`, which is both the reservation and the limit.
     let limits = Limits { memory_low: 64 * MEBIBYTE, ..memory_max(64) };
     let plan = limited(host.script("bomb", BOMB), limits);
     node.launch(&plan).await;
     let ended = node.exit(&plan).await;
     assert_eq!((ended.code, ended.signal), (None, Some(libc::SIGKILL)));
     assert!(ended.oom_kills >= 1, "{ended:?}");
-    // One that stays below is left alone.
+    // An instance that stays below the limit is not killed.
     let plan = limited(host.script("modest", "head -c 8000000 /dev/zero | tail > /dev/null; exit 4"), memory_max(64));
     node.launch(&plan).await;
     let ended = node.exit(&plan).await;
@@ -142,12 +143,12 @@ async fn a_memory_limit_is_written_where_the_kernel_looks() {
         false => ["memory.soft_limit_in_bytes", "memory.limit_in_bytes"],
     };
     assert_eq!(number(&group.join(max)), 64 * MEBIBYTE);
-    // Newer kernels ignore the soft limit of version 1.
+    // Newer kernels ignore the soft limit of cgroup v1.
     let is_told = node.enforced(&plan).await.missing.iter().any(|line| line.contains("only with cgroup v2"));
     assert_eq!(number(&group.join(low)) == 32 * MEBIBYTE, !is_told);
     if memory.is_unified {
         assert_eq!(number(&group.join("memory.oom.group")), 1);
-        // A group is kept no more than those above it are.
+        // A cgroup's reservation is capped by those of its ancestors.
         let base = group.parent().unwrap();
         assert_eq!(number(&base.join("memory.low")), 32 * MEBIBYTE);
         node.client.kill(plan.run);
@@ -164,7 +165,7 @@ async fn a_bomb_among_several_processes_ends_the_whole_instance_where_the_kernel
     let mut host = Host::new();
     let mut node = host.node().await;
     let script = format!("sh -c '{BOMB}' & wait $!; echo survived; exit 3");
-    // Without anything that is kept for it: `memoryMaxMB` alone.
+    // No reservation: only `memoryMaxMB`.
     let plan = limited(host.script("worker", &script), memory_max(48));
     node.launch(&plan).await;
     let ended = node.exit(&plan).await;
@@ -172,7 +173,7 @@ async fn a_bomb_among_several_processes_ends_the_whole_instance_where_the_kernel
     let survived = host.text(&plan, Stream::Stdout) == ["survived"];
     match place("memory").unwrap().is_unified {
         true => assert_eq!((ended.signal, survived), (Some(libc::SIGKILL), false)),
-        // Version 1 kills one process, and says so.
+        // cgroup v1 kills only one process, and reports the kill.
         false => assert_eq!((ended.code, survived), (Some(3), true)),
     }
 }
@@ -185,7 +186,7 @@ async fn descendants_cannot_leave_their_limits() {
     let memory = place("memory").unwrap();
     let mut host = Host::new();
     let mut node = host.node().await;
-    // Forked twice, in a session of its own, an orphan.
+    // A double-forked orphan in its own session.
     let script = format!(
         "(setsid sh -c 'echo $$ > orphan; while [ ! -e bang ]; do sleep 0.02; done; {BOMB}' &)\n\
          while [ ! -e go ]; do sleep 0.02; done; exit 5"
@@ -216,14 +217,14 @@ async fn a_fork_bomb_stops_at_its_limit_and_the_host_stays_well() {
     }
     let mut host = Host::new();
     let mut node = host.node().await;
-    // Each tries to become two, for ever; they stay, so that the limit is met.
+    // Each process forks twice and stays alive, so that the limit is reached.
     let script = "bomb() { (bomb) & (bomb) & sleep 600; }\n(bomb) 2> /dev/null & exec sleep 600";
     let plan = limited(host.script("forks", script), Limits { pids_max: MAX, ..Limits::default() });
     let pid = node.launch(&plan).await;
     let group = group_of(pid, &place("pids").unwrap(), "pids");
     eventually("the limit is met", || (keyed(&group.join("pids.events"), "max") > 0).then_some(())).await;
     assert!(number(&group.join("pids.current")) <= u64::from(MAX));
-    // Others start and end as ever.
+    // Other instances still start and exit normally.
     let began = Instant::now();
     let other = host.script("other", "exit 6");
     assert_eq!(node.run(&other).await, (Some(6), None));
@@ -258,13 +259,13 @@ async fn a_spinning_program_gets_its_share_of_a_processor_and_no_more() {
     let cpu = place("cpu").unwrap();
     let mut host = Host::new();
     let mut node = host.node().await;
-    // Two at once share what their instance has.
+    // Two processes share the instance's quota.
     let script = "(while :; do :; done) & while :; do :; done";
     let plan = limited(host.script("spin", script), Limits { cpu_millicores: 250, ..Limits::default() });
     let pid = node.launch(&plan).await;
     let stat = unified_group_of(pid).join("cpu.stat");
     let used = || Duration::from_micros(keyed(&stat, "usage_usec"));
-    // Whatever it got before the first full period does not count.
+    // Ignore CPU time used before the first full period.
     eventually("it is held back", || {
         (keyed(&group_of(pid, &cpu, "cpu").join("cpu.stat"), "nr_throttled") > 1).then_some(())
     })
@@ -272,7 +273,7 @@ async fn a_spinning_program_gets_its_share_of_a_processor_and_no_more() {
     let (before, began) = (used(), Instant::now());
     eventually("three seconds have gone", || (began.elapsed() >= Duration::from_secs(3)).then_some(())).await;
     let share = (used() - before).as_secs_f64() / began.elapsed().as_secs_f64();
-    // A busy host gives less, and the kernel settles accounts between processors a slice late.
+    // A busy host provides less, and the kernel's accounting across CPUs lags by one slice.
     assert!((SHARE * 0.3..SHARE * 1.25).contains(&share), "a quota of {SHARE} cores gave {share:.3}");
 }
 
@@ -296,7 +297,7 @@ async fn groups_are_gone_with_their_instance_and_base_groups_with_their_keeper()
     assert_eq!(bases.iter().filter(|base| base.exists()).count(), 0, "{bases:?}");
 }
 
-/// All groups of a process that limits are in.
+/// Returns all cgroups that hold limits of a process.
 fn groups_of(pid: i32) -> Vec<PathBuf> {
     let limits = ["memory", "cpu", "pids"].map(|controller| group_of(pid, &place(controller).unwrap(), controller));
     limits.into_iter().chain([unified_group_of(pid)]).collect()
@@ -323,8 +324,8 @@ async fn what_a_killed_keeper_leaves_is_swept_in_all_hierarchies() {
     assert_eq!(sweep_leftovers(host.layout.root()).unwrap(), 0);
 }
 
-/// A group for a specification to name, beneath the group that this test is in wherever that is one of memory, so that the limit of
-/// the test's own group goes on holding. Removed at the end.
+/// A cgroup to use as `cgroupParent`. With a v1 memory hierarchy it is nested in the test's own cgroup, so that the
+/// test's memory limit still applies. Removed on drop.
 struct Parent {
     name: String,
 }
@@ -342,7 +343,7 @@ impl Parent {
         Self { name: format!("{}limits-{unique}/inner", own.trim_start_matches('/')) }
     }
 
-    /// Its folders, the innermost first, and those above them that only it needs.
+    /// Returns the cgroup's directory in each hierarchy.
     fn folders(&self) -> Vec<PathBuf> {
         let points: Vec<_> = ["memory", "cpu", "pids"].iter().filter_map(|one| Some(place(one)?.point)).collect();
         let unified = unified_group_of(std::process::id().cast_signed());
@@ -355,7 +356,7 @@ impl Parent {
 impl Drop for Parent {
     fn drop(&mut self) {
         for folder in self.folders() {
-            // What others use is not empty, and stays.
+            // A cgroup that is still in use is not empty and cannot be removed.
             for path in folder.ancestors().take(Path::new(&self.name).components().count()) {
                 let _ = fs::remove_dir(path);
             }
@@ -388,8 +389,8 @@ async fn groups_are_made_beneath_the_parent_that_is_named() {
         Limits { cgroup_parent: Some("../elsewhere".to_owned()), ..Limits::default() },
     );
     let error = node.launch_failing(&plan).await;
-    assert_eq!(error, "cannot use `cgroupParent: ../elsewhere`: it leads out of the hierarchy");
-    // What was made for it goes with the keeper.
+    assert_eq!(error, "cannot use `cgroupParent: ../elsewhere`: the path is outside the cgroup hierarchy");
+    // The cgroups created for the parent are removed when the keeper exits.
     node.client.shutdown(Duration::from_secs(5)).await;
     host.is_swept().await;
     let left: Vec<_> = parent.folders().into_iter().filter(|folder| folder.exists()).collect();
@@ -405,7 +406,7 @@ async fn a_kill_for_the_limit_of_a_group_above_is_told_as_that() {
     let mut host = Host::new();
     let parent = Parent::new(&host);
     let mut node = host.node().await;
-    // The instance may use more than the group that it is beneath.
+    // The instance's limit is higher than its parent cgroup's.
     let limits = Limits { cgroup_parent: Some(parent.name.clone()), ..memory_max(512) };
     let script = format!("while [ ! -e go ]; do sleep 0.02; done; {BOMB}");
     let plan = limited(host.script("bomb", &script), limits);
@@ -422,7 +423,7 @@ async fn a_kill_for_the_limit_of_a_group_above_is_told_as_that() {
     host.is_swept().await;
 }
 
-/// The lines that the keeper tells of a launch that leaves out what it cannot do.
+/// Launches a best-effort plan and returns what the keeper reports as not enforced.
 async fn missing(node: &mut Node, plan: &LaunchPlan) -> Vec<String> {
     node.launch(plan).await;
     let run = plan.run;
@@ -441,7 +442,7 @@ async fn a_hierarchy_that_cannot_be_written_fails_the_start_or_is_told() {
     }
     let cpu = place("cpu").unwrap();
     let mut host = Host::new();
-    // As containers have it. The mount of this keeper alone is changed.
+    // A read-only hierarchy, as in a container. Only this keeper's mount namespace is affected.
     let script = r#"mount -o remount,bind,ro "$1" && exec "$2" keeper --data-dir "$3""#;
     let mut command = Command::new("unshare");
     command.args(["--mount", "sh", "-c", script, "sh"]).arg(&cpu.point).arg(host::exe()).arg(host.layout.root());
@@ -455,7 +456,7 @@ async fn a_hierarchy_that_cannot_be_written_fails_the_start_or_is_told() {
     plan.confinement.best_effort = true;
     let missing = missing(&mut node, &plan).await;
     assert_eq!(missing, [error]);
-    // Nobody asked for anything.
+    // A plan without limits still runs.
     let plain = host.script("plain", "exit 8");
     assert_eq!(node.run(&plain).await, (Some(8), None));
     drop(node);
@@ -470,12 +471,12 @@ async fn a_limit_that_the_kernel_refuses_names_file_and_value() {
     }
     let mut host = Host::new();
     let mut node = host.node().await;
-    // More processes than the kernel can number.
+    // The value exceeds the kernel's maximum PID.
     let plan = limited(host.script("many", "exit 0"), Limits { pids_max: u32::MAX, ..Limits::default() });
     let error = node.launch_failing(&plan).await;
     assert!(error.starts_with("cannot limit processes: cannot write `4294967295` to `/"), "{error}");
     assert!(error.ends_with("/pids.max`: invalid argument"), "{error}");
-    // Nothing is left of the attempt.
+    // The failed launch leaves no cgroup behind.
     let group = error.split('`').nth(3).map(|path| Path::new(path).parent().unwrap().to_owned()).unwrap();
     assert!(!group.exists(), "{}", group.display());
     let other = host.script("other", "exit 0");
@@ -485,7 +486,7 @@ async fn a_limit_that_the_kernel_refuses_names_file_and_value() {
 #[tokio::test]
 async fn limits_that_an_unprivileged_user_cannot_have_are_refused_or_told() {
     if !host::is_unprivileged() {
-        // It is run as such a user by the test below.
+        // The test below runs this test as an unprivileged user.
         return;
     }
     let mut host = Host::new();
@@ -493,7 +494,7 @@ async fn limits_that_an_unprivileged_user_cannot_have_are_refused_or_told() {
     let parent = Limits { cgroup_parent: Some("batch".to_owned()), ..Limits::default() };
     let asked = [
         (memory_max(64), "cannot limit memory: "),
-        (Limits { cpu_millicores: 500, ..Limits::default() }, "cannot limit processor time: "),
+        (Limits { cpu_millicores: 500, ..Limits::default() }, "cannot limit CPU time: "),
         (Limits { pids_max: 10, ..Limits::default() }, "cannot limit processes: "),
         (parent, "cannot use `cgroupParent: batch`: "),
     ];
@@ -524,12 +525,12 @@ fn an_unprivileged_user_is_told_what_cannot_be_limited() {
         setpriv
     };
     if !nobody("unshare").args(["--user", "--pid", "--fork", "true"]).status().is_ok_and(|status| status.success()) {
-        return skip(test, "unprivileged user namespaces, setpriv or unshare are not to be had here");
+        return skip(test, "unprivileged user namespaces, setpriv or unshare are unavailable");
     }
     let dir = tempfile::tempdir().unwrap();
     fs::set_permissions(dir.path(), fs::Permissions::from_mode(0o1777)).unwrap();
     let (tests, exe) = (dir.path().join("tests"), dir.path().join("narun"));
-    // By another process, for a file that this one has written may be held open by a child of another test.
+    // Copy in another process: a child of another test could inherit a file that this process has open for writing.
     for (from, to) in [(std::env::current_exe().unwrap(), &tests), (host::exe(), &exe)] {
         assert!(Command::new("cp").arg(from).arg(to).status().unwrap().success());
     }
@@ -549,8 +550,8 @@ fn any_node_tells_what_the_instances_of_all_use() {
         return;
     }
     let mut cluster = Cluster::start_with(2, &["--http", "off"]);
-    // `dd` blocks on the full pipe and keeps its buffer. The CPU quota is small because an instance is throttled only if it
-    // can get more than its quota, and a busy host offers little.
+    // `dd` blocks on the full pipe and keeps its buffer. The CPU quota is small because an instance is throttled only
+    // if it can get more than its quota, and a busy host offers little.
     let script = cluster.script("worker", "dd if=/dev/zero bs=5M count=1 | sleep 600 & while :; do :; done");
     let fields = "name: used\ntag: v1\nnodes: [{name: n1, replicas: 1}, {name: n2, replicas: 1}]\nmemoryMaxMB: 64\ncpuCores: 0.02\n";
     let spec = cluster.file("spec.yaml", fields);
@@ -587,7 +588,7 @@ fn any_node_tells_what_the_instances_of_all_use() {
         "{table}"
     );
 
-    // A node that cannot answer is named, soon, and what the others know is shown.
+    // An unresponsive node is reported promptly, and the other nodes' usage is still shown.
     cluster.named("n2").crash();
     let began = Instant::now();
     let told = cluster[0].json(&["service", "info", "used"])["usage"].clone();
@@ -611,14 +612,14 @@ fn memory_that_was_used_up_is_told_with_the_instance() {
     });
 }
 
-/// A group of version 2 that a keeper is started in, as a service manager does. Removed at the end.
+/// A v2 cgroup in which a keeper is started, as a service manager would. Removed on drop.
 struct Service {
     path: PathBuf,
     others: Vec<Child>,
 }
 
 impl Service {
-    /// None where version 2 has no controllers, so that it does not matter who else is in a group.
+    /// Returns `None` if cgroup v2 has no controllers, because other processes in the cgroup then do not matter.
     fn new(host: &Host) -> Option<Self> {
         let memory = place("memory").filter(|memory| memory.is_unified)?;
         let unique = host.layout.root().file_name().unwrap().to_str().unwrap().trim_start_matches('.').to_owned();
@@ -627,7 +628,7 @@ impl Service {
         Some(Self { path, others: Vec::new() })
     }
 
-    /// Starts a program in it.
+    /// Starts a program in this cgroup.
     fn start(&mut self, program: &Path, arguments: &[&str]) {
         let script = r#"echo 0 > "$1/cgroup.procs"; shift; exec "$@""#;
         let mut command = Command::new("sh");
@@ -644,7 +645,7 @@ impl Service {
 impl Drop for Service {
     fn drop(&mut self) {
         for child in &mut self.others {
-            // It may have ended as it was told to.
+            // The child may already have exited.
             let _ = child.kill();
             let _ = child.wait();
         }
@@ -659,18 +660,18 @@ async fn a_keeper_divides_the_group_that_it_was_given() {
         return;
     }
     let mut host = Host::new();
-    // Asserted in the virtual machine, where version 2 has the controllers.
+    // This runs in the virtual machine, where cgroup v2 has the controllers.
     let Some(mut service) = Service::new(&host) else { return };
     service.start_keeper(&host);
     host.listens().await;
     let mut node = host.node().await;
     let keeper = unified_group_of(host.keeper_pid().unwrap());
-    assert_eq!(keeper, service.path.join("narun.node"), "where it is in nobody's way");
+    assert_eq!(keeper, service.path.join("narun.node"), "the keeper moves to a leaf cgroup");
     let plan = limited(host.script("held", "sleep 600"), memory_max(64));
     let group = unified_group_of(node.launch(&plan).await);
     assert_eq!(group.parent().unwrap().parent(), Some(&*service.path), "{}", group.display());
     assert_eq!(number(&group.join("memory.max")), 64 * MEBIBYTE);
-    // The next keeper finds itself in the leaf, as the node does that a service manager starts there.
+    // The next keeper starts in the leaf cgroup, as does a node that a service manager starts there.
     node.client.shutdown(Duration::from_secs(5)).await;
     host.is_swept().await;
     assert!(!group.parent().unwrap().exists());
@@ -682,7 +683,7 @@ async fn nobody_elses_processes_are_moved_and_the_groups_are_made_elsewhere() {
         return;
     }
     let mut host = Host::new();
-    // Asserted in the virtual machine, where version 2 has the controllers.
+    // This runs in the virtual machine, where cgroup v2 has the controllers.
     let Some(mut service) = Service::new(&host) else { return };
     service.start(Path::new("sleep"), &["600"]);
     service.start_keeper(&host);
@@ -693,13 +694,14 @@ async fn nobody_elses_processes_are_moved_and_the_groups_are_made_elsewhere() {
     let group = unified_group_of(node.launch(&plan).await);
     assert_eq!(group.parent().unwrap().parent(), service.path.parent(), "beneath the root");
     assert_eq!(number(&group.join("memory.max")), 64 * MEBIBYTE);
-    // Where it is named all the same, the reason is told.
+    // Naming the shared cgroup as the parent fails with an explanation.
     let parent = service.path.file_name().unwrap().to_str().unwrap().to_owned();
     let plan =
         limited(host.script("named", "exit 0"), Limits { cgroup_parent: Some(parent.clone()), ..memory_max(64) });
     let error = node.launch_failing(&plan).await;
     assert!(error.starts_with("cannot limit memory: the cgroup `"), "{error}");
-    assert!(error.contains("holds processes that are not narun's, such as") && error.contains("(`sleep`)"), "{error}");
+    assert!(error.contains("contains processes that are not narun's, such as"), "{error}");
+    assert!(error.contains("(`sleep`)"), "{error}");
     node.client.shutdown(Duration::from_secs(5)).await;
     host.is_swept().await;
 }

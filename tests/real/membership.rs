@@ -1,4 +1,4 @@
-//! Becoming a member, staying one, and who does not become one.
+//! Joining a cluster, remaining a member, and rejected joins.
 
 use std::fs::{self, OpenOptions};
 use std::io::{Read, Seek, SeekFrom, Write};
@@ -10,19 +10,19 @@ use serde_json::Value;
 use crate::cluster::{Cluster, Node, eventually, stays, text};
 use crate::host::lives;
 
-/// A new ticket of a node.
+/// Creates a ticket on a node.
 fn ticket(node: &Node, words: &[&str]) -> String {
     node.ok(&[&["ticket", "create"], words].concat()).trim().to_owned()
 }
 
-/// Tries to join with a ticket, which must not do; gives what was said.
+/// Asserts that joining with a ticket fails, and returns the error output.
 fn cannot_join(cluster: &Cluster, name: &str, ticket: &str, told: &[&str]) -> String {
     let mut stranger = cluster.host(name);
     let answer = stranger.fails(&["join", ticket, "--name", name, "--listen", "127.0.0.1:0"]);
     answer.refused(1, told)
 }
 
-/// Where a node listens for others.
+/// Returns the address on which a node listens for peers.
 fn address(node: &Node) -> String {
     let list = node.json(&["node", "list"]);
     let me = list.as_array().unwrap().iter().find(|row| row["is_me"] == true).expect("its own row");
@@ -32,7 +32,7 @@ fn address(node: &Node) -> String {
 #[test]
 fn members_learn_one_another_and_remember() {
     let mut cluster = Cluster::start(3);
-    // Each node tells the same of the whole cluster.
+    // Every node reports the same cluster state.
     let clusters: Vec<Value> = cluster.nodes.iter().map(|node| node.json(&["status"])["cluster"].clone()).collect();
     assert!(clusters.iter().all(|id| *id == clusters[0]), "{clusters:?}");
     for node in &cluster.nodes {
@@ -44,7 +44,7 @@ fn members_learn_one_another_and_remember() {
     }
     cluster[1].run(&["node", "info", "n9"]).refused(1, &["`n9`"]);
 
-    // One crashes: the others see it, and see it again.
+    // The other nodes notice a crash, and then the recovery.
     cluster[1].crash();
     eventually("n2 to be seen as down", || {
         cluster[0].members().contains(&("n2".to_owned(), "down".to_owned())).then_some(())
@@ -52,7 +52,7 @@ fn members_learn_one_another_and_remember() {
     cluster[1].start();
     cluster.settled();
 
-    // All of them at once, with nobody left to ask.
+    // Restart all nodes at once, so that none can learn the membership from a peer.
     let before: Vec<_> = cluster.nodes.iter().map(address).collect();
     for node in &mut cluster.nodes {
         node.signal(libc::SIGTERM);
@@ -68,18 +68,19 @@ fn members_learn_one_another_and_remember() {
     }
     cluster.settled();
     assert_eq!(cluster.nodes.iter().map(address).collect::<Vec<_>>(), before, "they listen where they did");
-    assert_eq!(cluster[0].printed(), "", "a cluster begins once");
+    assert_eq!(cluster[0].printed(), "", "the cluster is created only once");
 }
 
 #[test]
 fn a_member_is_found_again_where_a_join_found_it() {
     let mut cluster = Cluster::empty();
     let (mut maker, mut joiner) = (cluster.host("n1"), cluster.host("n2"));
-    // What both report leads nowhere, as behind a router that forwards a port.
+    // Both nodes advertise an unreachable address, as they would behind port forwarding.
     let elsewhere = ["--listen", "127.0.0.1:0", "--advertise", "127.0.0.1:9"];
     maker.launch(&[&["start", "--name", "n1"][..], &elsewhere].concat());
     let log = maker.log();
-    let forwarded = log.split_once("listens at ").and_then(|(_, rest)| rest.split_once(';')).expect("it says so").0;
+    let forwarded =
+        log.split_once("is listening on ").and_then(|(_, rest)| rest.split_once(';')).expect("a logged address").0;
     let token = ticket(&maker, &[]);
     joiner.launch(&[&["join", forwarded, "--token", &token, "--name", "n2"][..], &elsewhere].concat());
     cluster.nodes.extend([maker, joiner]);
@@ -90,7 +91,7 @@ fn a_member_is_found_again_where_a_join_found_it() {
         cluster.settled();
     }
 
-    // People can correct what a member reports, for members and for whoever joins.
+    // A user can override a member's advertised address, for both existing and joining nodes.
     cluster[1].ok(&["node", "address", "n1", forwarded]);
     eventually("n1 to hear of it", || {
         (text(&cluster[0].json(&["node", "info", "n1"])["set_addresses"][0]) == forwarded).then_some(())
@@ -143,7 +144,7 @@ fn stop_ends_instances_keeper_and_node() {
         assert!(!lives(pid), "the instance ended with the node");
         eventually("the keeper to be gone", || (!lives(keeper)).then_some(()));
         cluster[0].run(&["node", "list"]).refused(3, &["narun start"]);
-        // It is wanted as before.
+        // The desired state is unchanged.
         cluster[0].start();
         assert_ne!(cluster[0].running("some", 1)[0].pid(), pid);
     }
@@ -162,19 +163,19 @@ fn tickets_are_good_for_what_they_say() {
     cluster.nodes.push(third);
     cluster.settled();
 
-    // Revoked, and where that is done.
+    // Revoked, which only the issuing node can do.
     let made = cluster[1].json(&["ticket", "create", "--uses", "2"]);
     let listed = cluster[1].json(&["ticket", "list"]);
     assert_eq!(listed.as_array().unwrap().len(), 1, "{listed}");
     assert_eq!(listed[0]["id"], made["id"]);
     assert_eq!(listed[0].get("ticket"), None, "the secret is shown once");
     let id = text(&made["id"]);
-    cluster[0].run(&["ticket", "revoke", &id]).refused(1, &[&id, "the node that made it"]);
+    cluster[0].run(&["ticket", "revoke", &id]).refused(1, &[&id, "the node that issued it"]);
     cluster[1].ok(&["ticket", "revoke", &id]);
     cannot_join(&cluster, "n4", &text(&made["ticket"]), &["revoked"]);
     assert_eq!(cluster[1].json(&["ticket", "list"]), serde_json::json!([]));
 
-    // Expired: by the maker's clock.
+    // Expired, according to the issuer's clock.
     let short = ticket(&cluster[0], &["--ttl", "1s"]);
     let listed = |id: &str| {
         let list = cluster[0].json(&["ticket", "list"]);
@@ -186,31 +187,32 @@ fn tickets_are_good_for_what_they_say() {
     eventually("the ticket to expire", || (!listed(&short_id)).then_some(()));
     cannot_join(&cluster, "n4", &short, &["expired"]);
 
-    // Not a ticket, half a ticket, and one that was mistyped.
+    // Garbage, a truncated ticket and a mistyped ticket.
     let good = ticket(&cluster[0], &[]);
     let middle = good.len() / 2;
     let other = if good.as_bytes()[middle] == b'a' { "b" } else { "a" };
+    let damaged = "truncated or mistyped";
     let mistyped = format!("{}{other}{}", &good[..middle], &good[middle + 1..]);
     for (wrong, told) in
-        [("garbage", "not a ticket"), ("narun1", "damaged"), (&good[..middle], "damaged"), (&mistyped, "damaged")]
+        [("garbage", "invalid ticket"), ("narun1", damaged), (&good[..middle], damaged), (&mistyped, damaged)]
     {
         let mut stranger = cluster.host("n4");
         let answer = stranger.fails(&["join", wrong, "--name", "n4", "--listen", "127.0.0.1:0"]);
         answer.refused(2, &[told]);
     }
 
-    // A name that is taken, which costs the ticket nothing: it lets somebody in afterwards.
-    cannot_join(&cluster, "n1", &good, &["`n1` is a member already", "--name"]);
+    // A name conflict does not consume the ticket: another node can still join with it.
+    cannot_join(&cluster, "n1", &good, &["`n1` has been a member since", "--name"]);
     let mut fourth = cluster.host("n4");
     fourth.join(&good);
     fourth.sees(&["n1", "n2", "n3", "n4"]);
 
-    // The member is one already.
+    // The node is already a member.
     fourth.crash();
     let answer = fourth.fails(&["join", &good, "--listen", "127.0.0.1:0"]);
-    answer.refused(1, &["belongs to a member of a cluster already", "narun start"]);
+    answer.refused(1, &["already belongs to a member of a cluster", "narun start"]);
     fourth.start();
-    assert_eq!(before.len() + 2, fourth.members().len(), "nobody else came in");
+    assert_eq!(before.len() + 2, fourth.members().len(), "no other node joined");
     for wrong in [["--uses", "0"], ["--ttl", "0s"], ["--ttl", "400d"], ["--uses", "-1"], ["--ttl", "soon"]] {
         let answer = cluster[0].run(&["ticket", "create", wrong[0], wrong[1]]);
         assert!([1, 2].contains(&answer.code) && answer.stdout.is_empty(), "{wrong:?}: {answer:?}");
@@ -223,7 +225,7 @@ fn a_ticket_is_used_up_for_good() {
     let once = ticket(&cluster[0], &["--uses", "1"]);
     let mut second = cluster.host("n2");
     second.join(&once);
-    // Neither a crash of the maker nor a plain restart gives the use back.
+    // Neither a crash nor a restart of the issuer restores the use.
     cluster[0].crash();
     cluster[0].start();
     cannot_join(&cluster, "n3", &once, &["used up"]);
@@ -237,7 +239,7 @@ fn a_stranger_gets_nothing() {
     let mut other = Cluster::start(1);
     let door = address(&cluster[0]);
 
-    // Who speaks no narun is sent away before long, and in the meantime others are served.
+    // A client that does not speak the protocol is disconnected soon, and other clients are served meanwhile.
     let mut garbage = TcpStream::connect(&door).expect("the port is open");
     garbage.set_read_timeout(Some(Duration::from_secs(40))).unwrap();
     garbage.write_all(&[0xff; 4096]).unwrap();
@@ -248,11 +250,11 @@ fn a_stranger_gets_nothing() {
     cluster[0].ok(&["status"]);
     for stream in [&mut garbage, &mut http] {
         let mut said = Vec::new();
-        // An error, such as a reset, is an end as well.
+        // A reset also counts as closing the connection.
         let ended = stream.read_to_end(&mut said);
         let over = ended.as_ref().map_or_else(|error| error.kind() == std::io::ErrorKind::ConnectionReset, |_| true);
         assert!(over, "{ended:?}");
-        assert!(said.len() < 64, "a stranger is told nothing: {said:?}");
+        assert!(said.len() < 64, "data was sent to a non-member: {said:?}");
     }
     for stream in &mut silent {
         stream.set_read_timeout(Some(Duration::from_secs(40))).unwrap();
@@ -261,26 +263,26 @@ fn a_stranger_gets_nothing() {
         assert!(ended.is_ok() || ended.unwrap_err().kind() == std::io::ErrorKind::ConnectionReset);
     }
 
-    // A ticket is for the node that made it: at another cluster's door the joiner finds that out, and says nothing.
+    // A ticket is bound to its issuer. The joining node detects another cluster's listener and sends it nothing.
     let theirs = ticket(&other[0], &[]);
     let mut stranger = cluster.host("n9");
     let words = ["join", &door, "--token", &theirs, "--name", "n9", "--listen", "127.0.0.1:0"];
-    // The ticket names its maker's own address besides, so the maker must be away for the wrong door to be the only one.
+    // The ticket also contains the issuer's address, so stop the issuer to leave only the wrong listener.
     other[0].crash();
     stranger.fails(&words).refused(1, &[]);
     assert_eq!(cluster[0].members().len(), 2);
 
-    // A member of another cluster that happens to come by at the same address is no member here.
+    // A member of another cluster that connects to the same address does not become a member.
     other[0].start();
     stays("two members", Duration::from_secs(2), || cluster[0].members().len() == 2 && other[0].members().len() == 1);
 
-    // A ticket whose maker is gone.
+    // A ticket whose issuer is down.
     let orphan = ticket(&cluster[1], &[]);
     cluster[1].crash();
     let asked = Instant::now();
     cannot_join(&cluster, "n9", &orphan, &["127.0.0.1"]);
     assert!(asked.elapsed() < Duration::from_secs(45), "took {:?}", asked.elapsed());
-    // What was refused leaves nothing behind: the same directory makes a cluster of its own.
+    // A failed join leaves no state: the same directory can create a new cluster.
     stranger.found();
     assert_eq!(stranger.members().len(), 1);
 }
@@ -299,10 +301,10 @@ fn a_node_that_cannot_start_says_why_and_harms_nothing() {
 
     // The port is in use.
     second.fails(&["start", "--name", "second", "--listen", &door]).refused(1, &[&door]);
-    // And afterwards that directory is as good as new.
+    // The directory is still usable afterwards.
     second.found();
 
-    // Another name than the one that it was admitted under.
+    // The name differs from the one that the node joined with.
     second.crash();
     second.fails(&["start", "--name", "third"]).refused(1, &["`second`", "`third`"]);
     for wrong in ["a b", "a/b", "", "local", &"x".repeat(300)] {
@@ -312,13 +314,13 @@ fn a_node_that_cannot_start_says_why_and_harms_nothing() {
         cluster.host("x").fails(&["start", "--listen", wrong]).refused(2, &[wrong, "HOST:PORT"]);
     }
 
-    // The key is open to others.
+    // The key is readable by other users.
     let key = second.layout.identity();
     fs::set_permissions(&key, std::os::unix::fs::PermissionsExt::from_mode(0o644)).unwrap();
     second.fails(&["start"]).refused(1, &[key.to_str().unwrap(), "chmod 600"]);
     fs::set_permissions(&key, std::os::unix::fs::PermissionsExt::from_mode(0o600)).unwrap();
 
-    // The database is damaged, in its head and all over.
+    // The database is corrupt: its header, all of it, or everything after the header.
     let database = second.layout.database();
     let good = fs::read(&database).unwrap();
     let spoil = |from: usize, len: usize| {
@@ -337,11 +339,11 @@ fn a_node_that_cannot_start_says_why_and_harms_nothing() {
     fs::write(&database, &good[..good.len() / 3]).unwrap();
     second.fails(&["start"]).refused(1, &["damaged"]);
 
-    // The database is empty, or gone: that must not pass for a node that has never been in a cluster.
+    // An empty or missing database must not be mistaken for a node that never joined a cluster.
     fs::write(&database, b"").unwrap();
-    second.fails(&["start"]).refused(1, &[database.to_str().unwrap(), "is gone"]);
+    second.fails(&["start"]).refused(1, &[database.to_str().unwrap(), "is missing"]);
     fs::remove_file(&database).unwrap();
-    second.fails(&["start"]).refused(1, &[database.to_str().unwrap(), "is gone"]);
+    second.fails(&["start"]).refused(1, &[database.to_str().unwrap(), "is missing"]);
     assert!(!database.exists(), "nothing was made in its place");
     fs::write(&database, &good).unwrap();
     second.start();

@@ -1,8 +1,8 @@
-//! Hosts with addresses of their own: a star of network namespaces round a router, and what goes wrong with networks.
+//! Hosts with their own addresses: network namespaces in a star around a router, with fault injection.
 //!
-//! Each host has one cable to the router, which is a namespace too: nothing leads from there to this machine's own network. Faults are
-//! rules of nftables in the router, which no host sees. The namespaces have no names. The kernel removes each, with all
-//! that is in it, when its last process and its last descriptor are gone, however the tests end.
+//! Each host has one link to the router, which is also a namespace and has no route to this machine's network. Faults
+//! are nftables rules in the router, invisible to the hosts. The namespaces are anonymous, so the kernel removes each
+//! one when its last process and file descriptor are gone, however the tests end.
 
 use std::fmt::Write as _;
 use std::fs::{self, File};
@@ -21,7 +21,7 @@ use crate::cluster::{eventually, program};
 use crate::host::is_root;
 use crate::skip::skip;
 
-/// The router, as every host sees it at the other end of its cable.
+/// The router's address on every host's link.
 const ROUTER: Ipv4Addr = Ipv4Addr::new(169, 254, 7, 1);
 
 /// A network namespace.
@@ -30,7 +30,7 @@ pub(crate) struct Namespace(Arc<File>);
 
 impl Namespace {
     fn new() -> io::Result<Self> {
-        // A namespace belongs to a thread: one that ends leaves it to whoever has it open.
+        // `unshare` affects only the calling thread. The open file keeps the namespace alive after the thread exits.
         let made = std::thread::spawn(|| {
             unshare(CloneFlags::CLONE_NEWNET)?;
             File::open("/proc/thread-self/ns/net")
@@ -42,11 +42,11 @@ impl Namespace {
     /// Makes the command start in this namespace.
     pub(crate) fn enter(&self, command: &mut Command) {
         let namespace = Arc::clone(&self.0);
-        // SAFETY: a single system call, on a descriptor that the closure keeps open.
+        // SAFETY: a single system call, on a file descriptor that the closure keeps open.
         unsafe { command.pre_exec(move || Ok(setns(&*namespace, CloneFlags::CLONE_NEWNET)?)) };
     }
 
-    /// Does something here, on a thread of its own.
+    /// Runs a closure in this namespace, on a separate thread.
     pub(crate) fn inside<T: Send>(&self, deed: impl FnOnce() -> T + Send) -> T {
         std::thread::scope(|scope| {
             let thread = scope.spawn(|| {
@@ -57,12 +57,12 @@ impl Namespace {
         })
     }
 
-    /// Where a program finds this namespace that does not run in it.
+    /// Returns a path by which other processes can open this namespace.
     fn path(&self) -> String {
         format!("/proc/{}/fd/{}", std::process::id(), self.0.as_raw_fd())
     }
 
-    /// Runs a program here that reads these lines; gives what it printed.
+    /// Runs a program in this namespace with `lines` as its input, and returns its output.
     fn tell(&self, program: &str, words: &[&str], lines: &str) -> String {
         let mut command = Command::new(program);
         command.args(words).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
@@ -80,16 +80,16 @@ impl Namespace {
     }
 }
 
-/// A router with hosts round it, counted from 0.
+/// A router and its hosts, which are numbered from 0.
 pub(crate) struct Network {
     router: Namespace,
     hosts: Vec<(Namespace, Ipv4Addr)>,
-    /// The router's rules; a packet that no rule drops is passed on.
+    /// The router's rules. Packets that no rule drops are forwarded.
     faults: Vec<String>,
 }
 
 impl Network {
-    /// Why no such network can be made here, if it cannot.
+    /// Returns why a network cannot be created on this machine, if it cannot.
     pub(crate) fn missing() -> Option<String> {
         if !is_root() {
             return Some("making network namespaces needs root".to_owned());
@@ -102,7 +102,7 @@ impl Network {
         Namespace::new().err().map(|error| format!("cannot make a network namespace: {error}"))
     }
 
-    /// So many hosts that all reach one another.
+    /// Creates `count` hosts that can all reach each other.
     pub(crate) fn star(count: u8) -> Self {
         let namespace = || Namespace::new().expect("`missing` has made one");
         let router = namespace();
@@ -133,29 +133,29 @@ impl Network {
         self.hosts[host].1
     }
 
-    /// Nothing passes between these hosts and those, without a word to either.
+    /// Silently drops all packets between two sets of hosts.
     pub(crate) fn cut(&mut self, these: &[usize], those: &[usize]) {
         let (one, other) = (self.set(these), self.set(those));
         self.fault(format!("ip saddr {one} ip daddr {other} counter drop"));
         self.fault(format!("ip saddr {other} ip daddr {one} counter drop"));
     }
 
-    /// Nothing passes from one host to another one.
+    /// Drops all packets in one direction.
     pub(crate) fn cut_one_way(&mut self, from: usize, to: usize) {
         self.fault(format!("ip saddr {} ip daddr {} counter drop", self.address(from), self.address(to)));
     }
 
-    /// So many percent of what a host sends are lost.
+    /// Drops a percentage of the packets that a host sends.
     pub(crate) fn lose(&mut self, from: usize, percent: u8) {
         self.fault(format!("ip saddr {} numgen random mod 100 < {percent} counter drop", self.address(from)));
     }
 
-    /// A host can answer, and begin no connection.
+    /// Lets a host accept connections but not open them.
     pub(crate) fn keep_from_dialling(&mut self, host: usize) {
         self.fault(format!("ip saddr {} tcp flags & (syn | ack) == syn counter drop", self.address(host)));
     }
 
-    /// How many packets the rules have dropped since the last one came.
+    /// Returns the number of packets dropped since the rules last changed.
     pub(crate) fn dropped(&self) -> u64 {
         let listed = self.router.tell("nft", &["list", "table", "inet", "faults"], "");
         let counters = listed.lines().filter_map(|line| line.split_once("counter packets "));
@@ -163,7 +163,7 @@ impl Network {
         packets.map(|packets| packets.parse::<u64>().expect("a number")).sum()
     }
 
-    /// Bytes pass between the router and a host at this rate, as `tc` writes it, with a tenth of a second's worth waiting at most.
+    /// Limits a host's link to `rate`, in `tc` syntax, with at most 100 ms of queueing.
     pub(crate) fn slow_down(&self, host: usize, rate: &str) {
         let (cable, inside) = (cable(host), &self.hosts[host].0);
         for (at, device) in [(&self.router, &cable[..]), (inside, "eth0")] {
@@ -172,7 +172,7 @@ impl Network {
         }
     }
 
-    /// A host's cable takes packets up to this length only, and nobody is told of those that are dropped.
+    /// Sets the MTU of a host's link, and drops larger packets without an ICMP error.
     pub(crate) fn narrow(&self, host: usize, mtu: u32) {
         self.router.ip(&format!("link set {} mtu {mtu}\n", cable(host)));
         let silence = "table inet silence {\nchain output {\ntype filter hook output priority 0; policy accept;\n\
@@ -180,19 +180,20 @@ impl Network {
         self.router.tell("nft", &["-f", "-"], silence);
     }
 
-    /// The router drops what belongs to no connection that it has seen begin, as a firewall with state does.
+    /// Makes the router a stateful firewall that drops packets of untracked connections.
     pub(crate) fn watch_connections(&mut self) {
         self.fault("ct state invalid counter drop".to_owned());
         let strict = || fs::write("/proc/sys/net/netfilter/nf_conntrack_tcp_loose", "0");
         self.router.inside(strict).expect("the rule has brought connection tracking with it");
     }
 
-    /// The router loses that knowledge, as in a restart.
+    /// Flushes the router's connection tracking table, as a restart would.
     pub(crate) fn forget_connections(&self) {
         self.router.inside(|| {
             let (family, kind) = (AddressFamily::Netlink, SockType::Raw);
             let socket = socket(family, kind, SockFlag::empty(), SockProtocol::NetlinkNetFilter).expect("a socket");
-            // A message of 20 bytes: delete (2) of connection tracking (1), a request (1) that is to be acknowledged (4), of all.
+            // A 20-byte message that deletes all entries: subsystem conntrack (1), type delete (2), flags request (1)
+            // and acknowledge (4).
             let mut message = Vec::new();
             message.extend(20_u32.to_ne_bytes());
             message.extend([0x0102_u16, 5].into_iter().flat_map(u16::to_ne_bytes));
@@ -205,34 +206,34 @@ impl Network {
         });
     }
 
-    /// All rules are lifted.
+    /// Removes all faults.
     pub(crate) fn heal(&mut self) {
         self.faults.clear();
         self.apply();
     }
 
-    /// Pulls the cable of a host.
+    /// Takes a host's link down.
     pub(crate) fn unplug(&self, host: usize) {
         self.router.ip(&format!("link set {} down\n", cable(host)));
     }
 
-    /// Puts it back.
+    /// Brings a host's link back up.
     pub(crate) fn plug(&self, host: usize) {
         self.router.ip(&format!("link set {} up\n", cable(host)));
     }
 
-    /// Takes a host's address away: a host on which DHCP has not answered yet.
+    /// Removes a host's address, as if DHCP had not responded yet.
     pub(crate) fn take_address(&self, host: usize) {
         self.hosts[host].0.ip("addr flush dev eth0\n");
     }
 
-    /// Gives it back.
+    /// Restores a host's address.
     pub(crate) fn give_address(&self, host: usize) {
         let (inside, address) = &self.hosts[host];
         inside.ip(&host_routes(*address));
     }
 
-    /// Gives a host another address, and takes its old one away.
+    /// Replaces a host's address.
     pub(crate) fn move_host(&mut self, host: usize, address: Ipv4Addr) {
         let cable = cable(host);
         self.router.ip(&format!("addr flush dev {cable}\naddr add {ROUTER} peer {address} dev {cable}\n"));
@@ -252,7 +253,7 @@ impl Network {
     }
 
     fn apply(&self) {
-        // Made where it is missing, then made anew, in one step for every packet.
+        // Create the table if it is missing, then replace it, all in one atomic transaction.
         let mut table =
             String::from("table inet faults\ndelete table inet faults\ntable inet faults {\nchain forward {\n");
         table.push_str("type filter hook forward priority 0; policy accept;\n");
@@ -264,12 +265,12 @@ impl Network {
     }
 }
 
-/// The router's end of a host's cable.
+/// Returns the name of the router's interface for a host.
 fn cable(host: usize) -> String {
     format!("host{host}")
 }
 
-/// How a host with this address reaches everybody.
+/// Returns the `ip` commands that set a host's address and default route.
 fn host_routes(address: Ipv4Addr) -> String {
     format!("addr add {address} peer {ROUTER} dev eth0\nroute add default via {ROUTER} src {address}\n")
 }
@@ -284,7 +285,7 @@ fn a_network_does_what_it_is_told() {
     let _listener = network.namespace(1).inside(|| TcpListener::bind(there).expect("a free port"));
     let connects = || TcpStream::connect_timeout(&there, Duration::from_secs(1)).is_ok();
     let reached = |network: &Network| [0, 2].map(|host| network.namespace(host).inside(connects));
-    // A cable that was put back carries nothing for a moment, and what was sent meanwhile is sent again a second later.
+    // A restored link drops packets briefly, and TCP retransmits them a second later.
     let comes_to = |network: &Network, wanted: [bool; 2]| {
         eventually("the network to be as it was told", || (reached(network) == wanted).then_some(()));
     };
@@ -300,7 +301,7 @@ fn a_network_does_what_it_is_told() {
     assert_eq!(reached(&network), [false, true]);
     network.heal();
     network.lose(0, 99);
-    // One in a hundred gets through.
+    // One packet in a hundred gets through.
     reached(&network);
     assert!(network.dropped() > 0);
     network.heal();

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use crate::cluster::{Cluster, Node, eventually, stays, text};
 use crate::host::{is_root, lives};
 
-/// The nodes that run a service, by instance.
+/// Returns the name and node of each running instance of a service.
 fn nodes_of(at: &Node, service: &str) -> Vec<(String, String)> {
     let running = at.instances(service).into_iter().filter(|one| one.state == "running");
     running.map(|one| (one.name, one.node)).collect()
@@ -22,7 +22,7 @@ fn a_node_says_what_its_host_offers() {
     let cluster = Cluster::start(2);
     let release = std::fs::read_to_string("/proc/sys/kernel/osrelease").unwrap();
     for node in &cluster.nodes {
-        // Of itself as of the other.
+        // Each node reports both its own capacity and its peer's.
         let list = eventually("both to have told", || {
             let list = node.json(&["node", "list"]);
             list.as_array().unwrap().iter().all(|row| !row["capacity"].is_null()).then_some(list)
@@ -48,7 +48,7 @@ fn labels_outlast_restarts_and_services_follow_them() {
     let program = cluster.sleeper();
     assert_eq!(cluster[0].ok(&["node", "label", "n2", "zone=a", "disk=ssd"]), "disk=ssd,zone=a\n");
     let answer = cluster[2].json(&["node", "label", "n2", "disk-", "rack=7"]);
-    // Asked at another node, which may not have heard of the first labels; in the end there is one truth.
+    // This node may not have received the first labels yet; the nodes converge later.
     assert_eq!(answer["changed"], true);
     cluster[1].crash();
     cluster[0].ok(&["node", "label", "n2", "zone=b", "disk-", "rack=7"]);
@@ -69,7 +69,7 @@ fn labels_outlast_restarts_and_services_follow_them() {
     let shown = cluster[0].ok(&["service", "info", "web"]);
     assert!(shown.contains("coresMin: 1"), "{shown}");
 
-    // What no node meets is told, and so is a node that was named and does not.
+    // Unmet constraints are reported, both when no node matches and when a named node does not.
     let lost = spec("lost", "replicas: 1\nconstraints: {labels: {zone: z}, coresMin: 60000}");
     let answer = cluster[0].run(&["deploy", "--config", &lost, &program, "--wait", "--timeout", "1s"]);
     answer.refused(1, &["of 3 nodes", "3 do not meet `labels.zone: z`", "3 do not meet `coresMin: 60000`"]);
@@ -78,7 +78,7 @@ fn labels_outlast_restarts_and_services_follow_them() {
     let named = spec("named", "nodes: [{name: n1}]\nconstraints: {labels: {zone: b}}");
     cluster[0].run(&["deploy", "--config", &named, &program]).refused(1, &["node `n1`", "`labels.zone: b`"]);
 
-    // The label goes to another node, and the service with it.
+    // The service follows the label to another node.
     cluster[1].ok(&["node", "label", "n3", "zone=b"]);
     cluster[1].ok(&["node", "label", "n2", "zone-"]);
     eventually("web to move", || {
@@ -95,12 +95,12 @@ fn a_drain_moves_the_work_away_and_says_when_it_is_done() {
     cluster[0].ok(&["deploy", "--name", "db", "--tag", "v1", "--node", "n2", &program, "--wait"]);
     let bound = cluster[0].running("db", 1)[0].pid();
 
-    // Nobody can be asked here, and something would be lost.
+    // The drain would stop a pinned instance, and there is no terminal to confirm on.
     cluster[0].run(&["node", "drain", "n2"]).refused(1, &["db-0", "-y"]);
     assert_eq!(drain_state(&cluster[0], "n2"), Value::Null);
     cluster[0].run(&["node", "drain", "n9", "-y"]).refused(1, &["`n9`"]);
 
-    // Asked at the third node, about the second.
+    // Drain the second node through the third.
     let answer = cluster[2].json(&["node", "drain", "n2", "-y"]);
     assert_eq!(
         (&answer["state"], &answer["left"], &answer["bound"]),
@@ -119,7 +119,7 @@ fn a_drain_moves_the_work_away_and_says_when_it_is_done() {
         assert_eq!(db.error, "the node is drained");
     }
 
-    // It answers, and takes deploys for others; restarts of all change nothing.
+    // A drained node still serves requests and accepts deploys. The drain survives a restart of all nodes.
     cluster[1].ok(&["deploy", "--name", "late", "--tag", "v1", "--node", "any", "--replicas", "2", &program, "--wait"]);
     for at in 0..3 {
         cluster[at].crash();
@@ -135,7 +135,7 @@ fn a_drain_moves_the_work_away_and_says_when_it_is_done() {
         rows.iter().filter(|row| row["node"] == "n2").all(|row| row["running"] == 0)
     });
 
-    assert_eq!(cluster[0].ok(&["node", "uncordon", "n2"]), "node `n2` is back\n");
+    assert_eq!(cluster[0].ok(&["node", "uncordon", "n2"]), "node `n2` is uncordoned\n");
     assert_eq!(cluster[0].ok(&["node", "uncordon", "n2"]), "node `n2` was not drained\n");
     assert_eq!(cluster[0].running("db", 1)[0].node, "n2");
     let after: BTreeSet<String> = nodes_of(&cluster[0], "web").into_iter().map(|(_, node)| node).collect();

@@ -1,4 +1,4 @@
-//! A newer node meets an older keeper: one that speaks the first version of the protocol only.
+//! A newer node with an older keeper that supports only protocol version 1.
 
 use std::os::fd::AsRawFd;
 
@@ -10,12 +10,12 @@ use narun_node::shells::Processes;
 
 use crate::host::{Host, eventually, lives};
 
-/// Asks the keeper for a start as a node of the first version does, and goes away.
+/// Requests a launch using protocol version 1, then disconnects.
 async fn launch_as_an_older_node(host: &Host, plan: &LaunchPlan) {
     host.listens().await;
     let fd = host.connect().expect("the keeper listens");
     let send = |message: Vec<u8>| {
-        // The form of a packet, and that the message stands in it.
+        // The packet format, and the flag for an inline message.
         let packet = [vec![1, 0], message].concat();
         socket::send(fd.as_raw_fd(), &packet, MsgFlags::empty()).expect("the keeper reads");
     };
@@ -27,7 +27,7 @@ async fn launch_as_an_older_node(host: &Host, plan: &LaunchPlan) {
     let mut e = minicbor::Encoder::new(&mut launch);
     e.array(2).unwrap().u8(1).unwrap().map(1).unwrap().u8(0).unwrap().encode(plan).unwrap();
     send(launch);
-    // Not before it was carried out: where an answer is left unread, closing the connection takes along what was sent.
+    // Wait for the launch: closing a connection with an unread response discards the requests in flight.
     let mut answer = [0; 4096];
     loop {
         let len = socket::recv(fd.as_raw_fd(), &mut answer, MsgFlags::empty()).expect("the keeper answers");
@@ -38,7 +38,7 @@ async fn launch_as_an_older_node(host: &Host, plan: &LaunchPlan) {
     }
 }
 
-/// A plan that an older keeper would carry out without its limits. Where these tests run unprivileged, a newer one must say so.
+/// Adds limits that an older keeper would ignore. A newer keeper must report them if it is unprivileged.
 fn limited(plan: &LaunchPlan) -> LaunchPlan {
     let limits = Limits { pids_max: 100, ..Limits::default() };
     LaunchPlan { confinement: Confinement { limits, best_effort: true, ..Confinement::default() }, ..plan.clone() }
@@ -54,15 +54,15 @@ async fn an_older_keeper_is_used_while_it_holds_something_and_then_replaced() {
     eventually("it to run", || held.work_dir.join("up").exists().then_some(())).await;
 
     let mut node = host.node().await;
-    assert_eq!(host.keeper_pid(), Some(old), "it holds something, and goes on");
-    // What it can do it is asked for, what it cannot do is not.
+    assert_eq!(host.keeper_pid(), Some(old), "a keeper with instances keeps running");
+    // Only plans that the older keeper supports are sent to it.
     let plain = host.script("plain", "exit 7");
     assert_eq!(node.run(&plain).await, (Some(7), None));
     let plan = host.script("limited", "exec sleep 600");
     let error = node.launch_failing(&limited(&plan)).await;
     assert!(error.contains("older version of narun") && error.contains("`narun stop`"), "{error}");
 
-    // It falls empty: another one takes its place, and nothing is said of a loss.
+    // Once the keeper is empty it is replaced, and no loss is reported.
     std::fs::write(held.work_dir.join("go"), "").unwrap();
     let ended = node.exit(&held).await;
     assert_eq!(ended.code, Some(6));
@@ -100,12 +100,12 @@ async fn an_older_keeper_ends_when_it_is_told_to() {
     eventually("its end", || (!lives(pid)).then_some(())).await;
 }
 
-/// A child that is reaped with the test.
+/// A child process that is killed and reaped on drop.
 struct OwnedProcess(std::process::Child);
 
 impl Drop for OwnedProcess {
     fn drop(&mut self) {
-        // It has ended, or ends here.
+        // The child may already have exited.
         let _ = self.0.kill();
         let _ = self.0.wait();
     }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use crate::cluster::{Cluster, Node, eventually, stays, text, within};
 
-/// A `logs -f` that runs beside the test, and what it printed so far.
+/// A background `logs -f` and its output so far.
 struct Follower {
     child: Child,
     lines: mpsc::Receiver<String>,
@@ -31,7 +31,7 @@ impl Follower {
         Self { child, lines, seen: Vec::new() }
     }
 
-    /// Waits until so many lines were printed; gives all of them.
+    /// Waits until at least `count` lines are printed, and returns all lines.
     fn count(&mut self, count: usize) -> &[String] {
         eventually(&format!("{count} lines"), || {
             self.seen.extend(self.lines.try_iter());
@@ -48,7 +48,7 @@ impl Drop for Follower {
     }
 }
 
-/// `1` and so on, up to how many there are.
+/// Returns the numbers from 1 to `lines.len()`.
 fn counted(lines: &[String]) -> Vec<String> {
     (1..=lines.len()).map(|n| n.to_string()).collect()
 }
@@ -100,7 +100,7 @@ fn history_is_told_by_every_node_and_ends() {
         assert!(answer.stderr.contains(wrong[1]), "{answer:?}");
     }
 
-    // A node that is away is named, on standard error; the others tell what they have.
+    // An unreachable node is reported on standard error, and the other nodes return their output.
     cluster[0].crash();
     eventually("n1 to be seen as down", || {
         cluster[1].members().contains(&("n1".to_owned(), "down".to_owned())).then_some(())
@@ -114,7 +114,7 @@ fn history_is_told_by_every_node_and_ends() {
 fn following_loses_and_repeats_nothing() {
     let mut cluster = Cluster::start(2);
     let count = cluster.dir().join("count");
-    // Numbers that go on where they were. It ends between two of them: none is counted that was not printed.
+    // The count resumes across restarts. The script exits only between numbers, so every counted number is printed.
     let program = cluster.script(
         "counts",
         &format!(
@@ -130,7 +130,7 @@ fn following_loses_and_repeats_nothing() {
     near.count(20);
     let at = far.count(20).len();
 
-    // The instance is started again.
+    // Restart the instance.
     cluster[1].ok(&["service", "restart", "counts", "--wait"]);
     let at = far.count(at + 50).len();
     assert_eq!(far.seen, counted(&far.seen));
@@ -138,7 +138,7 @@ fn following_loses_and_repeats_nothing() {
     assert_eq!(near.seen, counted(&near.seen));
     drop(near);
 
-    // The node process is killed, and comes back; what was written in between is told then.
+    // Kill and restart the node process. Output written in the meantime is delivered afterwards.
     cluster[0].crash();
     let before = std::fs::read_to_string(&count).unwrap().trim().parse::<usize>().unwrap();
     eventually("output without a node", || {
@@ -148,7 +148,7 @@ fn following_loses_and_repeats_nothing() {
     cluster[0].start();
     far.count(before + 100);
     assert_eq!(far.seen, counted(&far.seen));
-    // A new reader is told all of it, too.
+    // A new reader also receives all output.
     let all = cluster[1].messages(&words);
     assert!(all.len() >= far.seen.len());
     assert_eq!(all, counted(&all));
@@ -189,7 +189,7 @@ fn a_reader_that_goes_away_is_no_failure() {
     // The pipe is closed by now.
     let output = within(Duration::from_secs(30), || child.try_wait().unwrap()).expect("it ends");
     assert_eq!(output.code(), Some(0), "as with `| head`");
-    // Nothing more is written that could tell a follower.
+    // A follower must notice the closed pipe even though it has no more output to write.
     let mut child = cluster[0]
         .command(&["logs", "--app", "many", "--tail", "1", "-f"])
         .stdout(Stdio::piped())

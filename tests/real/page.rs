@@ -1,4 +1,5 @@
-//! The page in a real browser, which scripts in `tests/page/` drive. The clusters are started here, and what is done to nodes is done here.
+//! The web UI in a real browser, driven by the scripts in `tests/page/`. This module starts the clusters, and stops and
+//! starts nodes when a script requests it.
 
 use std::io::{BufRead, BufReader, Write};
 use std::path::Path;
@@ -12,7 +13,7 @@ use crate::skip::skip;
 
 const BROWSERS: [&str; 3] = ["chromium", "chromium-browser", "google-chrome"];
 
-/// Runs a script against the cluster; each node answers at a port that it keeps.
+/// Runs a script against the cluster. Each node serves HTTP on a port that is stable across restarts.
 fn drive(cluster: &mut Cluster, script: &str, mut more: Value) {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/page");
     if !folder.join("node_modules").is_dir() || !BROWSERS.iter().any(|name| program(name).is_some()) {

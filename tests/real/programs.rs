@@ -1,5 +1,5 @@
-//! Programs that nobody here wrote, each under limits and under Landlock with the groups that it needs: they serve what they always
-//! serve, and cannot reach what was not opened to them.
+//! Third-party programs under limits and Landlock, with the groups that they need. They work normally and cannot access
+//! anything that was not allowed.
 
 use std::fs;
 use std::io::{BufRead, BufReader, Write};
@@ -11,13 +11,13 @@ use crate::cluster::{Cluster, eventually, free_port, http_get, program};
 use crate::host::is_root;
 use crate::skip::skip;
 
-/// What all of them are held by.
+/// The limits applied to every program.
 const LIMITS: &str = "memoryMaxMB: 512\ncpuCores: 1\npidsMax: 200\n";
 
-/// Deploys a program by this specification on a node of its own, where limits can be set.
+/// Deploys a program on a new single-node cluster, with limits if they can be set.
 fn deployed(name: &str, binary: &str, fields: &str) -> Cluster {
     let cluster = Cluster::start(1);
-    // An ordinary user's node may have no control groups to set limits in.
+    // An unprivileged node may have no writable cgroup.
     let limits = if is_root() { LIMITS } else { "" };
     let config = cluster.file(
         &format!("{name}.yaml"),
@@ -27,12 +27,12 @@ fn deployed(name: &str, binary: &str, fields: &str) -> Cluster {
     cluster
 }
 
-/// A folder for a program's files, open to it by `landlock.paths`.
+/// Returns the directory of a file, for use in `landlock.paths`.
 fn folder(cluster_file: &str) -> &Path {
     Path::new(cluster_file).parent().expect("a file stands in a folder")
 }
 
-/// What a text protocol answers to one line.
+/// Sends one line of a text protocol and returns the response.
 fn asked(port: u16, line: &str) -> Option<String> {
     let mut stream = TcpStream::connect(("127.0.0.1", port)).ok()?;
     stream.write_all(format!("{line}\r\n").as_bytes()).ok()?;
@@ -53,7 +53,7 @@ fn redis_answers_and_keeps_its_data_in_its_own_folder() {
     assert_eq!(eventually("an answer", || asked(port, "PING")), "+PONG");
     assert_eq!(asked(port, "SET colour green").as_deref(), Some("+OK"));
     assert_eq!(asked(port, "SAVE").as_deref(), Some("+OK"), "it may write to its working directory");
-    // What is not opened to it is closed even to its own commands.
+    // Even Redis's own commands cannot use a path that is not allowed.
     let refused = asked(port, "CONFIG SET dir /etc").unwrap();
     assert!(refused.starts_with("-ERR"), "{refused}");
     assert_eq!(cluster[0].running("redis", 1).len(), 1);
@@ -77,9 +77,9 @@ fn nginx_serves_what_was_opened_to_it_and_nothing_else() {
             closed = folder(&closed).display()
         ),
     );
-    // Its workers are another user's.
+    // The workers run as another user.
     fs::set_permissions(files.dir(), fs::Permissions::from_mode(0o755)).unwrap();
-    // Its master is root and gives that up for its workers, by the capabilities that root has without asking.
+    // The master runs as root and drops privileges for its workers, using root's default capabilities.
     let fields = format!(
         "args: ['-e', 'stderr', '-p', '.', '-c', '{config}']\n\
          landlock: {{shared: true, stdio: true, vminfo: true, dns: true, paths: [{{path: '{home}', modes: r}}, \
@@ -89,7 +89,7 @@ fn nginx_serves_what_was_opened_to_it_and_nothing_else() {
     );
     let _cluster = deployed("nginx", &nginx, &fields);
     assert_eq!(eventually("a page", || http_get(port, "/page.html")), "hello from nginx\n");
-    // A file that everybody may read, and that was not opened to it.
+    // The file is world-readable, but no rule allows it.
     assert_eq!(http_get(port, "/closed.html"), None);
 }
 

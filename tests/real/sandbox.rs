@@ -1,4 +1,4 @@
-//! The sandbox against the real kernel, through the real keeper: what is allowed, and what is refused and how.
+//! The sandbox with the real kernel and keeper: what is allowed, what is denied, and with which error.
 
 mod calls;
 mod identity;
@@ -11,13 +11,13 @@ use narun_exec::logs::Stream;
 
 use crate::host::{self, Host, Node};
 
-/// Tries things and says what came of each.
+/// Attempts operations and prints the result of each.
 const PROBE: &str = include_str!("sandbox/probe.py");
 
-/// What the probe is run by: the system's own, which every user can run.
+/// The system interpreter, which every user can run.
 const PYTHON: &str = "/usr/bin/python3";
 
-/// A plan that tries what `words` say.
+/// Returns a plan that attempts the operations in `words`.
 fn probe(host: &mut Host, service: &str, words: &[&str]) -> LaunchPlan {
     let binary = host.file(service, PROBE);
     let mut plan = host.plan(service, binary);
@@ -26,7 +26,7 @@ fn probe(host: &mut Host, service: &str, words: &[&str]) -> LaunchPlan {
     plan
 }
 
-/// Runs a probe and gives what it says, a line for each thing that it tried.
+/// Runs a probe and returns its output, one line per operation.
 async fn tried(host: &Host, node: &mut Node, plan: &LaunchPlan) -> Vec<String> {
     let ended = node.run(plan).await;
     let said = host.text(plan, Stream::Stdout);
@@ -34,12 +34,12 @@ async fn tried(host: &Host, node: &mut Node, plan: &LaunchPlan) -> Vec<String> {
     said
 }
 
-/// Runs a probe that tries these things, each with what must come of it.
+/// Runs a probe and asserts the outcome of each operation.
 async fn expect(host: &Host, node: &mut Node, mut plan: LaunchPlan, expected: &[(&str, &str)]) {
     plan.args = expected.iter().map(|(word, _)| (*word).to_owned()).collect();
     let mut said = tried(host, node, &plan).await;
     if plan.confinement.landlock.is_some() {
-        // As root the mounts outside refuse first what Landlock would.
+        // As root, the mounts deny these operations before Landlock does.
         said = said.iter().map(|line| line.replace(" EROFS", " EACCES").replace(" EXDEV", " EACCES")).collect();
     }
     let lines: Vec<String> = expected.iter().map(|(word, outcome)| format!("{word} {outcome}")).collect();
@@ -51,19 +51,19 @@ fn capabilities(names: &[&str]) -> Option<Capabilities> {
     Some(sets.fold(Capabilities::default(), Capabilities::and))
 }
 
-/// The version of the kernel's Landlock; none without it.
+/// Returns the kernel's Landlock ABI version, or `None` without Landlock.
 pub(crate) fn landlock_abi() -> Option<u32> {
-    // SAFETY: only asks for the version.
+    // SAFETY: only queries the version.
     let version = unsafe { libc::syscall(libc::SYS_landlock_create_ruleset, std::ptr::null::<u8>(), 0usize, 1u32) };
     u32::try_from(version).ok().filter(|version| *version > 0)
 }
 
-/// Rules that allow a dynamic program to begin, and nothing else.
+/// Returns the minimal rules that let a dynamically linked program start.
 fn begins() -> Landlock {
     Landlock { groups: vec![narun_core::confinement::Group::Shared], ..Landlock::default() }
 }
 
-/// All tests of these files again, as a user who may write to no control group.
+/// Reruns the sandbox tests as a user who cannot write to any cgroup.
 #[test]
 fn all_of_this_holds_for_an_unprivileged_user() {
     host::again_unprivileged("sandbox::", "sandbox::landlock::files_and_directories_are_opened_by_their_modes");

@@ -1,4 +1,4 @@
-//! Secrets: given to the programs that ask for them, and found nowhere else.
+//! Secrets reach the programs that request them and appear nowhere else.
 
 use std::fs;
 use std::path::Path;
@@ -10,7 +10,7 @@ use crate::cluster::{Cluster, Node, eventually};
 use crate::host::is_root;
 use crate::skip::skip;
 
-/// Has a character that JSON escapes.
+/// Contains a character that JSON escapes.
 const CANARY: &str = "canary\"7f3c9e/b1d8+x";
 
 fn says(node: &Node, service: &str, wanted: &str) {
@@ -19,18 +19,18 @@ fn says(node: &Node, service: &str, wanted: &str) {
     });
 }
 
-/// The canary as somebody might find it.
+/// Returns the encodings in which the canary could leak.
 fn forms() -> Vec<Vec<u8>> {
     let hex: String = CANARY.bytes().map(|byte| format!("{byte:02x}")).collect();
     let quoted = json!(CANARY).to_string();
-    // `base64` of the whole, without the digits that say more than the value.
+    // The Base64 encoding, without the trailing digits that depend on what follows the value.
     let base64 = "Y2FuYXJ5IjdmM2M5ZS9iMWQ4K3";
     [CANARY, &quoted[1..quoted.len() - 1], &hex, &hex.to_uppercase(), base64]
         .map(|form| form.as_bytes().to_vec())
         .into()
 }
 
-/// The files under a folder that hold the canary.
+/// Returns the files under a directory that contain the canary.
 fn found_in(folder: &Path, forms: &[Vec<u8>]) -> Vec<String> {
     let mut found = Vec::new();
     for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
@@ -49,7 +49,7 @@ fn found_in(folder: &Path, forms: &[Vec<u8>]) -> Vec<String> {
     found
 }
 
-/// Whether the canary stands in what everybody sees of any process, or in the environment of these.
+/// Returns whether the canary is in any process's command line, or in the environment of `processes`.
 fn is_shown(processes: &[i32], forms: &[Vec<u8>]) -> bool {
     let holds = |path: String| {
         let content = fs::read(path).unwrap_or_default();
@@ -63,7 +63,7 @@ fn is_shown(processes: &[i32], forms: &[Vec<u8>]) -> bool {
 
 #[test]
 fn a_secret_is_found_only_in_the_programs_that_asked_for_it() {
-    // The last text shows that the capture works.
+    // The last pattern is a control that proves that the capture works.
     let sent = b"4f1d0c sent in clear".to_vec();
     let looked_for = || forms().into_iter().chain([sent.clone()]).collect();
     let capture = is_root().then(|| Capture::start(looked_for()).expect("root may see what passes"));
@@ -81,7 +81,7 @@ fn a_secret_is_found_only_in_the_programs_that_asked_for_it() {
     says(&cluster[2], "web", "<[secret db]>");
     says(&cluster[2], "web", "PW=[secret db]");
 
-    // The instance outlives its node; one that dumps its memory leaves nothing; and a member goes.
+    // Restart the node under the instance, abort the instance (which must leave no core dump), and remove a member.
     let pid = cluster[1].running("web", 1)[0].pid();
     cluster.named("n2").crash();
     cluster.named("n2").start();
@@ -127,12 +127,12 @@ fn a_secret_file_stands_in_memory_and_is_its_owners_alone() {
         let mount = "mounts: [{path: tls/key.pem, source: {secret: tls}}]";
         cluster.file("web.yaml", format!("name: {name}\ntag: v1\nuser: nobody\n{mount}\n"))
     };
-    node.run(&["deploy", "--config", &spec("api"), &script]).refused(1, &["the secret `tls` is for `web`"]);
+    node.run(&["deploy", "--config", &spec("api"), &script]).refused(1, &["the secret `tls` is restricted to `web`"]);
     node.ok(&["deploy", "--config", &spec("web"), &script, "--wait"]);
     for wanted in ["2", "400 nobody 54", "ramfs", "closed", "[secret tls]"] {
         says(node, "web", wanted);
     }
-    // In its place on the disk is nothing.
+    // The mount point on disk is empty.
     let place = node.layout.instances().join("web-0/tls/key.pem");
     assert_eq!(fs::metadata(&place).unwrap().len(), 0);
     assert!(found_in(cluster.dir(), &[b"MIIEvQIBADANBgkq".to_vec()]).is_empty());
@@ -150,12 +150,12 @@ fn ordinary_mistakes_with_secrets_are_explained() {
     let cluster = Cluster::start(1);
     let node = &cluster[0];
     node.feed(&["secret", "set", "db"], "").refused(1, &["the value of `db` is empty"]);
-    node.feed(&["secret", "set", "a/b"], "x").refused(1, &["`a/b` holds `/`"]);
+    node.feed(&["secret", "set", "a/b"], "x").refused(1, &["`a/b` contains `/`"]);
     node.feed(&["secret", "set", "db"], &"x".repeat(200_000)).refused(1, &["longer than 128"]);
     node.run(&["secret", "set", "db", "--from-file", "/no/such"]).refused(1, &["`/no/such`"]);
     node.run(&["secret", "set", "db", "--nodes", "n9"]).refused(1, &["empty"]);
     node.feed(&["secret", "set", "db", "--nodes", "n9"], "x").refused(1, &["n9"]);
-    // As the first predecessor's users typed it.
+    // The command line syntax of the earlier narun.
     let old = node.run(&["secret", "set", "-nats", "nats://h:1", "-master-key", "x", "db", "hunter22", "-desc", "old"]);
     assert!(
         old.stderr.contains("warning: a value on the command line") && old.stderr.contains("`--master-key` is ignored"),

@@ -1,11 +1,11 @@
-//! Data directories that are restored, or missing.
+//! Restored and missing data directories.
 
 use std::fs;
 use std::path::Path;
 
 use crate::cluster::{Cluster, Node, eventually, narun_at};
 
-/// The slots that were run, each with the fence of its run, in the order of their starts.
+/// Returns the slots that ran and their fences, in start order.
 fn stamps(file: &Path) -> Vec<(String, u64)> {
     let text = fs::read_to_string(file).unwrap_or_default();
     let stamp = |line: &str| Some((line.split_once(' ')?.0.to_owned(), line.split_once(' ')?.1.parse().ok()?));
@@ -34,7 +34,7 @@ fn a_node_restored_from_its_backup_runs_no_slot_again() {
     let before = runs(6);
     cluster[0].run(&["restore", backup]).refused(1, &["in use by another node"]);
     cluster[0].die();
-    cluster[0].run(&["restore", backup]).refused(1, &["a node lives in", "is not overwritten"]);
+    cluster[0].run(&["restore", backup]).refused(1, &["already contains a node", "move the directory away first"]);
     put_aside(&cluster[0]);
     cluster[0].ok(&["restore", backup]);
     cluster[0].start();
@@ -71,7 +71,7 @@ fn a_data_directory_whose_disk_is_missing_begins_no_cluster() {
     let disk = put_aside(&cluster[0]);
     fs::create_dir(cluster[0].data_dir()).unwrap();
     let words = ["start", "--name", "n1", "--listen", "127.0.0.1:0"];
-    cluster[0].fails(&words).refused(1, &["a node has lived in", "is not mounted", "--new-cluster"]);
+    cluster[0].fails(&words).refused(1, &["previously held a node", "is not mounted", "--new-cluster"]);
     assert_eq!(fs::read_dir(cluster[0].data_dir()).unwrap().count(), 0, "nothing is left in the mount point");
     fs::remove_dir(cluster[0].data_dir()).unwrap();
     fs::rename(&disk, cluster[0].data_dir()).unwrap();
@@ -82,5 +82,5 @@ fn a_data_directory_whose_disk_is_missing_begins_no_cluster() {
     put_aside(&cluster[0]);
     fs::create_dir(cluster[0].data_dir()).unwrap();
     cluster[0].launch(&["start", "--new-cluster", "--name", "n1", "--listen", "127.0.0.1:0"]);
-    assert!(narun_at(cluster[0].data_dir(), &["status"]).stdout.contains("Nothing is wrong"));
+    assert!(narun_at(cluster[0].data_dir(), &["status"]).stdout.contains("No problems"));
 }

@@ -1,6 +1,6 @@
-//! Tests that cannot run here say so loudly.
+//! Reporting of tests that cannot run on this machine.
 
-/// Says that a test was not run, and why; in CI that is a failure.
+/// Reports that a test was skipped and why. In CI, a skip is a failure.
 pub(crate) fn skip(test: &str, why: &str) {
     narun_sys::testing::skip(&format!("{test}: {why}"));
 }

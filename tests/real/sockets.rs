@@ -1,4 +1,4 @@
-//! Every socket on which a running node listens, found by asking the kernel, and what each says to a stranger.
+//! Every socket on which a node listens, according to the kernel, and what each reveals to a non-member.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -11,24 +11,24 @@ use std::time::Duration;
 use crate::cluster::{Cluster, Node, eventually, text};
 use crate::host::is_root;
 
-/// How long a stranger listens to a port that has said what it had to say: longer than a node takes to send it away.
+/// How long a client waits for the connection to close. Longer than a node takes to disconnect a non-member.
 const PATIENCE: Duration = Duration::from_secs(20);
 
-/// The numbers of the sockets that a process holds open.
+/// Returns the inode numbers of a process's open sockets.
 fn sockets_of(pid: i32) -> BTreeSet<u64> {
     let files = fs::read_dir(format!("/proc/{pid}/fd")).expect("the process lives");
     let links = files.filter_map(|file| fs::read_link(file.ok()?.path()).ok());
     links.filter_map(|link| link.to_str()?.strip_prefix("socket:[")?.strip_suffix(']')?.parse().ok()).collect()
 }
 
-/// A socket that takes connections or datagrams from others.
+/// A socket that accepts connections or datagrams.
 #[derive(PartialEq, Eq, PartialOrd, Ord, Debug)]
 enum Listener {
-    /// TCP: its port.
+    /// A TCP port.
     Tcp(u16),
-    /// UDP: its port.
+    /// A UDP port.
     Udp(u16),
-    /// A unix socket: its path, or what the kernel shows in place of one.
+    /// A Unix socket's path, or what the kernel shows instead of a path.
     Unix(String),
 }
 
@@ -61,7 +61,7 @@ fn listeners_of(pid: i32) -> Vec<Listener> {
     found
 }
 
-/// The unix sockets that lie in a data directory, by name.
+/// Returns the Unix sockets in a data directory, by name.
 fn socket_files(dir: &Path) -> BTreeMap<String, fs::Metadata> {
     let files = fs::read_dir(dir).expect("the data directory").map(|file| file.expect("its entry"));
     let named =
@@ -69,11 +69,11 @@ fn socket_files(dir: &Path) -> BTreeMap<String, fs::Metadata> {
     named.filter(|(_, metadata)| metadata.file_type().is_socket()).collect()
 }
 
-/// What a TCP port says to one who says this, until it closes.
+/// Sends `words` to a TCP port and returns everything received until the connection closes.
 fn said(address: SocketAddr, words: &[u8]) -> Vec<u8> {
     let mut stream = TcpStream::connect(address).expect("the port is open");
     stream.set_read_timeout(Some(PATIENCE)).unwrap();
-    // It may be closed before all is written.
+    // The peer may close the connection before the write completes.
     let _ = stream.write_all(words);
     let mut said = Vec::new();
     let ended = stream.read_to_end(&mut said);
@@ -101,7 +101,8 @@ fn port_says_nothing(node: &Node, secrets: &[String]) {
         b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03",
     ] {
         let said = said(address, words);
-        // The protocol's own first line, and at most a `na` for what it does not know, or the one security protocol that it has.
+        // Only the multistream header is allowed, followed at most by `na` or by the single supported security
+        // protocol.
         let rest = said.strip_prefix(header).unwrap_or(&said);
         assert!(
             [&b""[..], b"\x03na\n", b"\x09\x07/noise\n\n"].contains(&rest),
@@ -110,7 +111,7 @@ fn port_says_nothing(node: &Node, secrets: &[String]) {
             words
         );
         for secret in secrets {
-            assert!(!String::from_utf8_lossy(&said).contains(secret.as_str()), "it tells `{secret}`");
+            assert!(!String::from_utf8_lossy(&said).contains(secret.as_str()), "the response reveals `{secret}`");
         }
     }
 }
@@ -134,7 +135,7 @@ fn a_node_listens_where_it_says_and_tells_strangers_nothing() {
     let of_keeper = listeners_of(keeper);
     assert_eq!(of_keeper.len(), 1, "{of_keeper:?}");
     assert!(matches!(of_keeper[0], Listener::Unix(_)), "{of_keeper:?}");
-    // An abstract socket would have no mode: whoever knows its name may speak to it.
+    // An abstract socket has no permissions: any process that knows its name could connect.
     for listener in unix.into_iter().chain(&of_keeper) {
         let Listener::Unix(path) = listener else { unreachable!("looked at just now") };
         assert!(!path.is_empty() && !path.starts_with('@'), "{path:?} has no file");
@@ -157,7 +158,7 @@ fn other_users_are_refused_at_the_local_sockets() {
     }
     let cluster = Cluster::start(1);
     let node = &cluster[0];
-    // The temporary directories above are open to others, so that it is the sockets that refuse.
+    // Make the parent directories accessible, so that the sockets' own permissions deny access.
     let mut folder = Some(node.data_dir());
     while let Some(at) = folder.filter(|at| at.starts_with(std::env::temp_dir()) && *at != std::env::temp_dir()) {
         fs::set_permissions(at, fs::Permissions::from_mode(0o755)).unwrap();
@@ -172,7 +173,7 @@ fn other_users_are_refused_at_the_local_sockets() {
     for (socket, kind) in [("narun.sock", libc::SOCK_STREAM), ("keeper.sock", libc::SOCK_SEQPACKET)] {
         let path = node.data_dir().join(socket);
         let mut command = std::process::Command::new("setpriv");
-        // The system's own: one in somebody's home is nothing that another user can run.
+        // Use the system interpreter: another user cannot run one from a home directory.
         command.args(["--reuid=65534", "--regid=65534", "--clear-groups", "--", "/usr/bin/python3", "-c", script]);
         let output = command.arg(&path).arg(kind.to_string()).output().expect("setpriv starts");
         let told = String::from_utf8_lossy(&output.stderr);

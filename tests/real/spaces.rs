@@ -1,4 +1,4 @@
-//! Namespaces of an instance's own, with real processes: what it sees, what it does not, and what it reaches all the same.
+//! Private namespaces with real processes: what an instance can see and reach.
 
 use std::fs;
 use std::io::{Read, Write};
@@ -39,7 +39,7 @@ fn script(host: &mut Host, name: &str, confinement: Confinement, text: &str) -> 
     LaunchPlan { confinement, ..host.script(name, text) }
 }
 
-/// A plan that runs a Python program, which finds the forwarded port in its first argument.
+/// A plan that runs a Python program with the forwarded port as its first argument.
 fn python(host: &mut Host, name: &str, confinement: Confinement, port: u16, text: &str) -> LaunchPlan {
     let prelude = "import socket, sys, time\nport = int(sys.argv[1])\nsay = lambda *words: print(*words, flush=True)\n";
     let binary = host.file(name, &format!("{prelude}{text}"));
@@ -47,14 +47,14 @@ fn python(host: &mut Host, name: &str, confinement: Confinement, port: u16, text
     LaunchPlan { confinement, interpreter: Some("python3".to_owned()), args: vec![port.to_string()], ..plan }
 }
 
-/// Runs to the end with success; gives the lines of standard output.
+/// Runs a plan, asserts that it succeeds, and returns the lines of standard output.
 async fn output(host: &Host, node: &mut Node, plan: &LaunchPlan) -> Vec<String> {
     let ended = node.run(plan).await;
     assert_eq!(ended, (Some(0), None), "{:#?}", host.text(plan, Stream::Stderr));
     host.text(plan, Stream::Stdout)
 }
 
-/// How many descriptors the keeper has open; none where that may not be seen.
+/// Returns the keeper's number of open file descriptors, or `None` if it cannot be read.
 fn descriptors(host: &Host) -> Option<usize> {
     let folder = format!("/proc/{}/fd", host.keeper_pid().expect("a keeper"));
     match fs::read_dir(folder) {
@@ -66,7 +66,7 @@ fn descriptors(host: &Host) -> Option<usize> {
     }
 }
 
-/// The same once a first instance has come and gone: some are opened with that, for all that follow.
+/// Like `descriptors`, but after running one instance, because the first launch opens shared file descriptors.
 async fn settled(host: &mut Host, node: &mut Node) -> Option<usize> {
     let plan = script(host, "first", Confinement::default(), "exit 0");
     node.run(&plan).await;
@@ -74,21 +74,21 @@ async fn settled(host: &mut Host, node: &mut Node) -> Option<usize> {
     descriptors(host)
 }
 
-/// A listener of the host's on a port that is free for both protocols and not low.
+/// Listens on the host, on an unprivileged port that is free for both protocols.
 fn listener() -> (TcpListener, u16) {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
     let port = listener.local_addr().unwrap().port();
     (listener, port)
 }
 
-/// Answers each connection once its client has said all: with the number of bytes and their sum, then the bytes.
+/// Reads each connection to its end, then responds with the byte count, the byte sum and the bytes.
 fn serve_sums(listener: TcpListener) {
     thread::spawn(move || {
         for stream in listener.incoming() {
             let Ok(mut stream) = stream else { return };
             thread::spawn(move || {
                 let mut bytes = Vec::new();
-                // A client that breaks off gets no answer.
+                // A client that aborts gets no response.
                 if stream.read_to_end(&mut bytes).is_ok() {
                     let sum: u64 = bytes.iter().map(|byte| u64::from(*byte)).sum();
                     let _ = writeln!(stream, "{} {sum}", bytes.len());
@@ -111,14 +111,14 @@ async fn a_pid_namespace_shows_the_own_processes_alone() {
     let plan = script(&mut host, "own", private(PID), text);
     let pid = node.launch(&plan).await;
     eventually("its output", || (host.text(&plan, Stream::Stdout).len() == 3).then_some(())).await;
-    // The host knows it by another number.
+    // The PID on the host is different.
     assert!(lives(pid) && pid != 2);
     let command = fs::read(format!("/proc/{pid}/cmdline")).unwrap();
     assert!(String::from_utf8_lossy(&command).contains("own"), "{command:?}");
     fs::write(plan.work_dir.join("go"), "").unwrap();
     assert_eq!(node.exit(&plan).await.code, Some(0));
     let lines = host.text(&plan, Stream::Stdout);
-    // The init, itself, a subshell, `ls` and `grep` at most.
+    // At most the init, the script, a subshell, `ls` and `grep`.
     let (own, seen) = lines[0].split_once(' ').unwrap();
     assert_eq!(own, "2");
     assert!((2..=5).contains(&seen.parse::<u32>().unwrap()), "{lines:?}");
@@ -142,7 +142,7 @@ async fn exit_codes_and_signals_pass_the_init_as_they_are() {
 async fn a_signal_reaches_the_program_and_not_its_init() {
     let mut host = Host::new();
     let mut node = host.node().await;
-    // A program without any handler: as the first process of its namespace it would not even notice.
+    // The program has no signal handler, so as PID 1 it would ignore the signal.
     let plan = script(&mut host, "simple", private(PID), "exec sleep 600");
     node.launch(&plan).await;
     node.client.signal(plan.run, libc::SIGTERM, None);
@@ -161,14 +161,14 @@ async fn a_signal_reaches_the_program_and_not_its_init() {
 async fn the_init_reaps_orphans_and_cannot_be_killed_from_within() {
     let mut host = Host::new();
     let mut node = host.node().await;
-    // Ends only when no zombie is left, and nothing else either.
+    // The script exits only when no zombie or orphan is left.
     let text = "for i in 1 2 3 4 5 6 7 8 9; do (setsid sh -c 'exit 0' &); (sleep 0.05 &); done\n\
                 kill -9 1; kill -TERM 1; sleep 0.1\n\
                 while grep -qs '^State:.Z' /proc/[0-9]*/status || [ $(ls -d /proc/[0-9]* | wc -l) -gt 5 ]; do sleep 0.02; done\n\
                 echo $(ls -d /proc/[0-9]* | wc -l)";
     let plan = script(&mut host, "parent", private(PID), text);
     let lines = output(&host, &mut node, &plan).await;
-    // The init, the shell, and what counts them.
+    // The init, the shell and the counting pipeline.
     assert!(lines[0].parse::<u32>().unwrap() <= 5, "{lines:?}");
 }
 
@@ -187,7 +187,7 @@ async fn nothing_of_a_pid_namespace_outlives_its_program() {
         let inside = |pid: &i32| fs::read_link(format!("/proc/{pid}/ns/pid")).is_ok_and(|of| of == space);
         pids.filter(inside).filter(|pid| lives(*pid)).count()
     };
-    // The init too, where it may be looked at.
+    // The count includes the init if it can be inspected.
     assert!(members() >= 2);
     node.client.kill(plan.run);
     assert_eq!(node.exit(&plan).await.signal, Some(libc::SIGKILL));
@@ -200,7 +200,7 @@ async fn nothing_of_a_pid_namespace_outlives_its_program() {
 async fn an_ipc_namespace_hides_the_segments_of_the_host() {
     let mut host = Host::new();
     let mut node = host.node().await;
-    // SAFETY: makes a segment, which is removed below.
+    // SAFETY: creates a segment, which is removed below.
     let id = unsafe { libc::shmget(libc::IPC_PRIVATE, 4096, libc::IPC_CREAT | 0o600) };
     assert!(id >= 0);
     let text = "sed 1d /proc/sysvipc/shm | awk '{print $2}'";
@@ -220,7 +220,7 @@ async fn an_ipc_namespace_hides_the_queues_of_the_host() {
         return;
     }
     let mut host = Host::new();
-    // A host of its own making, since not all have a folder for them.
+    // Use a private `/dev`, because not every host has `/dev/mqueue`.
     let script_before = "mount -t tmpfs none /dev && mknod -m 666 /dev/null c 1 3 && mkdir /dev/mqueue /dev/shm && \
                          mount -t mqueue none /dev/mqueue && touch /dev/mqueue/of-the-host-$$";
     let _keeper = Reaped(host.start_keeper_among_mounts(script_before));
@@ -263,7 +263,7 @@ async fn private_mounts_are_empty_and_the_host_sees_nothing_of_them() {
     let expected = ["1777 /tmp".to_owned(), "1777 /dev/shm".to_owned(), options("/tmp"), options("/dev/shm")];
     assert_eq!(lines[..4], expected);
     assert_eq!(lines[4..], ["written".to_owned(), plan.work_dir.display().to_string()]);
-    // The working directory is the same one, though it lies beneath what is covered.
+    // The working directory is unchanged, although it is under a covered mount point.
     assert_eq!(fs::read_to_string(plan.work_dir.join("kept")).unwrap(), "kept\n");
     assert!(!fs::exists("/tmp/inside").unwrap() && !fs::exists("/dev/shm/inside").unwrap());
 
@@ -277,7 +277,7 @@ async fn private_mounts_are_empty_and_the_host_sees_nothing_of_them() {
 
 // The network.
 
-/// A process in a network namespace of its own. Ends with the test.
+/// A process in its own network namespace. Killed on drop.
 struct OtherNetwork(Reaped);
 
 impl OtherNetwork {
@@ -305,7 +305,7 @@ async fn a_network_namespace_is_joined_by_its_path() {
         let plan = script(&mut host, "joins", joins("/proc/self/ns/net"), "exit 0");
         let error = node.launch_failing(&plan).await;
         let who = nix::unistd::geteuid();
-        let words = "cannot join the network namespace `/proc/self/ns/net`: only root may, and this is user";
+        let words = "cannot join the network namespace `/proc/self/ns/net`: this requires root, but narun runs as user";
         assert_eq!(error, format!("{words} {who}"));
         return;
     }
@@ -338,7 +338,7 @@ async fn what_is_no_network_namespace_is_not_joined() {
     let told = format!("cannot open the network namespace `{nothing}`: no such file or directory");
     assert_eq!(node.launch_failing(&plan).await, told);
 
-    // Unless its specification would rather go without.
+    // With best-effort enforcement, the instance runs in the host's network instead.
     let confinement = Confinement { best_effort: true, ..joins(&nothing) };
     let plan = script(&mut host, "joins", confinement, "readlink /proc/self/ns/net");
     node.launch(&plan).await;
@@ -407,7 +407,7 @@ async fn a_big_transfer_arrives_and_a_program_that_ends_at_once_has_sent_it_all(
     let gate = Arc::clone(&go);
     thread::spawn(move || {
         let (mut stream, _) = slow.accept().unwrap();
-        // It reads nothing before the program has long ended.
+        // Read nothing until the program has exited.
         while gate.load(Ordering::SeqCst) == 0 {
             thread::yield_now();
         }
@@ -575,7 +575,7 @@ while True:
     let (mut stream, _) = listener.accept().unwrap();
     let hear = |stream: &mut TcpStream| {
         let mut buffer = [0; 100];
-        // An answer that its reader did not live to read makes a reset of the end.
+        // If the instance dies with an unread response, the connection is reset instead of closed.
         let is_reset = |error: &std::io::Error| error.kind() == std::io::ErrorKind::ConnectionReset;
         let len = match stream.read(&mut buffer) {
             Err(error) if is_reset(&error) => 0,
@@ -604,7 +604,7 @@ async fn connections_beyond_the_limit_are_reset_and_make_room_again() {
     let before = settled(&mut host, &mut node).await;
     let server = socket::socket(AddressFamily::Inet, SockType::Stream, SockFlag::SOCK_CLOEXEC, None).unwrap();
     socket::bind(server.as_raw_fd(), &SockaddrIn::new(127, 0, 0, 1, 0)).unwrap();
-    // They wait to be accepted, for ever.
+    // The connections wait in the backlog without being accepted.
     socket::listen(&server, Backlog::new(2000).unwrap()).unwrap();
     let port = TcpListener::from(server.try_clone().unwrap()).local_addr().unwrap().port();
     let text = r#"
@@ -648,7 +648,7 @@ time.sleep(600)
     })
     .await;
     assert_eq!(host.text(&plan, Stream::Stdout), ["76 True"]);
-    // The host's ends are still open; only when they close too are the connections over.
+    // The connections count against the limit until the host's ends close too.
     serve_sums(TcpListener::from(server));
     eventually("room", || (host.text(&plan, Stream::Stdout).len() == 2).then_some(())).await;
     node.client.kill(plan.run);
@@ -657,7 +657,7 @@ time.sleep(600)
     eventually("all given back", || (descriptors(&host) <= before).then_some(())).await;
 }
 
-// Who runs them, and on which kernel.
+// Other users and kernels.
 
 #[tokio::test]
 async fn children_are_born_in_their_groups_where_there_are_groups() {
@@ -688,7 +688,7 @@ async fn without_the_newest_system_call_everything_works_the_same() {
     node.client.shutdown(std::time::Duration::from_secs(1)).await;
 }
 
-/// Set where no network namespaces can be made.
+/// Set in the environment where network namespaces cannot be created.
 const NO_NETWORKS_VARIABLE: &str = "NARUN_TEST_NO_NETWORKS";
 
 #[test]
@@ -698,9 +698,9 @@ fn a_namespace_that_cannot_be_had_fails_the_start_or_is_left_out() {
         return again_as_nobody(name, None);
     }
     let Some(again) = host::again_as_nobody("spaces::where_no_network_can_be_made", None) else {
-        return skip(name, "unprivileged user namespaces, setpriv or unshare are not to be had here");
+        return skip(name, "unprivileged user namespaces, setpriv or unshare are unavailable");
     };
-    // The limits of a user namespace are its own root's to lower (namespaces(7), /proc/sys/user).
+    // The root of a user namespace can lower its limits (namespaces(7), /proc/sys/user).
     let mut again = again.beneath_a_root("echo 0 > /proc/sys/user/max_net_namespaces", NO_NETWORKS_VARIABLE);
     let output = again.command.stdin(Stdio::null()).output().unwrap();
     let text = String::from_utf8_lossy(&output.stdout);
@@ -708,7 +708,7 @@ fn a_namespace_that_cannot_be_had_fails_the_start_or_is_left_out() {
     assert!(text.contains("1 passed"), "{text}");
 }
 
-/// Called by the test above, in a world of its making.
+/// Run by the test above, in the environment that it sets up.
 #[tokio::test]
 async fn where_no_network_can_be_made() {
     if std::env::var_os(NO_NETWORKS_VARIABLE).is_none() {
@@ -719,8 +719,8 @@ async fn where_no_network_can_be_made() {
     let confinement = Confinement { namespaces: IPC, ..nonet(&[]) };
     let plan = script(&mut host, "strict", confinement.clone(), "exit 0");
     let error = node.launch_failing(&plan).await;
-    let names = "cannot make namespaces of its own (pid, ipc, mount, network)";
-    assert_eq!(error, format!("{names}: no space left on device: a limit in `/proc/sys/user` is reached"));
+    let names = "cannot create namespaces (pid, ipc, mount, network)";
+    assert_eq!(error, format!("{names}: no space left on device: a limit in `/proc/sys/user` was reached"));
 
     let confinement = Confinement { best_effort: true, ..confinement };
     let plan = script(&mut host, "loose", confinement, "readlink /proc/self/ns/ipc /proc/self/ns/net");
@@ -728,10 +728,10 @@ async fn where_no_network_can_be_made() {
     let own = ["ipc", "net"].map(|kind| fs::read_link(format!("/proc/self/ns/{kind}")).unwrap().display().to_string());
     assert_ne!(lines[0], own[0]);
     assert_eq!(lines[1], own[1]);
-    assert_eq!(missing(&mut node, &plan).await, ["a network namespace of its own: no space left on device"]);
+    assert_eq!(missing(&mut node, &plan).await, ["a private network namespace: no space left on device"]);
 }
 
-/// What a run that was launched has to do without.
+/// Returns the requested confinement that a launched run lacks.
 async fn missing(node: &mut Node, plan: &LaunchPlan) -> Vec<String> {
     let missing = node.when(|event| match event {
         ProcessEvent::Launched { run, enforced, .. } if *run == plan.run => Some(enforced.missing.clone()),
@@ -740,7 +740,7 @@ async fn missing(node: &mut Node, plan: &LaunchPlan) -> Vec<String> {
     crate::host::asked_for(missing.await)
 }
 
-/// A child of the test that has ended, or ends now.
+/// A child process that is killed and reaped on drop.
 struct Reaped(Child);
 
 impl Drop for Reaped {
@@ -750,7 +750,7 @@ impl Drop for Reaped {
     }
 }
 
-/// The tests of this file again as an ordinary user, in `group` if one is given.
+/// Reruns the tests of this file as an unprivileged user, in the cgroup `group` if given.
 fn again_as_nobody(name: &str, group: Option<&std::path::Path>) {
     if host::is_unprivileged() {
         return;
@@ -759,7 +759,7 @@ fn again_as_nobody(name: &str, group: Option<&std::path::Path>) {
         return skip(name, "only root can become another user; the other tests ran as this one");
     }
     let Some(mut again) = host::again_as_nobody("spaces::", group) else {
-        return skip(name, "unprivileged user namespaces, setpriv or unshare are not to be had here");
+        return skip(name, "unprivileged user namespaces, setpriv or unshare are unavailable");
     };
     let output = again.command.stdin(Stdio::null()).output().unwrap();
     let text = String::from_utf8_lossy(&output.stdout);

@@ -1,4 +1,4 @@
-//! How a program's process is made: in the keeper's own memory where that can be done, by a fork where not; and that neither leaves
+//! How the keeper creates a process: in its own memory where possible, otherwise by forking. Neither method may leak
 //! anything in the keeper.
 
 use std::fs;
@@ -14,14 +14,15 @@ use crate::host::{self, Host, Node, eventually};
 use crate::sandbox::landlock_abi;
 use crate::skip::skip;
 
-/// A program that the kernel loads by itself.
+/// A binary that needs no script interpreter.
 const TRUE: &str = "/bin/true";
 
-/// What the keeper tells of a start in its own memory, and of one that has come to nothing there.
+/// The keeper's log messages for a start in its own memory, and for the fallback when that fails.
 const BORROWED: &str = "started in borrowed memory";
-const FORKED_THEN: &str = "to be forked";
+const FORKED_THEN: &str = "falling back to fork";
 
-/// A keeper that tells how it starts programs, and its node; none where it has no groups to have children born in.
+/// Starts a keeper with debug logging, and its node. Returns `None` if the keeper cannot create children directly in
+/// cgroups.
 async fn talkative() -> Option<(Host, Talkative, Node)> {
     let host = Host::new();
     let keeper = Talkative(host.start_keeper(&["--log", "debug"]));
@@ -30,7 +31,7 @@ async fn talkative() -> Option<(Host, Talkative, Node)> {
     told(&host).contains("by_birth=true").then_some((host, keeper, node))
 }
 
-/// Killed with the test, since it is nobody else's child.
+/// A keeper that is this test's child. Killed on drop.
 struct Talkative(Child);
 
 impl Drop for Talkative {
@@ -91,14 +92,14 @@ async fn the_keepers_memory_is_borrowed_where_nothing_can_hold_it_up() {
     assert_eq!((times(&host, BORROWED), times(&host, FORKED_THEN)), (borrowed, 0), "a script");
 }
 
-/// What a keeper has, and what it has changed in itself.
+/// The keeper's resources and process attributes.
 #[derive(PartialEq, Eq, Debug)]
 struct State {
     descriptors: usize,
-    /// The lines of its status that say which signals are blocked, ignored and handled, and that about its privileges.
+    /// The status lines for blocked, ignored and handled signals, and for privileges.
     status: Vec<String>,
     umask_and_directory: (String, PathBuf),
-    /// That of its files in /proc: root where a process is not dumpable (proc(5)), else its own user.
+    /// The owner of its files in /proc: root if the process is not dumpable (proc(5)), otherwise its user.
     owner: u32,
 }
 
@@ -120,16 +121,16 @@ impl State {
     }
 }
 
-/// What a process has of memory of its own, in KiB.
+/// Returns the resident anonymous memory of a process, in KiB.
 fn own_memory_kib(pid: i32) -> u64 {
     let status = fs::read_to_string(format!("/proc/{pid}/status")).expect("a living keeper");
     let line = status.lines().find_map(|line| line.strip_prefix("RssAnon:")).expect("a kernel that counts");
     line.trim().trim_end_matches(" kB").parse().expect("a number")
 }
 
-/// Starts, of which each but the first fails at another step; how each of them fails.
+/// Returns plans with their expected errors. The first succeeds, and each of the others fails at a different step.
 fn ways_to_start(host: &mut Host, round: usize) -> Vec<(LaunchPlan, Option<&'static str>)> {
-    // Much enough that it shows when it is left behind once a start.
+    // Large enough that leaking it on every start is detectable.
     let env = vec![("PATH".to_owned(), "/usr/bin:/bin".to_owned()), ("LONG".to_owned(), "x".repeat(16 * 1024))];
     let confinement = landlock(vec![rule("/usr"), rule("/etc")]);
     let garbage = host.file(&format!("garbage{round}"), "neither a program nor a script");
@@ -139,14 +140,14 @@ fn ways_to_start(host: &mut Host, round: usize) -> Vec<(LaunchPlan, Option<&'sta
     let missing = landlock(vec![rule("/usr"), rule("/nowhere/to/be/found")]);
     let ways = [
         (host.plan("well", TRUE), confinement.clone(), None),
-        (linked, confinement.clone(), Some("a symbolic link stands in its place")),
+        (linked, confinement.clone(), Some("it is a symbolic link")),
         (
             host.plan("garbage", garbage),
             Confinement::default(),
-            Some("neither a program for this machine nor a script"),
+            Some("neither an executable for this machine nor a script"),
         ),
         (host.plan("absent", "/nowhere/program"), confinement, Some("cannot open the binary `/nowhere/program`")),
-        (host.plan("missing", TRUE), missing, Some("cannot open `/nowhere/to/be/found` to the program by Landlock")),
+        (host.plan("missing", TRUE), missing, Some("cannot add a Landlock rule for `/nowhere/to/be/found`")),
     ];
     ways.into_iter()
         .map(|(plan, confinement, error)| (LaunchPlan { confinement, env: env.clone(), ..plan }, error))
@@ -172,7 +173,7 @@ async fn start_in_all_ways(host: &mut Host, node: &mut Node, rounds: usize) {
 
 #[tokio::test]
 async fn starts_leave_nothing_in_the_keeper_whether_they_succeed_or_fail() {
-    /// Each round leaves 16 KiB five times, if anything, which is ten times what is allowed below.
+    /// A leak would cost 5 × 16 KiB per round, in total ten times the growth allowed below.
     const ROUNDS: usize = 40;
     const GROWTH_MAX_KIB: u64 = 320;
     if landlock_abi().is_none() {
@@ -205,7 +206,7 @@ async fn a_start_that_hangs_in_a_file_system_holds_up_nobody_else() {
     let mut host = Host::new();
     let far = host.layout.root().join("far");
     fs::create_dir(&far).expect("a folder in a temporary directory");
-    // A file system whose server answers nothing: whoever looks something up there waits, until the descriptor is closed.
+    // A FUSE file system whose server never responds: lookups block until the file descriptor is closed.
     let script = format!(
         "exec 9<>/dev/fuse && mount -i -t fuse -o fd=9,rootmode=40000,user_id=0,group_id=0 none {}",
         far.display()
@@ -213,7 +214,7 @@ async fn a_start_that_hangs_in_a_file_system_holds_up_nobody_else() {
     let _keeper = Talkative(host.start_keeper_among_mounts(&script));
     host.listens().await;
     let mut node = host.node().await;
-    // It stands in the data directory, which others do not see.
+    // The path is in the data directory, which instances do not see by default.
     let confinement = Confinement { reach: Some(Reach::Host), ..landlock(vec![rule(far.join("file"))]) };
     let hanging = LaunchPlan { confinement, ..host.plan("hanging", TRUE) };
     node.client.launch(hanging.clone());
@@ -225,7 +226,7 @@ async fn a_start_that_hangs_in_a_file_system_holds_up_nobody_else() {
     };
     assert_eq!(node.count(is_hanging), 0, "it hangs indeed");
     node.client.kill(hanging.run);
-    // Told as an end, or as a start that came to nothing where the keeper had not seen yet that it takes long.
+    // Reported as an exit, or as a failed launch if the keeper had not yet noticed that the start was slow.
     let is_over = node.when(|event| match event {
         ProcessEvent::Exited { run, ended } if *run == hanging.run => Some(ended.signal == Some(libc::SIGKILL)),
         ProcessEvent::LaunchFailed { run, error } if *run == hanging.run => Some(error.contains("it was killed")),

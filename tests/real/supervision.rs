@@ -1,4 +1,4 @@
-//! How instances are looked after: what follows an exit, how they are stopped, and what a dead keeper costs.
+//! Supervision of instances: restart policies, stopping, and recovery from a dead keeper.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use crate::cluster::{Cluster, Instance, Node, eventually, stays};
 use crate::host::lives;
 
-/// The only instance of a service, once `wanted` says yes to it.
+/// Waits until the only instance of a service satisfies `wanted`, and returns it.
 fn instance(node: &Node, service: &str, what: &str, wanted: impl Fn(&Instance) -> bool) -> Instance {
     eventually(&format!("{service} {what}"), || node.instances(service).pop().filter(&wanted))
 }
@@ -26,7 +26,7 @@ fn a_policy_decides_what_follows_an_exit() {
     well.done();
     let ill = deploy(&cluster, "ill", "restart: never", "exit 3", &["--wait"]);
     ill.refused(1, &["`ill-0` on node `n1` is finished: exited with code 3"]);
-    // Fails twice, and then ends as it should.
+    // Fails twice, then succeeds.
     let script = "echo >> ../tries; test $(wc -l < ../tries) -ge 3 || exit 4";
     let counted = cluster.dir().join("tries");
     let script = script.replace("../tries", counted.to_str().unwrap());
@@ -48,7 +48,7 @@ fn a_policy_decides_what_follows_an_exit() {
     let why = node.ok(&["why", "ill"]);
     assert!(why.contains("has failed, and its restart policy is `never`: exited with code 3"), "{why}");
 
-    // Not the node's restart starts them again, only their user's.
+    // Restarting the node does not rerun finished instances; only a user's request does.
     for gentle in [false, true] {
         if gentle {
             cluster[0].signal(libc::SIGTERM);
@@ -68,7 +68,7 @@ fn a_policy_decides_what_follows_an_exit() {
     node.run(&["service", "start", "ill", "--wait"]).refused(1, &["exited with code 3"]);
     assert_ne!(seen(node, "ill").3, all[1].3, "and a start what has failed");
 
-    // Another policy holds at once, for what has ended long ago too.
+    // A new policy takes effect immediately, even for an instance that finished long ago.
     let program = cluster.script("well", "echo done");
     let before = seen(node, "well").3;
     let spec = cluster.file("spec.yaml", "name: well\ntag: v1\nrestart: always\n");
@@ -88,9 +88,9 @@ fn a_service_whose_need_is_met_late_comes_up_by_itself() {
     let first = in_loop(&cluster[0]);
     assert!(first.restarts >= 6, "{first:?}");
     let why = cluster[0].ok(&["why", "fickle-0"]);
-    assert!(why.contains("fails again and again") && why.contains("tried again at"), "{why}");
+    assert!(why.contains("keeps failing") && why.contains("is retried at"), "{why}");
 
-    // Neither a restart of the node nor its user's word is needed for another try, but both make one at once.
+    // Retries are automatic, but a node restart or `service start` triggers one immediately.
     cluster[0].crash();
     cluster[0].start();
     let node = &cluster[0];
@@ -99,7 +99,7 @@ fn a_service_whose_need_is_met_late_comes_up_by_itself() {
     assert_ne!(in_loop(node).run, again.run);
     fs::write(&switch, "").unwrap();
     instance(node, "fickle", "to run", |one| one.runs() && one.ready);
-    eventually("all to be well", || node.ok(&["status"]).contains("Nothing is wrong").then_some(()));
+    eventually("all to be well", || node.ok(&["status"]).contains("No problems").then_some(()));
     assert!(node.ok(&["why", "fickle"]).starts_with("fickle: 1 of 1 instance ready"));
 }
 
@@ -124,7 +124,7 @@ fn an_instance_is_stopped_in_its_own_way() {
     let took = stop("deaf");
     assert!(took >= Duration::from_millis(900) && took < Duration::from_secs(9), "{took:?}");
 
-    // No grace, and nothing of the tree is left. The change of the signal has replaced nothing.
+    // `KILL` skips the grace period and kills the whole tree. Changing the signal does not replace the instance.
     let tree = "(setsid sh -c '(trap \"\" TERM; echo $$ > deep; exec sleep 600) & exit 0' &)\n";
     deploy(&cluster, "killed", "stopGraceSeconds: 60", &format!("{tree}{script}"), &["--wait"]).done();
     let before = node.running("killed", 1).remove(0);
@@ -158,7 +158,7 @@ fn a_dead_keeper_leaves_no_orphan_and_all_are_started_again() {
     let cluster = Cluster::start(1);
     let node = &cluster[0];
     let stamps = cluster.dir().join("stamps");
-    // Each with a descendant in a session of its own: what the first process's parent-death signal does not reach.
+    // Each instance has a descendant in its own session, which the main process's parent-death signal does not reach.
     let script = format!(
         "echo $$ >> {0}\nsetsid sh -c 'echo $$ >> {0}; trap \"\" TERM HUP; exec sleep 600' &\nexec sleep 600",
         stamps.display()
@@ -187,14 +187,14 @@ fn a_dead_keeper_leaves_no_orphan_and_all_are_started_again() {
     let new = numbers(4 * COUNT);
     assert_eq!(new.iter().filter(|pid| lives(**pid)).count(), 2 * COUNT, "and nothing was started twice");
     assert_ne!(node.keeper_pid(), Some(keeper));
-    eventually("all to be well", || node.ok(&["status"]).contains("Nothing is wrong").then_some(()));
+    eventually("all to be well", || node.ok(&["status"]).contains("No problems").then_some(()));
 }
 
 #[test]
 fn what_fell_over_for_the_first_time_is_back_at_once() {
     let cluster = Cluster::start(1);
     let stamps = cluster.dir().join("stamps");
-    // By the program's own clock: when it fell, and when it ran again.
+    // The program records when it crashed and when it ran again.
     let script = format!(
         "date +%s%N >> {0}\ntest $(wc -l < {0}) -ge 3 && exec sleep 600\nsleep 1\ndate +%s%N >> {0}\nexit 1",
         stamps.display()
@@ -211,7 +211,8 @@ fn what_fell_over_for_the_first_time_is_back_at_once() {
         away.as_secs_f64() * 1e3
     );
     assert!(away >= Duration::from_millis(80), "no pause at all: {away:?}");
-    // The bar of 120 ms is for a release build on a quiet machine; this says that nothing waits for a timer of its own.
+    // The 120 ms target applies to a release build on an idle machine. This bound only shows that no extra timer delays
+    // the restart.
     assert!(away < Duration::from_secs(2), "{away:?}");
 }
 

@@ -1,4 +1,4 @@
-//! What scripts hold on to: exit codes, keys of JSON, columns, help.
+//! The interface that scripts depend on: exit codes, JSON keys, columns and help.
 
 use std::io::Write;
 use std::process::Stdio;
@@ -53,7 +53,7 @@ fn every_command_explains_itself() {
         let words: Vec<&str> = command.split_whitespace().collect();
         let long = narun(&[&words[..], &["--help"]].concat()).done();
         assert!(long.contains("Usage:"), "{command}: {long}");
-        // A group of commands has its examples at its commands.
+        // A command group has its examples in its subcommands.
         if command != "service" {
             assert!(long.contains("Example"), "{command}: {long}");
         }
@@ -98,7 +98,7 @@ fn wrong_words_are_told_before_any_node_is_asked() {
         narun(&[words, &["--data-dir", nowhere.path().to_str().unwrap()]].concat()).refused(3, &["narun start"]);
         narun(&[words, &["--api", &socket]].concat()).refused(3, &["none.sock"]);
     }
-    // Whoever checks a specification needs no node.
+    // Checking a specification needs no node.
     let good = nowhere.path().join("good.yaml");
     std::fs::write(&good, "name: web\ntag: v1\n").unwrap();
     narun(&["spec", "check", good.to_str().unwrap()]).done();
@@ -177,17 +177,17 @@ fn json_has_the_documented_keys_and_tables_their_columns() {
     assert_eq!(node.ok(&["complete", "node", "info", ""]), "n1\n");
     assert!(node.ok(&["complete", "serv"]).contains("service"));
 
-    // A prompt that nobody can answer is no yes; one that is answered is.
+    // Without a terminal, the prompt is never confirmed, whatever standard input contains.
     for (answer, code) in [("no\n", 1), ("", 1), ("yes\n", 1)] {
         let mut command = node.command(&["service", "delete", "web"]);
         let mut child =
             command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null()).spawn().expect("it starts");
-        // It may have refused before it was told anything.
+        // The command may exit before reading its input.
         let _ = child.stdin.take().expect("a pipe").write_all(answer.as_bytes());
         assert_eq!(child.wait().unwrap().code(), Some(code), "without a terminal: {answer:?}");
     }
     node.running("web", 1);
-    // Nobody reads the result: no reason to complain.
+    // A closed standard output is not an error.
     let (reader, writer) = std::io::pipe().expect("a pipe");
     drop(reader);
     let child = node.command(&["status"]).stdout(writer).stderr(Stdio::piped()).spawn().expect("it starts");

@@ -1,4 +1,4 @@
-//! Terminals of jobs and of commands beside instances, as somebody sees them who sits at one: tmux has the screen, and types.
+//! Terminals of jobs and `narun exec`, as a user sees them. tmux provides the screen and types the input.
 
 use std::process::Command;
 
@@ -14,7 +14,7 @@ struct Screen {
 }
 
 impl Screen {
-    /// None where this machine has no tmux.
+    /// Returns `None` if tmux is not installed.
     fn at(node: &Node, test: &str) -> Option<Self> {
         if Command::new("tmux").arg("-V").output().is_err() {
             skip(test, "there is no tmux");
@@ -33,7 +33,7 @@ impl Screen {
         command
     }
 
-    /// Types keys by the names that tmux has for them.
+    /// Sends keys by their tmux names.
     fn press(&self, keys: &[&str]) {
         assert!(self.tmux(&["send-keys"]).args(keys).status().unwrap().success());
     }
@@ -48,14 +48,14 @@ impl Screen {
         String::from_utf8_lossy(&self.tmux(&["capture-pane", "-p"]).output().unwrap().stdout).into_owned()
     }
 
-    /// Waits for the prompt of the shell at home: what is typed before goes to whatever ends just then.
+    /// Waits for the local shell's prompt. Input typed earlier would go to the exiting program.
     #[track_caller]
     fn is_home(&self) {
         let last = || self.text().trim_end().lines().last().map(str::to_owned);
         eventually("the shell at home", || last().filter(|line| line == "at home>"));
     }
 
-    /// Waits until the screen has a line that is this, but for spaces at its end.
+    /// Waits until the screen shows `line`, ignoring trailing spaces.
     #[track_caller]
     fn shows(&self, line: &str) {
         let found = within(crate::cluster::WAIT_MAX, || {
@@ -67,7 +67,7 @@ impl Screen {
 
 impl Drop for Screen {
     fn drop(&mut self) {
-        // It may have ended with its shell.
+        // The server may have exited with its shell.
         let _ = self.tmux(&["kill-server"]).output();
     }
 }
@@ -94,16 +94,16 @@ fn a_command_runs_beside_an_instance_of_any_node() {
     assert_eq!(seen.stdout, format!("red 1\n{}\n", directory.display()));
     assert_eq!(third.run(&["exec", "web-0", "--", "sh", "-c", "kill -USR1 $$"]).code, 138);
 
-    // Every byte of both ways arrives, more than all pipes hold.
+    // Every byte arrives in both directions, even when the data exceeds all pipe buffers.
     let many = "0123456789abcde\n".repeat(1 << 18);
     assert!(third.feed(&["exec", "web-0", "--", "cat"], &many).done() == many, "what went through `cat` has changed");
 
     third.run(&["exec", "web-0", "--", "nosuchprogram"]).refused(125, &["nosuchprogram"]);
-    third.run(&["exec", "web-7", "--", "true"]).refused(125, &["`web-7` does not run"]);
+    third.run(&["exec", "web-7", "--", "true"]).refused(125, &["`web-7` is not running"]);
     third.run(&["exec", "web", "--", "true"]).refused(125, &["is a service", "web-0"]);
-    third.run(&["exec", "nothing-0", "--", "true"]).refused(125, &["no instance and no job"]);
+    third.run(&["exec", "nothing-0", "--", "true"]).refused(125, &["no instance or job"]);
 
-    // It ends with whoever asked for it, and the instance goes on.
+    // The command exits with its client, and the instance keeps running.
     let mut asks =
         third.command(&["exec", "web-0", "--", "sh", "-c", "echo $$ >pid; exec sleep 100000"]).spawn().unwrap();
     let pid: i32 = eventually("the command to run", || {
@@ -144,7 +144,7 @@ fn shells_and_full_screen_programs_work_in_a_terminal_of_another_node() {
     screen.enter("top");
     eventually("top to show processes", || screen.text().contains(" PID ").then_some(()));
     screen.press(&["q"]);
-    // Ctrl-C is for the program there.
+    // Ctrl-C goes to the remote program.
     screen.enter("clear; sleep 1000 || echo interrupted");
     screen.press(&["C-c"]);
     eventually("the sleep to be interrupted", || {
@@ -194,7 +194,7 @@ fn a_job_is_followed_over_all_its_attempts_and_replayed() {
     let cluster = Cluster::start(3);
     let script = "echo attempt $NARUN_JOB_ATTEMPT; test $NARUN_JOB_ATTEMPT = 3";
     let id = cluster[0].ok(&["job", "submit", "--retries", "2", "--", "/bin/sh", "-c", script]).trim().to_owned();
-    // From the beginning to the end, wherever each attempt runs.
+    // Attaching follows all attempts, wherever each one runs.
     assert_eq!(cluster[1].ok(&["job", "attach", &id]), "attempt 1\nattempt 2\nattempt 3\n");
     let events = |words: &[&str]| -> Vec<Value> {
         let text = cluster[2].ok(&[&["job", "monitor", &id, "-o", "json"], words].concat());

@@ -1,4 +1,5 @@
-//! Updates to what cannot start: the nodes that would run it say so, and what runs is kept until it can.
+//! Updates to a revision that cannot start: the target nodes report the problem, and the old instances keep running
+//! until it is fixed.
 
 use std::fs;
 use std::os::unix::fs::symlink;
@@ -10,12 +11,12 @@ use crate::cluster::{Cluster, Node, eventually, stays};
 use crate::host::is_root;
 use crate::skip::skip;
 
-/// The process of a service's only instance, by whatever revision it runs.
+/// Returns the PID of a service's only instance, whatever its revision.
 fn pid(node: &Node, service: &str) -> i32 {
     eventually("an instance that runs", || node.instances(service).pop().filter(|one| one.runs())?.pid)
 }
 
-/// Why the current revision does not take the place of a service's only instance.
+/// Returns why the current revision has not replaced a service's only instance.
 fn pending(node: &Node, service: &str) -> Option<Value> {
     let info = node.json(&["service", "info", service]);
     info["instances"][0].get("pending").cloned()
@@ -44,13 +45,13 @@ fn an_unstartable_revision_is_told_and_replaces_nothing_until_it_can_start() {
     assert!(node.ok(&["status"]).contains(reason));
     stays("the old instance", Duration::from_secs(1), || pid(node, "web") == before);
 
-    // What was missing appears, and nobody has to say so.
+    // Once the interpreter exists, the update proceeds automatically.
     symlink("/bin/sh", &interpreter).unwrap();
     eventually("the new revision", || {
         let one = node.instances("web").pop()?;
         (one.runs() && one.pid() != before).then_some(())
     });
-    eventually("all to be well", || node.ok(&["status"]).contains("Nothing is wrong").then_some(()));
+    eventually("all to be well", || node.ok(&["status"]).contains("No problems").then_some(()));
 }
 
 #[test]
@@ -71,8 +72,8 @@ fn whatever_a_host_cannot_give_is_found_before_an_instance_is_stopped() {
         ("networkNamespacePath: /run/netns/no-such", &sleeper, "/run/netns/no-such"),
         ("tag: v3", &no_interpreter, "/no/such/interpreter"),
         ("tag: v3", &not_in_path, "`no-such-python`: not found in PATH"),
-        // The shell is not among what may be read and executed.
-        ("mode: landlock", &sleeper, "Landlock refuses it"),
+        // No rule allows reading or executing the shell.
+        ("mode: landlock", &sleeper, "denied by Landlock"),
     ] {
         let tag = if spec.starts_with("tag") { "" } else { "tag: v2\n" };
         let config = cluster.file("spec.yaml", format!("name: web\n{tag}{spec}\n"));
@@ -80,7 +81,7 @@ fn whatever_a_host_cannot_give_is_found_before_an_instance_is_stopped() {
         node.run(&["deploy", "--config", &config, program, "--wait"]).refused(1, &["cannot start", reason]);
         assert_eq!(pid(node, "web"), before, "{spec}");
     }
-    // Nothing is left of the checks, and what runs can still be started again.
+    // The checks leave nothing behind, and the old revision can still restart.
     let folders = fs::read_dir(node.layout.instances()).unwrap().map(|entry| entry.unwrap().file_name());
     assert_eq!(folders.collect::<Vec<_>>(), ["web-0"]);
     let runs_again = |node: &Node, before: i32| {

@@ -13,7 +13,7 @@ use crate::cluster::{Cluster, Node, eventually};
 use crate::host::{Host, is_root};
 use crate::skip::skip;
 
-/// Adds its argument to a file in its volume, and prints all of that.
+/// Appends its argument to a file in its volume, and prints the file.
 const SCRIPT: &str = "#!/bin/sh\necho $1 >>$2/log; echo $(cat $2/log); exec sleep 600\n";
 
 fn deploy(cluster: &Cluster, node: &Node, word: &str, path: &str, more: &str) {
@@ -46,11 +46,11 @@ fn data_outlives_programs_revisions_and_services() {
     assert_eq!((&volumes[0]["instance"], &volumes[0]["state"]), (&json!("db-0"), &json!("used")));
     node.run(&["volume", "delete", "db", "-y"]).refused(1, &["uses the volume `data`", "narun service stop db"]);
 
-    // A new service of that name is another one, and the old one comes back whole.
+    // A new service with the same name gets a new volume, and the old service can be restored with its data.
     node.ok(&["service", "delete", "db", "-y"]);
     deploy(&cluster, node, "three", "data", "");
     says(node, "three");
-    node.run(&["service", "restore", "db"]).refused(1, &["there is a service `db`"]);
+    node.run(&["service", "restore", "db"]).refused(1, &["service `db` already exists"]);
     node.ok(&["service", "delete", "db", "-y"]);
     eventually("both volumes to be orphaned", || (states(node) == ["orphaned", "orphaned"]).then_some(()));
     node.ok(&["service", "restore", "db", "--revision", "2", "--wait"]);
@@ -90,18 +90,19 @@ fn volumes_are_mounted_where_programs_look_for_them() {
     let text = path.to_str().unwrap();
     let spec = format!("name: db\ntag: v1\nvolumes: [{{name: data, path: {text}}}]\n");
     let (spec, script) = (cluster.file("db.yaml", spec), cluster.file("db.sh", SCRIPT));
-    node.run(&["deploy", "--config", &spec, &script, "--dry-run"]).refused(1, &["this host has nothing there"]);
+    node.run(&["deploy", "--config", &spec, &script, "--dry-run"])
+        .refused(1, &["the path does not exist on this host"]);
     fs::create_dir(&path).unwrap();
     deploy(&cluster, node, "one", text, "");
     says(node, "one");
-    // Another user finds its own data, also behind the rules of a sandbox.
+    // The data stays accessible after a change of user, and under Landlock.
     deploy(&cluster, node, "two", text, "user: nobody");
     says(node, "one two");
     let rules = "mode: landlock\nlandlock: {shared: true, stdio: true, paths: [{path: /bin, modes: rx}, {path: /usr/bin, modes: rx}]}";
     deploy(&cluster, node, "three", text, &format!("user: nobody\n{rules}"));
     says(node, "one two three");
     assert_eq!(fs::read_dir(&path).unwrap().count(), 0, "nothing of it is seen on the host");
-    // Limits need a file system that keeps them.
+    // Size limits need a file system with project quotas.
     let spec = format!("name: db\ntag: v1\nvolumes: [{{name: data, path: {text}, sizeMB: 5}}]\n");
     let limited = cluster.file("db.yaml", &spec);
     let refused = node.run(&["deploy", "--config", &limited, &script, "--dry-run"]);
@@ -139,7 +140,7 @@ async fn folders_hold_no_more_than_they_may() {
     plan.confinement.limits.disk_max = 4 * MEBIBYTE;
     assert_eq!(node.run(&plan).await, (Some(0), None));
     assert_eq!(host.text(&plan, Stream::Stdout), ["0", "1", "0", "1", "0"]);
-    // Without the limits there is room again.
+    // Without the limits, the writes succeed.
     let script = [write("data/big", 6), write("big", 6)].join("\n");
     let mut free = host.script("db", &script);
     (free.work_dir, free.volumes) = (plan.work_dir, vec![volume(None)]);

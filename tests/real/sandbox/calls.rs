@@ -1,9 +1,10 @@
-//! The calls that no instance makes, and those that every program does.
+//! System calls that are denied to instances, and those that every program needs.
 
 use super::{capabilities, expect, probe};
 use crate::host::{Host, is_root};
 
-/// Calls with arguments that the kernel would find fault with, each in its own way, so that a refusal is the filter's.
+/// Denied system calls. The test passes invalid arguments, for which the kernel would return other errors, so these
+/// errors come from the filter.
 const REFUSED: [(&str, libc::c_long, &str); 24] = [
     ("mount", libc::SYS_mount, "EPERM"),
     ("umount2", libc::SYS_umount2, "EPERM"),
@@ -46,7 +47,7 @@ async fn calls_that_reach_past_an_instance_are_refused() {
         (with(libc::SYS_personality, "0x0040000"), "EPERM"),
         (with(libc::SYS_personality, "0xffffffff"), "ok"),
         ("type:".to_owned(), "EPERM"),
-        // What programs live on.
+        // Calls that ordinary programs need.
         ("thread:".to_owned(), "ok"),
         ("exec:/bin/true".to_owned(), "ok"),
         (with(libc::SYS_unshare, "0x400"), "ok"),
@@ -65,7 +66,7 @@ async fn a_kept_capability_lifts_the_calls_that_need_it() {
     }
     let mut host = Host::new();
     let mut node = host.node().await;
-    // The kernel's own answers to such arguments.
+    // The errors that the kernel itself returns for these arguments.
     for (kept, number, lifted) in [
         ("SYS_ADMIN", libc::SYS_mount, "EFAULT"),
         ("SYS_ADMIN", libc::SYS_setns, "EBADF"),

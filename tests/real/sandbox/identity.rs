@@ -1,4 +1,4 @@
-//! Who a program runs as, with which capabilities, and where.
+//! The user, capabilities and working directory of a program.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -13,16 +13,16 @@ use super::{capabilities, expect, probe};
 use crate::host::{Host, Node, is_root};
 use crate::skip::skip;
 
-/// What root's programs keep where nothing is said: the documented set.
+/// The documented default capabilities of a program that runs as root.
 const DEFAULT: [&str; 9] =
     ["CHOWN", "DAC_OVERRIDE", "FOWNER", "FSETID", "KILL", "SETGID", "SETUID", "SETPCAP", "NET_BIND_SERVICE"];
 
-/// Lets other users pass to the programs and working directories of a host.
+/// Lets other users traverse the host's data directory.
 fn open(host: &Host) {
     fs::set_permissions(host.layout.root(), fs::Permissions::from_mode(0o711)).unwrap();
 }
 
-/// Runs a program that shows its status, and gives the lines of that.
+/// Runs a program that prints its `/proc` status, and returns the fields.
 async fn status(host: &mut Host, node: &mut Node, change: impl FnOnce(&mut LaunchPlan)) -> BTreeMap<String, String> {
     let mut plan = host.script("status", "cat /proc/self/status; echo USER: $USER; pwd");
     plan.env.push(("USER".to_owned(), plan.confinement.user.clone().unwrap_or_default()));
@@ -46,7 +46,7 @@ fn set(status: &BTreeMap<String, String>, name: &str) -> Capabilities {
     Capabilities(u64::from_str_radix(&status[name], 16).unwrap())
 }
 
-/// What this process, and so the keeper, may do.
+/// Returns the permitted capabilities of this process, which the keeper inherits.
 fn own_capabilities() -> Capabilities {
     let status = fs::read_to_string("/proc/self/status").unwrap();
     let line = status.lines().find_map(|line| line.strip_prefix("CapPrm:")).unwrap();
@@ -100,12 +100,12 @@ async fn the_working_directory_is_the_users_alone() {
         (metadata.uid(), metadata.mode() & 0o7777)
     };
     assert_eq!(look(&work_dir), (65534, 0o700));
-    // The next run is root's again.
+    // The next run is as root and takes ownership back.
     let plan = host.script("owner", "true");
     node.run(&plan).await;
     assert_eq!(look(&work_dir), (0, 0o700));
 
-    // A link in its place is not followed, and what it leads to is given to nobody.
+    // A symbolic link in place of the directory is not followed, and its target keeps its owner.
     let target = host.layout.root().join("target");
     fs::create_dir(&target).unwrap();
     fs::remove_dir_all(&work_dir).unwrap();
@@ -113,7 +113,7 @@ async fn the_working_directory_is_the_users_alone() {
     let mut plan = probe(&mut host, "owner", &[]);
     plan.confinement.user = Some("nobody".to_owned());
     let error = node.launch_failing(&plan).await;
-    assert!(error.ends_with("a symbolic link stands in its place"), "{error}");
+    assert!(error.ends_with("it is a symbolic link"), "{error}");
     assert_eq!(look(&target).0, 0);
 }
 
@@ -125,7 +125,7 @@ async fn a_directory_that_is_closed_to_the_user_is_named() {
     let mut host = Host::new();
     let mut node = host.node().await;
     fs::set_permissions(host.layout.root(), fs::Permissions::from_mode(0o700)).unwrap();
-    // It is covered by a folder that can be passed through, unless the program is to see it.
+    // A traversable mount hides the data directory, unless the program is allowed to see it.
     let mut plan = probe(&mut host, "closed", &["list:."]);
     plan.confinement.user = Some("nobody".to_owned());
     assert_eq!(node.run(&plan).await, (Some(0), None));
@@ -133,7 +133,7 @@ async fn a_directory_that_is_closed_to_the_user_is_named() {
     plan.confinement = Confinement { user: Some("nobody".to_owned()), reach: Some(Reach::Host), ..plan.confinement };
     let error = node.launch_failing(&plan).await;
     let root = host.layout.root().display();
-    assert!(error.contains(&format!("`{root}` is closed to it\nhint: `chmod o+x {root}`")), "{error}");
+    assert!(error.contains(&format!("no permission to enter `{root}`\nhint: run `chmod o+x {root}`")), "{error}");
 }
 
 #[tokio::test]
@@ -142,14 +142,14 @@ async fn a_user_that_cannot_be_had_is_refused_by_name() {
     let mut node = host.node().await;
     let mut plan = host.script("stranger", "true");
     plan.confinement.user = Some("no-such-user".to_owned());
-    // Not even where less is allowed.
+    // Best-effort enforcement does not apply to the user.
     plan.confinement.best_effort = true;
     let error = node.launch_failing(&plan).await;
     assert!(error.starts_with("cannot run as `no-such-user`: this host has no such user"), "{error}");
     if is_root() {
         return;
     }
-    // SAFETY: only asks.
+    // SAFETY: `geteuid` has no preconditions.
     let own = unsafe { libc::geteuid() };
     let status = status(&mut host, &mut node, |plan| plan.confinement.user = Some(own.to_string())).await;
     assert_eq!(status["Uid"].split(' ').next(), Some(own.to_string().as_str()));
@@ -157,7 +157,7 @@ async fn a_user_that_cannot_be_had_is_refused_by_name() {
     plan.confinement.user = Some("root".to_owned());
     let error = node.launch_failing(&plan).await;
     let expected =
-        format!("cannot run as `root`: narun runs as user {own} here, and only root can become another user");
+        format!("cannot run as `root`: narun runs as user {own} here, and only root can switch to another user");
     assert_eq!(error, expected);
 }
 
@@ -212,7 +212,7 @@ async fn capabilities_are_what_is_documented_or_asked_for() {
         assert_eq!(shown(&status), [kept; 3], "{asked:?}");
         assert_eq!(set(&status, "CapInh"), Capabilities::default());
     }
-    // Another user's program has them at hand though its file has none.
+    // A non-root program receives the capabilities even though its binary has no file capabilities.
     let mut other = |asked: Option<Capabilities>| {
         let mut plan = probe(&mut host, "port", &[]);
         plan.confinement.user = Some("nobody".to_owned());

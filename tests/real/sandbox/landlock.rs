@@ -1,4 +1,4 @@
-//! What Landlock's rules open, and what stays closed.
+//! What Landlock rules allow and deny.
 
 use std::fs;
 use std::net::TcpListener;
@@ -12,7 +12,7 @@ use super::{begins, expect, landlock_abi, probe};
 use crate::host::Host;
 use crate::skip::skip;
 
-/// Whether the kernel has this version; says so where it does not.
+/// Returns whether the kernel supports this ABI version, and reports the test as skipped if not.
 fn has(abi: u32, test: &str) -> bool {
     let is = landlock_abi().is_some_and(|version| version >= abi);
     if !is {
@@ -25,7 +25,7 @@ fn rule(path: &str, letters: &str) -> PathRule {
     PathRule { path: path.to_owned(), modes: Modes::of_letters(letters) }
 }
 
-/// A folder of the data directory with files that everybody may do anything with.
+/// Creates a directory of test files in the data directory. Their permissions allow every tested operation.
 fn folder(host: &Host, name: &str) -> String {
     let path = host.layout.root().join(name);
     fs::create_dir_all(path.join("sub")).unwrap();
@@ -54,7 +54,7 @@ async fn files_and_directories_are_opened_by_their_modes() {
         rule(&format!("{closed}/file"), "rw"),
     ];
     plan.confinement.landlock = Some(Landlock { paths, ..begins() });
-    // What is opened stands in the data directory, which others do not see.
+    // The allowed paths are in the data directory, which instances do not see by default.
     plan.confinement.reach = Some(Reach::Host);
     let outcomes = [
         (format!("read:{read}/file"), "ok"),
@@ -146,7 +146,7 @@ async fn each_group_opens_its_files_and_no_others() {
         plan.confinement.landlock = Some(Landlock { groups: vec![Group::Shared, group], ..Landlock::default() });
         let outcome = |of: Group, word: &str| match (of == group, word) {
             (false, _) => "EACCES",
-            // The device itself says so.
+            // The error comes from the device itself.
             (true, "write:/dev/full") => "ENOSPC",
             (true, _) => "ok",
         };
@@ -157,15 +157,15 @@ async fn each_group_opens_its_files_and_no_others() {
             .chain([("write:/dev/null", "ok")])
             .collect();
         expect(&host, &mut node, plan, &expected).await;
-        // What is there already could be found out, though not made.
+        // Check that the file was created only with the `tmp` group.
         assert_eq!(fs::remove_file(&name).is_ok(), group == Group::Tmp);
     }
 
-    // Without the first of them no dynamic program begins, and it is said why.
+    // Without the `shared` group no dynamically linked program starts, and the error explains why.
     let mut plan = probe(&mut host, "nothing", &["list:."]);
     plan.confinement.landlock = Some(Landlock::default());
     let error = node.launch_failing(&plan).await;
-    assert!(error.contains("Landlock refuses it\nhint: ") && error.contains("shared"), "{error}");
+    assert!(error.contains("denied by Landlock\nhint: ") && error.contains("shared"), "{error}");
 }
 
 #[tokio::test]
@@ -263,7 +263,7 @@ async fn a_path_that_is_not_there_fails_the_start_or_is_told() {
     let mut plan = probe(&mut host, "missing", &["list:."]);
     plan.confinement.landlock = Some(Landlock { paths: paths(), ..begins() });
     let error = node.launch_failing(&plan).await;
-    let expected = "cannot open `/no/such/place` to the program by Landlock: no such file or directory";
+    let expected = "cannot add a Landlock rule for `/no/such/place`: no such file or directory";
     assert_eq!(error, expected);
 
     let mut plan = probe(&mut host, "missing", &["list:."]);
@@ -295,7 +295,7 @@ async fn a_link_that_an_earlier_run_left_opens_nothing_outside() {
         let mut again = probe(&mut host, "links", &[]);
         again.confinement.landlock = Some(Landlock { paths: vec![rule(&path, "r")], ..begins() });
         let error = node.launch_failing(&again).await;
-        let refused = error.ends_with("it leads out of the working directory") || error.contains("no such file");
+        let refused = error.ends_with("it resolves outside the working directory") || error.contains("no such file");
         assert!(refused, "{path}: {error}");
     }
     plan.confinement.landlock = Some(Landlock { paths: vec![rule("in", "rx")], ..begins() });

@@ -1,4 +1,4 @@
-//! What stands between an instance and narun itself.
+//! Isolation between an instance and narun itself.
 
 use std::fs;
 
@@ -9,7 +9,7 @@ use crate::cluster::{self, Cluster};
 use crate::host::{Host, asked_for, eventually, is_root, lives};
 use crate::skip::skip;
 
-/// A group of the cgroup2 hierarchy that is nobody's instance.
+/// Returns the root of the cgroup2 hierarchy, which belongs to no instance.
 fn root_group() -> Option<String> {
     let mounts = fs::read_to_string("/proc/self/mounts").ok()?;
     let mut mounts = mounts.lines().filter_map(|line| {
@@ -61,7 +61,7 @@ async fn root_cannot_leave_its_control_group() {
     let plan = probe(&mut host, "leaver", &[]);
     expect(&host, &mut node, plan.clone(), &[(&enter, "EROFS")]).await;
     assert!(asked_for(node.enforced(&plan).await.missing).is_empty());
-    // One that may administer the host may: it was given the host.
+    // An instance with `SYS_ADMIN` can leave: it was granted control of the host.
     let mut plan = probe(&mut host, "admin", &[]);
     plan.confinement.capabilities = capabilities(&["SYS_ADMIN", "DAC_OVERRIDE"]);
     expect(&host, &mut node, plan, &[(&enter, "ok")]).await;
@@ -82,7 +82,8 @@ async fn what_has_left_its_control_group_neither_speaks_to_the_keeper_nor_stays(
     let (enter, speak) = (format!("enter:{root}"), format!("keeper:{}", host.layout.keeper_socket().display()));
     expect(&host, &mut node, plan, &[(&speak, "ECONNREFUSED"), (&enter, "ok"), (&speak, "ECONNREFUSED")]).await;
 
-    // Two that run on, in sessions of their own, one the other's child; a third instance is none of their business.
+    // A parent and its child escape and keep running in their own session. Killing them must not affect another
+    // instance.
     let bystander = host.script("bystander", "(setsid sleep 600 & echo $! > pid); exec sleep 600");
     node.launch(&bystander).await;
     let script = format!(

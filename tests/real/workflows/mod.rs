@@ -1,4 +1,4 @@
-//! Workflows: their steps run once, in order, and know of each other, whichever nodes are lost on the way.
+//! Workflows: steps run once and in order and share their outputs, even when nodes are lost.
 
 mod stopping;
 
@@ -21,7 +21,7 @@ fn run_is(node: &Node, id: &str, state: &str) -> Value {
 fn deployed(cluster: &Cluster, text: &str) {
     let file = cluster.file("workflow.yaml", text);
     cluster[0].ok(&["workflow", "deploy", "--config", &file]);
-    // Another node may be asked for a run at once.
+    // The test may start a run on any node immediately afterwards.
     for node in &cluster.nodes {
         eventually("the workflow to be known", || node.run(&["workflow", "list"]).stdout.contains("w ").then_some(()));
     }
@@ -109,7 +109,7 @@ steps:
     let again = third.ok(&["workflow", "retry", id]).trim().to_owned();
     let again = run_is(first, &again, "succeeded");
     assert_eq!((&again["retry_of"], &again["steps"][0]["outputs"]), (&json!(id), told));
-    // What had succeeded did not run once more.
+    // Steps that had succeeded did not run again.
     assert_eq!(fs::read_to_string(&ran).unwrap(), "build\npublish\ntell\npublish\ntell\n");
 }
 
@@ -135,7 +135,7 @@ fn an_answer_counts_after_all_nodes_were_restarted() {
     assert_ne!(run["steps"][0]["decided_by"], "");
     assert_eq!(states(&run_is(&cluster[0], &ids[1], "rejected")), pairs(&[("sure", "rejected"), ("do", "skipped")]));
     assert_eq!(fs::read_to_string(&ran).unwrap(), "done\n");
-    cluster[0].run(&["workflow", "approve", &ids[0]]).refused(1, &["asks nobody"]);
+    cluster[0].run(&["workflow", "approve", &ids[0]]).refused(1, &["is not waiting for approval"]);
 }
 
 #[test]
@@ -159,7 +159,7 @@ fn a_run_goes_on_whichever_node_dies() {
     assert_eq!(fs::read_to_string(&ran).unwrap(), wanted);
 }
 
-/// A git server that is ended with the test.
+/// A git server that is killed on drop.
 struct Server(Child);
 
 impl Drop for Server {
@@ -200,7 +200,7 @@ fn a_step_has_the_source_code_that_it_asks_for() {
     git(base.path(), &["clone", "--quiet", "--bare", "work", "app.git"]);
     assert!(bare.exists());
     let port = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
-    // `git daemon` would run it as a child, which outlives a kill.
+    // `git daemon` would run `git-daemon` as a child, which would survive the kill.
     let mut command = Command::new(Path::new(&git(&work, &["--exec-path"])).join("git-daemon"));
     command.args(["--export-all", "--listen=127.0.0.1", &format!("--port={port}"), "--reuseaddr"]);
     command.arg(format!("--base-path={}", base.path().display())).stderr(Stdio::null());
@@ -240,7 +240,7 @@ steps:
         ("branch", "one"),
         ("commit", "one"),
         ("short", "one"),
-        // It sees nothing of narun's, and can do no harm to it.
+        // The checkout contains none of narun's files, so the step cannot damage them.
         ("status", "origin\n"),
         // The branch has moved since the first step.
         ("pinned", "three"),
@@ -248,9 +248,9 @@ steps:
         assert_eq!(cluster[0].run(&["workflow", "logs", &id, step]).stdout, text, "{step}");
     }
     let run = cluster[0].json(&["workflow", "info", &id]);
-    assert_eq!(run["steps"][8]["error"], "`git fetch` has failed");
+    assert_eq!(run["steps"][8]["error"], "`git fetch` failed");
 
-    // What was fetched is kept: the next checkout asks for the rest, and a damaged one is fetched anew.
+    // Fetched repositories are cached: the next checkout is incremental, and a damaged cache is fetched again.
     let kept = cluster[0].data_dir().join("repositories");
     let heads = || fs::read_dir(&kept).unwrap().filter_map(|entry| Some(entry.ok()?.path().join("shallow/HEAD")));
     let heads = || heads().filter(|head| head.exists());
@@ -258,7 +258,7 @@ steps:
     fs::write(work.join("file"), "four").unwrap();
     git(&work, &["commit", "--quiet", "-a", "-m", "four"]);
     git(&work, &["push", "--quiet", &bare.display().to_string(), "main"]);
-    // The step `push` has moved the branch when the second one begins.
+    // By the second run, the first run's `push` step has moved the branch.
     for (is_damaged, text) in [(false, "four"), (true, "moved\n")] {
         if is_damaged {
             heads().for_each(|head| fs::write(head, "nonsense").unwrap());
@@ -312,7 +312,7 @@ steps:
     let run = run_is(&cluster[1], &id, "failed");
     assert_eq!(cluster[1].run(&["workflow", "logs", &id, "use"]).stdout, "hello from n2\nnotes\na b\ndist\n");
     assert!(run["steps"][0]["artifacts_size"].as_u64().unwrap() > 1_000, "{run}");
-    // Other nodes have copies by then: the retry does not need the one that is lost.
+    // Wait for replicas, so that the retry does not need the lost node.
     eventually("copies on other nodes", || {
         let files = |node: &Node| fs::read_dir(node.data_dir().join("blobs/whole")).into_iter().flatten().flatten();
         let is_whole = |file: fs::DirEntry| file.metadata().is_ok_and(|file| file.len() > 300_000);
@@ -347,7 +347,7 @@ steps:
     let id = begun(&cluster[0], &[]);
     let run = run_is(&cluster[0], &id, "failed");
     assert_eq!(states(&run), pairs(&[("a", "failed"), ("b", "failed"), ("c", "succeeded")]));
-    assert!(run["steps"][1]["error"].as_str().unwrap().contains("there is no `nothing`"), "{run}");
+    assert!(run["steps"][1]["error"].as_str().unwrap().contains("were not found: `nothing`"), "{run}");
     assert_eq!(cluster[0].run(&["workflow", "logs", &id, "c"]).stdout, "log\nx\n");
 }
 
@@ -365,7 +365,7 @@ steps:
     );
     let id = begun(&cluster[0], &[]);
     let run = run_is(&cluster[0], &id, "failed");
-    assert!(run["steps"][2]["error"].as_str().unwrap().contains("have left another `own`"), "{run}");
+    assert!(run["steps"][2]["error"].as_str().unwrap().contains("different versions of `own`"), "{run}");
     let to = cluster.file("downloaded", "");
     fs::remove_file(&to).unwrap();
     cluster[0].ok(&["workflow", "download", &id, "--to", &to]);
@@ -408,7 +408,7 @@ fn a_step_runs_a_stored_program() {
     let run = run_is(&cluster[0], &id, "succeeded");
     assert_eq!(run["steps"][0]["outputs"]["said"], format!("to {id}"));
     deployed(&cluster, "name: w\nsteps:\n  - {name: a, image: nothing}\n");
-    cluster[1].run(&["workflow", "run", "w"]).refused(1, &["step `a`", "no stored program is called `nothing`"]);
+    cluster[1].run(&["workflow", "run", "w"]).refused(1, &["step `a`", "no stored program is named `nothing`"]);
 }
 
 #[test]
@@ -443,7 +443,7 @@ fn a_paused_workflow_is_begun_by_people_only() {
     cluster[0].ok(&["workflow", "pause", "w"]);
     let text = cluster[0].run(&["workflow", "list"]).stdout;
     assert!(text.contains("paused"), "{text}");
-    // A new file does not change that.
+    // Redeploying does not resume the workflow.
     deployed(&cluster, "name: w\non: {events: [revision-accepted], webhook: true}\nsteps:\n  - {run: echo b}\n");
     assert_eq!(cluster[0].json(&["workflow", "info", "w"])["paused"], true);
     let id = begun(&cluster[0], &[]);
@@ -452,7 +452,7 @@ fn a_paused_workflow_is_begun_by_people_only() {
     assert_eq!(cluster[0].json(&["workflow", "info", "w"])["paused"], false);
 }
 
-/// OpenTofu's own plan: made, approved and applied, each by whichever node.
+/// A real OpenTofu plan is created, approved and applied, each on any node.
 #[test]
 fn what_opentofu_has_planned_is_applied() {
     let Some(tofu) = program("tofu") else {
@@ -539,7 +539,7 @@ steps:
     assert_eq!(states(&told), pairs(&[("a", "failed"), ("b", "skipped"), ("c", "succeeded"), ("d", "succeeded")]));
     let (code, stdout, stderr) = run(&["-i", "who=me"]);
     assert_eq!(code, Some(1), "{stderr}");
-    // Steps at the same time may end in either order: the failure may keep the second from beginning.
+    // Concurrent steps finish in any order, so the failure may prevent `b` from starting.
     let hello = format!("b | hello me from {}", folder.display());
     assert!(stdout.contains(&hello) || stdout.contains("skipped"), "{stdout}");
     assert!(stdout.contains("d | end") && stdout.contains("exit code 3"), "{stdout}");
@@ -576,14 +576,14 @@ steps:
     }
     let hash = cluster[2].json(&["workflow", "info", &other])["steps"][0]["plan"]["hash"].clone();
     let hash = &hash.as_str().unwrap()[..8];
-    cluster[2].run(&["workflow", "approve", &one, "--plan", hash]).refused(1, &["about no plan"]);
+    cluster[2].run(&["workflow", "approve", &one, "--plan", hash]).refused(1, &["does not cover a plan"]);
     cluster[2].ok(&["workflow", "approve", &other, "--plan", hash]);
     run_is(&cluster[0], &other, "succeeded");
     cluster[0].ok(&["workflow", "approve", &one]);
     let late = run_is(&cluster[1], &one, "failed");
     assert!(late["steps"][2]["error"].as_str().unwrap().contains("another plan was applied"), "{late}");
     assert_eq!(fs::read_to_string(&applied).unwrap(), "make other, password hunter2\n");
-    // A retry plans anew, and asks again.
+    // A retry plans again and needs a new approval.
     let again = cluster[2].ok(&["workflow", "retry", &one]).trim().to_owned();
     run_is(&cluster[0], &again, "waiting");
     cluster[1].ok(&["workflow", "approve", &again]);
@@ -615,7 +615,7 @@ steps:
     eventually("some due times", || (count("nobody") >= 3).then_some(()));
     cluster[0].ok(&["deploy", "--name", "web", "--tag", "v1", &program, "--wait"]);
     eventually("the event to begin a run", || (count("web") == 1).then_some(()));
-    // Another node leads from then on.
+    // Force a change of leader.
     let leader = cluster[0].json(&["status"])["ledger"]["leader"].as_str().unwrap().to_owned();
     cluster.named(&leader).crash();
     let before = count("nobody");
@@ -684,7 +684,7 @@ fn a_question_about_two_plans_is_answered_for_both() {
     let run = run_is(&cluster[0], &id, "waiting");
     let [first, second] = [0, 1].map(|step: usize| run["steps"][step]["plan"]["hash"].as_str().unwrap().to_owned());
     assert_eq!(run["steps"][0]["plan"]["text"], "[secret token]\n");
-    cluster[0].run(&["workflow", "approve", &id, "--plan", &second]).refused(1, &["also about the plan", "`first`"]);
+    cluster[0].run(&["workflow", "approve", &id, "--plan", &second]).refused(1, &["also covers plan", "`first`"]);
     cluster[0].ok(&["workflow", "approve", &id, "--plan", &format!("{},{second}", &first[..6])]);
     run_is(&cluster[0], &id, "succeeded");
 }
@@ -764,7 +764,7 @@ fn a_plain_step_ends_as_one_with_a_runner_does() {
     let runners = [plain.pop(), with_runner.pop()].map(|end| end.unwrap()[0].clone());
     assert_eq!(plain, with_runner);
     assert_eq!([&plain[1][2], &plain[2][2], &plain[3][2], &plain[6][2]], [3, 137, 125, 127]);
-    // Others than root have no control groups, and so always a runner.
+    // Non-root users have no cgroups, so their steps always use a runner.
     assert!(runners == ["0\n", "1\n"] || !nix::unistd::geteuid().is_root(), "{runners:?}");
 }
 
@@ -775,7 +775,7 @@ fn no_run_of_a_workflow_leads_to_another_one_by_its_events() {
     let runs = || cluster[0].json(&["workflow", "runs", "w"]).as_array().unwrap().clone();
     for count in 1..=3 {
         cluster[0].ok(&["job", "run", "--", "true"]);
-        // Events come in order: with the next run, all that the last one has led to was looked at.
+        // Events are ordered: once the next run exists, all events of the previous run have been processed.
         eventually("the next run to end", || {
             let runs = runs();
             let has_ended = runs.iter().filter(|run| run["state"] == "succeeded").count() >= count;

@@ -1,4 +1,4 @@
-//! Steps that are cancelled or take too long: their signals, their last scripts and their results.
+//! Cancelled and timed-out steps: their signals, cleanup scripts and results.
 
 use std::fs;
 use std::process::{Child, Command, Stdio};
@@ -53,7 +53,8 @@ steps:
     assert_eq!(phases, ["prepare", "validate", "execute", "cancel", "cleanup"]);
 }
 
-/// A workflow with one step that runs until it is cancelled, and three whose cleanup waits while the file `gate` exists.
+/// A workflow with one step that runs until it is cancelled, and three whose cleanup waits while the file `gate`
+/// exists.
 struct Gated {
     text: String,
     ran: String,
@@ -83,7 +84,7 @@ steps:
         Self { text, ran, gate, cleaned }
     }
 
-    /// Cancels once all steps wait, and returns when that has reached them.
+    /// Cancels the run once all steps are waiting, and returns when the cancellation has reached them.
     fn cancel(&self, cancel: impl FnOnce()) {
         wait_for_lines(&self.ran, Self::ENDS.len());
         cancel();
@@ -105,7 +106,7 @@ fn a_cancellation_during_cleanup_neither_ends_it_nor_changes_the_result() {
         if is_restarted {
             node.crash();
             node.start();
-            // Before it begins a new job, it has asked the cancelled ones to stop again.
+            // The node signals the cancelled jobs again before it starts a new job.
             eventually("a job to run", || (node.run(&["job", "run", "--", "true"]).code == 0).then_some(()));
         }
         fs::remove_file(&gated.gate).unwrap();
@@ -114,7 +115,7 @@ fn a_cancellation_during_cleanup_neither_ends_it_nor_changes_the_result() {
     }
 }
 
-/// `narun workflow run-local`, while it runs.
+/// A running `narun workflow run-local`.
 struct Local(Child);
 
 impl Local {
@@ -172,7 +173,7 @@ fn a_program_gets_its_stop_signal_and_is_cleaned_up() {
         format!("  - {{needs: [], stopSignal: {signal}, run: '{run}', cleanup: echo after {signal} >>{told}}}\n")
     });
     let wrong = cluster.file("wrong.yaml", "name: w\nsteps: [{run: exit 0, stopSignal: FOO}]\n");
-    cluster[0].run(&["workflow", "deploy", "--config", &wrong]).refused(1, &["`FOO` is no signal"]);
+    cluster[0].run(&["workflow", "deploy", "--config", &wrong]).refused(1, &["unsupported stop signal `FOO`"]);
     deployed(&cluster, &format!("name: w\nsteps:\n{}", steps.concat()));
     let id = begun(&cluster[0], &[]);
     wait_for_lines(&ran, steps.len());
@@ -185,14 +186,14 @@ fn a_program_gets_its_stop_signal_and_is_cleaned_up() {
 fn programs_under_a_script_are_asked_once_and_have_the_grace() {
     let cluster = Cluster::start(1);
     let [ran, told] = ["ran", "told"].map(|name| cluster.file(name, ""));
-    // It outlives the script that started it, and then needs some time to save its work.
+    // This program outlives its parent script and then needs time to save its work.
     let slow = format!(
         "trap 'echo asked >>{told}' TERM; echo begun >>{ran}
 while kill -0 $PPID; do sleep 0.05; done; sleep 0.2; echo saved >>{told}"
     );
     let slow = cluster.file("slow", slow);
     let deaf = cluster.file("deaf", format!("trap '' TERM; echo begun >>{ran}; sleep 600"));
-    // Without and with a runner. A grace is not waited out when nothing is left.
+    // Without and with a runner. The grace period ends early when no process is left.
     let steps = ["", "timeout: 1h, "].map(|more| {
         let step = |file, grace| format!("  - {{needs: [], {more}stopGraceSeconds: {grace}, run: sh {file}; exit}}\n");
         step(&slow, 600) + &step(&deaf, 1)
