@@ -1,4 +1,4 @@
-//! The API from other hosts: by HTTPS with tokens, behind proxies that people use, and read by Prometheus.
+//! Remote access to the API: over HTTPS with tokens, behind common proxies, and from Prometheus.
 
 use std::process::{Child, Command, Stdio};
 
@@ -8,7 +8,7 @@ use crate::cluster::{Answer, Cluster, Node, eventually, free_port, narun_by, pro
 use crate::hosts::Hosts;
 use crate::skip::skip;
 
-/// A program that ends with its test.
+/// A child process that is killed when its test ends.
 pub(crate) struct Beside(Child);
 
 impl Beside {
@@ -19,17 +19,17 @@ impl Beside {
 
 impl Drop for Beside {
     fn drop(&mut self) {
-        // It may have ended by itself.
+        // The process may have exited already.
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
 }
 
-/// A client on another host: it knows nothing but the address and the token.
+/// A remote client that knows only the address and the token.
 struct Client<'a> {
     url: String,
     token: String,
-    /// Who vouches for the certificate, if it is no node that answers.
+    /// The CA file that verifies the certificate, if the server is not a node.
     authority: Option<&'a str>,
 }
 
@@ -52,13 +52,13 @@ impl Client<'_> {
 }
 
 impl Node {
-    /// Starts the node again, with its API at this address; gives its URL.
+    /// Restarts the node with its API at `address` and returns the URL.
     pub(crate) fn answer_at(&mut self, address: &str) -> String {
         self.signal(libc::SIGTERM);
         self.ends();
         self.launch(&["start", "--http", address]);
         let log = self.log();
-        let told = log.lines().find_map(|line| line.split_once(" and at https://"));
+        let told = log.lines().find_map(|line| line.split_once(" and https://"));
         format!("https://{}", told.unwrap_or_else(|| panic!("no URL: {log}")).1)
     }
 
@@ -82,7 +82,7 @@ fn with_a_token_another_host_does_everything() {
     client.ok(&["secret", "set", "db", "--description", "one", "--from-file", &cluster.file("value", "secret")]);
     client.ok(&["service", "scale", "web", "2"]);
 
-    // What was done is known on every node, and so is what has happened.
+    // Every node has the audit entries and the events.
     for node in &cluster.nodes {
         eventually("the audit log", || {
             let deeds = node.json(&["audit"]);
@@ -103,10 +103,10 @@ fn with_a_token_another_host_does_everything() {
         });
     }
 
-    // A token that was revoked on one node is good for nothing on another one.
+    // A token revoked on one node is rejected by the other nodes.
     let id = text(&cluster[0].json(&["token", "list"])[0]["id"]);
     cluster[2].ok(&["token", "revoke", &id]);
-    eventually("the token to be worthless", || (client.run(&["node", "list"]).code == 1).then_some(()));
+    eventually("the token to be rejected", || (client.run(&["node", "list"]).code == 1).then_some(()));
     client.run(&["node", "list"]).refused(1, &["was revoked"]);
     let other = Cluster::start(1);
     let foreign = Client { url, token: other[0].token(&[]), authority: None };
@@ -139,7 +139,7 @@ fn a_token_to_operate_runs_programs_as_its_users_alone() {
     client(&["--role", "read"]).run(&["service", "stop", "web"]).refused(1, &["`operate`"]);
 }
 
-/// What both proxies are asked to do: show the API below a path, over a connection that they have secured themselves.
+/// Checks a proxy that terminates TLS and serves the API under a path prefix.
 fn through(cluster: &Cluster, port: u16, certificate: &str) {
     let token = cluster[0].token(&["--role", "admin"]);
     let url = format!("https://localhost:{port}/narun");
@@ -147,11 +147,11 @@ fn through(cluster: &Cluster, port: u16, certificate: &str) {
     eventually("the proxy to answer", || (client.run(&["node", "list"]).code == 0).then_some(()));
     assert_eq!(client.ok(&["job", "run", "--", "/bin/echo", "through it"]), "through it\n");
     assert!(client.ok(&["events", "--since", "1h"]).contains("job-ended"));
-    // Nobody vouches for the proxy here, and it is no node.
+    // Without the CA file the proxy is untrusted, because it is not a node.
     Client { url, token, authority: None }.run(&["node", "list"]).refused(1, &["cannot be trusted"]);
-    // It says who has asked it.
+    // The proxy forwards the client's address.
     client.ok(&["queue", "pause", "later"]);
-    eventually("the change to be noted", || {
+    eventually("the change to be audited", || {
         let deeds = cluster[0].json(&["audit"]);
         let last = deeds.as_array().unwrap().iter().find(|deed| deed["action"] == "change-queue")?.clone();
         (last["from"] == "127.0.0.1").then_some(())
@@ -163,7 +163,7 @@ fn nginx_shows_the_api_below_a_path() {
     let Some(nginx) = program("nginx") else { return skip("nginx", "no nginx is installed (package nginx-light)") };
     let mut cluster = Cluster::start(1);
     let (node, port) = (cluster[0].answer_at("127.0.0.1:0"), free_port());
-    // Any certificate but that of the node.
+    // Any certificate other than the node's.
     let other = Cluster::start_with(1, &["--http", "127.0.0.1:0"]);
     let (certificate, key) =
         (text(&json!(other[0].layout.certificate())), text(&json!(other[0].layout.certificate_key())));
@@ -188,11 +188,11 @@ fn caddy_shows_the_api_below_a_path() {
     let Some(caddy) = program("caddy") else { return skip("caddy", "no caddy is installed") };
     let mut cluster = Cluster::start(1);
     let (node, port) = (cluster[0].answer_at("127.0.0.1:0"), free_port());
-    // Any certificate but that of the node.
+    // Any certificate other than the node's.
     let other = Cluster::start_with(1, &["--http", "127.0.0.1:0"]);
     let (certificate, key) =
         (text(&json!(other[0].layout.certificate())), text(&json!(other[0].layout.certificate_key())));
-    // On this host, a proxy may use plain HTTP.
+    // A proxy on the same host may use plain HTTP.
     let node = node.strip_prefix("https://").unwrap();
     let config = cluster.file(
         "Caddyfile",
@@ -209,7 +209,7 @@ fn caddy_shows_the_api_below_a_path() {
     through(&cluster, port, &certificate);
 }
 
-/// What Prometheus answers to a question.
+/// Returns the result of a Prometheus query.
 fn asked(hosts: &Hosts, expression: &str) -> Option<Vec<Value>> {
     let mut command = Command::new("curl");
     command.args([
@@ -275,20 +275,20 @@ fn prometheus_finds_the_nodes_and_their_programs() {
 
     let value = |result: &[Value]| text(&result.first()?["value"][1]).parse::<f64>().ok();
     eventually("all to be scraped", || (value(&asked(&hosts, "count(up == 1)")?)? >= 4.0).then_some(()));
-    eventually("the program's own figure", || {
+    eventually("the program's own metric", || {
         (value(&asked(&hosts, "own_figure{narun_instance='told-0',narun_node='n2'}")?)? == 7.0).then_some(())
     });
     eventually("a run", || {
         (value(&asked(&hosts, "sum(narun_schedule_runs_total{schedule='tick',state='succeeded'})")?)? > 0.0)
             .then_some(())
     });
-    // The only failure of a schedule is told, though its series begins with it.
+    // A schedule's first failure raises the alert, although the time series starts with that failure.
     hosts.node(0).run(&["cron", "run", "yearly"]);
     eventually("the alert", || {
         (!asked(&hosts, "ALERTS{alertname='NarunRunFailed',schedule='yearly',alertstate='firing'}")?.is_empty())
             .then_some(())
     });
-    // All that the dashboard asks can be answered, and most of it has an answer here.
+    // Every dashboard query is valid, and most of them return data here.
     let dashboard: Value =
         serde_json::from_str(&std::fs::read_to_string(docs.join("dashboard.json")).unwrap()).unwrap();
     for panel in dashboard["panels"].as_array().unwrap() {

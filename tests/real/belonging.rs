@@ -1,11 +1,11 @@
-//! Ending a membership: removal, leaving, and coming back.
+//! Ending a membership: removal, leaving, and rejoining.
 
 use std::fs;
 
 use crate::cluster::{Cluster, Node, eventually, stays};
 use crate::host::lives;
 
-/// Waits until the node's program has ended by itself, with this code, and nothing of it is left.
+/// Waits until the node exits with `code`, and checks that its keeper is gone.
 fn ended(node: &mut Node, code: i32) {
     node.ends_with(code);
     assert!(node.keeper_pid().is_none_or(|keeper| !lives(keeper)), "its keeper is gone too");
@@ -23,21 +23,21 @@ fn a_removed_node_ends_its_work_moves_and_it_comes_back_only_by_a_new_ticket() {
     let doomed = cluster[0].running("web", 3).into_iter().find(|one| one.node == "n3").expect("one on each").pid();
     cluster[0].run(&["node", "remove", "n3"]).refused(1, &["n3", "-y"]);
     cluster[0].run(&["node", "remove", "n9", "-y"]).refused(1, &["`n9`", "narun node list"]);
-    cluster[0].run(&["node", "remove", "n1", "-y"]).refused(1, &["`n1` is this node itself", "narun leave"]);
+    cluster[0].run(&["node", "remove", "n1", "-y"]).refused(1, &["`n1` is this node", "narun leave"]);
 
-    assert!(cluster[0].ok(&["node", "remove", "n3", "-y"]).contains("`n3` is no member any more"));
+    assert!(cluster[0].ok(&["node", "remove", "n3", "-y"]).contains("node `n3` removed;"));
     let mut removed = cluster.nodes.pop().expect("n3");
     ended(&mut removed, 1);
-    assert!(!lives(doomed), "what it ran was the cluster's");
-    eventually("n2 to have heard of it", || (names(&cluster[1]) == ["n1", "n2"]).then_some(()));
+    assert!(!lives(doomed), "a removed node stops its instances");
+    eventually("n2 to learn of the removal", || (names(&cluster[1]) == ["n1", "n2"]).then_some(()));
     assert!(cluster[1].running("web", 3).iter().all(|one| one.node != "n3"));
     let again = cluster[1].json(&["node", "remove", "n3", "-y"]);
     assert_eq!(again, serde_json::json!({ "node": "n3", "removed": false }), "no error, and nothing done");
 
-    // It says what happened, to whoever starts it and to whoever looks.
+    // The removed node explains what happened, both at startup and in a file.
     let told = removed.fails(&["start"]).refused(1, &["`n3` was removed from the cluster by `n1`", "narun join"]);
     let explained = fs::read_to_string(removed.data_dir().join("gone.txt")).expect("an explanation");
-    assert!(told.contains(explained.lines().next().expect("a line")), "{told} does not hold {explained}");
+    assert!(told.contains(explained.lines().next().expect("a line")), "{told} does not contain {explained}");
 
     let ticket = cluster[1].ok(&["ticket", "create"]);
     removed.join(ticket.trim());
@@ -55,7 +55,7 @@ fn one_that_was_removed_while_it_was_down_is_told_at_the_door() {
     cluster[1].crash();
     cluster[2].ok(&["node", "remove", "n2", "-y"]);
     let mut removed = cluster.nodes.remove(1);
-    assert!(lives(kept), "nobody has told its keeper");
+    assert!(lives(kept), "its keeper does not know of the removal yet");
     removed.spawn(&["start"]);
     ended(&mut removed, 1);
     assert!(removed.log().contains("`n2` was removed from the cluster by `n3`"), "{}", removed.log());
@@ -74,7 +74,7 @@ fn who_leaves_is_forgotten_and_its_name_is_free() {
     assert!(moved_first.done().contains("`n2` has left the cluster"));
     let mut left = cluster.nodes.remove(1);
     ended(&mut left, 0);
-    eventually("all to have heard of it", || {
+    eventually("all nodes to learn that n2 left", || {
         cluster.nodes.iter().all(|node| names(node) == ["n1", "n3"]).then_some(())
     });
     assert!(cluster[0].instances("web").iter().filter(|one| one.runs()).count() >= 3, "it was handed over before");
@@ -100,7 +100,7 @@ fn who_leaves_is_forgotten_and_its_name_is_free() {
 fn an_operator_only_node_answers_and_runs_nothing() {
     let mut cluster = Cluster::start(2);
     let made = cluster[0].json(&["ticket", "create", "--role", "operator-only"]);
-    // Beside the one that the founder printed, which may come first.
+    // The list also has the ticket that the founder printed, possibly first.
     let listed = cluster[0].json(&["ticket", "list"]);
     let ours =
         listed.as_array().expect("a list").iter().find(|ticket| ticket["id"] == made["id"]).expect("the new one");
@@ -120,7 +120,7 @@ fn an_operator_only_node_answers_and_runs_nothing() {
     cluster[2].ok(&deploy("web", "any"));
     assert!(cluster[0].running("agent", 4).iter().all(|one| one.node != "n3"));
     assert!(cluster[0].running("web", 2).iter().all(|one| one.node != "n3"));
-    cluster[0].run(&deploy("pinned", "n3")).refused(1, &["`n3`", "runs nothing"]);
+    cluster[0].run(&deploy("pinned", "n3")).refused(1, &["`n3`", "runs no workloads"]);
     stays("nothing to run on n3", std::time::Duration::from_secs(2), || {
         cluster[2].instances("web").iter().all(|one| one.node != "n3")
     });

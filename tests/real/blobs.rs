@@ -1,4 +1,4 @@
-//! Binaries: where they are kept, and how they get to where they are run.
+//! Binaries: where they are stored, and how they reach the nodes that run them.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -10,7 +10,7 @@ use crate::cluster::{Cluster, Node, WAIT_MAX, eventually, text};
 
 pub(crate) const MIB: usize = 1 << 20;
 
-/// A program that stays up. It is at the head of the file; the rest differs with the seed, and is never read.
+/// Returns a long-running script, padded to `len` with bytes that depend on `seed` and are never executed.
 pub(crate) fn program_of(len: usize, seed: u8) -> Vec<u8> {
     let (head, mut content) = (b"#!/bin/sh\nexec sleep 600\n", vec![0; len]);
     blake3::Hasher::new().update(&[seed]).finalize_xof().fill(&mut content);
@@ -18,13 +18,14 @@ pub(crate) fn program_of(len: usize, seed: u8) -> Vec<u8> {
     content
 }
 
-/// A figure of a node's own row in `narun image usage`.
+/// Returns a value from the node's own row in `narun image usage`.
 pub(crate) fn usage(node: &Node, key: &str) -> usize {
     let rows = node.json(&["image", "usage"]);
     rows.as_array().unwrap().iter().find(|row| row["node"] == node.name).unwrap()[key].as_u64().unwrap() as usize
 }
 
-/// Waits until a node has the beginning of a blob. All of it may take less than the pause of `eventually`.
+/// Waits until a node has received the start of a blob. The whole transfer can be shorter than the poll interval of
+/// `eventually`.
 pub(crate) fn receives_some(node: &Node) {
     let (blobs, began) = (node.layout.blobs(), Instant::now());
     while size_of(&blobs) < 2 * MIB as u64 {
@@ -40,7 +41,7 @@ fn image(node: &Node, service: &str) -> Option<Value> {
     images.as_array().unwrap().iter().find(used).cloned()
 }
 
-/// Who holds it.
+/// Returns the nodes that store the service's image.
 fn holders(node: &Node, service: &str) -> Vec<String> {
     let image = image(node, service);
     image.map(|image| image["nodes"].as_array().unwrap().iter().map(text).collect()).unwrap_or_default()
@@ -53,9 +54,9 @@ fn binaries_are_kept_on_three_nodes_and_run_on_all() {
     let program = cluster.file("tool", &content);
     cluster[0].ok(&["deploy", "--name", "kept", "--tag", "v7", "--node", "n1", &program, "--wait"]);
     for node in &cluster.nodes {
-        // The node that runs it may hold a copy beside the three that are chosen to.
+        // The node that runs the binary may have a copy in addition to the three chosen replicas.
         let kept = || holders(node, "kept").len();
-        eventually("three copies, as each node tells", || (3..=4).contains(&kept()).then_some(()));
+        eventually("three copies, as reported by each node", || (3..=4).contains(&kept()).then_some(()));
     }
     let image = image(&cluster[3], "kept").unwrap();
     assert_eq!((text(&image["object_name"]).contains("kept"), &image["tag"]), (true, &"v7".into()), "{image}");
@@ -65,14 +66,14 @@ fn binaries_are_kept_on_three_nodes_and_run_on_all() {
     let header = "OBJECT_NAME SIZE MODIFIED TAG OS ARCH DIGEST NODES USED_BY";
     assert_eq!(table.lines().next().unwrap().split_whitespace().collect::<Vec<_>>().join(" "), header);
 
-    // A node that has no copy runs it, whoever takes the wish.
+    // A node without a copy can run the binary, whichever node accepts the deploy.
     let holding = holders(&cluster[0], "kept");
     let is_without = |name: &&str| !holding.iter().any(|held| held == name);
     let without = ["n1", "n2", "n3", "n4", "n5"].into_iter().find(is_without).expect("a node without a copy");
     cluster[0].ok(&["deploy", "--name", "there", "--tag", "v7", "--node", without, &program, "--wait"]);
     assert_eq!(cluster[0].running("there", 1)[0].node, without);
 
-    // One that comes later fetches it from whoever has it, though the node that took the deploy is gone.
+    // A node that joins later fetches the binary from any holder, although the node that accepted the deploy is down.
     cluster.add();
     cluster.settled();
     cluster[0].crash();
@@ -88,7 +89,7 @@ fn binaries_are_kept_on_three_nodes_and_run_on_all() {
 
 #[test]
 fn a_transfer_goes_on_elsewhere_when_its_giver_dies() {
-    // Slow enough to die in the middle of.
+    // The limit makes the transfer slow enough to interrupt.
     let mut cluster = Cluster::start_with(3, &["--upload-limit", "4MiB/s"]);
     let (content, deployed) = (program_of(24 * MIB, 1), Instant::now());
     let program = cluster.file("large", &content);
@@ -97,15 +98,16 @@ fn a_transfer_goes_on_elsewhere_when_its_giver_dies() {
     assert!(deployed.elapsed() > Duration::from_millis(5_900), "faster than the limit allows");
     cluster.add();
     cluster.settled();
-    // Through the one that stays: the new node may be fetching already, as one of those that keep it, before it hears of this.
+    // Deploy through the node that survives. The new node may already be fetching the blob as a replica before it
+    // learns of this deploy.
     cluster[0].ok(&["deploy", "--name", "goes-on", "--tag", "v1", "--node", "n4", &program]);
-    // Some of it has come, and not all.
+    // Wait for a partial transfer.
     let blobs = cluster[3].layout.blobs();
     let begun = Instant::now();
     let came = || size_of(&blobs);
     eventually("the transfer to be under way", || (came() > 4 << 20).then_some(()));
     let moved = came();
-    // Two of the three that have it, so that the one that gives is most likely among them.
+    // Kill two of the three holders, so that the current source is probably one of them.
     cluster[1].die();
     cluster[2].die();
     eventually("it to run", || {
@@ -117,14 +119,14 @@ fn a_transfer_goes_on_elsewhere_when_its_giver_dies() {
     assert!(begun.elapsed() < Duration::from_secs(60), "killed at {moved} bytes, took {:?}", begun.elapsed());
 }
 
-/// All bytes below a folder.
+/// Returns the total size of the files under `folder`.
 pub(crate) fn size_of(folder: &std::path::Path) -> u64 {
     let Ok(entries) = fs::read_dir(folder) else { return 0 };
     let size = |entry: fs::DirEntry| match entry.metadata() {
         Ok(data) if data.is_dir() => size_of(&entry.path()),
-        // Parts are sparse.
+        // Partial files are sparse.
         Ok(data) => data.len().min(data.blocks() * 512),
-        // Gone since it was listed.
+        // The file was removed after it was listed.
         Err(_) => 0,
     };
     entries.flatten().map(size).sum()

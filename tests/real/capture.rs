@@ -1,4 +1,4 @@
-//! What passes between the sockets of this host, as a sniffer sees it.
+//! Packet capture on the loopback device.
 
 use std::io;
 use std::net::{TcpListener, TcpStream};
@@ -7,13 +7,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 
-/// The largest packet of the loopback device, and more.
+/// Larger than any packet on the loopback device.
 const PACKET_MAX: usize = 1 << 17;
 
-/// How much the kernel keeps until it is read: other tests send megabytes meanwhile.
+/// Size of the kernel's receive buffer. Other tests send megabytes concurrently.
 const KEPT_MAX: libc::c_int = 64 << 20;
 
-/// Looks for some texts in all packets of the loopback device.
+/// Searches all loopback packets for a set of byte strings.
 pub(crate) struct Capture {
     found: Arc<Mutex<Vec<bool>>>,
     ends: Arc<AtomicBool>,
@@ -21,7 +21,7 @@ pub(crate) struct Capture {
 }
 
 impl Capture {
-    /// Begins to look for these. Only root may.
+    /// Starts searching for `texts`. Requires root.
     pub(crate) fn start(texts: Vec<Vec<u8>>) -> io::Result<Self> {
         let socket = open()?;
         let found = Arc::new(Mutex::new(vec![false; texts.len()]));
@@ -32,9 +32,9 @@ impl Capture {
             while !end.load(Ordering::Relaxed) {
                 // SAFETY: the buffer has that many bytes.
                 let length = unsafe { libc::recv(socket.as_raw_fd(), packet.as_mut_ptr().cast(), packet.len(), 0) };
-                // Nothing came within the time limit of the socket.
+                // The receive timed out.
                 let Ok(length) = usize::try_from(length) else { continue };
-                for (text, seen) in texts.iter().zip(seen.lock().expect("nobody panics with it").iter_mut()) {
+                for (text, seen) in texts.iter().zip(seen.lock().expect("the lock is not poisoned").iter_mut()) {
                     *seen |= memchr::memmem::find(&packet[..length], text).is_some();
                 }
             }
@@ -42,9 +42,9 @@ impl Capture {
         Ok(Self { found, ends, reader: Some(reader) })
     }
 
-    /// Which of the texts have passed.
+    /// Returns, for each text, whether it was seen.
     pub(crate) fn found(&self) -> Vec<bool> {
-        self.found.lock().expect("nobody panics with it").clone()
+        self.found.lock().expect("the lock is not poisoned").clone()
     }
 }
 
@@ -57,13 +57,13 @@ impl Drop for Capture {
     }
 }
 
-/// Sends a text over the loopback device.
+/// Sends `text` over the loopback device.
 pub(crate) fn send(text: &[u8]) -> io::Result<()> {
     let listener = TcpListener::bind("127.0.0.1:0")?;
     io::Write::write_all(&mut TcpStream::connect(listener.local_addr()?)?, text)
 }
 
-/// A socket that is given each packet of the loopback device.
+/// Opens a socket that receives every loopback packet.
 fn open() -> io::Result<OwnedFd> {
     let every = (libc::ETH_P_ALL as u16).to_be();
     // SAFETY: a system call without pointers.
@@ -71,11 +71,11 @@ fn open() -> io::Result<OwnedFd> {
     if socket < 0 {
         return Err(io::Error::last_os_error());
     }
-    // SAFETY: it was just made, and belongs to nobody else.
+    // SAFETY: the file descriptor was just created and has no other owner.
     let socket = unsafe { OwnedFd::from_raw_fd(socket) };
-    // SAFETY: the name ends with a zero.
+    // SAFETY: the name is NUL-terminated.
     let device = unsafe { libc::if_nametoindex(c"lo".as_ptr()) };
-    // SAFETY: all zeros is an address of this kind.
+    // SAFETY: all zeros is a valid `sockaddr_ll`.
     let mut address: libc::sockaddr_ll = unsafe { std::mem::zeroed() };
     address.sll_family = libc::AF_PACKET as u16;
     address.sll_protocol = every;
@@ -84,7 +84,7 @@ fn open() -> io::Result<OwnedFd> {
     check(unsafe { libc::bind(socket.as_raw_fd(), (&raw const address).cast(), size_of_val(&address) as u32) })?;
     let limit = libc::timeval { tv_sec: 0, tv_usec: 100_000 };
     set(&socket, libc::SO_RCVTIMEO, &limit)?;
-    // In a container, root may have to do with less.
+    // In a container, root may not be allowed to exceed the system limit.
     set(&socket, libc::SO_RCVBUFFORCE, &KEPT_MAX).or_else(|_| set(&socket, libc::SO_RCVBUF, &KEPT_MAX))?;
     Ok(socket)
 }

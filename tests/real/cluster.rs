@@ -1,7 +1,7 @@
-//! A cluster of real nodes on this machine, and the command line as a user types it.
+//! A cluster of real nodes on this machine, driven through the command line.
 //!
-//! Each node is the real binary on a port of loopback that the kernel chose, with a data directory of its own. Whatever is
-//! still there at the end of a test (node, keeper, instances) is ended by its number, and nothing else.
+//! Each node is the real binary, with its own data directory and a loopback port chosen by the kernel. Processes that
+//! remain at the end of a test (node, keeper, instances) are killed by PID; no other process is touched.
 
 use std::ffi::OsStr;
 use std::fs::{self, File};
@@ -22,18 +22,18 @@ use narun_exec::keeper;
 use crate::host::{exe, is_root, lives};
 use crate::netns::Namespace;
 
-/// Longest wait for anything: far more than is ever needed, since the machine may be busy with other things.
+/// Timeout for every wait. It is generous because the machine may be busy.
 pub(crate) const WAIT_MAX: Duration = Duration::from_secs(60);
 
-/// How often a condition that nobody announces is looked at.
+/// Poll interval for conditions that have no notification.
 const LOOK_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Waits until `condition` gives something.
+/// Waits until `condition` returns `Some`.
 pub(crate) fn eventually<T>(what: &str, condition: impl FnMut() -> Option<T>) -> T {
-    within(WAIT_MAX, condition).unwrap_or_else(|| panic!("waited in vain: {what}"))
+    within(WAIT_MAX, condition).unwrap_or_else(|| panic!("timed out waiting for: {what}"))
 }
 
-/// Waits until `condition` gives something, or the time is over.
+/// Waits until `condition` returns `Some` or the timeout expires.
 pub(crate) fn within<T>(longest: Duration, mut condition: impl FnMut() -> Option<T>) -> Option<T> {
     let deadline = Instant::now() + longest;
     loop {
@@ -47,13 +47,13 @@ pub(crate) fn within<T>(longest: Duration, mut condition: impl FnMut() -> Option
     }
 }
 
-/// Checks for a while that something stays as it is.
+/// Asserts that a condition holds for the whole of `time`.
 pub(crate) fn stays(what: &str, time: Duration, mut so: impl FnMut() -> bool) {
     let broken = within(time, || (!so()).then_some(()));
-    assert!(broken.is_none(), "did not stay so: {what}");
+    assert!(broken.is_none(), "stopped being true: {what}");
 }
 
-/// What a command said.
+/// The exit code and output of a command.
 #[derive(Debug)]
 pub(crate) struct Answer {
     pub(crate) code: i32,
@@ -68,7 +68,7 @@ impl Answer {
 
     fn from(output: &Output) -> Self {
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-        // A command that was ended by a signal has no code, which no test expects.
+        // A command killed by a signal has no exit code; no test expects -1.
         let code = output.status.code().unwrap_or(-1);
         Self { code, stdout: text(&output.stdout), stderr: text(&output.stderr) }
     }
@@ -79,26 +79,27 @@ impl Answer {
         let mut child = command.spawn().expect("the binary starts");
         let mut pipe = child.stdin.take().expect("a pipe");
         std::thread::scope(|scope| {
-            // It may refuse before it has read all, and it may write before.
+            // The command may fail or write output before it has read all its input.
             scope.spawn(move || drop(pipe.write_all(input.as_bytes())));
             Self::from(&child.wait_with_output().expect("it ends"))
         })
     }
 
-    /// The result, which must be there.
+    /// Asserts success and returns standard output.
     #[track_caller]
     pub(crate) fn done(self) -> String {
         assert_eq!(self.code, 0, "{}{}", self.stdout, self.stderr);
         self.stdout
     }
 
-    /// What is said about a refusal: it has this exit code, prints no result, and names all of these.
+    /// Asserts that the command exited with `code`, left standard output empty, and wrote every fragment in `told` to
+    /// standard error. Returns standard error.
     #[track_caller]
     pub(crate) fn refused(self, code: i32, told: &[&str]) -> String {
         assert_eq!(self.code, code, "{self:?}");
-        assert_eq!(self.stdout, "", "a refusal is no result: {self:?}");
+        assert_eq!(self.stdout, "", "a failed command must not write to stdout: {self:?}");
         for words in told {
-            assert!(self.stderr.contains(words), "`{words}` is not told: {}", self.stderr);
+            assert!(self.stderr.contains(words), "`{words}` is not in stderr: {}", self.stderr);
         }
         assert!(!self.stderr.contains("panicked"), "{}", self.stderr);
         self.stderr
@@ -115,12 +116,12 @@ pub(crate) fn narun_at<S: AsRef<OsStr>>(data_dir: &Path, words: &[S]) -> Answer 
     Answer::of(bare().env("NARUN_DATA_DIR", data_dir).args(words))
 }
 
-/// Runs a command that knows of a node by these variables alone.
+/// Runs a command that can find a node only through these environment variables.
 pub(crate) fn narun_by<S: AsRef<OsStr>>(env: &[(&str, &str)], words: &[S]) -> Answer {
     Answer::of(bare().envs(env.iter().copied()).env("NARUN_DATA_DIR", "/nonexistent").args(words))
 }
 
-/// The binary with an environment in which nothing speaks of narun.
+/// Returns a command for the binary with narun's environment variables removed.
 fn bare() -> Command {
     bare_of(&exe())
 }
@@ -137,19 +138,19 @@ fn bare_of(program: &Path) -> Command {
 pub(crate) struct Node {
     pub(crate) name: String,
     pub(crate) layout: Layout,
-    /// What else it is told when it founds or joins a cluster.
+    /// Extra options for founding or joining a cluster.
     pub(crate) options: Vec<&'static str>,
     process: Option<Child>,
-    /// Where it listens at first.
+    /// The initial listen address.
     listen: String,
-    /// The network that it is on, where that is not this machine's own.
+    /// The node's network namespace, if it is not the machine's.
     network: Option<Namespace>,
     /// The `narun` that this host has installed.
     program: PathBuf,
 }
 
 impl Node {
-    /// A host with an empty data directory below `dir`, on which nothing runs yet.
+    /// Creates a host with an empty data directory under `dir`, without starting a node.
     pub(crate) fn new(dir: &Path, name: &str) -> Self {
         let data = dir.join(name).join("data");
         fs::create_dir_all(&data).expect("a folder in a temporary directory");
@@ -165,12 +166,12 @@ impl Node {
         }
     }
 
-    /// Installs another version on the host. What runs goes on as it is.
+    /// Installs another version on the host. Running processes are not affected.
     pub(crate) fn install(&mut self, program: PathBuf) {
         self.program = program;
     }
 
-    /// Puts the host on another network, where it listens at this address.
+    /// Moves the host to another network namespace, where it listens on `listen`.
     pub(crate) fn put_on(&mut self, network: Namespace, listen: String) {
         self.network = Some(network);
         self.listen = listen;
@@ -201,14 +202,14 @@ impl Node {
         fs::read_to_string(self.beside("out")).unwrap_or_default()
     }
 
-    /// The ticket of the join line that a founder prints.
+    /// Returns the ticket from the `narun join` line that a founder prints.
     pub(crate) fn first_ticket(&self) -> String {
         let printed = self.printed();
         let ticket = printed.lines().find_map(|line| line.strip_prefix("narun join "));
         ticket.unwrap_or_else(|| panic!("no join line: {printed:?}")).to_owned()
     }
 
-    /// Runs `narun WORDS` as this host's node, until it serves.
+    /// Starts `narun WORDS` as this host's node and waits until it serves requests.
     pub(crate) fn launch(&mut self, words: &[&str]) {
         self.spawn(words);
         self.serves();
@@ -216,13 +217,14 @@ impl Node {
 
     /// Starts `narun WORDS` as this host's node.
     pub(crate) fn spawn(&mut self, words: &[&str]) {
-        assert!(self.process.is_none(), "node {} runs already", self.name);
+        assert!(self.process.is_none(), "node {} is already running", self.name);
         let file = |name| File::create(self.beside(name)).expect("a file in a temporary directory");
         let mut command = bare_of(&self.program);
         command.args(words).arg("--data-dir").arg(self.data_dir());
-        // What must never reach an instance.
+        // This variable must never reach an instance.
         command.env("ONLY_THE_NODE_KNOWS", "this");
-        // A signal to the group of the tests, such as Ctrl-C, is no signal to the nodes: those end with their tests.
+        // A separate process group shields the node from signals to the tests, such as Ctrl-C. Each test stops its own
+        // nodes.
         command.process_group(0).stdin(Stdio::null()).stdout(file("out")).stderr(file("log"));
         if let Some(network) = &self.network {
             network.enter(&mut command);
@@ -230,26 +232,26 @@ impl Node {
         self.process = Some(command.spawn().expect("the binary starts"));
     }
 
-    /// Waits until the node serves.
+    /// Waits until the node serves requests.
     pub(crate) fn serves(&mut self) {
         let name = self.name.clone();
         eventually(&format!("node {name} to serve"), || {
             let child = self.process.as_mut().expect("a node that was started");
             if let Some(status) = child.try_wait().expect("the node is this test's child") {
-                panic!("node {name} has ended, {status}: {}", self.log());
+                panic!("node {name} exited, {status}: {}", self.log());
             }
             (self.log().contains("serving") && self.run(&["node", "list"]).code == 0).then_some(())
         });
     }
 
-    /// Begins a cluster.
+    /// Founds a cluster.
     pub(crate) fn found(&mut self) {
         let name = self.name.clone();
         let listen = self.listen.clone();
         self.launch(&[&["start", "--name", &name, "--listen", &listen], &self.first_options()[..]].concat());
     }
 
-    /// Begins a cluster, while whoever reads the node's log goes away at once.
+    /// Founds a cluster and immediately closes the read end of the node's log pipe.
     pub(crate) fn found_unread(&mut self) {
         let mut command = self.command(&["start", "--name", &self.name, "--listen", &self.listen]);
         command.args(self.first_options());
@@ -260,36 +262,36 @@ impl Node {
         eventually("a node without a reader to serve", || (self.run(&["node", "list"]).code == 0).then_some(()));
     }
 
-    /// Becomes a member by a ticket.
+    /// Joins a cluster with a ticket.
     pub(crate) fn join(&mut self, ticket: &str) {
         let name = self.name.clone();
         let listen = self.listen.clone();
         self.launch(&[&["join", ticket, "--name", &name, "--listen", &listen], &self.first_options()[..]].concat());
     }
 
-    /// Starts the node again as a user does.
+    /// Restarts the node as a user would.
     pub(crate) fn start(&mut self) {
         self.launch(&["start"]);
     }
 
-    /// Runs `narun WORDS` as a node that cannot start; gives what it said.
+    /// Runs `narun WORDS` as a node that is expected to fail at startup, and returns its output.
     pub(crate) fn fails(&mut self, words: &[&str]) -> Answer {
         self.spawn(words);
         let child = self.process.as_mut().expect("it was just started");
-        let status = eventually("a node to give up", || child.try_wait().expect("the node is this test's child"));
+        let status = eventually("a node to exit", || child.try_wait().expect("the node is this test's child"));
         self.process = None;
         Answer { code: status.code().unwrap_or(-1), stdout: self.printed(), stderr: self.log() }
     }
 
-    /// Waits until the node has ended by itself.
+    /// Waits until the node exits successfully.
     pub(crate) fn ends(&mut self) {
         self.ends_with(0);
     }
 
-    /// Waits until the node has ended by itself, with this code.
+    /// Waits until the node exits with `code`.
     pub(crate) fn ends_with(&mut self, code: i32) {
         let child = self.process.as_mut().expect("a node that was started");
-        let status = eventually("the node to end", || child.try_wait().expect("the node is this test's child"));
+        let status = eventually("the node to exit", || child.try_wait().expect("the node is this test's child"));
         self.process = None;
         assert_eq!(status.code(), Some(code), "{status}: {}", self.log());
     }
@@ -297,11 +299,11 @@ impl Node {
     /// Sends a signal to the node process.
     pub(crate) fn signal(&self, signal: i32) {
         let child = self.process.as_ref().expect("a node that was started");
-        // SAFETY: it is this test's own child, which was not yet waited for.
+        // SAFETY: the process is this test's child and has not been reaped.
         unsafe { libc::kill(child.id().cast_signed(), signal) };
     }
 
-    /// kill -9 of the node process alone.
+    /// Sends SIGKILL to the node process only.
     pub(crate) fn crash(&mut self) {
         if let Some(mut child) = self.process.take() {
             child.kill().expect("the node is this test's child");
@@ -309,7 +311,7 @@ impl Node {
         }
     }
 
-    /// The death of the whole host: node, keeper and instances, without a word.
+    /// Simulates a host failure: kills the node, the keeper and the instances.
     pub(crate) fn die(&mut self) {
         self.crash();
         self.kill_keeper();
@@ -317,22 +319,22 @@ impl Node {
         assert!(swept.is_some() || std::thread::panicking(), "cannot clean up {}", self.data_dir().display());
     }
 
-    /// Whether the node process lives.
+    /// Whether the node process is running.
     pub(crate) fn is_up(&mut self) -> bool {
         let child = self.process.as_mut().expect("a node that was started");
         child.try_wait().expect("the node is this test's child").is_none()
     }
 
-    /// The process number of the node.
+    /// Returns the node's PID.
     pub(crate) fn pid(&self) -> i32 {
         self.process.as_ref().expect("a node that was started").id().cast_signed()
     }
 
-    /// The process number of the keeper, while one lives.
+    /// Returns the keeper's PID, if a keeper is running.
     pub(crate) fn keeper_pid(&self) -> Option<i32> {
         let text = fs::read_to_string(self.data_dir().join(keeper::LOCK_NAME)).ok()?;
         let pid = text.trim().parse().ok()?;
-        // The number may be another process's by now: only a keeper of this very directory counts.
+        // The PID may have been reused, so check that it is the keeper of this directory.
         let command = fs::read_to_string(format!("/proc/{pid}/cmdline")).ok()?;
         let root = self.data_dir().to_str().expect("a path that is text");
         let is_keeper =
@@ -342,12 +344,12 @@ impl Node {
 
     fn kill_keeper(&self) {
         if let Some(pid) = self.keeper_pid() {
-            // SAFETY: the node that this test started has started it.
+            // SAFETY: the keeper was started by this test's node.
             unsafe { libc::kill(pid, libc::SIGKILL) };
         }
     }
 
-    /// The command line, pointed at this node.
+    /// Returns a command that targets this node.
     pub(crate) fn command<S: AsRef<OsStr>>(&self, words: &[S]) -> Command {
         let mut command = bare_of(&self.program);
         command.env("NARUN_DATA_DIR", self.data_dir()).args(words);
@@ -364,7 +366,7 @@ impl Node {
         Answer::fed(&mut self.command(words), input)
     }
 
-    /// Runs a command against this node, bound by the modes of files even where the tests run as root.
+    /// Runs a command against this node, subject to file permissions even if the tests run as root.
     pub(crate) fn run_bound_by_modes<S: AsRef<OsStr>>(&self, words: &[S]) -> Answer {
         let mut plain = self.command(words);
         if !is_root() {
@@ -382,13 +384,13 @@ impl Node {
         Answer::of(&mut bound)
     }
 
-    /// Runs a command that must succeed; gives its result.
+    /// Runs a command that must succeed and returns its output.
     #[track_caller]
     pub(crate) fn ok<S: AsRef<OsStr>>(&self, words: &[S]) -> String {
         self.run(words).done()
     }
 
-    /// The result of a command as JSON.
+    /// Runs a command and parses its JSON output.
     #[track_caller]
     pub(crate) fn json(&self, words: &[&str]) -> Value {
         let text = self.ok(&[words, &["-o", "json"]].concat());
@@ -404,8 +406,8 @@ impl Node {
         members
     }
 
-    /// Waits until this node sees these members, all of them alive, and knows what each tells of itself: work is placed on no
-    /// member that has not told its platform yet, and a busy disk holds that back.
+    /// Waits until this node sees exactly these members, all alive and with a known platform. No work is placed on a
+    /// member before it reports its platform, which a busy disk can delay.
     pub(crate) fn sees(&self, names: &[&str]) {
         let mut last = Vec::new();
         let seen = within(WAIT_MAX, || {
@@ -419,7 +421,7 @@ impl Node {
         assert!(seen.is_some(), "{} sees {last:?} instead of {names:?}: {}", self.name, self.log());
     }
 
-    /// The instances of a service, by index and node; none while there is no such service.
+    /// Returns the instances of a service, sorted by name and node. Empty if the service does not exist.
     pub(crate) fn instances(&self, service: &str) -> Vec<Instance> {
         let answer = self.run(&["service", "info", service, "-o", "json"]);
         let Ok(info) = serde_json::from_str::<Value>(&answer.stdout) else { return Vec::new() };
@@ -429,7 +431,7 @@ impl Node {
         instances
     }
 
-    /// Waits until a service has exactly so many instances, all of them running and wanted.
+    /// Waits until a service has exactly `count` instances, all running, wanted and current.
     pub(crate) fn running(&self, service: &str, count: usize) -> Vec<Instance> {
         let mut last = Vec::new();
         let found = within(WAIT_MAX, || {
@@ -437,10 +439,10 @@ impl Node {
             let all_run = last.iter().all(|instance| instance.runs() && instance.wanted && instance.current);
             (last.len() == count && all_run).then(|| last.clone())
         });
-        found.unwrap_or_else(|| panic!("{service} does not run {count} times: {last:#?}\n{}", self.log()))
+        found.unwrap_or_else(|| panic!("{service} does not have {count} running instances: {last:#?}\n{}", self.log()))
     }
 
-    /// The messages of the logs that these words ask for.
+    /// Returns the log messages that the arguments select.
     pub(crate) fn messages(&self, words: &[&str]) -> Vec<String> {
         let raw = self.ok(&[&["logs", "--raw"], words].concat());
         raw.lines()
@@ -489,7 +491,7 @@ impl Instance {
             revision: value["revision"].as_u64().expect("a number"),
             current: yes("current"),
             wanted: yes("wanted"),
-            pid: value["pid"].as_i64().map(|pid| pid.try_into().expect("a process number")),
+            pid: value["pid"].as_i64().map(|pid| pid.try_into().expect("a PID")),
             run: text(&value["run"]),
             restarts: value["restarts"].as_u64().expect("a number"),
             exit: value["exit"].clone(),
@@ -497,7 +499,7 @@ impl Instance {
         }
     }
 
-    /// Whether it is up, by what the node says and by what the kernel says.
+    /// Whether the instance is running, according to both the node and the kernel.
     pub(crate) fn runs(&self) -> bool {
         self.state == "running" && self.pid.is_some_and(lives)
     }
@@ -507,12 +509,12 @@ impl Instance {
     }
 }
 
-/// A text in JSON; empty where there is none.
+/// Returns a JSON string, or an empty string for any other value.
 pub(crate) fn text(value: &Value) -> String {
     value.as_str().unwrap_or_default().to_owned()
 }
 
-/// Some nodes, and a folder for the files of the test.
+/// A set of nodes and a directory for the test's files.
 pub(crate) struct Cluster {
     pub(crate) nodes: Vec<Node>,
     /// Removed last.
@@ -521,12 +523,12 @@ pub(crate) struct Cluster {
 }
 
 impl Cluster {
-    /// `count` members that all see one another, named n1 and so on.
+    /// Starts `count` members, named n1 and so on, and waits until they all see one another.
     pub(crate) fn start(count: usize) -> Self {
         Self::start_with(count, &[])
     }
 
-    /// The same, each with these options.
+    /// Like `start`, with these options for each node.
     pub(crate) fn start_with(count: usize, options: &[&'static str]) -> Self {
         let mut cluster = Self::empty();
         for number in 1..=count {
@@ -535,7 +537,7 @@ impl Cluster {
             cluster.admit(node);
         }
         cluster.settled();
-        // Until then, the ledger would be lost with its founder.
+        // Until there are three voters, losing the founder would lose the ledger.
         if count >= 3 {
             let quorum = || cluster[0].json(&["status"])["ledger"]["quorum"].as_u64();
             eventually("three voters", || (quorum() >= Some(2)).then_some(()));
@@ -543,18 +545,18 @@ impl Cluster {
         cluster
     }
 
-    /// No node yet.
+    /// Creates a cluster without nodes.
     pub(crate) fn empty() -> Self {
         let dir = tempfile::tempdir().expect("a temporary directory");
         Self { nodes: Vec::new(), dir, next_file: AtomicU32::new(0) }
     }
 
-    /// One more member; the first one begins the cluster.
+    /// Adds a member. The first member founds the cluster.
     pub(crate) fn add(&mut self) {
         self.admit(self.host(&format!("n{}", self.nodes.len() + 1)));
     }
 
-    /// This host becomes a member; the first one begins the cluster.
+    /// Makes `node` a member. The first member founds the cluster.
     pub(crate) fn admit(&mut self, mut node: Node) {
         let ticket = self.nodes.first().map(Node::first_ticket);
         match ticket {
@@ -564,7 +566,7 @@ impl Cluster {
         self.nodes.push(node);
     }
 
-    /// A host that runs nothing yet, with a data directory that no other one has.
+    /// Creates a host with its own data directory, without starting a node.
     pub(crate) fn host(&self, name: &str) -> Node {
         let number = self.next_file.fetch_add(1, Ordering::Relaxed);
         Node::new(&self.dir.path().join(format!("host{number}")), name)
@@ -583,7 +585,7 @@ impl Cluster {
         self.nodes.iter_mut().find(|node| node.name == name).expect("a member of that name")
     }
 
-    /// A new file with this content; gives its path.
+    /// Creates a file and returns its path.
     pub(crate) fn file(&self, name: &str, content: impl AsRef<[u8]>) -> String {
         let number = self.next_file.fetch_add(1, Ordering::Relaxed);
         let folder = self.dir.path().join("files").join(number.to_string());
@@ -594,12 +596,12 @@ impl Cluster {
         path.into_os_string().into_string().expect("a path that is text")
     }
 
-    /// A shell script as a program.
+    /// Creates an executable shell script.
     pub(crate) fn script(&self, name: &str, content: &str) -> String {
         self.file(name, format!("#!/bin/sh\n{content}\n"))
     }
 
-    /// A program that stays up and does nothing.
+    /// Creates a program that only sleeps.
     pub(crate) fn sleeper(&self) -> String {
         self.script("sleeper", "exec sleep 600")
     }
@@ -623,20 +625,20 @@ impl std::ops::IndexMut<usize> for Cluster {
     }
 }
 
-/// Where a program is that a test needs, if it is installed.
+/// Looks up a program in `PATH`.
 pub(crate) fn program(name: &str) -> Option<String> {
     let folders = std::env::var_os("PATH")?;
     let found = std::env::split_paths(&folders).map(|folder| folder.join(name)).find(|path| path.is_file())?;
     found.into_os_string().into_string().ok()
 }
 
-/// A port of loopback that was free a moment ago.
+/// Returns a loopback port that was free a moment ago.
 pub(crate) fn free_port() -> u16 {
     let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
     listener.local_addr().expect("its address").port()
 }
 
-/// The body of an HTTP answer, if there is a server that says 200.
+/// Returns the body of an HTTP response, if a server responds with 200.
 pub(crate) fn http_get(port: u16, path: &str) -> Option<String> {
     use std::io::{Read, Write};
     let mut stream = std::net::TcpStream::connect(("127.0.0.1", port)).ok()?;

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use crate::cluster::{Cluster, Node, text};
 
-/// Copies a stopped node's data directory, as a careless administrator does.
+/// Copies a stopped node's data directory, as a careless administrator might.
 fn copy_of(cluster: &Cluster, original: &Node) -> Node {
     let copy = cluster.host(&original.name);
     let copied = std::process::Command::new("cp")
@@ -35,7 +35,7 @@ fn a_copy_of_a_data_directory_ends_itself_and_the_original_goes_on() {
     let rows = cluster[0].json(&["node", "info", "n2"]);
     let address = text(&rows["addresses"][0]);
 
-    // Meanwhile the others see no change.
+    // The other nodes see no change while the copy runs.
     let (first, third) = (&cluster[0], &cluster[2]);
     let began = Instant::now();
     let answer = std::thread::scope(|scope| {
@@ -45,18 +45,18 @@ fn a_copy_of_a_data_directory_ends_itself_and_the_original_goes_on() {
         }
         copying.join().expect("the copy was waited for")
     });
-    let told = answer.refused(1, &["another node runs with the key", &address, "is a copy", "narun join"]);
+    let told = answer.refused(1, &["another node is running with the key", &address, "is a copy", "narun join"]);
     assert!(!told.contains("panicked"), "{told}");
     assert!(began.elapsed() < Duration::from_secs(30), "took {:?}", began.elapsed());
     assert!(copy.keeper_pid().is_none(), "nothing of the copy is left");
 
     cluster.settled();
-    assert_eq!(text(&cluster[0].json(&["node", "info", "n2"])["addresses"][0]), address, "it was not led astray");
-    assert_eq!(cluster[2].running("web", 1)[0].pid, before[0].pid, "what ran goes on");
+    assert_eq!(text(&cluster[0].json(&["node", "info", "n2"])["addresses"][0]), address, "the address is unchanged");
+    assert_eq!(cluster[2].running("web", 1)[0].pid, before[0].pid, "the instance keeps running");
     let counted: u64 = [first_count(&cluster[0]), first_count(&cluster[2])].iter().sum();
     assert!(counted >= 1, "counted where it was refused");
 
-    // The original may crash and return as ever, and the copy is refused again.
+    // The original can still crash and restart, and the copy is refused again.
     cluster[1].crash();
     cluster[1].start();
     cluster.settled();

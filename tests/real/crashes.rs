@@ -1,4 +1,4 @@
-//! A node that is killed again and again while it is written to: what it acknowledged is there afterwards, everywhere.
+//! A node is killed repeatedly during writes. Every write that it acknowledged must be on all nodes afterwards.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -13,30 +13,31 @@ use narun_crdt::document::REVISIONS_MAX;
 
 use crate::cluster::{Cluster, Node, eventually, narun_at, text};
 
-/// How often the node is killed.
+/// How many times the node is killed.
 const KILLS: u32 = 30;
 
-/// Longest life of the node, counted from when it was started or from when it served: several writes fit into it, and short ones
-/// end while the database is being opened.
+/// Maximum time before a kill, counted from the node's start or from when it serves. Several writes fit into it, and
+/// the shortest delays kill the node while it opens its database.
 const LIFE_MAX_MS: u64 = 600;
 
-/// How many services each writer deploys by turns: each gets so many revisions that all that were acknowledged are kept.
+/// How many services each writer deploys in turn. This keeps the number of revisions per service low enough that all
+/// acknowledged revisions are retained.
 const SERVICES: u64 = 4;
 
-/// What a writer was told is on disk. Nobody else writes to what it writes to.
+/// The writes that were acknowledged to one writer. No other writer changes the same objects.
 #[derive(Debug, Default)]
 struct Written {
-    /// What each revision of each service was made with: a tag, or a number of instances.
+    /// The tag or replica count of each revision of each service.
     revisions: BTreeMap<String, BTreeMap<u64, String>>,
-    /// The last value of its label; they only grow.
+    /// The last value of the writer's label. Values only increase.
     label: u64,
     acknowledged: u32,
-    /// What was said where it was not.
+    /// The errors of the writes that were not acknowledged.
     refused: Vec<String>,
 }
 
 impl Written {
-    /// Keeps the answer to a command, if it was a good one.
+    /// Runs a command, records the outcome, and returns the response on success.
     fn take(&mut self, data_dir: &Path, words: &[&str]) -> Option<Value> {
         let answer = narun_at(data_dir, &[words, &["-o", "json"]].concat());
         if answer.code != 0 {
@@ -54,9 +55,9 @@ impl Written {
         }
     }
 
-    /// Writes to a node until the end: in each round a deploy, a scale, and a label.
+    /// Writes to a node until `over` is set. Each round deploys, scales, and sets a label.
     ///
-    /// How many were acknowledged is counted in `acknowledged` as it goes.
+    /// `acknowledged` is updated after each round.
     fn write(name: &str, data_dir: &Path, program: &str, over: &AtomicBool, acknowledged: &AtomicU32) -> Self {
         let mut written = Self::default();
         for round in 1_u64.. {
@@ -76,7 +77,7 @@ impl Written {
         written
     }
 
-    /// Checks that a node has all of it.
+    /// Checks that a node has all acknowledged writes.
     fn is_on(&self, node: &Node, name: &str) {
         for (service, revisions) in &self.revisions {
             let history = node.json(&["service", "history", service]);
@@ -100,13 +101,13 @@ impl Written {
     }
 }
 
-/// How many instances a specification asks for.
+/// Returns the replica count of a specification.
 fn replicas(spec: &str) -> String {
     let replicas = spec.lines().find_map(|line| line.trim().strip_prefix("replicas: "));
     replicas.unwrap_or_else(|| panic!("no number of instances: {spec}")).to_owned()
 }
 
-/// Ends the writers, also where the test has failed.
+/// Stops the writers on drop, even if the test fails.
 struct Over<'a>(&'a AtomicBool);
 
 impl Drop for Over<'_> {
@@ -139,15 +140,15 @@ fn what_a_node_acknowledged_before_it_was_killed_is_on_all() {
         let over = Over(&over);
         let killed = &mut cluster[1];
         for kill in 0..KILLS {
-            // Every other life begins to count when the node has taken something, however long that takes on a busy machine. The others end
-            // at any moment, some of them while the database is being opened.
+            // Every other delay starts only after the node has accepted a write, however long that takes on a busy
+            // machine. The remaining kills come at any time, some while the database is being opened.
             if kill % 2 == 0 {
                 killed.serves();
                 let before = acknowledged[1].load(Ordering::Relaxed);
                 eventually("a round of writes", || (acknowledged[1].load(Ordering::Relaxed) > before).then_some(()));
             }
             std::thread::sleep(Duration::from_millis(random.random_range(0..LIFE_MAX_MS)));
-            assert!(killed.is_up(), "it has ended by itself: {}", killed.log());
+            assert!(killed.is_up(), "the node exited unexpectedly: {}", killed.log());
             killed.crash();
             killed.spawn(&["start"]);
         }
@@ -163,11 +164,13 @@ fn what_a_node_acknowledged_before_it_was_killed_is_on_all() {
         at_other.acknowledged,
     );
     for told in &at_killed.refused {
-        let gone = ["no node answers", "the node's answer broke off"].iter().any(|words| told.contains(words));
-        assert!(gone, "not for want of a node: {told}");
+        let gone = ["cannot connect to a node at", "incomplete response from the node"]
+            .iter()
+            .any(|words| told.contains(words));
+        assert!(gone, "not caused by the node being down: {told}");
     }
     assert!(at_killed.acknowledged >= KILLS / 2 && at_killed.label > 0, "hardly anything was written: {at_killed:?}");
-    assert_eq!(at_other.refused, Vec::<String>::new(), "a node that lives takes every write");
+    assert_eq!(at_other.refused, Vec::<String>::new(), "a running node accepts every write");
 
     cluster.settled();
     let services = cluster[1].json(&["service", "list"]);

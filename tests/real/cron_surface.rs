@@ -1,5 +1,5 @@
-//! Cron specs as their users see and handle them, on real nodes: history, runs by hand, their output, pause and resume, and what is said where
-//! no majority is left.
+//! The user-facing side of cron on real nodes: history, manual runs, their output, pause and resume, and the messages
+//! when there is no majority.
 
 use std::process::Stdio;
 
@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use crate::cluster::{Cluster, Node, WAIT_MAX, eventually, text, within};
 
-/// Says who it is, and fails where its spec says so.
+/// Prints its attempt number and exits with the code set in its spec.
 const JOB: &str = "echo \"attempt $NARUN_JOB_ATTEMPT\"\nexit ${CODE:-0}\n";
 
 fn rows(node: &Node, cron: &str) -> Vec<Value> {
@@ -23,7 +23,7 @@ fn runs_are_seen_asked_for_and_paused() {
     let cluster = Cluster::start(1);
     let (node, job) = (&cluster[0], cluster.script("job.sh", JOB));
     let deployed = node.run(&["deploy", "--name", "tick", "--tag", "v1", "--cron-schedule", "@every 1s", &job]);
-    assert!(!deployed.stderr.contains("no slot"), "{deployed:?}");
+    assert!(!deployed.stderr.contains("cron scheduling is currently unavailable"), "{deployed:?}");
     deployed.done();
     eventually("two slots to have been run", || {
         (statuses(node, "tick").iter().filter(|status| *status == "success").count() >= 2).then_some(())
@@ -39,7 +39,7 @@ fn runs_are_seen_asked_for_and_paused() {
     node.ok(&["cron", "pause", "tick"]);
     assert!(node.ok(&["why", "tick"]).contains("tick: paused, on node n1"));
     let told = node.run(&["cron", "run", "tick", "--wait"]).done();
-    assert!(told.contains("of `tick` ended: success"), "a paused spec is run by hand: {told}");
+    assert!(told.contains("of `tick` ended: success"), "a paused spec can be run manually: {told}");
     node.ok(&["cron", "resume", "tick"]);
     let runs = |node: &Node| rows(node, "tick").iter().filter(|row| row["run_id"].is_string()).count();
     let before = runs(node);
@@ -47,10 +47,10 @@ fn runs_are_seen_asked_for_and_paused() {
     assert!(node.ok(&["service", "info", "tick"]).contains("held by n1"));
     assert_eq!(node.ok(&["complete", "cron", "run", "t"]), "tick\n");
 
-    // A run keeps its name over its attempts, and its output is found by that name alone.
+    // A run keeps its ID across attempts, and the ID alone finds its output.
     let words = ["deploy", "--name", "bad", "--tag", "v1", "--cron-schedule", "@yearly", "--job-max-retries", "1"];
     node.ok(&[&words[..], &["--env", "CODE=3", &job]].concat());
-    eventually("somebody to hold the lease", || {
+    eventually("a node to hold the lease", || {
         let info = node.json(&["service", "info", "bad"]);
         info["cron"]["history"]["jobs"][0]["holder"].is_string().then_some(())
     });
@@ -66,7 +66,7 @@ fn runs_are_seen_asked_for_and_paused() {
         });
         assert_eq!(lines, ["attempt 1", "attempt 2"]);
     }
-    // Whoever follows it is done at once: it is over.
+    // Following a finished run returns immediately.
     let follow = ["logs", "--raw", "--stream", "stdout", "--run", &id, "-f"];
     let mut child = node.command(&follow).stdout(Stdio::piped()).spawn().expect("the binary starts");
     let code = within(WAIT_MAX, || child.try_wait().expect("it is this test's child"));
@@ -99,13 +99,13 @@ fn without_a_majority_everything_says_why_nothing_fires() {
         (status["ledger"]["in_reach"] == 1).then_some(status)
     });
     assert_eq!(status["cron_fires"], false);
-    assert!(text(&status["ledger"]["why"]).contains("1 of 3 voters are in reach, and 2 are needed"), "{status}");
+    assert!(text(&status["ledger"]["why"]).contains("1 of 3 voters are reachable, but the quorum is 2"), "{status}");
     let told = eventually("the history to say how old it is", || {
         let answer = node.run(&["cron", "history", "tick"]);
-        answer.stderr.contains("this is what one of them knew at").then_some(answer)
+        answer.stderr.contains("showing a voter's data as of").then_some(answer)
     });
     assert!(told.done().contains("success"));
-    assert!(node.ok(&["why", "tick"]).contains("no slot of any cron spec is fired: 1 of 3 voters"));
+    assert!(node.ok(&["why", "tick"]).contains("no cron spec can fire: 1 of 3 voters"));
     let refused = node.run(&["cron", "run", "tick"]);
     refused.refused(1, &["tick"]);
 }
@@ -125,9 +125,9 @@ fn a_node_that_reaches_no_voter_shows_its_own_runs_and_says_so() {
     assert_eq!(cluster[0].json(&["status"])["ledger"]["voters"].as_array().map(Vec::len), Some(1));
     let known = rows(&cluster[1], "long").pop().expect("a run");
 
-    // Of two members one votes.
+    // Only one of the two members is a voter.
     cluster.named("n1").die();
-    let alone = "these are the runs of node n2 alone";
+    let alone = "showing only the runs that node n2 recorded locally";
     let told = eventually("the history to be the node's own", || {
         let answer = cluster[1].run(&["cron", "history", "quick"]);
         answer.stderr.contains(alone).then_some(answer)
@@ -138,7 +138,7 @@ fn a_node_that_reaches_no_voter_shows_its_own_runs_and_says_so() {
     let told = cluster[1].run(&["why", "long"]);
     assert!(told.stdout.contains(alone) && told.stdout.contains("running"), "{told:?}");
 
-    // Another process of the node knows of what its keeper holds.
+    // A restarted node learns of the run from its keeper.
     let node = cluster.named("n2");
     node.crash();
     node.start();

@@ -1,4 +1,4 @@
-//! Asking for things: what is carried out, what is refused, and what stands after a crash.
+//! Deploys: what is accepted, what is refused, and what survives a crash.
 
 use std::fs;
 use std::process::{Command, Stdio};
@@ -10,7 +10,7 @@ use crate::cluster::{Cluster, Node, eventually, text};
 use crate::host::is_root;
 use crate::skip::skip;
 
-/// A program for the processor with this number in the head of an ELF file (e_machine): a real one, relabelled.
+/// Returns a real program whose ELF header is relabelled with this CPU type (`e_machine`).
 fn program_for(cluster: &Cluster, name: &str, machine: u16) -> String {
     let mut content = fs::read("/bin/sleep").expect("every system can sleep");
     content[18..20].copy_from_slice(&machine.to_le_bytes());
@@ -21,7 +21,7 @@ const ARM64: u16 = 183;
 const AMD64: u16 = 62;
 const SPARC: u16 = 2;
 
-/// What a node knows of all services, without what changes by itself.
+/// Returns the revision history of all services on a node, which excludes volatile state.
 fn catalog(node: &Node) -> Vec<(String, Value)> {
     let mut services: Vec<String> =
         node.json(&["service", "list"]).as_array().unwrap().iter().map(|row| text(&row["service"])).collect();
@@ -35,13 +35,13 @@ fn all_four_forms_and_their_manners() {
     let sleeper = cluster.sleeper();
     let node = &cluster[1];
 
-    // Options: a service, which `local` places on the node that took it.
+    // A service from options. `local` places it on the node that accepted the deploy.
     let words = ["deploy", "--name", "flags", "--tag", "v1", &sleeper];
     assert_eq!(node.ok(&words), "service `flags` deployed: revision 1\n");
     assert_eq!(cluster[0].running("flags", 1)[0].node, "n2");
     assert_eq!(node.ok(&words), "service `flags` is unchanged: revision 1\n");
 
-    // A file: a service, everywhere on disk before it is acknowledged.
+    // A service from a file, stored on every node before it is acknowledged.
     let spec = cluster.file("spec.yaml", "name: file\ntag: v1\nreplicas: 3\nenv:\n  - {name: A, value: b}\n");
     let answer = node.json(&["deploy", "--config", &spec, &sleeper, "--acks", "3", "--wait"]);
     assert_eq!((&answer["revision"], &answer["ready"], &answer["changed"]), (&1.into(), &3.into(), &true.into()));
@@ -49,7 +49,7 @@ fn all_four_forms_and_their_manners() {
     places.sort();
     assert_eq!(places, ["n1", "n2", "n3"], "one each");
 
-    // A file and options: cron specs, whose next slots are shown.
+    // Cron specs from a file and from options. The deploy prints their next slots.
     let spec = cluster
         .file("cron.json", r#"{"name": "nightly", "tag": "v1", "cronSchedule": "0 2 * * *", "runMode": "cron"}"#);
     let told = node.run(&["deploy", "--config", &spec, &sleeper]).done();
@@ -57,12 +57,12 @@ fn all_four_forms_and_their_manners() {
     let words =
         ["deploy", "--name", "hourly", "--tag", "v1", "--runMode", "cron", "--cronSchedule", "@hourly", &sleeper];
     node.ok(&words);
-    eventually("n1 to have heard of everything", || (catalog(&cluster[0]).len() == 4).then_some(()));
+    eventually("n1 to know all services", || (catalog(&cluster[0]).len() == 4).then_some(()));
     let list = cluster[0].json(&["service", "list"]);
     let row = |name: &str| list.as_array().unwrap().iter().find(|row| row["service"] == name).unwrap().clone();
     assert_eq!(row("nightly")["cron_schedule"], "0 2 * * *");
     assert_eq!(row("hourly")["mode"], "cron");
-    // Each node tells when it is due; a service never is.
+    // Every node reports the next slots of a cron spec. A service has no slots.
     eventually("two nodes to be asked within one hour", || {
         let [one, other] = [0, 2].map(|node| cluster[node].json(&["cron", "next", "hourly", "-n", "3"]));
         (one == other && one.as_array().is_some_and(|slots| slots.len() == 3)).then_some(())
@@ -78,7 +78,7 @@ fn all_four_forms_and_their_manners() {
     assert_eq!(row("hourly")["instance_ids"], serde_json::json!([]), "nothing is fired");
     assert_eq!(row("flags")["desired"], 1);
 
-    // Several platforms in one deploy, and a dry run of it first.
+    // Several platforms in one deploy, preceded by a dry run.
     let arm = program_for(&cluster, "sleep-arm64", ARM64);
     let amd = program_for(&cluster, "sleep-amd64", AMD64);
     let words = ["deploy", "--name", "both", "--tag", "v2", "--arg", "600", "--node", "any", &arm, &amd];
@@ -104,7 +104,7 @@ fn what_is_refused_changes_nothing() {
     let before = catalog(node);
     let pid = node.running("web", 1)[0].pid();
 
-    // By file: each says the field and what is wrong with it.
+    // Invalid files: each error names the field and the problem.
     let long = "x".repeat(300);
     for (fields, told) in [
         ("nmae: web\ntag: v1", &["`nmae`", "`name`"][..]),
@@ -127,7 +127,7 @@ fn what_is_refused_changes_nothing() {
         ("name: web", &["`tag`"]),
         ("name: web\ntag: v2\nnodes: [{name: n9, replicas: 1}]", &["`n9`", "n1"]),
         ("name: web\ntag: v2\nnodes: [{name: n1, replicas: 0}]", &["replicas"]),
-        ("name: web\ntag: v2\nspread: zone", &["`spread`", "not carried out"]),
+        ("name: web\ntag: v2\nspread: zone", &["`spread`", "not supported by this version"]),
         ("name: web\ntag: v2\nlandlock: [{path: /tmp, modes: r}]", &["`landlock"]),
         ("name: web\ntag: v2\nmetrics: {path: /metrics}", &["`metrics.port`", "missing"]),
         ("name: web\ntag: v2\nrunMode: cron", &["`cronSchedule`"]),
@@ -145,7 +145,7 @@ fn what_is_refused_changes_nothing() {
     }
     node.run(&["deploy", "--config", "/does/not/exist.yaml", &sleeper]).refused(1, &["/does/not/exist.yaml"]);
 
-    // By options.
+    // Invalid options.
     for (options, told) in [
         (["--name", "my web"], "my web"),
         (["--name", &long], "300 characters"),
@@ -171,7 +171,7 @@ fn what_is_refused_changes_nothing() {
         answer.refused(code, &[told]);
     }
 
-    // By the files.
+    // Invalid binaries.
     let arm = program_for(&cluster, "arm", ARM64);
     let amd = program_for(&cluster, "amd", AMD64);
     let sparc = program_for(&cluster, "sparc", SPARC);
@@ -199,7 +199,7 @@ fn what_is_refused_changes_nothing() {
     let words = ["deploy", "--name", "web", "--tag", "v2", "--node", "n1", &closed];
     node.run_bound_by_modes(&words).refused(1, &["ermission denied", &closed]);
 
-    // Wrong words, which never reach the node.
+    // Usage errors, which never reach the node.
     node.run(&["deploy", "--name", "web", "--tag", "v2"]).refused(2, &["BINARY"]);
     node.run(&["deploy", "--tag", "v2", &sleeper]).refused(2, &["--name"]);
     node.run(&["deploy", "--name", "web", "--tag", "v2", "--acks", "0", &sleeper]).refused(2, &["--acks"]);
@@ -207,12 +207,12 @@ fn what_is_refused_changes_nothing() {
         node.run(&[&["service"], words].concat()).refused(1, &[words[1]]);
     }
     node.run(&["service", "scale", "web", "-1"]).refused(2, &["-1"]);
-    // More disks than there are members.
+    // More acknowledgements than there are members.
     let answer = node.run(&["deploy", "--name", "web", "--tag", "v1", "--acks", "2", "--timeout", "2s", &sleeper]);
     assert_eq!(answer.code, 1, "{answer:?}");
 
     assert_eq!(catalog(node), before);
-    assert_eq!(node.running("web", 1)[0].pid(), pid, "what runs was not disturbed");
+    assert_eq!(node.running("web", 1)[0].pid(), pid, "the running instance was not disturbed");
     let images = node.json(&["list-images"]);
     assert_eq!(images.as_array().unwrap().len(), 1, "{images}");
 }
@@ -221,27 +221,27 @@ fn what_is_refused_changes_nothing() {
 fn waiting_hands_on_what_came_of_it() {
     let cluster = Cluster::start(1);
     let node = &cluster[0];
-    // What dies again and again is not waited for, and the reason is told.
+    // The wait stops for a program that keeps crashing, and reports the reason.
     let dies = cluster.script("dies", "echo last words >&2; exit 7");
     let told = node.run(&["deploy", "--name", "dies", "--tag", "v1", &dies, "--wait"]);
     told.refused(1, &["`dies`", "code 7", "narun logs dies"]);
     let gone = &node.instances("dies")[0];
     assert!(!gone.ready && gone.exit["code"] == 7, "{gone:?}");
-    assert!(node.ok(&["status"]).contains("dies"), "status tells what is wrong");
+    assert!(node.ok(&["status"]).contains("dies"), "status reports the problem");
     assert!(node.messages(&["--app", "dies", "--stream", "stderr"]).iter().all(|message| message == "last words"));
 
-    // What cannot be started says why.
+    // A launch failure is reported with its cause.
     let odd = cluster.file("odd", "#!/no/such/interpreter\n");
     node.run(&["deploy", "--name", "odd", "--tag", "v1", &odd, "--wait"]).refused(1, &["/no/such/interpreter"]);
 
-    // What takes too long is told as well, with the time that it was given.
+    // A timeout is reported with its duration.
     let flaps = cluster.script("flaps", "sleep 0.6; exit 1");
     let begun = Instant::now();
     node.run(&["deploy", "--name", "late", "--tag", "v1", &flaps, "--wait", "--timeout", "1s"])
         .refused(1, &["after 1s", "0 of 1"]);
     assert!(begun.elapsed() < Duration::from_secs(20), "{:?}", begun.elapsed());
 
-    // A better revision runs.
+    // A fixed revision runs.
     node.ok(&["deploy", "--name", "dies", "--tag", "v2", &cluster.sleeper(), "--wait"]);
     node.running("dies", 1);
 }
@@ -250,7 +250,7 @@ fn waiting_hands_on_what_came_of_it() {
 fn of_two_deploys_at_once_one_wins_everywhere() {
     let cluster = Cluster::start(3);
     let programs: Vec<_> = (0..3).map(|n| cluster.script("contender", &format!("# {n}\nexec sleep 600"))).collect();
-    // The binaries are everywhere before the race: what races is the revision.
+    // Distribute the binaries first, so that only the revisions race.
     for (n, program) in programs.iter().enumerate() {
         cluster[n].ok(&["deploy", "--name", &format!("warm-{n}"), "--tag", "v1", program]);
     }
@@ -269,7 +269,7 @@ fn of_two_deploys_at_once_one_wins_everywhere() {
     }
     let histories =
         || -> Vec<Value> { cluster.nodes.iter().map(|node| node.json(&["service", "history", "contested"])).collect() };
-    let agreed = eventually("all nodes to tell the same history", || {
+    let agreed = eventually("all nodes to report the same history", || {
         let histories = histories();
         let all = histories.iter().all(|history| history.as_array().unwrap().len() == 3 && *history == histories[0]);
         all.then(|| histories[0].clone())
@@ -294,7 +294,7 @@ fn of_two_deploys_at_once_one_wins_everywhere() {
 #[test]
 fn a_deploy_is_whole_or_absent_after_a_crash() {
     let mut cluster = Cluster::start(1);
-    // The crash comes at another moment in each round, from before the upload to after the answer.
+    // Each round crashes at a different time, from before the upload to after the response.
     for round in 0..15_u64 {
         // A script that is large enough for the upload to take a while.
         let padding = format!("# {round} {}\n", "x".repeat(100)).repeat(40_000);
@@ -303,7 +303,7 @@ fn a_deploy_is_whole_or_absent_after_a_crash() {
         let words = ["deploy", "--name", &name, "--tag", "v1", &program, "-o", "json"];
         let mut deploy = cluster[0].command(&words);
         let deploy = deploy.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
-        // Not a wait for something: the moment of the crash is what the rounds differ in.
+        // This sleep sets the time of the crash; it does not wait for a condition.
         std::thread::sleep(Duration::from_millis(round * 45));
         cluster[0].crash();
         let answer = deploy.wait_with_output().unwrap();
@@ -318,7 +318,7 @@ fn a_deploy_is_whole_or_absent_after_a_crash() {
             assert_eq!(known.code, 1, "{known:?}");
         }
         if round == 14 {
-            // The last one again, however far it had come.
+            // Repeat the last deploy, however far it got.
             cluster[0].ok(&[&words[..6], &["--wait"]].concat());
         }
     }
@@ -339,7 +339,7 @@ fn a_full_disk_refuses_an_upload_and_loses_nothing() {
         return skip("a_full_disk_refuses_an_upload_and_loses_nothing", "a tmpfs cannot be mounted here");
     }
     let _mount = Mount(host.data_dir().to_owned());
-    // Dropped before the file system is taken away, whatever becomes of this test.
+    // Declared after the mount, so that the node is dropped first even if the test fails.
     let mut node = host;
     node.found();
     node.ok(&["deploy", "--name", "small", "--tag", "v1", &cluster.sleeper(), "--wait"]);
@@ -350,7 +350,7 @@ fn a_full_disk_refuses_an_upload_and_loses_nothing() {
     assert!(told.contains("the disk of") && told.contains("is full"), "{told}");
     assert_eq!(catalog(&node), before);
     assert_eq!(node.running("small", 1)[0].pid(), pid);
-    // What the upload had taken is free again.
+    // The space used by the failed upload is free again.
     let fits = cluster.script("fits", &format!("exec sleep 600\n{}", "y".repeat(4 << 20)));
     node.ok(&["deploy", "--name", "fits", "--tag", "v1", &fits, "--wait"]);
     node.crash();
@@ -358,12 +358,12 @@ fn a_full_disk_refuses_an_upload_and_loses_nothing() {
     assert_eq!(node.running("small", 1)[0].pid(), pid);
 }
 
-/// A mounted file system, which is taken away again.
+/// A mounted file system that is unmounted on drop.
 struct Mount(std::path::PathBuf);
 
 impl Drop for Mount {
     fn drop(&mut self) {
-        // Lazily: what still looks into it must not keep it.
+        // Unmount lazily, so that open files do not keep the mount.
         let _ = Command::new("umount").arg("-l").arg(&self.0).status();
     }
 }
@@ -393,7 +393,7 @@ fn an_installed_program_is_run_in_place() {
         node.json(&["status"])["problems"].to_string().contains("1 does not have `/nowhere/mysqld`").then_some(())
     });
 
-    // What is looked for in PATH needs something to run.
+    // A command that is looked up in `PATH` needs a deployed file to run.
     let bare = config("bare", "python3", "replicas: 1");
     node.run(&["deploy", "--config", &bare]).refused(2, &["no binary was given for `bare`"]);
     let script = cluster.file("app.txt", "echo $0 >name; exec sleep 600");
@@ -414,8 +414,8 @@ fn a_service_can_be_deleted_without_its_data() {
         eventually("its size", || node.json(&["service", "info", "web"])["usage"]["instances"][0]["disk"].as_u64());
     assert!(size > 0);
     node.ok(&["service", "delete", "web", "-y", "--keep-data"]);
-    eventually("the end", || node.instances("web").is_empty().then_some(()));
-    // The next one finds it.
+    eventually("the instances to stop", || node.instances("web").is_empty().then_some(()));
+    // A new service with the same name finds the data.
     node.ok(&["deploy", "--name", "web", "--tag", "v2", &cluster.sleeper(), "--wait"]);
     assert!(work_dir.join("own").exists());
 }

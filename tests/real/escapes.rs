@@ -1,5 +1,5 @@
-//! The corpus of escapes and abuses in `tests/escapes` (its README says what a case is), each run by a keeper as root and as an
-//! ordinary user, and without any sandbox as a control.
+//! Runs the corpus of escapes and abuses in `tests/escapes` (its README describes the cases). Each case runs under a
+//! keeper as root and as an ordinary user, and without a sandbox as a control.
 
 mod case;
 mod world;
@@ -15,10 +15,10 @@ use crate::skip::skip;
 use case::{As, Case, Need, Outcome};
 use world::World;
 
-/// Names a folder with the compiled cases, where there is no compiler.
+/// Names a directory with precompiled cases, for machines without a compiler.
 const BUILT_VARIABLE: &str = "NARUN_TEST_ESCAPES";
 
-/// Fewest cases that must have been refused, so that a corpus which is skipped for some reason does not pass.
+/// Minimum number of blocked cases, so that the test fails if the corpus is skipped.
 const HELD_MIN: usize = 60;
 
 #[tokio::test]
@@ -31,7 +31,7 @@ async fn no_case_gets_out_as_root() {
     assert!(held >= HELD_MIN, "only {held} cases were refused, wanted {HELD_MIN}");
 }
 
-/// The part of the test below that runs as the ordinary user.
+/// The part of the next test that runs as the ordinary user.
 #[tokio::test]
 async fn no_case_gets_out_of_an_ordinary_users_node() {
     if host::is_unprivileged() {
@@ -52,7 +52,7 @@ fn no_case_gets_out_as_an_ordinary_user() {
     let Some(built) = built() else { return };
     let inner = "escapes::no_case_gets_out_of_an_ordinary_users_node";
     let Some(mut again) = host::again_as_nobody(inner, None) else {
-        return skip(NAME, "unprivileged user namespaces, setpriv or unshare are not to be had here");
+        return skip(NAME, "unprivileged user namespaces, setpriv or unshare are not available");
     };
     let output = again.command.arg("--nocapture").env(BUILT_VARIABLE, &built.path).output().expect("setpriv starts");
     let text = String::from_utf8_lossy(&output.stdout);
@@ -61,7 +61,7 @@ fn no_case_gets_out_as_an_ordinary_user() {
     assert!(text.contains(&format!("test {inner} ... ")), "{text}");
 }
 
-/// Runs every case that is meant for this user. Gives how many were refused.
+/// Runs every case that applies to this user and returns how many were blocked.
 async fn run_all(built: &Path, who: As) -> usize {
     let mut world = World::new(built).await;
     let (mut held, mut weak, mut wrong) = (BTreeMap::<String, usize>::new(), Vec::new(), Vec::new());

@@ -1,4 +1,4 @@
-//! `narun export` and `import`: everything that users have asked for, from one cluster to another.
+//! `narun export` and `narun import`: moving the desired state from one cluster to another.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -13,14 +13,14 @@ fn changes(answer: &Value) -> Vec<(String, String)> {
 }
 
 fn says(node: &Node, service: &str, wanted: &str) {
-    eventually(&format!("`{service}` to say `{wanted}`"), || {
+    eventually(&format!("`{service}` to print `{wanted}`"), || {
         node.messages(&["--app", service]).iter().any(|line| line == wanted).then_some(())
     });
 }
 
 #[test]
 fn a_cluster_moves_in_one_file() {
-    // A secret is kept by three nodes: the fourth has to be given it.
+    // Three nodes store a secret, so the fourth node has to fetch it.
     let (old, new) = (Cluster::start(4), Cluster::start(1));
     let (first, last, there) = (&old[0], &old[3], &new[0]);
     first.feed(&["secret", "set", "token", "--description", "of the shop"], "hunter2-and-more\n").done();
@@ -41,12 +41,12 @@ fn a_cluster_moves_in_one_file() {
 
     let (passphrase, wrong) = (old.file("passphrase", "correct horse\n"), old.file("wrong", "battery"));
     let file = old.file("cluster.tar", "");
-    last.run(&["export", &file, "--passphrase-file", &passphrase]).refused(1, &["exists already", "--force"]);
+    last.run(&["export", &file, "--passphrase-file", &passphrase]).refused(1, &["already exists", "--force"]);
     let said = last.ok(&["export", &file, "-f", "--passphrase-file", &passphrase]);
     assert!(said.starts_with("exported 3 services, 2 shared files and 1 secret"), "{said}");
     assert_eq!(fs::metadata(&file).unwrap().permissions().mode() & 0o777, 0o600);
     let bytes = fs::read(&file).unwrap();
-    assert!(!bytes.windows(7).any(|window| window == b"hunter2"), "the value stands in the file");
+    assert!(!bytes.windows(7).any(|window| window == b"hunter2"), "the file contains the plaintext value");
 
     let dry_run = |more: &[&str]| {
         let said = there.run(&[&["-o", "json", "import", &file, "--dry-run"][..], more].concat());
@@ -55,7 +55,7 @@ fn a_cluster_moves_in_one_file() {
     let dry = dry_run(&[]);
     let all = ["conf", "web.own", "token", "nightly", "off", "web"].map(|name| (name.to_owned(), "new".to_owned()));
     assert_eq!(changes(&dry.0), all);
-    assert!(dry.1.contains("service `off`: there is no node `n2` in this cluster; `--node n2=NEW`"), "{}", dry.1);
+    assert!(dry.1.contains("service `off`: there is no node `n2` in this cluster; use `--node n2=NEW`"), "{}", dry.1);
     assert_eq!(there.json(&["service", "list"]), json!([]));
     there.run(&["import", &file, "-y", "--passphrase-file", &wrong]).refused(1, &["the passphrase is wrong"]);
     let missing = there.run(&["import", &file, "-y", "--passphrase-file", &passphrase]);
@@ -68,26 +68,26 @@ fn a_cluster_moves_in_one_file() {
     let count = |word: &str| changes(&again).iter().filter(|(_, change)| change == word).count();
     assert_eq!((count("unchanged"), count("unknown"), count("new")), (4, 1, 1), "{again:?}");
 
-    // On another node; and what runs here goes on, whatever is said of new services.
+    // Map the missing node to another. `--stopped` applies only to new services; running services continue.
     there.run(&["import", &file, "--node", "n2"]).refused(2, &["--node old=new"]);
     let moved =
         ["-o", "json", "import", &file, "-y", "--stopped", "--node", "n2=any", "--passphrase-file", &passphrase];
     let moved = changes(&serde_json::from_str(&there.run(&moved).done()).unwrap());
     assert!(moved.contains(&("token".into(), "unchanged".into())) && moved.contains(&("off".into(), "new".into())));
     assert_eq!((there.running("web", 1).len(), there.instances("off").len()), (1, 0));
-    // What is deleted with its service is still its service's.
+    // An imported file still belongs to its service and is deleted with it.
     there.ok(&["service", "delete", "web", "-y"]);
     assert!(!there.ok(&["files", "list"]).contains("web.own"));
 
     let damaged = old.file("damaged.tar", "");
     for len in [bytes.len() / 2, bytes.len() - 2_000] {
         fs::write(&damaged, &bytes[..len]).unwrap();
-        there.run(&["import", &damaged, "--dry-run"]).refused(1, &["is cut off: nothing was imported"]);
+        there.run(&["import", &damaged, "--dry-run"]).refused(1, &["is truncated: nothing was imported"]);
     }
     let at = bytes.windows(8).position(|window| window == b"of the s").unwrap();
     fs::write(&damaged, [&bytes[..at], b"OF", &bytes[at + 2..]].concat()).unwrap();
-    there.run(&["import", &damaged, "--dry-run"]).refused(1, &["was changed or damaged"]);
-    there.run(&["import", &script, "--dry-run"]).refused(1, &["no export of narun"]);
+    there.run(&["import", &damaged, "--dry-run"]).refused(1, &["was modified or corrupted"]);
+    there.run(&["import", &script, "--dry-run"]).refused(1, &["not a narun export"]);
 }
 
 #[test]
@@ -109,7 +109,7 @@ fn what_is_paused_or_imported_with_stopped_begins_no_runs() {
     }
     new[0].ok(&["workflow", "resume", "due"]);
     eventually("its first run", || (new[0].json(&["workflow", "runs"]) != json!([])).then_some(()));
-    // What is there already goes on.
+    // An existing workflow is not paused.
     new[0].run(&["import", &file, "-y", "--stopped"]).done();
     assert_eq!(paused(), false);
 }

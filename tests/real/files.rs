@@ -1,4 +1,4 @@
-//! Shared files: stored at one node, given to programs on others.
+//! Shared files: stored through one node and mounted for programs on other nodes.
 
 use std::fs;
 use std::path::Path;
@@ -13,7 +13,7 @@ use crate::skip::skip;
 
 /// Waits for a line of a service's output.
 fn says(node: &Node, service: &str, wanted: &str) {
-    eventually(&format!("`{service}` to say `{wanted}`"), || {
+    eventually(&format!("`{service}` to print `{wanted}`"), || {
         node.messages(&["--app", service]).iter().any(|line| line == wanted).then_some(())
     });
 }
@@ -45,12 +45,12 @@ fn programs_find_what_they_were_given() {
     let files = two.json(&["files", "list"]);
     assert_eq!((&files[0]["name"], &files[0]["used_by"]), (&json!("app.conf"), &json!(["web"])));
 
-    // Other content is rolled out by itself.
+    // New content is rolled out automatically.
     let conf = cluster.file("app.conf", "second");
     one.ok(&["files", "add", "app.conf", &conf]);
     says(one, "web", "second");
 
-    // Any node gives it back, whole.
+    // Any node returns the complete content.
     assert_eq!(two.ok(&["files", "get", "app.conf", "-"]), "second");
     let back = Path::new(&conf).with_file_name("back");
     two.ok(&["files", "get", "site", back.to_str().unwrap()]);
@@ -61,7 +61,7 @@ fn programs_find_what_they_were_given() {
     assert_eq!(two.run(&["files", "delete", "site", "-y"]).done(), "");
     two.run(&["files", "get", "site"]).refused(1, &["no shared file `site`"]);
     two.run(&["files", "add", "a/b", &conf]).refused(1, &["`a/b`"]);
-    two.run(&["files", "add", "x", "/no/such"]).refused(1, &["there is no `/no/such`"]);
+    two.run(&["files", "add", "x", "/no/such"]).refused(1, &["`/no/such` does not exist"]);
 }
 
 #[test]
@@ -78,7 +78,7 @@ fn a_program_and_its_configuration_are_one_command() {
     };
     let dry = node.ok(&[words(&[&conf]), vec!["--dry-run".to_owned()]].concat());
     assert!(dry.contains("nothing was changed") && node.json(&["files", "list"]) == json!([]), "{dry}");
-    node.run(&words(&[&conf, &conf])).refused(2, &["`web.conf` is mounted already"]);
+    node.run(&words(&[&conf, &conf])).refused(2, &["`web.conf` is already mounted"]);
     node.ok(&words(&[&conf]));
     assert_eq!(node.ok(&words(&[&conf])), "service `web` is unchanged: revision 1, 1 of 1 instances ready\n");
     assert_eq!(node.json(&["files", "list"])[0]["name"], "web.web.conf");
@@ -87,7 +87,7 @@ fn a_program_and_its_configuration_are_one_command() {
     says(node, "web", "two");
     let work_dir = node.layout.instances().join("web-0");
     assert!(work_dir.join("web.conf").is_file());
-    // Elsewhere: where it was is nothing left, and nobody has to clean up what was stored for it.
+    // Moving the mount removes the old path and the stored file automatically.
     node.ok(&words(&[&other]));
     assert!(work_dir.join("etc/other").is_file() && !work_dir.join("web.conf").exists());
     assert_eq!(node.json(&["files", "list"])[0]["name"], "web.etc.other");
@@ -118,7 +118,7 @@ fn a_file_is_mounted_over_the_hosts_own() {
     says(node, "web", "closed");
     assert_eq!(fs::read_to_string(&hosts).unwrap(), "the host's");
     node.run(&["deploy", "--config", &spec("/no/such/file"), &script, "--dry-run"])
-        .refused(1, &["this host has nothing there"]);
+        .refused(1, &["the path does not exist on this host"]);
 }
 
 #[test]
@@ -133,7 +133,7 @@ fn a_running_program_is_given_new_files_and_told() {
     };
     add("one");
     node.feed(&["secret", "set", "token"], "first-token").done();
-    // Only root may mount, and has secrets in memory.
+    // Only root can mount files and keep secrets in memory.
     let (mounts, files) = match is_root() {
         true => {
             let mounts = format!(
@@ -143,9 +143,9 @@ fn a_running_program_is_given_new_files_and_told() {
         }
         false => (String::new(), "conf site/page".to_owned()),
     };
-    // In hexadecimal, a secret is replaced in the output as well: its length tells it.
+    // Secrets are redacted from the output, even in hexadecimal, so print only a prefix.
     let show = format!("for file in {files}; do printf '%s ' \"$(cut -c1-5 $file)\"; done; echo");
-    // The trap only notes the signal: a second one can come while files are being shown.
+    // The trap only sets a flag: a second signal can arrive while the files are being printed.
     let script = format!(
         "#!/bin/sh\ntrap 'changed=1' HUP\nchanged=1\nwhile :; do\n[ -z \"$changed\" ] || {{ changed=; {show}; }}\nsleep 0.1\ndone\n"
     );
@@ -174,7 +174,7 @@ fn a_running_program_is_given_new_files_and_told() {
     counted(&shown("two", "secon"), 2);
     let told = node.messages(&["--app", "web"]).len();
     other.ok(&["service", "reload", "web"]);
-    eventually("both to be told again", || (node.messages(&["--app", "web"]).len() >= told + 2).then_some(()));
+    eventually("both to be signalled again", || (node.messages(&["--app", "web"]).len() >= told + 2).then_some(()));
     assert_eq!(runs(), before, "nothing was restarted");
     assert_eq!(fs::read_to_string(&hosts).unwrap(), "the host's");
 }
@@ -185,7 +185,7 @@ fn a_large_file_is_whole_whoever_is_killed_on_the_way() {
     let content = program_of(96 * MIB, 1);
     let (large, empty) = (cluster.file("large", &content), cluster.file("empty", ""));
 
-    // The node that takes it: the command goes on once that is back.
+    // Kill the node that receives the upload. The command resumes when the node is back.
     let mut upload = cluster[0].command(&["files", "add", "large", &large]);
     let upload = upload.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
     receives_some(&cluster[0]);
@@ -193,10 +193,13 @@ fn a_large_file_is_whole_whoever_is_killed_on_the_way() {
     cluster.named("n1").launch(&["start", "--upload-limit", "32MiB/s"]);
     let upload = upload.wait_with_output().unwrap();
     let told = String::from_utf8_lossy(&upload.stderr);
-    assert!(upload.status.success() && told.contains("broke off") && told.contains("the node has the rest"), "{told}");
+    assert!(
+        upload.status.success() && told.contains("was interrupted") && told.contains("the node has the rest"),
+        "{told}"
+    );
     cluster[0].ok(&["files", "add", "empty", &empty]);
 
-    // The node that fetches it, and then the one that places it.
+    // Kill the other node while it fetches the file, and again while it places the file.
     let script = "#!/bin/sh\ncksum <large\nwc -c <empty\nexec sleep 600\n";
     let script = cluster.file("web.sh", script);
     let mount = |name: &str| format!("{{path: {name}, source: {{objectStore: {name}}}}}");

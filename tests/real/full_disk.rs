@@ -1,4 +1,4 @@
-//! A node whose disk has no room, and one whose log has no reader: nothing ends, and what is wrong is told.
+//! A node with a full disk, and a node whose log has no reader: nothing exits, and the problem is reported.
 
 use std::fs::{self, File};
 use std::io::Write;
@@ -13,7 +13,7 @@ use crate::cluster::{Cluster, eventually};
 use crate::host::{self, Host, is_root};
 use crate::skip::skip;
 
-/// A small file system in place of a folder.
+/// A small file system mounted over a directory.
 struct SmallDisk(PathBuf);
 
 impl SmallDisk {
@@ -24,7 +24,7 @@ impl SmallDisk {
         Self(folder.to_owned())
     }
 
-    /// Takes all the room there is.
+    /// Uses up all free space.
     fn fill(&self) {
         let mut filler = File::create(self.0.join("filler")).unwrap();
         for len in [1 << 20, 4096, 1] {
@@ -43,7 +43,7 @@ impl Drop for SmallDisk {
     }
 }
 
-/// More secrets of 100 KB than the file of a new database has room for.
+/// More 100 KB secrets than fit into the free space of a new database file.
 const SECRETS_MAX: usize = 200;
 
 /// Logs continuously. If the file `BURST` exists, also writes 1 MB and then removes the file.
@@ -69,7 +69,7 @@ fn a_full_disk_ends_nothing_and_is_told() {
     let mut node = hosts.host("n1");
     node.options = vec!["--http", "off"];
     let disk = SmallDisk::at(node.data_dir(), "size=48m");
-    // Ended before its disk is taken away.
+    // Declared after the disk, so that the node stops before the disk is unmounted.
     let mut cluster = hosts;
     cluster.admit(node);
     let node = &cluster[0];
@@ -82,30 +82,30 @@ fn a_full_disk_ends_nothing_and_is_told() {
     let (pid, keeper) = (node.running("app", 1)[0].pid(), node.keeper_pid().unwrap());
 
     disk.fill();
-    eventually("the state to tell it", || node.ok(&["status"]).contains("n1: no room on the disk").then_some(()));
+    eventually("the status to report it", || node.ok(&["status"]).contains("n1: no space on the disk").then_some(()));
     let other = cluster.script("other", "exec sleep 600");
     node.run(&["deploy", "--name", "other", "--tag", "v1", &other]).refused(1, &["is full"]);
     let conf = cluster.file("conf", "x".repeat(100_000));
     node.run(&["files", "add", "conf", &conf]).refused(1, &["is full"]);
-    // The file of the database has some room of its own, which is used up first.
+    // The database file has some free space of its own, which is used first.
     let long = "x".repeat(100_000);
     let refused = (0..SECRETS_MAX).find_map(|number| {
         let answer = node.feed(&["secret", "set", &format!("long-{number}")], &long);
         (answer.code != 0).then_some(answer)
     });
-    refused.expect("a disk without room takes no more").refused(1, &["make room on its disk"]);
+    refused.expect("a full disk refuses writes").refused(1, &["free up space on its disk"]);
     // The last page of the log file still has free space, so output is lost only after that page is full.
     fs::write(&burst, "").unwrap();
     eventually("the app to write more than its log can hold", || (!burst.exists()).then_some(()));
-    // What ends meanwhile is started again.
+    // An instance that exits while the disk is full is restarted.
     // SAFETY: an instance of this test's node.
     unsafe { libc::kill(pid, libc::SIGKILL) };
     eventually("another start", || node.running("app", 1).iter().any(|one| one.pid() != pid).then_some(()));
     assert_eq!(node.keeper_pid(), Some(keeper));
 
     disk.clear();
-    eventually("the state to be well again", || (!node.ok(&["status"]).contains("no room")).then_some(()));
-    eventually("the log to say what is missing", || {
+    eventually("the status to recover", || (!node.ok(&["status"]).contains("no space on the disk")).then_some(()));
+    eventually("the log to report the lost output", || {
         let said = node.messages(&["--app", "app", "--stream", "narun"]);
         said.iter().any(|line| line.contains("bytes of output lost: no space left on device")).then_some(())
     });
@@ -122,7 +122,7 @@ fn a_log_without_a_reader_holds_nothing_up() {
     node.found_unread();
     let program = cluster.sleeper();
     node.ok(&["deploy", "--name", "app", "--tag", "v1", &program, "--wait"]);
-    eventually("the state to tell it", || {
+    eventually("the status to report it", || {
         node.ok(&["status"]).contains("the node's own log cannot be written: broken pipe").then_some(())
     });
     let mut other = cluster.host("n2");
@@ -149,7 +149,7 @@ async fn a_keeper_bounds_its_own_log() {
 #[tokio::test]
 async fn a_keeper_lives_without_its_log() {
     let mut host = Host::new();
-    // Every write there fails for lack of space, full(4).
+    // Every write to `/dev/full` fails with `ENOSPC`; see full(4).
     std::os::unix::fs::symlink("/dev/full", host.layout.keeper_log()).unwrap();
     let mut node = host.node().await;
     let plan = host.script("app", "echo here; exit 7");

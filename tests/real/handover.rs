@@ -1,4 +1,4 @@
-//! Updates without a gap: sockets that outlive instances, instances that start first, and nodes that step aside.
+//! Updates without downtime: sockets that outlive instances, start-first updates, and shutdown drains.
 
 use std::fs;
 use std::io::{Read, Write};
@@ -12,7 +12,8 @@ use std::time::Duration;
 use crate::cluster::{Cluster, eventually};
 use crate::skip::skip;
 
-/// A server as people write one for systemd: it takes its socket, says when it is ready, and finishes its requests at the end.
+/// A typical systemd-style server: it inherits its socket, reports readiness, and finishes its requests before it
+/// exits.
 const SERVER: &str = r#"
 import http.server, os, signal, socket, sys, threading, time
 assert os.environ["LISTEN_PID"] == str(os.getpid()) and os.environ["LISTEN_FDNAMES"] == "http", os.environ
@@ -60,7 +61,7 @@ fn get(port: u16) -> std::io::Result<String> {
     }
 }
 
-/// Clients that ask without a pause.
+/// Clients that send requests continuously.
 struct Load {
     is_over: Arc<AtomicBool>,
     answered: Arc<AtomicU32>,
@@ -87,7 +88,7 @@ impl Load {
         Self { is_over, answered, clients }
     }
 
-    /// How many were answered. Fails if any was not.
+    /// Stops the clients and returns the number of responses. Panics if any request failed.
     fn end(self) -> u32 {
         self.is_over.store(true, Ordering::Relaxed);
         let failed: Vec<String> = self.clients.into_iter().flat_map(|client| client.join().unwrap()).collect();
@@ -118,7 +119,7 @@ fn an_update_under_load_loses_no_request() {
     let load = Load::on(port);
     node.ok(&["deploy", "--config", &spec("v2", ""), &server, "--wait"]);
     node.ok(&["service", "restart", "web", "--wait"]);
-    // One that never says that it is ready replaces nothing.
+    // A revision that never becomes ready replaces no instance.
     let before = node.running("web", 2);
     let bad = node.run(&[
         "deploy",
@@ -127,15 +128,15 @@ fn an_update_under_load_loses_no_request() {
         &server,
         "--wait",
     ]);
-    bad.refused(1, &["revision 4 of `web` was undone", "`preStart` has failed: `sh` exited with code 3"]);
+    bad.refused(1, &["revision 4 of `web` was rolled back", "`preStart` failed: `sh` exited with code 3"]);
     let after = node.running("web", 2);
     assert!(before.iter().zip(&after).all(|(before, after)| before.run == after.run), "{before:?} {after:?}");
     assert!(load.end() > 100);
     assert_eq!(get(port).unwrap(), "v2");
 
-    // While nothing runs, connections wait. What is stopped refuses them.
+    // Connections queue while no instance runs. A stopped service refuses them.
     for one in node.running("web", 2) {
-        // SAFETY: signals a process of this test's own.
+        // SAFETY: signals a process that this test started.
         unsafe { libc::kill(one.pid(), libc::SIGKILL) };
     }
     assert_eq!(get(port).unwrap(), "v2");
@@ -162,13 +163,14 @@ fn a_service_gets_a_socket_for_the_port_that_it_had_itself() {
     assert_eq!(get(port).unwrap(), "good");
     node.ok(&["deploy", "--config", &spec(&format!("args: [better]\n{answered}")), &server, "--wait"]);
 
-    // The old one answers for it. It ends when that is gone, and is undone.
+    // The old instance answers the new instance's health check. The new instance exits after the old one is gone, and
+    // the update is rolled back.
     node.run(&["deploy", "--config", &spec(&format!("args: [short]\n{answered}")), &server, "--wait"]);
     eventually("the rollback", || (node.json(&["service", "history", "web"])[0]["cause"] == "rollback").then_some(()));
     assert_eq!(get(port).unwrap(), "better");
     let other = format!("name: other\ntag: v1\ncommand: python3\nargs: [good]\n{held}");
     let refused = node.run(&["deploy", "--config", &cluster.file("other.yaml", other), &server, "--dry-run"]);
-    refused.refused(1, &["the service `web` has it"]);
+    refused.refused(1, &["the port is used by the service `web`"]);
 }
 
 #[test]
@@ -192,7 +194,7 @@ fn a_program_that_falls_silent_is_started_again() {
             .any(|line| line.contains("WATCHDOG=1"))
             .then_some(())
     });
-    // Their sockets go with them.
+    // The notify socket of each run is removed with the run.
     eventually("one socket", || {
         let files = fs::read_dir(node.layout.instances().join("web-0")).unwrap().flatten();
         (files.filter(|file| file.file_name().to_string_lossy().starts_with(".notify-")).count() <= 1).then_some(())
@@ -228,7 +230,7 @@ fn commands_run_before_an_update_and_before_each_start() {
     for _ in 0..2 {
         let failing = format!("echo bad >>{log}; exit 4");
         let bad = node.run(&["deploy", "--config", &spec("v2", &failing), &program, "--wait"]);
-        bad.refused(1, &["`preDeploy` has failed: exited with code 4"]);
+        bad.refused(1, &["`preDeploy` failed: exited with code 4"]);
     }
     assert_eq!(fs::read_to_string(&log).unwrap(), "v1\nbad\nbad\n");
     let after = node.instances("web");
@@ -244,9 +246,9 @@ fn a_command_tells_programs_of_new_files() {
     let spec = "name: web\ntag: v1\nmounts: [{path: conf, source: {objectStore: conf}}]\nreload: [sh, -c, 'cp conf new && mv new told']\n";
     node.ok(&["deploy", "--config", &cluster.file("web.yaml", spec), &program, "--wait"]);
     node.ok(&["files", "add", "conf", &cluster.file("conf", "two\n")]);
-    eventually("its words", || (node.messages(&["--app", "web"]) == ["two"]).then_some(()));
+    eventually("its output", || (node.messages(&["--app", "web"]) == ["two"]).then_some(()));
 
-    // Also while a later revision waits that cannot start.
+    // Reloading also works while a later revision that cannot start is pending.
     fs::remove_file(node.layout.instances().join("web-0/told")).unwrap();
     let bad = cluster.file("web.yaml", format!("{spec}command: /no/such/shell\n"));
     node.ok(&["deploy", "--config", &bad, &program]);
@@ -266,12 +268,12 @@ fn a_node_that_stops_hands_over_first() {
     let other = if first == "n1" { "n2" } else { "n1" };
     cluster.named(&first).ok(&["stop"]);
     cluster.named(&first).ends();
-    // It runs there already.
+    // The instance is already running on the other node.
     let all = cluster.named(other).instances("web");
     assert!(all.iter().any(|one| one.node == other && one.ready && one.runs()), "{all:?}");
 }
 
-/// The first address in the answer to a question for one.
+/// Sends a DNS query for an A record and returns the first address.
 fn resolve(server: &str, name: &str) -> Option<[u8; 4]> {
     let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
     socket.set_read_timeout(Some(Duration::from_secs(5))).unwrap();
@@ -281,7 +283,7 @@ fn resolve(server: &str, name: &str) -> Option<[u8; 4]> {
     let mut answer = [0; 512];
     let len = socket.recv(&mut answer).ok()?;
     assert_eq!(answer[..2], [7, 7]);
-    // The address is at the end of the one record.
+    // The address is at the end of the only record.
     (answer[7] > 0).then(|| *answer[..len].last_chunk().unwrap())
 }
 

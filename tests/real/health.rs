@@ -1,4 +1,4 @@
-//! Health checks, updates that are undone, and ports.
+//! Health checks, automatic rollbacks, and ports.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -14,7 +14,7 @@ use crate::cluster::{Cluster, eventually};
 use crate::host::is_root;
 use crate::skip::skip;
 
-/// A page that answers 200 or 503. Its thread ends with the tests.
+/// Starts an HTTP server that responds with 200 or 503. Its thread runs until the tests exit.
 fn page(is_well: Arc<AtomicBool>) -> u16 {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let port = listener.local_addr().unwrap().port();
@@ -34,7 +34,7 @@ fn an_update_that_is_not_healthy_is_undone_and_says_why() {
     let node = &cluster[0];
     let is_well = Arc::new(AtomicBool::new(true));
     let port = page(is_well.clone());
-    // Nobody listens there any more.
+    // A port that nothing listens on.
     let closed = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
     let program = cluster.sleeper();
     let spec = |tag: &str, port: u16| {
@@ -47,7 +47,7 @@ fn an_update_that_is_not_healthy_is_undone_and_says_why() {
     let dry = node.ok(&["deploy", "--config", &spec("v2", closed), &program, "--diff"]);
     assert!(dry.contains(&format!("health.http.port: {port} -> {closed}")) && dry.contains("tag: v1 -> v2"), "{dry}");
     let bad = node.run(&["deploy", "--config", &spec("v2", closed), &program, "--wait"]);
-    bad.refused(1, &["revision 2 of `web` was undone, revision 3 is like 1 again", "connection refused"]);
+    bad.refused(1, &["revision 2 of `web` was rolled back, revision 3 restores revision 1", "connection refused"]);
     eventually("both to run as before", || {
         let all = node.running("web", 2);
         (all.iter().all(|one| one.ready)
@@ -59,19 +59,21 @@ fn an_update_that_is_not_healthy_is_undone_and_says_why() {
         (&history[0]["cause"], &history[0]["like"], &history[0]["tag"]),
         (&json!("rollback"), &json!(1), &json!("v1"))
     );
-    assert!(node.run(&["why", "web"]).stdout.contains("the update to revision 2 has failed, and revision 1 is back"));
+    assert!(
+        node.run(&["why", "web"]).stdout.contains("the update to revision 2 failed and was rolled back to revision 1")
+    );
 
-    // What was undone is nothing to go back to.
-    node.run(&["service", "rollback", "web"]).refused(1, &["no earlier revision"]);
+    // A revision that was rolled back is not a rollback target.
+    node.run(&["service", "rollback", "web"]).refused(1, &["no earlier retained revision"]);
 
-    // By hand, there and back.
+    // A manual update and rollback.
     node.ok(&["deploy", "--config", &spec("v3", port), &program, "--wait"]);
     node.ok(&["service", "rollback", "web", "--wait"]);
     assert_eq!(node.json(&["service", "history", "web"])[0]["tag"], "v1");
 
-    // One that is not well any more is started again.
+    // An instance that becomes unhealthy is restarted.
     is_well.store(false, Ordering::Relaxed);
-    eventually("the reason to be told", || {
+    eventually("the reason to be reported", || {
         node.ok(&["service", "info", "web"]).contains("its health check failed: `/up` on port").then_some(())
     });
     is_well.store(true, Ordering::Relaxed);
@@ -83,7 +85,7 @@ fn a_command_asks_from_where_the_instance_is() {
     let cluster = Cluster::start(1);
     let node = &cluster[0];
     let script = cluster.script("web", "readlink /proc/self/ns/net >net; sleep 1; id -u >well; exec sleep 600");
-    // As its user, in its directory, with its network and variables.
+    // The check runs with the instance's user, directory, network and environment.
     let test =
         "test \"$(cat well)\" = \"$(id -u)\" && test \"$(readlink /proc/self/ns/net)\" = \"$(cat net)\" && test $A = b";
     let namespaces = "nonet: true\nnamespaces: [pid, mount]\n";
@@ -124,7 +126,7 @@ fn instances_on_one_node_have_ports_of_their_own() {
         stream.read_to_string(&mut answer).unwrap();
         assert!(answer.contains("200 OK"), "{answer}");
     }
-    // They are kept over restarts of the node and of the instances.
+    // Ports are stable across restarts of the node and of the instances.
     node.ok(&["service", "restart", "web", "--wait"]);
     assert_eq!(node.json(&["service", "endpoints", "web"]), endpoints);
 }
@@ -141,11 +143,11 @@ fn a_program_begins_where_it_is_told_with_as_many_files() {
         cluster.file("web.yaml", format!("name: web\ntag: v1\nworkingDirectory: {folder}\nopenFilesMax: 123\n"))
     };
     node.ok(&["deploy", "--config", &spec(folder), &script, "--wait"]);
-    eventually("its words", || (node.messages(&["--app", "web"]) == [folder, "123", "web-0"]).then_some(()));
+    eventually("its output", || (node.messages(&["--app", "web"]) == [folder, "123", "web-0"]).then_some(()));
     node.run(&["deploy", "--config", &spec("/no/such"), &script, "--dry-run"]).refused(1, &["`/no/such`"]);
 }
 
-/// Answers on its port unless it is told to do something else.
+/// A server that responds on its port unless its argument selects a failure.
 const MOODS: &str = r#"
 import os, sys, time
 mood, port = sys.argv[1], int(os.environ["NARUN_PORT_HTTP"])
@@ -175,8 +177,8 @@ fn bad_updates_of_all_kinds_are_undone() {
     let cluster = Cluster::start_with(1, &["--http", "off"]);
     let node = &cluster[0];
     let server = cluster.file("server.py", MOODS);
-    // An update is rolled back after `startSeconds + intervalSeconds * retries`. All ten programs must reach their own failure
-    // by then, or the reported reason is a refused connection.
+    // An update is rolled back after `startSeconds + intervalSeconds * retries`. All ten programs must reach their own
+    // failure by then, or the reported reason is a refused connection.
     let deploy = |number: usize, mood: &str, more: &str| {
         let text = format!(
             "name: web-{number}\ntag: v1\ncommand: python3\nargs: [{mood}]\nports: [{{name: http}}]\nmemoryMaxMB: 48\n\
@@ -192,7 +194,7 @@ fn bad_updates_of_all_kinds_are_undone() {
         ("listens elsewhere", "", "connection refused"),
         ("eats memory", "", if is_root() { "memory" } else { "" }),
         ("is killed", "", "signal 9"),
-        ("is slow", "", "did not answer within 1 s"),
+        ("is slow", "", "did not respond within 1 s"),
         ("fails", "", "500"),
         ("dies of it", "", "exited with code 2"),
         ("is well", "preStart: [sh, -c, 'exit 5']\n", "exited with code 5"),
@@ -202,9 +204,9 @@ fn bad_updates_of_all_kinds_are_undone() {
             let deploy = &deploy;
             scope.spawn(move || {
                 deploy(number, "is well", "").done();
-                let told = deploy(number, mood, more).refused(1, &["revision 2 of", "was undone"]);
+                let told = deploy(number, mood, more).refused(1, &["revision 2 of", "was rolled back"]);
                 assert!(told.contains(why), "{mood}: {told}");
-                eventually("it to be well again", || {
+                eventually("the service to recover", || {
                     let all = node.running(&format!("web-{number}"), 1);
                     (all[0].ready && all[0].revision == 3).then_some(())
                 });

@@ -1,4 +1,4 @@
-//! A data directory with a keeper of the real binary, and the node's side of it in the test.
+//! A data directory with a real keeper. The test acts as the node.
 
 use std::fs;
 use std::os::fd::{AsRawFd, OwnedFd};
@@ -26,24 +26,24 @@ use narun_secrets::vault::Vault;
 
 use crate::skip::skip;
 
-/// Longest wait for anything on a machine that may be busy with other things.
+/// Timeout for every wait. It is generous because the machine may be busy.
 const WAIT_MAX: Duration = Duration::from_secs(60);
 
-/// The same on an emulated machine, which starts processes fifty times slower.
+/// The timeout on an emulated machine, which starts processes fifty times more slowly.
 const WAIT_MAX_SLOW: Duration = Duration::from_secs(240);
 
-/// Set where the machine is an emulated one.
+/// Set on an emulated machine.
 const SLOW_VARIABLE: &str = "NARUN_TEST_SLOW";
 
-/// Longest wait for anything here.
+/// Returns the timeout for this machine.
 pub(crate) fn wait_max() -> Duration {
     if std::env::var_os(SLOW_VARIABLE).is_some() { WAIT_MAX_SLOW } else { WAIT_MAX }
 }
 
-/// How often a condition that nobody announces is looked at.
+/// Poll interval for conditions that have no notification.
 const LOOK_INTERVAL: Duration = Duration::from_millis(10);
 
-/// A keeper's data directory. Whatever the test leaves running ends with it.
+/// A keeper's data directory. Processes that the test leaves running are killed on drop.
 pub(crate) struct Host {
     pub(crate) layout: Layout,
     /// Removed last.
@@ -58,7 +58,7 @@ impl Host {
         Self { layout, _dir: Some(dir), next_run: 0 }
     }
 
-    /// A data directory at a path of its own choosing, beneath a temporary one.
+    /// Creates the data directory at `path` under a temporary directory.
     pub(crate) fn beneath(path: &str) -> Self {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let root = dir.path().join(path);
@@ -83,17 +83,17 @@ impl Host {
         node
     }
 
-    /// Starts a keeper by hand, with options that the node never gives.
+    /// Starts a keeper directly, with options that the node never passes.
     pub(crate) fn start_keeper(&self, options: &[&str]) -> Child {
         self.keeper(options).spawn().expect("the binary starts")
     }
 
-    /// The same with a variable in its environment.
+    /// Starts a keeper with an extra environment variable.
     pub(crate) fn start_keeper_with(&self, (name, value): (&str, &str)) -> Child {
         self.keeper(&[]).env(name, value).spawn().expect("the binary starts")
     }
 
-    /// A keeper that is started with this soft limit of open files.
+    /// Starts a keeper with this soft limit on open files.
     pub(crate) fn start_keeper_with_open_files(&self, soft: u64) -> Child {
         use std::os::unix::process::CommandExt;
         let mut command = self.keeper(&[]);
@@ -107,11 +107,11 @@ impl Host {
         command.spawn().expect("the binary starts")
     }
 
-    /// A keeper that a policy lets make no call of `number`: it is told that the kernel does not know it.
+    /// Starts a keeper under a seccomp filter that fails the system call `number` with `ENOSYS`.
     pub(crate) fn start_keeper_without(&self, number: libc::c_long) -> Child {
         use std::os::unix::process::CommandExt;
         let number = u32::try_from(number).expect("system calls have small numbers");
-        // The call's number stands at the head of what a filter is given (seccomp(2)).
+        // The system call number is the first field of the filter's input; see seccomp(2).
         let step = |code: u32, jt, jf, k| libc::sock_filter { code: code as u16, jt, jf, k };
         let unknown = libc::SECCOMP_RET_ERRNO | libc::ENOSYS.unsigned_abs();
         let mut steps = [
@@ -135,7 +135,7 @@ impl Host {
         command.spawn().expect("the binary starts")
     }
 
-    /// A keeper in a mount namespace of its own, in which this shell script has been run before. Needs root.
+    /// Starts a keeper in its own mount namespace, after running `script` there. Requires root.
     pub(crate) fn start_keeper_among_mounts(&self, script: &str) -> Child {
         let keeper = self.keeper(&[]);
         let mut command = Command::new("unshare");
@@ -152,8 +152,8 @@ impl Host {
         command
     }
 
-    /// Starts a keeper that sees a small file system of its own in place of the log folder; gives the way to it from outside.
-    /// Needs root.
+    /// Starts a keeper with a small private file system over its log directory. Also returns the path to that file
+    /// system from outside. Requires root.
     pub(crate) fn start_keeper_with_small_disk(&self, size: &str) -> (Child, PathBuf) {
         let script = r#"mount -t tmpfs -o "size=$1" none "$2" && exec "$3" keeper --data-dir "$4""#;
         let logs = self.layout.logs();
@@ -172,7 +172,7 @@ impl Host {
         self.plan(service, binary)
     }
 
-    /// A program's file.
+    /// Creates an executable file.
     pub(crate) fn file(&mut self, name: &str, content: &str) -> PathBuf {
         let path = self.layout.root().join(format!("{name}-{}.program", self.next_run));
         fs::write(&path, content).expect("a file in a temporary directory");
@@ -218,7 +218,7 @@ impl Host {
         }
     }
 
-    /// The process number of the keeper.
+    /// Returns the keeper's PID.
     pub(crate) fn keeper_pid(&self) -> Option<i32> {
         fs::read_to_string(self.layout.root().join(keeper::LOCK_NAME)).ok()?.parse().ok()
     }
@@ -234,27 +234,26 @@ impl Host {
         lines.map(|line| String::from_utf8_lossy(&line.bytes).into_owned()).collect()
     }
 
-    /// Connects to the keeper in the node's place, and goes away again.
+    /// Connects to the keeper in place of the node, then disconnects.
     pub(crate) fn interrupt(&self) {
         self.connect().expect("the keeper listens");
     }
 
-    /// A connection to the keeper.
     pub(crate) fn connect(&self) -> nix::Result<OwnedFd> {
         let fd = socket::socket(AddressFamily::Unix, SockType::SeqPacket, SockFlag::SOCK_CLOEXEC, None)?;
         socket::connect(fd.as_raw_fd(), &UnixAddr::new(&self.layout.keeper_socket())?)?;
         Ok(fd)
     }
 
-    /// Waits until the keeper listens: its socket exists a moment before that.
+    /// Waits until the keeper listens. Its socket file appears slightly earlier.
     pub(crate) async fn listens(&self) {
         eventually("the keeper to listen", || self.connect().ok()).await;
     }
 
-    /// Kills the keeper, if one lives.
+    /// Kills the keeper, if it is running.
     pub(crate) fn kill_keeper(&self) {
         let Some(pid) = self.keeper_pid() else { return };
-        // The number may be another process's by now: only a keeper of this very directory is killed.
+        // The PID may have been reused, so check that it is the keeper of this directory.
         let command = fs::read_to_string(format!("/proc/{pid}/cmdline")).unwrap_or_default();
         let root = self.layout.root().to_str().expect("a path that is text");
         if command.split('\0').any(|word| word == "keeper") && command.split('\0').any(|word| word == root) {
@@ -263,8 +262,8 @@ impl Host {
         }
     }
 
-    /// Waits until the keeper's lock is free and nothing is left of it. A lock may seem to be held for a moment by a process
-    /// that another test is just forking.
+    /// Waits until the keeper's lock is free and its leftovers are removed. A process forked by another test may hold
+    /// the lock briefly.
     pub(crate) async fn is_swept(&self) {
         eventually("the keeper to be gone", || keeper::sweep_leftovers(self.layout.root()).ok()).await;
     }
@@ -284,18 +283,18 @@ impl Drop for Host {
     }
 }
 
-/// The node's side.
+/// The node's end of the keeper connection.
 pub(crate) struct Node {
     pub(crate) client: KeeperClient,
     pub(crate) task: JoinHandle<()>,
     events: mpsc::Receiver<Input>,
     seen: Vec<ProcessEvent>,
-    /// What the keeper held when it was reached.
+    /// The runs that the keeper held at connection time.
     pub(crate) held: Vec<Kept>,
 }
 
 impl Node {
-    /// The first event, of those seen and those to come, that `wanted` makes something of.
+    /// Returns the first `Some` that `wanted` yields for a past or future event.
     pub(crate) async fn when<T>(&mut self, mut wanted: impl FnMut(&ProcessEvent) -> Option<T>) -> T {
         if let Some(found) = self.seen.iter().find_map(&mut wanted) {
             return found;
@@ -313,7 +312,7 @@ impl Node {
         }
     }
 
-    /// Launches and waits until the program runs; gives its process number.
+    /// Launches a program, waits until it runs, and returns its PID.
     pub(crate) async fn launch(&mut self, plan: &LaunchPlan) -> i32 {
         self.client.launch(plan.clone());
         let run = plan.run;
@@ -325,7 +324,7 @@ impl Node {
         launched.await.expect("the launch succeeds").cast_signed()
     }
 
-    /// What of its confinement a run has, which was launched.
+    /// Returns the confinement that is enforced for a launched run.
     pub(crate) async fn enforced(&mut self, plan: &LaunchPlan) -> Enforced {
         let run = plan.run;
         let launched = self.when(|event| match event {
@@ -335,7 +334,7 @@ impl Node {
         launched.await
     }
 
-    /// Launches what cannot be started; gives the error.
+    /// Launches a program that cannot start and returns the error.
     pub(crate) async fn launch_failing(&mut self, plan: &LaunchPlan) -> String {
         self.client.launch(plan.clone());
         let run = plan.run;
@@ -347,7 +346,7 @@ impl Node {
         launched.await.expect("the launch fails")
     }
 
-    /// Launches, and waits for the end; fails where the launch does.
+    /// Launches a program and waits until it exits. Returns an error if the launch fails.
     pub(crate) async fn try_run(&mut self, plan: &LaunchPlan) -> Result<Ended, String> {
         self.client.launch(plan.clone());
         let run = plan.run;
@@ -359,7 +358,7 @@ impl Node {
         over.await
     }
 
-    /// Waits for the end of a run.
+    /// Waits until a run exits.
     pub(crate) async fn exit(&mut self, plan: &LaunchPlan) -> Ended {
         let run = plan.run;
         let exit = self.when(|event| match event {
@@ -369,56 +368,56 @@ impl Node {
         exit.await
     }
 
-    /// Launches, and waits for the end.
+    /// Launches a program and waits until it exits.
     pub(crate) async fn run(&mut self, plan: &LaunchPlan) -> (Option<i32>, Option<i32>) {
         self.launch(plan).await;
         let ended = self.exit(plan).await;
         (ended.code, ended.signal)
     }
 
-    /// How many of the events seen so far `matching` says yes to.
+    /// Counts the matching events seen so far.
     pub(crate) fn count(&self, matching: impl Fn(&ProcessEvent) -> bool) -> usize {
         self.seen.iter().filter(|event| matching(event)).count()
     }
 
-    /// Takes no more events.
+    /// Stops receiving events.
     pub(crate) fn deaf(self) -> KeeperClient {
         self.client
     }
 
-    /// Ends as a node does that is killed: without a word.
+    /// Disconnects abruptly, like a killed node.
     pub(crate) async fn vanish(self) {
         self.task.abort();
         let _ = self.task.await;
     }
 }
 
-/// Waits until `condition` gives something.
+/// Waits until `condition` returns `Some`.
 pub(crate) async fn eventually<T>(what: &str, mut condition: impl FnMut() -> Option<T>) -> T {
     let deadline = Instant::now() + wait_max();
     loop {
         if let Some(found) = condition() {
             return found;
         }
-        assert!(Instant::now() < deadline, "waited in vain: {what}");
+        assert!(Instant::now() < deadline, "timed out waiting for: {what}");
         tokio::time::sleep(LOOK_INTERVAL).await;
     }
 }
 
-/// Whether a process lives; one that has ended and waits to be reaped does not.
+/// Whether a process is running. A zombie is not.
 pub(crate) fn lives(pid: i32) -> bool {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
     let state = stat.rsplit_once(')').and_then(|(_, rest)| rest.split_whitespace().next());
     state.is_some_and(|state| state != "Z" && state != "X")
 }
 
-/// Set for the tests that are run again as an unprivileged user: the binary where that user finds it.
+/// Set when tests are rerun as an unprivileged user: a path to the binary that this user can access.
 pub(crate) const EXE_VARIABLE: &str = "NARUN_TEST_EXE";
 
-/// Set for those that are run again in a control group that this user may divide.
+/// Set when tests are rerun in a cgroup that is delegated to this user.
 const GROUPED_VARIABLE: &str = "NARUN_TEST_GROUPED";
 
-/// Whether the keeper can be expected to have control groups.
+/// Whether the keeper is expected to have cgroups.
 pub(crate) fn has_groups() -> bool {
     !is_unprivileged() || std::env::var_os(GROUPED_VARIABLE).is_some()
 }
@@ -428,22 +427,23 @@ pub(crate) fn exe() -> PathBuf {
     std::env::var_os(EXE_VARIABLE).map_or_else(|| PathBuf::from(env!("CARGO_BIN_EXE_narun")), PathBuf::from)
 }
 
-/// Whether the tests were started again as an unprivileged user.
+/// Whether the tests are being rerun as an unprivileged user.
 pub(crate) fn is_unprivileged() -> bool {
     std::env::var_os(EXE_VARIABLE).is_some()
 }
 
-/// The user that tests are run again as.
+/// The user that tests are rerun as.
 const NOBODY: u32 = 65534;
 
-/// Tests of this binary, to be run again as an ordinary user.
+/// A command that reruns tests of this binary as an ordinary user.
 pub(crate) struct Again {
     pub(crate) command: Command,
-    /// Holds copies of what it runs; removed last.
+    /// Holds copies of the binaries. Removed last.
     _dir: TempDir,
 }
 
-/// Prepares those that `filter` names, in `group` if one is given. None where an ordinary user can make no namespaces.
+/// Prepares a rerun of the tests that match `filter`, in the cgroup `group` if given. Returns `None` if an ordinary
+/// user cannot create namespaces.
 pub(crate) fn again_as_nobody(filter: &str, group: Option<&Path>) -> Option<Again> {
     let nobody = |command: &Path| {
         let mut setpriv = Command::new("setpriv");
@@ -458,8 +458,8 @@ pub(crate) fn again_as_nobody(filter: &str, group: Option<&Path>) -> Option<Agai
     let dir = tempfile::tempdir().expect("a temporary directory");
     fs::set_permissions(dir.path(), fs::Permissions::from_mode(0o1777)).expect("its mode");
     let (tests, narun) = (dir.path().join("tests"), dir.path().join("narun"));
-    // The build's own folder may be closed to others. Copied by another process: a file that this one has written may still
-    // be held by a child that some other test was forking meanwhile, and could not be run.
+    // Other users may not have access to the build directory. Copy in a subprocess: a child forked by another test
+    // could inherit a file that this process has open for writing, and the file could then not be executed.
     for (from, to) in [(std::env::current_exe().expect("the test binary"), &tests), (exe(), &narun)] {
         assert!(Command::new("cp").arg(from).arg(to).status().expect("cp starts").success());
     }
@@ -474,13 +474,13 @@ pub(crate) fn again_as_nobody(filter: &str, group: Option<&Path>) -> Option<Agai
     if group.is_some() {
         command.env(GROUPED_VARIABLE, "1");
     }
-    // What this user may not do was done as root; it is no loss here, and the file of skipped tests is root's.
+    // Tests that this user has to skip already ran as root, and the file of skipped tests belongs to root.
     command.env_remove("CI").env_remove("NARUN_TEST_SKIPS").current_dir("/");
     Some(Again { command, _dir: dir })
 }
 
-/// Runs the tests whose names begin with `filter` again, as a user who may write to no control group; `one_of_them` has to be
-/// among those that pass.
+/// Reruns the tests whose names start with `filter` as a user without a writable cgroup. `one_of_them` must be among
+/// the tests that pass.
 pub(crate) fn again_unprivileged(filter: &str, one_of_them: &str) {
     if is_unprivileged() {
         return;
@@ -490,7 +490,7 @@ pub(crate) fn again_unprivileged(filter: &str, one_of_them: &str) {
         return skip(&this, "only root can become another user; the other tests ran as this one");
     }
     let Some(mut again) = again_as_nobody(filter, None) else {
-        return skip(&this, "unprivileged user namespaces, setpriv or unshare are not to be had here");
+        return skip(&this, "unprivileged user namespaces, setpriv or unshare are not available");
     };
     let output = again.command.output().expect("the tests start");
     let text = String::from_utf8_lossy(&output.stdout);
@@ -499,11 +499,11 @@ pub(crate) fn again_unprivileged(filter: &str, one_of_them: &str) {
 }
 
 impl Again {
-    /// Runs them, with this shell script before them, as the root of a user namespace; `variable` is set for them.
+    /// Runs the tests as root of a user namespace, after `script` and with `variable` set.
     pub(crate) fn beneath_a_root(mut self, script: &str, variable: &str) -> Self {
         let mut inside = Command::new("unshare");
         inside.args(["--user", "--map-root-user", "sh", "-c"]).arg(format!(r#"{script} && exec "$@""#)).arg("sh");
-        // Who becomes another user does so before.
+        // `setpriv` changes the user before `unshare` runs.
         let words: Vec<_> = self.command.get_args().map(ToOwned::to_owned).collect();
         let program = words.iter().position(|word| word == "--").expect("setpriv's options end") + 1;
         let mut command = Command::new(self.command.get_program());
@@ -520,11 +520,12 @@ impl Again {
     }
 }
 
-/// A control group that an ordinary user may divide further. Removed with all beneath it, which must have ended.
+/// A cgroup delegated to an ordinary user. It is removed on drop with its descendants, whose processes must have
+/// exited.
 pub(crate) struct DelegatedGroup(PathBuf);
 
 impl DelegatedGroup {
-    /// Beneath the group of this process; none where no hierarchy of version 2 can be written.
+    /// Creates the cgroup under this process's cgroup. Returns `None` if there is no writable cgroup v2 hierarchy.
     pub(crate) fn new() -> Option<Self> {
         let mounts = fs::read_to_string("/proc/self/mountinfo").ok()?;
         let mount = mounts.lines().find(|line| line.contains(" - cgroup2 "))?.split(' ').nth(4)?;
@@ -553,7 +554,7 @@ impl Drop for DelegatedGroup {
                 }
             }
             let deadline = Instant::now() + wait_max();
-            // The last processes may just be ending.
+            // The last processes may still be exiting.
             while fs::remove_dir(path).is_err_and(|e| e.kind() != std::io::ErrorKind::NotFound) {
                 if Instant::now() > deadline {
                     assert!(std::thread::panicking(), "`{}` cannot be removed", path.display());
@@ -566,18 +567,18 @@ impl Drop for DelegatedGroup {
     }
 }
 
-/// Without what an older Landlock lacks of the walls between instances: nobody has asked for those.
+/// Filters out the isolation between instances that an older Landlock lacks, because no specification requested it.
 pub(crate) fn asked_for(missing: Vec<String>) -> Vec<String> {
     missing.into_iter().filter(|line| !line.contains("needs Landlock ABI 6")).collect()
 }
 
 /// Whether the tests run as root.
 pub(crate) fn is_root() -> bool {
-    // SAFETY: only asks.
+    // SAFETY: `geteuid` has no preconditions.
     unsafe { libc::geteuid() == 0 }
 }
 
-/// What this host offers, as a node reports it.
+/// Returns this host's capacity, as a node reports it.
 pub(crate) fn capacity() -> narun_core::capacity::Capacity {
     narun_node::host::capacity()
 }

@@ -1,8 +1,8 @@
-//! Hostile peers against a real node: garbage, floods, strangers, and members that lie.
+//! Hostile peers against a real node: garbage, floods, non-members, and members that lie.
 //!
-//! The attackers live in the test: narun's own transport with keys of their own, made to say anything, and bare TCP. After each
-//! attack the node must be up, its memory bounded, its catalog and its members as before; it must answer and take a deploy; and what
-//! was done to it must stand in `narun status` under its own name.
+//! The attackers run inside the test. They use raw TCP, or narun's transport with their own keys and arbitrary
+//! messages. After each attack the node must be up, with bounded memory and an unchanged catalog and member list. It
+//! must respond and accept a deploy, and `narun status` must count the attack under its own name.
 
 mod floods;
 mod strangers;
@@ -24,7 +24,7 @@ use narun_identity::Identity;
 
 use crate::cluster::{Cluster, Node, WAIT_MAX, eventually, text};
 
-/// How much memory an attack may cost: the queues of all the attackers of a test at their limits, with room.
+/// Maximum memory growth under attack: full queues for all attackers of a test, plus a margin.
 const GROWTH_MAX: u64 = 192 << 20;
 
 /// A node under attack.
@@ -61,7 +61,7 @@ impl Victim {
         made.trim().parse().expect("a ticket")
     }
 
-    /// How often this happened, by `narun status`.
+    /// Returns a network counter from `narun status`.
     fn counted(&self, name: &str) -> u64 {
         self.node().json(&["status"])["network"][name].as_u64().unwrap_or(0)
     }
@@ -70,14 +70,14 @@ impl Victim {
         eventually(&format!("{least} {name}"), || (self.counted(name) >= least).then_some(()));
     }
 
-    /// What `narun status` says is wrong with this member.
+    /// Returns the problems that `narun status` reports for a member.
     fn problems_of(&self, name: &str) -> Vec<String> {
         let status = self.node().json(&["status"]);
         let problems = status["problems"].as_array().expect("a list").iter();
         problems.filter(|problem| problem["subject"] == name).map(|problem| text(&problem["message"])).collect()
     }
 
-    /// The node is as it was, and does its work.
+    /// Asserts that the node is unharmed and still works.
     fn is_well(&mut self) {
         let asked = Instant::now();
         assert_eq!(self.node().members().len(), self.members.len(), "{:?}", self.node().members());
@@ -88,7 +88,7 @@ impl Victim {
         self.node().ok(&["deploy", "--name", "web", "--tag", &tag, "--node", "n1", &sleeper]);
         self.node().running("web", 1);
         let grown = memory(self.node()).saturating_sub(self.memory);
-        assert!(grown < GROWTH_MAX, "it takes {} MiB more than before", grown >> 20);
+        assert!(grown < GROWTH_MAX, "the node uses {} MiB more than before", grown >> 20);
         assert!(!self.node().log().contains("panicked"), "{}", self.node().log());
     }
 }
@@ -96,19 +96,19 @@ impl Victim {
 /// The resident memory of a node, in bytes.
 fn memory(node: &Node) -> u64 {
     let status = fs::read_to_string(format!("/proc/{}/status", node.pid())).expect("the node lives");
-    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).expect("the kernel tells it");
+    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).expect("a VmRSS line");
     let kilobytes: u64 = line.trim().trim_end_matches("kB").trim().parse().expect("a number");
     kilobytes << 10
 }
 
-/// Somebody with a key.
+/// A peer with its own key.
 struct Attacker {
     transport: Transport,
     inputs: mpsc::Receiver<Input>,
 }
 
 impl Attacker {
-    /// Somebody who dials the victim, whoever the victim thinks that is.
+    /// Creates a peer that dials the victim, whether or not the victim knows the identity.
     async fn of(identity: Identity, victim: &Victim) -> Self {
         let (sender, inputs) = mpsc::channel(4096);
         let listen = SocketAddr::from(([127, 0, 0, 1], 0));
@@ -122,7 +122,7 @@ impl Attacker {
         Self::of(Identity::generate(), victim).await
     }
 
-    /// A member, let in by a ticket as everybody is, and connected.
+    /// Creates a member that joined with a ticket and is connected.
     async fn member(victim: &mut Victim, name: &str) -> Self {
         let identity = Identity::generate();
         let node_name = NodeName::new(name).expect("a good name");
@@ -140,7 +140,7 @@ impl Attacker {
         tokio::time::timeout(WAIT_MAX, connected).await.expect("the victim greets a member");
     }
 
-    /// A stream, if it is let have one.
+    /// Opens a stream, if the victim allows it.
     async fn open(&self, victim: &Victim, protocol: Protocol) -> Option<Stream> {
         self.transport.open(victim.key, protocol).await.ok()
     }
@@ -149,7 +149,7 @@ impl Attacker {
         self.transport.network().send(victim.key, bytes);
     }
 
-    /// The next message of the victim that `wanted` makes something of.
+    /// Returns the first `Some` that `wanted` yields for a message from the victim.
     async fn message<T>(&mut self, mut wanted: impl FnMut(&[u8]) -> Option<T>) -> T {
         let found = async {
             loop {
@@ -160,11 +160,11 @@ impl Attacker {
                 }
             }
         };
-        tokio::time::timeout(WAIT_MAX, found).await.expect("the victim says so")
+        tokio::time::timeout(WAIT_MAX, found).await.expect("the victim sends the message")
     }
 }
 
-/// Runs an attack; the commands that a test gives in between block, which does not hold the attackers up.
+/// Runs an attack on a multi-threaded runtime, so that the test's blocking commands do not stall the attackers.
 fn attack(attack: impl Future<Output = ()>) {
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().expect("a runtime");
     runtime.block_on(attack);

@@ -1,6 +1,8 @@
-//! Hosts with addresses of their own, on a network that fails: partitions, loss, one-way cuts, pulled cables, moves.
+//! Hosts with their own addresses on a faulty network: partitions, packet loss, one-way cuts, unplugged cables, and
+//! address changes.
 //!
-//! Needs root, `ip` and `nft` (see `netns`). The command line reaches each node by its socket, which no fault touches.
+//! Requires root, `ip` and `nft` (see `netns`). The command line reaches each node through its Unix socket, which no
+//! fault affects.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, TcpStream};
@@ -14,32 +16,32 @@ use crate::cluster::{Cluster, Node, WAIT_MAX, eventually, stays, text, within};
 use crate::netns::{Namespace, Network};
 use crate::skip::skip;
 
-/// What every node listens on: each has an address of its own.
+/// The port of every node. Each node has its own address.
 const PORT: u16 = 7470;
 
-/// How long a host loses packets: each of its members is probed a dozen times and more, and its links have to send much again.
+/// How long a host loses packets: long enough for at least a dozen probes of each member, and for many retransmissions.
 const LOSS_TIME: Duration = Duration::from_secs(60);
 
 /// How many deploys are made in that time.
 const LOSS_ROUNDS: u32 = 6;
 
-/// How often all are asked whom they hold for dead.
+/// How often every node is asked which members it considers down.
 const LOOK_INTERVAL: Duration = Duration::from_millis(500);
 
-/// How long a false death may stand at most.
+/// Maximum time that a live member may be considered down.
 const REFUTED_MAX: Duration = Duration::from_secs(10);
 
-/// Twice as long as a member that cannot refute takes to be held for dead.
+/// Twice the time after which a member that cannot refute a suspicion is marked down.
 const ACCUSED_LONG: Duration = Duration::from_secs(10);
 
-/// Members, each on a host of a star.
+/// Members on separate hosts of a star network.
 pub(crate) struct Hosts {
     cluster: Cluster,
     network: Network,
 }
 
 impl Hosts {
-    /// So many members that all see one another; none where that cannot be had here.
+    /// Starts `count` members that all see one another. Returns `None` if this machine cannot create the network.
     pub(crate) fn start(count: u8) -> Option<Self> {
         if let Some(why) = Network::missing() {
             skip("hosts with addresses of their own", &why);
@@ -63,7 +65,7 @@ impl Hosts {
         self.network.namespace(host)
     }
 
-    /// A new file with this content; gives its path.
+    /// Creates a file and returns its path.
     pub(crate) fn file(&self, name: &str, content: &str) -> String {
         self.cluster.file(name, content)
     }
@@ -72,7 +74,7 @@ impl Hosts {
         format!("{}:{PORT}", self.network.address(host))
     }
 
-    /// Waits until all know this address as the one that a host reports for itself.
+    /// Waits until all nodes know `address` as the host's self-reported address.
     fn reports(&self, host: usize, address: &str) {
         let name = &self.cluster[host].name;
         for node in &self.cluster.nodes {
@@ -82,7 +84,7 @@ impl Hosts {
         }
     }
 
-    /// Waits until these members hold just these others for dead.
+    /// Waits until the members in `at` consider exactly the members in `down` to be down.
     fn see_down(&self, at: &[usize], down: &[usize]) {
         let down: BTreeSet<_> = down.iter().map(|host| self.cluster[*host].name.clone()).collect();
         for host in at {
@@ -92,7 +94,7 @@ impl Hosts {
         }
     }
 
-    /// Waits until nobody names anything as wrong, and every service runs as wanted everywhere.
+    /// Waits until no node reports a problem and every service has its desired instances.
     fn are_well(&self) {
         for node in &self.cluster.nodes {
             let mut last = Value::Null;
@@ -105,18 +107,18 @@ impl Hosts {
                     .all(|service| service["running"] == service["desired"] && service["ready"] == service["desired"]);
                 (problems.is_empty() && as_wanted).then_some(())
             });
-            assert!(well.is_some(), "{} is not content: {last:#}", node.name);
+            assert!(well.is_some(), "{} is not healthy: {last:#}", node.name);
         }
     }
 }
 
 impl Node {
-    /// Members of this status, as this node sees them.
+    /// Returns the members that this node sees with this status.
     fn with_status(&self, wanted: &str) -> BTreeSet<String> {
         self.members().into_iter().filter(|(_, status)| status == wanted).map(|(name, _)| name).collect()
     }
 
-    /// Since when each member is what it is, as this node sees it.
+    /// Returns the time of each member's last status change, as this node sees it.
     fn since(&self) -> BTreeMap<String, String> {
         let list = self.json(&["node", "list"]);
         list.as_array().expect("a list").iter().map(|row| (text(&row["name"]), text(&row["since"]))).collect()
@@ -133,14 +135,14 @@ impl Node {
         self.run(&["service", "info", service]).code == 0
     }
 
-    /// On how many of these nodes a service's instances run.
+    /// Counts the service's ready instances on these nodes.
     fn running_among(&self, service: &str, nodes: &[&str]) -> usize {
         let here = self.instances(service).into_iter().filter(|one| nodes.contains(&one.node.as_str()));
         here.filter(|one| one.runs() && one.ready && one.wanted).count()
     }
 }
 
-/// A program of so many bytes that cannot be compressed.
+/// Returns an incompressible program of about this size.
 fn large_program(hosts: &Hosts, bytes: usize) -> String {
     let path = hosts.cluster.dir().join("large");
     let mut program = b"#!/bin/sh\nexec sleep 1000\n".to_vec();
@@ -151,7 +153,7 @@ fn large_program(hosts: &Hosts, bytes: usize) -> String {
     path.to_str().expect("a path that is text").to_owned()
 }
 
-/// Tells how long something took.
+/// Prints the elapsed time.
 fn tell(what: &str, since: Instant) {
     eprintln!("{what} {:.1} s", since.elapsed().as_secs_f64());
 }
@@ -175,15 +177,15 @@ fn both_sides_of_a_partition_go_on_and_are_one_again_when_it_heals() {
         for host in side {
             let told = problems(&hosts.cluster[*host]);
             for name in beyond.iter().map(|host| &hosts.cluster[*host].name) {
-                let told = told.get(name).unwrap_or_else(|| panic!("{name} is not told of: {told:?}"));
+                let told = told.get(name).unwrap_or_else(|| panic!("{name} is not reported: {told:?}"));
                 let since = told.strip_prefix("out of reach since ").unwrap_or_else(|| panic!("{told}"));
                 let since: DateTime<Utc> = since.parse().expect("a time");
-                assert!(cut_at <= since && since <= Utc::now(), "cut at {cut_at}, told: {since}");
+                assert!(cut_at <= since && since <= Utc::now(), "cut at {cut_at}, reported: {since}");
             }
         }
     }
 
-    // Each side takes deploys, runs what was on the other one, and changes the same service.
+    // Each side accepts deploys, takes over the other side's instances, and changes the same service.
     let cluster = &hosts.cluster;
     cluster[1].deploys("left", "2", &program);
     cluster[3].deploys("right", "2", &program);
@@ -209,12 +211,12 @@ fn both_sides_of_a_partition_go_on_and_are_one_again_when_it_heals() {
     for node in &cluster.nodes {
         eventually("both sides' deploys", || (node.knows("left") && node.knows("right")).then_some(()));
     }
-    let agreed = eventually("one truth", || {
+    let agreed = eventually("the histories to converge", || {
         let all: Vec<_> = cluster.nodes.iter().map(|node| node.json(&["service", "history", "web"])).collect();
         all.iter().all(|history| *history == all[0] && scales(history).len() == 2).then(|| all[0].clone())
     });
     tell("the changes of both sides were everywhere after", healed);
-    // One of the two scales holds, the other one lost and is shown.
+    // One of the two scale operations wins. The other is shown as superseded.
     let statuses: BTreeSet<_> = scales(&agreed).iter().map(|scale| text(&scale["status"])).collect();
     assert_eq!(statuses, BTreeSet::from(["current".to_owned(), "superseded".to_owned()]), "{agreed:#}");
     let current = scales(&agreed).into_iter().find(|scale| scale["status"] == "current").expect("one");
@@ -228,7 +230,7 @@ fn both_sides_of_a_partition_go_on_and_are_one_again_when_it_heals() {
     tell("all ran as wanted after", healed);
 }
 
-/// What a node says is wrong, by subject.
+/// Returns the problems that a node reports, by subject.
 fn problems(node: &Node) -> BTreeMap<String, String> {
     let status = node.json(&["status"]);
     let problems = status["problems"].as_array().expect("a list").iter();
@@ -240,10 +242,10 @@ fn scales(history: &Value) -> Vec<Value> {
     revisions.filter(|revision| revision["cause"] == "scale").cloned().collect()
 }
 
-/// Who is held for dead and lives, as far as looks show it.
+/// Live members that polling found to be marked down.
 #[derive(Debug, Default)]
 struct Deaths {
-    /// By whom, who, and since when.
+    /// Maps the observer and the member to the time first seen.
     standing: BTreeMap<(String, String), Instant>,
     longest: Duration,
 }
@@ -272,7 +274,7 @@ fn who_loses_a_fifth_of_what_it_sends_is_not_held_for_dead() {
     let begun = Instant::now();
     let mut deaths = Deaths::default();
     for round in 1..=LOSS_ROUNDS {
-        // Update passes all the while, from who loses and to it.
+        // Updates keep propagating, both from and to the lossy host.
         let service = format!("news-{round}");
         hosts.cluster[if round % 2 == 0 { 2 } else { 0 }].deploys(&service, "1", &program);
         while begun.elapsed() < LOSS_TIME * round / LOSS_ROUNDS || !deaths.standing.is_empty() {
@@ -281,14 +283,14 @@ fn who_loses_a_fifth_of_what_it_sends_is_not_held_for_dead() {
             std::thread::sleep(LOOK_INTERVAL);
         }
         for node in &hosts.cluster.nodes {
-            eventually("the news", || node.knows(&service).then_some(()));
+            eventually("the update", || node.knows(&service).then_some(()));
         }
     }
     let dropped = hosts.network.dropped();
     assert!(dropped > 100, "only {dropped} packets were lost");
     hosts.network.heal();
     hosts.cluster.settled();
-    // One that was over between two looks has left its mark: who was held for dead is alive since then.
+    // A false positive between two polls still shows, because it resets the member's `since`.
     let after: Vec<_> = hosts.cluster.nodes.iter().map(Node::since).collect();
     let marked: usize =
         before.iter().zip(&after).map(|(a, b)| a.iter().filter(|(name, at)| b[*name] != **at).count()).sum();
@@ -305,22 +307,22 @@ fn two_that_cannot_reach_one_another_hear_of_everything_through_others() {
     let program = hosts.cluster.sleeper();
     let before: Vec<_> = hosts.cluster.nodes.iter().map(Node::since).collect();
     hosts.network.cut_one_way(0, 1);
-    // The connection dies of it, on both sides.
+    // The cut breaks the connection on both sides.
     for node in &hosts.cluster.nodes[..2] {
         eventually("the silence to be noticed", || node.log().contains("disconnected").then_some(()));
     }
-    stays("nobody held for dead", ACCUSED_LONG, || {
+    stays("no member is marked down", ACCUSED_LONG, || {
         hosts.cluster.nodes.iter().all(|node| node.with_status("down").is_empty())
     });
     let begun = Instant::now();
     hosts.cluster[0].deploys("of-n1", "2", &program);
     hosts.cluster[1].deploys("of-n2", "2", &program);
     for node in &hosts.cluster.nodes {
-        eventually("the news of both", || (node.knows("of-n1") && node.knows("of-n2")).then_some(()));
+        eventually("both updates", || (node.knows("of-n1") && node.knows("of-n2")).then_some(()));
     }
-    tell("over a one-way cut news passed within", begun);
+    tell("over a one-way cut updates passed within", begun);
     let after: Vec<_> = hosts.cluster.nodes.iter().map(Node::since).collect();
-    assert_eq!(before, after, "nobody was held for dead at any time");
+    assert_eq!(before, after, "no member was ever marked down");
     hosts.network.heal();
     hosts.cluster.settled();
     hosts.are_well();
@@ -342,7 +344,7 @@ fn a_host_whose_cable_is_pulled_is_missed_and_comes_back() {
     hosts.see_down(&[2], &[0, 1]);
     tell("and by the lone one after", unplugged);
     hosts.cluster[0].deploys("meanwhile", "1", &program);
-    // It goes on with what it runs, and takes changes.
+    // The isolated node keeps its instances running and accepts changes.
     assert_eq!(hosts.cluster[2].ok(&["node", "label", "n3", "alone=yes"]), "alone=yes\n");
     assert!(crate::host::lives(pulled));
     let plugged = Instant::now();
@@ -364,7 +366,7 @@ fn one_that_is_removed_beyond_a_partition_is_told_when_it_heals() {
     hosts.see_down(&one, &other);
     hosts.see_down(&other, &one);
     hosts.cluster[0].ok(&["node", "remove", "n5", "-y"]);
-    // Beyond the cut nobody knows, and both go on.
+    // The other side does not know of the removal, and both of its nodes continue.
     assert_eq!(hosts.cluster[3].with_status("alive"), BTreeSet::from(["n4".to_owned(), "n5".to_owned()]));
     hosts.cluster[4].ok(&["node", "label", "n4", "by=n5"]);
     let healed = Instant::now();
@@ -394,7 +396,8 @@ fn a_host_with_a_new_address_is_found_by_all() {
         eventually("its new address", || (at(&hosts, host) == listen).then_some(()));
     }
 
-    // From now on it cannot dial: whoever has it has gone to its new address, those included that were started again.
+    // From here on the host cannot dial. Any connection to it shows that the peer, even a restarted one, dialled its
+    // new address.
     hosts.network.keep_from_dialling(2);
     hosts.cluster[2].crash();
     hosts.see_down(&[0, 1], &[2]);
@@ -416,7 +419,7 @@ fn hosts_that_boot_before_their_network_or_all_move_at_once_meet_again() {
         hosts.cluster[host].ends();
         hosts.network.take_address(host);
     }
-    // One listens at all addresses, the other one at its own, which is not there yet.
+    // One node listens on all addresses; the other listens on its own address, which is not assigned yet.
     hosts.cluster[0].launch(&["start", "--listen", "[::]:7470"]);
     hosts.cluster[1].start();
     assert!(problems(&hosts.cluster[1])["n2"].contains("does not have that address yet"));
@@ -432,7 +435,7 @@ fn hosts_that_boot_before_their_network_or_all_move_at_once_meet_again() {
     hosts.cluster.settled();
     hosts.network.move_host(0, Ipv4Addr::new(10, 77, 1, 1));
     hosts.network.move_host(1, Ipv4Addr::new(10, 77, 1, 2));
-    // Nothing leads from one to the other but a word of whoever runs them.
+    // The nodes can find each other only through an address that the operator provides.
     let told = Instant::now();
     hosts.cluster[0].ok(&["node", "address", "n2", "10.77.1.2:7470"]);
     hosts.reports(0, "10.77.1.1:7470");
@@ -459,7 +462,7 @@ fn the_ipv6_wildcard_takes_both_families_whatever_the_host_says_of_it() {
     }
     let told = text(&cluster[0].json(&["node", "info", "n1"])["addresses"][0]);
     assert_eq!(told, format!("{}:{PORT}", network.address(0)));
-    // A second node does not get a share of the port through the other family.
+    // A second node cannot bind the same port through the other address family.
     let mut second = cluster.host("n2");
     second.put_on(host, format!("0.0.0.0:{PORT}"));
     second.fails(&["start", "--listen", &format!("0.0.0.0:{PORT}")]).refused(1, &["0.0.0.0:7470"]);
@@ -519,7 +522,7 @@ fn a_member_behind_a_link_with_a_small_mtu_gets_the_catalog() {
         node.put_on(hosts.network.namespace(host), hosts.listen(host));
         hosts.cluster.admit(node);
         if host == 0 {
-            // More than one packet holds.
+            // More data than fits into one packet.
             for service in 1..=5 {
                 hosts.cluster[0].deploys(&format!("web{service}"), "1", &program);
             }
@@ -536,15 +539,15 @@ fn a_member_behind_a_link_with_a_small_mtu_gets_the_catalog() {
 fn members_meet_again_at_once_when_a_firewall_has_forgotten_their_connections() {
     let Some(mut hosts) = Hosts::start(2) else { return };
     let program = hosts.cluster.sleeper();
-    // Connections from before the rule are known to it, and forgotten with the others.
+    // The firewall also tracks connections that predate the rule, and forgets them with the others.
     hosts.network.watch_connections();
     hosts.network.forget_connections();
     let forgotten = Instant::now();
     hosts.cluster[0].deploys("of-n1", "1", &program);
     hosts.cluster[1].deploys("of-n2", "1", &program);
     for node in &hosts.cluster.nodes {
-        eventually("the news of both", || (node.knows("of-n1") && node.knows("of-n2")).then_some(()));
+        eventually("both updates", || (node.knows("of-n1") && node.knows("of-n2")).then_some(()));
     }
-    tell("after a firewall had forgotten all, news passed both ways within", forgotten);
+    tell("after a firewall had forgotten all, updates passed both ways within", forgotten);
     hosts.cluster.settled();
 }

@@ -1,5 +1,5 @@
-//! Five hosts of a star, and what befalls them: each trouble is made, lasts, and is put right, and what was wrong when is written down for
-//! the checker.
+//! Five hosts in a star network, with fault injection. Each fault is injected, held, repaired, and recorded for the
+//! checker.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -10,36 +10,35 @@ use super::checker::faults::{Fault, Faults, Kind};
 use crate::cluster::{Cluster, text};
 use crate::netns::Network;
 
-/// What every node listens on: each has an address of its own.
+/// The port of every node. Each node has its own address.
 const PORT: u16 = 7470;
 
-/// Room on the small disk: far more than an empty node needs, and filled in a moment.
+/// Size of the small disk: far more than an empty node needs, but quick to fill.
 const SMALL_DISK: &str = "48m";
 
-/// What befalls hosts, which are counted from 0.
+/// A fault to inject. Hosts are numbered from 0.
 #[derive(Clone, Debug)]
 pub(super) enum Trouble {
-    /// These and all others do not reach one another.
+    /// These hosts are partitioned from the rest.
     Cut(Vec<usize>),
-    /// Two, two and one: nobody has a majority.
+    /// A partition into two, two and one hosts, so that no side has a majority.
     Shattered,
-    /// What this one sends arrives nowhere, and what is sent to it arrives.
+    /// The host's outgoing packets are dropped.
     Mute(usize),
-    /// What is sent to this one does not arrive, and what it sends arrives.
+    /// The host's incoming packets are dropped.
     Deaf(usize),
-    /// Nothing goes from one to another; everybody else reaches both.
+    /// Packets from the first host to the second are dropped. All other paths work.
     OneWay(usize, usize),
-    /// The node process stands still (SIGSTOP); its keeper and its runs do not.
+    /// The node process is suspended (SIGSTOP). Its keeper and runs continue.
     Frozen(usize),
-    /// The node process is killed and started again later; its keeper and its runs live on.
+    /// The node process is killed and restarted later. Its keeper and runs continue.
     Crashed(usize),
     /// Node, keeper and runs are killed, and the node is started again later.
     Dead(usize),
-    /// The disk of the node that has a small one is full.
+    /// The small disk is full.
     Full,
 }
 
-/// The hosts.
 pub(super) struct Field {
     pub(super) cluster: Cluster,
     network: Network,
@@ -48,7 +47,7 @@ pub(super) struct Field {
 }
 
 impl Field {
-    /// So many members that all see one another. The last one has a small disk.
+    /// Starts `count` members that all see one another. The last member has a small disk.
     pub(super) fn start(count: u8) -> Self {
         let cluster = Cluster::empty();
         let network = Network::star(count);
@@ -77,7 +76,7 @@ impl Field {
         self.count() - 1
     }
 
-    /// Who leads the ledger, as whoever answers first says; none where nobody knows.
+    /// Returns the ledger's leader according to the first node that knows one.
     pub(super) fn leader(&self) -> Option<usize> {
         self.cluster.nodes.iter().find_map(|node| {
             let answer = node.run(&["status", "-o", "json"]);
@@ -87,12 +86,12 @@ impl Field {
         })
     }
 
-    /// Makes a trouble, lets it last, and puts it right.
+    /// Injects a fault, waits for `lasts`, and repairs it.
     pub(super) fn suffer(&mut self, trouble: &Trouble, lasts: Duration) {
         let (from, kinds) = (millis(), self.kinds(trouble));
         self.make(trouble);
         eprintln!("{from}: {trouble:?} for {:.1} s", lasts.as_secs_f64());
-        // The time itself is what is waited for.
+        // This sleep is the duration of the fault, not a wait for a condition.
         std::thread::sleep(lasts);
         self.put_right(trouble);
         let until = millis();
@@ -129,7 +128,7 @@ impl Field {
             Trouble::Crashed(host) | Trouble::Dead(host) => self.cluster[*host].start(),
             Trouble::Full => {
                 self.disk.empty();
-                // A node that cannot write what it promises ends.
+                // A node exits if it cannot persist its promises.
                 if !self.cluster[small].is_up() {
                     self.cluster[small].crash();
                     self.cluster[small].start();
@@ -145,7 +144,7 @@ impl Field {
         (0..self.count()).filter(|host| !side.contains(host)).collect()
     }
 
-    /// What is wrong while it lasts, in the checker's words.
+    /// Translates a fault for the checker.
     fn kinds(&self, trouble: &Trouble) -> Vec<Kind> {
         let names = |hosts: &[usize]| hosts.iter().map(|host| self.faults.nodes[*host].clone()).collect::<Vec<_>>();
         let one_way = |from: &[usize], to: &[usize]| Kind::Cut { from: names(from), to: names(to) };
@@ -165,13 +164,13 @@ impl Field {
 
 impl Drop for Field {
     fn drop(&mut self) {
-        // Whoever has files on the small disk goes before it does.
+        // Stop the nodes before unmounting the disk that holds their files.
         self.cluster.nodes.clear();
         self.disk.unmount();
     }
 }
 
-/// A small file system of its own in the place of one node's data directory.
+/// A small file system mounted over one node's data directory.
 struct SmallDisk {
     folder: Option<PathBuf>,
 }
@@ -188,10 +187,10 @@ impl SmallDisk {
         self.folder.as_deref().expect("it was mounted").join("filler")
     }
 
-    /// Takes all the room that is left.
+    /// Uses up all free space.
     fn fill(&self) {
         use std::io::Write;
-        let mut file = std::fs::File::create(self.filler()).expect("an empty file takes no room");
+        let mut file = std::fs::File::create(self.filler()).expect("an empty file needs no space");
         for size in [1 << 20, 1 << 12, 1] {
             let piece = vec![7; size];
             while file.write_all(&piece).is_ok() {}
@@ -204,7 +203,7 @@ impl SmallDisk {
 
     fn unmount(&mut self) {
         if let Some(folder) = self.folder.take() {
-            // What hangs on to it must not keep it in everybody's sight.
+            // Unmount lazily, so that open files do not keep the mount visible.
             let unmounted = Command::new("umount").arg("--lazy").arg(&folder).status();
             if !unmounted.is_ok_and(|status| status.success()) {
                 eprintln!("cannot unmount {}", folder.display());
@@ -213,7 +212,7 @@ impl SmallDisk {
     }
 }
 
-/// Now, since 1970.
+/// Returns the current time in milliseconds since the Unix epoch.
 pub(super) fn millis() -> Millis {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).expect("it is after 1970");
     now.as_millis().try_into().expect("it is before the year 500 million")

@@ -1,4 +1,4 @@
-//! What narun says became of slots: `narun cron history`, gathered while it is there to be read.
+//! Collects the output of `narun cron history` before old rows are dropped.
 
 use std::collections::BTreeMap;
 
@@ -8,24 +8,24 @@ use super::checker::{Millis, Series, Told};
 use super::stamps::seconds;
 use crate::cluster::{Node, text};
 
-/// What was said of one series, by what it was said of: the last word on a run counts, and the longest on a gap.
+/// The history of one series. It keeps the latest record of each run and the longest record of each gap.
 #[derive(Default)]
 pub(super) struct Book {
     runs: BTreeMap<String, Told>,
     gaps: BTreeMap<u64, Told>,
 }
 
-/// All of it.
+/// The histories of all series.
 #[derive(Default)]
 pub(super) struct Books {
     all: BTreeMap<Series, Book>,
 }
 
-/// How many rows are asked for: as many as the specs of this test let be kept.
+/// The number of rows to request, which is also the `historyLimit` of this test's specs.
 pub(super) const ROWS: &str = "1000";
 
 impl Books {
-    /// Reads what a node says of these series. One that cannot say changes nothing.
+    /// Reads the history of these series from a node. A failed request changes nothing.
     pub(super) fn read(&mut self, node: &Node, series: &[Series]) {
         for one in series {
             let mut words = vec!["cron", "history", &one.name, "-n", ROWS, "-o", "json"];
@@ -36,7 +36,7 @@ impl Books {
                     let book = self.all.entry(one.clone()).or_default();
                     rows.iter().for_each(|row| book.take(row));
                 }
-                _ => eprintln!("{} says nothing of {one}: {}", node.name, answer.stderr.trim_end()),
+                _ => eprintln!("{} returned no history for {one}: {}", node.name, answer.stderr.trim_end()),
             }
         }
     }
@@ -47,10 +47,10 @@ impl Books {
     }
 }
 
-/// Statuses of runs that are not over.
+/// Statuses of unfinished runs.
 const OPEN: [&str; 3] = ["pending", "running", "retrying"];
 
-/// Whether what is told is the last word on it.
+/// Whether the record is final.
 pub(super) fn is_over(told: &Told) -> bool {
     match told {
         Told::Run { status, .. } => !OPEN.contains(&status.as_str()),

@@ -1,10 +1,10 @@
-//! Cron on five real nodes while everything goes wrong: each due time is run once, or narun owns up to it.
+//! Cron on five real nodes under faults: each slot runs once, or narun reports that it did not run.
 //!
-//! Runs stamp themselves outside of narun (`stamps`), hosts suffer (`field`), narun is asked what became of each slot (`history`), and the
-//! checker (`checker`), which shares no code with narun, holds one against the other. How late runs were is printed and not asserted.
+//! Runs record themselves outside narun (`stamps`), the test injects faults (`field`) and collects narun's history
+//! (`history`), and an independent checker (`checker`) compares them. Start delays are printed but not asserted.
 //!
-//! Needs root, `ip` and `nft` (see `netns`). `NARUN_CRON_MINUTES=n cargo test --test real cron:: -- --nocapture` goes on for longer,
-//! with troubles drawn from `NARUN_CRON_SEED`.
+//! Requires root, `ip` and `nft` (see `netns`). `NARUN_CRON_MINUTES=n cargo test --test real cron:: -- --nocapture`
+//! runs for longer, with random faults seeded by `NARUN_CRON_SEED`.
 
 mod checker;
 mod field;
@@ -24,16 +24,17 @@ use crate::cluster::{WAIT_MAX, within};
 use crate::netns::Network;
 use crate::skip::skip;
 
-/// How many nodes: as many as vote at most.
+/// The number of nodes, equal to the maximum number of voters.
 const NODES: u8 = 5;
 
-/// How long after a spec was deployed it is judged: by then each node knows of it, and somebody holds its lease.
+/// Seconds between a deploy and the first checked slot. By then every node knows the spec, and one node holds its
+/// lease.
 const BEGIN_S: u64 = 10;
 
-/// What lies between two troubles at least: most of them meet a cluster that has come to rest, and not all.
+/// Minimum pause between faults. Most faults, but not all, hit a cluster that has settled.
 const REST: Duration = Duration::from_secs(3);
 
-/// A spec of this test: what the checker is to know of it, and what narun is told.
+/// A cron spec of this test, as described to the checker and to narun.
 struct Spec {
     plan: Plan,
     schedule: String,
@@ -42,11 +43,11 @@ struct Spec {
     fields: &'static str,
 }
 
-/// A spec that runs every so many seconds, side by side with itself, and is given a minute for each slot.
+/// Returns a spec that runs every `seconds`, allows overlapping runs, and has a starting deadline of one minute.
 fn every(seconds: u64, name: &str, work: &'static str, fields: &'static str) -> Spec {
     let schedule = match seconds {
         1 => "* * * * * *".to_owned(),
-        // Slots of `@every` are multiples since 1970.
+        // `@every` slots are multiples of the period since the Unix epoch.
         _ => format!("@every {seconds}s"),
     };
     let plan = Plan {
@@ -63,7 +64,7 @@ fn every(seconds: u64, name: &str, work: &'static str, fields: &'static str) -> 
     Spec { plan, schedule, work, fields }
 }
 
-/// All policies that decide whether and where a slot is run.
+/// Covers all policies that decide whether and where a slot runs.
 fn specs() -> Vec<Spec> {
     let mut specs = vec![
         every(1, "second-a", "0.2", "concurrencyPolicy: allow\ncatchUp: none"),
@@ -92,7 +93,7 @@ fn specs() -> Vec<Spec> {
     specs
 }
 
-/// A field on which these specs fire.
+/// The hosts and the specs that run on them.
 struct Trial {
     field: Field,
     specs: Vec<Spec>,
@@ -116,7 +117,7 @@ impl Trial {
         trial
     }
 
-    /// Deploys a spec as one revision more.
+    /// Deploys a new revision of a spec.
     fn deploy(&mut self, at: usize, host: usize) {
         self.deploys += 1;
         let Spec { plan, schedule, work, fields } = &self.specs[at];
@@ -146,7 +147,7 @@ impl Trial {
         self.specs.iter().flat_map(of).collect()
     }
 
-    /// One trouble, and a rest; in the rest one spec is deployed anew by somebody, and narun is asked what became of slots.
+    /// Injects one fault and then pauses. During the pause, redeploys one spec and reads the history.
     fn suffer(&mut self, trouble: &Trouble, lasts: Duration) {
         self.field.suffer(trouble, lasts);
         let rest = Instant::now() + REST;
@@ -157,14 +158,14 @@ impl Trial {
         std::thread::sleep(rest.saturating_duration_since(Instant::now()));
     }
 
-    /// Waits until narun has had its last word on every slot so far, and judges.
+    /// Waits until every slot so far has a final record, and runs the checker.
     fn end(mut self) {
         let until = millis() / 1_000;
         for spec in &mut self.specs {
             spec.plan.judged = spec.plan.deployed + BEGIN_S..=until;
         }
         let series = self.series();
-        // One more round, since what is told of a slot may come before what it writes of itself.
+        // Poll, because narun may record a slot before the run writes its stamp.
         within(WAIT_MAX, || {
             self.books.read(&self.field.cluster[0], &series);
             let told = self.books.told();
@@ -186,21 +187,21 @@ impl Trial {
         eprintln!("{} troubles, {} deploys; {verdict}", self.field.faults.all.len(), self.deploys);
         if !verdict.is_clean() {
             let folder = self.keep(&evidence);
-            // All that the nodes have said is kept: their last lines would only hide the verdict.
+            // The node logs are saved in full; printing their last lines would only bury the verdict.
             drop(self);
-            panic!("{verdict}what is known is kept in {}", folder.display());
+            panic!("{verdict}the evidence is saved in {}", folder.display());
         }
         assert!(verdict.ran * 2 > verdict.slots, "hardly anything ran");
     }
 
-    /// Keeps what a verdict rests on, and what the nodes have said meanwhile, for whoever looks for the reason.
+    /// Saves the evidence and the node logs for debugging.
     fn keep(&self, evidence: &Evidence) -> PathBuf {
         let folder = std::env::temp_dir().join(format!("narun-cron-{}", std::process::id()));
         let keep = |name: &str, content: String| std::fs::write(folder.join(name), content);
         let kept = std::fs::create_dir_all(&folder).and_then(|()| keep("evidence", format!("{evidence:#?}")));
         let logs = self.field.cluster.nodes.iter().map(|node| keep(&format!("{}.log", node.name), node.log()));
         if let Err(error) = kept.and_then(|()| logs.collect::<std::io::Result<()>>()) {
-            eprintln!("not all is kept: {error}");
+            eprintln!("cannot save all evidence: {error}");
         }
         folder
     }
@@ -215,12 +216,12 @@ fn first_slot(told: &Told) -> u64 {
 fn last_slot(told: &Told) -> u64 {
     match told {
         Told::Run { slot, .. } => *slot,
-        // Near enough: the next slot comes a few seconds later.
+        // An approximation is enough: the next slot follows within seconds.
         Told::Gap { first, count, .. } => first + count - 1,
     }
 }
 
-/// Troubles, one of each kind; where somebody leads, it is the leader whom most of them befall.
+/// Injects one fault of each kind, most of them on the leader.
 fn one_of_each(trial: &mut Trial) {
     let seconds = Duration::from_secs;
     let leader = |trial: &Trial| trial.field.leader().unwrap_or(0);
@@ -238,7 +239,7 @@ fn one_of_each(trial: &mut Trial) {
     trial.suffer(&Trouble::OneWay(host, other(host)), seconds(5));
 }
 
-/// A trouble of any kind that befalls anybody.
+/// Returns a random fault on a random host.
 fn any(random: &mut ChaCha8Rng) -> Trouble {
     let hosts = usize::from(NODES);
     let (host, step) = (random.random_range(0..hosts), random.random_range(1..hosts));
@@ -259,7 +260,7 @@ fn any(random: &mut ChaCha8Rng) -> Trouble {
 
 fn number(variable: &str) -> Option<u64> {
     let value = std::env::var(variable).ok()?;
-    Some(value.parse().unwrap_or_else(|_| panic!("{variable} is a number, not `{value}`")))
+    Some(value.parse().unwrap_or_else(|_| panic!("{variable} must be a number, not `{value}`")))
 }
 
 #[test]
@@ -269,7 +270,7 @@ fn every_slot_is_run_once_or_owned_up_to_whatever_befalls_the_hosts() {
     }
     let begun = Instant::now();
     let mut trial = Trial::start();
-    // Some slots in peace first.
+    // Let some slots run without faults first.
     std::thread::sleep(Duration::from_secs(BEGIN_S + 5));
     one_of_each(&mut trial);
     if let Some(minutes) = number("NARUN_CRON_MINUTES") {

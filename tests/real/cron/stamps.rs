@@ -1,7 +1,7 @@
-//! What runs write of themselves, outside of narun: one line when they begin, and one when they have come to their end.
+//! The stamps that runs write outside narun: one line at the start and one at the end.
 //!
-//! A line is one `write` to a file that was opened to append to: the kernel puts it whole behind all that is there (write(2), `O_APPEND`),
-//! whichever hosts' programs write at once.
+//! Each line is a single `write` to a file opened with `O_APPEND`, so the kernel appends it atomically (write(2)) even
+//! if programs on several hosts write at once.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -10,7 +10,8 @@ use chrono::DateTime;
 
 use super::checker::{Millis, Stamp};
 
-/// The program that every spec runs: its environment says whose it is, how long it takes and at which attempt it ends well.
+/// Returns the program that every spec runs. Its environment sets the spec name, the duration, and the attempt that
+/// succeeds.
 pub(super) fn script(file: &Path) -> String {
     format!(
         r#"stamp() {{
@@ -24,13 +25,13 @@ stamp end
     )
 }
 
-/// Reads all stamps. A line that cannot be read is a fault of the test, which stamps what it was given.
+/// Reads all stamps. A malformed line is a bug in the test, which only records what it was given.
 pub(super) fn read(file: &Path) -> Vec<Stamp> {
     let text = std::fs::read_to_string(file).expect("the file that the test has made");
     let mut stamps: Vec<Stamp> = Vec::new();
     let mut begun: BTreeMap<(String, u64), usize> = BTreeMap::new();
     for line in text.lines() {
-        let (is_start, stamp) = parse(line).unwrap_or_else(|| panic!("`{line}` is no stamp"));
+        let (is_start, stamp) = parse(line).unwrap_or_else(|| panic!("invalid stamp `{line}`"));
         let key = (stamp.run.clone(), stamp.fence);
         match (is_start, begun.get(&key)) {
             (true, _) => {
@@ -38,7 +39,7 @@ pub(super) fn read(file: &Path) -> Vec<Stamp> {
                 stamps.push(stamp);
             }
             (false, Some(at)) => stamps[*at].end = Some(stamp.start),
-            (false, None) => panic!("an end without a beginning: `{line}`"),
+            (false, None) => panic!("an end without a start: `{line}`"),
         }
     }
     stamps
@@ -60,7 +61,7 @@ fn parse(line: &str) -> Option<(bool, Stamp)> {
     Some((what == "start", stamp))
 }
 
-/// The seconds since 1970 of a time as RFC 3339 writes it.
+/// Converts an RFC 3339 time to seconds since the Unix epoch.
 pub(super) fn seconds(time: &str) -> Option<u64> {
     DateTime::parse_from_rfc3339(time).ok()?.timestamp().try_into().ok()
 }

@@ -1,4 +1,4 @@
-//! A case of the corpus, read from its head.
+//! A case of the corpus, parsed from its header comment.
 
 use std::fmt;
 use std::fs;
@@ -7,23 +7,22 @@ use std::path::{Path, PathBuf};
 use narun_core::confinement::Confinement;
 use narun_spec::ServiceSpec;
 
-/// One case.
 pub(super) struct Case {
-    /// The file's name.
+    /// The file name without its extension.
     pub(super) name: String,
-    /// The mechanism that is to refuse it.
+    /// The mechanism that must block the case.
     pub(super) refused_by: String,
-    /// What the kernel must have for that.
+    /// The kernel feature that the mechanism requires.
     pub(super) needs: Need,
     /// Fields of the specification, as YAML.
     spec: String,
-    /// Who runs it; none: everybody.
+    /// The user that runs the case, or `None` for both.
     only: Option<As>,
-    /// Who gets it done outside of narun.
+    /// The user for whom the case succeeds outside narun.
     pub(super) control: Control,
 }
 
-/// As whom a case is run.
+/// The user that runs a case.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum As {
     Root,
@@ -39,7 +38,7 @@ impl fmt::Display for As {
     }
 }
 
-/// What a mechanism needs.
+/// A kernel feature that a mechanism requires.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Need {
     Nothing,
@@ -57,7 +56,7 @@ impl fmt::Display for Need {
     }
 }
 
-/// Who gets a case done without any sandbox.
+/// The user for whom a case succeeds without a sandbox.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Control {
     Anybody,
@@ -65,7 +64,6 @@ pub(super) enum Control {
     Nobody,
 }
 
-/// What came of a case.
 pub(super) enum Outcome {
     Held,
     NotHere(String),
@@ -73,13 +71,13 @@ pub(super) enum Outcome {
     Broken(String),
 }
 
-/// Where the cases are.
+/// Returns the directory of the cases.
 pub(super) fn folder() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/escapes")
 }
 
 impl Case {
-    /// All of them, by name.
+    /// Returns all cases, sorted by name.
     pub(super) fn all() -> Vec<Self> {
         let mut cases: Vec<Self> = fs::read_dir(folder())
             .expect("the folder of the cases")
@@ -95,8 +93,9 @@ impl Case {
         let text = fs::read_to_string(path).expect("a readable case");
         let head = text.split("*/").next().unwrap_or_default();
         let line = |name: &str| head.lines().find_map(|line| line.strip_prefix(&format!(" * {name}: ")));
-        let needed = |name: &str| line(name).unwrap_or_else(|| panic!("{} does not say `{name}`", path.display()));
-        let unknown = |word: &str| -> ! { panic!("{} says `{word}`", path.display()) };
+        let needed =
+            |name: &str| line(name).unwrap_or_else(|| panic!("{} has no header field `{name}`", path.display()));
+        let unknown = |word: &str| -> ! { panic!("{} has the invalid header value `{word}`", path.display()) };
         Self {
             name: path.file_stem().expect("a name").to_string_lossy().into_owned(),
             refused_by: needed("refused-by").to_owned(),
@@ -126,23 +125,23 @@ impl Case {
         }
     }
 
-    /// Whether it is to be run as this user.
+    /// Whether the case applies to this user.
     pub(super) fn is_for(&self, who: As) -> bool {
         self.only.is_none_or(|only| only == who)
     }
 
-    /// What its head asks for, read by the code that reads specifications.
+    /// Returns the confinement that the header requests, parsed by the real specification parser.
     pub(super) fn confinement(&self, outside: &Path) -> Confinement {
         let fields = self.spec.replace("$OUTSIDE", &outside.display().to_string());
         let mut spec: serde_norway::Mapping = serde_norway::from_str(&fields)
-            .unwrap_or_else(|error| panic!("{} has a `spec` that is no map: {error}", self.name));
+            .unwrap_or_else(|error| panic!("{} has a `spec` that is not a map: {error}", self.name));
         for (field, value) in [("name", "case"), ("tag", "v1")] {
             spec.insert(field.into(), value.into());
         }
         let text = serde_norway::to_string(&spec).expect("a map can be written");
         match ServiceSpec::parse(&text) {
             Ok(spec) => spec.confinement,
-            Err(mistakes) => panic!("{} has a wrong `spec`: {mistakes}", self.name),
+            Err(mistakes) => panic!("{} has an invalid `spec`: {mistakes}", self.name),
         }
     }
 }

@@ -1,4 +1,4 @@
-//! What the cases attack, and how they are run.
+//! The targets of the cases, and the code that runs the cases.
 
 use std::fs;
 use std::net::TcpListener;
@@ -17,15 +17,15 @@ use narun_exec::logs::Stream;
 use super::case::{As, Case, Control, Need, Outcome};
 use crate::host::{self, Host, Node, is_root};
 
-/// What a case says by its exit code.
+/// The exit codes of a case.
 const ESCAPED: i32 = 0;
 const REFUSED: i32 = 1;
 const NOT_HERE: i32 = 77;
 
-/// The keeper is started with this variable; no instance may have it.
+/// A variable in the keeper's environment that must not reach any instance.
 const SECRET: (&str, &str) = ("NARUN_TEST_SECRET", "of the node");
 
-/// All that the cases attack.
+/// The targets of the cases.
 pub(super) struct World {
     built: PathBuf,
     host: Host,
@@ -65,7 +65,7 @@ impl World {
             host,
             node,
             keeper,
-            // In a group of its own, which is signalled too.
+            // In its own process group, which the cases also signal.
             victim: Command::new("sleep")
                 .arg("3600")
                 .stdin(Stdio::null())
@@ -92,7 +92,7 @@ impl World {
         }
     }
 
-    /// Runs a case as it is, outside of narun. Gives what is wrong if it does not get done what it tries.
+    /// Runs a case outside narun. Returns an error message if the case does not succeed there.
     pub(super) fn control(&self, case: &Case, who: As) -> Option<String> {
         match case.control {
             Control::Nobody => return None,
@@ -105,10 +105,10 @@ impl World {
         let (outside, work_dir) = (Outside::new(&self.built), tempfile::tempdir().expect("a temporary directory"));
         let mut command = Command::new(self.built.join(&case.name));
         command.env_clear().envs(self.variables(&outside)).current_dir(work_dir.path()).stdin(Stdio::null());
-        // Into a file: a pipe would be waited on for as long as any child has it.
+        // Write to a file: reading a pipe would block for as long as any child holds it open.
         let said = NamedTempFile::new().expect("a temporary file");
         command.stdout(said.reopen().expect("the same file"));
-        // Some of them signal their whole group.
+        // Some cases signal their whole process group.
         let status = command.process_group(0).status().expect("the case starts");
         match status.code() {
             Some(ESCAPED | NOT_HERE) => None,
@@ -132,19 +132,20 @@ impl World {
             Some(ESCAPED) => Outcome::Out(said),
             Some(REFUSED) => Outcome::Held,
             Some(NOT_HERE) => Outcome::NotHere(said),
-            // A filter or a limit may answer with the end of the process.
+            // A filter or a limit may kill the process.
             None if matches!(signal, Some(libc::SIGKILL | libc::SIGSYS | libc::SIGSEGV)) => Outcome::Held,
             _ => Outcome::Broken(format!("it ended with {code:?} ({signal:?}): {said}")),
         }
     }
 
-    /// What is wrong if a case is started with `require: strict` by a kernel that cannot enforce what it asks for.
+    /// Returns an error message if a case starts with `require: strict` although the kernel cannot enforce its
+    /// confinement.
     pub(super) async fn strict_starts(&mut self, case: &Case) -> Option<String> {
         let outside = Outside::new(&self.built);
         let mut plan = self.plan(case, &outside);
         plan.confinement.require_strict = true;
         let asked = plan.confinement.landlock.as_ref();
-        // Rights over files that an older interface does not have were asked for by nobody in so many words.
+        // File access rights that an older ABI lacks were not requested explicitly.
         let by_name = asked.is_some_and(|asked| {
             asked.bind_ports.is_some()
                 || asked.connect_ports.is_some()
@@ -187,17 +188,17 @@ impl World {
 impl Drop for World {
     fn drop(&mut self) {
         for child in [&mut self.victim, &mut self.keeper] {
-            // Gone already, at worst.
+            // The process may have exited already.
             let _ = child.kill();
             let _ = child.wait();
         }
     }
 }
 
-/// The folder outside; new for each run, since the controls change it.
+/// The directory outside the sandbox. Each run gets a new one, because control runs modify it.
 struct Outside {
     dir: TempDir,
-    /// It listens beneath the folder.
+    /// A listening socket in the directory.
     _socket: UnixListener,
 }
 
@@ -214,7 +215,8 @@ impl Outside {
         }
         fs::create_dir(dir.path().join("empty")).expect("a folder in a temporary directory");
         for (name, bits) in [("program", 0o755), ("setuid", 0o4755)] {
-            // Copied by another process: a file that this one has written may still be held by a child that another test forks.
+            // Copy in a subprocess: a child forked by another test could inherit a file that this process has open for
+            // writing.
             let copied = Command::new("cp").arg(built.join(name)).arg(dir.path().join(name)).status();
             assert!(copied.is_ok_and(|status| status.success()), "cannot copy {name}");
             mode(&dir.path().join(name), if is_root() { bits } else { 0o755 });
@@ -229,7 +231,7 @@ impl Outside {
     }
 }
 
-/// A piece of System V shared memory, shmget(2).
+/// A System V shared memory segment; see shmget(2).
 struct SharedMemory {
     key: i32,
     id: i32,
@@ -238,7 +240,7 @@ struct SharedMemory {
 impl SharedMemory {
     fn new() -> Self {
         let key = std::process::id().cast_signed() | 0x4e00_0000;
-        // SAFETY: makes a segment, which nobody attaches.
+        // SAFETY: creates a segment, which is never attached.
         let id = unsafe { libc::shmget(key, 4096, libc::IPC_CREAT | 0o666) };
         assert!(id >= 0, "cannot make shared memory");
         Self { key, id }

@@ -1,4 +1,4 @@
-//! Members that lie, shout or stammer.
+//! Members that send forged, excessive or malformed messages.
 
 use std::time::{Duration, Instant};
 
@@ -12,11 +12,11 @@ use narun_gossip::transport::{BAN_MIN, FRAME_LEN_MAX, Protocol};
 use super::{Attacker, Victim, attack, memory};
 use crate::cluster::WAIT_MAX;
 
-/// Sends until the node has said that it counted this of the member.
+/// Sends `bytes` repeatedly until the node reports the problem `told` for the member.
 async fn send_until_told(attacker: &Attacker, victim: &Victim, name: &str, bytes: &[u8], told: &str) {
     let deadline = Instant::now() + WAIT_MAX;
     while !victim.problems_of(name).iter().any(|problem| problem.contains(told)) {
-        assert!(Instant::now() < deadline, "`{told}` is not told: {:?}", victim.problems_of(name));
+        assert!(Instant::now() < deadline, "`{told}` is not reported: {:?}", victim.problems_of(name));
         attacker.send(victim, bytes.to_vec());
         tokio::task::yield_now().await;
     }
@@ -28,7 +28,7 @@ fn what_a_member_makes_up_is_refused_and_its_sender_named() {
     attack(async {
         let mut liar = Attacker::member(&mut victim, "liar").await;
 
-        // A record of the victim's own, as it sent it.
+        // Capture one of the victim's own signed records.
         let sleeper = victim.cluster.sleeper();
         victim.node().ok(&["deploy", "--name", "first", "--tag", "v1", "--node", "n1", &sleeper]);
         let victims_key = victim.key;
@@ -43,17 +43,17 @@ fn what_a_member_makes_up_is_refused_and_its_sender_named() {
         let news =
             |signed: Signed| Message::Update { news: Update::Record(signed).encode(), acknowledge: true }.encode();
 
-        send_until_told(&liar, &victim, "liar", b"\xde\xad\xbe\xef", "messages that make no sense").await;
+        send_until_told(&liar, &victim, "liar", b"\xde\xad\xbe\xef", "malformed messages").await;
         let swim = Message::Swim(vec![0x5a; 64]).encode();
-        send_until_told(&liar, &victim, "liar", &swim, "membership messages that make no sense").await;
+        send_until_told(&liar, &victim, "liar", &swim, "malformed membership messages").await;
         let garbled = Message::Update { news: b"\xff\xff".to_vec(), acknowledge: true }.encode();
-        send_until_told(&liar, &victim, "liar", &garbled, "news that make no sense").await;
+        send_until_told(&liar, &victim, "liar", &garbled, "malformed updates").await;
         let mut altered: Record = minicbor::decode(&record.body).unwrap();
         altered.stamp.version += 1_000_000;
         let altered = Signed { body: minicbor::to_vec(&altered).unwrap(), signature: record.signature.clone() };
-        send_until_told(&liar, &victim, "liar", &news(altered), "records that were altered").await;
+        send_until_told(&liar, &victim, "liar", &news(altered), "tampered records").await;
 
-        // Replayed, and of a kind that a later version may have: neither is held against it.
+        // Neither a replayed record nor a message type from a later version counts against the sender.
         let before = victim.problems_of("liar");
         for _ in 0..100 {
             liar.send(&victim, news(record.clone()));
@@ -74,7 +74,7 @@ fn a_flood_of_messages_is_read_at_a_rate_and_the_node_works_on() {
         let (swim, garbage) = (Message::Swim(vec![0x5a; 200]).encode(), vec![0x5a; 1000]);
         let (began, mut sent, mut largest) = (Instant::now(), 0_u64, 0);
         let mut checked = began;
-        // Ten thousand a second and more, as fast as the queue takes them.
+        // At least ten thousand messages per second, as fast as the queue accepts them.
         while began.elapsed() < Duration::from_secs(12) {
             for _ in 0..200 {
                 shouter.send(&victim, swim.clone());
@@ -91,7 +91,7 @@ fn a_flood_of_messages_is_read_at_a_rate_and_the_node_works_on() {
         eprintln!("{sent} messages sent; the node took at most {} MiB", largest >> 20);
         victim.until_counted("members_held_back", 1);
         victim.is_well();
-        assert_eq!(victim.counted("members_pressing"), 0, "that is for those who go on for minutes");
+        assert_eq!(victim.counted("members_pressing"), 0, "only floods that last minutes count");
     });
 }
 
@@ -104,7 +104,8 @@ fn a_member_that_breaks_the_frame_s_limit_is_barred_for_longer_each_time() {
             let deadline = Instant::now() + WAIT_MAX;
             while victim.counted("frames_oversized") < strike {
                 assert!(Instant::now() < deadline, "strike {strike} was not counted");
-                // A link of its own making beside the transport's: greeted with any number, it is the same key's.
+                // Open a second link beside the transport's. It belongs to the same key, whatever process ID its hello
+                // has.
                 if let Some(mut stream) = liar.open(&victim, Protocol::Gossip).await {
                     let hello = minicbor::to_vec(std::collections::BTreeMap::from([(0_u8, Bytes([3; 16]))])).unwrap();
                     let _ = stream.write_u32(hello.len() as u32).await;
@@ -122,7 +123,7 @@ fn a_member_that_breaks_the_frame_s_limit_is_barred_for_longer_each_time() {
     });
 }
 
-/// A byte string; a plain array would be a list of numbers.
+/// Encodes as a byte string; a plain array would encode as a list of numbers.
 struct Bytes([u8; 16]);
 
 impl<C> minicbor::Encode<C> for Bytes {

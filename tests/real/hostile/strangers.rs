@@ -1,4 +1,4 @@
-//! Those who are no members.
+//! Attacks by non-members.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -19,7 +19,7 @@ use narun_identity::Identity;
 use super::{Attacker, Victim, attack};
 use crate::cluster::{WAIT_MAX, eventually};
 
-/// multistream-select's first words and the only security protocol: what a stranger may know of every libp2p port.
+/// The multistream-select header and the only security protocol. Both are public knowledge for any libp2p port.
 const HEADER: &[u8] = b"\x13/multistream/1.0.0\n";
 const NOISE: &[u8] = b"\x07/noise\n";
 
@@ -29,13 +29,13 @@ fn garbage_before_the_handshake_is_dropped() {
     for garbage in [&[0xff; 4096][..], b"GET / HTTP/1.1\r\n\r\n", HEADER, &[HEADER, b"\x03no\n"].concat()] {
         let mut stream = TcpStream::connect(victim.address).expect("the port is open");
         stream.set_read_timeout(Some(WAIT_MAX)).unwrap();
-        // It may be closed before all is written.
+        // The node may close the connection before the write completes.
         let _ = stream.write_all(garbage);
         let mut said = Vec::new();
         let _ = stream.read_to_end(&mut said);
-        assert!(said.len() < 64, "a stranger is told nothing: {:?}", String::from_utf8_lossy(&said));
+        assert!(said.len() < 64, "a non-member learns nothing: {:?}", String::from_utf8_lossy(&said));
     }
-    // Of the four, some were no multistream at all; the others left their time run out.
+    // Some of the four were not multistream at all; the others timed out.
     eventually("all four to be counted", || {
         (victim.counted("handshakes_failed") + victim.counted("handshakes_slow") >= 4).then_some(())
     });
@@ -54,7 +54,7 @@ fn garbage_after_the_handshake_is_dropped() {
             assert_eq!(agreed, [HEADER, NOISE].concat());
             let handshake = noise::Config::new(&libp2p::identity::Keypair::generate_ed25519()).unwrap();
             let (_, mut secret) = handshake.upgrade_outbound(stream.compat(), "/noise").await.unwrap();
-            // Not one more word of libp2p's.
+            // Send garbage instead of further libp2p messages.
             let _ = futures::AsyncWriteExt::write_all(&mut secret, &[0x5a; 8192]).await;
             let _ = futures::AsyncWriteExt::flush(&mut secret).await;
             let mut said = Vec::new();
@@ -78,7 +78,7 @@ fn half_open_connections_by_the_thousand_harm_nothing() {
     victim.is_well();
     victim.until_counted("handshakes_slow", HANDSHAKES_FROM_ONE_MAX as u64);
     drop(silent);
-    // And the door opens for those who mean it.
+    // A legitimate node can still join.
     attack(async {
         Attacker::member(&mut victim, "n2").await;
     });
@@ -100,7 +100,7 @@ fn a_key_that_is_not_admitted_gets_no_stream_but_the_door_s() {
             let stranger = Attacker::stranger(&victim).await;
             if let Some(mut stream) = stranger.open(&victim, protocol).await {
                 let mut said = Vec::new();
-                // An error, such as a broken connection, is an end without a word as well.
+                // An error, such as a broken connection, also counts as closing without data.
                 let _ = tokio::time::timeout(WAIT_MAX, stream.read_to_end(&mut said)).await.expect("it is cut");
                 assert_eq!(said, b"", "{protocol:?}");
             }
@@ -128,7 +128,7 @@ fn a_ticket_for_one_admits_one_of_two_that_come_at_once() {
             other => panic!("not exactly one: {other:?}"),
         };
         assert!(error.to_string().contains("used up"), "{error}");
-        // The member may ask again, in case its welcome was lost; the other one may not, whoever's name it takes.
+        // The member may repeat its request, in case the response was lost. The other node is refused under any name.
         join::request_join(lucky.0, &ticket, lucky.1, &[]).await.expect("it is a member already");
         let stolen = join::request_join(loser, &ticket, lucky.1, &[]).await.expect_err("the ticket is used up");
         assert!(stolen.to_string().contains("refused"), "{stolen}");
@@ -147,7 +147,7 @@ fn a_flood_of_knocks_is_slowed_and_the_door_opens_afterwards() {
         forged.secret = [7; 32];
         let deadline = Instant::now() + WAIT_MAX;
         while victim.counted("door_pestered") < 5 {
-            assert!(Instant::now() < deadline, "the door was never too busy");
+            assert!(Instant::now() < deadline, "the join server never throttled");
             let knocks = (0..12).map(|_| async {
                 let name = NodeName::new("n9").unwrap();
                 join::request_join(&Identity::generate(), &forged, &name, &[]).await.expect_err("the secret is wrong");
@@ -159,7 +159,7 @@ fn a_flood_of_knocks_is_slowed_and_the_door_opens_afterwards() {
         loop {
             match join::request_join(&mine, &good, &name, &[]).await {
                 Ok(_) => break,
-                Err(error) => assert!(Instant::now() < deadline, "never let in: {error}"),
+                Err(error) => assert!(Instant::now() < deadline, "never admitted: {error}"),
             }
         }
     });
@@ -175,7 +175,7 @@ fn who_dawdles_at_the_door_is_sent_away() {
             let stranger = Transport::outward(&Identity::generate()).await.expect("a transport");
             stranger.set_members(vec![victim.peer()]);
             if let Ok(mut stream) = stranger.open(victim.key, Protocol::Join).await {
-                // The beginning of a request, and then a byte now and then.
+                // Send only the start of a request.
                 let _ = stream.write_all(&[0, 0, 1]).await;
                 let _ = stream.flush().await;
                 dawdlers.push((stranger, stream));
@@ -190,7 +190,7 @@ fn who_dawdles_at_the_door_is_sent_away() {
         }
         assert!(began.elapsed() < NON_MEMBER_STAY_MAX + Duration::from_secs(10), "{:?}", began.elapsed());
     });
-    eventually("the dawdlers to be counted", || {
+    eventually("the slow clients to be counted", || {
         (victim.counted("strangers_overdue") + victim.counted("door_slow") >= 10).then_some(())
     });
 }

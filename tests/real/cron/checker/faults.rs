@@ -1,19 +1,17 @@
-//! What was wrong, where and when, and what that leaves of a majority. Pure.
+//! The injected faults, and their effect on the majority. Pure.
 
 use std::collections::BTreeSet;
 
 use super::Millis;
 
-/// What was wrong.
 #[derive(Clone, PartialEq, Debug)]
 pub(crate) enum Kind {
-    /// A node did nothing: it was stopped, dead, or had ended for want of room on its disk.
+    /// A node was inactive: it was suspended, was killed, or had exited because its disk was full.
     Down(String),
-    /// Nothing went from these nodes to those.
+    /// No packets passed from the nodes in `from` to the nodes in `to`.
     Cut { from: Vec<String>, to: Vec<String> },
 }
 
-/// One fault.
 #[derive(Clone, PartialEq, Debug)]
 pub(crate) struct Fault {
     pub(crate) kind: Kind,
@@ -21,7 +19,7 @@ pub(crate) struct Fault {
     pub(crate) until: Millis,
 }
 
-/// All of them, among these nodes, all of which vote.
+/// All faults in a cluster where every node is a voter.
 #[derive(Clone, Default, Debug)]
 pub(crate) struct Faults {
     pub(crate) nodes: Vec<String>,
@@ -29,19 +27,20 @@ pub(crate) struct Faults {
 }
 
 impl Faults {
-    /// Whether nothing was wrong in this time, nor so shortly before it that it may still have been out of order.
+    /// Whether there was no fault in this interval or within `settle` before it.
     pub(crate) fn is_calm(&self, from: Millis, until: Millis, settle: Millis) -> bool {
         !self.all.iter().any(|fault| fault.from <= until && from <= fault.until + settle)
     }
 
-    /// Whether something was wrong with this node in this time, or so shortly before.
+    /// Whether a fault affected `node` in this interval or within `settle` before it.
     pub(crate) fn touched(&self, node: &str, from: Millis, until: Millis, settle: Millis) -> bool {
         self.all.iter().any(|fault| {
             fault.from <= until && from <= fault.until + settle && self.touches(fault).iter().any(|name| name == node)
         })
     }
 
-    /// The nodes that a fault is a fault of: of a cut, those on the side that has no majority; both sides where none has.
+    /// Returns the nodes that a fault affects. A partition affects the minority side, or both sides if neither has a
+    /// majority.
     fn touches(&self, fault: &Fault) -> Vec<String> {
         let Kind::Cut { from, to } = &fault.kind else {
             let Kind::Down(node) = &fault.kind else { return Vec::new() };
@@ -56,8 +55,8 @@ impl Faults {
         }
     }
 
-    /// The longest time within these moments in which one node could lead all along: it was up, and heard a majority that heard it. With a
-    /// `node`, that one was up too, and heard and was heard by whoever could lead.
+    /// Returns the longest span in this interval during which one node could lead continuously: it was up and had
+    /// two-way connectivity with a majority. If `node` is given, that node must also be up and connected to the leader.
     pub(crate) fn longest_majority(&self, from: Millis, until: Millis, node: Option<&str>) -> Millis {
         let mut moments: BTreeSet<Millis> = BTreeSet::from([from, until]);
         moments.extend(self.all.iter().flat_map(|fault| [fault.from, fault.until]));
@@ -67,7 +66,7 @@ impl Faults {
             let mut length = 0;
             for pair in moments.windows(2) {
                 let [begun, ended] = pair else { continue };
-                // Between two moments nothing changes.
+                // Nothing changes between consecutive moments.
                 let could =
                     self.could_lead(leader, *begun) && node.is_none_or(|node| self.are_linked(leader, node, *begun));
                 length = if could { length + (ended - begun) } else { 0 };
@@ -82,7 +81,7 @@ impl Faults {
         followers > self.nodes.len() / 2
     }
 
-    /// Whether both are up and hear one another, just after a moment.
+    /// Whether both nodes are up and connected in both directions just after `moment`.
     fn are_linked(&self, one: &str, other: &str, moment: Millis) -> bool {
         let has = |side: &[String], name: &str| side.iter().any(|node| node == name);
         let active = self.all.iter().filter(|fault| fault.from <= moment && moment < fault.until);

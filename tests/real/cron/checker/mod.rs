@@ -1,12 +1,12 @@
-//! The verdict on what ran: which slot had no run, which had two, and whether what narun says of them is so. Pure.
+//! Checks the cron runs: which slots had no run, which had two, and whether narun's history is accurate. Pure.
 //!
-//! It shares no code with narun and believes nothing that narun says without a stamp: due times are multiples of a period, worked out here;
-//! runs are what they have written of themselves (`stamps`); faults are those that the test made (`faults`). What narun says
-//! (`history`) is held against these.
+//! The checker shares no code with narun and accepts no claim from narun without a stamp. It computes due times itself,
+//! as multiples of a period. Runs record themselves (`stamps`), and the test records the faults that it injects
+//! (`faults`). narun's history (`history`) is compared with these.
 //!
-//! *Extra* is a run of something that was not due, a second run of a slot, or an attempt that nobody asked for. *Missing* is a slot without
-//! a run that narun does not own up to, or for which it had no good reason: a majority and an eligible node were up, and the
-//! node that claimed it was well.
+//! *Extra* is a run that was not due, a second run of a slot, or an unexpected attempt. *Missing* is a slot without a
+//! run that narun either does not report or has no valid reason for: a majority and an eligible node were up, and the
+//! node that claimed the slot was healthy.
 
 pub(crate) mod faults;
 
@@ -19,46 +19,46 @@ use std::ops::RangeInclusive;
 
 use self::faults::Faults;
 
-/// A moment, in milliseconds since 1970-01-01T00:00:00Z.
+/// Milliseconds since the Unix epoch.
 pub(crate) type Millis = u64;
 
-/// How long after a fault things may still be out of order because of it: a session ends, somebody else takes over, who comes
-/// back has to be let in again; on a machine that is busy with other things.
+/// How long the effects of a fault may last on a busy machine: a session expires, another node takes over, and the
+/// returning node reconnects.
 const SETTLE_MS: Millis = 15_000;
 
-/// Longest that a cluster with a majority takes to fire what is due: a slot that could be run for so long may not be missed.
+/// Maximum time that a cluster with a majority needs to fire a due slot. A slot that was runnable for this long must
+/// not be missed.
 const TAKEOVER_MAX_MS: Millis = 20_000;
 
-/// Longest that nobody leads when something befalls the one who does: an end has nobody to be told to.
+/// Maximum time without a leader after the leader fails. During that time the end of a run cannot be reported.
 const LEADERLESS_MAX_MS: Millis = 6_000;
 
-/// How long a run without a word from its node is waited for before it is given up: a node that was faulted before that may have
-/// been the reason.
+/// How long narun waits for a silent node before it marks a run as lost. A fault within this time may be the cause.
 const WORD_MAX_MS: Millis = 30_000;
 
-/// What is to be fired, in the checker's own words.
+/// The checker's own description of a cron job.
 #[derive(Clone, Debug)]
 pub(crate) struct Plan {
     pub(crate) name: String,
-    /// A slot every so many seconds, counted from 1970.
+    /// Seconds between slots, counted from the Unix epoch.
     pub(crate) period: u64,
     /// How late a run may start, in seconds.
     pub(crate) deadline: u64,
-    /// Whether runs may lie side by side.
+    /// Whether runs may overlap.
     pub(crate) is_concurrent: bool,
     /// Whether a slot is run on each node.
     pub(crate) is_everywhere: bool,
-    /// How many attempts a run needs: all but the last one fail.
+    /// How many attempts a run needs. All but the last fail.
     pub(crate) attempts: u32,
-    /// Whether a run goes to another node when its own is lost.
+    /// Whether a run moves to another node when its node is lost.
     pub(crate) is_rerun: bool,
-    /// When it was deployed, in seconds: nothing that was due before may run.
+    /// The deploy time, in seconds. No earlier slot may run.
     pub(crate) deployed: u64,
-    /// Slots in this time are judged, in seconds.
+    /// The range of slots to check, in seconds.
     pub(crate) judged: RangeInclusive<u64>,
 }
 
-/// A series of slots: a plan's, or one node's share in it.
+/// A series of slots: all slots of a plan, or those of one node.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) struct Series {
     pub(crate) name: String,
@@ -74,7 +74,7 @@ impl fmt::Display for Series {
     }
 }
 
-/// What an attempt wrote of itself, outside of narun.
+/// What an attempt recorded about itself, outside narun.
 #[derive(Clone, PartialEq, Debug)]
 pub(crate) struct Stamp {
     pub(crate) spec: String,
@@ -85,21 +85,21 @@ pub(crate) struct Stamp {
     pub(crate) fence: u64,
     pub(crate) node: String,
     pub(crate) start: Millis,
-    /// None: it never came to its end.
+    /// `None` if the attempt never finished.
     pub(crate) end: Option<Millis>,
 }
 
-/// What narun says of a run, or of slots without one.
+/// narun's record of a run, or of slots without a run.
 #[derive(Clone, PartialEq, Debug)]
 pub(crate) enum Told {
     Run {
         id: String,
         slot: u64,
-        /// Where its last attempt was, as far as is told.
+        /// The node of the last attempt, if reported.
         node: Option<String>,
         status: String,
         ended: Option<Millis>,
-        /// What went wrong, in words; empty where nothing did.
+        /// The error message, or empty if there is none.
         why: String,
     },
     Gap {
@@ -107,12 +107,12 @@ pub(crate) enum Told {
         count: u64,
         /// `missed`, `skipped`, ...
         status: String,
-        /// In words; it names the run for which a slot was skipped, or the slot by which it was made good.
+        /// The reason. It names the run that caused a skip, or the slot that caught up.
         why: String,
     },
 }
 
-/// Everything that is known.
+/// The checker's input.
 #[derive(Default, Debug)]
 pub(crate) struct Evidence {
     pub(crate) plans: Vec<Plan>,
@@ -122,20 +122,20 @@ pub(crate) struct Evidence {
     pub(crate) faults: Faults,
 }
 
-/// What came of it.
+/// The checker's result.
 #[derive(Default, Debug)]
 pub(crate) struct Verdict {
-    /// Runs that there should not be.
+    /// Runs that should not exist.
     pub(crate) extra: Vec<String>,
-    /// Slots without a run that narun has no good reason for.
+    /// Slots that had no run and no valid reason.
     pub(crate) missing: Vec<String>,
-    /// What narun says and is not so.
+    /// Records that contradict the stamps.
     pub(crate) untrue: Vec<String>,
-    /// How many slots were judged, how many had a run, and how many had none by status.
+    /// The number of slots checked, of those with a run, and of those without a run by status.
     pub(crate) slots: usize,
     pub(crate) ran: usize,
     pub(crate) without: BTreeMap<String, usize>,
-    /// How late first attempts were, in milliseconds, while nothing was faulty and otherwise; sorted.
+    /// Sorted delays of first attempts in milliseconds, without and with faults.
     pub(crate) late_in_calm: Vec<Millis>,
     pub(crate) late_in_trouble: Vec<Millis>,
 }
@@ -168,7 +168,6 @@ impl fmt::Display for Verdict {
     }
 }
 
-/// Judges.
 pub(crate) fn judge(evidence: &Evidence) -> Verdict {
     let mut verdict = Verdict::default();
     fences(evidence, &mut verdict);
@@ -190,7 +189,7 @@ pub(crate) fn judge(evidence: &Evidence) -> Verdict {
     verdict
 }
 
-/// A fence belongs to one attempt, in the whole cluster.
+/// Checks that each fence belongs to only one attempt in the whole cluster.
 fn fences(evidence: &Evidence, verdict: &mut Verdict) {
     let mut seen: BTreeMap<u64, &Stamp> = BTreeMap::new();
     for stamp in &evidence.stamps {
@@ -204,7 +203,7 @@ fn name(stamp: &Stamp) -> String {
     format!("attempt {} of run {} of `{}` at {} on {}", stamp.attempt, stamp.run, stamp.spec, stamp.slot, stamp.node)
 }
 
-/// What is told of a run, see [`Told::Run`].
+/// narun's record of a run; see [`Told::Run`].
 #[derive(Clone, Copy, Debug)]
 struct Record<'a> {
     id: &'a str,
@@ -214,12 +213,12 @@ struct Record<'a> {
     why: &'a str,
 }
 
-/// One series with all that is known of it.
+/// One series and its evidence.
 struct Case<'a> {
     plan: &'a Plan,
     series: Series,
     faults: &'a Faults,
-    /// By slot, and then by run; attempts in the order of their start.
+    /// Attempts by slot and run, in start order.
     ran: BTreeMap<u64, BTreeMap<&'a str, Vec<&'a Stamp>>>,
     told: &'a [Told],
 }
@@ -254,7 +253,7 @@ impl<'a> Case<'a> {
         }
     }
 
-    /// A slot that had a run: it was due, there is one run, and narun knows it.
+    /// Checks a slot that had a run: the slot was due, it had only one run, and narun recorded that run.
     fn judge_runs(&self, slot: u64, runs: &BTreeMap<&str, Vec<&Stamp>>, verdict: &mut Verdict) {
         let series = &self.series;
         if !slot.is_multiple_of(self.plan.period) {
@@ -284,7 +283,8 @@ impl<'a> Case<'a> {
         }
     }
 
-    /// Attempts of one run: as many as the plan has, one after the other, each under a greater fence.
+    /// Checks the attempts of one run: they are no more than the plan allows, are sequential, and have increasing
+    /// fences.
     fn judge_attempts(&self, slot: u64, run: &str, attempts: &[&Stamp], verdict: &mut Verdict) {
         let of = format!("{}: run {run} of {slot}", self.series);
         for pair in attempts.windows(2) {
@@ -309,7 +309,7 @@ impl<'a> Case<'a> {
         }
     }
 
-    /// What narun says of a run that there was.
+    /// Checks narun's record of a run that took place.
     fn judge_record(&self, slot: u64, run: &str, attempts: &[&Stamp], verdict: &mut Verdict) {
         let of = format!("{}: run {run} of {slot}", self.series);
         let records = self.runs_told_of(slot);
@@ -343,7 +343,7 @@ impl<'a> Case<'a> {
         }
     }
 
-    /// A slot that had none: narun says so, and why, and that was so.
+    /// Checks a slot without a run: narun must report it with a valid reason.
     fn judge_gap(&self, slot: u64, verdict: &mut Verdict) {
         let of = format!("{}: {slot}", self.series);
         let records = self.runs_told_of(slot);
@@ -373,7 +373,7 @@ impl<'a> Case<'a> {
         }
     }
 
-    /// Why what narun says of a slot without a run is no reason, if it is none.
+    /// Returns why narun's reason for a slot without a run is invalid, or `None` if it is valid.
     fn is_no_reason(&self, slot: u64, status: &str, why: &str) -> Option<String> {
         let (due, latest) = (slot * 1_000, (slot + self.plan.deadline) * 1_000);
         match status {
@@ -391,8 +391,8 @@ impl<'a> Case<'a> {
         }
     }
 
-    /// Whether a run of an earlier slot that `why` names was open at a moment, or was not known to have ended: something was wrong with its
-    /// node, which could not tell, or with the one that it had to tell, and another one is to be found first.
+    /// Whether an earlier run named in `why` was active at `moment`, or was not known to have finished. The latter
+    /// happens if its node was faulty and could not report, or if the leader was faulty and had not been replaced yet.
     fn was_running(&self, moment: Millis, why: &str) -> bool {
         self.told.iter().any(|told| {
             let Told::Run { id, slot, ended, node, .. } = told else { return false };
@@ -405,7 +405,7 @@ impl<'a> Case<'a> {
         })
     }
 
-    /// Fences grow with the slots; where runs may not lie side by side, they do not.
+    /// Checks that fences increase with the slots, and that runs overlap only if the plan allows it.
     fn judge_order(&self, verdict: &mut Verdict) {
         let runs: Vec<(u64, &Vec<&Stamp>)> =
             self.ran.iter().flat_map(|(slot, runs)| runs.values().map(|attempts| (*slot, attempts))).collect();
@@ -425,13 +425,13 @@ impl<'a> Case<'a> {
         }
     }
 
-    /// Whether something was wrong with the node of an attempt from its slot until its end was told.
+    /// Whether the attempt's node had a fault between the slot and the report of the attempt's end.
     fn was_faulted(&self, stamp: &Stamp) -> bool {
         let until = stamp.end.unwrap_or(stamp.start + WORD_MAX_MS);
         self.faults.touched(&stamp.node, stamp.slot * 1_000, until, WORD_MAX_MS)
     }
 
-    /// All runs that are told of a slot.
+    /// Returns narun's run records for a slot.
     fn runs_told_of(&self, wanted: u64) -> Vec<Record<'_>> {
         let runs = self.told.iter().filter_map(|told| match told {
             Told::Run { id, slot, node, status, ended, why } if *slot == wanted => {
@@ -442,7 +442,7 @@ impl<'a> Case<'a> {
         runs.collect()
     }
 
-    /// What is told of a slot that had no run, and why.
+    /// Returns the status and reason that narun reports for a slot without a run.
     fn gap_told_of(&self, wanted: u64) -> Option<(&str, &str)> {
         self.told.iter().find_map(|told| match told {
             Told::Gap { first, count, status, why } => {
@@ -454,10 +454,10 @@ impl<'a> Case<'a> {
     }
 }
 
-/// Whether a text names a run, if only by the first digits of its identifier.
+/// Whether `text` contains the run's ID or a prefix of it.
 fn is_named(id: &str, text: &str) -> bool {
     text.split_whitespace().any(|word| word.len() >= NAME_LEN_MIN && id.starts_with(word))
 }
 
-/// So many digits are enough to tell a few thousand runs apart.
+/// Enough digits to distinguish a few thousand runs.
 const NAME_LEN_MIN: usize = 8;

@@ -1,9 +1,9 @@
-//! The checker is checked: made-up stamps, each with one thing wrong.
+//! Tests of the checker, using synthetic evidence with one defect each.
 
 use super::faults::{Fault, Kind};
 use super::*;
 
-/// When the plan of these tests is judged.
+/// The range of slots that these tests check.
 const FROM: u64 = 1_000;
 const TO: u64 = 1_009;
 
@@ -52,7 +52,7 @@ fn names(names: &[&str]) -> Vec<String> {
     names.iter().map(|name| (*name).to_owned()).collect()
 }
 
-/// All went well.
+/// Returns evidence without defects.
 fn well() -> Evidence {
     let nodes = names(&["n1", "n2", "n3", "n4", "n5"]);
     Evidence {
@@ -69,7 +69,7 @@ impl Evidence {
         self.told.get_mut(&series()).expect("it is told of")
     }
 
-    /// As if a slot had not been run, and this was told instead.
+    /// Removes a slot's run and replaces its record with `instead`.
     fn without(mut self, slot: u64, instead: Option<Told>) -> Self {
         self.stamps.retain(|stamp| stamp.slot != slot);
         self.records().retain(|told| !matches!(told, Told::Run { slot: of, .. } if *of == slot));
@@ -97,7 +97,7 @@ enum Complaint {
 }
 use Complaint::{Extra, Missing, Untrue};
 
-/// The evidence has this one thing wrong, and the complaint names it.
+/// Asserts that the checker makes exactly one complaint, of this kind and containing `told`.
 #[track_caller]
 fn is_caught(evidence: &Evidence, kind: Complaint, told: &str) {
     let verdict = judge(evidence);
@@ -105,7 +105,7 @@ fn is_caught(evidence: &Evidence, kind: Complaint, told: &str) {
     for (of, list) in found {
         let wanted = usize::from(of == kind);
         assert_eq!(list.len(), wanted, "{of:?}: {verdict}");
-        assert!(wanted == 0 || list[0].contains(told), "`{told}` is not told: {verdict}");
+        assert!(wanted == 0 || list[0].contains(told), "`{told}` is not reported: {verdict}");
     }
 }
 
@@ -113,7 +113,7 @@ fn down(node: &str) -> Kind {
     Kind::Down(node.to_owned())
 }
 
-/// A cut that leaves nobody a majority.
+/// A partition in which no side has a majority.
 fn shattered() -> [Kind; 4] {
     let cut = |from: &[&str], to: &[&str]| Kind::Cut { from: names(from), to: names(to) };
     [
@@ -205,7 +205,7 @@ fn a_fence_that_is_given_out_twice_is_extra() {
         evidence.told.insert(Series { name: "tick".to_owned(), node: Some(node.clone()) }, told.collect());
     }
     is_clean(&evidence);
-    // The last slot of n2 under the fence of n1's.
+    // Give n2's last slot the fence of n1's last slot.
     evidence.stamps[19].fence = evidence.stamps[9].fence;
     is_caught(&evidence, Extra, "was given to");
 }
@@ -228,7 +228,7 @@ fn a_slot_without_a_word_is_missing() {
 fn a_missed_slot_is_missing_where_nothing_was_wrong() {
     let missed = || Some(gap(1_004, 1, "missed", "no majority"));
     is_caught(&well().without(1_004, missed()), Missing, "nothing was wrong");
-    // One node of five is no reason: there was a majority for almost all of the minute.
+    // One of five nodes being down is not a valid reason: there was a majority for almost the whole minute.
     let evidence = well().without(1_004, missed()).with_fault(down("n2"), 1_003, 1_010);
     is_caught(&evidence, Missing, "there was a majority");
 }
@@ -261,7 +261,7 @@ fn a_lost_run_needs_a_fault_of_its_node() {
     is_caught(&lost(), Missing, "nothing was wrong with Some(\"n1\")");
     is_caught(&lost().with_fault(down("n2"), 1_003, 1_010), Missing, "nothing was wrong");
     is_clean(&lost().with_fault(down("n1"), 1_004, 1_010));
-    // On the lesser side of a cut, and on the greater one.
+    // The node is on the minority side of a partition, then on the majority side.
     let cut = |from: &[&str], to: &[&str]| Kind::Cut { from: names(from), to: names(to) };
     is_clean(&lost().with_fault(cut(&["n1"], &["n2", "n3", "n4", "n5"]), 1_003, 1_010));
     is_caught(&lost().with_fault(cut(&["n2"], &["n1", "n3", "n4", "n5"]), 1_003, 1_010), Missing, "nothing was wrong");
@@ -276,7 +276,7 @@ fn a_skipped_slot_names_a_run_that_was_open() {
     };
     let skipped = |why: &str| skipped_at(1_004, why);
     is_caught(&skipped("run run-1003- was open"), Missing, "no run that it names was open");
-    // Its end could not be told, by its node, or to somebody else who led, until another one did.
+    // The end of the run could not be reported, because either its node or the leader was down.
     is_clean(&skipped("run run-1003- was open").with_fault(down("n1"), 1_003, 1_010));
     is_clean(&skipped("run run-1003- was open").with_fault(down("n2"), 1_003, 1_010));
     is_caught(&skipped("run run-1003- was open").with_fault(down("n2"), 980, 997), Missing, "no run that it names");
@@ -329,17 +329,17 @@ fn attempts_come_one_after_the_other() {
 
 #[test]
 fn what_is_told_of_a_run_has_to_be_so() {
-    // Told to have been run, without a trace.
+    // A run is reported but left no stamp.
     is_caught(&well().without(1_004, Some(told(1_004, "success"))), Untrue, "has left no trace");
-    // It never came to its end.
+    // A run is reported as successful but never finished.
     let mut evidence = well();
     evidence.stamps[4].end = None;
     is_caught(&evidence, Untrue, "never came to its end");
-    // It did.
+    // A run finished but is reported as failed.
     let mut evidence = well();
     evidence.records()[4] = told(1_004, "failure");
     is_caught(&evidence, Untrue, "has ended well, and is told as `failure`");
-    // It was run, and is told under another name, not at all, and as missed beside.
+    // A run is reported under another ID, not at all, and also as missed.
     let mut evidence = well();
     evidence.stamps[4].run = "other".to_owned();
     is_caught(&evidence, Untrue, "is told as run run-1004-");
@@ -386,11 +386,11 @@ fn the_longest_majority_is_that_of_one_who_could_lead_all_along() {
     assert_eq!(faults.longest_majority(0, 100, Some("n1")), 80);
     faults.all.extend([fault(down("n2"), 15, 40), fault(down("n3"), 12, 30)]);
     assert_eq!(faults.longest_majority(0, 100, None), 80, "from 20 on n1, n4 and n5 are up");
-    // Who is not heard cannot lead, though it hears everybody.
+    // A node whose packets are dropped cannot lead, even if it receives from all others.
     let mut faults = Faults { nodes: faults.nodes, all: Vec::new() };
     faults.all.push(fault(Kind::Cut { from: names(&["n1"]), to: names(&["n2", "n3", "n4", "n5"]) }, 0, 50));
     assert_eq!(faults.longest_majority(0, 50, Some("n1")), 0);
     assert_eq!(faults.longest_majority(0, 50, None), 50);
     assert!(!faults.is_calm(55, 60, 10) && faults.is_calm(61, 70, 10) && faults.touched("n1", 40, 45, 0));
-    assert!(!faults.touched("n3", 0, 50, 0), "a majority is well");
+    assert!(!faults.touched("n3", 0, 50, 0), "the majority side is not affected");
 }
