@@ -40,9 +40,10 @@ function create() {
   dialog("New token", (close) => [
     form(
       { name: "Create", send: () => send(close), close },
-      field("For", line(wish, "holder", { required: true, autofocus: true })),
+      field("Holder", line(wish, "holder", { required: true, autofocus: true })),
       field("Role", choice(wish, "role", ROLES)),
-      wish.role === "operate" && field("Users", line(wish, "users"), "The users that programs may run as, such as `app`."),
+      wish.role === "operate" &&
+        field("Users", line(wish, "users"), "The users that programs may run as, such as `app`."),
       field("Days", line(wish, "days", { type: "number", min: 1, max: 3650 })),
     ),
   ]);
@@ -69,7 +70,7 @@ export function page() {
             id: "tokens",
             items: [...tokens.value].sort((one, other) => (one.created < other.created ? 1 : -1)),
             empty: "No tokens.",
-            head: ["For", "Role", ["Created", "wide"], "Expires", ["", "num"]],
+            head: ["Holder", "Role", ["Created", "wide"], "Expires", ["", "num"]],
             row: (/** @type {Token} */ token) =>
               h(
                 "tr",
@@ -127,7 +128,7 @@ export function page() {
             id: "audit",
             items: [...audit.value].reverse(),
             empty: "No changes yet.",
-            head: ["When", "Who", "What", ["Through", "wide"]],
+            head: ["When", "Who", "What", ["Node", "wide"]],
             row: (/** @type {Deed & { number: number }} */ deed) =>
               h(
                 "tr",

@@ -189,7 +189,7 @@ function queues() {
           id: "queues",
           items: all,
           empty: "",
-          head: ["Queue", ["Waiting", "num"], ["Running", "num"], ["Ended", "num wide"], ["", "num"]],
+          head: ["Queue", ["Waiting", "num"], ["Running", "num"], ["Finished", "num wide"], ["", "num"]],
           row: (one) =>
             h(
               "tr",
@@ -257,7 +257,7 @@ export function page() {
               "State",
               ["Node", "wide"],
               ["Submitted", "wide"],
-              ["Took", "num wide"],
+              ["Duration", "num wide"],
               ["", "num wide"],
             ],
           }),
@@ -333,7 +333,7 @@ export function detail(id) {
         fact("Node", job.node ?? ""),
         fact("Queue", job.queue),
         fact("Submitted", `${ago(job.submitted_at)}${job.owner ? ` by ${job.owner}` : ""}`, exact(job.submitted_at)),
-        fact("Took", took(job.started_at, job.ended_at)),
+        fact("Duration", took(job.started_at, job.ended_at)),
         job.attempts_max > 1 && fact("Attempt", `${job.attempt} of ${job.attempts_max}`),
         ...Object.entries(job.metadata).map(([key, value]) => fact(key, value)),
       ),

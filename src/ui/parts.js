@@ -57,7 +57,7 @@ export function health(service) {
   const ready = wanted.filter((one) => one.ready && (one.state === "running" || one.state === "finished")).length;
   return ready < desired
     ? ["busy", `${ready} of ${desired} ready`]
-    : ["good", wanted.some((one) => !one.current) ? "rolling out" : "as wanted"];
+    : ["good", wanted.some((one) => !one.current) ? "rolling out" : "ready"];
 }
 
 /** Where a service runs: a square for each instance, grouped by node. @param {Service} service */

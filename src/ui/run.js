@@ -199,7 +199,7 @@ function show(id, at) {
         null,
         fact("State", [step.state, why(step)].filter(Boolean).join(", ")),
         fact("Node", step.node ?? ""),
-        fact("Took", took(step.started_at, step.ended_at)),
+        fact("Duration", took(step.started_at, step.ended_at)),
         fact("Waiting for", step.waits_for ?? ""),
         fact("Phases", phases.join(", ")),
         ...Object.entries(step.outputs ?? {}).map(([name, value]) => fact(name, value, "Step output")),
@@ -305,7 +305,7 @@ export function detail(id) {
         "dl.facts",
         null,
         fact("Started", `${ago(run.begun_at)} by ${person(run.owner)}`, `${exact(run.begun_at)} ${run.owner}`),
-        fact("Took", took(run.begun_at, run.ended_at)),
+        fact("Duration", took(run.begun_at, run.ended_at)),
         fact("Revision", String(run.revision)),
         run.retry_of &&
           h(
@@ -321,7 +321,7 @@ export function detail(id) {
         id: "steps",
         items: steps,
         empty: "The steps are being submitted.",
-        head: ["Step", "State", ["Node", "wide"], ["Hands on", "wide"], ["Took", "num"], ["", "num"]],
+        head: ["Step", "State", ["Node", "wide"], ["Outputs", "wide"], ["Duration", "num"], ["", "num"]],
         row: (step) =>
           h(
             "tr",

@@ -188,7 +188,7 @@ export function detail(name) {
             id: "slots",
             items: rows,
             empty: "No runs have been due yet.",
-            head: ["Due", "Result", ["Node", "wide"], ["Took", "num"], ["Late", "num wide"], ["", "num"]],
+            head: ["Due", "Result", ["Node", "wide"], ["Duration", "num"], ["Delay", "num wide"], ["", "num"]],
             row: (row) =>
               h(
                 "tr",

@@ -59,7 +59,7 @@ export function list(all) {
     id: "services",
     items: all,
     empty: filter.text ? "No matching services." : "No services yet. Drop a program on this page to deploy it.",
-    head: ["Service", "Where", ["Revision", "wide"], ["Processor", "num wide"], ["Memory", "num wide"], ["", "num"]],
+    head: ["Service", "Nodes", ["Revision", "wide"], ["CPU", "num wide"], ["Memory", "num wide"], ["", "num"]],
     row: (service) => {
       const [kind, word] = health(service);
       const { revision } = service;

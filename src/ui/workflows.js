@@ -81,7 +81,7 @@ function runs(workflow = "") {
           id: "runs",
           items: all,
           empty: "No runs.",
-          head: ["Run", "State", ["Steps", "num wide"], ["Begun", "wide"], ["By", "wide"], ["Took", "num"]],
+          head: ["Run", "State", ["Steps", "num wide"], ["Started", "wide"], ["By", "wide"], ["Duration", "num"]],
           row: (one) =>
             h(
               "tr",
@@ -136,7 +136,7 @@ export function page() {
             id: "workflows",
             items: live.value,
             empty: "No workflows yet.",
-            head: ["Workflow", ["For", "wide"], "Last run", ["", "num"]],
+            head: ["Workflow", ["Description", "wide"], "Last run", ["", "num"]],
             row: (/** @type {Workflow} */ { workflow, description, steps, paused, last_run: last }) =>
               h(
                 "tr",
@@ -224,7 +224,7 @@ export function detail(name, id) {
           id: "inputs",
           items: one.inputs,
           empty: "",
-          head: ["Input", "Default", ["For", "wide"]],
+          head: ["Input", "Default", ["Description", "wide"]],
           row: (input) =>
             h(
               "tr",
@@ -255,8 +255,7 @@ function edit({ text, before }) {
       const question = `\`${name}\` was deployed by ${person(known.deployed_by)} as revision ${known.revision}. Replace it?`;
       if (!(await confirmed("Replace", question))) return;
     }
-    if (!(await act(() => ask(false), changed ? `\`${name}\` was deployed` : `\`${name}\` is unchanged`)))
-      return;
+    if (!(await act(() => ask(false), changed ? `\`${name}\` was deployed` : `\`${name}\` is unchanged`))) return;
     close();
     location.hash = `#/workflows/${named(name)}`;
   };

@@ -100,7 +100,7 @@ await output
   .first()
   .waitFor();
 await page
-  .getByRole("button", { name: /^Go back to revision/ })
+  .getByRole("button", { name: /^Roll back to revision/ })
   .first()
   .click();
 await eventually(
@@ -183,7 +183,7 @@ await heading("Jobs");
 // A job with a terminal that fills the screen. A second viewer sees the same.
 await button("Run a command").click();
 await dialog.getByLabel("Command").fill("printf '\\033[2J\\033[5;10Hhere'; read name; echo \"hello $name\"; sleep 600");
-await dialog.getByLabel("With a terminal").check();
+await dialog.getByLabel("Use an interactive terminal").check();
 await button("Run", dialog).click();
 const terminal = page.getByRole("group", { name: /^Terminal/ });
 await terminal.getByText("here").waitFor();
@@ -205,7 +205,7 @@ await go(page, "schedules/tick");
 await button("Pause").click();
 await button("Resume").waitFor();
 await button("Run now").click();
-await page.getByText("asked for").first().waitFor();
+await page.getByText(", manual").first().waitFor();
 await page
   .getByRole("button", { name: /^Output of the run/ })
   .first()
@@ -216,7 +216,7 @@ await page.keyboard.press("Escape");
 // Nodes.
 await go(page, "nodes/n2");
 await agree("Drain");
-await button("End the drain").click();
+await button("Uncordon").click();
 await button("Labels").click();
 await dialog.getByLabel("Labels").fill("zone=a");
 await button("Store", dialog).click();
@@ -240,7 +240,7 @@ await page.getByText("No files").waitFor();
 // A token that was made on the page signs in.
 await go(page, "access");
 await button("New token").click();
-await dialog.getByLabel("For").fill("anna");
+await dialog.getByLabel("Holder").fill("anna");
 await button("Create", dialog).click();
 const token = (await dialog.locator("pre").innerText()).trim();
 const other = await (await page.context().browser().newContext()).newPage();

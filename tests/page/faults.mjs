@@ -42,7 +42,7 @@ await eventually("its output from there", async () => (await logLines(log)).incl
 // The page's own node ends, and is started again. The page says so, names another node, and goes on by itself.
 await go(page, "services");
 await ask(`crash ${first.name}`);
-const lost = page.getByText("The node does not answer");
+const lost = page.getByText("The node is not responding");
 await lost.waitFor();
 await page
   .getByRole("link", { name: /^https?:/ })

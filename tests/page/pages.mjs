@@ -89,11 +89,11 @@ await first.goto(link);
 await first.getByRole("navigation").waitFor();
 const second = await (await page.context().browser().newContext()).newPage();
 await second.goto(link);
-await second.getByText("this link was used").waitFor();
+await second.getByText("this link was already used").waitFor();
 await accessible(second, "sign-in");
 await shot(second, "sign-in");
 // Signing out ends the session on the node, too.
-await first.getByTitle("Who has signed in").click();
+await first.getByTitle("Signed-in user").click();
 await first.getByRole("button", { name: "Sign out" }).click();
 await first.getByRole("heading", { name: "Sign in" }).waitFor();
 

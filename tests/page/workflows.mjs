@@ -66,7 +66,7 @@ assert.equal((await runs()).length, 1);
 
 // Each step tells what has become of it, and has its output.
 await page.getByText("artifact=app-1 2").waitFor();
-const order = page.getByRole("region", { name: "Order of the steps" });
+const order = page.getByRole("region", { name: "Step graph" });
 await order.getByText("2 of 2").waitFor();
 await order.getByRole("button", { name: /build/ }).click();
 await dialog.getByText("building <b>1 2</b> debug 3 false").waitFor();
@@ -123,8 +123,8 @@ for (const [role, edits, answers] of /** @type {any[]} */ ([
 const other = await open(node);
 await go(other, `workflows/release/${first}`);
 await go(page, "");
-await page.getByRole("list", { name: "Questions" }).getByText("Publish it?").waitFor();
-await page.getByRole("link", { name: "Look at release" }).click();
+await page.getByRole("list", { name: "Pending approvals" }).getByText("Publish it?").waitFor();
+await page.getByRole("link", { name: "Review release" }).click();
 await button("Approve sure").click();
 await state("running");
 await state("running", other);
