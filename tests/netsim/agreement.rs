@@ -1,5 +1,5 @@
-//! A node's ledger: that of the binary, openraft and all, over the simulated network and a simulated disk. A world in which nothing needs
-//! agreement does without: a group that elects leaders is most of what a small world does.
+//! A node's real ledger, including openraft, over the simulated network and disk. Worlds that need no consensus omit
+//! the ledger, because it would dominate the cost of a small world.
 
 use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -30,19 +30,15 @@ use crate::network::Fabric;
 use crate::random::Stream;
 use crate::trace::Trace;
 
-/// The way of one run of a node's process to its ledger.
+/// A node process's handle to its ledger.
 pub(crate) enum SimAgreement {
-    /// There is none: nobody ever answers.
+    /// There is no ledger, so requests get no response.
     None,
-    /// To the ledger of that process.
     Ledger {
-        /// As in the binary.
         questions: Questions,
-        /// The process that asks.
         life: Arc<NodeProcess>,
-        /// The host, for the record.
+        /// The host name, for the trace.
         host: String,
-        /// Where it is recorded.
         trace: Trace,
     },
 }
@@ -87,7 +83,7 @@ impl Agreement for SimAgreement {
     }
 }
 
-/// A question as a line of the record.
+/// Names a request for the trace.
 fn word(question: &Question) -> String {
     match question {
         Question::Propose(command) => {
@@ -108,31 +104,25 @@ fn word(question: &Question) -> String {
     }
 }
 
-/// Where a ledger stands.
+/// The environment that a ledger runs in.
 pub(crate) struct LedgerSite {
-    /// Whose it is.
     pub(crate) key: NodeKey,
-    /// The host, for the record.
+    /// The host name, for the trace.
     pub(crate) host: String,
-    /// The process that it is part of.
     pub(crate) life: Arc<NodeProcess>,
-    /// The host's clocks.
     pub(crate) clock: SimClock,
-    /// What the disk holds of it.
     pub(crate) disk: LedgerDisk,
-    /// The rest of that disk, which says how fast it is.
+    /// The host's main disk, which determines the sync speed.
     pub(crate) platter: Arc<Mutex<Platter>>,
-    /// The network.
     pub(crate) fabric: Fabric,
-    /// All its chance.
+    /// The ledger's only source of randomness.
     pub(crate) stream: Stream,
-    /// After how many entries it makes a snapshot.
+    /// The number of entries between snapshots.
     pub(crate) snapshot_every: u64,
-    /// Where it is recorded.
     pub(crate) trace: Trace,
 }
 
-/// What runs of a ledger in one run of a node's process.
+/// The running parts of a ledger in one node process.
 pub(crate) struct Process {
     ledger: Ledger,
     running: raft::Running,
@@ -141,7 +131,8 @@ pub(crate) struct Process {
 }
 
 impl Process {
-    /// Starts it on what the disk holds, as the binary does; the founder of the cluster founds the ledger too, if it was not done yet.
+    /// Starts the ledger from the disk, as the binary does. The cluster's founder also initializes the ledger if
+    /// necessary.
     pub(crate) async fn start(site: LedgerSite, founds: bool, inputs: mpsc::Sender<Input>) -> Self {
         let LedgerSite { key, host, life, clock, disk, platter, fabric, mut stream, snapshot_every, trace } = site;
         let store = Store::open_on(disk.open(life.clone()), Path::new("ledger.redb"))
@@ -162,19 +153,18 @@ impl Process {
         let started = life.gated(Ledger::start(settings, (log, machines), wire, clock)).await;
         let (ledger, running) = started.expect("a ledger can be started on what its own disk holds");
         if founds {
-            // It stands already, but for the first time.
+            // The ledger is already initialized, except on the first start.
             let _ = life.gated(ledger.found()).await;
         }
         let watching = tokio::spawn(life.gated(watch(key, ledger.clone(), inputs)));
         Self { ledger, running, writing, watching }
     }
 
-    /// The way to it.
     pub(crate) fn ledger(&self) -> Ledger {
         self.ledger.clone()
     }
 
-    /// Waits until it cannot go on.
+    /// Waits until the ledger stops.
     pub(crate) async fn ended(&mut self) -> Stopped {
         match self.running.ended().await {
             Err(stopped) => stopped,
@@ -182,7 +172,7 @@ impl Process {
         }
     }
 
-    /// Clears away what is left of it after the process has ended: nothing of it reaches the world any more.
+    /// Cleans up after the process has exited. The ledger cannot affect the world at this point.
     pub(crate) async fn bury(self) {
         self.watching.abort();
         drop((self.ledger, self.writing));
@@ -190,7 +180,7 @@ impl Process {
     }
 }
 
-/// One node's end of the network, for its ledger.
+/// The network endpoint of one node's ledger.
 struct SimWire {
     fabric: Fabric,
     key: NodeKey,

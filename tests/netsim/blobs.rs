@@ -1,5 +1,5 @@
-//! The pretend blob store of a host: no bytes, only which blobs are whole here, and how long it takes to fetch one.
-//! Transfers piece by piece are simulated in `swarm`.
+//! A host's fake blob store. It holds no bytes, and only models which blobs are complete and how long a fetch takes.
+//! `swarm` simulates transfers piece by piece.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -20,16 +20,16 @@ use crate::network::Fabric;
 use crate::outbox::Outbox;
 use crate::trace::Trace;
 
-/// How many bytes pass between two hosts in one millisecond: 100 Mbit/s.
+/// Bandwidth between two hosts: 100 Mbit/s.
 const BYTES_PER_MS: u64 = 12_500;
 
-/// In what pieces a blob is fetched: after each it is looked at whether its source is still there.
+/// A fetch checks after each piece of this size that its source is still reachable.
 const PIECE_LEN: u64 = 1 << 18;
 
-/// How long a silent source is waited for.
+/// Timeout for an unresponsive source.
 const SILENCE: Duration = Duration::from_secs(10);
 
-/// What one host holds; cheap to clone. It outlives the node's process and the host's power.
+/// One host's blobs; cheap to clone. They survive process exits and power loss.
 #[derive(Clone)]
 pub(crate) struct Shelf(Arc<Inner>);
 
@@ -48,13 +48,13 @@ struct State {
     executables: BTreeSet<BlobHash>,
     /// How much of a blob has been fetched and verified.
     parts: BTreeMap<BlobHash, u64>,
-    /// Fetches under way, with the sources that were not tried yet.
+    /// Active fetches, with their untried sources.
     fetching: BTreeMap<BlobHash, Vec<NodeKey>>,
     node: Option<Node>,
     corrupts: bool,
 }
 
-/// The ways to a node's process.
+/// Channels to a node process.
 struct Node {
     outbox: Outbox,
     inputs: mpsc::Sender<Input>,
@@ -64,7 +64,7 @@ struct Node {
 pub(crate) type Shelves = Arc<Mutex<BTreeMap<NodeKey, Shelf>>>;
 
 impl Shelf {
-    /// An empty shelf, which it puts among the others.
+    /// Creates an empty shelf and registers it in `all`.
     pub(crate) fn new(host: &str, key: NodeKey, layout: Layout, fabric: Fabric, all: &Shelves, trace: Trace) -> Self {
         let world = Some((fabric, all.clone()));
         let state = Mutex::default();
@@ -73,13 +73,13 @@ impl Shelf {
         shelf
     }
 
-    /// A shelf without others.
+    /// Creates a shelf without peers.
     pub(crate) fn alone(host: &str, layout: Layout, trace: Trace) -> Self {
         let (key, state) = (NodeKey([0; 32]), Mutex::default());
         Self(Arc::new(Inner { host: host.to_owned(), key, layout, world: None, trace, state }))
     }
 
-    /// A node's process came up, and is told what is whole.
+    /// Attaches a new node process and reports the complete blobs to it.
     pub(crate) fn attach(&self, inputs: mpsc::Sender<Input>) {
         let mut state = self.lock();
         let outbox = Outbox::new(inputs.clone());
@@ -89,13 +89,14 @@ impl Shelf {
         state.node = Some(Node { outbox, inputs });
     }
 
-    /// A blob lies here, as if it had come long ago.
+    /// Stores a blob immediately, without a transfer.
     pub(crate) fn put(&self, hash: BlobHash, size: u64) {
         self.lock().whole.insert(hash, size);
         self.tell(BlobEvent::Stored(hash, size));
     }
 
-    /// A blob comes from a user: it is whole, and the loop has been told, before this returns and a deploy is asked for.
+    /// Simulates an upload. The blob is complete and the event loop is notified before this returns, so a deploy can
+    /// follow.
     pub(crate) async fn import(&self, hash: BlobHash, size: u64) {
         let inputs = {
             let mut state = self.lock();
@@ -104,22 +105,22 @@ impl Shelf {
         };
         self.0.trace.record(&self.0.host, &format!("imported {}", hash.short()), &[]);
         if let Some(inputs) = inputs {
-            // A node that has ended in the meantime will find the blob when it starts.
+            // A node that has exited in the meantime finds the blob at its next start.
             let _ = inputs.send(Input::Blob(BlobEvent::Uploaded(hash, size))).await;
         }
     }
 
-    /// Whether this blob is whole here.
+    /// Whether this host has the complete blob.
     pub(crate) fn holds(&self, hash: &BlobHash) -> bool {
         self.lock().whole.contains_key(hash)
     }
 
-    /// From now on this host sends wrong bytes, or right ones again.
+    /// Sets whether this host sends corrupt bytes.
     pub(crate) fn set_corrupts(&self, corrupts: bool) {
         self.lock().corrupts = corrupts;
     }
 
-    /// Whether the file is a verified executable of a blob that is whole; why not.
+    /// Checks that the file is the verified executable of a complete blob.
     pub(crate) fn may_run(&self, binary: &Path) -> Result<(), String> {
         let state = self.lock();
         let whole = state.whole.keys().find(|hash| self.0.layout.executable(hash) == binary);
@@ -134,7 +135,7 @@ impl Shelf {
         self.lock().executables.insert(hash);
     }
 
-    /// Fetches piece by piece, from one source after the other, until the blob is whole or no source is left.
+    /// Tries each source in turn until the blob is complete or no source is left.
     async fn fetch(self, hash: BlobHash, size: u64, life: Arc<NodeProcess>) {
         let mut reason = "no member holds it".to_owned();
         while let Some(source) = self.next_source(&hash) {
@@ -214,11 +215,9 @@ impl Shelf {
     }
 }
 
-/// The way of one run of a node's process to its host's shelf.
+/// A node process's handle to its host's shelf.
 pub(crate) struct SimBlobs {
-    /// The shelf.
     pub(crate) shelf: Shelf,
-    /// The process that asks.
     pub(crate) life: Arc<NodeProcess>,
 }
 
@@ -234,7 +233,7 @@ impl SimBlobs {
 
 impl Blobs for SimBlobs {
     fn store_archive(&mut self, attempt: RunId, _: PathBuf) {
-        // Simulated programs leave none.
+        // Simulated programs produce no archives.
         self.shelf.tell(BlobEvent::ArchiveStored(attempt, Err("there is none".to_owned())));
     }
 
@@ -262,7 +261,7 @@ impl Blobs for SimBlobs {
     }
 
     fn cancel_fetch(&mut self, hash: BlobHash) {
-        // It may still get the rest from its present source.
+        // The fetch may still complete from its current source.
         if self.ask("cancel", &hash)
             && let Some(sources) = self.shelf.lock().fetching.get_mut(&hash)
         {

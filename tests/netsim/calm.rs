@@ -1,7 +1,8 @@
-//! When the ledger had to work: while which hosts were up, in reach of one another and a majority of its voters.
+//! Records when the ledger was required to work: the periods in which a set of hosts was up, mutually reachable and a
+//! majority of the voters.
 //!
-//! It is looked at from outside, at every step of the world: what the hosts' processes, links, disks and clocks are, and who votes. What a
-//! node believes of the others is not asked.
+//! At every step of the world, this module inspects the actual processes, links, disks, clocks and voters. It ignores
+//! what nodes believe about each other.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -14,67 +15,67 @@ use crate::disk::Speed;
 use crate::network::Weather;
 use crate::world::World;
 
-/// Most hosts of a world that is looked at: every set of them is.
+/// The largest world that is inspected, because every subset of its hosts is enumerated.
 const HOSTS_MAX: usize = 8;
 
-/// How far apart clocks may be that count as right: less than what costs a node its leases.
+/// The largest clock difference that counts as synchronized. It is below the skew at which a node loses its leases.
 const APART_MAX_MS: i64 = 1_000;
 
-/// How far from a fault a slot is still near it.
+/// A slot within this time of a fault counts as near the fault.
 const NEAR: Duration = Duration::from_secs(10);
 
-/// For how long some hosts were all that it takes.
+/// A period in which a set of hosts formed a healthy quorum.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Span {
-    /// The hosts, a bit each.
+    /// A bit set of hosts.
     hosts: u32,
-    /// Since the world began.
+    /// Measured from the start of the world.
     from: Duration,
     to: Duration,
     state: State,
 }
 
-/// What stays as it is during a span.
+/// The state that is constant during a span.
 #[derive(Clone, Copy, PartialEq, Debug)]
 struct State {
     /// How far the clock of one of the hosts is ahead.
     ahead_ms: i64,
-    /// Which hosts of all take nothing on, a bit each.
+    /// A bit set of all drained hosts.
     drained: u32,
 }
 
-/// All such spans of a world.
+/// All spans of a world.
 #[derive(Default)]
 pub(crate) struct Calm {
     open: BTreeMap<u32, Span>,
     closed: Vec<Span>,
-    /// How far the voters' calendar may have been ahead, in milliseconds, and since when.
+    /// History of how far the voters' calendar may have been ahead, in milliseconds.
     calendars: Vec<(Duration, i64)>,
-    /// Which hosts took a spec for suspended, a bit each, and since when.
+    /// For each spec, the history of the bit set of hosts that considered it suspended.
     suspended: BTreeMap<ServiceName, Vec<(Duration, u32)>>,
-    /// When something was broken, since the world began.
+    /// The times of faults, measured from the start of the world.
     faults: BTreeSet<Duration>,
 }
 
 impl Calm {
-    /// Something happened to a host that is over at once.
+    /// Closes a host's spans after a momentary fault.
     pub(crate) fn disturb(&mut self, host: usize) {
         let closed = self.open.extract_if(.., |hosts, _| hosts & (1 << host) != 0);
         self.closed.extend(closed.map(|(_, span)| span));
     }
 
-    /// Something is broken now.
+    /// Records a fault.
     pub(crate) fn fault(&mut self, now: Duration) {
         self.faults.insert(now);
     }
 
-    /// Whether a slot was due, by a clock that is right, within [`NEAR`] of a fault.
+    /// Whether a slot was due within [`NEAR`] of a fault, by an accurate clock.
     pub(crate) fn is_near_fault(&self, slot: Slot) -> bool {
         let due = Duration::from_millis(slot.wall().0.saturating_sub(EPOCH_MS as u64));
         self.faults.range(due.saturating_sub(NEAR)..=due + NEAR).next().is_some()
     }
 
-    /// Looks at how things stand.
+    /// Samples the world's current state.
     pub(crate) fn look(world: &mut World) {
         if !world.plan.has_ledger || world.hosts.len() > HOSTS_MAX {
             return;
@@ -102,8 +103,8 @@ impl Calm {
         }
     }
 
-    /// Whether some hosts, `host` among them and not drained if it is given, were all that it takes from when a slot of `service` was due, less `before`,
-    /// until `after` it, and knew of no suspension.
+    /// Whether a healthy quorum existed, and knew of no suspension, from `before` a slot of `service` was due until
+    /// `after` it. If `host` is given, it must be in the quorum and not drained.
     pub(crate) fn was(
         &self,
         service: &ServiceName,
@@ -122,15 +123,16 @@ impl Calm {
         })
     }
 
-    /// Whether one of `hosts` took a spec for suspended at any time between these two: a node that is cut off may be the only one that was told
-    /// otherwise.
+    /// Whether any of `hosts` considered a spec suspended between `from` and `to`. An isolated node may be the only one
+    /// that knows of a resume.
     fn was_suspended(&self, service: &ServiceName, hosts: u32, from: Duration, to: Duration) -> bool {
         let Some(changes) = self.suspended.get(service) else { return false };
         let ends = changes.iter().skip(1).map(|(since, _)| *since).chain([Duration::MAX]);
         changes.iter().zip(ends).any(|((since, those), end)| those & hosts != 0 && *since <= to && from < end)
     }
 
-    /// Whether a slot had come by the voters' calendar long before `due`, since that was ahead: what became of it was decided then.
+    /// Whether the voters' calendar was ahead and reached the slot long before `due`. In that case the slot was decided
+    /// at the earlier time.
     fn was_due_before(&self, slot: Slot, due: Duration) -> bool {
         let ends = self.calendars.iter().skip(1).map(|(since, _)| *since).chain([due]);
         self.calendars.iter().zip(ends).any(|((since, ahead_ms), end)| {
@@ -140,7 +142,7 @@ impl Calm {
     }
 }
 
-/// Every set of hosts that is all that it takes, and how things are with it.
+/// Returns every set of hosts that forms a healthy quorum, with its state.
 fn good_sets(world: &World) -> BTreeMap<u32, State> {
     let mut sets = BTreeMap::new();
     let is_slow = world.up().iter().any(|host| world.hosts[*host].platter().speed() != Speed::Ordinary);
@@ -171,8 +173,9 @@ fn good_sets(world: &World) -> BTreeMap<u32, State> {
     sets
 }
 
-/// How far the median of the voters' clocks may be ahead for a leader that has heard of a majority of them: of the fastest ones that run; of two in the
-/// middle, the slower one. The voters by who knows most: one that was replaced while it was away goes on taking itself for one.
+/// How far ahead the median voter clock may be for a leader that has heard from a majority. The worst case is the
+/// majority of running voters with the fastest clocks; an even count uses the lower median. The voter set comes from
+/// the most up-to-date node, because a voter that was replaced while absent still considers itself a voter.
 fn calendar_ahead_ms(world: &World) -> i64 {
     let ledgers = world.hosts.iter().filter_map(|host| host.running.as_ref()?.ledger.as_ref());
     let standings = ledgers.map(|ledger| ledger.status().borrow().clone());
@@ -184,14 +187,14 @@ fn calendar_ahead_ms(world: &World) -> i64 {
     fastest.get(fastest.len().saturating_sub(1) / 2).copied().unwrap_or(0)
 }
 
-/// Voters: which hosts they are, a bit each, and how many.
+/// A voter configuration: a bit set of hosts and the number of voters.
 #[derive(PartialEq)]
 struct Group {
     hosts: u32,
     size: usize,
 }
 
-/// Which hosts take which specs for suspended, a bit each.
+/// For each spec, the bit set of hosts that consider it suspended.
 fn takes_for_suspended(world: &World) -> BTreeMap<ServiceName, u32> {
     let mut suspended = BTreeMap::new();
     for host in world.up() {
@@ -202,7 +205,7 @@ fn takes_for_suspended(world: &World) -> BTreeMap<ServiceName, u32> {
     suspended
 }
 
-/// The voters, by every node that runs and thinks that it is one.
+/// The voter configurations of all running nodes that consider themselves voters.
 fn voters(world: &World) -> Vec<Group> {
     let mut groups = Vec::new();
     for (number, host) in world.hosts.iter().enumerate() {
@@ -224,7 +227,7 @@ fn is_well(world: &World, host: usize) -> bool {
     running.is_some_and(|running| !running.life.is_stalled() && !running.life.forges() && !running.life.is_over())
 }
 
-/// As the node itself shows it.
+/// Whether the node's own view shows it as drained.
 pub(crate) fn is_drained(world: &World, host: usize) -> bool {
     let key = world.hosts[host].key;
     world.view(host).nodes.iter().any(|node| node.key == key && node.drain.is_some())

@@ -1,4 +1,4 @@
-//! A host's two clocks, made of the one virtual time.
+//! A host's wall clock and boot clock, both derived from virtual time.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -9,14 +9,14 @@ use tokio::time::Instant;
 use narun_core::time::{Mono, Now, Wall};
 use narun_node::shells::Clock;
 
-/// When every world begins: 2026-01-01T00:00:00Z.
+/// The start time of every world: 2026-01-01T00:00:00Z.
 pub(crate) const EPOCH_MS: i64 = 1_767_225_600_000;
 
-/// What the boot clock shows when a host starts: not zero, so that a zero in the engine stands out.
+/// The boot clock's initial value. It is not zero, so that a zero in the engine stands out.
 const UPTIME_AT_START_MS: u64 = 5_000;
 
-/// How often the loop may read the clock in one millisecond. It reads once a batch; more than this is a deadline that lies in
-/// the past for ever, and virtual time would stand still.
+/// The limit on clock reads per millisecond. The event loop reads once per batch, so more reads indicate a deadline
+/// stuck in the past, which would freeze virtual time.
 const READS_PER_MS_MAX: u32 = 5_000;
 
 /// The clock of one host; cheap to clone.
@@ -46,12 +46,12 @@ impl SimClock {
         Self(Arc::new(Inner { start, host: host.to_owned(), state: Mutex::new(state), steps: watch::Sender::new(0) }))
     }
 
-    /// The host was started anew: its boot clock begins again.
+    /// Resets the boot clock.
     pub(crate) fn reboot(&self) {
         self.lock().booted = Instant::now();
     }
 
-    /// Steps the wall clock: it is off by `skew_ms` from now on.
+    /// Steps the wall clock to an offset of `skew_ms`.
     pub(crate) fn set_skew(&self, skew_ms: i64) {
         self.lock().skew_ms = skew_ms;
         self.0.steps.send_modify(|steps| *steps += 1);
@@ -68,7 +68,7 @@ impl SimClock {
         Wall(u64::try_from(EPOCH_MS + elapsed + self.lock().skew_ms).unwrap_or(0))
     }
 
-    /// Both clocks; not counted as a read of the loop.
+    /// Reads both clocks without counting towards the event loop's read limit.
     pub(crate) fn read(&self) -> Now {
         let uptime = self.lock().booted.elapsed().as_millis() as u64;
         Now { mono: Mono(UPTIME_AT_START_MS + uptime), wall: self.wall() }

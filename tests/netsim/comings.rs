@@ -1,8 +1,8 @@
-//! Who comes and who goes: hosts join, leave and are removed while everything else goes wrong.
+//! Membership churn: hosts join, leave and are removed while other faults occur.
 //!
-//! One host is the *porter*: it alone lets in and removes, and never goes itself. What several members say of one another on two
-//! sides of a partition is decided by rules of their own, with named scenarios (`scenarios/belonging.rs`); here it must follow
-//! from what was asked for alone who is a member in the end. What nobody was answered is asked again after healing.
+//! One host is the *porter*: only it admits and removes nodes, and it never leaves. Conflicting membership changes
+//! across a partition have their own rules and scenarios (`scenarios/belonging.rs`); here the requests alone must
+//! determine the final membership. Requests without a response are retried after healing.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -17,32 +17,32 @@ use narun_gossip::event::Admit;
 use crate::random::{self, Stream};
 use crate::world::World;
 
-/// How many members there are at least: below that, nobody goes.
+/// The minimum number of members.
 const MEMBERS_MIN: usize = 3;
 
-/// How long healed hosts may take until they answer the porter's last questions.
+/// How long healed hosts may take to respond to the porter's final requests.
 const WORD_SPREADS: Duration = Duration::from_secs(15);
 
-/// What is still to happen, and what is not known to have happened.
+/// Membership changes that are planned or unconfirmed.
 pub(crate) struct Comings {
     stream: Stream,
     porter: usize,
-    /// Hosts that have not asked to be let in.
+    /// Hosts that have not requested to join.
     outside: Vec<usize>,
-    /// Asked, and not answered.
+    /// Hosts whose join request got no response.
     join_server: BTreeSet<usize>,
-    /// To go, and nobody said that they are gone.
+    /// Hosts whose departure is unconfirmed.
     to_go: BTreeSet<usize>,
 }
 
-/// How many hosts a world has beside those that found its cluster: none in most, where nobody goes either.
+/// The number of hosts besides the founders. It is zero in most worlds, and then no host leaves either.
 pub(crate) fn outsiders(seed: u64) -> usize {
     let mut stream = random::stream(seed, "comings");
     if stream.random_bool(0.4) { stream.random_range(1..=2) } else { 0 }
 }
 
 impl Comings {
-    /// Of a world in which the first `founders` hosts found the cluster.
+    /// The first `founders` hosts of the world found the cluster.
     pub(crate) fn new(world: &World, founders: usize) -> Self {
         let mut stream = random::stream(world.plan.seed, "goings");
         let porter = stream.random_range(0..founders);
@@ -50,12 +50,12 @@ impl Comings {
         Self { stream, porter, outside, join_server: BTreeSet::new(), to_go: BTreeSet::new() }
     }
 
-    /// When something happens next, counted from now.
+    /// The delay until the next membership change.
     pub(crate) fn pause(&mut self) -> Duration {
         random::millis(&mut self.stream, 2_000, 15_000)
     }
 
-    /// Somebody comes or goes, if the porter runs and all know of one another.
+    /// Adds or removes a member, if the porter is running and all members know each other.
     pub(crate) async fn happen(&mut self, world: &mut World) {
         if !world.runs(self.porter) || !self.is_known(world) {
             return;
@@ -80,7 +80,7 @@ impl Comings {
         }
     }
 
-    /// What is not known to have happened happens now: all that is broken was healed, and the porter runs.
+    /// Retries the unconfirmed changes. All faults must be healed and the porter must be running.
     pub(crate) async fn finish(&mut self, world: &mut World) {
         if self.join_server.is_empty() && self.to_go.is_empty() {
             return;
@@ -96,13 +96,13 @@ impl Comings {
         }
     }
 
-    /// The host that must not be dead in the end.
+    /// The host that must be running at the end.
     pub(crate) fn porter(&self) -> usize {
         self.porter
     }
 
-    /// Whether all who run know the porter, and the porter knows all members: whose admission nobody has heard of but a member that
-    /// goes is no member any more.
+    /// Whether all running nodes know the porter, and the porter knows all members. A node loses its membership if only
+    /// a departing member knows of its admission.
     fn is_known(&self, world: &World) -> bool {
         let shows = |host: usize, other: usize| {
             let key = world.hosts[other].key;
@@ -116,7 +116,7 @@ impl Comings {
     async fn let_in(&mut self, world: &mut World, joiner: usize) {
         let secret = *blake3::hash(&joiner.to_be_bytes()).as_bytes();
         let ticket = Request::CreateTicket { ttl: Duration::from_secs(600), uses: 2, role: Role::MEMBER, secret };
-        // A second ticket with this secret is refused, and the first one still good.
+        // A second ticket with this secret is refused, and the first stays valid.
         let _ = world.ask(self.porter, ticket).await;
         if !world.runs(self.porter) {
             return;
@@ -145,7 +145,7 @@ impl Comings {
         world.trace.record(world.hosts[host].name.as_str(), "to leave", &[]);
         match world.ask(host, Request::Leave { force: !world.plan.has_ledger }).await {
             Some(Ok(Response::Left)) => world.journal.strike(world.hosts[host].key),
-            // Some may have heard of it. Whoever has begun to leave is to go.
+            // Some nodes may have seen the request, so a node that started to leave must be removed.
             None => drop(self.to_go.insert(host)),
             Some(answer) => {
                 world.trace.record(world.hosts[host].name.as_str(), &format!("{answer:?}"), &[]);

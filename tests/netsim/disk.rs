@@ -1,4 +1,4 @@
-//! A host's disk: batches become durable in order, after a while; a crash loses a tail of what was not yet.
+//! A host's disk. Batches become durable in order, after a delay; a crash loses a suffix of the unsynced batches.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -15,11 +15,11 @@ use crate::life::{Fuse, NodeProcess};
 use crate::random::{self, Stream};
 use crate::trace::Trace;
 
-/// Most batches that may wait to become durable. A batch costs at most one sync and one is handed over a turn, so more than
-/// this is an engine that writes faster than any disk takes.
+/// The limit on unsynced batches. A batch costs at most one sync and the engine submits one per turn, so a longer queue
+/// means that the engine writes faster than any disk can.
 const UNSYNCED_MAX: usize = 2_048;
 
-/// What stands on one host's disk. It outlives the node's process and the host's power.
+/// The contents of one host's disk. They survive process exits and power loss.
 pub(crate) struct Platter {
     rows: Stored,
     unsynced: VecDeque<Batch>,
@@ -31,9 +31,9 @@ pub(crate) struct Platter {
 /// How long a sync takes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Speed {
-    /// A millisecond to ten.
+    /// 1 to 10 ms.
     Ordinary,
-    /// A tenth of a second to three seconds: a disk that is dying or shared.
+    /// 0.1 to 3 s, as on a failing or shared disk.
     Slow,
 }
 
@@ -49,13 +49,13 @@ impl Platter {
         Arc::new(Mutex::new(Self { rows, unsynced, stream, speed: Speed::Ordinary, fails: false }))
     }
 
-    /// Writes rows at once and durably: what the binary does before it starts a node for the first time.
+    /// Writes rows immediately and durably, as the binary does before a node's first start.
     pub(crate) fn install(&mut self, changes: Vec<Change>) {
         self.apply(changes);
     }
 
-    /// The process or the host ended. Batches that were due are there; of the others some number of the oldest, or what `fuse`
-    /// says.
+    /// Simulates a process or host crash. Batches that were due survive, as does a random prefix of the others, unless
+    /// `fuse` determines the outcome.
     pub(crate) fn crash(&mut self, fuse: Option<Fuse>) {
         let now = Instant::now();
         let due = self.unsynced.iter().take_while(|batch| batch.due <= now).count();
@@ -70,40 +70,38 @@ impl Platter {
         self.fails = false;
     }
 
-    /// The disk goes back to that.
+    /// Rolls the disk back to `rows`.
     pub(crate) fn put_back(&mut self, rows: Stored) {
         self.unsynced.clear();
         self.rows = rows;
     }
 
-    /// What is durable.
+    /// The durable rows.
     pub(crate) fn rows(&self) -> Stored {
         self.rows.clone()
     }
 
-    /// One table of what is durable.
+    /// The durable rows of one table.
     pub(crate) fn table(&self, table: Table) -> BTreeMap<Vec<u8>, Vec<u8>> {
         let rows = self.rows.iter().filter(|((of, _), _)| *of == table);
         rows.map(|((_, key), row)| (key.clone(), row.clone())).collect()
     }
 
-    /// It is a good disk again.
+    /// Clears all injected faults.
     pub(crate) fn repair(&mut self) {
         self.speed = Speed::Ordinary;
         self.fails = false;
     }
 
-    /// From now on a sync takes that long.
     pub(crate) fn set_speed(&mut self, speed: Speed) {
         self.speed = speed;
     }
 
-    /// How long a sync takes now.
     pub(crate) fn speed(&self) -> Speed {
         self.speed
     }
 
-    /// The next sync fails.
+    /// Makes the next sync fail.
     pub(crate) fn fail_next(&mut self) {
         self.fails = true;
     }
@@ -117,13 +115,13 @@ impl Platter {
         }
     }
 
-    /// Hands over one batch, to become durable after the ones before it.
+    /// Queues a batch, which becomes durable after all earlier batches.
     fn push(&mut self, changes: Vec<Change>) {
         let span = match self.speed {
             Speed::Ordinary => random::millis(&mut self.stream, 1, 10),
             Speed::Slow => random::millis(&mut self.stream, 100, 3_000),
         };
-        // Group commit: a batch that comes while a sync is under way waits for the next one, and shares it with others.
+        // Group commit: batches that arrive during a sync share the next sync.
         let after =
             self.unsynced.back().map_or(Duration::ZERO, |last| last.due.saturating_duration_since(Instant::now()));
         let due = Instant::now() + after + if after.is_zero() { span } else { span / 4 };
@@ -131,15 +129,12 @@ impl Platter {
     }
 }
 
-/// The disk of one run of a node's process.
+/// A node process's handle to its disk.
 pub(crate) struct SimDisk {
-    /// The host's disk.
     pub(crate) platter: Arc<Mutex<Platter>>,
-    /// The process that writes.
     pub(crate) life: Arc<NodeProcess>,
-    /// The host, for the record.
+    /// The host name, for the trace.
     pub(crate) host: String,
-    /// Where it is recorded.
     pub(crate) trace: Trace,
 }
 

@@ -1,4 +1,4 @@
-//! What goes wrong, and when: a schedule drawn from the seed.
+//! Fault schedules, generated from the seed.
 
 use std::time::Duration;
 
@@ -10,47 +10,47 @@ use crate::network::Weather;
 use crate::random::{self, Stream};
 use crate::world::World;
 
-/// One thing that goes wrong, or that is put right again.
+/// A fault or its repair.
 #[derive(Clone, PartialEq, Debug)]
 pub(crate) enum Fault {
     /// The node's process is killed; its instances stay.
     Crash(usize),
     /// The host loses power.
     Kill(usize),
-    /// The node's process ends at that point.
+    /// The node's process exits at the given crash point.
     Light(usize, Fuse),
-    /// The node is started again, if it does not run.
+    /// The node is restarted, unless it is running.
     Start(usize),
     /// All hosts lose power at once.
     KillAll,
     /// The node's process is paused.
     Stall(usize),
-    /// It goes on.
+    /// The node's process resumes.
     GoOn(usize),
-    /// These hosts and the others are cut from one another.
+    /// These hosts are partitioned from the others.
     Partition(Vec<usize>),
-    /// Nothing comes through in this direction.
+    /// The link drops all traffic in this direction.
     Cut(usize, usize),
-    /// All links are whole, and the weather fair.
+    /// All links are restored, and the weather is fair.
     Heal,
-    /// The network is like this.
+    /// The network conditions change.
     Weather(Weather),
-    /// The wall clock is stepped: it is off by so many milliseconds.
+    /// The wall clock is stepped to this offset in milliseconds.
     Clock(usize, i64),
-    /// Every sync takes that long.
+    /// The sync speed changes.
     Disk(usize, Speed),
-    /// The next sync fails, and with it the node.
+    /// The next sync fails, which stops the node.
     DiskFails(usize),
     /// The keeper dies, and with it all instances.
     Keeper(usize),
-    /// The host sends wrong bytes of its blobs, or right ones again.
+    /// The host starts or stops sending corrupt blob bytes.
     Corrupts(usize, bool),
-    /// The node alters what others say before it passes it on, or is honest again.
+    /// The node starts or stops tampering with the updates that it relays.
     Forges(usize, bool),
 }
 
 impl Fault {
-    /// Whether it breaks something; else something is whole again.
+    /// Whether this is a fault rather than a repair.
     fn breaks(&self) -> bool {
         let is_whole = matches!(
             self,
@@ -66,11 +66,10 @@ impl Fault {
     }
 }
 
-/// A schedule: when, counted from its start, and what. In order.
+/// Faults in order, each with its time from the start of the schedule.
 pub(crate) type Schedule = Vec<(Duration, Fault)>;
 
-/// Draws a schedule for `hosts` hosts that is over after `span`: what is broken is put right by then at the latest, when the
-/// world is healed.
+/// Generates a schedule of length `span` for `hosts` hosts. Any remaining faults are repaired when the world is healed.
 pub(crate) fn schedule(stream: &mut Stream, hosts: usize, span: Duration) -> Schedule {
     let mut schedule = Schedule::new();
     let end_ms = span.as_millis() as u64;
@@ -123,7 +122,7 @@ fn fuse(stream: &mut Stream) -> Fuse {
     }
 }
 
-/// Does it to the world.
+/// Applies a fault to the world.
 pub(crate) async fn strike(world: &mut World, fault: Fault) {
     let key = |world: &World, host: usize| world.hosts[host].key;
     if fault.breaks() {

@@ -1,4 +1,4 @@
-//! The pretend files of a host: every program is installed, and deleted services leave nothing.
+//! A host's fake file system. Every program is installed, and deleted services leave no data.
 
 use std::collections::BTreeSet;
 
@@ -10,15 +10,15 @@ use narun_node::shells::Files;
 use crate::outbox::Outbox;
 use crate::processes::Keeper;
 
-/// What stands for a sealed value: the keys of its readers.
+/// A stand-in for a sealed value: the keys of its readers.
 pub(crate) fn sealed_for(readers: &[(Reader, String)]) -> Vec<u8> {
     readers.iter().flat_map(|(_, key)| [key.as_str(), ","]).collect::<String>().into_bytes()
 }
 
-/// The way of one run of a node's process to its host's files.
+/// A node process's handle to its host's files.
 pub(crate) struct SimFiles {
     pub(crate) outbox: Outbox,
-    /// What has made the volumes.
+    /// The keeper that created the volumes.
     pub(crate) keeper: Keeper,
 }
 

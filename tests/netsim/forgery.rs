@@ -1,12 +1,12 @@
-//! A member that lies: it alters what others said of themselves before it passes it on. Pure.
+//! A malicious member that tampers with the records it relays. Pure.
 
 use narun_core::ids::NodeKey;
 use narun_crdt::admission::Signed;
 use narun_crdt::roster::Record;
 use narun_gossip::message::{Message, Update};
 
-/// The message with every record of others than `forger` altered, under the signature of the true one; none when there was
-/// nothing to alter.
+/// Alters every record in the message that is not the `forger`'s own, keeping the original signature. Returns `None`
+/// for messages with nothing to alter.
 pub(crate) fn altered(forger: &NodeKey, bytes: &[u8]) -> Option<Vec<u8>> {
     let message = match Message::decode(bytes)? {
         Message::Update { news, acknowledge } => match minicbor::decode::<Update>(&news).ok()? {
@@ -34,7 +34,7 @@ pub(crate) fn altered(forger: &NodeKey, bytes: &[u8]) -> Option<Vec<u8>> {
     Some(message.encode())
 }
 
-/// "It says nothing any more", and in a version that overrules all that it will say for long.
+/// Empties the record and raises its version far enough to override the owner's updates for a long time.
 fn altered_record(forger: &NodeKey, signed: &Signed) -> Option<Signed> {
     let mut record: Record = minicbor::decode(&signed.body).ok()?;
     if record.node == *forger {

@@ -1,4 +1,4 @@
-//! One simulated machine: what outlives its node's process, and that process while it runs.
+//! A simulated machine: its persistent state and, while it runs, its node process.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -36,30 +36,25 @@ use crate::signatures::SimSignatures;
 use crate::stamps::Stamps;
 use crate::trace::Trace;
 
-/// After how many entries ledgers make snapshots, by the seed: as in the binary, and so often that there are some in a short world.
+/// Snapshot intervals in ledger entries, chosen by the seed: the binary's value, and values small enough for a short
+/// world to take snapshots.
 const SNAPSHOTS_EVERY: [u64; 3] = [4_096, 256, 64];
 
-/// A machine.
 pub(crate) struct Host {
-    /// Its name, and its node's.
+    /// The name of both the host and its node.
     pub(crate) name: NodeName,
-    /// Its node's key.
     pub(crate) key: NodeKey,
-    /// Its clocks.
     pub(crate) clock: SimClock,
-    /// Its disk.
     pub(crate) platter: Arc<Mutex<Platter>>,
-    /// What it holds of the ledger; none in a world without one.
+    /// `None` in a world without a ledger.
     pub(crate) ledger_disk: Option<LedgerDisk>,
-    /// Its keeper and its processes.
     pub(crate) keeper: Keeper,
-    /// Its blobs.
     pub(crate) shelf: Shelf,
-    /// Its node's process, while it runs.
+    /// The node process, while it runs.
     pub(crate) running: Option<Running>,
-    /// How often its node was started.
+    /// The number of times the node was started.
     pub(crate) boots: u32,
-    /// Why its node is no member any more, once it has ended for that.
+    /// Set once the node has exited because it lost its membership.
     pub(crate) gone: Option<Gone>,
     layout: Layout,
     seed: u64,
@@ -67,50 +62,43 @@ pub(crate) struct Host {
     trace: Trace,
 }
 
-/// What a host's disk held at some moment.
+/// A snapshot of a host's disk.
 pub(crate) struct Picture {
     rows: Stored,
     ledger: Option<LedgerDisk>,
 }
 
-/// What goes back to an earlier state.
+/// The scope of a restore from a snapshot.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Rollback {
-    /// The files of the data directory: it can tell.
+    /// Only the data directory, which the node can detect.
     OfDirectory,
-    /// The whole disk, on which nothing shows that.
+    /// The whole disk, which leaves no evidence.
     OfMachine,
 }
 
-/// A node's process.
+/// A running node process.
 pub(crate) struct Running {
-    /// Pauses and ends it.
+    /// Pauses and stops the process.
     pub(crate) life: Arc<NodeProcess>,
-    /// The door to it.
     pub(crate) handle: NodeHandle,
-    /// The way to its ledger.
     pub(crate) ledger: Option<Ledger>,
     task: JoinHandle<(End, Option<Process>)>,
 }
 
 /// What all hosts of a world share.
 pub(crate) struct Shared {
-    /// The seed.
     pub(crate) seed: u64,
-    /// Whether they have a ledger.
     pub(crate) has_ledger: bool,
-    /// The network.
     pub(crate) fabric: Fabric,
-    /// All their blobs.
     pub(crate) shelves: Shelves,
-    /// What attempts leave behind.
+    /// The evidence that attempts leave.
     pub(crate) stamps: Stamps,
-    /// What happened.
     pub(crate) trace: Trace,
 }
 
 impl Host {
-    /// A machine that was never started, its wall clock off by `skew_ms`.
+    /// Creates a machine that has never started, with its wall clock off by `skew_ms`.
     pub(crate) fn new(name: &str, skew_ms: i64, shared: &Shared) -> Self {
         let Shared { seed, has_ledger, fabric, shelves, stamps, trace } = shared;
         let key = key_of(name);
@@ -137,7 +125,7 @@ impl Host {
         }
     }
 
-    /// Where its node says it can be reached.
+    /// The node's advertised addresses.
     pub(crate) fn addresses(&self) -> Vec<String> {
         vec![self.fabric.address(&self.key)]
     }
@@ -148,24 +136,24 @@ impl Host {
         !rows.is_empty() && EngineConfig::read_gone(&rows).expect("a disk loses batches and damages none").is_none()
     }
 
-    /// Writes down to which cluster its node belongs, as the binary does before it starts a node for the first time.
+    /// Stores the node's cluster membership, as the binary does before a node's first start.
     pub(crate) fn belong(&self, founding: &Founding, welcome: Option<&Welcome>) {
         self.platter().install(first_rows(founding, welcome));
     }
 
-    /// What is durable now.
+    /// Takes a snapshot of the durable state.
     pub(crate) fn picture(&self) -> Picture {
         Picture { rows: self.platter().rows(), ledger: self.ledger_disk.as_ref().map(LedgerDisk::copy) }
     }
 
-    /// The disk of a host whose node does not run goes back to that.
+    /// Restores the disk from a snapshot. The node must not be running.
     pub(crate) fn put_back(&mut self, picture: &Picture, how: Rollback) {
         assert!(self.running.is_none(), "{} runs", self.name);
         self.trace.record(self.name.as_str(), &format!("goes back: {how:?}"), &[]);
         self.platter().put_back(picture.rows.clone());
         self.ledger_disk = picture.ledger.as_ref().map(LedgerDisk::copy);
         if let Some(disk) = self.ledger_disk.as_ref().filter(|_| how == Rollback::OfDirectory) {
-            // As the binary does once it sees that its files are copies.
+            // The binary does this when it detects that its files are copies.
             let store = Store::open_on(disk.open(NodeProcess::new()), Path::new("ledger.redb"));
             store
                 .and_then(|mut store| store.rolled_back())
@@ -173,7 +161,7 @@ impl Host {
         }
     }
 
-    /// Starts the node's process on what the disk holds.
+    /// Starts the node process from the disk's contents.
     pub(crate) async fn start(&mut self) {
         assert!(self.running.is_none(), "{} runs already", self.name);
         self.boots += 1;
@@ -261,7 +249,7 @@ impl Host {
         self.running = Some(Running { life, handle, ledger, task });
     }
 
-    /// Where the ledger of its node's process stands.
+    /// The environment for this process's ledger.
     fn site(&self, life: &Arc<NodeProcess>) -> Option<LedgerSite> {
         let disk = self.ledger_disk.clone()?;
         Some(LedgerSite {
@@ -278,7 +266,7 @@ impl Host {
         })
     }
 
-    /// Ends the node's process, if it runs: alone, or with the whole machine.
+    /// Kills the node process, if it is running, or the whole machine.
     pub(crate) async fn end(&mut self, death: Death) {
         let Some(running) = self.running.take() else {
             if death == Death::Host {
@@ -304,7 +292,7 @@ impl Host {
         }
     }
 
-    /// Whether the process ended by itself; then it is cleared away.
+    /// If the process has exited by itself, cleans up and returns how it exited.
     pub(crate) async fn ended(&mut self) -> Option<End> {
         let running = self.running.take_if(|running| running.task.is_finished())?;
         running.life.end();
@@ -314,7 +302,7 @@ impl Host {
         self.keeper.detach();
         let end = end_of(running, &self.name).await;
         if let End::Returned(Ok(Some(gone))) = &end {
-            // As the binary does: what it ran was the cluster's.
+            // Like the binary, stop the instances, because they belonged to the cluster.
             self.keeper.die(false);
             self.gone = Some(gone.clone());
         }
@@ -322,7 +310,6 @@ impl Host {
         Some(end)
     }
 
-    /// The disk.
     pub(crate) fn platter(&self) -> std::sync::MutexGuard<'_, Platter> {
         self.platter.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
     }
@@ -333,7 +320,7 @@ impl Host {
     }
 }
 
-/// What every machine offers.
+/// The capacity of every machine.
 fn capacity() -> Capacity {
     Capacity {
         cores: 4,
@@ -346,12 +333,12 @@ fn capacity() -> Capacity {
     }
 }
 
-/// The key of the node on the host of that name.
+/// The node key for a host name.
 pub(crate) fn key_of(name: &str) -> NodeKey {
     NodeKey(*blake3::hash(name.as_bytes()).as_bytes())
 }
 
-/// Runs a node for as long as its ledger can go on.
+/// Runs a node until it exits or its ledger stops.
 async fn or_stopped(
     node: impl Future<Output = Result<Option<Gone>, DiskError>>,
     process: &mut Process,
@@ -363,7 +350,7 @@ async fn or_stopped(
     }
 }
 
-/// Waits for a process that ends. A panic in it goes on from here.
+/// Waits for a process to exit, and propagates its panic.
 async fn end_of(running: Running, name: &NodeName) -> End {
     let Running { task, ledger, .. } = running;
     drop(ledger);

@@ -1,4 +1,4 @@
-//! What users asked for and what they were answered: what the cluster owes them follows from this alone.
+//! A record of user requests and their responses. It alone determines what the cluster must retain.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -27,44 +27,41 @@ struct Inner {
     removed: BTreeSet<NodeKey>,
 }
 
-/// One wish.
+/// One request.
 #[derive(Clone, Debug)]
 pub(crate) struct Entry {
-    /// At which host it was made.
+    /// The host that received the request.
     pub(crate) host: usize,
-    /// What was asked for.
     pub(crate) operation: Operation,
-    /// When.
     pub(crate) begun: Instant,
-    /// Which deploys of that service its node had heard of by then, by their marks.
+    /// The marks of this service's deploys that the node knew at the time.
     pub(crate) saw: BTreeSet<String>,
-    /// What came of it, and when.
+    /// The outcome and its time.
     pub(crate) done: Option<(Instant, Outcome)>,
 }
 
-/// What came of a wish.
 #[derive(Clone, PartialEq, Debug)]
 pub(crate) enum Outcome {
-    /// It was carried out and is durable.
+    /// The operation was applied and is durable.
     Acknowledged(Response),
     /// Nothing was changed.
     Refused(Refusal),
-    /// The node ended or took too long: it may have been carried out.
+    /// The node exited or timed out, so the operation may have been applied.
     Unknown,
 }
 
 impl Entry {
-    /// Whether the user was told that it is done.
+    /// Whether the user received a success response.
     pub(crate) fn is_acknowledged(&self) -> bool {
         matches!(self.done, Some((_, Outcome::Acknowledged(_))))
     }
 
-    /// Whether it certainly changed nothing.
+    /// Whether the request certainly changed nothing.
     fn is_void(&self) -> bool {
         matches!(self.done, Some((_, Outcome::Refused(_))))
     }
 
-    /// Whether it was over before `later` began, in the eyes of the node that took both.
+    /// Whether the same node received both requests, and this one finished before `later` started.
     fn precedes(&self, later: &Entry) -> bool {
         self.host == later.host && self.done.as_ref().is_some_and(|(at, _)| *at <= later.begun)
     }
@@ -78,32 +75,31 @@ impl Entry {
 }
 
 impl Journal {
-    /// An empty journal.
     pub(crate) fn new(trace: Trace) -> Self {
         Self { inner: Arc::default(), trace }
     }
 
-    /// A node's membership was taken away, or given up.
+    /// Records that a node left or was removed.
     pub(crate) fn strike(&self, key: NodeKey) {
         self.lock().removed.insert(key);
     }
 
-    /// Whose membership ended.
+    /// The nodes that left or were removed.
     pub(crate) fn removed(&self) -> BTreeSet<NodeKey> {
         self.lock().removed.clone()
     }
 
-    /// Somebody was let in, or may have been.
+    /// Records that a node was, or may have been, admitted.
     pub(crate) fn admit(&self, key: NodeKey) {
         self.lock().admitted.insert(key);
     }
 
-    /// Who was ever let in, or may have been.
+    /// The nodes that were, or may have been, admitted.
     pub(crate) fn admitted(&self) -> BTreeSet<NodeKey> {
         self.lock().admitted.clone()
     }
 
-    /// A wish is made at a node that shows `view`. Gives back its number.
+    /// Records a request to a node that shows `view`. Returns the entry's index.
     pub(crate) fn begin(&self, host: usize, operation: Operation, view: &View) -> usize {
         let service = view.services.iter().find(|service| service.name == *operation.service());
         let history = service.map(|service| service.history.as_slice()).unwrap_or_default();
@@ -114,11 +110,11 @@ impl Journal {
         inner.entries.len() - 1
     }
 
-    /// It was answered; none: the asker gave up.
+    /// Records the response; `None` means that the client gave up.
     pub(crate) fn end(&self, number: usize, answer: Option<Result<Response, Refusal>>) {
         let outcome = match answer {
             Some(Ok(response)) => Outcome::Acknowledged(response),
-            // A node that is stopping cannot say what became of it; one that timed out has it on its own disk.
+            // A stopping node cannot report the outcome. A node that timed out has the write on its own disk.
             None | Some(Err(Refusal { code: RefusalCode::Unavailable | RefusalCode::TimedOut, .. })) => {
                 Outcome::Unknown
             }
@@ -135,25 +131,25 @@ impl Journal {
         entry.done = Some((Instant::now(), outcome));
     }
 
-    /// All wishes, oldest first.
+    /// All requests, oldest first.
     pub(crate) fn entries(&self) -> Vec<Entry> {
         self.lock().entries.clone()
     }
 
-    /// How many wishes were carried out.
+    /// The number of acknowledged requests.
     pub(crate) fn acknowledged(&self) -> usize {
         self.lock().entries.iter().filter(|entry| entry.is_acknowledged()).count()
     }
 
-    /// All deploys that were ever asked for, by mark.
+    /// All requested deploys, by mark.
     pub(crate) fn deployments(&self) -> BTreeMap<String, Deployment> {
         let entries = self.entries();
         let deployments = entries.iter().filter_map(Entry::deployment);
         deployments.map(|deployment| (deployment.mark.clone(), deployment.clone())).collect()
     }
 
-    /// Which deploys must be found wherever all is known: those acknowledged, of services that nobody can have deleted since.
-    /// Only what was acknowledged at the hosts `at` counts.
+    /// The deploys that must survive: those acknowledged by the hosts `at`, for services that cannot have been deleted
+    /// since.
     pub(crate) fn owed(&self, at: &[usize]) -> Vec<(ServiceName, String)> {
         let entries = self.entries();
         let mut owed = Vec::new();
@@ -170,8 +166,8 @@ impl Journal {
         owed
     }
 
-    /// Which services must not be found: those whose deletion was acknowledged by a node that knew all that was ever written
-    /// about them. Only what was acknowledged at the hosts `at` counts.
+    /// The services that must be absent: those whose deletion was acknowledged by one of the hosts `at` that knew every
+    /// write to them.
     pub(crate) fn buried(&self, at: &[usize]) -> BTreeSet<ServiceName> {
         let entries = self.entries();
         let mut buried = BTreeSet::new();
@@ -201,7 +197,7 @@ mod tests {
     use super::*;
     use crate::wish::{anywhere, service_name};
 
-    /// A wish at a host that is answered at once, a second after the one before.
+    /// Records a request and its immediate response, one second after the previous request.
     async fn done(journal: &Journal, host: usize, operation: Operation, answer: Option<Response>) {
         tokio::time::sleep(Duration::from_secs(1)).await;
         let number = journal.begin(host, operation, &View::default());

@@ -1,7 +1,7 @@
-//! What a host's disk holds of the ledger: bytes under redb. What was not synced is lost when the host loses power.
+//! The ledger's part of a host's disk, as a redb backend. Unsynced writes are lost when the host loses power.
 //!
-//! It loses all of that or nothing: which sectors of a write survive is looked at beside the storage (`ledger/raft/store/torn`), and redb
-//! writes what belongs to one commit in an order that is another one at each run.
+//! It loses all unsynced writes or none. Torn writes are tested with the ledger's store (`torn`), and redb orders the
+//! writes of a commit differently in each run.
 
 use std::io;
 use std::ops::Range;
@@ -11,20 +11,20 @@ use redb::StorageBackend;
 
 use crate::life::NodeProcess;
 
-/// The disk; cheap to clone. It outlives the process and the host's power.
+/// Cheap to clone. The contents survive process exits and power loss.
 #[derive(Clone, Default)]
 pub(crate) struct LedgerDisk(Arc<Mutex<State>>);
 
 #[derive(Default)]
 struct State {
-    /// What survives.
+    /// The bytes that survive a power loss.
     durable: Vec<u8>,
-    /// What a process sees.
+    /// The bytes that a process sees.
     seen: Vec<u8>,
-    /// What was done since the last sync.
+    /// The operations since the last sync.
     unsynced: Vec<Operation>,
     fails: bool,
-    /// Counts the processes that had it open: what an earlier one still does reaches nothing.
+    /// A generation counter that invalidates the handles of earlier processes.
     opened: u64,
 }
 
@@ -34,7 +34,7 @@ enum Operation {
 }
 
 impl LedgerDisk {
-    /// The disk, as one run of a node's process has it open.
+    /// Opens the disk for one node process.
     pub(crate) fn open(&self, life: Arc<NodeProcess>) -> Opened {
         let mut state = self.lock();
         state.opened += 1;
@@ -42,13 +42,13 @@ impl LedgerDisk {
         Opened { disk: self.clone(), life, number: state.opened }
     }
 
-    /// Another disk with what is durable on this one.
+    /// Copies the durable contents to a new disk.
     pub(crate) fn copy(&self) -> Self {
         let durable = self.lock().durable.clone();
         Self(Arc::new(Mutex::new(State { seen: durable.clone(), durable, ..State::default() })))
     }
 
-    /// The process ended: the system writes what it was given. Where the host lost power that is lost, unless `is_kept`.
+    /// Simulates a crash. `is_kept` says whether unsynced writes survive, as they always do if only the process exits.
     pub(crate) fn crash(&self, is_kept: bool) {
         let mut state = self.lock();
         state.opened += 1;
@@ -60,12 +60,12 @@ impl LedgerDisk {
         state.seen = state.durable.clone();
     }
 
-    /// The next sync fails.
+    /// Makes the next sync fail.
     pub(crate) fn fail_next(&self) {
         self.lock().fails = true;
     }
 
-    /// It is a good disk again.
+    /// Clears the injected fault.
     pub(crate) fn repair(&self) {
         self.lock().fails = false;
     }
@@ -97,7 +97,7 @@ impl State {
     }
 }
 
-/// The disk under one run of a node's process.
+/// A node process's handle to the disk.
 pub(crate) struct Opened {
     disk: LedgerDisk,
     life: Arc<NodeProcess>,
@@ -105,7 +105,7 @@ pub(crate) struct Opened {
 }
 
 impl Opened {
-    /// The disk, if the process that opened it lives.
+    /// Locks the disk, or fails if the process that opened it has exited.
     fn state(&self) -> io::Result<MutexGuard<'_, State>> {
         let state = self.disk.lock();
         if state.opened != self.number || self.life.is_over() {

@@ -1,7 +1,7 @@
-//! One run of one node's process: it can be paused, and it can end at a chosen point.
+//! A node process that can be paused, or crashed at a chosen point.
 //!
-//! Shells ask [`NodeProcess::acts`] before each deed. From the moment it is over, nothing that the loop still does reaches the world,
-//! so a crash can be placed between any two effects of one turn, although the loop itself is not touched.
+//! Shells call [`NodeProcess::acts`] before each effect. After the crash, no effect of the event loop reaches the
+//! world, so a crash can be placed between any two effects of a turn without changing the loop.
 
 use std::future::{Future, poll_fn};
 use std::pin::pin;
@@ -12,30 +12,30 @@ use narun_crdt::trust::Gone;
 use narun_ledger::raft::runtime::{Gate, behind};
 use narun_node::shells::DiskError;
 
-/// Where a node's process is to end.
+/// A crash point for a node process.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Fuse {
-    /// As soon as the next batch was handed to the disk; that batch is lost, or is found on the disk afterwards.
+    /// Right after the next batch is submitted to the disk.
     NextCommit {
         /// Whether the batch reaches the disk.
         survives: bool,
     },
-    /// When the next batch is on the disk, and the loop has not heard of it.
+    /// After the next batch is durable, but before the event loop is notified.
     NextConfirmation,
-    /// After so many more effects.
+    /// After this many more effects.
     Effects(u32),
 }
 
-/// How a node's process ended.
+/// How a node process exited.
 #[derive(Debug)]
 pub(crate) enum End {
-    /// It was killed, or its fuse burnt down.
+    /// The process was killed or reached its crash point.
     Crashed,
-    /// Its loop returned.
+    /// The event loop returned.
     Returned(Result<Option<Gone>, DiskError>),
 }
 
-/// One run of one node's process.
+/// One process of a node, from start to exit.
 #[derive(Default)]
 pub(crate) struct NodeProcess(Mutex<State>);
 
@@ -46,17 +46,16 @@ struct State {
     forges: bool,
     fuse: Option<Fuse>,
     waker: Option<Waker>,
-    /// Tasks of the process that wait for it to go on.
+    /// The tasks that wait for the process to resume.
     held: Vec<Waker>,
 }
 
 impl NodeProcess {
-    /// A process that runs.
     pub(crate) fn new() -> Arc<Self> {
         Arc::default()
     }
 
-    /// Whether it still can do anything; one step of a fuse that counts effects.
+    /// Whether the process may still perform an effect. Each call counts towards `Fuse::Effects`.
     pub(crate) fn acts(&self) -> bool {
         let mut state = self.lock();
         if let Some(Fuse::Effects(left)) = &mut state.fuse {
@@ -69,24 +68,23 @@ impl NodeProcess {
         !state.over
     }
 
-    /// Whether it has ended.
+    /// Whether the process has exited.
     pub(crate) fn is_over(&self) -> bool {
         self.lock().over
     }
 
-    /// Ends it here and now.
+    /// Kills the process immediately.
     pub(crate) fn end(&self) {
         self.lock().end();
     }
 
-    /// Pauses it, as SIGSTOP would, or lets it go on.
+    /// Pauses the process, like SIGSTOP, or resumes it.
     pub(crate) fn stall(&self, stalled: bool) {
         let mut state = self.lock();
         state.stalled = stalled;
         state.wake();
     }
 
-    /// Whether it is paused.
     pub(crate) fn is_stalled(&self) -> bool {
         self.lock().stalled
     }
@@ -96,37 +94,37 @@ impl NodeProcess {
         poll_fn(|context| self.poll_open(context)).await;
     }
 
-    /// Runs something that belongs to the process: it stands still with it.
+    /// Runs a future as part of the process, so that it pauses with the process.
     pub(crate) fn gated<F: Future>(self: &Arc<Self>, future: F) -> impl Future<Output = F::Output> + use<F> {
         behind(self.clone(), future)
     }
 
-    /// Whether it lies about others from now on.
+    /// Sets whether the node tampers with relayed records.
     pub(crate) fn set_forges(&self, forges: bool) {
         self.lock().forges = forges;
     }
 
-    /// Whether it lies about others.
+    /// Whether the node tampers with relayed records.
     pub(crate) fn forges(&self) -> bool {
         self.lock().forges
     }
 
-    /// Sets where it is to end.
+    /// Sets the crash point.
     pub(crate) fn light(&self, fuse: Fuse) {
         self.lock().fuse = Some(fuse);
     }
 
-    /// Takes the fuse out.
+    /// Clears the crash point.
     pub(crate) fn extinguish(&self) {
         self.lock().fuse = None;
     }
 
-    /// The fuse that burns.
+    /// The current crash point.
     pub(crate) fn fuse(&self) -> Option<Fuse> {
         self.lock().fuse
     }
 
-    /// Runs `node` for as long as this life lasts.
+    /// Runs `node` until it returns or the process is killed.
     pub(crate) async fn live(self: Arc<Self>, node: impl Future<Output = Result<Option<Gone>, DiskError>>) -> End {
         let mut node = pin!(node);
         poll_fn(|context| {

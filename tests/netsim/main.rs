@@ -1,16 +1,17 @@
-//! The simulator: whole nodes, the binary's engine and the binary's loop, on a simulated world in virtual time.
+//! The simulator: complete nodes, with the real engine and event loop, in a simulated world with virtual time.
 //!
-//! `world` is where to begin: N `host`s on one `network`, each with a `clock`, a `disk`, a keeper of `processes` and a shelf of
-//! `blobs`. `faults` break them, the `workload` asks for things, the `journal` remembers what was promised, and the
-//! `invariants` say what must hold. `scenarios` are named; `random_seeds` draws as many worlds as one likes:
+//! Start reading at `world`: N `host`s on one `network`, each with a `clock`, a `disk`, a keeper of `processes` and a
+//! store of `blobs`. `faults` break them, the `workload` sends requests, the `journal` records what was acknowledged,
+//! and the `invariants` define what must hold. `scenarios` are named tests; `random_seeds` generates any number of
+//! worlds:
 //!
 //! ```text
-//! cargo test -p narun-netsim                                        the named ones and some hundred seeds
+//! cargo test -p narun-netsim                                        the scenarios and a few hundred seeds
 //! NARUN_SIM_SEEDS=5000 cargo test -p narun-netsim random_seeds      more seeds
-//! NARUN_SIM_SEED=42 cargo test -p narun-netsim random_seeds         one of them
-//! NARUN_SIM_SLOTS=100000 cargo test -p narun-netsim random_slots    more slots of cron specs
-//! NARUN_SIM_HOURS=24 cargo test -p narun-netsim long_lives          worlds with cron specs that last longer
-//! NARUN_SIM_TRACE=1                                               with it: every event, when it happens
+//! NARUN_SIM_SEED=42 cargo test -p narun-netsim random_seeds         a single seed
+//! NARUN_SIM_SLOTS=100000 cargo test -p narun-netsim random_slots    more cron slots
+//! NARUN_SIM_HOURS=24 cargo test -p narun-netsim long_lives          longer worlds with cron jobs
+//! NARUN_SIM_TRACE=1                                                 also print each event as it happens
 //! ```
 
 mod world;

@@ -1,17 +1,17 @@
-//! The way from a shell to the loop: what is put in comes out in order, and waits when the loop's inputs are full.
+//! An ordered queue from a shell to the event loop. It buffers inputs while the loop's channel is full.
 
 use tokio::sync::mpsc;
 
 use narun_engine::input::Input;
 
-/// One shell's way to one run of a node's process.
+/// One shell's queue to one node process.
 #[derive(Clone)]
 pub(crate) struct Outbox(mpsc::UnboundedSender<Input>);
 
 impl Outbox {
-    /// A way to `inputs`; it ends with the process.
+    /// Forwards to `inputs` until the process exits.
     pub(crate) fn new(inputs: mpsc::Sender<Input>) -> Self {
-        // No bound is needed: a shell speaks of what its host holds, once for each thing that the loop asked of it.
+        // No bound is needed: a shell reports only on its own host, once for each request from the loop.
         let (sender, mut receiver) = mpsc::unbounded_channel();
         tokio::spawn(async move {
             while let Some(input) = receiver.recv().await {
@@ -23,7 +23,7 @@ impl Outbox {
         Self(sender)
     }
 
-    /// Puts one in; nobody hears it when the process is gone.
+    /// Queues an input. The input is dropped if the process has exited.
     pub(crate) fn put(&self, input: Input) {
         let _ = self.0.send(input);
     }

@@ -1,4 +1,4 @@
-//! The pretend keeper of a host: it owns the host's pretend processes, outlives the node's process and dies with the host.
+//! A host's fake keeper. It owns the fake processes, outlives the node process and dies with the host.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -23,8 +23,8 @@ use crate::random::{self, Stream};
 use crate::stamps::Stamps;
 use crate::trace::Trace;
 
-/// After how long without its node a keeper stops what other nodes take over: the time until the node is held for dead, and
-/// the grace before its indices move.
+/// How long a keeper without a node waits before it stops replaceable instances: the failure detection time plus the
+/// grace period before indices move.
 pub(crate) const ORPHAN_GRACE: Duration = Duration::from_secs(20);
 
 const SIGTERM: i32 = 15;
@@ -49,19 +49,19 @@ struct State {
     /// The volumes on the host's disk.
     volumes: BTreeSet<VolumeId>,
     next_pid: u32,
-    /// Counts deaths of the keeper: what was on its way under an earlier one is void.
+    /// Counts keeper deaths, to invalidate operations that an earlier keeper started.
     generation: u64,
-    /// The node, once it was told what is held.
+    /// The attached node, once it has received the list of runs.
     node: Option<Outbox>,
-    /// Counts nodes that came and went.
+    /// Counts node attachments and detachments.
     visits: u64,
 }
 
 struct Run {
     kept: Kept,
-    /// Nothing: the launch is under way.
+    /// `None` while the launch is in progress.
     program: Option<Program>,
-    /// The number of its stamp, if it is an attempt of a run and has begun.
+    /// The index of the stamp, if this is a started attempt of a ledger run.
     stamp: Option<usize>,
 }
 
@@ -72,7 +72,6 @@ impl Run {
 }
 
 impl Keeper {
-    /// A keeper that holds nothing.
     pub(crate) fn new(host: &str, clock: SimClock, shelf: Shelf, stream: Stream, stamps: Stamps, trace: Trace) -> Self {
         let state = State {
             stream,
@@ -86,7 +85,7 @@ impl Keeper {
         Self(Arc::new(Inner { host: host.to_owned(), clock, shelf, stamps, trace, state: Mutex::new(state) }))
     }
 
-    /// What lives on this host now.
+    /// The live runs on this host.
     pub(crate) fn living(&self) -> Vec<Kept> {
         self.lock().runs.values().filter(|run| run.lives()).map(|run| run.kept.clone()).collect()
     }
@@ -96,7 +95,7 @@ impl Keeper {
         self.lock().volumes.clone()
     }
 
-    /// Deletes a volume, which no program may be using.
+    /// Deletes a volume. Records a violation if the volume is in use.
     pub(crate) fn remove_volume(&self, id: &VolumeId) {
         let mut state = self.lock();
         let uses = |run: &Run| run.lives() && run.kept.plan.volumes.iter().any(|volume| volume.id == *id);
@@ -106,12 +105,12 @@ impl Keeper {
         state.volumes.remove(id);
     }
 
-    /// How many runs the keeper holds, ended ones that were not acknowledged among them.
+    /// The number of runs held, including exited runs that are not yet acknowledged.
     pub(crate) fn held(&self) -> usize {
         self.lock().runs.len()
     }
 
-    /// A node's process came up: soon it is told what is held.
+    /// Attaches a new node process, and sends it the list of runs after a short delay.
     pub(crate) fn attach(&self, inputs: mpsc::Sender<Input>) {
         let (after, visit) = {
             let mut state = self.lock();
@@ -132,7 +131,7 @@ impl Keeper {
         });
     }
 
-    /// The node's process is gone.
+    /// Detaches the node process after it has exited.
     pub(crate) fn detach(&self) {
         let (visit, generation) = {
             let mut state = self.lock();
@@ -156,7 +155,7 @@ impl Keeper {
         });
     }
 
-    /// The keeper dies, and all that it holds; `again`: a new one takes its place and the node hears of it.
+    /// Kills the keeper and all its processes. With `again`, a new keeper starts and the node is notified.
     pub(crate) fn die(&self, again: bool) {
         let mut state = self.lock();
         state.generation += 1;
@@ -222,7 +221,7 @@ impl Keeper {
         });
     }
 
-    /// Says whether a program could be started, as a launch would find out.
+    /// Reports whether a launch of the program would succeed.
     fn check(&self, plan: LaunchPlan) {
         let mut state = self.lock();
         let after = random::millis(&mut state.stream, 2, 40);
@@ -246,7 +245,7 @@ impl Keeper {
         });
     }
 
-    /// Says whether a program is well.
+    /// Reports whether a program is healthy.
     fn probe(&self, probe: PortProbe) {
         let mut state = self.lock();
         let after = random::millis(&mut state.stream, 1, 20);
@@ -295,7 +294,7 @@ impl Keeper {
         }
     }
 
-    /// Ends a run between `from` and `to` milliseconds from now, by exit code or by signal.
+    /// Makes a run exit between `from` and `to` milliseconds from now, with an exit code or a signal.
     fn end(&self, run: RunId, code: Option<i32>, signal: i32, from: u64, to: u64) {
         let (after, generation) = {
             let mut state = self.lock();
@@ -348,7 +347,7 @@ impl Keeper {
     }
 }
 
-/// An event as a line of the record.
+/// Formats an event for the trace.
 fn word(event: &ProcessEvent) -> String {
     match event {
         ProcessEvent::Holding(held) => format!("holding {}", held.len()),
@@ -361,11 +360,9 @@ fn word(event: &ProcessEvent) -> String {
     }
 }
 
-/// The way of one run of a node's process to its host's keeper.
+/// A node process's handle to its host's keeper.
 pub(crate) struct SimProcesses {
-    /// The keeper.
     pub(crate) keeper: Keeper,
-    /// The process that asks.
     pub(crate) life: Arc<NodeProcess>,
 }
 
@@ -411,10 +408,10 @@ impl Processes for SimProcesses {
         }
     }
 
-    /// Programs of the simulator listen nowhere.
+    /// Simulated programs have no sockets.
     fn keep_sockets(&mut self, _: Vec<ServiceName>) {}
 
-    /// The worlds that there are have no singletons.
+    /// No simulated world has singletons.
     fn extend(&mut self, _: RunId, _: Mono) {}
 
     fn acknowledge(&mut self, run: RunId) {

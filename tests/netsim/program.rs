@@ -1,27 +1,25 @@
-//! What the pretend programs do: it stands in their arguments, so that a specification says it.
+//! The behavior of fake programs. It is encoded in their arguments, so that a spec can select it.
 
-/// A pretend program.
+/// A fake program.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Program {
-    /// Runs until it is told to stop.
+    /// Runs until it is stopped.
     Runs,
-    /// Runs, and does not hear SIGTERM.
+    /// Runs and ignores SIGTERM.
     Stubborn,
-    /// Ends by itself.
+    /// Exits by itself.
     Ends {
-        /// Its exit code.
         code: i32,
-        /// After so many milliseconds.
         after_ms: u64,
     },
     /// Cannot be started.
     Fails,
-    /// Runs, and is never well.
+    /// Runs, but never passes a health check.
     Sick,
 }
 
 impl Program {
-    /// As arguments, with a mark that tells one deploy from another.
+    /// Encodes the program as arguments, with a mark that identifies the deploy.
     pub(crate) fn args(self, mark: &str) -> Vec<String> {
         let words = match self {
             Self::Runs => "runs".to_owned(),
@@ -33,7 +31,7 @@ impl Program {
         words.split(' ').map(str::to_owned).chain([format!("mark={mark}")]).collect()
     }
 
-    /// Out of arguments that [`args`](Self::args) made; none for all others.
+    /// The inverse of [`args`](Self::args). Returns `None` for any other arguments.
     pub(crate) fn of_args(args: &[String]) -> Option<Self> {
         let words: Vec<&str> = args.iter().map(String::as_str).take_while(|word| !word.starts_with("mark=")).collect();
         match words[..] {
@@ -46,7 +44,7 @@ impl Program {
         }
     }
 
-    /// Whether it stays up when it is left alone.
+    /// Whether the program keeps running until it is stopped.
     pub(crate) fn stays(self) -> bool {
         matches!(self, Self::Runs | Self::Stubborn | Self::Sick)
     }

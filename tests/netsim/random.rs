@@ -1,17 +1,16 @@
-//! Where chance comes from. Pure.
+//! The source of randomness. Pure.
 //!
-//! One seed, and out of it one stream for each user of chance: a draw more in the network leaves the faults as they were, so
-//! that a failing seed stays alike while the code is being mended.
+//! Each consumer derives its own stream from the seed. An extra draw in the network does not change the faults, so a
+//! failing seed stays reproducible while the code is being fixed.
 
 use std::time::Duration;
 
 use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
-/// A stream of chance.
 pub(crate) type Stream = ChaCha8Rng;
 
-/// The stream of `label` under `seed`.
+/// Derives the stream for `label` from `seed`.
 pub(crate) fn stream(seed: u64, label: &str) -> Stream {
     let mut hasher = blake3::Hasher::new();
     hasher.update(&seed.to_le_bytes());
@@ -19,7 +18,7 @@ pub(crate) fn stream(seed: u64, label: &str) -> Stream {
     ChaCha8Rng::from_seed(*hasher.finalize().as_bytes())
 }
 
-/// A span between `from` and `to` milliseconds, both included.
+/// A random duration from `from` to `to` milliseconds, inclusive.
 pub(crate) fn millis(stream: &mut Stream, from: u64, to: u64) -> Duration {
     Duration::from_millis(stream.random_range(from..=to))
 }

@@ -1,4 +1,5 @@
-//! Worlds drawn from seeds: random faults under a random workload, then healing, then quiet, then everything must be right.
+//! Worlds generated from seeds: random faults under a random workload, then healing and a quiet period, after which all
+//! invariants must hold.
 
 use std::panic::catch_unwind;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -13,26 +14,27 @@ use crate::network::{Mode, Weather};
 use crate::world::{Plan, World, simulate};
 use crate::{faults, invariants, random, workload};
 
-/// How many seeds the ordinary test run takes.
+/// The default number of seeds.
 const SEEDS: u64 = 200;
 
-/// Set to a number: that many seeds.
+/// Overrides the number of seeds.
 const SEEDS_VARIABLE: &str = "NARUN_SIM_SEEDS";
 
-/// Set to a seed: that one alone.
+/// Selects a single seed.
 pub(crate) const SEED_VARIABLE: &str = "NARUN_SIM_SEED";
 
-/// After how many failures no more seeds are tried: each says as much as the next hundred.
+/// The run stops after this many failures, because more would add little information.
 const FAILURES_MAX: usize = 10;
 
-/// How long a healed cluster may take until everything is as it should be: a node held for dead comes back, indices move after
-/// the grace, a failed fetch is tried again, a rollout goes index by index.
+/// How long a healed cluster may take to converge. It covers the return of a node that was declared dead, the grace
+/// period before indices move, fetch retries and a rollout of one index at a time.
 pub(crate) const REST: Duration = Duration::from_secs(120);
 
-/// How long it must then stay so.
+/// How long the cluster must then stay converged.
 const CALM: Duration = Duration::from_secs(5);
 
-/// Before that: what does not hear SIGTERM is killed after ten seconds, and may until then have looked like what is wanted.
+/// The delay before that check. A program that ignores SIGTERM is killed after ten seconds, and until then may look
+/// like a desired instance.
 const LAST_STOPS: Duration = Duration::from_secs(12);
 
 pub(crate) fn variable(name: &str) -> Option<u64> {
@@ -40,12 +42,12 @@ pub(crate) fn variable(name: &str) -> Option<u64> {
     Some(text.parse().unwrap_or_else(|_| panic!("{name}=`{text}` is not a number")))
 }
 
-/// The seed that was asked for.
+/// The seed selected in the environment, if any.
 pub(crate) fn seed_asked() -> Option<u64> {
     variable(SEED_VARIABLE)
 }
 
-/// The seeds to run: the one that was asked for, or the first `count`.
+/// The seeds to run: the selected seed, or the first `count`.
 pub(crate) fn seeds(count: u64) -> Vec<u64> {
     match seed_asked() {
         Some(seed) => vec![seed],
@@ -80,7 +82,7 @@ async fn chaos(mut world: World) {
     let mut schedule = faults::schedule(&mut fate, founders, span).into_iter().peekable();
     let start = Instant::now();
     let mut next_operation = random::millis(&mut stream, 100, 2_000);
-    // A chance of its own, so that what comes of a seed is otherwise as it was.
+    // A separate stream, so that drains do not change the rest of a seed's behavior.
     let mut drains = random::stream(seed, "drains");
     let mut next_drain = random::millis(&mut drains, 1_000, 30_000);
     let mut next_coming = if outsiders > 0 { comings.pause() } else { Duration::MAX };
@@ -104,7 +106,7 @@ async fn chaos(mut world: World) {
         let next = next_fault.min(next_operation).min(next_drain).min(next_coming).min(span);
         world.run_for(next.saturating_sub(start.elapsed()).max(Duration::from_millis(1))).await;
     }
-    // Now and then a host does not come back.
+    // Some hosts stay down.
     let mut dead: Vec<usize> = (0..founders).filter(|host| !world.runs(*host) && fate.random_bool(0.2)).collect();
     if outsiders > 0 {
         dead.retain(|host| *host != comings.porter());
@@ -114,7 +116,7 @@ async fn chaos(mut world: World) {
     rest(&mut world, &dead).await;
 }
 
-/// Puts everything right, but for the hosts that do not come back.
+/// Repairs all faults, but leaves the `dead` hosts down.
 pub(crate) async fn heal_all(world: &mut World, dead: &[usize]) {
     for host in dead {
         world.kill(*host).await;
@@ -122,7 +124,7 @@ pub(crate) async fn heal_all(world: &mut World, dead: &[usize]) {
     world.heal(dead).await;
 }
 
-/// Heals the world and waits until everything is right, and stays so.
+/// Heals the world and waits until the invariants hold and keep holding.
 pub(crate) async fn rest(world: &mut World, dead: &[usize]) {
     heal_all(world, dead).await;
     world.until(REST, "at rest", |world| invariants::at_rest(world, dead)).await;
@@ -138,7 +140,7 @@ pub(crate) async fn rest(world: &mut World, dead: &[usize]) {
 fn random_seeds() {
     let seeds = seeds(variable(SEEDS_VARIABLE).unwrap_or(SEEDS));
     let (next, failed) = (AtomicUsize::new(0), Mutex::new(Vec::new()));
-    // Each world is a thread of its own time; how many are looked at side by side changes none of them.
+    // Each world has its own thread and virtual time, so parallelism does not affect the results.
     let threads = std::thread::available_parallelism().map_or(1, usize::from).min(seeds.len());
     std::thread::scope(|scope| {
         for _ in 0..threads {

@@ -1,4 +1,5 @@
-//! Worlds of cron specs drawn from seeds: every fault there is in the middle of slots, then healing, then an audit of every slot.
+//! Cron worlds generated from seeds: faults of every kind while slots are due, then healing, then an audit of every
+//! slot.
 
 use std::panic::catch_unwind;
 use std::sync::{Mutex, PoisonError};
@@ -19,40 +20,40 @@ use crate::wish::{Deployment, Operation, anywhere};
 use crate::world::{Plan, World, simulate};
 use crate::{faults, workload};
 
-/// How many slots the ordinary test run looks at; with those of the ledger alone (`ledger::trial`) they are 20,000.
+/// The default number of slots. Together with the ledger's own simulation, the tests cover 20,000.
 const SLOTS: u64 = 6_000;
 
-/// Set to a number: that many slots.
+/// Overrides the number of slots.
 const SLOTS_VARIABLE: &str = "NARUN_SIM_SLOTS";
 
-/// Set to a number: the seed of the first world, so that a long trial goes on where it was left.
+/// Sets the first seed, so that a long run can be resumed.
 const FIRST_VARIABLE: &str = "NARUN_SIM_FIRST";
 
-/// Set to a number: that many hours of cluster time in worlds that last long.
+/// Sets the hours of cluster time to spend in long-lived worlds.
 const HOURS_VARIABLE: &str = "NARUN_SIM_HOURS";
 
-/// How much cluster time the ordinary test run spends in worlds that last long.
+/// The default cluster time to spend in long-lived worlds.
 const LONG: Duration = Duration::from_secs(300);
 
-/// After how many failures no more seeds are tried: each says as much as the next hundred.
+/// The run stops after this many failures, because more would add little information.
 const FAILURES_MAX: usize = 5;
 
-/// What kind of worlds.
+/// The parameters of a family of worlds.
 #[derive(Clone, Copy, Debug)]
 struct Shape {
-    /// The test that tries them.
+    /// The name of the test.
     name: &'static str,
-    /// How many specs a world has.
+    /// The number of specs per world.
     specs: usize,
-    /// How many seconds there may be from one slot to the next.
+    /// The possible intervals between slots, in seconds.
     every: &'static [u64],
-    /// How long things go wrong, in milliseconds: from, to.
+    /// The minimum and maximum length of the fault period, in milliseconds.
     span: (u64, u64),
-    /// How many times longer than in the other random worlds faults last and are apart.
+    /// The factor by which faults last longer and are further apart than in the other random worlds.
     stretch: u32,
 }
 
-/// Many slots in a short time, and one fault upon the other.
+/// Many slots in a short time, with frequent faults.
 const DENSE: Shape =
     Shape { name: "random_slots", specs: 12, every: &[1, 1, 1, 2, 5], span: (40_000, 70_000), stretch: 1 };
 
@@ -60,7 +61,7 @@ const DENSE: Shape =
 const LASTING: Shape =
     Shape { name: "long_lives", specs: 4, every: &[3, 5, 10, 20], span: (240_000, 900_000), stretch: 6 };
 
-/// How long after healing a world is audited: leaders are elected, what was missed is caught up, and what runs has ended.
+/// The delay between healing and the audit, for elections, catch-up and open runs to finish.
 const REST: Duration = Duration::from_secs(45);
 
 /// The host whose clock may be off from the start.
@@ -75,7 +76,7 @@ fn plan_of(seed: u64) -> Plan {
     Plan { seed, hosts: stream.random_range(3..=5), mode, skew_minutes: 0, has_ledger: true }
 }
 
-/// What one world came to.
+/// The result of one world.
 #[derive(Clone, Copy, Debug, Default)]
 struct Outcome {
     tally: Tally,
@@ -101,7 +102,7 @@ async fn story(shape: &Shape, mut world: World) -> Outcome {
     let mut fate = random::stream(seed, "faults of slots");
     world.assemble().await;
     world.run_for(Duration::from_secs(8)).await;
-    // One clock is off from the start in some worlds; steps of others come with the faults.
+    // In some worlds, one clock is skewed from the start. Faults step the other clocks later.
     if stream.random_bool(0.3) {
         world.hosts[SKEWED].clock.set_skew(stream.random_range(-600_000..600_000));
         world.run_for(Duration::from_secs(4)).await;
@@ -138,7 +139,7 @@ async fn story(shape: &Shape, mut world: World) -> Outcome {
     Outcome { tally, faults: count, seconds: world.stamps.now().as_secs() }
 }
 
-/// Deploys one spec; none if that was not answered.
+/// Deploys one random spec, and panics unless the deploy is acknowledged.
 async fn deploy(world: &mut World, shape: &Shape, stream: &mut Stream, number: usize) -> Option<Spec> {
     let every = *random::pick(stream, shape.every);
     let program = match stream.random_range(0..10) {
@@ -161,13 +162,13 @@ async fn deploy(world: &mut World, shape: &Shape, stream: &mut Stream, number: u
         if policy.max_retries > 0 {
             policy.retry_backoff_seconds = 1;
         }
-        // What does not end by itself.
+        // A program that never exits needs a timeout.
         policy.timeout_seconds = if program == Program::Runs { 2 } else { 0 };
     });
     if stream.random_bool(0.15) {
         deployment = deployment.on_each_node();
     }
-    // A spec begins when it was deployed, by the clock of whoever took it.
+    // A schedule starts at its deploy time, by the clock of the accepting node.
     let host = stream.random_range(0..SKEWED);
     let asked = world.hosts[host].clock.wall();
     let answer = workload::demand(world, host, Operation::Deploy(deployment.clone()), 1).await;
@@ -180,7 +181,7 @@ async fn deploy(world: &mut World, shape: &Shape, stream: &mut Stream, number: u
     }
 }
 
-/// A redeploy, a suspension, its end, or a drain.
+/// Submits a random redeploy, suspend, resume or drain.
 fn operation(world: &mut World, stream: &mut Stream, specs: &mut [Spec]) {
     let up = world.up();
     if up.is_empty() {
@@ -191,7 +192,7 @@ fn operation(world: &mut World, stream: &mut Stream, specs: &mut [Spec]) {
     let spec = &mut specs[number];
     let service = spec.deployment.service.clone();
     let operation = match stream.random_range(0..10) {
-        // A deploy ends a suspension too, and by a clock that is off nobody can tell until when that was.
+        // A deploy also resumes a spec, and a skewed clock would make the end of the suspension ambiguous.
         0..4 if spec.is_suspended && is_off(world, host) => return,
         5..8 if is_off(world, host) => return,
         0..4 => {
@@ -220,7 +221,7 @@ fn learn_what_is_suspended(world: &World, specs: &mut [Spec]) {
     }
 }
 
-/// What all seeds so far came to.
+/// The totals of all seeds so far.
 #[derive(Default)]
 struct Sum {
     next: u64,
@@ -229,7 +230,7 @@ struct Sum {
     failed: Vec<u64>,
 }
 
-/// Tries worlds until `is_enough` of what came of them, or too many have failed.
+/// Runs worlds until the totals satisfy `is_enough` or too many worlds have failed.
 fn try_worlds(shape: &Shape, is_enough: impl Fn(&Outcome) -> bool + Sync) -> Sum {
     let first = seed_asked().or_else(|| variable(FIRST_VARIABLE)).unwrap_or(0);
     let sum = Mutex::new(Sum { next: first, ..Sum::default() });
@@ -266,7 +267,7 @@ impl Sum {
         self.outcome.seconds += outcome.seconds;
     }
 
-    /// Says what came of it, and fails if a world did.
+    /// Prints the totals, and fails if any world failed.
     fn tell(&self, began: std::time::Instant) {
         let Self { worlds, outcome: Outcome { tally, faults, seconds }, failed, .. } = self;
         let took = began.elapsed().as_secs_f64();
@@ -284,7 +285,7 @@ impl Sum {
             *seconds as f64 / took,
         );
         assert!(failed.is_empty(), "seeds that failed: {failed:?}");
-        // One world alone may be anything.
+        // The ratios are meaningless for a single world.
         if seed_asked().is_none() {
             assert!(tally.ran > tally.slots / 4, "worlds in which slots run");
             assert!(tally.near > tally.slots / 2, "worlds in which things break");

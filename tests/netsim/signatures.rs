@@ -1,10 +1,10 @@
-//! Signatures of the simulator: keyed hashes. A node's secret follows from its key, which every test may know and no engine
-//! does; making one costs a hundredth of what ed25519 costs.
+//! Simulated signatures: keyed hashes, which cost a hundredth of ed25519. A node's secret is derived from its key;
+//! tests may use it, but no engine does.
 
 use narun_core::ids::NodeKey;
 use narun_crdt::admission::Signatures;
 
-/// The signatures of one node.
+/// One node's signer.
 pub(crate) struct SimSignatures(pub(crate) NodeKey);
 
 fn secret(key: &NodeKey) -> [u8; 32] {

@@ -1,4 +1,4 @@
-//! How fast the simulator is: one fixed world, without faults, with users who go on wishing. `benches/run.sh` runs it.
+//! Measures the simulator's speed on one fixed world with a steady workload and no faults. `benches/run.sh` runs it.
 
 use std::time::Duration;
 
@@ -9,15 +9,15 @@ use crate::network::Mode;
 use crate::world::{Plan, World, simulate};
 use crate::{random, workload};
 
-/// As many hosts as in the cluster whose real nodes are measured.
+/// The size of the real cluster in the benchmarks.
 const HOSTS: usize = 10;
 
-/// Long enough that founding the cluster does not count for much.
+/// Long enough that the cost of founding the cluster is negligible.
 const SPAN: Duration = Duration::from_secs(300);
 
 const SEED: u64 = 1;
 
-/// Users who ask for something now and then, as in the random worlds.
+/// The same workload as in the random worlds.
 async fn operations(mut world: World) {
     world.found(HOSTS).await;
     let mut stream = random::stream(SEED, "workload");

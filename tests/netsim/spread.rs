@@ -1,5 +1,5 @@
-//! How fast news are everywhere, and at what price: [`Dissemination`] alone, on a heap of events, in links as long as those of
-//! the published simulations, where one message in a hundred gets lost. Prints figures and asserts the bars.
+//! The latency and cost of spreading an update: [`Dissemination`] alone on an event queue, with the link latencies of
+//! the published simulations and 1% message loss. Prints the figures and asserts the limits.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -14,29 +14,29 @@ use narun_gossip::message::Message;
 use crate::host::key_of;
 use crate::random::{self, Stream};
 
-/// How many nodes: as many as a full mesh is meant for.
+/// The largest cluster that a full mesh is designed for.
 const NODES: usize = 300;
 
-/// How often a random node has something to tell.
+/// The number of changes, each made at a random node.
 const CHANGES: usize = 150;
 
-/// How long one change is: a revision of an ordinary service.
+/// The size of a change: a revision of a typical service.
 const CHANGE_LEN: usize = 400;
 
-/// How long a message takes, in microseconds: drawn once for each direction of each link.
+/// Link latency in microseconds, drawn once for each direction of each link.
 const LINK_US: std::ops::Range<u64> = 200..80_000;
 
-/// How many messages of a thousand get lost.
+/// Messages lost per thousand.
 const LOST_PER_MILLE: u32 = 10;
 
-/// By then everybody must have it.
+/// Every node must have a change within this time.
 const PATIENCE: Duration = Duration::from_secs(1);
 
-/// Largest 99th percentile of the time until a node has it, and the most whole copies that come to a node beyond the first.
+/// The limits on the 99th percentile of delivery time, and on full duplicates per delivery.
 const P99_MAX: Duration = Duration::from_millis(400);
 const DUPLICATES_MAX: f64 = 4.0;
 
-/// What a message costs beside its own bytes: the length before a frame, and the seal of the encryption.
+/// The overhead per message: the frame's length prefix and the authentication tag.
 const FRAME_LEN: u64 = 4 + 16;
 
 enum Event {
@@ -104,7 +104,7 @@ impl Net {
         }
     }
 
-    /// One node tells something new. Gives back after how many microseconds each other node had it.
+    /// Publishes a change at a random node. Returns the delivery time to each other node in microseconds.
     fn change(&mut self, number: usize) -> Vec<u64> {
         let author = self.stream.random_range(0..self.keys.len());
         let news: Vec<u8> = (0..CHANGE_LEN).map(|at| (at * 31 + number * 7) as u8 ^ (number >> 3) as u8).collect();
@@ -132,7 +132,7 @@ impl Net {
         reached.into_values().collect()
     }
 
-    /// What the engine does with it, but for looking at what the news say.
+    /// Handles a message like the engine, but ignores the contents of the update.
     fn take(&mut self, now: Mono, node: usize, from: usize, message: Message) -> Outbox {
         let (it, from) = (&mut self.nodes[node], self.keys[from]);
         match message {

@@ -1,7 +1,7 @@
-//! What attempts of runs leave behind, outside narun's books: who started, for which slot, from when until when.
+//! Evidence of attempts, kept outside narun's own records: which host ran which slot, and when.
 //!
-//! Each pretend program of a cron spec writes here what stands in its environment, as a real one would write to a file. What must never
-//! happen is looked at with each stamp: a slot with two runs, an attempt that is made twice, attempts of one run beside one another.
+//! Each fake cron program records its environment here, as a real program might write to a file. Every new stamp is
+//! checked for a slot with two runs, a repeated attempt, and overlapping attempts of one run.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -16,32 +16,25 @@ use narun_ledger::time::Slot;
 
 use crate::trace::Trace;
 
-/// In the environment of a spec that each node runs for itself.
+/// Marks the environment of a spec that every node runs separately.
 pub(crate) const EACH_NODE: (&str, &str) = ("SIM_EACH_NODE", "yes");
 
-/// In the environment of a spec whose runs are tried again when their node is lost.
+/// Marks the environment of a spec whose runs are retried when their node is lost.
 pub(crate) const RERUNS: (&str, &str) = ("SIM_RERUNS", "yes");
 
 /// One attempt.
 #[derive(Clone, Debug)]
 pub(crate) struct Stamp {
-    /// Of which spec.
     pub(crate) service: ServiceName,
-    /// On which host.
     pub(crate) host: String,
-    /// Of which run.
     pub(crate) run: String,
-    /// For which slot.
     pub(crate) slot: Slot,
-    /// Under which fence.
     pub(crate) fence: u64,
-    /// Which attempt.
     pub(crate) attempt: u32,
-    /// When it was started, since the world began.
+    /// Measured from the start of the world.
     pub(crate) began: Duration,
-    /// When it ended.
     pub(crate) ended: Option<Duration>,
-    /// Whether every node runs the slot for itself.
+    /// Whether every node runs the slot separately.
     pub(crate) is_each_node: bool,
     is_rerun: bool,
 }
@@ -55,17 +48,16 @@ pub(crate) struct Stamps {
 }
 
 impl Stamps {
-    /// No stamps yet.
     pub(crate) fn new(trace: Trace) -> Self {
         Self { stamps: Arc::default(), start: Instant::now(), trace }
     }
 
-    /// Since the world began.
+    /// The time since the start of the world.
     pub(crate) fn now(&self) -> Duration {
         self.start.elapsed()
     }
 
-    /// An attempt begins. Gives back the number of its stamp.
+    /// Records the start of an attempt. Returns the index of its stamp.
     pub(crate) fn begin(&self, host: &str, plan: &LaunchPlan) -> usize {
         let stamp = match read(host, plan, self.now()) {
             Ok(stamp) => stamp,
@@ -81,18 +73,18 @@ impl Stamps {
         stamps.len() - 1
     }
 
-    /// It has ended.
+    /// Records the end of an attempt.
     pub(crate) fn end(&self, number: usize) {
         let now = self.now();
         self.lock()[number].ended.get_or_insert(now);
     }
 
-    /// All of them, oldest first.
+    /// All stamps, oldest first.
     pub(crate) fn all(&self) -> Vec<Stamp> {
         self.lock().clone()
     }
 
-    /// Those of a spec, oldest first.
+    /// The stamps of one spec, oldest first.
     pub(crate) fn of(&self, service: &ServiceName) -> Vec<Stamp> {
         self.lock().iter().filter(|stamp| stamp.service == *service).cloned().collect()
     }
@@ -102,7 +94,7 @@ impl Stamps {
     }
 }
 
-/// Why two stamps of one spec cannot both be.
+/// Checks that two stamps of one spec are compatible.
 fn may_follow(earlier: &Stamp, stamp: &Stamp) -> Result<(), &'static str> {
     let is_same_series = !stamp.is_each_node || earlier.host == stamp.host;
     if earlier.fence == stamp.fence {

@@ -1,20 +1,20 @@
-//! What happened, in order: a hash over all of it, the last lines of it for people, and what was found to be wrong.
+//! The trace of a world: a hash of all events, the last lines for debugging, and the invariant violations.
 //!
-//! Everything that crosses the border between a node and its world is recorded here with the virtual time. Two runs of one
-//! seed have the same hash, or something in the engine or in the world is not determined by the seed.
+//! Every interaction between a node and its world is recorded with its virtual time. Two runs of one seed must have the
+//! same hash; otherwise the engine or the world is nondeterministic.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use tokio::time::Instant;
 
-/// How many lines a failure prints: some seconds of a small world.
+/// The number of lines that a failure prints: a few seconds of a small world.
 const TAIL_LEN: usize = 400;
 
-/// Set to anything: every line is printed when it happens.
+/// If set, every line is printed immediately.
 const PRINT_VARIABLE: &str = "NARUN_SIM_TRACE";
 
-/// The record of one world; cheap to clone.
+/// The trace of one world; cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Trace(Arc<Mutex<Inner>>);
 
@@ -28,7 +28,6 @@ struct Inner {
 }
 
 impl Trace {
-    /// An empty record that begins now.
     pub(crate) fn new() -> Self {
         Self(Arc::new(Mutex::new(Inner {
             start: Instant::now(),
@@ -40,7 +39,7 @@ impl Trace {
         })))
     }
 
-    /// Adds what `host` did or met. `bytes` go into the hash; of them the lines show only the length.
+    /// Records an event on `host`. `bytes` are hashed, and the line shows only their length.
     pub(crate) fn record(&self, host: &str, what: &str, bytes: &[u8]) {
         let mut inner = self.lock();
         let at = inner.start.elapsed().as_millis() as u64;
@@ -54,19 +53,18 @@ impl Trace {
         inner.line(format!("{:>4}.{:03} {host:<4} {what}{size}", at / 1000, at % 1000));
     }
 
-    /// Notes that an invariant does not hold. The world ends at its next step.
+    /// Records an invariant violation. The world fails at its next step.
     pub(crate) fn violated(&self, invariant: &str, what: &str) {
         let text = format!("{invariant}: {what}");
         self.record("", &format!("VIOLATED {text}"), &[]);
         self.lock().violations.push(text);
     }
 
-    /// What was found to be wrong so far.
     pub(crate) fn violations(&self) -> Vec<String> {
         self.lock().violations.clone()
     }
 
-    /// The hash over everything so far, and of how many events.
+    /// The hash of all events so far, and their number.
     pub(crate) fn digest(&self) -> (blake3::Hash, u64) {
         let inner = self.lock();
         (inner.hasher.finalize(), inner.events)
@@ -79,7 +77,8 @@ impl Trace {
     }
 
     fn lock(&self) -> MutexGuard<'_, Inner> {
-        // One thread: poisoned means that a check panicked while it recorded, and its text still wants to be seen.
+        // There is only one thread, so poisoning means that a check panicked while recording. Its trace is still
+        // needed.
         self.0.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
     }
 }

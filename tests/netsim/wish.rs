@@ -1,4 +1,4 @@
-//! What a user of the simulated cluster may ask for. Pure.
+//! The operations that a user of the simulated cluster can request. Pure.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -19,71 +19,54 @@ use crate::invariants::one_run::STARTS_FIRST;
 use crate::program::Program;
 use crate::stamps;
 
-/// Most runs that are remembered of a spec: all of those of a world of some minutes.
+/// The largest run history of a spec, which covers every run of a world that lasts a few minutes.
 const HISTORY_LIMIT_MAX: u32 = narun_spec::HISTORY_LIMIT_MAX as u32;
 
-/// A wish.
 #[derive(Clone, PartialEq, Debug)]
 #[expect(clippy::large_enum_variant, reason = "a scenario has a handful of them")]
 pub(crate) enum Operation {
-    /// A new revision.
     Deploy(Deployment),
-    /// Other numbers.
     Scale {
-        /// Of which service.
         service: ServiceName,
-        /// On which node, where the specification names several.
+        /// The node to scale, if the spec names several.
         node: Option<NodeName>,
-        /// How many.
         replicas: u32,
     },
-    /// Forget it.
     Delete(ServiceName),
-    /// Stop its instances.
     Stop(ServiceName),
-    /// Undo the stop.
     Start(ServiceName),
-    /// Replace its instances.
     Restart(ServiceName),
 }
 
-/// A deploy.
 #[derive(Clone, PartialEq, Debug)]
 pub(crate) struct Deployment {
-    /// Of which service.
     pub(crate) service: ServiceName,
-    /// Tells it from every other deploy: it is the tag, and stands in the arguments.
+    /// Identifies the deploy. It is used as the tag and in the arguments.
     pub(crate) mark: String,
-    /// What the instances do.
     pub(crate) program: Program,
-    /// Where they belong.
     pub(crate) placement: Placement,
-    /// What a node must have.
     pub(crate) constraints: Constraints,
-    /// When instances are started again.
     pub(crate) restart: Restart,
-    /// When it runs, if it is a cron spec.
+    /// The schedule, for a cron spec.
     pub(crate) cron: Option<CronSpec>,
     /// The binary.
     pub(crate) blob: BlobHash,
-    /// Its size in bytes.
+    /// The size of the binary in bytes.
     pub(crate) size: u64,
-    /// How many bytes of environment the specification has that cannot be compressed.
+    /// Bytes of incompressible environment in the spec.
     pub(crate) ballast: usize,
-    /// A secret that it is given.
     pub(crate) secret: Option<SecretName>,
-    /// Its volumes.
     pub(crate) volumes: Vec<Volume>,
-    /// When it is probed, if it is.
+    /// The timing of the health check, if there is one.
     pub(crate) health: Option<Timing>,
     /// How many instances are replaced at once.
     pub(crate) max_unavailable: u32,
-    /// Whether an instance is started before the one is stopped that it replaces.
+    /// Whether a new instance starts before the old one stops.
     pub(crate) start_first: bool,
 }
 
 impl Deployment {
-    /// A deploy of `service` with a binary of its own that stays up.
+    /// A deploy of `service` with a unique binary that keeps running.
     pub(crate) fn new(service: &str, mark: &str, placement: Placement) -> Self {
         Self {
             service: service_name(service),
@@ -104,68 +87,63 @@ impl Deployment {
         }
     }
 
-    /// The same with a health check, which has to succeed within so many seconds.
+    /// Adds a health check that must succeed within `seconds`.
     pub(crate) fn healthy_within(mut self, seconds: u64) -> Self {
         self.health = Some(Timing { interval_seconds: 2, retries: 1, start_seconds: seconds - 2, timeout_seconds: 1 });
         self
     }
 
-    /// The same with so many instances replaced at once.
     pub(crate) fn max_unavailable(mut self, count: u32) -> Self {
         self.max_unavailable = count;
         self
     }
 
-    /// The same, started before the old ones are stopped.
     pub(crate) fn start_first(mut self) -> Self {
         self.start_first = true;
         self
     }
 
-    /// The same with another program.
     pub(crate) fn program(mut self, program: Program) -> Self {
         self.program = program;
         self
     }
 
-    /// The same, started again then only.
     pub(crate) fn restart(mut self, restart: Restart) -> Self {
         self.restart = restart;
         self
     }
 
-    /// The same with a binary of that many bytes.
+    /// Sets the size of the binary in bytes.
     pub(crate) fn size(mut self, size: u64) -> Self {
         self.size = size;
         self
     }
 
-    /// The same with so many bytes more in its specification.
+    /// Pads the spec with `len` bytes.
     pub(crate) fn ballast(mut self, len: usize) -> Self {
         self.ballast = len;
         self
     }
 
-    /// The same with a secret in its environment.
+    /// Adds a secret to the environment.
     pub(crate) fn secret(mut self, name: &SecretName) -> Self {
         self.secret = Some(name.clone());
         self
     }
 
-    /// The same with a volume.
     pub(crate) fn volume(mut self, name: &str) -> Self {
         let name = VolumeName::new(name).expect("the simulator's volumes have good names");
         self.volumes.push(Volume { path: name.to_string(), name, size_mb: 0 });
         self
     }
 
-    /// The same on nodes with that label only.
+    /// Restricts the deploy to nodes with this label.
     pub(crate) fn labelled(mut self, key: &str, value: &str) -> Self {
         self.constraints.labels.insert(key.to_owned(), value.to_owned());
         self
     }
 
-    /// The same as a cron spec, with a slot at every so many seconds of the minute.
+    /// Makes the deploy a cron spec with the schedule `*/seconds`.
     pub(crate) fn every(mut self, seconds: u64) -> Self {
         let policy = CronPolicy { history_limit: HISTORY_LIMIT_MAX, ..CronPolicy::default() };
         let schedule = format!("*/{seconds} * * * * *");
@@ -173,7 +151,7 @@ impl Deployment {
         self
     }
 
-    /// The same, each node for itself.
+    /// Makes every node run the cron spec separately.
     pub(crate) fn on_each_node(mut self) -> Self {
         if let Some(cron) = &mut self.cron {
             cron.scope = CronScope::Node;
@@ -181,7 +159,7 @@ impl Deployment {
         self
     }
 
-    /// The same under another policy.
+    /// Modifies the cron policy.
     pub(crate) fn policy(mut self, change: impl FnOnce(&mut CronPolicy)) -> Self {
         if let Some(cron) = &mut self.cron {
             change(&mut cron.policy);
@@ -189,12 +167,12 @@ impl Deployment {
         self
     }
 
-    /// The arguments that its instances are to be started with.
+    /// The expected arguments of the instances.
     pub(crate) fn args(&self) -> Vec<String> {
         self.program.args(&self.mark)
     }
 
-    /// The same as a job.
+    /// The request that prepares this deploy as a job.
     pub(crate) fn submission(&self, job: JobSpec) -> Request {
         let reruns = (job.on_node_loss == OnNodeLoss::Rerun).then_some(stamps::RERUNS);
         let mut spec = ServiceSpec { mode: RunMode::Job(job), ..self.spec() };
@@ -232,7 +210,7 @@ impl Deployment {
         sound(spec)
     }
 
-    /// What makes the specification long, in texts that one argument of execve(2) has room for.
+    /// The padding, split into variables that each fit in one string of execve(2).
     fn long_env(&self) -> Vec<EnvVar> {
         let mut bytes = vec![0; self.ballast];
         blake3::Hasher::new().update(self.mark.as_bytes()).finalize_xof().fill(&mut bytes);
@@ -241,7 +219,7 @@ impl Deployment {
         vars.map(|(at, bytes)| EnvVar { name: format!("V{at}"), value: text(bytes), secret: None }).collect()
     }
 
-    /// What the stamps are judged by.
+    /// The environment, including the markers that the invariants read.
     fn env(&self) -> Vec<EnvVar> {
         let secret =
             self.secret.clone().map(|name| EnvVar { name: "SECRET".into(), value: String::new(), secret: Some(name) });
@@ -262,7 +240,8 @@ impl Deployment {
     }
 }
 
-/// A node takes what it is given: whoever reads a file has looked at it. The others would not understand it.
+/// Checks that the spec survives storage. A node does not validate a spec, because the file parser has done that, and
+/// its peers could not read an invalid one.
 fn sound(spec: ServiceSpec) -> ServiceSpec {
     let read = ServiceSpec::from_stored(&spec.to_stored());
     assert_eq!(read.as_ref(), Ok(&spec), "the simulator's specifications are sound");
@@ -270,7 +249,6 @@ fn sound(spec: ServiceSpec) -> ServiceSpec {
 }
 
 impl Operation {
-    /// The service that it is about.
     pub(crate) fn service(&self) -> &ServiceName {
         match self {
             Self::Deploy(Deployment { service, .. }) | Self::Scale { service, .. } => service,
@@ -278,12 +256,11 @@ impl Operation {
         }
     }
 
-    /// Whether it is a deletion.
     pub(crate) fn deletes(&self) -> bool {
         matches!(self, Self::Delete(_))
     }
 
-    /// As a node is asked. `acks` and how long to wait for them count for a deploy.
+    /// The request to send to a node. `acks` applies only to deploys.
     pub(crate) fn request(&self, acks: u32) -> Request {
         match self.clone() {
             Self::Deploy(deployment) => Request::Deploy(Box::new(Deploy {
@@ -320,22 +297,22 @@ impl fmt::Display for Operation {
     }
 }
 
-/// A service's name, out of a word that is one.
+/// Parses a service name that is known to be valid.
 pub(crate) fn service_name(word: &str) -> ServiceName {
     ServiceName::new(word).expect("the simulator's services have good names")
 }
 
-/// So many instances anywhere.
+/// `replicas` instances anywhere in the cluster.
 pub(crate) fn anywhere(replicas: u32) -> Placement {
     Placement::Cluster { replicas }
 }
 
-/// So many instances on every node.
+/// `replicas` instances on every node.
 pub(crate) fn everywhere(replicas: u32) -> Placement {
     Placement::EachNode { replicas }
 }
 
-/// So many instances on each of these hosts.
+/// `replicas` instances on each of these hosts.
 pub(crate) fn on(hosts: &[usize], replicas: u32) -> Placement {
     let node = |host: &usize| NodeName::new(&format!("n{host}")).expect("hosts have good names");
     let place = |host| NamedPlace { node: Place::Node(node(host)), replicas };

@@ -1,4 +1,4 @@
-//! Users: they ask random nodes for random things, and remember what they were answered.
+//! Simulated users, who send random requests to random nodes and record the responses.
 
 use std::time::Duration;
 
@@ -15,20 +15,19 @@ use crate::random::{self, Stream};
 use crate::wish::{Deployment, Operation, anywhere, everywhere, on, service_name};
 use crate::world::World;
 
-/// What a user hears.
 pub(crate) type Answer = Result<Response, Refusal>;
 
-/// How long a user waits for an answer.
+/// A user's request timeout.
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// How many services there are: few, so that wishes meet.
+/// Few services, so that operations conflict.
 const SERVICES: usize = 3;
 
-/// Most wishes for one service: fewer than the revisions that are kept, so that none is forgotten by rights.
+/// Fewer than the retained revisions, so that no revision is legitimately dropped.
 const OPERATIONS_PER_SERVICE_MAX: usize = 16;
 
-/// Makes a wish at a host whose node runs, in the background: whatever comes of it goes into the journal, and comes back. A
-/// deploy must be on the disks of `acks` nodes.
+/// Submits an operation to a running node in the background. The outcome is journaled and returned. A deploy must reach
+/// the disks of `acks` nodes.
 pub(crate) fn submit(world: &World, host: usize, operation: Operation, acks: u32) -> JoinHandle<Option<Answer>> {
     let (handle, journal, shelf) = (world.handle(host), world.journal.clone(), world.hosts[host].shelf.clone());
     let number = journal.begin(host, operation.clone(), &handle.view());
@@ -42,13 +41,13 @@ pub(crate) fn submit(world: &World, host: usize, operation: Operation, acks: u32
     })
 }
 
-/// Makes a wish and lets the world go on until it is answered.
+/// Submits an operation and runs the world until it finishes.
 pub(crate) async fn demand(world: &mut World, host: usize, operation: Operation, acks: u32) -> Option<Answer> {
     let answer = submit(world, host, operation, acks);
     world.answer(answer).await
 }
 
-/// One random wish at a random node, if any node runs and the service has not had too many.
+/// Submits a random operation to a random running node, unless the service has reached its limit.
 pub(crate) fn random_operation(world: &World, stream: &mut Stream) {
     let up = world.up();
     if up.is_empty() {
@@ -71,7 +70,7 @@ pub(crate) fn random_operation(world: &World, stream: &mut Stream) {
     submit(world, host, operation, 1);
 }
 
-/// Drains one random host or brings it back, at a random node.
+/// Asks a random node to drain or uncordon a random host.
 pub(crate) fn random_drain(world: &World, stream: &mut Stream) {
     let up = world.up();
     if up.is_empty() {
@@ -82,7 +81,7 @@ pub(crate) fn random_drain(world: &World, stream: &mut Stream) {
     let drains = stream.random_bool(0.5);
     world.trace.record(node.as_str(), if drains { "drain" } else { "uncordon" }, &[]);
     let request = if drains { Request::DrainNode { node } } else { Request::UncordonNode { node } };
-    // Whether it was taken is seen in what the nodes show in the end.
+    // The final views show whether the request was applied.
     tokio::spawn(async move { handle.request(request).await });
 }
 
@@ -103,7 +102,7 @@ fn deployment(world: &World, stream: &mut Stream, service: &ServiceName) -> Depl
     let earlier = world.journal.deployments().into_values().find(|earlier| earlier.service == *service);
     let deployment = Deployment::new(service.as_str(), &mark, placement).program(program);
     match earlier {
-        // Often only the words change and the binary stays.
+        // Often only the arguments change, and the binary stays the same.
         Some(earlier) if stream.random_bool(0.4) => Deployment { blob: earlier.blob, size: earlier.size, ..deployment },
         _ => deployment.size(stream.random_range(10_000..6_000_000)),
     }

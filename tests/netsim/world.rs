@@ -1,8 +1,8 @@
-//! N whole nodes in one thread of virtual time.
+//! N complete nodes on one thread, in virtual time.
 //!
-//! Every node is the binary's engine in the binary's loop, on simulated shells. The only clock and the only queue of events is
-//! tokio's paused runtime; the only chance is the seed's. [`World`] is what scenarios steer by: it starts, ends and pauses
-//! nodes, waits, and looks after the invariants at each step.
+//! Every node is the real engine and event loop on simulated shells. Tokio's paused runtime is the only clock and event
+//! queue, and the seed is the only source of randomness. Scenarios control a [`World`], which starts, kills and pauses
+//! nodes, waits, and checks the invariants at each step.
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -33,49 +33,40 @@ use crate::stamps::Stamps;
 use crate::trace::Trace;
 use crate::{invariants, random};
 
-/// How often the world looks after its nodes and its invariants.
+/// How often the world checks its nodes and invariants.
 const STEP: Duration = Duration::from_millis(50);
 
-/// Longest wait for an answer: a node that is stalled or whose disk is slow answers late.
+/// The request timeout. It allows for stalled nodes and slow disks.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(40);
 
-/// Which world.
+/// The parameters of a world.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Plan {
-    /// Where all chance comes from.
     pub(crate) seed: u64,
-    /// How many hosts.
     pub(crate) hosts: usize,
-    /// What becomes of messages.
     pub(crate) mode: Mode,
-    /// How far the wall clocks may be off, in minutes.
+    /// The maximum wall clock skew, in minutes.
     pub(crate) skew_minutes: i64,
-    /// Whether the nodes have a ledger: where there are cron specs.
+    /// Whether the nodes have a ledger, which cron specs need.
     pub(crate) has_ledger: bool,
 }
 
-/// A world.
 pub(crate) struct World {
-    /// Its hosts.
     pub(crate) hosts: Vec<Host>,
-    /// Its network.
     pub(crate) fabric: Fabric,
-    /// What happened.
     pub(crate) trace: Trace,
-    /// What was asked for, and answered.
     pub(crate) journal: Journal,
-    /// What attempts of runs left behind.
+    /// The evidence that attempts left.
     pub(crate) stamps: Stamps,
-    /// Which world it is.
     pub(crate) plan: Plan,
-    /// When the ledger had to work.
+    /// The periods in which the ledger was required to work.
     pub(crate) calm: Calm,
-    /// The members that each host showed when they were looked at last.
+    /// The members that each host showed at the last check.
     pub(crate) looked_at: BTreeMap<usize, Arc<Vec<Arc<NodeView>>>>,
 }
 
-/// Runs `body` in a world of its own, on a thread of virtual time. A failure prints what happened last and `replay`, the
-/// command that makes it happen again. Gives back the hash of the trace.
+/// Runs `body` in a new world, in virtual time. A failure prints the end of the trace and `replay`, the command that
+/// reproduces it. Returns the trace's hash and event count.
 pub(crate) fn simulate<F: Future<Output = ()>>(
     plan: Plan,
     replay: &str,
@@ -129,7 +120,7 @@ impl World {
         Self { hosts, journal, stamps, fabric, trace, plan, calm, looked_at: BTreeMap::new() }
     }
 
-    /// The first host founds a cluster, and the next ones join it until it has `members`, each at the one before it.
+    /// The first host founds a cluster. Each further host joins through its predecessor, until there are `members`.
     pub(crate) async fn found(&mut self, members: usize) {
         let founder = &self.hosts[0];
         let (key, at) = (founder.key, founder.clock.wall());
@@ -141,8 +132,8 @@ impl World {
         }
     }
 
-    /// All hosts belong to one cluster from the start, each with all admissions on its disk, and are started at once: a cluster
-    /// after a power cut. It stands sooner than one that is founded node by node.
+    /// Starts all hosts at once with all admissions already on disk, like a cluster after a power cut. This is faster
+    /// than joining node by node.
     pub(crate) async fn assemble(&mut self) {
         let (founder, at) = (&self.hosts[0], self.hosts[0].clock.wall());
         let founding = Founding { founder: founder.key, name: founder.name.clone(), at, nonce: [7; 16] };
@@ -176,7 +167,7 @@ impl World {
         }
     }
 
-    /// `joiner` becomes a member by a ticket of `member`, and is started.
+    /// Admits `joiner` with a ticket from `member`, and starts it.
     pub(crate) async fn join(&mut self, joiner: usize, member: usize) {
         let secret = *blake3::hash(&joiner.to_be_bytes()).as_bytes();
         let ttl = Duration::from_secs(600);
@@ -194,25 +185,25 @@ impl World {
         self.start(joiner).await;
     }
 
-    /// Starts the node of a host, and looks at what it still knows before anything can have reached it.
+    /// Starts a host's node, and checks what it retained before any message can reach it.
     pub(crate) async fn start(&mut self, host: usize) {
         self.hosts[host].start().await;
-        // Less than the shortest way of a message.
+        // Less than the minimum message latency.
         tokio::time::sleep(Duration::from_millis(1)).await;
         invariants::acknowledged::after_a_restart(self, host);
     }
 
-    /// Ends the node's process alone: its instances stay.
+    /// Kills only the node process; its instances keep running.
     pub(crate) async fn crash(&mut self, host: usize) {
         self.hosts[host].end(Death::Process).await;
     }
 
-    /// Ends the host, with everything on it but its disk.
+    /// Powers off the host; only its disk survives.
     pub(crate) async fn kill(&mut self, host: usize) {
         self.hosts[host].end(Death::Host).await;
     }
 
-    /// Pauses the node's process, or lets it go on.
+    /// Pauses or resumes the node process.
     pub(crate) fn stall(&self, host: usize, stalled: bool) {
         if let Some(running) = &self.hosts[host].running {
             self.trace.record(self.hosts[host].name.as_str(), if stalled { "stall" } else { "go on" }, &[]);
@@ -221,7 +212,7 @@ impl World {
         }
     }
 
-    /// Makes the node alter what others say of themselves before it passes it on, or lets it be honest again.
+    /// Sets whether the node tampers with the records that it relays.
     pub(crate) fn forge(&self, host: usize, forges: bool) {
         if let Some(running) = &self.hosts[host].running {
             self.trace.record(self.hosts[host].name.as_str(), if forges { "lies" } else { "is honest" }, &[]);
@@ -229,12 +220,12 @@ impl World {
         }
     }
 
-    /// Sends a message as if the node on `from` had made it.
+    /// Sends a message on behalf of the node on `from`.
     pub(crate) fn send_as(&self, from: usize, to: usize, bytes: Vec<u8>) {
         self.fabric.send(self.hosts[from].key, self.hosts[to].key, bytes);
     }
 
-    /// Makes the node's process end at a chosen point.
+    /// Sets a crash point for the node process.
     pub(crate) fn light(&self, host: usize, fuse: Fuse) {
         if let Some(running) = &self.hosts[host].running {
             self.trace.record(self.hosts[host].name.as_str(), &format!("{fuse:?}"), &[]);
@@ -247,7 +238,7 @@ impl World {
         self.hosts[host].running.is_some()
     }
 
-    /// Whether the node of a host is a member, by what users asked for.
+    /// Whether a host's node is a member, according to the users' requests.
     pub(crate) fn is_member(&self, host: usize) -> bool {
         let host = &self.hosts[host];
         host.belongs() && !self.journal.removed().contains(&host.key)
@@ -258,17 +249,15 @@ impl World {
         (0..self.hosts.len()).filter(|host| self.runs(*host)).collect()
     }
 
-    /// The door to a node.
     pub(crate) fn handle(&self, host: usize) -> NodeHandle {
         self.hosts[host].running.as_ref().expect("only a node that runs has a door").handle.clone()
     }
 
-    /// What a node shows.
     pub(crate) fn view(&self, host: usize) -> Arc<View> {
         self.handle(host).view()
     }
 
-    /// Asks a node and lets the world go on until it has answered; none if it ended or took too long.
+    /// Sends a request and runs the world until the response arrives. Returns `None` on timeout.
     pub(crate) async fn ask(&mut self, host: usize, request: Request) -> Option<Result<Response, Refusal>> {
         let handle = self.handle(host);
         let answer = tokio::spawn(async move {
@@ -278,7 +267,7 @@ impl World {
         self.answer(answer).await
     }
 
-    /// Lets the world go on until somebody has heard the answer.
+    /// Runs the world until the task has finished.
     pub(crate) async fn answer<T>(&mut self, answer: JoinHandle<T>) -> T {
         while !answer.is_finished() {
             self.step(Duration::from_millis(5)).await;
@@ -286,7 +275,7 @@ impl World {
         answer.await.expect("asking does not panic")
     }
 
-    /// Lets the world go on for `span`.
+    /// Runs the world for `span`.
     pub(crate) async fn run_for(&mut self, span: Duration) {
         let end = Instant::now() + span;
         while Instant::now() < end {
@@ -295,7 +284,7 @@ impl World {
         }
     }
 
-    /// Lets the world go on until `holds`; fails with `what` and its last complaint when that takes longer than `limit`.
+    /// Runs the world until `holds` succeeds. After `limit`, panics with `what` and the last error.
     pub(crate) async fn until(
         &mut self,
         limit: Duration,
@@ -310,7 +299,8 @@ impl World {
         }
     }
 
-    /// All links whole, all disks and stores good, nobody paused, and every node runs but those of `dead` hosts.
+    /// Repairs all links, disks and blob stores, resumes paused nodes, and starts every node except those of `dead`
+    /// hosts.
     pub(crate) async fn heal(&mut self, dead: &[usize]) {
         self.fabric.heal_all();
         self.fabric.set_weather(Weather::FAIR);
@@ -331,7 +321,7 @@ impl World {
         }
     }
 
-    /// Lets time go by while no node runs: days, at no cost.
+    /// Advances time while no node runs, which makes even days cheap.
     pub(crate) async fn pass(&mut self, span: Duration) {
         assert!(self.up().is_empty(), "time goes by only where nobody lives in it");
         self.step(span).await;

@@ -22,7 +22,7 @@ struct Bench {
     hash: BlobHash,
 }
 
-/// Three connected hosts; the last two hold a blob, the first is asked to fetch it.
+/// Three connected hosts. The last two hold a blob for the first to fetch.
 async fn bench() -> Bench {
     let trace = Trace::new();
     let keys: Vec<NodeKey> = (0..3).map(|n| NodeKey([n; 32])).collect();

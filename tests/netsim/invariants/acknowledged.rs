@@ -1,19 +1,19 @@
-//! What was acknowledged is kept: through the crash of the node that took it, and in the end everywhere. What was deleted does
-//! not come back.
+//! Acknowledged writes survive a crash of the accepting node and eventually reach all nodes. Deleted services do not
+//! reappear.
 
 use narun_engine::view::View;
 
 use crate::journal::Journal;
 use crate::world::World;
 
-/// The node on `host` was started on what its disk held and has heard nothing yet: it knows all that it acknowledged.
+/// Checks that a node that has just restarted, and has not yet heard from any peer, knows every write it acknowledged.
 pub(crate) fn after_a_restart(world: &World, host: usize) {
     if let Err(text) = keeps(&world.journal, &[host], &world.view(host)) {
         world.trace.violated("acknowledged writes survive a crash", &format!("n{host} {text}"));
     }
 }
 
-/// Every node knows all that any node acknowledged that is not dead, and nothing that nobody asked for.
+/// Every node knows all writes that a running node acknowledged, and none that were not requested.
 pub(crate) fn kept_everywhere(world: &World) -> Result<(), String> {
     let up = world.up();
     for host in &up {
@@ -40,7 +40,7 @@ fn keeps(journal: &Journal, at: &[usize], view: &View) -> Result<(), String> {
     Ok(())
 }
 
-/// Each revision is, whole, what one user asked for: never a mixture of two.
+/// Each revision matches exactly one request, and is never a mixture of two.
 fn whole(journal: &Journal, view: &View) -> Result<(), String> {
     let deployments = journal.deployments();
     for service in view.services.iter() {

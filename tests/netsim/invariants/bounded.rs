@@ -1,12 +1,12 @@
-//! Queues and traffic stay within limits. The disk and the network look after their own queues and sizes.
+//! Queues and traffic stay within limits. The disk and the network check their own queues and sizes.
 
 use crate::world::World;
 
-/// Most runs that a keeper of these worlds may hold: instances there are few, and an exit is acknowledged soon.
+/// The limit on runs held by a keeper. These worlds have few instances, and exits are acknowledged quickly.
 const HELD_MAX: usize = 200;
 
-/// Most messages a node of these worlds may send in a second, over a minute: probing costs a few, anti-entropy a few, and a
-/// change goes to each other node once or twice.
+/// The limit on a node's messages per second, averaged over a minute. Probing and anti-entropy each cost a few, and a
+/// change is sent to each peer once or twice.
 const SENT_PER_SECOND_MAX: u64 = 400;
 
 /// Nothing grows without bound.

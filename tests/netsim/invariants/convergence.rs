@@ -8,9 +8,9 @@ use narun_engine::view::{NodeStatus, NodeView, RevisionStatus, View};
 
 use crate::world::World;
 
-/// Every node that runs shows every other member alive, the dead ones down, and nobody else.
+/// Every running node shows the live members as alive and the dead members as down, and shows no other nodes.
 pub(crate) fn members_see_one_another(world: &World, dead: &[usize]) -> Result<(), String> {
-    // Asked once: it reads what stands on each disk.
+    // Computed once, because it reads every disk.
     let is_member: Vec<bool> = (0..world.hosts.len()).map(|host| world.is_member(host)).collect();
     for host in world.up() {
         let view = world.view(host);
@@ -33,7 +33,7 @@ pub(crate) fn members_see_one_another(world: &World, dead: &[usize]) -> Result<(
     Ok(())
 }
 
-/// All disks hold the same records of the roster.
+/// All disks hold the same roster records.
 pub(crate) fn rosters_agree(world: &World) -> Result<(), String> {
     let mut first = None;
     for host in world.up() {
@@ -46,11 +46,11 @@ pub(crate) fn rosters_agree(world: &World) -> Result<(), String> {
     Ok(())
 }
 
-/// What one node says of a service: its revisions, which one counts, and what became of the others.
+/// One node's view of a service: the current revision, whether it is stopped, and the status of each revision.
 type Said = (String, bool, Vec<(String, RevisionStatusWord)>);
 type RevisionStatusWord = &'static str;
 
-/// All nodes show the same services with the same revisions, and the same one of them as current.
+/// All nodes show the same services, revisions and current revisions.
 pub(crate) fn catalogs_agree(world: &World) -> Result<(), String> {
     let mut first: Option<(usize, BTreeMap<ServiceName, Said>)> = None;
     for host in world.up() {
@@ -66,7 +66,7 @@ pub(crate) fn catalogs_agree(world: &World) -> Result<(), String> {
     Ok(())
 }
 
-/// All nodes show the same labels of the nodes that run, and the same nodes as drained.
+/// All nodes show the same labels for running nodes, and the same nodes as drained.
 pub(crate) fn settings_agree(world: &World) -> Result<(), String> {
     let up = world.up();
     let runs: BTreeSet<_> = up.iter().map(|host| world.hosts[*host].key).collect();

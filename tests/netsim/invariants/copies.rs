@@ -1,12 +1,12 @@
-//! After healing, every binary of a kept revision lies whole on as many nodes as it should.
+//! After healing, every binary of a retained revision has enough complete replicas.
 
 use crate::world::World;
 
-/// How many members hold each binary: enough that the loss of any two nodes loses none.
+/// The replica count of each binary: enough to survive the loss of any two nodes.
 const COPIES: usize = 3;
 
-/// Every binary that a kept revision names is on that many hosts that are up, or on as many fewer as hosts are dead: a copy that
-/// is theirs by right is not made elsewhere. What only the dead hold comes back with them.
+/// Every binary of a retained revision is on `COPIES` running hosts, less the number of dead hosts, because a dead
+/// host's replica is not recreated elsewhere. A binary that only dead hosts hold is exempt.
 pub(crate) fn of_every_binary(world: &World) -> Result<(), String> {
     let up = world.up();
     let Some(view) = up.first().map(|host| world.view(*host)) else { return Ok(()) };

@@ -1,15 +1,15 @@
-//! Members are known by admission alone: nobody appears whom no member let in.
+//! A node becomes a member only by admission.
 
 use std::sync::Arc;
 
 use crate::world::World;
 
-/// No node shows a member that was never let in, or two of one name.
+/// No node shows a member that was never admitted, or two members with the same name.
 pub(crate) fn only_by_admission(world: &mut World) {
     let mut admitted = None;
     for host in world.up() {
         let view = world.view(host);
-        // Looking at what was looked at already is what large worlds would do most of the time.
+        // Skip unchanged views, which would otherwise dominate the run time of large worlds.
         if world.looked_at.get(&host).is_some_and(|before| Arc::ptr_eq(before, &view.nodes)) {
             continue;
         }

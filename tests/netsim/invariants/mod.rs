@@ -1,4 +1,4 @@
-//! What must hold: some of it always, some of it once everything is healed and quiet.
+//! The invariants. Some hold at all times, others once the world is healed and quiet.
 
 pub(crate) mod acknowledged;
 pub(crate) mod bounded;
@@ -13,14 +13,14 @@ pub(crate) mod verified;
 use crate::calm::Calm;
 use crate::world::World;
 
-/// Looked at every step of the world. `one_run` and `verified` are looked at beside this, at each launch.
+/// Checked at every step of the world. `one_run` and `verified` are checked separately, at each launch.
 pub(crate) fn all_along(world: &mut World) {
     membership::only_by_admission(world);
     bounded::all_along(world);
     Calm::look(world);
 }
 
-/// What must hold some time after everything was healed; why it does not. `dead` hosts stay dead.
+/// Checks the invariants that must eventually hold after healing. The `dead` hosts stay down.
 pub(crate) fn at_rest(world: &World, dead: &[usize]) -> Result<(), String> {
     convergence::members_see_one_another(world, dead)?;
     convergence::catalogs_agree(world)?;

@@ -1,11 +1,11 @@
-//! On one host, one instance has one run at a time; two while one takes over from the other, where its service asks for that.
+//! An instance has one run at a time on a host, or two during a handover if its service requests that.
 
 use narun_core::plan::{Kept, LaunchPlan};
 
-/// The variable of services whose instances start before those are stopped that they replace.
+/// The environment variable that marks services whose new instances start before the old ones stop.
 pub(crate) const STARTS_FIRST: &str = "STARTS_FIRST";
 
-/// Whether `plan` may be launched beside what lives; why not.
+/// Checks that `plan` may be launched alongside the live runs.
 pub(crate) fn check<'a>(plan: &LaunchPlan, mut living: impl Iterator<Item = &'a Kept>) -> Result<(), String> {
     let takes_over = plan.env.iter().any(|(name, _)| name == STARTS_FIRST);
     let may_overlap = |kept: &Kept| takes_over && kept.plan.launch_hash != plan.launch_hash;

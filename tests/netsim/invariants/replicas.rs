@@ -1,4 +1,4 @@
-//! After healing, exactly the wanted replicas run: right nodes, right revision, none missing, none too many.
+//! After healing, exactly the desired replicas run, on the right nodes and at the right revision.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use narun_spec::{Place, Placement, RunMode};
 use crate::program::Program;
 use crate::world::World;
 
-/// What lives on all hosts, by service: host and run.
+/// The live runs on all hosts, by service.
 fn living(world: &World) -> BTreeMap<ServiceName, Vec<(usize, Kept)>> {
     let mut living: BTreeMap<ServiceName, Vec<(usize, Kept)>> = BTreeMap::new();
     for (host, it) in world.hosts.iter().enumerate() {
@@ -22,7 +22,7 @@ fn living(world: &World) -> BTreeMap<ServiceName, Vec<(usize, Kept)>> {
     living
 }
 
-/// The keepers hold what the catalog wants. The catalogs are known to agree.
+/// The keepers hold the runs that the catalog requires. Assumes that the catalogs agree.
 pub(crate) fn run_as_wanted(world: &World) -> Result<(), String> {
     let mut living = living(world);
     let up = world.up();
@@ -41,7 +41,7 @@ pub(crate) fn run_as_wanted(world: &World) -> Result<(), String> {
     }
 }
 
-/// Runs of cron specs come and go, each on its own.
+/// Cron runs are transient, so they are not checked here.
 fn is_cron(service: &ServiceView) -> bool {
     matches!(service.current.spec.mode, RunMode::Cron(_))
 }
@@ -58,7 +58,7 @@ fn check(
     if service.current.stopped {
         return if runs.is_empty() { Ok(()) } else { Err(format!("stopped, and {} live", runs.len())) };
     }
-    // What nobody who is up holds cannot be started anywhere, until its holder comes back.
+    // A binary that no running host holds cannot start anywhere until a holder returns.
     let images = &service.current.images;
     let held = world.up().iter().any(|host| images.iter().all(|image| world.hosts[*host].shelf.holds(&image.hash)));
     let complete = program.stays() && held;
@@ -72,20 +72,21 @@ fn check(
         let distinct: BTreeSet<u32> = indices.iter().copied().collect();
         let wanted: BTreeSet<u32> = (0..replicas).collect();
         let exact = indices.len() == distinct.len() && distinct == wanted;
-        // What a drained host runs goes on there until it is ready elsewhere, which a program that fails never is.
+        // An instance on a drained host runs until its replacement is ready, which never happens for a failing program.
         let once = indices.len() == distinct.len() || !drained.is_empty();
         let some = once && distinct.is_subset(&wanted);
         return complain(if complete && open { exact } else { some }, &places, &format!("0..{replicas} once each"));
     }
     let (wanted, left): (BTreeSet<_>, BTreeSet<_>) =
         wanted_places(world, &spec.placement).into_iter().partition(|(host, _)| !drained.contains(host));
-    // What is bound to a drained host is stopped once that has gone which can: nowhere, where all hosts are drained.
+    // Instances pinned to a drained host stop after the movable ones have moved, which is impossible if all hosts are
+    // drained.
     let may = if open { wanted.clone() } else { &wanted | &left };
     let right = if complete { wanted.is_subset(&places) && places.is_subset(&may) } else { places.is_subset(&may) };
     complain(right, &places, &format!("{wanted:?}"))
 }
 
-/// The hosts that are drained, as one of those that are up shows it.
+/// The hosts that `view` shows as drained.
 fn drained(world: &World, view: &View) -> BTreeSet<usize> {
     let keys: BTreeSet<_> = view.nodes.iter().filter(|node| node.drain.is_some()).map(|node| node.key).collect();
     (0..world.hosts.len()).filter(|host| keys.contains(&world.hosts[*host].key)).collect()
@@ -105,7 +106,7 @@ fn complain(right: bool, places: &BTreeSet<(usize, u32)>, wanted: &str) -> Resul
     if right { Ok(()) } else { Err(format!("live (host, index) {places:?}, wanted {wanted}")) }
 }
 
-/// Host and index of each instance of a placement that counts per node, on the hosts that are up.
+/// The host and index of each instance of a per-node placement, on the running hosts.
 fn wanted_places(world: &World, placement: &Placement) -> BTreeSet<(usize, u32)> {
     let mut wanted = BTreeSet::new();
     for host in world.up() {
@@ -122,7 +123,7 @@ fn wanted_places(world: &World, placement: &Placement) -> BTreeSet<(usize, u32)>
     wanted
 }
 
-/// Every node shows every run of what stays up as running on its host, by its run; and nothing as running that does not.
+/// For programs that stay up, every node shows exactly the live runs as running, with the right host and run ID.
 pub(crate) fn are_shown_everywhere(world: &World) -> Result<(), String> {
     let up = world.up();
     let Some(view) = up.first().map(|host| world.view(*host)) else { return Ok(()) };

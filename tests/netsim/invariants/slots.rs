@@ -1,7 +1,7 @@
-//! Every slot of a cron spec has one fate, the ledger knows it, and what ran outside agrees.
+//! Every slot of a cron job has exactly one outcome, the ledger records it, and the actual runs match the record.
 //!
-//! The ledger's account is held against the stamps that attempts left outside it, and against what the world was like: a slot may have been
-//! missed only where nobody could have run it, and a run may be lost only where its node was in trouble.
+//! The ledger's history is compared with the stamps that attempts left and with the state of the world. A slot may be
+//! missed only if no node could have run it, and a run may be lost only if its node had a fault.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -18,52 +18,50 @@ use crate::stamps::Stamp;
 use crate::wish::Deployment;
 use crate::world::World;
 
-/// How old an open run may be: longer than any pretend program takes, with its retries.
+/// The maximum age of an open run: longer than any fake program takes, including retries.
 const OPEN_MAX: Duration = Duration::from_secs(60);
 
-/// How far the last slot that was decided may lie behind the clock.
+/// How far the last decided slot may lag behind the clock.
 const BEHIND_MAX: Duration = Duration::from_secs(5);
 
-/// How long around its slot a node must have been well for a lost run to be narun's fault.
+/// A lost run is a bug if its node was healthy for this long around the slot.
 const TROUBLE: Duration = Duration::from_secs(10);
 
-/// How long a voter that does not lead may take to hear of a claim that was granted: an idle leader speaks to it far more often.
+/// How long a follower may take to learn of a granted claim. An idle leader's heartbeats are far more frequent.
 const TOLD_WITHIN: Duration = Duration::from_millis(500);
 
-/// A spec that was deployed, and is there.
+/// A deployed cron spec.
 #[derive(Clone, Debug)]
 pub(crate) struct Spec {
-    /// What was asked for.
     pub(crate) deployment: Deployment,
-    /// A slot at every so many seconds.
+    /// The interval between slots in seconds.
     pub(crate) every: u64,
-    /// The clock of the node that took it, when it was asked and when it had answered.
+    /// The accepting node's clock at the request and at the response.
     pub(crate) taken: (Wall, Wall),
-    /// Whether it may be suspended; at the audit, whether it is.
+    /// Whether the spec may be suspended; during the audit, whether it is.
     pub(crate) is_suspended: bool,
 }
 
-/// What became of slots, in numbers.
+/// Slot counts by outcome.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Tally {
-    /// Slots that were looked at.
+    /// All audited slots.
     pub(crate) slots: u64,
-    /// Of these: due within ten seconds of a fault.
+    /// Slots due within ten seconds of a fault.
     pub(crate) near: u64,
-    /// Of these: with a run that ended as it should, or failed by itself.
+    /// Slots whose run finished normally or failed by itself.
     pub(crate) ran: u64,
-    /// With a run of which nobody knows what became.
+    /// Slots whose run has an unknown outcome.
     pub(crate) lost: u64,
-    /// Without a run: nobody could claim them in time.
+    /// Slots that no node could claim in time.
     pub(crate) missed: u64,
-    /// Without a run: an earlier one was open.
+    /// Slots skipped because an earlier run was open.
     pub(crate) skipped: u64,
-    /// Without a run: the spec was suspended.
+    /// Slots that passed while the spec was suspended.
     pub(crate) suspended: u64,
 }
 
 impl Tally {
-    /// Both together.
     pub(crate) fn add(&mut self, other: Tally) {
         self.slots += other.slots;
         self.near += other.near;
@@ -75,7 +73,7 @@ impl Tally {
     }
 }
 
-/// What the ledger says of a job, asked at a host.
+/// Queries a cron job's history through the ledger of `host`.
 pub(crate) async fn account(world: &mut World, host: usize, cron_job: CronKey) -> Option<Account> {
     let ledger = world.hosts[host].running.as_ref()?.ledger.clone()?;
     let asked = tokio::spawn(async move { ledger.ask(Question::History { cron_job }).await });
@@ -85,7 +83,7 @@ pub(crate) async fn account(world: &mut World, host: usize, cron_job: CronKey) -
     }
 }
 
-/// Holds all accounts of `specs` against the world. Everything was healed and quiet for a while.
+/// Audits the histories of `specs` against the world, which must have been healed and quiet for a while.
 pub(crate) async fn audit(world: &mut World, specs: &[Spec]) -> Tally {
     let mut tally = Tally::default();
     for spec in specs {
@@ -119,7 +117,7 @@ struct Audit<'a> {
     world: &'a World,
     spec: &'a Spec,
     host: Option<usize>,
-    /// When the account was asked for, since the world began: it need not tell of what was claimed since.
+    /// The time of the query, from the start of the world. The history may omit later claims.
     at: Duration,
     account: &'a Account,
 }
@@ -133,13 +131,14 @@ impl Audit<'_> {
     fn run(&self) -> Result<Tally, String> {
         let fates = self.fates()?;
         let Some(first) = fates.keys().next().copied() else {
-            // One that was suspended before its first slot, whose slots are written down now and then; or of a node that has been drained since.
+            // The spec may have been suspended before its first slot (suspended slots are recorded only periodically),
+            // or its node may have been drained.
             let is_drained = self.host.is_some_and(|host| is_drained(self.world, host));
             let may_be_silent = self.spec.is_suspended || is_drained;
             return if may_be_silent { Ok(Tally::default()) } else { Err("no slot is on record".to_owned()) };
         };
         let begin = Slot(self.spec.taken.1.0 / 1_000 / self.spec.every * self.spec.every + self.spec.every);
-        // A node that was not there yet, or not eligible, has no slots before it came.
+        // A node has no slots from before it joined or became eligible.
         if self.host.is_none() && first > begin {
             return Err(format!("the first slot on record is {first}, and {begin} should be"));
         }
@@ -150,8 +149,8 @@ impl Audit<'_> {
         while slot <= self.account.cursor {
             match fates.get(&slot) {
                 Some(fate) => self.look(slot, fate, &mut tally).map_err(|text| format!("{slot}: {text}"))?,
-                // Before the deploy nothing was due. A node with a slow clock that made up a majority's time runs some of these slots all the same; one
-                // that is drained and comes back begins with the deploy.
+                // No slot is due before the deploy. A node with a slow clock that determined a majority's time may
+                // still run some of these slots; a node that returns from a drain starts at the deploy.
                 None if self.host.is_some() && slot < begin => {}
                 None => return Err(format!("{slot} has no record")),
             }
@@ -184,12 +183,12 @@ impl Audit<'_> {
     }
 
     fn is_up_to_date(&self) -> Result<(), String> {
-        // Where nobody may be given anything to run, nobody decides either, until somebody may.
+        // No slots are decided while no node is eligible to run them.
         let may_run = |host: usize| !is_drained(self.world, host) && self.host.is_none_or(|only| only == host);
         if self.spec.is_suspended || !self.world.up().into_iter().any(may_run) {
             return Ok(());
         }
-        // All clocks but the wrong ones.
+        // The median ignores the wrong clocks.
         let mut clocks: Vec<Wall> = self.world.up().iter().map(|host| self.world.hosts[*host].clock.wall()).collect();
         clocks.sort_unstable();
         let now = clocks[(clocks.len() - 1) / 2];
@@ -198,7 +197,7 @@ impl Audit<'_> {
             own.since(now).max(now.since(own)) > Duration::from_secs(1)
         });
         let behind = now.since(self.account.cursor.wall());
-        // What is caught up slot by slot, each after the one before, may never be done with it.
+        // Sequential catch-up may never clear its backlog.
         let backlog = self.backlog().unwrap_or_default();
         if !is_wrong && behind > backlog + BEHIND_MAX + Duration::from_secs(self.spec.every) {
             return Err(format!("its slots are decided up to {}, {behind:?} ago", self.account.cursor));
@@ -209,7 +208,7 @@ impl Audit<'_> {
         }
     }
 
-    /// How far back missed slots are caught up, where all of them are.
+    /// The catch-up window, if the policy catches up all missed slots.
     fn backlog(&self) -> Option<Duration> {
         match self.spec.deployment.cron.as_ref()?.policy.catch_up {
             CatchUp::All { window_seconds } => Some(Duration::from_secs(window_seconds)),
@@ -247,7 +246,7 @@ impl Audit<'_> {
         match fate {
             Fate::Gap(GapReason::Missed | GapReason::CaughtUp(_)) => {
                 tally.missed += 1;
-                // Behind a backlog a slot may come too late by its own.
+                // A slot behind a backlog may miss its deadline without any fault.
                 let is_due = self.backlog().is_none();
                 if is_due && self.world.calm.was(service, slot, self.host, Duration::ZERO, deadline) {
                     return Err("missed, although all that it takes was there until its deadline".to_owned());
@@ -266,7 +265,8 @@ impl Audit<'_> {
                 let is_lost = status == Some(RunStatus::Lost);
                 (tally.lost, tally.ran) = (tally.lost + u64::from(is_lost), tally.ran + u64::from(!is_lost));
                 let host = self.world.hosts.iter().position(|host| Some(host.key) == run.node);
-                // What is caught up, or tried again, starts later. What never started may have been claimed as late as it was given up.
+                // Catch-up runs and retries start later. A run that never started may have been claimed just before it
+                // was abandoned.
                 let begun = run.started.or(run.end.as_ref().map(|end| end.at));
                 let started = begun.map_or(Duration::ZERO, |at| at.since(run.scheduled)).max(deadline);
                 if is_lost && self.world.calm.was(service, slot, host, TROUBLE, started + TROUBLE) {
@@ -274,7 +274,7 @@ impl Audit<'_> {
                 }
                 let needs_start = match status {
                     Some(RunStatus::Success | RunStatus::Failure | RunStatus::Timeout) => true,
-                    // One whose node was lost may be replaced while it waits for another.
+                    // A run whose node was lost may be replaced while it waits for another node.
                     Some(RunStatus::Replaced) => run.reruns == 0,
                     _ => false,
                 };

@@ -1,4 +1,4 @@
-//! What all nodes' ends share: who is on the network, what is cut, and which connections stand.
+//! The shared state of the network: attached nodes, cut links and open connections.
 
 mod requests;
 
@@ -25,24 +25,24 @@ use crate::life::NodeProcess;
 use crate::random::Stream;
 use crate::trace::Trace;
 
-/// Largest message that a node may send: the binary's frame limit.
+/// The binary's frame limit.
 const MESSAGE_LEN_MAX: usize = 4 << 20;
 
-/// How long the other ends of a connection bear its silence before they cut it: as in the binary's transport.
+/// How long peers tolerate a silent connection before they close it, as in the real transport.
 const SILENCE_MAX: Duration = Duration::from_secs(10);
 
-/// How soon a receiver whose inputs were full is tried again.
+/// Retry interval for a receiver whose input queue was full.
 const RETRY: Duration = Duration::from_millis(5);
 
-/// How soon a node that was not let in dials again.
+/// Redial interval for a node that was rejected.
 const DIAL_AGAIN: Duration = Duration::from_secs(2);
 
-/// How a node went.
+/// How a node failed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Death {
-    /// Its process ended: the system closes its connections, and the other ends hear of it.
+    /// The process exited. The kernel closes its connections, so its peers notice.
     Process,
-    /// Its host lost power: the other ends hear nothing.
+    /// The host lost power, so its peers get no notification.
     Host,
 }
 
@@ -58,7 +58,7 @@ struct State {
     weather: Weather,
     stream: Stream,
     names: BTreeMap<NodeKey, String>,
-    /// Where each host can be dialled.
+    /// The current address of each host.
     addresses: BTreeMap<NodeKey, String>,
     ports: BTreeMap<NodeKey, Port>,
     wires: BTreeMap<(NodeKey, NodeKey), Wire>,
@@ -73,36 +73,35 @@ struct State {
     begun: Instant,
 }
 
-/// What was sent in one direction.
+/// Traffic statistics for one direction.
 #[derive(Clone, Copy, Default, Debug)]
 pub(crate) struct Carried {
-    /// Bytes of all messages.
     pub(crate) bytes: u64,
-    /// The longest message.
+    /// The length of the longest message.
     pub(crate) longest: u64,
 }
 
-/// A node that is on the network.
+/// An attached node.
 struct Port {
     inputs: mpsc::Sender<Input>,
-    /// The door of the node, for strangers.
+    /// Serves requests from non-members.
     server: NodeHandle,
     life: Arc<NodeProcess>,
-    /// What answers requests, once there is one.
+    /// Serves ledger requests, once attached.
     ledger: Option<Ledger>,
     members: BTreeMap<NodeKey, Arc<Peer>>,
-    /// Its process is paused, for the time that has this number.
+    /// The ID of the current pause, if the process is paused.
     paused: Option<u64>,
 }
 
-/// Two nodes, the lesser key first.
+/// The connection state of two nodes, keyed with the smaller key first.
 #[derive(Default)]
 struct Pair {
     connection: Option<u64>,
     dialling: bool,
 }
 
-/// Where a host is dialled that never moved.
+/// The address of a host that has never moved.
 fn first_address(name: &str) -> String {
     format!("{name}:7000")
 }
@@ -112,7 +111,7 @@ fn pair_of(a: NodeKey, b: NodeKey) -> (NodeKey, NodeKey) {
 }
 
 impl Fabric {
-    /// A network between these hosts, all of it whole.
+    /// Creates a network between these hosts, with all links intact.
     pub(crate) fn new(hosts: Vec<(NodeKey, String)>, mode: Mode, mut stream: Stream, trace: Trace) -> Self {
         let keys: Vec<NodeKey> = hosts.iter().map(|(key, _)| *key).collect();
         let mut wires = BTreeMap::new();
@@ -143,19 +142,19 @@ impl Fabric {
         Self { state: Arc::new(Mutex::new(state)), trace }
     }
 
-    /// The host's name, for the record.
+    /// The host name, for the trace.
     pub(crate) fn name(&self, key: &NodeKey) -> String {
         self.lock().names.get(key).cloned().unwrap_or_else(|| key.short())
     }
 
-    /// A node's process came up. It takes no connections before it said who its members are.
+    /// Attaches a new node process. It accepts no connections until it sets its member list.
     pub(crate) fn attach(&self, key: NodeKey, inputs: mpsc::Sender<Input>, server: NodeHandle, life: Arc<NodeProcess>) {
         self.lock()
             .ports
             .insert(key, Port { inputs, server, life, ledger: None, members: BTreeMap::new(), paused: None });
     }
 
-    /// A node went.
+    /// Detaches a node.
     pub(crate) fn detach(&self, key: NodeKey, death: Death) {
         let mut state = self.lock();
         state.ports.remove(&key);
@@ -175,8 +174,8 @@ impl Fabric {
         }
     }
 
-    /// A node's process was paused, or goes on. What is sent to it waits; after a while its connections are cut, and it makes no
-    /// new ones before it goes on.
+    /// Pauses or resumes a node process. Messages to a paused node are queued. Its connections are closed after a
+    /// while, and it opens no new ones until it resumes.
     pub(crate) fn pause(&self, key: NodeKey, paused: bool) {
         let mut state = self.lock();
         let others: Vec<NodeKey> = state.names.keys().copied().filter(|other| *other != key).collect();
@@ -204,12 +203,12 @@ impl Fabric {
         });
     }
 
-    /// A node said who its members are.
+    /// Sets a node's member list.
     pub(super) fn members(&self, key: NodeKey, members: BTreeMap<NodeKey, Arc<Peer>>) {
         let mut state = self.lock();
         let all: BTreeSet<NodeKey> = state.names.keys().copied().collect();
         let Some(port) = state.ports.get_mut(&key) else { return };
-        // What it says first is news to all. In a wave of joins it says more, once for each that joins: only what is new is looked at.
+        // The first list affects all hosts. Each join then produces another list, so process only the differences.
         let is_new = |peer: &&Arc<Peer>| port.members.get(&peer.key).is_none_or(|before| !Arc::ptr_eq(before, peer));
         let came: Vec<NodeKey> = members.values().filter(is_new).map(|peer| peer.key).collect();
         let before: Vec<NodeKey> = match port.members.is_empty() {
@@ -227,7 +226,7 @@ impl Fabric {
         }
     }
 
-    /// A host gets another address: its connections break, and its node hears of it.
+    /// Changes a host's address, which breaks its connections and notifies its node.
     pub(crate) fn move_host(&self, key: NodeKey, address: &str) {
         let mut state = self.lock();
         self.trace.record("", &format!("{} moves to {address}", state.names[&key]), &[]);
@@ -242,12 +241,11 @@ impl Fabric {
         }
     }
 
-    /// Where a host can be dialled.
     pub(crate) fn address(&self, key: &NodeKey) -> String {
         self.lock().addresses[key].clone()
     }
 
-    /// A stranger knocks at a node's door and asks how it stands; the answer comes to its inputs.
+    /// Requests a membership proof from the join server of `of`. The response arrives as an input of node `key`.
     pub(super) fn request_membership_proof(&self, key: NodeKey, of: NodeKey, shown: Vec<Signed>) {
         let mut state = self.lock();
         let Some(asker) = state.ports.get(&key).map(|port| port.inputs.clone()) else { return };
@@ -262,7 +260,7 @@ impl Fabric {
                 server.request(Request::MembershipProof { key, shown }).await
             {
                 tokio::time::sleep(back).await;
-                // The asker may have ended in the meantime.
+                // The requester may have exited in the meantime.
                 let _ = asker.send(Input::Network(NetworkEvent::MembershipProof(statements))).await;
             }
         });
@@ -299,7 +297,7 @@ impl Fabric {
         }
     }
 
-    /// From now on messages beyond this length do not come through in either direction: a link with a small MTU that tells nobody.
+    /// Blocks longer messages in both directions, like a path MTU black hole.
     pub(crate) fn narrow(&self, a: NodeKey, b: NodeKey, longest: Option<usize>) {
         let mut state = self.lock();
         for (from, to) in [(a, b), (b, a)] {
@@ -307,7 +305,7 @@ impl Fabric {
         }
     }
 
-    /// A message does not come through, nor what follows on the same connection, until that is given up.
+    /// Blocks a message, and all later messages on its connection, until the connection times out.
     fn stick(&self, state: &mut State, from: NodeKey, to: NodeKey) {
         let wire = state.wire(from, to);
         if wire.cut {
@@ -367,7 +365,7 @@ impl Fabric {
         self.consider(&mut state, from, to);
     }
 
-    /// Cuts every link between a host of `side` and one that is not.
+    /// Cuts every link between `side` and the other hosts.
     pub(crate) fn partition(&self, side: &[NodeKey]) {
         for (a, b) in self.directions() {
             if side.contains(&a) != side.contains(&b) {
@@ -376,7 +374,7 @@ impl Fabric {
         }
     }
 
-    /// Heals everything, and clears the weather.
+    /// Heals all links and restores fair weather.
     pub(crate) fn heal_all(&self) {
         for (a, b) in self.directions() {
             self.heal(a, b);
@@ -384,13 +382,11 @@ impl Fabric {
         self.set_weather(Weather::FAIR);
     }
 
-    /// From now on the network is like this.
     pub(crate) fn set_weather(&self, weather: Weather) {
         self.trace.record("", &format!("{weather:?}"), &[]);
         self.lock().weather = weather;
     }
 
-    /// How the network is now.
     pub(crate) fn weather(&self) -> Weather {
         self.lock().weather
     }
@@ -401,7 +397,7 @@ impl Fabric {
         state.pair(a, b).connection.is_some() && !state.wire(a, b).cut && !state.wire(b, a).cut
     }
 
-    /// How many messages were sent, and in how many seconds.
+    /// The number of messages sent, and the elapsed seconds.
     pub(crate) fn sent(&self) -> (u64, u64) {
         let state = self.lock();
         (state.sent, state.begun.elapsed().as_secs())
@@ -412,12 +408,12 @@ impl Fabric {
         self.lock().bytes
     }
 
-    /// What was sent in one direction since this was asked last.
+    /// Returns and resets the statistics for one direction.
     pub(crate) fn take_carried(&self, from: NodeKey, to: NodeKey) -> Carried {
         self.lock().carried.remove(&(from, to)).unwrap_or_default()
     }
 
-    /// How many messages found no connection or no room.
+    /// The number of messages dropped because there was no connection or the queue was full.
     pub(crate) fn dropped(&self) -> u64 {
         self.lock().dropped
     }
@@ -426,7 +422,7 @@ impl Fabric {
         self.lock().wires.keys().copied().collect()
     }
 
-    /// One node closes its connection to another: what it has sent still arrives.
+    /// Closes a connection from `key`'s side. Messages that `key` has sent still arrive.
     fn hang_up(&self, state: &mut State, key: NodeKey, other: NodeKey) {
         if let Some(connection) = state.pair(key, other).connection.take() {
             state.wire(other, key).clear();
@@ -436,7 +432,7 @@ impl Fabric {
         self.consider(state, other, key);
     }
 
-    /// One node dials another that takes it for a stranger, again and again.
+    /// Simulates repeated dialing of a node that considers the dialer a non-member.
     fn shut_out(&self, state: &mut State, one: NodeKey, other: NodeKey) {
         if !state.is_shut_out(one, other) || state.pair(one, other).dialling {
             return;
@@ -449,14 +445,14 @@ impl Fabric {
             state.pair(one, other).dialling = false;
             if state.is_shut_out(one, other) {
                 let parcel = Parcel { due: Instant::now(), event: NetworkEvent::ShutOut(other) };
-                // One more try comes if there was no room.
+                // If the queue is full, the next attempt reports the rejection.
                 let _ = fabric.deliver(&state, one, parcel);
             }
             fabric.consider(&mut state, one, other);
         });
     }
 
-    /// Dials, if the two want each other and nothing stands between them.
+    /// Connects two nodes if each accepts the other and the link is intact.
     fn consider(&self, state: &mut State, a: NodeKey, b: NodeKey) {
         self.shut_out(state, a, b);
         self.shut_out(state, b, a);
@@ -473,7 +469,8 @@ impl Fabric {
             if state.can_connect(a, b) {
                 fabric.connect(&mut state, a, b);
             } else {
-                // One of them has heard meanwhile that the other is no member: whoever has not goes on dialling.
+                // One node may have learned that the other is not a member. A node that has not learned this keeps
+                // dialing.
                 fabric.shut_out(&mut state, a, b);
                 fabric.shut_out(&mut state, b, a);
             }
@@ -502,7 +499,7 @@ impl Fabric {
         }
     }
 
-    /// Breaks the connection; both ends hear of it.
+    /// Breaks the connection and notifies both ends.
     fn sever(&self, state: &mut State, a: NodeKey, b: NodeKey) {
         let Some(connection) = state.pair(a, b).connection.take() else { return };
         for (from, to) in [(a, b), (b, a)] {
@@ -512,7 +509,8 @@ impl Fabric {
         self.consider(state, a, b);
     }
 
-    /// Tells `to` that its connection to `from` broke, unless it has heard so or of a newer one.
+    /// Notifies `to` that its connection to `from` broke, unless it already knows of the break or of a newer
+    /// connection.
     fn tell_broken(&self, state: &mut State, from: NodeKey, to: NodeKey, connection: u64) {
         if state.wire(from, to).shown != Some(connection) {
             return;
@@ -533,7 +531,7 @@ impl Fabric {
         });
     }
 
-    /// Looks at the wire when something is due on it.
+    /// Schedules a drain of the wire at `due`.
     fn alarm(&self, from: NodeKey, to: NodeKey, due: Instant) {
         let fabric = self.clone();
         tokio::spawn(async move {
@@ -542,7 +540,7 @@ impl Fabric {
         });
     }
 
-    /// Hands over what has arrived.
+    /// Delivers the parcels that have arrived.
     fn drain(&self, from: NodeKey, to: NodeKey) {
         let mut state = self.lock();
         while let Some(parcel) = state.wire(from, to).pop() {
@@ -554,7 +552,7 @@ impl Fabric {
         }
     }
 
-    /// Hands one over; gives it back if the receiver has no room.
+    /// Delivers one parcel, or returns it if the receiver's queue is full.
     fn deliver(&self, state: &State, to: NodeKey, parcel: Parcel) -> Result<(), Parcel> {
         let Some(port) = state.ports.get(&to).filter(|port| !port.life.is_over()) else { return Ok(()) };
         let Parcel { due, event } = parcel;
@@ -582,7 +580,7 @@ impl Fabric {
         }
     }
 
-    /// Sends a datagram: it is its own task, asleep until it is due.
+    /// Sends a datagram as a separate task that sleeps until the datagram is due.
     fn throw(&self, state: &mut State, from: NodeKey, to: NodeKey, bytes: &[u8]) {
         let Weather { lost_per_mille, doubled_per_mille, .. } = state.weather;
         let lost = state.stream.random_range(0..1_000) < lost_per_mille;
@@ -595,7 +593,7 @@ impl Fabric {
                 let mut state = fabric.lock();
                 if !state.wire(from, to).cut {
                     let parcel = Parcel { due: Instant::now(), event: NetworkEvent::Message { from, bytes } };
-                    // A datagram that finds no room is lost, as on any system.
+                    // As on a real system, a full queue drops the datagram.
                     let _ = fabric.deliver(&state, to, parcel);
                 }
             });
@@ -621,24 +619,25 @@ impl State {
         wire.latency(&mut self.stream, &self.weather)
     }
 
-    /// Whether both are there, nothing is cut, and one holds the other for a member but not the other way round.
+    /// Whether both nodes are up, the link is intact, and `one` considers `other` a member but not vice versa.
     fn is_shut_out(&mut self, one: NodeKey, other: NodeKey) -> bool {
         let lives = |key: NodeKey| self.ports.get(&key).filter(|port| !port.life.is_over());
         let wants = |from: NodeKey, to: NodeKey| lives(from).is_some_and(|port| port.members.contains_key(&to));
-        // Before a node has said anything it listens to nobody.
+        // A node does not listen until it has set its member list.
         let up = lives(other).is_some_and(|port| !port.members.is_empty());
         let shut = up && wants(one, other) && !wants(other, one);
         shut && !self.wire(one, other).cut && !self.wire(other, one).cut
     }
 
-    /// Whether one node knows where the other can be dialled; none where it was told no address at all, as in tests of the network
-    /// alone, in which everybody finds everybody.
+    /// Whether `one` knows the current address of `other`. `None` if it was given no address, as in the network's own
+    /// tests, where every node can reach every other.
     fn finds(&self, one: NodeKey, other: NodeKey) -> Option<bool> {
         let known = &self.ports.get(&one)?.members.get(&other)?.addresses;
         (!known.is_empty()).then(|| known.contains(&self.addresses[&other]))
     }
 
-    /// Whether both are there, hold each other for members, one finds the other, and nothing is cut.
+    /// Whether both nodes are up and consider each other members, one knows the other's address, and the link is
+    /// intact.
     fn can_connect(&mut self, a: NodeKey, b: NodeKey) -> bool {
         let admits = |one: NodeKey, other: NodeKey| {
             let takes =

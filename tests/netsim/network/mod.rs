@@ -1,11 +1,11 @@
-//! The network between the hosts: connections that come and break, messages that are late, doubled or lost.
+//! The network between the hosts: connections open and break, and messages are delayed, duplicated or lost.
 //!
-//! `fabric` is what everybody shares: who stands on the network, which directions are cut, which connections stand. `wire` is
-//! one direction of one link, and the order in which things come off it. [`SimNetwork`] is one node's end.
+//! `fabric` is the shared state: attached nodes, cut directions and open connections. `wire` is the ordered queue for
+//! one direction of one link. [`SimNetwork`] is one node's endpoint.
 //!
-//! There are two modes. *Streams* are true to the transport of the binary: a connection keeps order and loses nothing while it
-//! stands; a cut delays, then breaks it. *Datagrams* are harsher than any transport: each message for itself is lost, doubled
-//! or overtaken. Code that lives through the second does not lean on the first.
+//! There are two modes. *Streams* model the real transport: an open connection preserves order and loses nothing, and a
+//! cut first delays and then breaks it. *Datagrams* are harsher than any real transport: each message may be lost,
+//! duplicated or reordered. Code that survives datagrams does not depend on the guarantees of streams.
 
 mod fabric;
 pub(crate) mod tests;
@@ -23,38 +23,38 @@ use crate::trace::Trace;
 
 pub(crate) use fabric::{Death, Fabric};
 
-/// What becomes of messages on their way.
+/// The delivery guarantees.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Mode {
-    /// In order and whole, while the connection stands.
+    /// Ordered and reliable while the connection is open.
     Streams,
-    /// Each for itself.
+    /// Each message is delivered independently.
     Datagrams,
 }
 
-/// How the network is at the moment, on every link.
+/// The current conditions on every link.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub(crate) struct Weather {
-    /// How many of a thousand messages are lost; datagrams only.
+    /// Messages lost per thousand; datagrams only.
     pub(crate) lost_per_mille: u32,
-    /// How many of a thousand come twice; datagrams only.
+    /// Messages duplicated per thousand; datagrams only.
     pub(crate) doubled_per_mille: u32,
-    /// The slowest link's least delay, in milliseconds.
+    /// The base latency of the slowest link, in milliseconds.
     pub(crate) latency_ms_max: u64,
-    /// How many of a thousand messages take ten times as long.
+    /// Messages per thousand that take ten times as long.
     pub(crate) late_per_mille: u32,
 }
 
 impl Weather {
-    /// A network that does its best.
+    /// A healthy network.
     pub(crate) const FAIR: Self =
         Self { lost_per_mille: 0, doubled_per_mille: 0, latency_ms_max: 20, late_per_mille: 2 };
-    /// A fifth lost, a fifth doubled, and often out of order.
+    /// 20% loss, 20% duplication and frequent reordering.
     pub(crate) const FOUL: Self =
         Self { lost_per_mille: 200, doubled_per_mille: 200, latency_ms_max: 60, late_per_mille: 50 };
 }
 
-/// A message as a line of the record: by its number, since most lines are never read and decoding costs much.
+/// Names a message for the trace. It reads only the tag, because decoding is expensive and most lines are never read.
 fn word(bytes: &[u8]) -> &'static str {
     let mut decoder = minicbor::Decoder::new(bytes);
     let kind = decoder.array().and_then(|_| decoder.u32());
@@ -78,17 +78,13 @@ fn word(bytes: &[u8]) -> &'static str {
     }
 }
 
-/// One node's end of the network, for one run of its process.
+/// The network endpoint of one node process.
 pub(crate) struct SimNetwork {
-    /// What all share.
     pub(crate) fabric: Fabric,
-    /// Whose end.
     pub(crate) key: NodeKey,
-    /// The process that sends.
     pub(crate) life: Arc<NodeProcess>,
-    /// The host, for the record.
+    /// The host name, for the trace.
     pub(crate) host: String,
-    /// Where it is recorded.
     pub(crate) trace: Trace,
 }
 

@@ -1,4 +1,4 @@
-//! The network by itself: two or three ends, no engine.
+//! Tests of the network alone, with a few endpoints and no engine.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,7 +20,7 @@ struct Bench {
     nets: Vec<SimNetwork>,
 }
 
-/// The door of a node that has no engine: nobody answers.
+/// A handle without an engine, which never responds.
 pub(crate) fn server() -> NodeHandle {
     NodeHandle::new(mpsc::channel(1).0, watch::channel(Arc::default()).1)
 }
@@ -53,7 +53,7 @@ async fn bench(count: u8, mode: Mode, seed: u64) -> Bench {
 }
 
 impl Bench {
-    /// What the node hears next, within so many seconds.
+    /// The node's next event, or `None` after `seconds`.
     async fn event(&mut self, node: usize, seconds: u64) -> Option<NetworkEvent> {
         match timeout(Duration::from_secs(seconds), self.ends[node].recv()).await.ok()?? {
             Input::Network(event) => Some(event),
@@ -66,7 +66,7 @@ impl Bench {
         self.nets[from].send(to, text.as_bytes().to_vec());
     }
 
-    /// All messages that the node hears until it is quiet for 20 s.
+    /// Collects the node's messages until none arrives for 20 s.
     async fn messages(&mut self, node: usize) -> Vec<String> {
         let mut texts = Vec::new();
         while let Some(event) = self.event(node, 20).await {

@@ -1,4 +1,4 @@
-//! The keeper by itself.
+//! Tests of the keeper alone.
 
 use tokio::time::timeout;
 

@@ -1,4 +1,4 @@
-//! Hosts that come back after a long time.
+//! Hosts that return after a long absence.
 
 use narun_core::ids::BlobHash;
 use narun_crdt::catalog::DocKey;
@@ -9,13 +9,13 @@ use super::*;
 use crate::wish::{anywhere, on};
 use crate::workload::submit;
 
-/// For how long all that agree must do so before histories end, and the minute in which they look.
+/// How long nodes must agree before histories are compacted, plus time for the periodic check.
 const AGREED: Duration = Duration::from_secs(3_600 + 180);
 
-/// How long the one who comes back may take to know everything again.
+/// How long a returning node may take to catch up.
 const CAUGHT_UP_WITHIN: Duration = Duration::from_secs(30);
 
-/// One world: what happens here takes hours, of which each costs seconds.
+/// Runs a single world, because these scenarios span hours and each hour costs seconds.
 fn one_world<F: Future<Output = ()>>(name: &str, plan: Plan, story: impl FnOnce(World) -> F) {
     let replay = format!("cargo test -p narun-netsim {name} -- --nocapture");
     simulate(plan, &replay, story);
@@ -37,7 +37,7 @@ fn shows(world: &World, host: usize, service: &str) -> bool {
 #[test]
 fn a_host_that_was_off_for_eight_days_brings_nothing_back_and_loses_nothing() {
     let name = "a_host_that_was_off_for_eight_days_brings_nothing_back_and_loses_nothing";
-    // Nodes remove no binary before the ledger has said which ones jobs need.
+    // Nodes remove no binary until the ledger has reported which ones jobs need.
     one_world(name, Plan { has_ledger: true, ..plan(4, Mode::Streams) }, async |mut world| {
         let (away, late) = (2, 3);
         world.found(3).await;
@@ -45,7 +45,7 @@ fn a_host_that_was_off_for_eight_days_brings_nothing_back_and_loses_nothing() {
         deployed(&mut world, 1, Deployment::new("busy", "b", anywhere(1))).await;
         at_rest(&mut world, &[]).await;
         world.run_for(Duration::from_secs(70)).await;
-        // What it writes while it is cut off, nobody hears of before it goes.
+        // No other node learns of this write before the host goes down.
         let key = world.hosts[away].key;
         world.fabric.partition(&[key]);
         world.run_for(Duration::from_secs(15)).await;
@@ -76,7 +76,7 @@ fn a_host_that_was_off_for_eight_days_brings_nothing_back_and_loses_nothing() {
             assert!(!world.hosts[host].shelf.holds(&BlobHash::of(b"o")), "n{host} keeps a binary that nothing names");
         }
 
-        // One who joins now has never heard of what was deleted, and it is the first whom the other meets.
+        // A new node has never seen the deleted service, and is the first peer that the returning node meets.
         world.join(late, 0).await;
         at_rest(&mut world, &[away]).await;
         for other in [0, 1] {
@@ -112,7 +112,7 @@ fn one_who_was_away_catches_up_and_nobody_is_flooded() {
         for number in 0..CHANGED {
             let host = number % away;
             let deployment = Deployment::new(&format!("s{number}"), &format!("m{number}"), on(&[host], 1));
-            // One binary for all: what is looked at here is what is said of them.
+            // All services share one binary, because this test measures only metadata traffic.
             submit(&world, host, Operation::Deploy(Deployment { blob: BlobHash::of(b"one"), ..deployment }), 1);
             if host == 0 {
                 world.run_for(Duration::from_millis(100)).await;
@@ -143,7 +143,7 @@ fn one_who_was_away_catches_up_and_nobody_is_flooded() {
                 world.fabric.take_carried(key, world.hosts[other].key),
             );
             eprintln!("n{other}: sent {to:?}, got {from:?}");
-            // Room beyond the budget: the last document that fitted, and the names that stand around each.
+            // Allow for the last document that fit, and for the names around each document.
             assert!(to.longest <= (REPAIR_BYTES_MAX + (64 << 10)) as u64, "a message of {} bytes", to.longest);
             given += to.bytes;
             taken = taken.max(from.bytes);

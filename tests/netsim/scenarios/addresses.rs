@@ -1,4 +1,4 @@
-//! Hosts that get other addresses.
+//! Hosts whose addresses change.
 
 use narun_engine::input::Request;
 use narun_engine::view::NodeStatus;
@@ -6,7 +6,7 @@ use narun_engine::view::NodeStatus;
 use super::*;
 use crate::host::Host;
 
-/// Longer than every node tries before it takes the others for down.
+/// Longer than any node takes to declare its peers down.
 const APART: Duration = Duration::from_secs(60);
 
 fn moves(world: &World, host: usize) {
@@ -14,12 +14,12 @@ fn moves(world: &World, host: usize) {
     world.fabric.move_host(*key, &format!("{name}-moved:7000"));
 }
 
-/// How many others a node holds for alive.
+/// The number of peers that a node considers alive.
 fn sees(world: &World, host: usize) -> usize {
     world.view(host).nodes.iter().filter(|node| !node.is_me && node.status == NodeStatus::Alive).count()
 }
 
-/// Whether every node has heard where a host is now.
+/// Checks that every node knows a host's current address.
 fn all_know(world: &World, host: usize) -> Result<(), String> {
     let Host { key, name, .. } = &world.hosts[host];
     let knows = |at: &usize| {
@@ -32,7 +32,7 @@ fn all_know(world: &World, host: usize) -> Result<(), String> {
     }
 }
 
-/// Tells one node where another one is.
+/// Gives node `at` the address of node `of`.
 async fn tell(world: &mut World, at: usize, of: usize) {
     let (node, addresses) = (world.hosts[of].name.clone(), world.hosts[of].addresses());
     match world.ask(at, Request::AddressNode { node, addresses }).await {
@@ -49,7 +49,7 @@ fn hosts_that_move_one_after_another_find_one_another() {
             world.until(APART, "all know where it is", |world| all_know(world, host)).await;
         }
         at_rest(&mut world, &[]).await;
-        // What they heard of one another outlasts them.
+        // The learned addresses survive a restart.
         for host in 0..4 {
             world.crash(host).await;
         }
@@ -70,7 +70,7 @@ fn hosts_that_all_move_at_once_meet_again_once_one_is_told_where_the_others_are(
         }
         world.run_for(APART).await;
         assert_eq!((0..4).map(|host| sees(&world, host)).sum::<usize>(), 0, "nobody knows where anybody is");
-        // Two pairs first, then one word joins them: the rest follows from what members report.
+        // Form two pairs, then link them with one request. Gossip spreads the remaining addresses.
         tell(&mut world, 0, 1).await;
         tell(&mut world, 2, 3).await;
         world

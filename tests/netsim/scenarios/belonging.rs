@@ -1,4 +1,4 @@
-//! Who belongs to the cluster: removal, leaving, names that two want.
+//! Cluster membership: removal, leaving and name conflicts.
 
 use narun_core::refusal::Refusal;
 use narun_crdt::admission::Role;
@@ -10,7 +10,7 @@ use super::*;
 use crate::host::Host;
 use crate::wish::{anywhere, everywhere, on};
 
-/// How long the news of a removal may take to all who can hear it, and the end of the removed node with it.
+/// How long a removal may take to reach all reachable nodes and stop the removed node.
 const HEARD_WITHIN: Duration = Duration::from_secs(15);
 
 async fn remove(world: &mut World, at: usize, host: usize) {
@@ -20,7 +20,7 @@ async fn remove(world: &mut World, at: usize, host: usize) {
     world.journal.strike(world.hosts[host].key);
 }
 
-/// Waits until no node that runs shows these hosts' nodes, and those have ended and run nothing.
+/// Waits until no running node shows these hosts, and their nodes have exited and run nothing.
 async fn gone(world: &mut World, hosts: &[usize]) {
     world
         .until(HEARD_WITHIN, "gone", |world| {
@@ -48,14 +48,14 @@ fn a_removed_node_is_cut_off_ends_and_its_work_goes_on_elsewhere() {
     scenario("a_removed_node_is_cut_off_ends_and_its_work_goes_on_elsewhere", 5, async |mut world| {
         deployed(&mut world, 0, Deployment::new("web", "a", anywhere(5))).await;
         at_rest(&mut world, &[]).await;
-        // The one that let the next host in: whom it let in stays.
+        // Remove the node that admitted the next host. The admitted host stays a member.
         remove(&mut world, 3, 1).await;
         gone(&mut world, &[1]).await;
         at_rest(&mut world, &[]).await;
         assert_eq!(living(&world, "web").len(), 5);
         assert!(matches!(world.hosts[1].gone.as_ref().map(|gone| &gone.cause), Some(GoneCause::Removed { .. })));
         assert_eq!(world.up(), [0, 2, 3, 4]);
-        // It holds through a restart of everything.
+        // The removal survives a restart of all nodes.
         for host in world.up() {
             world.kill(host).await;
         }
@@ -70,7 +70,7 @@ fn a_node_that_was_removed_while_it_was_away_hears_of_it_when_it_comes_back() {
     scenario("a_node_that_was_removed_while_it_was_away_hears_of_it_when_it_comes_back", 4, async |mut world| {
         deployed(&mut world, 0, Deployment::new("agent", "a", everywhere(1))).await;
         at_rest(&mut world, &[]).await;
-        // Its process alone: the instances go on without it.
+        // Only the node process dies; its instances keep running.
         world.crash(2).await;
         remove(&mut world, 0, 2).await;
         world.run_for(Duration::from_secs(5)).await;
@@ -159,7 +159,7 @@ fn the_last_member_and_one_that_nobody_hears_cannot_leave() {
     });
 }
 
-/// The host asks to be let in by `member` under its own name, or under another host's.
+/// Asks `member` to admit `host`.
 async fn admission(world: &mut World, member: usize, host: usize) -> Result<Response, Refusal> {
     let secret = [77; 32];
     let ticket = Request::CreateTicket { ttl: Duration::from_secs(60), uses: 1, role: Role::MEMBER, secret };
@@ -174,7 +174,7 @@ fn of_two_hosts_let_in_under_one_name_on_two_sides_the_later_one_goes() {
     scenario("of_two_hosts_let_in_under_one_name_on_two_sides_the_later_one_goes", 5, async |mut world| {
         split(&world, &[2, 3, 4]);
         world.run_for(Duration::from_secs(15)).await;
-        // Two keys that no host has: what matters is what the others make of them.
+        // No host has these keys; only the members' reaction matters.
         let (first, second) = (crate::host::key_of("first"), crate::host::key_of("second"));
         for (member, key) in [(0, first), (3, second)] {
             world.journal.admit(key);
@@ -200,7 +200,8 @@ fn of_two_hosts_let_in_under_one_name_on_two_sides_the_later_one_goes() {
                 Ok(())
             })
             .await;
-        // The later one is told why, when it asks, by whoever has heard of both: the side that let it in, before all others.
+        // Any node that knows both admissions gives the later node a proof on request, including the side that admitted
+        // it.
         let answer = world.ask(3, Request::MembershipProof { key: second, shown: Vec::new() }).await;
         assert!(matches!(answer, Some(Ok(Response::MembershipProof(proof))) if !proof.is_empty()));
     });

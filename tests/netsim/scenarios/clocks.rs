@@ -1,4 +1,4 @@
-//! Clocks that are wrong.
+//! Skewed clocks.
 
 use super::*;
 use crate::wish::anywhere;

@@ -1,4 +1,4 @@
-//! Nodes that end at the worst moment.
+//! Nodes that crash at the worst moment.
 
 use super::*;
 use crate::disk::Speed;
@@ -6,8 +6,8 @@ use crate::life::Fuse;
 use crate::program::Program;
 use crate::wish::{anywhere, everywhere, on};
 
-/// A deploy at n0, which ends where `fuse` says; then it starts again. What was acknowledged is looked at when it starts, and
-/// everywhere in the end. Gives back whether anything of the deploy is there.
+/// Deploys at n0, crashes n0 at `fuse` and restarts it. Acknowledged writes are checked at the restart, and on all
+/// nodes at the end. Returns whether the service exists and whether the deploy was acknowledged.
 async fn crash_in_a_deploy(world: &mut World, fuse: Fuse, after: Duration) -> (bool, bool) {
     world.light(0, fuse);
     let task = workload::submit(world, 0, Operation::Deploy(Deployment::new("web", "m1", anywhere(2))), 1);
@@ -89,7 +89,7 @@ fn what_is_stopped_or_deleted_right_after_a_start_ends_at_once() {
             deployed(&mut world, 0, Deployment::new(service, service, everywhere(1))).await;
         }
         at_rest(&mut world, &[]).await;
-        // The node that starts again hears of no other one, so that it cannot know what happened meanwhile.
+        // The restarted node reaches no peer, so it cannot know what happened while it was down.
         world.crash(1).await;
         world.crash(0).await;
         world.start(0).await;
@@ -156,7 +156,7 @@ fn a_keeper_that_dies_costs_its_instances_a_restart_and_no_more() {
         deployed(&mut world, 0, Deployment::new("web", "m1", anywhere(3))).await;
         deployed(&mut world, 0, Deployment::new("pinned", "m2", on(&[1], 2))).await;
         at_rest(&mut world, &[]).await;
-        // Just launched: the loop waits for it to be ready, and now for a keeper first.
+        // The keeper dies just after a launch, while the node waits for the instance to become ready.
         done(&mut world, 0, Operation::Restart(service_name("pinned"))).await;
         world.run_for(Duration::from_millis(600)).await;
         world.hosts[1].keeper.die(true);

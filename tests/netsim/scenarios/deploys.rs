@@ -1,4 +1,4 @@
-//! Deploys, and what follows from them, in a cluster that is well.
+//! Deploys and their effects in a healthy cluster.
 
 use narun_engine::view::InstanceState;
 use narun_spec::Restart;
@@ -196,7 +196,7 @@ fn what_has_finished_is_not_run_again_whatever_becomes_of_its_node() {
             .await;
         let before = finished(&world);
         let count = |world: &World| world.view(0).instances.len();
-        // A process, and a whole host: for longer than it takes until others take over what runs there.
+        // Kill one process and one whole host, the host for longer than a failover takes.
         world.crash(1).await;
         world.kill(2).await;
         world.start(1).await;
@@ -205,7 +205,7 @@ fn what_has_finished_is_not_run_again_whatever_becomes_of_its_node() {
         world.start(2).await;
         at_rest(&mut world, &[]).await;
         assert_eq!((finished(&world), count(&world)), (before.clone(), 4));
-        // Its user's word does it.
+        // An explicit restart runs the instances again.
         done(&mut world, 3, Operation::Restart(service_name("job"))).await;
         world
             .until(Duration::from_secs(60), "all finished once more", |world| {

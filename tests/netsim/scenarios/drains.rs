@@ -1,4 +1,4 @@
-//! Hosts that are to be empty, and services that are bound to labels.
+//! Drains, and services that are placed by label.
 
 use std::collections::BTreeSet;
 
@@ -9,7 +9,8 @@ use narun_engine::view::DrainView;
 use super::*;
 use crate::wish::{anywhere, everywhere, on};
 
-/// How long a drain may take: a binary is fetched, started, and must be up for a second; then the old instance stops.
+/// How long a drain may take: a binary is fetched and started and must stay up for a second, then the old instance
+/// stops.
 const DRAINED_WITHIN: Duration = Duration::from_secs(60);
 
 async fn drain(world: &mut World, at: usize, host: usize) {
@@ -31,7 +32,7 @@ async fn label(world: &mut World, at: usize, host: usize, zone: &str) {
     assert!(matches!(answer, Some(Ok(Response::Labelled { changed: true, .. }))), "{answer:?}");
 }
 
-/// What a node shows of the drain of a host.
+/// The drain status of `host` as node `at` shows it.
 fn shown(world: &World, at: usize, host: usize) -> Option<DrainView> {
     let view = world.view(at);
     view.nodes.iter().find(|node| node.key == world.hosts[host].key).and_then(|node| node.drain.clone())
@@ -44,12 +45,12 @@ fn is_drained(world: &World, at: usize, host: usize) -> Result<(), String> {
     }
 }
 
-/// What runs on a host.
+/// The instances that run on a host.
 fn runs_on(world: &World, host: usize) -> BTreeSet<String> {
     world.hosts[host].keeper.living().iter().map(|kept| kept.plan.instance.to_string()).collect()
 }
 
-/// The indices of a service of which an instance is up for as long as it takes to be ready, by its host's own clock.
+/// The indices of a service that have an instance old enough to be ready, by its host's clock.
 fn ready(world: &World, service: &str) -> BTreeSet<u32> {
     let service = service_name(service);
     let mut ready = BTreeSet::new();
@@ -64,8 +65,7 @@ fn ready(world: &World, service: &str) -> BTreeSet<u32> {
     ready
 }
 
-/// Lets the world go on until `host` is drained in the eyes of `at`. At no moment does `service` have fewer ready instances than
-/// `replicas`.
+/// Runs the world until `at` shows `host` as drained. Asserts that `service` always has `replicas` ready instances.
 async fn emptied_without_a_gap(world: &mut World, at: usize, host: usize, service: &str, replicas: u32) {
     let all: BTreeSet<u32> = (0..replicas).collect();
     let end = tokio::time::Instant::now() + DRAINED_WITHIN;
@@ -88,7 +88,7 @@ fn a_drain_leaves_no_gap_and_uncordon_takes_nothing_away() {
         world.run_for(Duration::from_secs(2)).await;
         let before = living(&world, "web");
         drain(&mut world, 3, 1).await;
-        // Traffic meanwhile: whatever it asks for, the drained host gets nothing of it.
+        // Concurrent requests must place nothing on the drained host.
         workload::submit(&world, 2, Operation::Scale { service: service_name("other"), node: None, replicas: 5 }, 1);
         workload::submit(&world, 0, Operation::Deploy(Deployment::new("more", "m5", everywhere(2))), 1);
         emptied_without_a_gap(&mut world, 3, 1, "web", 6).await;
@@ -140,7 +140,7 @@ fn a_drain_goes_on_through_crashes_and_outlasts_the_restart_of_all() {
         at_rest(&mut world, &[]).await;
         world.run_for(Duration::from_secs(2)).await;
         drain(&mut world, 0, 1).await;
-        // The nodes of the drained host and of one that takes over end in the middle of it; their instances live on.
+        // The drained node and a receiving node crash during the drain; their instances keep running.
         world.run_for(Duration::from_millis(400)).await;
         world.crash(1).await;
         world.crash(2).await;

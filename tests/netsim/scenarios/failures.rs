@@ -1,4 +1,4 @@
-//! Who notices that a node is gone, how soon, and who is wrongly thought to be.
+//! Failure detection: its speed and its false positives.
 
 use std::collections::BTreeSet;
 
@@ -10,7 +10,7 @@ use super::*;
 use crate::network::Weather;
 use crate::random;
 
-/// Runs a long `story` in one world alone, of that kind of network.
+/// Runs a long `story` in a single world with the given network mode.
 fn once<F: Future<Output = ()>>(name: &str, hosts: usize, mode: Mode, story: impl Fn(World) -> F) {
     for seed in seeds(1) {
         let replay = format!("{SEED_VARIABLE}={seed} cargo test -p narun-netsim {name} -- --nocapture");
@@ -30,7 +30,7 @@ fn status(world: &World, viewer: usize, of: usize) -> Option<NodeStatus> {
     world.view(viewer).nodes.iter().find(|node| node.key == key).map(|node| node.status)
 }
 
-/// Waits until every node that runs shows these hosts so; gives back how long that took.
+/// Waits until every running node shows these hosts as `wanted`. Returns the elapsed time.
 async fn shown(world: &mut World, of: &[usize], wanted: NodeStatus, limit: Duration) -> Duration {
     let start = Instant::now();
     world
@@ -48,7 +48,7 @@ async fn shown(world: &mut World, of: &[usize], wanted: NodeStatus, limit: Durat
     start.elapsed()
 }
 
-/// Deaths that were shown, of nodes that lived.
+/// Periods in which a live node was shown as down.
 #[derive(Default)]
 struct FalseDeaths {
     open: BTreeMap<(usize, usize), Instant>,
@@ -56,7 +56,7 @@ struct FalseDeaths {
 }
 
 impl FalseDeaths {
-    /// Looks at what every node shows of every node that runs.
+    /// Samples every running node's view of every other running node.
     fn look(&mut self, world: &World) {
         for viewer in world.up() {
             for of in world.up().into_iter().filter(|of| *of != viewer) {
@@ -126,14 +126,14 @@ fn a_link_that_breaks_takes_nobody_for_dead_and_is_held_against_nobody_for_long(
     });
 }
 
-/// Lifeguard's experiment: a quarter of the nodes stands still for seconds, again and again.
+/// The Lifeguard experiment: a quarter of the nodes repeatedly stall for several seconds.
 #[test]
 fn nodes_that_stall_take_no_healthy_node_for_dead() {
     scenario("nodes_that_stall_take_no_healthy_node_for_dead", 8, async |mut world| {
         let mut fate = random::stream(world.plan.seed, "stalls");
         let mut deaths = FalseDeaths::default();
         for round in 0..8 {
-            // Now and then for so long that every connection breaks.
+            // One stall is long enough to break every connection.
             let span = if round == 5 { Duration::from_secs(14) } else { random::millis(&mut fate, 1_500, 9_000) };
             world.stall(0, true);
             world.stall(1, true);
@@ -193,7 +193,7 @@ fn at_a_fifth_lost_every_false_death_is_refuted_within_ten_seconds() {
     });
 }
 
-/// Cuts `side` off for an hour, and says how long after healing all show all others alive.
+/// Partitions `side` for an hour, and prints how long after healing all nodes show each other as alive.
 async fn apart_for_an_hour(world: &mut World, side: &[usize]) {
     let cut: BTreeSet<usize> = side.iter().copied().collect();
     let keys: Vec<_> = side.iter().map(|host| world.hosts[*host].key).collect();
@@ -207,7 +207,7 @@ async fn apart_for_an_hour(world: &mut World, side: &[usize]) {
         }
     }
     world.fabric.heal_all();
-    // Dialling takes up to a second and a half of it.
+    // Dialing takes up to 1.5 s of this limit.
     let took = shown(world, &all, NodeStatus::Alive, Duration::from_secs(5)).await;
     eprintln!("after an hour apart all are alive again in {took:?}");
     at_rest(world, &[]).await;

@@ -1,4 +1,4 @@
-//! Documents that are changed for ever, and deletions that meet changes from elsewhere.
+//! Documents that change indefinitely, and deletions that conflict with concurrent changes.
 
 use narun_crdt::document::{DOCUMENT_LEN_MAX, KEPT_LEN_MAX};
 use narun_engine::effect::Table;
@@ -9,13 +9,13 @@ use super::*;
 use crate::random_seeds::variable;
 use crate::wish::anywhere;
 
-/// Set to a number: so many changes of the largest specification.
+/// Overrides the number of changes to the largest spec.
 const CHANGES_VARIABLE: &str = "NARUN_SIM_CHANGES";
 
-/// How many the ordinary test makes: the history is ended several times.
+/// The default number of changes: enough to compact the history several times.
 const CHANGES: u64 = 20;
 
-/// Bytes of a specification whose history is ended after seven changes.
+/// The size in bytes of a spec whose history is compacted after seven changes.
 const LONG: usize = 190_000;
 
 fn web(world: &World, host: usize) -> Option<std::sync::Arc<ServiceView>> {
@@ -26,19 +26,19 @@ fn scale(replicas: u32) -> Operation {
     Operation::Scale { service: service_name("web"), node: None, replicas }
 }
 
-/// Bytes of all that a node has on its disk.
+/// The total bytes on a node's disk.
 fn on_disk(world: &World, host: usize) -> usize {
     world.hosts[host].platter().rows().values().map(Vec::len).sum()
 }
 
-/// Resident memory of this process, in MiB: all simulated nodes are in it.
+/// The resident memory of this process, which holds all simulated nodes, in MiB.
 fn resident() -> u64 {
     let pages = std::fs::read_to_string("/proc/self/statm").ok();
     let pages = pages.and_then(|text| text.split(' ').nth(1)?.parse::<u64>().ok());
     pages.map_or(0, |pages| pages * 4 / 1024)
 }
 
-/// One world with one seed: what is looked at here are sizes.
+/// Runs a single seed, because these tests measure only sizes.
 fn one_world<F: Future<Output = ()>>(name: &str, hosts: usize, story: impl FnOnce(World) -> F) {
     let plan = Plan { seed: 1, hosts, mode: Mode::Streams, skew_minutes: 0, has_ledger: false };
     simulate(plan, &format!("cargo test -p narun-netsim {name} -- --nocapture"), |mut world| async move {
@@ -53,14 +53,14 @@ fn the_largest_specification_is_changed_for_ever_with_flat_memory_and_disk() {
     let name = "the_largest_specification_is_changed_for_ever_with_flat_memory_and_disk";
     let changes = variable(CHANGES_VARIABLE).unwrap_or(CHANGES);
     one_world(name, 3, async move |mut world| {
-        // What the program is given besides fits as well.
+        // Leave space for the program's other arguments and variables.
         let largest = Deployment::new("web", "m", anywhere(1)).ballast(ARGS_AND_ENV_LEN_MAX - 512);
         deployed(&mut world, 0, largest).await;
         at_rest(&mut world, &[]).await;
         let mut most = 0;
         for number in 1..=changes {
             done(&mut world, (number % 3) as usize, scale((number % 2) as u32 + 1)).await;
-            // The next node has heard of it, as when one person asks one node after the other.
+            // Let the change reach the next node, as when one user contacts the nodes in turn.
             world.run_for(Duration::from_millis(300)).await;
             let sizes: Vec<usize> = (0..3).map(|host| on_disk(&world, host)).collect();
             most = most.max(*sizes.iter().max().expect("there are three"));
@@ -72,7 +72,7 @@ fn the_largest_specification_is_changed_for_ever_with_flat_memory_and_disk() {
         at_rest(&mut world, &[]).await;
         let web = web(&world, 1).expect("it is there");
         assert_eq!(u64::from(web.current.number), changes + 1, "no change was lost");
-        // The disks of all nodes can be read again.
+        // Every node can still load its disk.
         for host in 0..3 {
             world.kill(host).await;
             world.start(host).await;
@@ -98,7 +98,7 @@ fn two_sides_end_their_histories_and_lose_nothing() {
                 done(&mut world, right, scale(number % 2 + 2)).await;
             }
         }
-        // It has missed all of that, and meets the one side first.
+        // This node missed all of the changes, and meets one side first.
         world.start(away).await;
         world.run_for(Duration::from_secs(15)).await;
         deployed(&mut world, away, long("away", 2)).await;
@@ -119,7 +119,7 @@ fn two_sides_end_their_histories_and_lose_nothing() {
 #[test]
 fn what_is_changed_after_it_was_deleted_elsewhere_lives_on_and_says_so() {
     let name = "what_is_changed_after_it_was_deleted_elsewhere_lives_on_and_says_so";
-    // The clocks are up to two hours off: they decide nothing.
+    // The clocks are up to two hours off, which must not affect the outcome.
     scenario_with_skew(name, 4, 120, async |mut world| {
         let web_ = || service_name("web");
         let late = Deployment::new("web", "late", anywhere(2));
@@ -155,10 +155,10 @@ fn what_is_changed_after_it_was_deleted_elsewhere_lives_on_and_says_so() {
                 let told = view.problems.iter().find(|problem| problem.subject == "web");
                 let told = told.unwrap_or_else(|| panic!("n{host} does not tell of the deletion"));
                 assert!(told.message.starts_with("was deleted on `n0` at "), "{told:?}");
-                assert!(told.message.contains("made on `n3`"), "{told:?}");
+                assert!(told.message.contains("created on `n3`"), "{told:?}");
             }
         }
-        // Whoever deletes it now has seen everything.
+        // This deletion has seen all changes.
         done(&mut world, 1, Operation::Delete(web_())).await;
         at_rest(&mut world, &[]).await;
         for host in 0..4 {

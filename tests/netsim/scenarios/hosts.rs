@@ -7,7 +7,7 @@ use narun_engine::view::NodeStatus;
 use super::*;
 use crate::wish::{anywhere, everywhere, on};
 
-/// How long nobody may take over the indices of a host that went: it may only be slow.
+/// How long the indices of a missing host must stay in place, because the host may only be slow.
 const GRACE: Duration = Duration::from_secs(10);
 
 fn hosts_of(world: &World, service: &str) -> Vec<usize> {
@@ -160,7 +160,7 @@ fn a_suspicion_from_before_a_pause_is_not_kept_for_ever() {
             let (first, second) = (round % 4, (round + 1) % 4);
             world.stall(first, true);
             let key = world.hosts[first].key;
-            // The stalls of the round before made everybody doubt himself: accusing takes several times longer now.
+            // The previous round's stalls lowered every node's local health, so suspicion takes several times longer.
             world
                 .until(Duration::from_secs(40), "suspected", |world| {
                     let view = world.view(second);
@@ -168,7 +168,7 @@ fn a_suspicion_from_before_a_pause_is_not_kept_for_ever() {
                     if seen > Some(NodeStatus::Alive) { Ok(()) } else { Err(format!("{seen:?}")) }
                 })
                 .await;
-            // It suspects, and is held for dead itself before it could be told better.
+            // The suspecting node is itself declared dead before it can receive the refutation.
             world.stall(second, true);
             world.stall(first, false);
             world.run_for(Duration::from_secs(12)).await;

@@ -1,4 +1,4 @@
-//! What a later version of narun says passes through nodes of this one unharmed.
+//! Data from a later version of narun passes unchanged through nodes of this version.
 
 use automerge::transaction::Transactable;
 use automerge::{AutoCommit, ROOT, ReadDoc};
@@ -16,7 +16,7 @@ use super::*;
 use crate::signatures::SimSignatures;
 use crate::wish::anywhere;
 
-/// A document's row: a version byte before this.
+/// A document's row, after its version byte.
 #[derive(minicbor::Decode)]
 #[cbor(map)]
 struct Row {
@@ -27,7 +27,7 @@ struct Row {
     bytes: Vec<u8>,
 }
 
-/// A record with a field more than this version knows.
+/// A record with one field that this version does not know.
 #[derive(minicbor::Encode)]
 #[cbor(map)]
 struct LaterRecord {
@@ -44,7 +44,7 @@ struct LaterRecord {
     mood: &'static str,
 }
 
-/// The same CBOR map with one field more.
+/// Appends a field to a CBOR map.
 fn with_another_field(map: &[u8]) -> Vec<u8> {
     let (head, fields) = map.split_first().expect("a map has a head");
     assert!((0xa0..0xb7).contains(head), "a small map: {head:#x}");
@@ -61,7 +61,7 @@ fn body(bytes: &[u8], epoch: Epoch, id: &RevisionId) -> Option<Vec<u8>> {
     Document::load(epoch, bytes).expect("a document").content().revisions.remove(id)
 }
 
-/// What a node of a later version would say to one of this version, to be passed on to all.
+/// Wraps an update as a later version would send it, to be relayed to all nodes.
 fn said(news: &Update) -> Vec<u8> {
     let everybody = Stretch { from: NodeKey([0; 32]), to: NodeKey([255; 32]) };
     Message::Relay { news: news.encode(), stretch: everybody }.encode()
@@ -76,7 +76,7 @@ fn what_a_later_version_says_reaches_the_third_as_it_was_said() {
         let key = world.hosts[later].key;
         let actor = Actor { key, boot: 900 };
 
-        // A service with a field more in its revision, and a key more beside it.
+        // A service with an extra field in its revision and an extra key in its document.
         let web = DocKey::service(&service_name("web"));
         let (epoch, bytes) = document(&world, 0, &web).expect("web is there");
         let mut changed = Document::load(epoch, &bytes).expect("a document");
@@ -92,14 +92,14 @@ fn what_a_later_version_says_reaches_the_third_as_it_was_said() {
         coloured.put(ROOT, "colour", "blue").expect("a scalar");
         let web_update = Update::Document(DocDelta { key: web.clone(), epoch, changes: coloured.save() });
 
-        // A kind of document that this version has no word for.
+        // A kind of document that this version does not know.
         let future = DocKey::checked("future/x").expect("a key of an unknown kind");
         let mut unheard = Document::default();
         let future_id = unheard.put_revision(actor, |_| b"in words to come".to_vec());
         let future_update =
             Update::Document(DocDelta { key: future.clone(), epoch: unheard.epoch(), changes: unheard.save() });
 
-        // A record on a subject, and with a field, that this version does not know.
+        // A record with a subject and a field that this version does not know.
         let stamp = Stamp { boot: 1, version: 900_000 };
         let record = LaterRecord { node: key, subject: "weather", stamp, content: vec![1, 2, 3], mood: "fair" };
         let signed = Signed::new(&SimSignatures(key), RECORD_DOMAIN, &record);
@@ -126,7 +126,7 @@ fn what_a_later_version_says_reaches_the_third_as_it_was_said() {
             if same { Ok(()) } else { Err(missing("the revision as it was written")) }
         };
 
-        // The later one reaches the ordinary one alone, which reaches the fourth by news, and the third only after a restart.
+        // `later` reaches only `ordinary`, which relays to `fourth` and reaches `third` only after a restart.
         let key_of = |world: &World, host: usize| world.hosts[host].key;
         for (a, b) in [(later, third), (later, fourth), (ordinary, third), (third, fourth)] {
             world.fabric.cut(key_of(&world, a), key_of(&world, b));
@@ -134,7 +134,7 @@ fn what_a_later_version_says_reaches_the_third_as_it_was_said() {
         }
         world.run_for(Duration::from_secs(15)).await;
         for news in [&web_update, &future_update, &Update::Record(signed.clone())] {
-            // Twice: some of what is said here is lost on its way.
+            // Send twice, because the network may lose messages.
             for _ in 0..2 {
                 world.send_as(later, ordinary, said(news));
             }
@@ -154,7 +154,7 @@ fn what_a_later_version_says_reaches_the_third_as_it_was_said() {
         for host in [ordinary, third, fourth] {
             holds(&world, host).unwrap_or_else(|complaint| panic!("{complaint}"));
         }
-        // Links that were cut until now are told of for a moment longer.
+        // Recently cut links are still reported for a short time.
         world
             .until(Duration::from_secs(60), "nobody takes it for a mistake", |world| {
                 let told = world.up().into_iter().flat_map(|host| world.view(host).problems.to_vec()).next();

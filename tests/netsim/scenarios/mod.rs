@@ -1,5 +1,5 @@
-//! Named scenarios: what somebody once thought of, and what a seed once found. Each runs under some seeds and both kinds of
-//! network.
+//! Named scenarios: designed cases, and regressions that random seeds found. Each runs with several seeds and both
+//! network modes.
 
 mod absences;
 mod addresses;
@@ -36,16 +36,16 @@ use crate::wish::{Deployment, Operation, service_name};
 use crate::world::{Plan, World, simulate};
 use crate::{invariants, workload};
 
-/// Cuts some hosts off from all others.
+/// Partitions some hosts from all others.
 fn split(world: &World, side: &[usize]) {
     let side: Vec<_> = side.iter().map(|host| world.hosts[*host].key).collect();
     world.fabric.partition(&side);
 }
 
-/// How many seeds a scenario runs under: latencies and the moments of syncs differ, the story is the same.
+/// The number of seeds per scenario. Seeds vary latencies and sync times, but not the scenario's steps.
 const SEEDS: u64 = 3;
 
-/// Runs `story` in worlds of `hosts` hosts that have founded a cluster. `name` is the test's.
+/// Runs `story` in worlds where `hosts` hosts have formed a cluster. `name` is the name of the test.
 fn scenario<F: Future<Output = ()>>(name: &str, hosts: usize, story: impl Fn(World) -> F) {
     scenario_with_skew(name, hosts, 0, story);
 }
@@ -66,12 +66,12 @@ fn scenario_with_skew<F: Future<Output = ()>>(name: &str, hosts: usize, skew_min
     }
 }
 
-/// Waits until everything is as it should be, without healing anything first.
+/// Waits until the cluster has converged, without healing anything first.
 async fn at_rest(world: &mut World, dead: &[usize]) {
     world.until(REST, "at rest", |world| invariants::at_rest(world, dead)).await;
 }
 
-/// A wish that must be carried out.
+/// Submits an operation that must succeed.
 async fn done(world: &mut World, host: usize, operation: Operation) -> Response {
     let text = operation.to_string();
     match workload::demand(world, host, operation, 1).await {
@@ -80,7 +80,7 @@ async fn done(world: &mut World, host: usize, operation: Operation) -> Response 
     }
 }
 
-/// A deploy that must be carried out.
+/// Submits a deploy that must succeed.
 async fn deployed(world: &mut World, host: usize, deployment: Deployment) -> u32 {
     match done(world, host, Operation::Deploy(deployment)).await {
         Response::Revised { revision, .. } => revision,
@@ -88,7 +88,7 @@ async fn deployed(world: &mut World, host: usize, deployment: Deployment) -> u32
     }
 }
 
-/// A wish that must be refused, with what code.
+/// Submits an operation that must be refused, and returns the refusal code.
 async fn refused(world: &mut World, host: usize, operation: Operation) -> RefusalCode {
     match workload::demand(world, host, operation, 1).await {
         Some(Err(refusal)) => refusal.code,
@@ -96,7 +96,7 @@ async fn refused(world: &mut World, host: usize, operation: Operation) -> Refusa
     }
 }
 
-/// What lives of a service: by index, host and run.
+/// The host and run ID of a service's live runs, by index.
 fn living(world: &World, service: &str) -> BTreeMap<u32, Vec<(usize, RunId)>> {
     let service = service_name(service);
     let mut living: BTreeMap<u32, Vec<(usize, RunId)>> = BTreeMap::new();
@@ -110,7 +110,7 @@ fn living(world: &World, service: &str) -> BTreeMap<u32, Vec<(usize, RunId)>> {
     living
 }
 
-/// Lets the world go on for `span`, looking at it often.
+/// Runs the world for `span`, calling `look` frequently.
 async fn watch(world: &mut World, span: Duration, mut look: impl FnMut(&World)) {
     let end = tokio::time::Instant::now() + span;
     while tokio::time::Instant::now() < end {

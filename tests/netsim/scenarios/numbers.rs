@@ -1,4 +1,4 @@
-//! More instances, and fewer.
+//! Scaling up and down.
 
 use super::*;
 use crate::wish::{anywhere, on};

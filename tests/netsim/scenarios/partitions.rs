@@ -1,4 +1,4 @@
-//! Networks that fall apart.
+//! Network partitions.
 
 use narun_core::time::Wall;
 use narun_engine::view::{NodeStatus, Problem, RevisionStatus};
@@ -49,11 +49,11 @@ fn a_minority_takes_deploys_and_scales_and_they_count_after_healing() {
     });
 }
 
-/// How many bytes one node may send in the half minute in which two sides meet: the other side's changes, a few times over, and what
-/// it says in any half minute.
+/// The limit on bytes that one node sends in the 30 s after a partition heals: a few times the other side's changes,
+/// plus normal traffic.
 const MEETING_BYTES_PER_NODE_MAX: u64 = 256 << 10;
 
-/// Who is named as out of reach at a host, and since when, by `narun status`.
+/// The nodes that `narun status` on a host reports as unreachable, and since when.
 fn out_of_reach(world: &World, host: usize) -> BTreeMap<String, Wall> {
     let view = world.view(host);
     let problems = view.problems.iter().filter(|problem| problem.message.starts_with("out of reach since"));
@@ -83,7 +83,7 @@ fn each_side_stays_usable_and_says_who_is_out_of_reach_and_they_meet_without_a_s
                 assert_eq!(named.keys().cloned().collect::<Vec<_>>(), wanted, "at n{host}");
                 assert!(named.values().all(|since| since.since(cut_at) <= Duration::from_secs(15) && *since >= cut_at));
             }
-            // Deploys, changes and deletions are carried out by those who are left.
+            // Each side still applies deploys and other changes.
             let at = side[0];
             let own = format!("own{at}");
             deployed(&mut world, at, Deployment::new(&own, &own, anywhere(2))).await;
@@ -198,7 +198,7 @@ fn an_acknowledgement_counts_what_is_on_the_disk_and_not_what_only_arrived() {
         while !world.fabric.passes(asked, away) {
             world.run_for(Duration::from_millis(1)).await;
         }
-        // The change reaches a node that has not been given yet what it builds on.
+        // The change reaches a node that does not yet have its predecessors.
         world.run_for(Duration::from_millis(3)).await;
         let answer = workload::submit(&world, 0, Operation::Deploy(Deployment::new("web", "last", anywhere(1))), 3);
         let answer = world.answer(answer).await;

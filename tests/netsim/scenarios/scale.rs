@@ -1,4 +1,4 @@
-//! Large clusters: what they do, how long it takes them, and how much they say to one another. They print what they measure.
+//! The behavior, timing and traffic of large clusters. The tests print their measurements.
 
 use tokio::time::Instant;
 
@@ -12,26 +12,26 @@ use crate::host::Host;
 use crate::wish::{anywhere, on};
 use crate::workload::submit;
 
-/// Set to a number: large worlds have that many nodes. 300 and more are meant for an optimised build.
+/// Overrides the number of nodes in large worlds. 300 or more need an optimized build.
 const NODES_VARIABLE: &str = "NARUN_SIM_NODES";
 
-/// How many nodes a large world has otherwise: what an unoptimised build takes through half a minute in half a minute.
+/// The default number of nodes: as many as an unoptimized build simulates in real time.
 const NODES: usize = 60;
 
-/// How many nodes each half of a cluster has that is torn apart and writes on both sides.
+/// The number of nodes in each half of a partitioned cluster.
 const HALF: usize = 20;
 
-/// How many services each half deploys meanwhile.
+/// The number of services that each half deploys during the partition.
 const DEPLOYS: usize = 50;
 
-/// How many bytes one node may send in the minute in which the halves meet: the other half's changes, and the reports on them,
-/// a few times over; and what it says in any minute.
+/// The limit on bytes that one node sends in the minute after healing: a few times the other half's changes and their
+/// reports, plus normal traffic.
 const HEALING_BYTES_PER_NODE_MAX: u64 = 4 << 20;
 
-/// After how long everybody must know everybody when all join at once.
+/// The time limit for all nodes to know each other when all join at once.
 const JOINED_WITHIN: Duration = Duration::from_secs(30);
 
-/// How often a large world is looked at: looking at all that hundreds of nodes show takes longer than what they do meanwhile.
+/// Polling interval for a large world. Inspecting hundreds of views costs more than simulating the nodes.
 const LOOK: Duration = Duration::from_secs(1);
 
 pub(super) fn nodes() -> usize {
@@ -39,13 +39,13 @@ pub(super) fn nodes() -> usize {
         .map_or(NODES, |text| text.parse().unwrap_or_else(|_| panic!("{NODES_VARIABLE}=`{text}` is not a number")))
 }
 
-/// Runs `story` in one world of `hosts` hosts, of which none has been started.
+/// Runs `story` in one world of `hosts` hosts, none of which is started.
 pub(super) fn large<F: Future<Output = ()>>(name: &str, hosts: usize, mode: Mode, story: impl FnOnce(World) -> F) {
     let replay = format!("{NODES_VARIABLE}={hosts} cargo test -p narun-netsim {name} -- --nocapture");
     simulate(Plan { seed: 1, hosts, mode, skew_minutes: 0, has_ledger: false }, &replay, story);
 }
 
-/// Waits until `holds`, for `limit` at most. Gives back after how long it was seen to.
+/// Waits up to `limit` until `holds` succeeds. Returns the elapsed time.
 async fn until(
     world: &mut World,
     limit: Duration,
@@ -72,7 +72,7 @@ fn a_large_cluster_stands_after_a_power_cut_and_carries_out_what_it_is_asked() {
         world.assemble().await;
         let stood = rests(&mut world).await;
 
-        // What a node says when nothing happens.
+        // Measure the idle traffic.
         world.run_for(Duration::from_secs(10)).await;
         let (before, span) = (world.fabric.bytes(), Duration::from_secs(10));
         world.run_for(span).await;

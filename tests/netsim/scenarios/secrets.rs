@@ -1,4 +1,4 @@
-//! Secrets: whoever runs a program can read what it is given, whatever happens to the others.
+//! Secrets: a node that runs a program can read its secrets, whatever happens to the other nodes.
 
 use narun_core::ids::SecretName;
 use narun_engine::input::{NewSecret, Request, SealedSecret};
@@ -8,7 +8,7 @@ use super::*;
 use crate::files::sealed_for;
 use crate::wish::{anywhere, everywhere};
 
-/// Stores a value as the API of a node does.
+/// Stores a value the way a node's API does.
 async fn store(world: &mut World, host: usize, name: &SecretName) {
     let new = NewSecret { name: name.clone(), description: None, services: None, nodes: None };
     let asked = world.ask(host, Request::SealFor(Box::new(new.clone()))).await;
@@ -19,7 +19,7 @@ async fn store(world: &mut World, host: usize, name: &SecretName) {
     assert_eq!(stored, Some(Ok(Response::SecretStored { version })));
 }
 
-/// That as many instances run, each with a value that was sealed for its host.
+/// Checks that `count` instances run with this version, each sealed for its host.
 fn is_given(world: &World, service: &str, version: u32, count: usize) -> Result<(), String> {
     let mut found = 0;
     for host in &world.hosts {
@@ -47,7 +47,7 @@ fn secrets_follow_the_programs_that_need_them() {
         deployed(&mut world, 3, Deployment::new("web", "m1", anywhere(2)).secret(&name)).await;
         deployed(&mut world, 4, Deployment::new("agent", "m2", everywhere(1)).secret(&name)).await;
         world.until(REST, "agents with their secret", |world| is_given(world, "agent", 1, 7)).await;
-        // The node that took it, and one that runs a program.
+        // Crash the node that stored the secret, and one that runs the program.
         let runner = (1..7).find(|host| !living_on(&world, *host, "web").is_empty()).unwrap_or(1);
         world.crash(0).await;
         world.crash(runner).await;
@@ -61,7 +61,7 @@ fn secrets_follow_the_programs_that_need_them() {
 
 #[test]
 fn many_nodes_can_read_a_secret_and_its_next_value() {
-    // Each value is encrypted for every node, which takes as long as twice as many nodes without secrets.
+    // Each value is encrypted for every node, which costs as much as twice the nodes without secrets.
     let count = nodes() / 2;
     large("many_nodes_can_read_a_secret_and_its_next_value", count, Mode::Streams, async |mut world| {
         world.assemble().await;

@@ -1,9 +1,9 @@
-//! Binaries on their way.
+//! Transfers of binaries.
 
 use super::*;
 use crate::wish::{everywhere, on};
 
-/// Seconds of transfer between two hosts.
+/// A size that takes seconds to transfer between two hosts.
 const LARGE: u64 = 40_000_000;
 
 #[test]

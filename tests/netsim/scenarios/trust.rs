@@ -1,4 +1,4 @@
-//! Members that lie.
+//! Malicious members.
 
 use narun_core::ids::NodeName;
 use narun_crdt::admission::{ADMISSION_DOMAIN, Admission, Role, Signed};
@@ -15,7 +15,7 @@ use crate::wish::{anywhere, everywhere};
 fn a_member_that_alters_what_others_say_is_refused_and_named() {
     scenario("a_member_that_alters_what_others_say_is_refused_and_named", 4, async |mut world| {
         world.forge(1, true);
-        // What n0 and the others say to one another goes through n1: by its names, and by anti-entropy.
+        // All traffic between n0 and the others goes through n1, by gossip announcements and by anti-entropy.
         for other in [2, 3] {
             world.fabric.cut(world.hosts[0].key, world.hosts[other].key);
             world.fabric.cut(world.hosts[other].key, world.hosts[0].key);
@@ -27,18 +27,18 @@ fn a_member_that_alters_what_others_say_is_refused_and_named() {
         }
         deployed(&mut world, 1, Deployment::new("agent", "a", everywhere(1))).await;
         world.fabric.heal_all();
-        // The others hear one another, whatever the liar makes of it.
+        // The honest nodes converge despite the forgeries.
         at_rest(&mut world, &[]).await;
         for host in [0, 2, 3] {
             let view = world.view(host);
-            let altered = view.problems.iter().filter(|problem| problem.message.contains("altered"));
+            let altered = view.problems.iter().filter(|problem| problem.message.contains("tampered"));
             let named: Vec<&str> = altered.map(|problem| problem.subject.as_str()).collect();
             assert_eq!(named, ["n1"], "n{host} names the liar, and nobody who only passed something on");
         }
     });
 }
 
-/// An admission of a stranger, in the name of n0 and with `signer`'s signature, as a member would tell it.
+/// An update that admits a non-member in the name of n0, signed by `signer`.
 fn admission_of_a_stranger(world: &World, signer: usize) -> Vec<u8> {
     let (founder, stranger) = (&world.hosts[0], key_of("stranger"));
     let admission = Admission {
@@ -63,14 +63,14 @@ fn admission_of_a_stranger(world: &World, signer: usize) -> Vec<u8> {
 #[test]
 fn nobody_is_admitted_in_the_name_of_another_member() {
     scenario("nobody_is_admitted_in_the_name_of_another_member", 3, async |mut world| {
-        // The world itself looks at each step whether anybody shows a member that nobody let in.
+        // At every step, the world checks that no node shows a member that was never admitted.
         let forged = admission_of_a_stranger(&world, 1);
         world.send_as(1, 0, forged.clone());
         world.send_as(1, 2, forged);
         world.run_for(Duration::from_secs(30)).await;
         at_rest(&mut world, &[]).await;
 
-        // The same with the signature of the member that it names is good: it was the signature that was looked at.
+        // The same admission is accepted with the right signature, so the signature caused the rejection.
         world.journal.admit(key_of("stranger"));
         let honest = admission_of_a_stranger(&world, 0);
         world.send_as(0, 2, honest);

@@ -1,4 +1,4 @@
-//! What an update costs: an instance is stopped once its successor is there and can start, and not before.
+//! Updates: an instance is stopped only when its successor's binary has arrived and can start.
 
 use narun_engine::view::InstanceView;
 
@@ -6,10 +6,10 @@ use super::*;
 use crate::program::Program;
 use crate::wish::{anywhere, on};
 
-/// Three seconds of transfer between two hosts.
+/// A size that takes three seconds to transfer between two hosts.
 const LARGE: u64 = 40_000_000;
 
-/// Longer than it takes until a node is down, its instances are taken over and a fetch was tried again.
+/// Longer than failure detection, failover and a fetch retry together.
 const LONG: Duration = Duration::from_secs(120);
 
 fn instances(world: &World, host: usize, service: &str) -> Vec<InstanceView> {
@@ -49,7 +49,7 @@ fn an_uploader_that_dies_costs_no_instance() {
         let first = instances(&world, 1, "web").remove(0);
         assert!(first.pending.is_some_and(|pending| pending.revision == 2 && !pending.cannot_start), "it is told");
 
-        // What dies meanwhile is started again as it was, the whole host too.
+        // Instances that die in the meantime restart with the old revision, even after a host reboot.
         world.kill(2).await;
         world.start(2).await;
         world
@@ -104,7 +104,7 @@ fn a_change_back_to_the_good_revision_replaces_nothing() {
     });
 }
 
-/// The marks of what lives of a service.
+/// The marks of a service's live runs.
 fn marks(world: &World, service: &str) -> Vec<String> {
     let service = service_name(service);
     let living = world.hosts.iter().flat_map(|it| it.keeper.living());
@@ -137,7 +137,7 @@ fn an_update_that_is_never_healthy_costs_one_instance_and_is_undone() {
             assert_eq!((current.number, current.cause.as_str(), current.like), (3, "rollback", Some(1)));
             assert!(current.reason.is_some_and(|reason| reason.contains("port 80: connection refused")));
         }
-        // What is mended comes through.
+        // A fixed revision rolls out.
         deployed(&mut world, 2, Deployment::new("web", "mended", anywhere(3)).healthy_within(10)).await;
         at_rest(&mut world, &[]).await;
         assert_eq!(marks(&world, "web"), ["mark=mended"; 3]);
@@ -190,14 +190,14 @@ fn an_instance_goes_on_until_its_successor_is_ready() {
         let deployment = |mark: &str| Deployment::new("web", mark, anywhere(3)).healthy_within(4).start_first();
         deployed(&mut world, 0, deployment("one")).await;
         at_rest(&mut world, &[]).await;
-        // Their health check could be answered by others, and counts after its time alone.
+        // Another process could respond to the health check, so it counts only after its start period.
         world.run_for(Duration::from_secs(3)).await;
         let old = living(&world, "web");
         let count = |world: &World, mark: &str| {
             marks(world, "web").iter().filter(|one| **one == format!("mark={mark}")).count()
         };
 
-        // A bad one replaces nothing, whatever happens meanwhile.
+        // A bad revision replaces nothing, even if its node crashes.
         deployed(&mut world, 1, deployment("sick").program(Program::Sick)).await;
         watch(&mut world, Duration::from_secs(2), |world| assert_eq!(count(world, "one"), 3)).await;
         assert_eq!(count(&world, "sick"), 1);
@@ -209,7 +209,7 @@ fn an_instance_goes_on_until_its_successor_is_ready() {
         at_rest(&mut world, &[]).await;
         assert_eq!(living(&world, "web"), old, "it was undone");
 
-        // Two deploys at once, in the middle of which two nodes do not hear each other.
+        // Two concurrent deploys, while two nodes cannot reach each other.
         deployed(&mut world, 0, deployment("two")).await;
         let (one, other) = (world.hosts[0].key, world.hosts[1].key);
         world.fabric.cut(one, other);

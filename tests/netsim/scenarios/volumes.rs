@@ -1,11 +1,11 @@
-//! Volumes: an instance never starts without its data, until its user gives that up.
+//! Volumes: an instance never starts without its data, unless the user deletes the volume.
 
 use narun_engine::input::{Request, WhichVolumes};
 
 use super::*;
 use crate::wish::anywhere;
 
-/// The hosts on which instances of `db` live.
+/// The hosts that run instances of `db`.
 fn hosts(world: &World) -> Vec<usize> {
     living(world, "db").into_values().flatten().map(|(host, _)| host).collect()
 }
@@ -23,7 +23,7 @@ fn an_instance_waits_for_the_node_with_its_volume() {
         };
         world.until(REST, "the volume known", |world| (0..5).try_for_each(|host| knows(world, host))).await;
 
-        // It goes nowhere else, for as long as that takes.
+        // The instance does not move, however long its node is down.
         world.kill(home).await;
         let other = (home + 1) % 5;
         watch(&mut world, Duration::from_secs(60), |world| {
@@ -44,7 +44,7 @@ fn an_instance_waits_for_the_node_with_its_volume() {
             })
             .await;
 
-        // Its user gives it up while the node is down.
+        // The user deletes the volume while the node is down.
         world.kill(home).await;
         world.run_for(Duration::from_secs(30)).await;
         let which = WhichVolumes { service: service_name("db"), index: None, name: None, node: None, unused: false };

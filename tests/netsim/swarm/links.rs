@@ -1,4 +1,4 @@
-//! A tree of links. Flows that share a link share its rate fairly, as TCP roughly does.
+//! A tree of links. Flows on the same link share its rate fairly, roughly as in TCP.
 
 use std::time::Duration;
 
@@ -6,38 +6,38 @@ use rand::RngExt;
 
 use crate::random::{Stream, millis, pick};
 
-/// 200 Mbit/s, in bytes a second.
+/// 200 Mbit/s, in bytes per second.
 pub(super) const FAST: f64 = 25e6;
 
 /// The link from a host or a switch towards the root.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Link {
     parent: Option<usize>,
-    /// Bytes a second.
+    /// Bytes per second.
     pub(super) up: f64,
     pub(super) down: f64,
     delay: Duration,
 }
 
-/// The links of all hosts by their numbers, then those of switches.
+/// The links of all hosts by host index, followed by the links of the switches.
 #[derive(Debug)]
 pub(super) struct Tree(pub(super) Vec<Link>);
 
-/// The way from one host to another.
+/// The path from one host to another.
 #[derive(Debug)]
 pub(super) struct Route {
-    /// Each link has two lanes: up, then down.
+    /// Each link has two channel indices: up, then down.
     indices: Vec<usize>,
     pub(super) delay: Duration,
 }
 
 impl Tree {
-    /// Equal hosts at one switch.
+    /// Identical hosts on one switch.
     pub(super) fn star(hosts: usize, delay: Duration) -> Self {
         Self(vec![Link { parent: None, up: FAST, down: FAST, delay }; hosts])
     }
 
-    /// Unequal hosts behind up to five switches.
+    /// Hosts of different speeds behind up to five switches.
     pub(super) fn random(hosts: usize, rng: &mut Stream) -> Self {
         let count = hosts + rng.random_range(0..=5);
         let link = |number: usize| {
@@ -59,7 +59,8 @@ impl Tree {
         Route { delay: indices.iter().map(|index| self.0[index / 2].delay).sum(), indices }
     }
 
-    /// The rate of each flow (max-min fairness): the fullest lane decides for its flows, and the others share what is left.
+    /// The max-min fair rate of each flow: the most congested channel limits its flows, and the others share the
+    /// remaining capacity.
     pub(super) fn rates(&self, flows: &[&Route]) -> Vec<f64> {
         let mut left: Vec<f64> = self.0.iter().flat_map(|link| [link.up, link.down]).collect();
         let mut users = vec![Vec::new(); left.len()];

@@ -1,4 +1,4 @@
-//! Swarms in simulated time, on links with rates and delays. `--nocapture` shows the figures.
+//! Swarms in simulated time, on links with limited rates and latency. `--nocapture` shows the figures.
 
 mod links;
 mod transfer;
@@ -15,10 +15,10 @@ use crate::random::{millis, pick, stream};
 
 const SIZE: u64 = 64 << 20;
 
-/// The seconds that one link needs for it.
+/// The seconds that one link needs to transfer the blob.
 const ONE_LINK: f64 = SIZE as f64 / FAST;
 
-/// How many random swarms are tried, unless `NARUN_SIM_SEEDS` says otherwise.
+/// The number of random swarms, unless `NARUN_SIM_SEEDS` overrides it.
 const SEEDS: u64 = 100;
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -27,7 +27,8 @@ fn star(count: usize) -> Transfer {
     Transfer::new(Tree::star(count, Duration::from_millis(1)), count, SIZE, 1)
 }
 
-/// Runs it. All without a trick have the blob within `links` times [`ONE_LINK`], for at most `copies` from the origin.
+/// Runs the transfer. Asserts that all healthy hosts have the blob within `links` times [`ONE_LINK`], and that the
+/// origin sends at most `copies` copies.
 #[track_caller]
 fn completes(transfer: &mut Transfer, links: f64, copies: f64) {
     let (took, sent) = (transfer.run() / ONE_LINK, transfer.hosts[0].sent);
@@ -119,7 +120,7 @@ fn random_swarms_end_and_spare_their_origin() {
     eprintln!("copies from the origin: median {:.2}, worst {:.2}", copies[copies.len() / 2], copies[copies.len() - 1]);
 }
 
-/// Gives the copies that the origin has sent.
+/// Returns the number of copies that the origin sent.
 fn random_swarm(seed: u64) -> f64 {
     let rng = &mut stream(seed, "swarm");
     let count = rng.random_range(3..=24);

@@ -1,4 +1,5 @@
-//! One blob on its way to many hosts. The product's `Download` and `Seeding` decide; this file stands in for their shells.
+//! The transfer of one blob to many hosts. The real `Download` and `Seeding` make the decisions; this file replaces
+//! their shells.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -11,31 +12,31 @@ use super::links::{Route, Tree};
 
 const STEP: Duration = Duration::from_millis(2);
 
-/// After this time a transfer counts as endless.
+/// A transfer that takes longer counts as stuck.
 const TIME_MAX: Duration = Duration::from_secs(120);
 
-/// Round trips until a new stream is answered: TCP, noise, and the choice of protocols.
+/// Round trips to open a stream: TCP, Noise and protocol negotiation.
 const HANDSHAKES: u32 = 5;
 
-/// What a host does to those that fetch from it.
+/// A fault of a host that serves the blob.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Trick {
     /// Its connections are closed.
     Dies,
-    /// Its pieces are wrong.
+    /// Its pieces are corrupt.
     Lies,
-    /// It stops without a word.
+    /// It stops responding.
     Stalls,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Host {
-    /// Whether it has the blob from the beginning.
+    /// Whether the host has the blob from the start.
     pub(super) holds: bool,
     pub(super) begins_at: Duration,
     pub(super) trick: Option<(Duration, Trick)>,
     pub(super) rate: Option<u64>,
-    /// When and how its fetch has ended.
+    /// When and how the host's fetch finished.
     pub(super) end: Option<(Duration, Outcome)>,
     /// In copies of the blob.
     pub(super) sent: f64,
@@ -46,16 +47,16 @@ pub(super) struct Host {
     seeding: Option<Seeding>,
 }
 
-/// What one host fetches from another.
+/// The stream on which one host fetches from another.
 struct Stream {
     route: Route,
-    /// With the time of their arrival.
+    /// Each with its arrival time.
     requests: VecDeque<(Duration, Action)>,
-    /// With the bytes that are left to send.
+    /// Each with the number of bytes left to send.
     sending: VecDeque<(f64, Event)>,
-    /// With the time of their arrival.
+    /// Each with its arrival time.
     replies: VecDeque<(Duration, Event)>,
-    /// None until it is answered.
+    /// `None` until the source has responded.
     is_of_seed: Option<bool>,
     offered: (Duration, PieceSet),
 }
@@ -66,7 +67,7 @@ pub(super) struct Transfer {
     size: u64,
     seed: u64,
     now: Duration,
-    /// By taker and source.
+    /// Keyed by downloader and source.
     streams: BTreeMap<(usize, usize), Stream>,
 }
 
@@ -102,7 +103,7 @@ impl Transfer {
         Self { tree, hosts, size, seed, now: Duration::ZERO, streams: BTreeMap::new() }
     }
 
-    /// Runs until every fetch has ended. Gives the seconds that this took.
+    /// Runs until every fetch has finished. Returns the elapsed seconds.
     pub(super) fn run(&mut self) -> f64 {
         while self.hosts.iter().any(|host| !host.holds && host.end.is_none() && !host.is_out(self.now)) {
             assert!(self.now < TIME_MAX, "seed {}: a fetch does not end", self.seed);

@@ -1,7 +1,7 @@
-//! Requests from one node's ledger to another's, over the connections that messages go over.
+//! Requests between ledgers, which share the connections that carry messages.
 //!
-//! A request is under way by itself: whoever asked may give up, or end, and it arrives all the same. Nobody can tell then whether it
-//! did, and that is what the asker is told ([`Broken::Lost`]).
+//! A request in flight still arrives if its sender gives up or exits. The sender cannot know whether it arrived, which
+//! [`Broken::Lost`] reports.
 
 use std::time::Duration;
 
@@ -14,27 +14,27 @@ use narun_ledger::raft::network::Broken;
 
 use super::{Fabric, Mode, Weather};
 
-/// How often what is held up by a cut looks whether it can go on.
+/// Polling interval for a request that is blocked by a cut.
 const LOOK_EVERY: Duration = Duration::from_millis(20);
 
-/// How long the asker of something that was dropped is left in the dark: longer than anybody waits for an answer.
+/// How long the sender of a dropped request gets no response: longer than any request timeout.
 const DARK_FOR: Duration = Duration::from_secs(10);
 
 impl Fabric {
-    /// A node's ledger answers from now on.
+    /// Starts routing requests to a node's ledger.
     pub(crate) fn attach_ledger(&self, key: NodeKey, ledger: Ledger) {
         if let Some(port) = self.lock().ports.get_mut(&key) {
             port.ledger = Some(ledger);
         }
     }
 
-    /// Nobody is there any more. A world ends with this: its ledgers hold the network that holds them.
+    /// Detaches all nodes at the end of a world, to break the reference cycle between the ledgers and the network.
     pub(crate) fn clear(&self) {
         let ports = std::mem::take(&mut self.lock().ports);
         drop(ports);
     }
 
-    /// Sends a request. What is given back hears the answer, or ends without one.
+    /// Sends a request. The returned receiver yields the response, or closes without one.
     pub(crate) fn request(
         &self,
         from: NodeKey,
@@ -79,13 +79,13 @@ impl Fabric {
         if life.acts() {
             self.trace.record(&self.name(&to), &format!("to {}: answer", self.name(&from)), &response);
             if self.pass(to, from, connection).await {
-                // Who asked may have given up.
+                // The requester may have given up.
                 let _ = answer.send(response);
             }
         }
     }
 
-    /// Lets something cross a connection. False: it came to nothing.
+    /// Simulates one crossing of a connection. Returns false if the data was lost.
     async fn pass(&self, from: NodeKey, to: NodeKey, connection: u64) -> bool {
         let (after, lost) = {
             let mut state = self.lock();

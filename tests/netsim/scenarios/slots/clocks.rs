@@ -1,4 +1,4 @@
-//! Clocks that are wrong: slots are those of the voters' common time.
+//! Skewed clocks: slots follow the voters' common time.
 
 use super::*;
 
@@ -46,7 +46,7 @@ fn a_clock_that_jumps_to_and_fro_fires_no_slot_twice() {
             world.run_for(Duration::from_millis(1_700)).await;
         }
         world.run_for(Duration::from_secs(10)).await;
-        // Two attempts for one slot would have been seen as they were made.
+        // Two attempts for one slot would have been detected when they started.
         assert_eq!(audit(&mut world, &[spec]).await.missed, 0);
     });
 }

@@ -1,4 +1,4 @@
-//! Jobs, which the same ledger gives out: each runs once, and none is forgotten.
+//! Jobs, which the same ledger assigns: each runs once, and none is forgotten.
 
 use narun_ledger::command::{Command, Reply};
 use narun_ledger::job::{JobQuery, JobState};
@@ -7,14 +7,14 @@ use narun_spec::{JobSpec, OnNodeLoss, QUEUE_DEFAULT};
 
 use super::*;
 
-/// How many jobs, and how far apart they are submitted.
+/// The number of jobs and the interval between submissions.
 const JOBS: u64 = 40;
 const SUBMIT_EVERY: Duration = Duration::from_millis(500);
 
-/// The jobs by themselves: whatever befalls their nodes, each of them ends within this.
+/// Every job must finish within this time, whatever happens to its node.
 const END_WITHIN: Duration = Duration::from_secs(120);
 
-/// Submits a job at a host; whoever leads takes it, once there is somebody.
+/// Submits a job at a host, retrying until a leader accepts it.
 async fn submit(world: &mut World, host: usize, number: u64, on_node_loss: OnNodeLoss) -> RunId {
     let program = Program::Ends { code: 0, after_ms: 100 + number * 977 % 6_000 };
     let deployment = Deployment::new("job", &format!("job-{number}"), anywhere(1)).program(program);
@@ -35,7 +35,7 @@ async fn submit(world: &mut World, host: usize, number: u64, on_node_loss: OnNod
         other => panic!("n{host} was asked for a job and answered {other:?}"),
     };
     loop {
-        // The same request is the same job, however often it is made, and wherever.
+        // The submission is idempotent, on any node.
         let asked = *world.up().first().expect("somebody runs");
         let ledger = world.hosts[asked].running.as_ref().and_then(|running| running.ledger.clone());
         let ledger = ledger.expect("it runs, with a ledger");
@@ -48,7 +48,8 @@ async fn submit(world: &mut World, host: usize, number: u64, on_node_loss: OnNod
     }
 }
 
-/// Every job has ended, and the world agrees with what is told of it. Gives how many have ended in each state.
+/// Waits until every job has finished, and checks the records against the stamps. Returns the number of jobs in each
+/// state.
 async fn settled(world: &mut World, ids: &[RunId]) -> BTreeMap<JobState, usize> {
     let end = tokio::time::Instant::now() + END_WITHIN;
     loop {
@@ -87,7 +88,7 @@ async fn settled(world: &mut World, ids: &[RunId]) -> BTreeMap<JobState, usize> 
     }
 }
 
-/// Hosts die, are cut off, and lose their process while jobs come and run.
+/// Kills, partitions, crashes and pauses hosts while jobs are submitted and run.
 async fn through_faults(mut world: World, on_node_loss: OnNodeLoss) -> BTreeMap<JobState, usize> {
     let mut ids = Vec::new();
     for number in 0..JOBS {
@@ -100,7 +101,7 @@ async fn through_faults(mut world: World, on_node_loss: OnNodeLoss) -> BTreeMap<
             14 => split(&world, &[3]),
             24 => world.crash(2).await,
             34 => world.stall(1, true),
-            // One after the other: without a majority nobody takes a job.
+            // One fault at a time, because accepting a job needs a majority.
             12 | 22 | 32 | 38 => world.heal(&[]).await,
             _ => {}
         }

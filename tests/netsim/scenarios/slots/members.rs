@@ -1,4 +1,4 @@
-//! Who votes, as members come, die and leave.
+//! The voter set as members join, die and leave.
 
 use narun_engine::input::Request;
 
@@ -54,7 +54,7 @@ fn the_only_voter_leaves_and_hands_the_ledger_on() {
     });
 }
 
-/// Takes a host's node out of the cluster, by its own word or by another's.
+/// Takes a node out of the cluster: it leaves if `by` is the same host, and is removed otherwise.
 async fn depart(world: &mut World, host: usize, by: usize) {
     let node = world.hosts[host].name.clone();
     let request = if host == by { Request::Leave { force: false } } else { Request::RemoveNode { node, force: false } };
@@ -63,7 +63,7 @@ async fn depart(world: &mut World, host: usize, by: usize) {
     world.journal.strike(world.hosts[host].key);
 }
 
-/// The cluster fires each second's slot again, soon after somebody has gone.
+/// Asserts that every slot fires again soon after a departure.
 async fn goes_on(world: &mut World, name: &str) {
     let from = world.stamps.now() + Duration::from_secs(5);
     world.run_for(Duration::from_secs(15)).await;
@@ -117,9 +117,9 @@ fn a_vote_that_nobody_can_take_over_keeps_its_node_in_the_cluster() {
         let node = world.hosts[1].name.clone();
         let answer = world.ask(0, Request::RemoveNode { node, force: false }).await;
         let refusal = answer.expect("it answers").expect_err("the ledger would be lost");
-        assert!(refusal.message.contains("1 are in reach, and 2 are needed"), "{refusal:?}");
+        assert!(refusal.message.contains("1 are reachable, and 2 are needed"), "{refusal:?}");
         world.heal(&[]).await;
-        // Two voters have just started, and ask what the others have seen of them before they vote.
+        // Two voters have just started. Before they vote, they ask the others what state they last saw of them.
         world.run_for(Duration::from_secs(10)).await;
         goes_on(&mut world, "tick").await;
     });

@@ -1,4 +1,4 @@
-//! Slots of cron specs, and their one run each.
+//! Cron slots, each of which has exactly one run.
 
 mod clocks;
 mod jobs;
@@ -24,15 +24,15 @@ use crate::program::Program;
 use crate::stamps::Stamp;
 use crate::wish::anywhere;
 
-/// Ends well within its second.
+/// Exits well within one second.
 const QUICK: Program = Program::Ends { code: 0, after_ms: 200 };
 
-/// How long a group of voters may take until it is as large as it should be.
+/// How long the voter set may take to reach its target size.
 const SETTLE: Duration = Duration::from_secs(30);
 
-/// Runs `story` in a world of `hosts` hosts with a ledger whose voters stand. `name` is the test's.
+/// Runs `story` in a world of `hosts` hosts with a ledger and a stable voter set. `name` is the name of the test.
 fn scenario_with_ledger<F: Future<Output = ()>>(name: &str, hosts: usize, story: impl Fn(World) -> F) {
-    // One of these takes as long as ten of the others.
+    // A world with a ledger takes ten times as long as one without.
     for seed in seeds(1) {
         with_ledger(name, seed, hosts, |mut world| {
             let story = &story;
@@ -46,19 +46,19 @@ fn scenario_with_ledger<F: Future<Output = ()>>(name: &str, hosts: usize, story:
     }
 }
 
-/// Runs `story` in a world of `hosts` hosts that would have a ledger and were not started.
+/// Runs `story` in a world with a ledger and `hosts` hosts, none of which is started.
 fn with_ledger<F: Future<Output = ()>>(name: &str, seed: u64, hosts: usize, story: impl FnOnce(World) -> F) {
     let replay = format!("{SEED_VARIABLE}={seed} cargo test -p narun-netsim {name} -- --nocapture");
     simulate(Plan { seed, hosts, mode: Mode::Streams, skew_minutes: 0, has_ledger: true }, &replay, story);
 }
 
-/// Who votes and who leads, as a node's ledger has it.
+/// The voters and the leader according to a node's ledger.
 fn standing(world: &World, host: usize) -> LedgerStatus {
     let ledger = world.hosts[host].running.as_ref().and_then(|running| running.ledger.as_ref());
     ledger.expect("it runs, with a ledger").status().borrow().clone()
 }
 
-/// Waits until so many vote and all of those that run agree on them and on who leads.
+/// Waits until there are `count` voters, and all running voters agree on the voter set and the leader.
 async fn until_voters(world: &mut World, count: usize) {
     world
         .until(SETTLE, "voters", |world| {
@@ -82,13 +82,13 @@ fn host_of(world: &World, key: NodeKey) -> usize {
     world.hosts.iter().position(|host| host.key == key).expect("only hosts are members")
 }
 
-/// The host that leads, by the word of the highest term.
+/// The leader according to the node with the highest term.
 fn leader(world: &World) -> Option<usize> {
     let newest = world.up().into_iter().map(|host| standing(world, host)).max_by_key(|it| it.term)?;
     newest.leader.map(|leader| host_of(world, leader))
 }
 
-/// What the ledger says of a spec.
+/// The ledger's history of a cron job.
 async fn told(world: &mut World, name: &str) -> Account {
     let job = CronKey { name: service_name(name), node: None };
     let host = *world.up().first().expect("somebody runs");
@@ -101,12 +101,12 @@ async fn holder(world: &mut World, name: &str) -> usize {
     host_of(world, holder)
 }
 
-/// A spec with a slot each second that ends quickly.
+/// A cron spec that runs a short program every second.
 fn each_second(name: &str) -> Deployment {
     Deployment::new(name, &format!("first-{name}"), anywhere(1)).program(QUICK).every(1)
 }
 
-/// Deploys a spec with a slot at every so many seconds, to be audited later.
+/// Deploys a cron spec with a slot every `every` seconds, and returns it for a later audit.
 async fn deployed_cron(world: &mut World, host: usize, every: u64, deployment: Deployment) -> Spec {
     let asked = world.hosts[host].clock.wall();
     deployed(world, host, deployment.clone()).await;
@@ -118,13 +118,14 @@ fn stamps(world: &World, name: &str) -> Vec<Stamp> {
     world.stamps.of(&service_name(name))
 }
 
-/// When a slot is due, since the world began, by a clock that is right.
+/// When a slot is due by an accurate clock, measured from the start of the world.
 fn due(slot: Slot) -> Duration {
     let Wall(ms) = slot.wall();
     Duration::from_millis(ms.saturating_sub(EPOCH_MS as u64))
 }
 
-/// How late the first attempts for the slots due from `from` until `until` were started, the worst of them; and how many slots had none.
+/// For the slots due between `from` and `until`, returns the worst start delay of a first attempt and the number of
+/// slots without an attempt.
 fn lateness(world: &World, name: &str, from: Duration, until: Duration) -> (Duration, usize) {
     let stamps = stamps(world, name);
     let slots = (from.as_secs() + 1..until.as_secs()).map(|second| Slot(EPOCH_MS as u64 / 1_000 + second));

@@ -1,4 +1,4 @@
-//! Nobody could fire for a while: what is caught up.
+//! Catch-up after an outage in which no node could fire.
 
 use narun_spec::{CatchUp, CronPolicy};
 
@@ -24,7 +24,7 @@ fn after_an_outage_missed_slots_are_caught_up_as_the_spec_says() {
             specs.push(deployed_cron(&mut world, 0, 30, half_minutes(name, catch_up)).await);
         }
         world.run_for(Duration::from_secs(65)).await;
-        // Not at a slot: its run would be lost with its host.
+        // Avoid a slot, because its run would be lost with its host.
         let second = |world: &World| world.stamps.now().as_secs() % 30;
         let is_quiet = |world: &World| if second(world) == 12 { Ok(()) } else { Err(String::new()) };
         world.until(Duration::from_secs(31), "between two slots", is_quiet).await;
@@ -44,7 +44,7 @@ fn after_an_outage_missed_slots_are_caught_up_as_the_spec_says() {
         };
         let missed = (before.as_secs() / 30 + 1..=(after.as_secs() - 10) / 30).count();
         assert_eq!(missed, 10);
-        // One more or less is in time, by when the ledger was there again.
+        // The count may vary by one, depending on when the ledger recovered.
         assert_eq!((caught_up("none"), caught_up("latest")), (0, 1));
         assert!((9..=10).contains(&caught_up("all")), "{}", caught_up("all"));
         audit(&mut world, &specs).await;

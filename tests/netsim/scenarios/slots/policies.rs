@@ -1,4 +1,4 @@
-//! What becomes of runs that overlap, fail, take too long or are not wanted, and of specs that change.
+//! Runs that overlap, fail, time out or are suspended, and specs that change.
 
 use narun_ledger::run::GapReason;
 use narun_spec::{Concurrency, CronPolicy};
@@ -12,7 +12,7 @@ fn concurrency(name: &str, concurrency: Concurrency) -> Deployment {
     Deployment::new(name, name, anywhere(1)).program(slow).every(1).policy(policy)
 }
 
-/// The most attempts that were there at one moment.
+/// The maximum number of concurrent attempts.
 fn most_at_once(stamps: &[Stamp]) -> usize {
     let is_there = |stamp: &Stamp, at: Duration| stamp.began <= at && stamp.ended.is_none_or(|ended| ended > at);
     let at_start = |start: &Stamp| stamps.iter().filter(|stamp| is_there(stamp, start.began)).count();
@@ -68,7 +68,7 @@ fn a_run_that_fails_is_tried_again_and_one_that_hangs_is_ended() {
         }
         let account = told(&mut world, "fails").await;
         assert!(count(&account, RunStatus::Failure) >= 4, "{:?}", account.runs);
-        // It does not hear SIGTERM: its tree is killed ten seconds later.
+        // The program ignores SIGTERM, so its process tree is killed ten seconds later.
         let hung = stamps(&world, "hangs");
         let took: Vec<f64> = hung.iter().filter_map(|it| Some((it.ended? - it.began).as_secs_f64())).collect();
         assert!(!took.is_empty() && took.iter().all(|took| (11.5..14.0).contains(took)), "{took:?}");

@@ -1,4 +1,4 @@
-//! Disks that go back to an earlier state: restored copies of a directory, and snapshots of whole machines.
+//! Disks that are rolled back: restored copies of a data directory, and snapshots of whole machines.
 
 use rand::RngExt;
 
@@ -6,7 +6,7 @@ use super::*;
 use crate::host::{Picture, Rollback};
 use crate::random;
 
-/// How long a voter that was set back may take until it votes again, once a majority can be reached without it.
+/// How long a rolled-back voter may take to vote again, once a majority is reachable without it.
 const BACK_WITHIN: Duration = Duration::from_secs(30);
 
 async fn put_back(world: &mut World, host: usize, picture: &Picture, how: Rollback) {
@@ -16,7 +16,7 @@ async fn put_back(world: &mut World, host: usize, picture: &Picture, how: Rollba
     world.hosts[host].put_back(picture, how);
 }
 
-/// Slots go on being run, on time.
+/// Waits until five more slots have run.
 async fn fires(world: &mut World, name: &str) {
     let from = stamps(world, name).len();
     let fired = |world: &World| match stamps(world, name).len() {
@@ -26,7 +26,7 @@ async fn fires(world: &mut World, name: &str) {
     world.until(BACK_WITHIN, "slots are run", fired).await;
 }
 
-/// That no slot has two runs is looked at with each one that begins.
+/// Every attempt checks at its start that no slot has two runs.
 #[test]
 fn a_voter_restored_from_a_copy_helps_nobody_to_run_a_slot_again() {
     scenario_with_ledger("a_voter_restored_from_a_copy_helps_nobody_to_run_a_slot_again", 3, async |mut world| {
@@ -91,7 +91,7 @@ fn directories_that_go_back_at_any_moment_run_no_slot_twice() {
         let mut stream = random::stream(world.plan.seed, "setbacks");
         for _ in 0..8 {
             world.run_for(Duration::from_millis(stream.random_range(500..8_000))).await;
-            // One, several or all of them, each to a moment of its own.
+            // Roll back any subset of the hosts, each to a different time.
             let chosen: Vec<usize> = (0..3).filter(|_| stream.random_bool(0.5)).collect();
             let mut copies = Vec::new();
             for host in chosen {

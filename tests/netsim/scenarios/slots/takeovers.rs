@@ -1,4 +1,4 @@
-//! The node that holds a lease dies, is paused or cut off, or is drained: another one goes on.
+//! Another node takes over when a lease holder dies, is paused, is partitioned or is drained.
 
 use narun_engine::input::Request;
 use narun_ledger::run::Run;
@@ -7,16 +7,16 @@ use narun_spec::{Concurrency, CronPolicy, OnNodeLoss};
 use super::*;
 use crate::wish::Operation;
 
-/// How late the next slot may be where the holder is lost.
+/// The maximum delay of the next slot after the holder is lost.
 const LATE_MAX: Duration = Duration::from_secs(3);
 
-/// The same where it also leads.
+/// The maximum delay if the holder is also the leader.
 const LEADER_LATE_MAX: Duration = Duration::from_secs(6);
 
-/// How many specs: enough that every node holds one.
+/// Enough specs that every node holds a lease.
 const SPECS: usize = 12;
 
-/// What befalls the holder.
+/// The fault that hits the holder.
 #[derive(Clone, Copy, Debug)]
 enum Blow {
     Dies,
@@ -28,7 +28,7 @@ enum Blow {
 async fn take_over(mut world: World, blow: Blow, leads: bool) {
     let mut specs = Vec::new();
     for number in 0..SPECS {
-        // What is late comes in one go: by `skip` the first of these would cost the others their runs.
+        // Late slots fire together, so under `skip` the first run would cause the others to be skipped.
         let allow = |policy: &mut CronPolicy| policy.concurrency = Concurrency::Allow;
         let deployment = each_second(&format!("tick-{number}")).policy(allow);
         specs.push(deployed_cron(&mut world, number % 5, 1, deployment).await);
@@ -55,7 +55,7 @@ async fn take_over(mut world: World, blow: Blow, leads: bool) {
     let (worst, none) = lateness(&world, &name, from, from + Duration::from_secs(15));
     eprintln!("the holder {blow:?}, leading: {leads}: the latest run is {worst:?} late, {none} slots without one");
     assert!(worst <= if leads { LEADER_LATE_MAX } else { LATE_MAX }, "{worst:?}");
-    // The one that was claimed and not started.
+    // One slot may have been claimed but not started.
     assert!(none <= 1, "{none} slots without a run");
     world.heal(&[]).await;
     world.run_for(Duration::from_secs(20)).await;
@@ -118,7 +118,7 @@ fn a_holder_that_the_leader_does_not_hear_loses_neither_session_nor_run() {
     scenario_with_ledger(name, 4, |world| lose_one_way(world, |leader, holder| (holder, leader)));
 }
 
-/// One way between the leader and a holder is lost. The other nodes hear both, so that nobody else is elected.
+/// Cuts one direction between the leader and a holder. The other nodes reach both, so no new leader is elected.
 async fn lose_one_way(mut world: World, way: impl Fn(NodeKey, NodeKey) -> (NodeKey, NodeKey)) {
     let mut specs = Vec::new();
     for number in 0..SPECS {
@@ -158,7 +158,8 @@ fn a_leader_that_a_majority_does_not_answer_keeps_nobody_from_electing_another()
         let others: Vec<usize> = (0..5).filter(|host| *host != old).collect();
         let [dead, unheard, deaf, well] = others[..] else { panic!("four others") };
         let key = |world: &World, host: usize| world.hosts[host].key;
-        // Two of them hear the leader, which hears one of these: with itself two of five, and the three that could elect another would not.
+        // Two nodes hear the leader, but it hears only one of them. It has two of five votes, yet its heartbeats could
+        // stop the other three from electing a new leader.
         world.kill(dead).await;
         world.fabric.cut(key(&world, unheard), key(&world, old));
         world.fabric.cut(key(&world, old), key(&world, deaf));
@@ -176,7 +177,7 @@ fn a_leader_that_a_majority_does_not_answer_keeps_nobody_from_electing_another()
     });
 }
 
-/// How often the leader is cut off, each time a bit later in the life of a session.
+/// How many times the leader is partitioned, each time slightly later in a session's renewal cycle.
 const CUTS: u32 = 6;
 
 #[test]
@@ -256,7 +257,7 @@ fn a_minority_fires_nothing_and_says_so() {
             specs.push(deployed_cron(&mut world, number % 5, 1, each_second(&format!("tick-{number}"))).await);
         }
         world.run_for(Duration::from_secs(5)).await;
-        // Not in a run: those that are open there are waited for, and slots are skipped for them.
+        // Partition between runs. Runs that are open on the minority would be waited for, causing skipped slots.
         let is_quiet = |world: &World| match world.stamps.now().subsec_millis() {
             500..900 => Ok(()),
             _ => Err(String::new()),
@@ -318,7 +319,7 @@ fn a_lost_node_under_rerun_costs_an_attempt_and_not_the_run() {
         let first = stamps(&world, "slow").pop().expect("it runs");
         let host = (0..3).find(|host| world.hosts[*host].name.as_str() == first.host).expect("a host");
         world.kill(host).await;
-        // Its node has a while to come back and say how it ended; then it takes as long as it takes.
+        // The node gets a grace period to return and report the result; then the second attempt runs in full.
         world.run_for(Duration::from_secs(40)).await;
         let of_run: Vec<Stamp> = stamps(&world, "slow").into_iter().filter(|it| it.run == first.run).collect();
         assert_eq!(of_run.iter().map(|it| it.attempt).collect::<Vec<_>>(), [1, 2], "{of_run:?}");
