@@ -54,8 +54,8 @@ trap 'exit 143' TERM
 
 narun=${NARUN-}
 if [[ -z $narun ]]; then
-    cargo build --release --locked >&2
-    narun=${CARGO_TARGET_DIR:-target}/release/narun
+    cargo build --profile dist --locked >&2
+    narun=${CARGO_TARGET_DIR:-target}/dist/narun
 fi
 narun=$(readlink -f "$narun")
 [[ -x $narun ]] || fail "\`$narun\` is no program"
@@ -64,7 +64,7 @@ has() { [[ " ${parts[*]} " == *" $1 "* ]]; }
 
 library=${LIBRARY-}
 if [[ -z $library ]] && { has claim || has schedules; }; then
-    cargo bench --locked --bench library --no-run --message-format json >"$folder/built"
+    cargo bench --profile dist --locked --bench library --no-run --message-format json >"$folder/built"
     library=$(python3 -c 'import json, sys
 print(*(m["executable"] for m in map(json.loads, sys.stdin) if m.get("executable") and m["target"]["name"] == "library"))' <"$folder/built")
 fi

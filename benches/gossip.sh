@@ -50,8 +50,8 @@ trap 'exit 143' TERM
 
 narun=${NARUN-}
 if [[ -z $narun ]]; then
-    cargo build --release --locked >&2
-    narun=${CARGO_TARGET_DIR:-target}/release/narun
+    cargo build --profile dist --locked >&2
+    narun=${CARGO_TARGET_DIR:-target}/dist/narun
 fi
 
 # Taken out of its package and not installed: the package would start an agent of its own.

@@ -12,8 +12,8 @@ cd "$(dirname "$0")/.."
 
 narun=${NARUN-}
 if [[ -z $narun ]]; then
-    cargo build --release --locked >&2
-    narun=${CARGO_TARGET_DIR:-target}/release/narun
+    cargo build --profile dist --locked >&2
+    narun=${CARGO_TARGET_DIR:-target}/dist/narun
 fi
 for program in redis-server rq tsp; do
     command -v "$program" >/dev/null && continue

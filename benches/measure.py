@@ -228,7 +228,7 @@ def measure_idle(narun, folder):
 
 def measure_simulator():
     """Node-seconds that the simulator gets through in a second, by its own word."""
-    command = ["cargo", "test", "--locked", "--test", "netsim", "speed", "--", "--ignored", "--nocapture"]
+    command = ["cargo", "test", "--locked", "-p", "narun-netsim", "speed", "--", "--ignored", "--nocapture"]
     output = subprocess.run(
         command, cwd=ROOT, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, check=True
     ).stdout

@@ -11,8 +11,8 @@ cd "$(dirname "$0")/.."
 
 narun=${NARUN-}
 if [[ -z $narun ]]; then
-    cargo build --release --locked >&2
-    narun=${CARGO_TARGET_DIR:-target}/release/narun
+    cargo build --profile dist --locked >&2
+    narun=${CARGO_TARGET_DIR:-target}/dist/narun
 fi
 folder=$(mktemp -d -t narun-page-XXXXXX)
 trap 'rm -rf "$folder"' EXIT

@@ -6,7 +6,7 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 
 if [[ -z ${NARUN_BIN-} ]]; then
-    cargo build --release --locked
-    NARUN_BIN=${CARGO_TARGET_DIR:-target}/release/narun
+    cargo build --profile dist --locked
+    NARUN_BIN=${CARGO_TARGET_DIR:-target}/dist/narun
 fi
 exec python3 benches/measure.py --narun "$NARUN_BIN" "$@"

@@ -20,8 +20,8 @@ parts=("$@")
 
 narun=${NARUN-}
 if [[ -z $narun ]]; then
-    cargo build --release --locked >&2
-    narun=${CARGO_TARGET_DIR:-target}/release/narun
+    cargo build --profile dist --locked >&2
+    narun=${CARGO_TARGET_DIR:-target}/dist/narun
 fi
 {
     export DEBIAN_FRONTEND=noninteractive

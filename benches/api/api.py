@@ -39,7 +39,7 @@ class Client(http.client.HTTPSConnection):
     """Another host with a token; one connection, used again."""
 
     def __init__(self, node: Node, token: str) -> None:
-        told = re.findall(r" and at https://[^:]*:(\d+)", node.log.read_text())
+        told = re.findall(r" and https://[^:]*:(\d+)", node.log.read_text())
         if not told:
             raise GivenUp(f"{node.name} does not say where its API answers")
         super().__init__("127.0.0.1", int(told[-1]), timeout=60, context=ssl._create_unverified_context())

@@ -1,10 +1,10 @@
-//! Those figures of cron that only the library can be asked for, one JSON object a line. `benches/cron.sh` runs it.
+//! The cron benchmarks that need library access. Prints one JSON object per line. `benches/cron.sh` runs this program.
 //!
-//! `library claims COUNT FOLDER`: three processes, each with a node's transport, a ledger and a database of its own below the folder. Each in
-//! turn holds a lease and claims slots, one after the other: that takes from the question to the answer, when a majority has the claim
-//! on its disks and it was applied.
+//! `library claims COUNT FOLDER` starts three processes, each with a transport, a ledger and its own database under the
+//! folder. Each in turn holds a lease and claims slots sequentially. A claim is timed from request to response, by
+//! which time a majority has stored it on disk and it has been applied.
 //!
-//! `library schedules COUNT`: reads so many schedules and finds the next slot of each, as a node does for the specs it knows.
+//! `library schedules COUNT` parses COUNT schedules and finds the next slot of each, as a node does for its specs.
 
 #![allow(clippy::print_stdout)]
 
@@ -39,19 +39,19 @@ use narun_spec::schedule::{Schedule, Zone};
 
 type Failure = Box<dyn Error + Send + Sync>;
 
-/// How many nodes agree, as in the smallest cluster that survives a death.
+/// The size of the smallest cluster that survives a node failure.
 const NODES: usize = 3;
 
-/// Longest wait for anything that is not measured.
+/// Timeout for anything that is not measured.
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// How often such a thing is looked at.
+/// Polling interval for anything that is not measured.
 const LOOK_EVERY: Duration = Duration::from_millis(20);
 
-/// How often a session is renewed, as by a node.
+/// Session renewal interval, the same as a node's.
 const RENEW_EVERY: Duration = Duration::from_millis(500);
 
-/// The slot that counts as decided before the first claim. All of them are long past, so that none is ever early.
+/// The slot that counts as decided before the first claim. All slots are long past, so no claim is early.
 const FIRST: u64 = 1_000_000;
 
 fn main() -> Result<(), Failure> {
@@ -65,11 +65,11 @@ fn main() -> Result<(), Failure> {
     }
 }
 
-// ---- Schedules -------------------------------------------------------------------------------------------------------
+// ---- Schedules ------------------------------------------------------------------------------------------------------
 
 fn schedules(count: u64) -> Result<(), Failure> {
     let zones = [Zone::UTC, Zone::parse("Europe/Berlin")?, Zone::parse("America/New_York")?];
-    // Of every kind that people write; no two alike.
+    // Distinct schedules of every common kind.
     let written: Vec<(String, Zone, String)> = (0..count)
         .map(|n| {
             let (minute, hour, zone) = (n % 60, n / 60 % 24, zones[usize::try_from(n / 7 % 3).unwrap_or(0)]);
@@ -105,9 +105,9 @@ fn wall() -> Wall {
     Wall(u64::try_from(since.as_millis()).unwrap_or(u64::MAX))
 }
 
-// ---- Claims: who starts the nodes ------------------------------------------------------------------------------------
+// ---- Claims: the controller -----------------------------------------------------------------------------------------
 
-/// A process of this program that is a node.
+/// A child process that acts as a node.
 struct Member {
     child: Child,
     says: BufReader<ChildStdout>,
@@ -144,7 +144,7 @@ impl Member {
 
 impl Drop for Member {
     fn drop(&mut self) {
-        // It may have ended by itself.
+        // The child may have exited already.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
@@ -161,7 +161,7 @@ fn claims(count: usize, folder: &Path) -> Result<(), Failure> {
         member.bid(&format!("members {peers}"))?;
     }
     members[0].bid("found")?;
-    // All at once: nobody gets a lease before the voters' clocks are known.
+    // Open all sessions concurrently: no lease is granted until the voters' clocks are known.
     for member in &mut members {
         writeln!(member.hears, "open")?;
     }
@@ -169,7 +169,7 @@ fn claims(count: usize, folder: &Path) -> Result<(), Failure> {
         member.hear()?;
     }
     let mut figures: BTreeMap<&str, Vec<u64>> = BTreeMap::new();
-    // The first ones are not counted: connections are made and pages touched.
+    // The first round is a warm-up: it opens connections and touches memory pages.
     for round in 0..11 {
         for member in &mut members {
             let told = member.bid(&format!("claim {}", count.div_ceil(10 * NODES)))?;
@@ -194,14 +194,14 @@ fn claims(count: usize, folder: &Path) -> Result<(), Failure> {
     Ok(())
 }
 
-// ---- Claims: a node --------------------------------------------------------------------------------------------------
+// ---- Claims: a node -------------------------------------------------------------------------------------------------
 
 async fn node(folder: &Path) -> Result<(), Failure> {
     let (sender, mut inputs) = mpsc::channel::<narun_gossip::event::NetworkEvent>(1_024);
     let identity = Identity::generate();
     let own = identity.key();
     let transport = Transport::start(TransportConfig { identity, listen: "127.0.0.1:0".parse()? }, sender).await?;
-    // What the transport reports concerns an engine, and there is none.
+    // Transport events are meant for an engine, and there is none.
     tokio::spawn(async move { while inputs.recv().await.is_some() {} });
     let (log, machines, _thread) = Store::open(&folder.join("ledger.redb"))?.run();
     let wire = Arc::new(Streams::new(transport.clone()));
@@ -221,7 +221,7 @@ struct Assignment {
     transport: Transport,
     ledger: Ledger,
     session: Option<SessionId>,
-    /// The last slot that it has claimed.
+    /// The last slot that this node claimed.
     claimed: u64,
 }
 
@@ -249,7 +249,7 @@ impl Assignment {
         Ok(())
     }
 
-    /// All members, each of which is wanted for the lease of the job that bears its key.
+    /// Sets the members. Each is the only candidate for the lease of the cron job named after its key.
     fn members(&self, written: &[&str]) -> Result<(), Failure> {
         let mut peers = Vec::new();
         for one in written {
@@ -268,7 +268,7 @@ impl Assignment {
         Ok(())
     }
 
-    /// Waits until all vote, and this one has a session and its lease; keeps the session from then on.
+    /// Waits until all members vote and this node has a session and its lease, then keeps renewing the session.
     async fn open(&mut self) -> Result<(), Failure> {
         let deadline = Instant::now() + PATIENCE;
         let mut standing = self.ledger.status();
@@ -310,7 +310,7 @@ impl Assignment {
         }
     }
 
-    /// Claims so many slots; gives back in what role, and how many microseconds each took.
+    /// Claims `count` slots. Returns the node's role and the duration of each claim in microseconds.
     async fn claims(&mut self, count: usize) -> Result<String, Failure> {
         let leads = self.ledger.status().borrow().leader == Some(self.own);
         let mut told = if leads { "leads".to_owned() } else { "follows".to_owned() };
@@ -344,7 +344,7 @@ impl Assignment {
         let took = began.elapsed();
         let Reply::Granted(fence) = reply else { return Err(format!("not granted: {reply:?}").into()) };
         self.claimed = slot.0;
-        // What a run goes on to say is not measured, and keeps the ledger as small as it is for a node.
+        // Reporting the result is not measured. It keeps the ledger as small as on a real node.
         let end =
             RunEnd { status: RunStatus::Success, at: wall(), code: Some(0), signal: None, error: None, started: None };
         self.propose(command::Command::Ended { cron_job, run, fence, end, again: false }).await?;

@@ -93,7 +93,7 @@ fn word(question: &Question) -> String {
         }
         Question::Renew { .. } => "Renew".to_owned(),
         Question::History { .. } => "History".to_owned(),
-        Question::Status => "Availability".to_owned(),
+        Question::Status => "Status".to_owned(),
         Question::Failed => "Failed".to_owned(),
         Question::Jobs(_) => "Tasks".to_owned(),
         Question::Queues => "Queues".to_owned(),

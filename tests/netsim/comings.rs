@@ -30,7 +30,7 @@ pub(crate) struct Comings {
     /// Hosts that have not requested to join.
     outside: Vec<usize>,
     /// Hosts whose join request got no response.
-    join_server: BTreeSet<usize>,
+    joiners: BTreeSet<usize>,
     /// Hosts whose departure is unconfirmed.
     to_go: BTreeSet<usize>,
 }
@@ -47,7 +47,7 @@ impl Comings {
         let mut stream = random::stream(world.plan.seed, "goings");
         let porter = stream.random_range(0..founders);
         let outside = (founders..world.hosts.len()).collect();
-        Self { stream, porter, outside, join_server: BTreeSet::new(), to_go: BTreeSet::new() }
+        Self { stream, porter, outside, joiners: BTreeSet::new(), to_go: BTreeSet::new() }
     }
 
     /// The delay until the next membership change.
@@ -63,7 +63,7 @@ impl Comings {
         if self.stream.random_bool(0.5)
             && let Some(joiner) = self.outside.pop()
         {
-            self.join_server.insert(joiner);
+            self.joiners.insert(joiner);
             return self.let_in(world, joiner).await;
         }
         let may_go = |host: &usize| *host != self.porter && world.is_member(*host) && !self.to_go.contains(host);
@@ -82,13 +82,13 @@ impl Comings {
 
     /// Retries the unconfirmed changes. All faults must be healed and the porter must be running.
     pub(crate) async fn finish(&mut self, world: &mut World) {
-        if self.join_server.is_empty() && self.to_go.is_empty() {
+        if self.joiners.is_empty() && self.to_go.is_empty() {
             return;
         }
         world.run_for(WORD_SPREADS).await;
-        for joiner in self.join_server.clone() {
+        for joiner in self.joiners.clone() {
             self.let_in(world, joiner).await;
-            assert!(!self.join_server.contains(&joiner), "n{joiner} is not let in although all is well");
+            assert!(!self.joiners.contains(&joiner), "n{joiner} is not let in although all is well");
         }
         for host in self.to_go.clone() {
             self.remove(world, host).await;
@@ -126,7 +126,7 @@ impl Comings {
         let admit = Admit { key: host.key, name: host.name.clone(), addresses: host.addresses(), secret };
         if let Some(Ok(Response::Admitted(welcome))) = world.ask(self.porter, Request::Admit(admit)).await {
             world.hosts[joiner].belong(&welcome.founding, Some(&welcome));
-            self.join_server.remove(&joiner);
+            self.joiners.remove(&joiner);
             world.start(joiner).await;
         }
     }

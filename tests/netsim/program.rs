@@ -8,10 +8,7 @@ pub(crate) enum Program {
     /// Runs and ignores SIGTERM.
     Stubborn,
     /// Exits by itself.
-    Ends {
-        code: i32,
-        after_ms: u64,
-    },
+    Ends { code: i32, after_ms: u64 },
     /// Cannot be started.
     Fails,
     /// Runs, but never passes a health check.
