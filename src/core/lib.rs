@@ -11,6 +11,7 @@ pub mod layout;
 pub mod plan;
 pub mod platform;
 pub mod ports;
+pub mod reason;
 pub mod refusal;
 pub mod secret_value;
 pub mod terminal;

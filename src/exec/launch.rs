@@ -26,6 +26,7 @@ use nix::unistd::{self, Gid, Pid, Uid};
 
 use narun_core::confinement::{self, Capabilities, Enforced, Landlock, Reach};
 use narun_core::plan::{Identity, LaunchPlan, Probe};
+use narun_core::reason::{self, Reason};
 use narun_sys::cause::Cause;
 
 use crate::cgroup::{Group, GroupError};
@@ -142,7 +143,7 @@ pub(crate) enum LaunchError {
     HandOver(Cause),
     #[error("cannot create the notification socket `{}`: {cause}", path.display())]
     NotifySocket { path: PathBuf, cause: Cause },
-    #[error("`preStart` failed: `{name}` {how}")]
+    #[error("{}", Reason::PreStartFailed { program: name.clone(), how: how.clone() })]
     Before { name: String, how: String },
     #[error("cannot enter the instance's namespaces: {0}")]
     Beside(Cause),
@@ -216,7 +217,8 @@ pub(crate) enum LaunchError {
     )]
     RunRestricted { path: PathBuf },
     #[error(
-        "the secret `{name}` is too long for the variable `{variable}`\nhint: provide it as a file in `mounts`: `source: {{secret: {name}}}`"
+        "{} is too long for the variable `{variable}`\nhint: provide it as a file in `mounts`: `source: {{secret: {name}}}`",
+        reason::secret(name)
     )]
     LongSecret { name: String, variable: String },
     #[error("{what} contains a NUL byte, which cannot be passed to a program")]

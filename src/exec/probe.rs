@@ -18,6 +18,7 @@ use nix::sched::{CloneFlags, setns};
 use tokio::net::{TcpSocket, TcpStream};
 
 use narun_core::plan::PortProbe;
+use narun_core::reason::Reason;
 use narun_sys::cause::{Cause, why};
 
 /// The addresses on which local servers listen.
@@ -27,24 +28,25 @@ const LOOPBACK: [IpAddr; 2] = [IpAddr::V4(Ipv4Addr::LOCALHOST), IpAddr::V6(Ipv6A
 pub(crate) async fn run(probe: &PortProbe) -> Option<String> {
     match tokio::time::timeout(probe.within, try_run(probe)).await {
         Ok(answer) => answer.err(),
-        Err(_) => Some(format!("{} did not respond within {} s", what(probe), probe.within.as_secs())),
+        Err(_) => Some(failed(probe, format!(" did not respond within {} s", probe.within.as_secs()))),
     }
 }
 
-fn what(probe: &PortProbe) -> String {
+/// The reason for a failed probe. `detail` continues the sentence.
+fn failed(probe: &PortProbe, detail: String) -> String {
     match &probe.path {
-        Some(path) => format!("`{path}` on port {}", probe.port),
-        None => format!("port {}", probe.port),
+        Some(path) => Reason::HttpProbeFailed { path: path.clone(), port: probe.port, detail }.to_string(),
+        None => Reason::PortProbeFailed { port: probe.port, detail }.to_string(),
     }
 }
 
 async fn try_run(probe: &PortProbe) -> Result<(), String> {
     let stream = connect(probe).await?;
     let Some(path) = &probe.path else { return Ok(()) };
-    let status = get(probe, stream, path).await.map_err(|error| format!("{}: {error}", what(probe)))?;
+    let status = get(probe, stream, path).await.map_err(|error| failed(probe, format!(": {error}")))?;
     match status.as_u16() {
         200..400 => Ok(()),
-        _ => Err(format!("{} returned {status}", what(probe))),
+        _ => Err(failed(probe, format!(" returned {status}"))),
     }
 }
 
@@ -58,7 +60,8 @@ async fn connect(probe: &PortProbe) -> Result<TcpStream, String> {
             Err(error) => drop(refused.get_or_insert(error)),
         }
     }
-    Err(format!("port {}: {}", probe.port, refused.map(|error| why(&error)).unwrap_or_default()))
+    let cause = refused.map(|error| why(&error)).unwrap_or_default();
+    Err(Reason::PortProbeFailed { port: probe.port, detail: format!(": {cause}") }.to_string())
 }
 
 async fn get(

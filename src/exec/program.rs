@@ -19,6 +19,7 @@ use nix::unistd::{self, AccessFlags};
 use zeroize::{Zeroize, Zeroizing};
 
 use narun_core::plan::LaunchPlan;
+use narun_core::reason;
 use narun_sys::cause::Cause;
 
 use crate::checks;
@@ -413,7 +414,7 @@ fn environment(plan: &LaunchPlan) -> Result<Vec<CString>, LaunchError> {
         plan.secrets.iter().filter_map(|secret| Some((secret, secret.value.as_ref()?))).flat_map(|(secret, value)| {
             secret.variables.iter().map(move |name| {
                 let variable = Zeroizing::new([name.as_bytes(), b"=", value.expose()].concat());
-                text(&variable, || format!("the secret `{}`", secret.name))
+                text(&variable, || reason::secret(&secret.name))
             })
         });
     open.chain(secret).collect()

@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use narun_core::ids::NodeName;
+use narun_core::reason::InstanceSubject;
 use narun_core::time::Mono;
 use narun_engine::view::{Problem, ProblemCode, View};
 
@@ -98,9 +99,9 @@ impl Alerts {
     }
 }
 
-/// The node of an instance's problem, whose subject is `web-0 on n1`.
+/// The node of an instance's problem, or `None` for any other problem.
 fn node_of(subject: &str) -> Option<&str> {
-    subject.split_once(" on ").map(|(_, node)| node)
+    InstanceSubject::parse(subject).map(|subject| subject.node)
 }
 
 /// Only the node that runs an instance logs its problems.

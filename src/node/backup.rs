@@ -4,6 +4,7 @@
 //! plain files. The file identity recorded in the databases (`copy_detection`) does not match the copied files, so a
 //! node started from a backup knows that it may have lost state. Working directories and logs are not included.
 
+use std::fmt;
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io;
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
@@ -11,6 +12,7 @@ use std::path::{Path, PathBuf};
 
 use narun_blobs::store::{BlobError, BlobStore};
 use narun_core::layout::Layout;
+use narun_core::time::Wall;
 use narun_crdt::trust::Gone;
 use narun_database::StoreError;
 use narun_engine::EngineConfig;
@@ -24,8 +26,37 @@ use crate::store::{Store, StoreReader};
 /// A note for users. It is written last, so it also marks the backup as complete.
 const NOTE: &str = "backup.txt";
 
-/// The phrase in the note that marks a backup as containing the secrets key. Restore matches it.
-const WITH_SECRETS: &str = "read the secrets of its services";
+/// The content of [`NOTE`].
+struct Note {
+    taken_at: Wall,
+    binaries: usize,
+    /// Whether the backup contains the secrets key.
+    has_secrets: bool,
+}
+
+impl Note {
+    /// Records `has_secrets`. The phrase is a file format: existing backups contain it.
+    const WITH_SECRETS: &str = "read the secrets of its services";
+
+    /// Reads `has_secrets` from the note of any version.
+    fn has_secrets(text: &str) -> bool {
+        text.contains(Self::WITH_SECRETS)
+    }
+}
+
+impl fmt::Display for Note {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { taken_at, binaries, has_secrets } = self;
+        let secrets = if *has_secrets { format!(", and {}", Self::WITH_SECRETS) } else { String::new() };
+        writeln!(
+            f,
+            "Backup of a narun node, taken at {taken_at}: its keys, its databases, and {binaries} binaries. Working \
+             directories and logs are not included.\n\
+             Anyone who can read it can impersonate the node{secrets}. Restore it with `narun restore`; never run two \
+             copies of a node."
+        )
+    }
+}
 
 /// Why a backup or restore failed.
 #[derive(Debug, thiserror::Error)]
@@ -102,14 +133,9 @@ impl Original {
             self.blobs.export(hash, &copy.binaries().join(hash.to_string())).await?;
         }
         sync(&copy.binaries())?;
-        let note = format!(
-            "Backup of a narun node, taken at {}: its keys, its databases, and {} binaries. Working directories and logs are not included.\n\
-             Anyone who can read it can impersonate the node{}. Restore it with `narun restore`; never run two copies of a node.\n",
-            SystemClock.now().wall,
-            blobs.len(),
-            if copy.secrets_key().exists() { format!(", and {WITH_SECRETS}") } else { String::new() }
-        );
-        write(&to.join(NOTE), note.as_bytes())?;
+        let note =
+            Note { taken_at: SystemClock.now().wall, binaries: blobs.len(), has_secrets: copy.secrets_key().exists() };
+        write(&to.join(NOTE), note.to_string().as_bytes())?;
         sync(&to)?;
         Ok(blobs.len())
     }
@@ -165,7 +191,7 @@ pub fn restore(backup: &Path, data_dir: &Path) -> Result<(), BackupError> {
 fn check_files(backup: &Path, from: &Layout) -> Result<(), BackupError> {
     let note = backup.join(NOTE);
     // Backups made by 0.4.0 have no secrets key.
-    let has_secrets = fs::read_to_string(&note).is_ok_and(|note| note.contains(WITH_SECRETS));
+    let has_secrets = fs::read_to_string(&note).is_ok_and(|note| Note::has_secrets(&note));
     let needed = [note, from.identity(), from.database(), from.ledger()];
     let needed = needed.into_iter().chain(has_secrets.then(|| from.secrets_key()));
     if let Some(missing) = needed.into_iter().find(|file| !file.exists()) {
@@ -237,4 +263,18 @@ fn write(path: &Path, bytes: &[u8]) -> Result<(), BackupError> {
 
 fn sync(folder: &Path) -> Result<(), BackupError> {
     File::open(folder).and_then(|folder| folder.sync_all()).map_err(failed(folder))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_note_records_the_secrets_key_in_the_words_of_0_12_1() {
+        for has_secrets in [false, true] {
+            let text = Note { taken_at: Wall(0), binaries: 2, has_secrets }.to_string();
+            assert_eq!(text.contains("read the secrets of its services"), has_secrets);
+            assert_eq!(Note::has_secrets(&text), has_secrets);
+        }
+    }
 }

@@ -122,7 +122,7 @@ fn shape(shape: &Shape, node: &Node, path: &str, mistakes: &mut Vec<Mistake>) {
                 "preDeploy" | "preStart" | "reload" | "health.exec.command" => ", as in `[sh, -c, 'one && two']`",
                 _ => "",
             };
-            wrong(mismatch(node, wanted(shape)) + form);
+            wrong(mismatch(node, shape) + form);
         }
     }
 }
@@ -140,25 +140,25 @@ fn wanted(shape: &Shape) -> &'static str {
     }
 }
 
-fn mismatch(node: &Node, wanted: &str) -> String {
+fn mismatch(node: &Node, shape: &Shape) -> String {
     let hint = match node {
-        Node::Text(text) => match in_plain_form(text, wanted) {
+        Node::Text(text) => match in_plain_form(text, shape) {
             Some(plain) if plain == *text => " (remove the quotes)".to_owned(),
             Some(plain) => format!(" (write it as `{plain}`)"),
             None => String::new(),
         },
         _ => String::new(),
     };
-    format!("found {}, expected {wanted}{hint}", node.described())
+    format!("found {}, expected {}{hint}", node.described(), wanted(shape))
 }
 
 /// The canonical form of a value that was written another way: in quotes, with leading zeros, or as `yes`.
-fn in_plain_form(text: &str, wanted: &str) -> Option<String> {
+fn in_plain_form(text: &str, shape: &Shape) -> Option<String> {
     let number = text.trim().replace('_', "");
-    match wanted {
-        "a whole number" => number.parse::<i64>().ok().map(|number| number.to_string()),
-        "a number" if number.parse::<f64>().is_ok_and(f64::is_finite) => Some(number),
-        "`true` or `false`" => match text.to_ascii_lowercase().as_str() {
+    match shape {
+        Shape::Whole(..) => number.parse::<i64>().ok().map(|number| number.to_string()),
+        Shape::Number(_) if number.parse::<f64>().is_ok_and(f64::is_finite) => Some(number),
+        Shape::Flag => match text.to_ascii_lowercase().as_str() {
             "true" | "yes" | "on" => Some("true".to_owned()),
             "false" | "no" | "off" => Some("false".to_owned()),
             _ => None,
@@ -168,7 +168,7 @@ fn in_plain_form(text: &str, wanted: &str) -> Option<String> {
 }
 
 fn whole(min: u64, max: u64, node: &Node) -> Result<(), String> {
-    let Node::Whole(number, _) = node else { return Err(mismatch(node, wanted(&Shape::Whole(min, max)))) };
+    let Node::Whole(number, _) = node else { return Err(mismatch(node, &Shape::Whole(min, max))) };
     if *number < i128::from(min) {
         return Err(format!("found {}, expected a whole number of at least {min}", node.described()));
     }
@@ -182,7 +182,7 @@ fn number(max: f64, node: &Node) -> Result<(), String> {
     let number = match node {
         Node::Whole(number, _) => *number as f64,
         Node::Fraction(number, _) => *number,
-        _ => return Err(mismatch(node, "a number")),
+        _ => return Err(mismatch(node, &Shape::Number(max))),
     };
     // This form of the comparison also rejects NaN (`.nan`).
     if (0.0..=max).contains(&number) {

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use narun_core::ids;
 
-use crate::tree::{TreeError, shortened};
+use crate::tree::{ALIASES_GROW, NOT_A_NAME, TreeError, shortened};
 
 /// Characters that have a special meaning at the start of a YAML scalar.
 const INDICATORS: [char; 8] = ['*', '&', '@', '`', '%', '!', '|', '>'];
@@ -44,13 +44,13 @@ fn cause(text: &str, number: usize, column: usize, told: &str) -> Option<String>
     let is_field = |text: &&str| !text.trim_start().is_empty() && !text.trim_start().starts_with('#');
     let above = lines.iter().take(number - 1).rposition(is_field);
     let above = above.map_or(Line { number: 0, text: "" }, |at| Line { number: at + 1, text: lines[at] });
-    if told.contains("for the name of a field") {
+    if told.contains(NOT_A_NAME) {
         return line.text.contains("{{").then(|| {
             format!("line {number}: `{{{{` starts a map in YAML; put the text in quotes, or fill in the template first")
         });
     }
     // These messages are narun's own or already clear.
-    if told.contains('`') || told.contains("limit exceeded") || told.contains("aliases grow") {
+    if told.contains('`') || told.contains("limit exceeded") || told.contains(ALIASES_GROW) {
         return None;
     }
     let quotes = told.contains("quoted scalar").then(|| in_quotes(line, told)).flatten();

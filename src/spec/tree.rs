@@ -21,6 +21,10 @@ pub const WRITTEN_LEN_MAX: usize = 1 << 20;
 /// stays below twice its length; with aliases, a short text could exhaust memory.
 const TREE_SIZE_MAX: usize = 4 * WRITTEN_LEN_MAX;
 
+// Parts of two errors that `syntax` recognizes. The YAML parser returns custom errors only as text.
+pub(crate) const ALIASES_GROW: &str = "aliases grow";
+pub(crate) const NOT_A_NAME: &str = "for the name of a field";
+
 /// Maximum cost of parsing YAML, in opening brackets times bytes. The parser rescans every open bracket for each token,
 /// so one mebibyte could take minutes; this limit takes three seconds at worst. It still allows 200 KiB with two
 /// thousand brackets, as when a variable contains JSON. JSON input has no such limit.
@@ -246,7 +250,7 @@ struct Seed<'a> {
 impl Seed<'_> {
     fn spend<E: de::Error>(self, size: usize) -> Result<(), E> {
         let left = self.left.get().checked_sub(size);
-        self.left.set(left.ok_or_else(|| E::custom(format!("its aliases grow to more than {TREE_SIZE_MAX} bytes")))?);
+        self.left.set(left.ok_or_else(|| E::custom(format!("its {ALIASES_GROW} to more than {TREE_SIZE_MAX} bytes")))?);
         Ok(())
     }
 
@@ -325,7 +329,7 @@ impl<'de> Visitor<'de> for Seed<'_> {
         let mut fields = Fields::new();
         while let Some(key) = access.next_key_seed(self)? {
             let Some(name) = key.text() else {
-                return Err(de::Error::custom(format!("found {} for the name of a field", key.described())));
+                return Err(de::Error::custom(format!("found {} {NOT_A_NAME}", key.described())));
             };
             fields.push((name.to_owned(), access.next_value_seed(self)?));
         }

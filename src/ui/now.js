@@ -70,7 +70,7 @@ function lastLine(service) {
 /** @param {Problem} problem @param {Status} all */
 function shown(problem, all) {
   const { subject, message, hint } = problem;
-  // An instance is named with its node.
+  // An instance is named with its node; `InstanceSubject` in src/core/reason.rs defines the format.
   const [, instance, on] = /^(\S+-\d+) on (\S+)$/.exec(subject) ?? [];
   const name = instance ? instance.slice(0, instance.lastIndexOf("-")) : subject;
   const service = all.services.find((one) => one.service === name);

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use narun_client::wire::Problem;
+use narun_core::reason::Reason;
 use narun_engine::version_of;
 use narun_engine::view::{ServiceView, View};
 use narun_ledger::question::{Answer, FailedCronJob, Question};
@@ -61,7 +62,11 @@ fn failure(view: &View, FailedCronJob { cron_job, run }: &FailedCronJob) -> Prob
     let id = row.run_id.unwrap_or_default();
     Problem {
         subject: cron_job.name.to_string(),
-        message: format!("the last run, due at {}{on}, ended with {}{why}", row.scheduled_at, row.status),
+        message: Reason::LastRunFailed {
+            due: format!("{}{on}", row.scheduled_at),
+            outcome: format!("{}{why}", row.status),
+        }
+        .to_string(),
         hint: format!("`narun logs {} --run {}` shows its output", cron_job.name, id.get(..10).unwrap_or(&id)),
     }
 }

@@ -7,10 +7,13 @@
 use std::collections::BTreeMap;
 
 use narun_core::ids::{NodeName, ServiceName};
+use narun_core::reason::{Awaited, Reason};
 use narun_crdt::roster::PendingRevision;
 use narun_engine::services::rollbacks::ROLLBACK;
 use narun_engine::view::{InstanceState, InstanceView, RevisionView, ServiceView, View};
 use narun_spec::{Restart, RunMode};
+
+use super::words;
 
 /// The state of a rollout.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -215,27 +218,14 @@ fn describe(instance: &InstanceView) -> String {
         text.push_str(&format!(": {error}"));
     }
     if let Some(PendingRevision { revision, cannot_start, reason }) = &instance.pending {
-        let what = if *cannot_start { "cannot start" } else { awaited(reason.as_deref()) };
+        let what = if *cannot_start { "cannot start" } else { words::waiting(awaited(reason.as_deref())) };
         text.push_str(&format!("; revision {revision} {what} there"));
         text.extend(reason.iter().map(|reason| format!(": {reason}")));
     }
     text
 }
 
-/// Whether a reason concerns a program that was started.
-fn is_of_program(reason: &str) -> bool {
-    ["exited with code", "ended by signal", "not healthy", "port ", "`/", "it has not said", "`preStart`", "it says"]
-        .iter()
-        .any(|start| reason.starts_with(start))
-}
-
-/// Classifies what an instance is waiting for, from the reason that its node reports.
-pub(crate) fn awaited(reason: Option<&str>) -> &'static str {
-    match reason {
-        Some(reason) if reason.contains("secret `") => "waits for its secrets",
-        Some(reason) if reason.contains("the shared file `") => "waits for its files",
-        Some(reason) if reason.contains("`preDeploy`") => "waits for its command",
-        Some(reason) if is_of_program(reason) => "does not work yet",
-        _ => "waits for its binary",
-    }
+/// What an instance is waiting for, from the reason that its node reports.
+pub(crate) fn awaited(reason: Option<&str>) -> Awaited {
+    reason.map(|reason| Reason::parse(reason).awaited()).unwrap_or_default()
 }

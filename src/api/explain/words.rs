@@ -3,6 +3,7 @@
 use chrono::{DateTime, SecondsFormat};
 
 use narun_client::wire::PendingRevision;
+use narun_core::reason::Awaited;
 
 use super::wait::awaited;
 
@@ -11,8 +12,19 @@ pub fn pending(pending: &PendingRevision) -> String {
     let PendingRevision { revision, cannot_start, reason } = pending;
     match (cannot_start, reason) {
         (true, Some(reason)) => format!("revision {revision} cannot start here: {reason}"),
-        (false, Some(reason)) => format!("revision {revision} {}: {reason}", awaited(Some(reason))),
+        (false, Some(reason)) => format!("revision {revision} {}: {reason}", waiting(awaited(Some(reason)))),
         (_, None) => format!("revision {revision} replaces it once the binary has arrived"),
+    }
+}
+
+/// Describes what an instance or a revision is waiting for.
+pub(crate) fn waiting(awaited: Awaited) -> &'static str {
+    match awaited {
+        Awaited::Secrets => "waits for its secrets",
+        Awaited::Files => "waits for its files",
+        Awaited::PreDeploy => "waits for its command",
+        Awaited::Program => "does not work yet",
+        Awaited::Binary => "waits for its binary",
     }
 }
 

@@ -16,6 +16,7 @@ use narun_api::explain::why::only;
 use narun_client::Client;
 use narun_client::wire::cron::{CronHistory, HistoryWanted};
 use narun_client::wire::{Revised, Service};
+use narun_core::reason::Reason;
 use narun_spec::schedule::SLOTS_MAX;
 use narun_spec::{RunMode, ServiceSpec};
 
@@ -169,7 +170,9 @@ impl History {
 /// Warns about nodes whose clock prevents them from firing the spec. The history alone would not explain the missing
 /// slots.
 fn note_clocks(history: &CronHistory) {
-    for barred in history.barred.iter().filter(|barred| barred.reason.starts_with("its clock")) {
+    for barred in
+        history.barred.iter().filter(|barred| matches!(Reason::parse(&barred.reason), Reason::ClockSkew { .. }))
+    {
         note(format!("node {} cannot run this cron spec: {}", barred.node, barred.reason));
     }
 }

@@ -36,6 +36,7 @@ use narun_core::ids::{InstanceId, RunId, ServiceName};
 use narun_core::layout::Layout;
 use narun_core::plan::{Identity, Kept, LaunchPlan, PortProbe, ProcessEvent};
 use narun_core::ports::GivenPort;
+use narun_core::reason;
 use narun_core::terminal::Size;
 use narun_core::time::Mono;
 use narun_secrets::vault::Vault;
@@ -602,7 +603,7 @@ impl Task {
             match self.vault.open(name, secret.version, &std::mem::take(&mut secret.sealed)) {
                 Ok(value) => secret.value = Some(value),
                 Err(error) => {
-                    let error = format!("cannot read the secret `{name}`: {error}");
+                    let error = format!("cannot read {}: {error}", reason::secret(name));
                     self.launches.remove(&plan.run);
                     self.tell(failed(&plan, error)).await;
                     return None;

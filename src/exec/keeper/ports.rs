@@ -10,6 +10,7 @@ use narun_core::confinement::Network;
 use narun_core::ids::RunId;
 use narun_core::plan::{Kept, LaunchPlan};
 use narun_core::ports::choose;
+use narun_core::reason::Reason;
 
 /// The ports assigned to runs. They must be remembered because a program does not listen immediately.
 #[derive(Debug, Default)]
@@ -35,7 +36,7 @@ impl Ports {
         for port in &mut plan.ports {
             let chosen = match port.wanted {
                 Some(wanted) if is_free(wanted) => wanted,
-                Some(wanted) => return Err(format!("port {wanted} (`{}`) is in use on this node", port.name)),
+                Some(wanted) => return Err(Reason::PortInUse { port: wanted, name: port.name.clone() }.to_string()),
                 None => choose(&plan.instance, &port.name, |port| !self.given.contains_key(&port) && is_free(port))
                     .ok_or_else(|| format!("this node has no free port for `{}`", port.name))?,
             };

@@ -6,6 +6,7 @@ use std::os::unix::net::UnixDatagram;
 use std::time::{Duration, Instant};
 
 use narun_core::plan::Probe;
+use narun_core::reason::Reason;
 
 /// The maximum message length in bytes, as in systemd.
 const LEN_MAX: usize = 4096;
@@ -72,15 +73,16 @@ impl Told {
     pub(super) fn wrong(&self, probe: &Probe) -> Option<String> {
         let silent_max = probe.silent_max_ms.map(Duration::from_millis);
         let wrong = match silent_max {
-            _ if self.is_ill => "it says that it is unhealthy (WATCHDOG=trigger)".to_owned(),
-            _ if self.is_stopping => "it says that it is stopping".to_owned(),
-            _ if !self.is_ready => "it has not said that it is ready (READY=1)".to_owned(),
+            _ if self.is_ill => Reason::Notified { what: "that it is unhealthy (WATCHDOG=trigger)".to_owned() },
+            _ if self.is_stopping => Reason::Notified { what: "that it is stopping".to_owned() },
+            _ if !self.is_ready => Reason::NotNotified { what: "that it is ready (READY=1)".to_owned() },
             Some(silent_max) if self.well_at.elapsed() > silent_max => {
-                format!("it has not said for {} s that it is healthy (WATCHDOG=1)", self.well_at.elapsed().as_secs())
+                let seconds = self.well_at.elapsed().as_secs();
+                Reason::NotNotified { what: format!("for {seconds} s that it is healthy (WATCHDOG=1)") }
             }
             _ => return None,
         };
-        Some(if self.status.is_empty() { wrong } else { format!("{wrong}; it says: {}", self.status) })
+        Some(if self.status.is_empty() { wrong.to_string() } else { format!("{wrong}; it says: {}", self.status) })
     }
 }
 

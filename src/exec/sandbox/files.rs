@@ -15,6 +15,7 @@ use std::time::{Duration, SystemTime};
 
 use narun_core::ids::{BlobHash, SecretName};
 use narun_core::plan::{GivenFile, Identity, LaunchPlan, Refresh, given_dir};
+use narun_core::reason;
 use narun_folders::archive::{self, Item};
 use narun_folders::copy::{self, Marks};
 use narun_folders::held::{Folder, Owner, open_place};
@@ -36,7 +37,7 @@ const CHECKED_LEN_MAX: u64 = 64 << 20;
 /// Why files could not be placed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum FilesError {
-    #[error("cannot place the shared file `{}`: {cause}", path.display())]
+    #[error("cannot place {}: {cause}", reason::shared_file(path.display()))]
     Place { path: PathBuf, cause: String },
     #[error("cannot place shared files without waiting for the disk")]
     NotAtHand,
@@ -60,9 +61,9 @@ pub(crate) enum FilesError {
         .0.display()
     )]
     OnlyRootHasMemory(PathBuf),
-    #[error("cannot change the owner of the shared file `{}` to `{owner}`: the node must run as root", path.display())]
+    #[error("cannot change the owner of {} to `{owner}`: the node must run as root", reason::shared_file(path.display()))]
     OnlyRootGives { path: PathBuf, owner: String },
-    #[error("cannot place the secret `{0}`: the node sent no value")]
+    #[error("cannot place {}: the node sent no value", reason::secret(.0))]
     NoValue(SecretName),
 }
 

@@ -9,11 +9,11 @@ use std::time::Duration;
 use narun_blobs::plan::COPIES;
 use narun_core::confinement::Enforced;
 use narun_core::ids::{BlobHash, NodeKey, NodeName, ServiceName};
+use narun_core::reason::{InstanceSubject, Reason};
 use narun_crdt::admission::Admission;
 use narun_crdt::roster::{Facts, InstanceReport, PendingRevision, State};
 
 use crate::Engine;
-use crate::instances::supervisor::ENDED_WELL;
 use crate::services::placement::Assignment;
 use crate::services::{Rev, Service};
 use crate::view::{
@@ -357,7 +357,7 @@ impl Engine {
             problems.push(Problem { subject: subject.to_string(), code, message, hint: hint.to_owned() });
         };
         for node in nodes.iter().filter(|node| node.status == NodeStatus::Down) {
-            let text = format!("out of reach since {}", node.since);
+            let text = Reason::OutOfReach { since: node.since.to_string() }.to_string();
             let hint = "check that the host is up and reachable; run `narun start` there to resume the node";
             tell(&node.name, ProblemCode::OutOfReach, text, hint);
         }
@@ -449,17 +449,19 @@ impl Engine {
             tell(&name, ProblemCode::VolumesOutOfReach, text, &hint);
         }
         for one in instances.iter().filter(|one| one.wanted) {
-            let id = format!("{}-{} on {}", one.service, one.index, one.node);
+            let instance = format!("{}-{}", one.service, one.index);
+            let id = InstanceSubject { instance: &instance, node: one.node.as_str() };
             // Waiting for `preDeploy` is not a problem.
             if let Some(PendingRevision { revision, reason: Some(reason), cannot_start }) = &one.pending
-                && (*cannot_start || !reason.contains("`preDeploy` is running") && !reason.starts_with("waits for"))
+                && (*cannot_start || !Reason::parse(reason).is_routine_wait())
             {
                 let text = format!("revision {revision} cannot replace revision {}: {reason}", one.revision);
                 let hint = "narun keeps the instance at its old revision and retries";
                 tell(&id, ProblemCode::Retried, text, hint);
             }
             // A program that exited successfully and is restarted after a second is not a problem.
-            let is_well = one.state == InstanceState::Backoff && one.error.as_deref() == Some(ENDED_WELL);
+            let is_well = one.state == InstanceState::Backoff
+                && one.error.as_deref().map(Reason::parse) == Some(Reason::exited(0));
             // An error that blocks both revisions is reported once.
             let is_said = one.pending.as_ref().is_some_and(|pending| pending.reason == one.error);
             let Some(error) = one.error.as_ref().filter(|_| !is_well && !is_said) else { continue };

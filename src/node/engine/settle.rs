@@ -384,7 +384,7 @@ impl Engine {
                 program.is_here(rev, resources) && pre_deploys.trouble(rev).is_none()
             },
             trouble: &|rev: &Rev, program: &Program<'_>| {
-                program.trouble(rev, resources).or_else(|| pre_deploys.trouble(rev).map(str::to_owned))
+                program.trouble(rev, resources).or_else(|| pre_deploys.trouble(rev).map(ToString::to_string))
             },
             has_failed: pre_deploys.has_failed(name),
             secrets: &|rev: &Rev| secrets.given(&rev.spec),

@@ -10,6 +10,7 @@ use narun_core::confinement::Enforced;
 use narun_core::ids::{BlobHash, ClusterId, FileName, NodeKey, NodeName, RunId, SecretName, ServiceName, VolumeId};
 use narun_core::image::Image;
 use narun_core::ports::GivenPort;
+use narun_core::reason::Reason;
 use narun_core::time::Wall;
 use narun_crdt::access::Token;
 use narun_crdt::admission::Role;
@@ -158,7 +159,7 @@ pub fn clock_off(ahead_ms: i64) -> String {
     let span: Vec<String> =
         parts.iter().filter(|(count, _)| *count > 0).map(|(count, unit)| format!("{count}{unit}")).collect();
     let side = if ahead_ms < 0 { "behind" } else { "ahead of" };
-    format!("its clock is {} {side} the voters' clocks", span.join(" "))
+    Reason::ClockSkew { skew: format!("{} {side} the voters' clocks", span.join(" ")) }.to_string()
 }
 
 /// A drain and its remaining instances.

@@ -11,6 +11,7 @@ use serde::Serialize;
 
 use narun_client::wire::cron::{CronHistory, HistoryWanted};
 use narun_client::wire::{Instance, Node, Problem, Service, Status};
+use narun_core::reason::{Awaited, InstanceSubject, Reason};
 use narun_core::refusal::{Refusal, RefusalCode};
 
 use super::wait::awaited;
@@ -118,7 +119,8 @@ fn of_service(service: &Service, known: &Known<'_>) -> Vec<Finding> {
         let cron = cron::Known { service, ledger: &known.status.ledger, history, now: slots::now() };
         let mut problems = known.problems(name, "cron");
         // The history has more detail about the last run.
-        problems.retain(|problem| history.is_err() || !problem.message.starts_with("the last run, "));
+        let is_last_run = |problem: &Finding| matches!(Reason::parse(&problem.message), Reason::LastRunFailed { .. });
+        problems.retain(|problem| history.is_err() || !is_last_run(problem));
         return [problems, cron::findings(&cron)].concat();
     }
     if service.revision.stopped {
@@ -206,7 +208,7 @@ fn of_instance(instance: &Instance, known: &Known<'_>) -> Finding {
             };
             (false, why, None)
         }
-        "running" if error.is_some_and(|error| error.starts_with("cannot give it new files")) => {
+        "running" if matches!(error.map(Reason::parse), Some(Reason::RefreshFailed { .. })) => {
             let hint = "narun retries every 10 s; `narun logs` shows the output of the `reload` command";
             (false, because("is running with outdated files"), Some(hint.to_owned()))
         }
@@ -231,12 +233,12 @@ fn of_instance(instance: &Instance, known: &Known<'_>) -> Finding {
         "fetching" => {
             let what = awaited(instance.error.as_deref());
             let hint = match what {
-                "waits for its secrets" => {
+                Awaited::Secrets => {
                     "`narun secret list` lists the secrets; the instance starts as soon as they are available"
                 }
                 _ => "`narun list-images` shows which nodes hold the binary, `narun image usage` how much has arrived",
             };
-            (false, because(what), error.map(|_| hint.to_owned()))
+            (false, because(words::waiting(what)), error.map(|_| hint.to_owned()))
         }
         "starting" => (false, "is starting".into(), None),
         "stopping" => (false, "was asked to stop, and is killed when its grace period expires".into(), None),
@@ -266,7 +268,7 @@ fn of_instance(instance: &Instance, known: &Known<'_>) -> Finding {
         // A state added by a later version.
         other => (false, because(&format!("is {other}")), None),
     };
-    let subject = format!("{name} on {node}");
+    let subject = InstanceSubject { instance: name, node }.to_string();
     Finding { subject, kind: "instance", state: instance.state.clone(), well, message, hint }
 }
 
@@ -303,7 +305,7 @@ fn of_node(node: &Node, known: &Known<'_>) -> Vec<Finding> {
         }
         "down" => {
             let hint = "check that the host is up and reachable; `narun start` on that host restarts the node";
-            finding("down", false, format!("out of reach since {since}"), Some(hint.to_owned()))
+            finding("down", false, Reason::OutOfReach { since }.to_string(), Some(hint.to_owned()))
         }
         other => finding(other, false, "not seen since the responding node started".to_owned(), None),
     }];
@@ -328,7 +330,8 @@ fn of_node(node: &Node, known: &Known<'_>) -> Vec<Finding> {
     }
     // The first finding already says that the node is down.
     let told = known.problems(name, "node").into_iter();
-    findings.extend(told.filter(|problem| node.status != "down" || !problem.message.starts_with("out of reach")));
+    let is_out_of_reach = |problem: &Finding| matches!(Reason::parse(&problem.message), Reason::OutOfReach { .. });
+    findings.extend(told.filter(|problem| node.status != "down" || !is_out_of_reach(problem)));
     let here = known.services.iter().flat_map(|service| &service.instances).filter(|one| one.node == *name);
     findings.extend(here.map(|one| of_instance(one, known)).filter(|finding| !finding.well));
     findings

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use narun_core::ids::{NodeKey, SecretName, ServiceName};
 use narun_core::plan::GivenSecret;
+use narun_core::reason::Reason;
 use narun_core::refusal::{Refusal, RefusalCode};
 use narun_crdt::catalog::DocKey;
 use narun_crdt::document::Content as Document;
@@ -65,14 +66,12 @@ impl Secrets {
     }
 
     /// Why this node cannot start a service for lack of its secrets, if so.
-    pub(crate) fn trouble(&self, spec: &ServiceSpec) -> Option<String> {
+    pub(crate) fn trouble(&self, spec: &ServiceSpec) -> Option<Reason> {
         spec.secrets().into_iter().find_map(|name| match self.of.get(name) {
-            None => Some(format!("there is no secret `{name}`")),
-            Some(secret) if !secret.is_for(&spec.name) => {
-                Some(format!("the secret `{name}` is restricted to other services (see `narun secret set --for`)"))
-            }
+            None => Some(Reason::SecretMissing { name: name.to_string() }),
+            Some(secret) if !secret.is_for(&spec.name) => Some(Reason::SecretRestricted { name: name.to_string() }),
             Some(secret) if !secret.readers.contains(&self.me) => {
-                Some(format!("this node cannot decrypt the secret `{name}` yet; another node must re-encrypt it first"))
+                Some(Reason::SecretUndecryptable { name: name.to_string() })
             }
             Some(_) => None,
         })

@@ -12,6 +12,7 @@ use narun_core::plan::{
     Refresh, Stop,
 };
 use narun_core::ports::GivenPort;
+use narun_core::reason;
 use narun_core::time::{Mono, Wall};
 use narun_crdt::shared_file::Pinned;
 use narun_ledger::run::{Fence, Run};
@@ -70,9 +71,10 @@ impl Program<'_> {
                 (programs.has(path) == Some(false)).then(|| format!("this host does not have `{path}`"))
             }
         };
-        let of_file =
-            |file: &Pinned| copies.trouble(&file.content.hash, &format_args!("the shared file `{}`", file.name));
-        trouble.or_else(|| rev.files.iter().find_map(of_file)).or_else(|| secrets.trouble(&rev.spec))
+        let of_file = |file: &Pinned| copies.trouble(&file.content.hash, &reason::shared_file(&file.name));
+        trouble
+            .or_else(|| rev.files.iter().find_map(of_file))
+            .or_else(|| secrets.trouble(&rev.spec).map(|reason| reason.to_string()))
     }
 }
 

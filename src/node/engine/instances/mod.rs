@@ -17,6 +17,7 @@ use rand_chacha::ChaCha8Rng;
 use narun_core::ids::{BlobHash, InstanceId, NodeKey, RunId, ServiceName};
 use narun_core::plan::{self, GivenSecret, Kept, LaunchPlan, PortProbe, ProcessEvent, Refresh};
 use narun_core::ports::GivenPort;
+use narun_core::reason::Reason;
 use narun_core::time::{Mono, Now};
 use narun_crdt::roster::{InstanceReport, PendingRevision, Report, State};
 use narun_ledger::run::Fence;
@@ -721,7 +722,9 @@ impl Instances {
                 ready: report.ready && is_told,
                 pending: self.successors.pending(name, *index),
                 given: run.and_then(|run| self.refreshes.of(&run)),
-                error: error.map(|error| format!("cannot give it new files: {error}")).or(report.error),
+                error: error
+                    .map(|error| Reason::RefreshFailed { cause: error.to_string() }.to_string())
+                    .or(report.error),
                 ..report
             }
         };

@@ -28,8 +28,9 @@ use rand::{Rng, RngExt};
 use narun_core::backoff::Backoff;
 use narun_core::confinement::Enforced;
 use narun_core::ids::{BlobHash, RunId};
-use narun_core::plan::{Ended, Kept, Memory, Stop};
+use narun_core::plan::{Ended, Kept, Stop};
 use narun_core::ports::GivenPort;
+use narun_core::reason::Reason;
 use narun_core::time::{Mono, Now, Wall};
 use narun_crdt::roster::{InstanceReport, State};
 use narun_spec::{Restart, Timing};
@@ -46,15 +47,8 @@ const FORGIVEN_AFTER: Duration = Duration::from_secs(15);
 /// failure.
 const FAILURE_KNOWN_FOR: Duration = Duration::from_secs(5);
 
-/// SIGKILL; see signal(7). The OOM killer also sends it.
+/// SIGKILL; see signal(7).
 const SIGKILL: i32 = 9;
-
-/// The reason reported for a program that exited with code 0.
-pub const ENDED_WELL: &str = "exited with code 0";
-
-/// The hint for a program that daemonizes.
-const FOREGROUND: &str = "\nhint: an instance lasts as long as its first process; have the program stay in the foreground, by an option such as \
-                          `--foreground`, `--no-daemon` or `daemon off;`";
 
 /// Identifies the desired start.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -224,7 +218,8 @@ impl Supervisor {
         self.started_at = before.started_at;
         self.error.clone_from(&before.error);
         // Otherwise the last start failed, which is retried under every policy.
-        let has_exited = before.exit.is_some_and(|exit| before.error == Some(describe(&exit)));
+        let has_exited =
+            before.exit.is_some_and(|exit| before.error.as_deref().map(Reason::parse) == Some(Reason::of_exit(&exit)));
         self.ended_by_itself = has_exited || before.state() == State::Finished;
         self
     }
@@ -435,8 +430,9 @@ impl Supervisor {
             true => self.checkup.has_failed(timing).then(|| (format!("its health check failed: {wrong}"), up)),
             false if up < timing.up_within() || !self.has_had_its_time(now) => None,
             false => {
-                let within = timing.up_within().as_secs();
-                Some((format!("not healthy within {within} s: {wrong}"), Duration::ZERO))
+                let reason =
+                    Reason::NotHealthy { within_seconds: timing.up_within().as_secs(), cause: wrong.to_owned() };
+                Some((reason.to_string(), Duration::ZERO))
             }
         }
     }
@@ -593,7 +589,7 @@ impl Supervisor {
         if matches!(self.phase, Phase::Starting | Phase::Running { .. }) {
             self.was_ready |= self.is_proven(now);
             self.fails_soon();
-            self.error = Some(describe(&exit));
+            self.error = Some(Reason::of_exit(&exit).to_string());
             self.last_failure.clone_from(&self.error);
             self.ended_by_itself = true;
         }
@@ -737,24 +733,6 @@ impl Supervisor {
             ports: self.ports().to_vec(),
             unwell: self.checkup.wrong().filter(|_| self.is_running()).map(str::to_owned),
         }
-    }
-}
-
-fn describe(exit: &Ended) -> String {
-    let how = match (exit.code, exit.signal) {
-        (Some(code), _) => format!("exited with code {code}"),
-        (None, Some(signal)) => format!("ended by signal {signal}"),
-        (None, None) => "ended".to_owned(),
-    };
-    match (exit.lack_of_memory(), exit.background()) {
-        (Some(cause), _) if exit.signal == Some(SIGKILL) => format!("{how}: {cause}"),
-        // The program survived the kill of another of its processes, or exited as a result.
-        (Some(cause), _) => {
-            let cause = if exit.out_of_memory == Memory::Own { "it had used up its memory" } else { cause };
-            format!("{how}; {cause}, for which the kernel killed {} of its processes", exit.oom_kills)
-        }
-        (None, Some(left)) if exit.code == Some(0) => format!("{how}: {left}{FOREGROUND}"),
-        (None, _) => how,
     }
 }
 

@@ -11,6 +11,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use narun_core::ids::ServiceName;
+use narun_core::reason::Reason;
 use narun_core::time::Mono;
 use narun_crdt::revision::Revision;
 use narun_ledger::command::{Command, CronKey};
@@ -62,13 +63,13 @@ struct Known {
 enum State {
     Done,
     /// Why instances have to wait.
-    Waits(String),
-    Failed(String),
+    Waits(Reason),
+    Failed(Reason),
 }
 
 impl PreDeploys {
     /// Why no instance of a revision can be started yet, or `None` if one can.
-    pub(crate) fn trouble(&self, rev: &Rev) -> Option<&str> {
+    pub(crate) fn trouble(&self, rev: &Rev) -> Option<&Reason> {
         let known = self.known.get(&rev.spec.name).filter(|known| known.request == request(rev))?;
         match &known.state {
             State::Done => None,
@@ -104,11 +105,11 @@ impl PreDeploys {
                 let state = found(account.as_ref(), &known.request);
                 // A new cron job exists as soon as a node holds its lease.
                 known.is_missing = state.is_none() && account.is_some();
-                known.state = state.unwrap_or_else(|| State::Waits("waits for `preDeploy`".to_owned()));
+                known.state = state.unwrap_or_else(|| State::Waits(Reason::PreDeployPending));
             }
             // The run was requested.
             Answer::Applied { .. } => {}
-            _ => known.state = State::Waits("`preDeploy` is waiting for the ledger, which does not respond".to_owned()),
+            _ => known.state = State::Waits(Reason::PreDeployUnknown),
         }
         known.due = match &known.state {
             State::Done => None,
@@ -130,7 +131,7 @@ fn found(account: Option<&Account>, request: &Request) -> Option<State> {
         return Some(State::Done);
     }
     let run = runs().find(|run| is_same(run, request.len()))?;
-    let Some(end) = &run.end else { return Some(State::Waits("`preDeploy` is running".to_owned())) };
+    let Some(end) = &run.end else { return Some(State::Waits(Reason::PreDeployRunning)) };
     let how = match (end.status, end.code, end.signal, &end.error) {
         (RunStatus::Lost, ..) => "its node was lost".to_owned(),
         (.., Some(error)) => error.clone(),
@@ -138,7 +139,7 @@ fn found(account: Option<&Account>, request: &Request) -> Option<State> {
         (_, _, Some(signal), _) => format!("ended by signal {signal}"),
         _ => "it was stopped".to_owned(),
     };
-    Some(State::Failed(format!("`preDeploy` failed: {how}; deploy again to retry it")))
+    Some(State::Failed(Reason::PreDeployFailed { how }))
 }
 
 fn request(rev: &Rev) -> Request {
@@ -163,7 +164,7 @@ impl Engine {
         let now = self.now.mono;
         let new = || Known {
             request,
-            state: State::Waits("waits for `preDeploy`".to_owned()),
+            state: State::Waits(Reason::PreDeployPending),
             is_missing: false,
             question: None,
             due: None,

@@ -4,6 +4,8 @@ use proptest::prelude::*;
 use rand::SeedableRng;
 use rand_chacha::ChaCha8Rng;
 
+use narun_core::plan::Memory;
+
 use super::*;
 
 fn target(n: u8) -> Target {
@@ -444,4 +446,8 @@ proptest! {
             prop_assert_eq!(one.is_idle(), !alive && !asked);
         }
     }
+}
+
+fn describe(exit: &Ended) -> String {
+    Reason::of_exit(exit).to_string()
 }
