@@ -19,7 +19,10 @@ const OUTPUTS_FILE_LEN_MAX: u64 = 4 << 20;
 
 /// How to start a plan's program directly, if it is a plain step.
 pub(crate) fn shortcut(plan: &LaunchPlan) -> Option<Shortcut> {
-    let recipe: Recipe = serde_json::from_str(plan.args.get(1).filter(|_| plan.is_step())?).ok()?;
+    if !plan.is_step() {
+        return None;
+    }
+    let recipe = Recipe::of_args(&plan.args)?;
     if !is_plain(plan, &recipe) {
         return None;
     }

@@ -69,6 +69,21 @@ pub(crate) struct Field {
     pub(crate) absent: Absent,
     /// A one-line description, for the JSON schema.
     pub(crate) purpose: &'static str,
+    /// The major and minor version that every member needs before a deploy may set this top-level field. `None` if all
+    /// versions have the field, or if the engine checks for it as part of a feature such as volumes.
+    pub(crate) since: Option<(u64, u64)>,
+    /// Whether a workflow step accepts this top-level field with the same meaning.
+    pub(crate) in_steps: bool,
+}
+
+impl Field {
+    const fn since(self, major: u64, minor: u64) -> Self {
+        Self { since: Some((major, minor)), ..self }
+    }
+
+    const fn in_steps(self) -> Self {
+        Self { in_steps: true, ..self }
+    }
 }
 
 /// The type of a field.
@@ -122,7 +137,7 @@ pub(crate) enum Absent {
 }
 
 pub(crate) const fn field(name: &'static str, shape: Shape, absent: Absent, purpose: &'static str) -> Field {
-    Field { name, shape, absent, purpose }
+    Field { name, shape, absent, purpose, since: None, in_steps: false }
 }
 
 use Absent::{Empty, Refused, Unlike, Word};
@@ -134,22 +149,26 @@ pub(crate) const FIELDS: &[Field] = &[
     field("tag", Text(&words::TAG), Refused, "the version label of the binary"),
     field("command", Text(&words::TEXT), Empty, "the interpreter to run the binary with"),
     field("args", List(&Text(&words::TEXT), ARGS_MAX), Empty, "arguments after the binary"),
-    field("preDeploy", List(&Text(&words::TEXT), ENTRIES_MAX), Empty, "a command to run once before each update"),
-    field("preStart", List(&Text(&words::TEXT), ENTRIES_MAX), Empty, "a command to run before each start"),
+    field("preDeploy", List(&Text(&words::TEXT), ENTRIES_MAX), Empty, "a command to run once before each update")
+        .since(0, 7),
+    field("preStart", List(&Text(&words::TEXT), ENTRIES_MAX), Empty, "a command to run before each start")
+        .since(0, 7)
+        .in_steps(),
     field("env", List(&Map(ENV), ENV_MAX), Empty, "environment variables"),
-    field("nodes", List(&Map(PLACE), PLACES_MAX), Empty, "the nodes to run on; instead of `replicas`"),
+    field("nodes", List(&Map(PLACE), PLACES_MAX), Empty, "the nodes to run on; instead of `replicas`").in_steps(),
     field("replicas", Whole(1, REPLICAS_MAX), Unlike, "instances over the whole cluster; instead of `nodes`"),
-    field("constraints", Map(CONSTRAINTS), Empty, "requirements that a node must meet to be eligible"),
+    field("constraints", Map(CONSTRAINTS), Empty, "requirements that a node must meet to be eligible").in_steps(),
     field("spread", Text(&words::LABEL), Empty, "the node label over whose values instances are spread"),
     field("singleton", Flag, Absent::Flag(false), "at most one instance at any time, under a lease of the ledger"),
     // How it runs.
-    field("mode", Choice(&["exec", "landlock", "jail"]), Word(&["exec"]), "the sandbox"),
+    field("mode", Choice(&["exec", "landlock", "jail"]), Word(&["exec"]), "the sandbox").in_steps(),
     field(
         "mounts",
         List(&Map(MOUNT), ENTRIES_MAX),
         Empty,
         "shared files, folders and secrets to provide to the program",
-    ),
+    )
+    .in_steps(),
     field(
         "onChange",
         Text(&words::ON_CHANGE),
@@ -161,68 +180,84 @@ pub(crate) const FIELDS: &[Field] = &[
         List(&Text(&words::TEXT), ENTRIES_MAX),
         Empty,
         "the command for `onChange: reload` and `narun service reload`",
-    ),
+    )
+    .since(0, 7),
     field("volumes", List(&Map(VOLUME), VOLUMES_MAX), Empty, "folders for data that outlives instances and revisions"),
-    field("ports", List(&Map(PORTS), PORTS_MAX), Empty, "ports to assign to each instance"),
-    field("showSecrets", Flag, Absent::Flag(false), "do not redact secret values from the output"),
-    field("workingDirectory", Text(&words::ABSOLUTE), Empty, "the working directory; default: a private one"),
-    field("user", Text(&words::USER), Empty, "the user to run as"),
+    field("ports", List(&Map(PORTS), PORTS_MAX), Empty, "ports to assign to each instance").since(0, 7).in_steps(),
+    field("showSecrets", Flag, Absent::Flag(false), "do not redact secret values from the output").in_steps(),
+    field("workingDirectory", Text(&words::ABSOLUTE), Empty, "the working directory; default: a private one")
+        .since(0, 7)
+        .in_steps(),
+    field("user", Text(&words::USER), Empty, "the user to run as").in_steps(),
     field(
         "capabilities",
         List(&Text(&words::CAPABILITY), CAPABILITIES_MAX),
         Unlike,
         "the capabilities to keep; default: those needed by programs that start as root",
-    ),
-    field("memoryMB", Whole(0, MEBIBYTES_MAX), Absent::Whole(0), "reserved memory, in MiB"),
-    field("memoryMaxMB", Whole(0, MEBIBYTES_MAX), Absent::Whole(0), "the memory limit, in MiB"),
-    field("cpuCores", Number(65_536.0), Absent::Whole(0), "the CPU limit, in cores"),
+    )
+    .in_steps(),
+    field("memoryMB", Whole(0, MEBIBYTES_MAX), Absent::Whole(0), "reserved memory, in MiB").in_steps(),
+    field("memoryMaxMB", Whole(0, MEBIBYTES_MAX), Absent::Whole(0), "the memory limit, in MiB").in_steps(),
+    field("cpuCores", Number(65_536.0), Absent::Whole(0), "the CPU limit, in cores").in_steps(),
     field(
         "pidsMax",
         Whole(1, 1 << 22),
         Absent::Whole(confinement::PIDS_MAX as u64),
         "the maximum number of processes and threads",
-    ),
-    field("diskMB", Whole(0, MEBIBYTES_MAX), Absent::Whole(0), "size limit of the working directory, in MiB; 0: none"),
-    field("openFilesMax", Whole(0, 1 << 30), Absent::Whole(0), "the limit on open files; 0: inherit narun's limit"),
-    field("cgroupParent", Text(&words::GROUP), Empty, "the parent of the instance's cgroup"),
-    field("networkNamespacePath", Text(&words::ABSOLUTE), Empty, "the network namespace to join"),
-    field("namespaces", List(&Choice(&["pid", "ipc", "mount"]), 3), Empty, "private namespaces"),
-    field("landlock", Map(LANDLOCK), Empty, "what `mode: landlock` allows access to"),
-    field("nonet", FlagOrMap(NONET), Absent::Flag(false), "restrict the network to loopback"),
-    field("metrics", Map(METRICS), Unlike, "the metrics endpoint, for `narun service endpoints`"),
+    )
+    .in_steps(),
+    field("diskMB", Whole(0, MEBIBYTES_MAX), Absent::Whole(0), "size limit of the working directory, in MiB; 0: none")
+        .since(0, 7)
+        .in_steps(),
+    field("openFilesMax", Whole(0, 1 << 30), Absent::Whole(0), "the limit on open files; 0: inherit narun's limit")
+        .since(0, 7)
+        .in_steps(),
+    field("cgroupParent", Text(&words::GROUP), Empty, "the parent of the instance's cgroup").in_steps(),
+    field("networkNamespacePath", Text(&words::ABSOLUTE), Empty, "the network namespace to join").in_steps(),
+    field("namespaces", List(&Choice(&["pid", "ipc", "mount"]), 3), Empty, "private namespaces").in_steps(),
+    field("landlock", Map(LANDLOCK), Empty, "what `mode: landlock` allows access to").in_steps(),
+    field("nonet", FlagOrMap(NONET), Absent::Flag(false), "restrict the network to loopback").in_steps(),
+    field("metrics", Map(METRICS), Unlike, "the metrics endpoint, for `narun service endpoints`").since(0, 7),
     field("jail", Map(JAIL), Empty, "what `mode: jail` sets up (FreeBSD)"),
     field(
         "enforce",
         Choice(&["strict", "best-effort"]),
         Word(&["strict"]),
         "whether an unenforceable limit is an error",
-    ),
+    )
+    .in_steps(),
     field(
         "require",
         Choice(&["available", "strict"]),
         Word(&["available"]),
         "which sandbox rules the kernel must support",
-    ),
+    )
+    .in_steps(),
     field(
         "reach",
         Choice(&["own", "signals", "host"]),
         Unlike,
         "the program's access to narun and other services: none, signals, or everything that its user can do",
-    ),
+    )
+    .in_steps(),
     // How it is supervised.
     field("restart", Choice(&["always", "on-failure", "never"]), Word(&["always"]), "when to restart an instance"),
-    field("health", Map(HEALTH), Unlike, "the health check"),
-    field("rollback", Choice(&["auto", "never"]), Unlike, "whether a failed update is rolled back"),
+    field("health", Map(HEALTH), Unlike, "the health check").since(0, 7),
+    field("rollback", Choice(&["auto", "never"]), Unlike, "whether a failed update is rolled back").since(0, 7),
     field(
         "maxUnavailable",
         Whole(1, REPLICAS_MAX),
         Absent::Whole(1),
         "how many instances an update or restart replaces at once",
-    ),
-    field("order", Choice(&["stop-first", "start-first"]), Word(&["stop-first"]), "how instances are replaced"),
-    field("sockets", List(&Map(SOCKET), SOCKETS_MAX), Empty, "listening sockets to pass to the program"),
-    field("stopSignal", Text(&words::SIGNAL), Word(&["SIGTERM", "TERM"]), "the signal sent to stop the program"),
-    field("stopGraceSeconds", Whole(0, SECONDS_MAX), Absent::Whole(10), "time allowed to stop before SIGKILL"),
+    )
+    .since(0, 7),
+    field("order", Choice(&["stop-first", "start-first"]), Word(&["stop-first"]), "how instances are replaced")
+        .since(0, 7),
+    field("sockets", List(&Map(SOCKET), SOCKETS_MAX), Empty, "listening sockets to pass to the program").since(0, 7),
+    field("stopSignal", Text(&words::SIGNAL), Word(&["SIGTERM", "TERM"]), "the signal sent to stop the program")
+        .in_steps(),
+    field("stopGraceSeconds", Whole(0, SECONDS_MAX), Absent::Whole(10), "time allowed to stop before SIGKILL")
+        .in_steps(),
     // When it runs.
     field(
         "runMode",
@@ -239,7 +274,8 @@ pub(crate) const FIELDS: &[Field] = &[
         Whole(1, cron::RETRY_BACKOFF_SECONDS_MAX),
         Absent::Whole(cron::RETRY_BACKOFF_SECONDS),
         "the delay before the first retry; doubles with each retry, up to 5 minutes",
-    ),
+    )
+    .in_steps(),
     field("jobTimeoutSeconds", Whole(0, SECONDS_MAX), Absent::Whole(0), "the time limit of a run; 0: none"),
     field("cronMaxRetries", Whole(0, RETRIES_MAX), Absent::Whole(0), "older spelling of `jobMaxRetries`"),
     field("cronTimeoutSeconds", Whole(0, SECONDS_MAX), Absent::Whole(0), "older spelling of `jobTimeoutSeconds`"),
@@ -263,9 +299,11 @@ pub(crate) const FIELDS: &[Field] = &[
         Absent::Whole(cron::STARTING_DEADLINE_SECONDS),
         "how late a run may start",
     ),
-    field("onNodeLoss", Choice(&["fail", "rerun"]), Word(&["fail"]), "what happens to a run whose node is lost"),
-    field("queue", Text(&words::SERVICE), Word(&[job::QUEUE_DEFAULT]), "the job's queue"),
-    field("priority", Whole(0, job::PRIORITY_MAX), Absent::Whole(0), "jobs with a higher priority start first"),
+    field("onNodeLoss", Choice(&["fail", "rerun"]), Word(&["fail"]), "what happens to a run whose node is lost")
+        .in_steps(),
+    field("queue", Text(&words::SERVICE), Word(&[job::QUEUE_DEFAULT]), "the job's queue").in_steps(),
+    field("priority", Whole(0, job::PRIORITY_MAX), Absent::Whole(0), "jobs with a higher priority start first")
+        .in_steps(),
     field("terminal", Text(&words::TERMINAL), Empty, "the size of the job's terminal, such as `80x24`"),
     field("suspend", Flag, Absent::Flag(false), "suspend the schedule"),
     field(

@@ -5,6 +5,7 @@
 
 use serde_json::{Map, Value, json};
 
+use crate::fields::FIELDS;
 use crate::mistake::Mistakes;
 use crate::tree::{Node, WRITTEN_LEN_MAX};
 use crate::{
@@ -77,55 +78,84 @@ impl ServiceSpec {
     /// environment, confinement and whether it runs under a lease. A revision that changes only other fields (replicas,
     /// nodes, grace period) leaves running instances alone.
     pub fn launch_hash_input(&self) -> Vec<u8> {
+        let Self {
+            name,
+            tag,
+            command,
+            directory,
+            args,
+            pre_deploy,
+            pre_start,
+            env,
+            mounts,
+            volumes,
+            ports,
+            sockets,
+            shows_secrets,
+            singleton,
+            confinement,
+            health,
+            // These decide where and when instances run, not what they run.
+            placement: _,
+            constraints: _,
+            mode: _,
+            // The node applies these to an instance that is already running.
+            on_change: _,
+            reload: _,
+            supervision: _,
+            updates: _,
+            // Only tells clients where to scrape.
+            metrics: _,
+        } = self;
         let variable = |variable: &crate::EnvVar| match &variable.secret {
             Some(secret) => json!([variable.name, "", secret.as_str()]),
             None => json!([variable.name, variable.value]),
         };
-        let env: Vec<_> = self.env.iter().map(variable).collect();
+        let env: Vec<_> = env.iter().map(variable).collect();
         let mut input = vec![
             json!("launch"),
             json!(VERSION),
-            json!(self.name.as_str()),
-            json!(self.tag),
-            json!(self.command),
-            json!(self.args),
+            json!(name.as_str()),
+            json!(tag),
+            json!(command),
+            json!(args),
             json!(env),
         ];
         // Defaults are omitted, so that the hash matches that of versions without these fields.
-        let confinement = execution::written_confinement(&self.confinement);
+        let confinement = execution::written_confinement(confinement);
         if !confinement.is_empty() {
             input.push(Value::Object(confinement));
         }
-        if self.singleton {
+        if *singleton {
             input.push(json!("singleton"));
         }
-        if !self.mounts.is_empty() {
-            input.push(Value::Object(mounts::write(&self.mounts, OnChange::default())));
+        if !mounts.is_empty() {
+            input.push(Value::Object(mounts::write(mounts, OnChange::default())));
         }
-        if !self.volumes.is_empty() {
-            input.push(Value::Object(volumes::write(&self.volumes)));
+        if !volumes.is_empty() {
+            input.push(Value::Object(volumes::write(volumes)));
         }
-        if !self.ports.is_empty() {
-            input.push(Value::Object(ports::write(&self.ports, None)));
+        if !ports.is_empty() {
+            input.push(Value::Object(ports::write(ports, None)));
         }
-        if !self.sockets.is_empty() {
-            input.push(Value::Object(sockets::write(&self.sockets)));
+        if !sockets.is_empty() {
+            input.push(Value::Object(sockets::write(sockets)));
         }
-        if let Some(directory) = &self.directory {
+        if let Some(directory) = directory {
             input.push(json!(["directory", directory]));
         }
-        if !self.pre_start.is_empty() {
-            input.push(json!(["before", self.pre_start]));
+        if !pre_start.is_empty() {
+            input.push(json!(["before", pre_start]));
         }
         // Included because `preDeploy` runs only before instances are replaced.
-        if !self.pre_deploy.is_empty() {
-            input.push(json!(["first", self.pre_deploy]));
+        if !pre_deploy.is_empty() {
+            input.push(json!(["first", pre_deploy]));
         }
         // Included so that a faulty health check costs one instance, like a faulty program.
-        if self.health.is_some() {
-            input.push(Value::Object(health::write(self.health.as_ref(), &Updates::default())));
+        if health.is_some() {
+            input.push(Value::Object(health::write(health.as_ref(), &Updates::default())));
         }
-        if self.shows_secrets {
+        if *shows_secrets {
             input.push(json!("shows secrets"));
         }
         Value::Array(input).to_string().into_bytes()
@@ -142,47 +172,81 @@ impl ServiceSpec {
         self.to_written().into_iter().map(|(name, _)| name)
     }
 
+    /// The given fields that older versions reject, each with the major and minor version that introduced it.
+    pub fn gated_fields(&self) -> impl Iterator<Item = (&'static str, (u64, u64))> {
+        self.given_fields().filter_map(|name| {
+            let row = FIELDS.iter().find(|row| row.name == name)?;
+            Some((row.name, row.since?))
+        })
+    }
+
     /// The fields that differ from their defaults, in the order in which they are stored and shown.
     pub(crate) fn to_written(&self) -> Map<String, Value> {
+        let Self {
+            name,
+            tag,
+            command,
+            directory,
+            args,
+            pre_deploy,
+            pre_start,
+            env,
+            mounts,
+            on_change,
+            reload,
+            volumes,
+            ports,
+            sockets,
+            metrics,
+            shows_secrets,
+            placement,
+            constraints,
+            singleton,
+            confinement,
+            supervision,
+            health,
+            updates,
+            mode,
+        } = self;
         let mut fields = Map::new();
         let mut put = |name: &str, value: Value| fields.insert(name.to_owned(), value);
-        put("name", json!(self.name.as_str()));
-        put("tag", json!(self.tag));
-        if let Some(command) = &self.command {
+        put("name", json!(name.as_str()));
+        put("tag", json!(tag));
+        if let Some(command) = command {
             put("command", json!(command));
         }
-        if let Some(directory) = &self.directory {
+        if let Some(directory) = directory {
             put("workingDirectory", json!(directory));
         }
-        if !self.args.is_empty() {
-            put("args", json!(self.args));
+        if !args.is_empty() {
+            put("args", json!(args));
         }
-        if !self.pre_deploy.is_empty() {
-            put("preDeploy", json!(self.pre_deploy));
+        if !pre_deploy.is_empty() {
+            put("preDeploy", json!(pre_deploy));
         }
-        if !self.pre_start.is_empty() {
-            put("preStart", json!(self.pre_start));
+        if !pre_start.is_empty() {
+            put("preStart", json!(pre_start));
         }
-        if !self.env.is_empty() {
+        if !env.is_empty() {
             let variable = |variable: &crate::EnvVar| match &variable.secret {
                 Some(secret) => json!({ "name": variable.name, "valueFromSecret": secret.as_str() }),
                 None => json!({ "name": variable.name, "value": variable.value }),
             };
-            put("env", self.env.iter().map(variable).collect());
+            put("env", env.iter().map(variable).collect());
         }
-        fields.extend(mounts::write(&self.mounts, self.on_change));
-        if !self.reload.is_empty() {
-            fields.insert("reload".to_owned(), json!(self.reload));
+        fields.extend(mounts::write(mounts, *on_change));
+        if !reload.is_empty() {
+            fields.insert("reload".to_owned(), json!(reload));
         }
-        fields.extend(volumes::write(&self.volumes));
-        fields.extend(ports::write(&self.ports, self.metrics.as_ref()));
-        fields.extend(sockets::write(&self.sockets));
-        if self.shows_secrets {
+        fields.extend(volumes::write(volumes));
+        fields.extend(ports::write(ports, metrics.as_ref()));
+        fields.extend(sockets::write(sockets));
+        if *shows_secrets {
             fields.insert("showSecrets".to_owned(), json!(true));
         }
         let mut put = |name: &str, value: Value| fields.insert(name.to_owned(), value);
         let place = |name: &str, replicas: u32| json!({ "name": name, "replicas": replicas });
-        match &self.placement {
+        match placement {
             Placement::Cluster { replicas } => put("replicas", json!(replicas)),
             Placement::EachNode { replicas } => put("nodes", json!([place("all", *replicas)])),
             Placement::Named(places) => put(
@@ -196,16 +260,16 @@ impl ServiceSpec {
                     .collect(),
             ),
         };
-        let constraints = self.constraints.to_written();
+        let constraints = constraints.to_written();
         if !constraints.is_empty() {
             put("constraints", Value::Object(constraints));
         }
-        if self.singleton {
+        if *singleton {
             put("singleton", json!(true));
         }
-        fields.extend(execution::write(&self.confinement, &self.supervision));
-        fields.extend(health::write(self.health.as_ref(), &self.updates));
-        match &self.mode {
+        fields.extend(execution::write(confinement, supervision));
+        fields.extend(health::write(health.as_ref(), updates));
+        match mode {
             RunMode::Service => {}
             RunMode::Cron(cron) => fields.extend(cron::write(cron)),
             RunMode::Job(job) => fields.extend(job::write(job)),

@@ -55,7 +55,7 @@ pub const FAILED: u8 = 125;
 
 /// Runs a step and returns its exit code. `words` holds only the recipe; the other inputs are in [`STEP_VARIABLES`].
 pub fn run_step(words: &[OsString]) -> u8 {
-    let recipe = words.first().and_then(|word| serde_json::from_str::<Recipe>(word.to_str()?).ok());
+    let recipe = words.first().and_then(|word| Recipe::of_json(word.to_str()?));
     let [known, readers] = STEP_VARIABLES.map(|name| env::var(name).ok());
     let context = known.map_or(Some(Context::default()), |context| serde_json::from_str(&context).ok());
     let (Some(recipe), Some(context)) = (recipe, context) else {

@@ -22,7 +22,7 @@ use axum::response::{IntoResponse, Response};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
-use narun_core::confinement::Network;
+use narun_core::confinement::{Confinement, Limits, Network};
 use narun_core::refusal::{Refusal, RefusalCode};
 use narun_core::time::Wall;
 use narun_crdt::access::{Bearer, Right, Token};
@@ -108,12 +108,61 @@ impl Access {
     /// Checks that the caller may run a program with this specification.
     pub(crate) fn may_run(&self, spec: &ServiceSpec) -> Result<(), Refusal> {
         let Some(token) = self.token.as_ref().filter(|token| token.right != Right::Admin) else { return Ok(()) };
-        let confinement = &spec.confinement;
-        self.may_run_as(confinement.user.as_deref())?;
+        let ServiceSpec {
+            confinement,
+            // What the program is and receives. Any token that may deploy may choose these.
+            name: _,
+            tag: _,
+            command: _,
+            directory: _,
+            args: _,
+            pre_deploy: _,
+            pre_start: _,
+            env: _,
+            mounts: _,
+            on_change: _,
+            reload: _,
+            volumes: _,
+            ports: _,
+            sockets: _,
+            metrics: _,
+            shows_secrets: _,
+            // Where and when the program runs, and how it is supervised.
+            placement: _,
+            constraints: _,
+            singleton: _,
+            supervision: _,
+            health: _,
+            updates: _,
+            mode: _,
+        } = spec;
+        let Confinement {
+            user,
+            capabilities,
+            limits,
+            network,
+            // These grant nothing beyond the permissions of the program's user.
+            namespaces: _,
+            landlock: _,
+            best_effort: _,
+            require_strict: _,
+            reach: _,
+        } = confinement;
+        let Limits {
+            cgroup_parent,
+            // Any token that may deploy may size its programs.
+            memory_low: _,
+            memory_max: _,
+            cpu_millicores: _,
+            pids_max: _,
+            open_files: _,
+            disk_max: _,
+        } = limits;
+        self.may_run_as(user.as_deref())?;
         let fields = [
-            ("capabilities", confinement.capabilities.is_some()),
-            ("cgroupParent", confinement.limits.cgroup_parent.is_some()),
-            ("networkNamespacePath", matches!(confinement.network, Network::Join(_))),
+            ("capabilities", capabilities.is_some()),
+            ("cgroupParent", cgroup_parent.is_some()),
+            ("networkNamespacePath", matches!(network, Network::Join(_))),
         ];
         match fields.into_iter().find(|(_, is_set)| *is_set) {
             Some((field, _)) => Err(not_allowed(format!(

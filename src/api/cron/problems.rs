@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use narun_client::wire::Problem;
 use narun_core::reason::Reason;
-use narun_engine::version_of;
+use narun_engine::compat::Feature;
 use narun_engine::view::{ServiceView, View};
 use narun_ledger::question::{Answer, FailedCronJob, Question};
 use narun_spec::RunMode;
@@ -17,16 +17,13 @@ use crate::cluster::ledger::name_of;
 /// Timeout of the query for failed runs. It is short because the status request waits for it.
 const ASK_WITHIN: Duration = Duration::from_millis(1_500);
 
-/// The first version that supports the query for failed runs.
-const FIRST_VERSION: (u64, u64) = (0, 5);
-
 /// Reports cron specs that no node can run, and, if the ledger `answers`, those whose last run failed.
 pub(crate) async fn problems(state: &ApiState, view: &View, answers: bool) -> Vec<Problem> {
     let crons: Vec<&ServiceView> =
         view.services.iter().map(AsRef::as_ref).filter(|service| is_fired(service)).collect();
     let mut problems: Vec<Problem> = crons.iter().filter_map(|service| nobody(view, service)).collect();
     let is_new =
-        view.nodes.iter().filter_map(|node| node.version.as_deref()).all(|text| version_of(text) >= FIRST_VERSION);
+        view.nodes.iter().filter_map(|node| node.version.as_deref()).all(|text| Feature::FailedRunsQuery.is_in(text));
     if answers
         && is_new
         && !crons.is_empty()

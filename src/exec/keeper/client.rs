@@ -31,7 +31,7 @@ pub use super::place::ClientError;
 use super::place::{Connected, Link, Place, send};
 use super::ports::Ports;
 pub use super::sessions::Beside;
-use narun_core::confinement::Confinement;
+use narun_core::confinement::{Confinement, Limits};
 use narun_core::ids::{InstanceId, RunId, ServiceName};
 use narun_core::layout::Layout;
 use narun_core::plan::{Identity, Kept, LaunchPlan, PortProbe, ProcessEvent};
@@ -620,16 +620,78 @@ impl Task {
 
     /// Whether a plan needs a feature that this keeper would silently ignore.
     fn is_beyond_keeper(&self, plan: &LaunchPlan) -> bool {
-        let asks_much = plan.confinement != Confinement::default() || plan.identity.is_some();
+        let LaunchPlan {
+            confinement,
+            identity,
+            lease_until,
+            files,
+            secrets,
+            volumes,
+            before,
+            instead,
+            terminal,
+            // Every keeper supports these.
+            instance: _,
+            run: _,
+            launch_hash: _,
+            binary: _,
+            interpreter: _,
+            args: _,
+            env: _,
+            work_dir: _,
+            log_dir: _,
+            replaceable: _,
+            revision: _,
+            // Checked through `is_of_host`, `is_step` and `systemd::is_asked`.
+            called: _,
+            is_ledger_run: _,
+            sockets: _,
+            notify: _,
+            // These matter only with secrets, files or a step, which are checked.
+            shows_secrets: _,
+            reloads: _,
+            starts: _,
+            // The node assigns ports and directs stops itself.
+            ports: _,
+            stop: _,
+            // Checks are separate requests with their own version tests.
+            check: _,
+            // Not checked: an older keeper ignores it.
+            directory: _,
+        } = plan;
+        let Confinement {
+            limits,
+            // The comparison with the default covers these.
+            user: _,
+            capabilities: _,
+            namespaces: _,
+            network: _,
+            landlock: _,
+            best_effort: _,
+            require_strict: _,
+            reach: _,
+        } = confinement;
+        let Limits {
+            // The comparison with the default covers these.
+            memory_low: _,
+            memory_max: _,
+            cpu_millicores: _,
+            pids_max: _,
+            cgroup_parent: _,
+            // Not checked: an older keeper that applies the other limits ignores these.
+            open_files: _,
+            disk_max: _,
+        } = limits;
+        let asks_much = *confinement != Confinement::default() || identity.is_some();
         self.version < VERSION_CONFINES && asks_much
-            || self.version < VERSION_LEASES && plan.lease_until.is_some()
+            || self.version < VERSION_LEASES && lease_until.is_some()
             // The keeper would use the service's name as `argv[0]`, and many programs would then not find their files.
             || self.version < VERSION_CHECKS && plan.is_of_host()
-            || self.version < VERSION_FILES && !(plan.files.is_empty() && plan.secrets.is_empty())
-            || self.version < VERSION_TERMINALS && plan.terminal.is_some()
+            || self.version < VERSION_FILES && !(files.is_empty() && secrets.is_empty())
+            || self.version < VERSION_TERMINALS && terminal.is_some()
             || self.version < VERSION_REPORTS && plan.is_step()
             || self.version < VERSION_VOLUMES
-                && !(plan.volumes.is_empty() && plan.before.is_empty() && plan.instead.is_empty() && !systemd::is_asked(plan))
+                && !(volumes.is_empty() && before.is_empty() && instead.is_empty() && !systemd::is_asked(plan))
     }
 
     async fn refuse_launch(&mut self, run: RunId) {

@@ -24,6 +24,7 @@
 pub mod blobs;
 pub(crate) mod catalog;
 pub mod cluster;
+pub mod compat;
 pub(crate) mod data;
 pub mod effect;
 pub mod input;
@@ -99,7 +100,6 @@ use services::singletons::Singletons;
 use view::View;
 
 pub use restore::{RestoreError, Stored, first_rows, next_boot};
-pub use runs::leases::version_of;
 
 /// The engine's configuration: facts about its host and its cluster.
 pub struct EngineConfig {

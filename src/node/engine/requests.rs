@@ -18,8 +18,8 @@ use narun_spec::{NamedPlace, Place, Placement, REPLICAS_MAX, RunMode, ServiceSpe
 use crate::Engine;
 use crate::cluster::addresses::to_dial;
 use crate::cluster::tickets::Grant;
-use crate::data::files::{FILES_SINCE, same_files};
-use crate::data::volumes::VOLUMES_SINCE;
+use crate::compat::Feature;
+use crate::data::files::same_files;
 use crate::effect::Response;
 use crate::input::{Deploy, NewFile, Request};
 use crate::out::Out;
@@ -32,29 +32,6 @@ pub(crate) const SERVICES_MAX: usize = 10_000;
 
 pub(crate) type Answer = Result<Response, Refusal>;
 
-/// The first version with the field `reach`.
-const REACH_SINCE: (u32, u32) = (0, 5);
-
-/// Fields that are gated together with volumes.
-const FIELDS_OF_0_7: [&str; 13] = [
-    "diskMB",
-    "health",
-    "maxUnavailable",
-    "metrics",
-    "openFilesMax",
-    "order",
-    "ports",
-    "preDeploy",
-    "preStart",
-    "reload",
-    "rollback",
-    "sockets",
-    "workingDirectory",
-];
-
-/// The first version that runs host programs in place. Earlier versions see such a service as lacking a binary.
-const IN_PLACE_SINCE: (u32, u32) = (0, 5);
-
 /// Whether an instance is in a crash loop, or has failed and its policy allows no retry.
 fn is_given_up(one: &InstanceReport) -> bool {
     match one.state() {
@@ -62,12 +39,6 @@ fn is_given_up(one: &InstanceReport) -> bool {
         State::Finished => !one.ready,
         _ => false,
     }
-}
-
-/// The major and minor version.
-fn number_of(version: &str) -> Option<(u32, u32)> {
-    let mut numbers = version.split('.').map(str::parse);
-    Some((numbers.next()?.ok()?, numbers.next()?.ok()?))
 }
 
 impl Engine {
@@ -93,7 +64,7 @@ impl Engine {
             Request::CleanStore(cleanup) => Ok(self.clean_store(&cleanup, out)),
             Request::Exec(exec) => self.exec(*exec),
             Request::WhyWaits(body) => Ok(Response::Waits(self.why_waits(&body))),
-            Request::PutFile(new) => match self.all_know("shared files", FILES_SINCE) {
+            Request::PutFile(new) => match self.all_know("shared files", Feature::SharedFiles) {
                 Ok(()) => self.put_file(*new, out),
                 Err(refusal) => Err(refusal),
             },
@@ -259,18 +230,18 @@ impl Engine {
             return Err(invalid(format!("cannot wait for {acks} nodes to acknowledge: the cluster has {members}")));
         }
         if spec.confinement.reach.is_some() {
-            self.all_know("`reach`", REACH_SINCE)?;
+            self.all_know("`reach`", Feature::Reach)?;
         }
         spec.resolve_local(&self.config.name).map_err(|mistake| invalid(mistake.to_string()))?;
         new.iter().try_for_each(|new| self.check_file(new, dry_run))?;
         let files = self.pinned(spec, new)?;
         self.check_secrets(spec)?;
         self.check_volumes(spec)?;
-        if let Some(field) = spec.given_fields().find(|field| FIELDS_OF_0_7.contains(&field.as_str())) {
-            self.all_know(&format!("`{field}`"), VOLUMES_SINCE)?;
+        for (field, since) in spec.gated_fields() {
+            self.all_know(&format!("`{field}`"), Feature::SpecField(since))?;
         }
         if spec.on_change.is_live() {
-            self.all_know("this `onChange`", VOLUMES_SINCE)?;
+            self.all_know("this `onChange`", Feature::Reload)?;
         }
         let len = Revision::desired_len(spec, images, &files);
         if len > DESIRED_LEN_MAX {
@@ -287,7 +258,7 @@ impl Engine {
 
     /// Rejects a host program that some member could not run or report.
     fn check_program(&self, program: &str) -> Result<(), Refusal> {
-        self.all_know("a `command` without a binary", IN_PLACE_SINCE)?;
+        self.all_know("a `command` without a binary", Feature::HostPrograms)?;
         let limit = |text: String| Err(Refusal::new(RefusalCode::Limit, text));
         let len = program.len();
         if len > PATH_LEN_MAX {
@@ -302,11 +273,9 @@ impl Engine {
 
     /// Rejects a feature that some member does not support. That member would treat the whole specification as
     /// unreadable.
-    pub(crate) fn all_know(&self, what: &str, since: (u32, u32)) -> Result<(), Refusal> {
-        let is_older = |key: &NodeKey| {
-            let version = self.known.facts(key).and_then(|facts| number_of(&facts.version));
-            version.is_some_and(|version| version < since)
-        };
+    pub(crate) fn all_know(&self, what: &str, feature: Feature) -> Result<(), Refusal> {
+        let is_older =
+            |key: &NodeKey| self.known.facts(key).is_some_and(|facts| feature.is_missing_from(&facts.version));
         let members = self.cluster.members().iter().filter(|(key, _)| is_older(key));
         let older: Vec<String> = members.map(|(_, member)| format!("`{}`", member.name)).collect();
         if older.is_empty() {
@@ -472,7 +441,7 @@ impl Engine {
                 "set `onChange: signal:HUP` in its specification, or use `narun service restart {name}`"
             )));
         }
-        self.all_know("`service reload`", VOLUMES_SINCE)?;
+        self.all_know("`service reload`", Feature::Reload)?;
         let reloads = reloads(service) + 1;
         let (spec, draft) = (service.current.spec.clone(), Draft { reloads, ..Draft::like(service, "reload") });
         Ok(self.revise(&spec, draft, false, out).0)

@@ -121,40 +121,6 @@ pub(super) const PLAN: &[Field] = &[
     field("text", Text(&words::TARGET), Unlike, "a file with a human-readable form of the plan"),
 ];
 
-/// Specification fields that have the same meaning for a step.
-const SHARED: [&str; 30] = [
-    "mounts",
-    "user",
-    "nodes",
-    "constraints",
-    "workingDirectory",
-    "capabilities",
-    "memoryMB",
-    "memoryMaxMB",
-    "cpuCores",
-    "pidsMax",
-    "diskMB",
-    "openFilesMax",
-    "cgroupParent",
-    "networkNamespacePath",
-    "namespaces",
-    "nonet",
-    "mode",
-    "landlock",
-    "enforce",
-    "require",
-    "reach",
-    "stopSignal",
-    "stopGraceSeconds",
-    "onNodeLoss",
-    "jobRetryBackoffSeconds",
-    "queue",
-    "priority",
-    "showSecrets",
-    "ports",
-    "preStart",
-];
-
 /// A duration. Empty means omitted.
 const DURATION: crate::fields::TextRule = crate::fields::TextRule {
     len_max: 32,
@@ -172,11 +138,11 @@ const NAMES_SCHEMA: &str = r#"{"type": ["string", "array"], "items": {"type": "s
 
 /// The fields of a step.
 pub(super) fn of_steps() -> Vec<Field> {
-    let shared = FIELDS.iter().filter(|row| SHARED.contains(&row.name));
+    let shared = FIELDS.iter().filter(|row| row.in_steps);
     OF_STEPS.iter().chain(shared).copied().collect()
 }
 
 /// Whether a step's field is passed unchanged to its specification.
 pub(super) fn is_shared(name: &str) -> bool {
-    SHARED.contains(&name)
+    FIELDS.iter().any(|row| row.in_steps && row.name == name)
 }

@@ -146,6 +146,17 @@ pub struct Archive {
 }
 
 impl Recipe {
+    /// The recipe in the arguments of a step, where it follows [`STEP_COMMAND`](super::STEP_COMMAND). The caller checks
+    /// that the arguments belong to a step.
+    pub fn of_args(args: &[String]) -> Option<Self> {
+        Self::of_json(args.get(1)?)
+    }
+
+    /// Decodes the argument that holds the recipe. Returns `None` if this version cannot read it.
+    pub fn of_json(text: &str) -> Option<Self> {
+        serde_json::from_str(text).ok()
+    }
+
     /// Whether the step runs anything. A step may only check out files into its workspace.
     pub fn does_something(&self) -> bool {
         !self.run.is_empty() || !self.command.is_empty() || !self.image.is_empty()

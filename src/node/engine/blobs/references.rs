@@ -11,13 +11,11 @@ use narun_crdt::catalog::DocKey;
 use narun_crdt::document::RevisionId;
 
 use crate::Engine;
+use crate::compat::Feature;
 use crate::effect::Response;
 use crate::out::Out;
 use crate::requests::Answer;
 use crate::services::{Rev, Service};
-
-/// The first version with released revisions. Earlier versions would roll back to them.
-const RELEASES_SINCE: (u32, u32) = (0, 12);
 
 /// One reason why the cluster keeps a blob.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -147,7 +145,7 @@ impl Engine {
             Release::AllBut(keep) => self.services.iter().flat_map(|service| self.older(service, *keep)).collect(),
         };
         if !released.is_empty() {
-            let known = self.all_know("releasing revisions", RELEASES_SINCE);
+            let known = self.all_know("releasing revisions", Feature::ReleasedRevisions);
             known.map_err(|refusal| refusal.hint("upgrade them first"))?;
         }
         let mut by_service: BTreeMap<DocKey, Vec<RevisionId>> = BTreeMap::new();

@@ -10,6 +10,7 @@ use narun_crdt::workflow_file::WorkflowFile;
 use narun_ledger::workflow_run::TEXT_LEN_MAX;
 
 use crate::Engine;
+use crate::compat::Feature;
 use crate::effect::Response;
 use crate::out::Out;
 use crate::requests::Answer;
@@ -17,9 +18,6 @@ use crate::view::WorkflowView;
 
 /// The maximum number of workflows in a cluster.
 const WORKFLOWS_MAX: usize = 1_000;
-
-/// The first version with workflows. Earlier voters cannot read their commands.
-pub(crate) const WORKFLOWS_SINCE: (u32, u32) = (0, 11);
 
 /// All workflows, by name.
 pub(crate) type Workflows = BTreeMap<ServiceName, Arc<WorkflowFile>>;
@@ -33,7 +31,7 @@ impl Engine {
         by: String,
         out: &mut Out,
     ) -> Answer {
-        self.all_know("workflows", WORKFLOWS_SINCE)?;
+        self.all_know("workflows", Feature::Workflows)?;
         let limit = |text: String| Err(Refusal::new(RefusalCode::Limit, text));
         if text.len() > TEXT_LEN_MAX {
             return limit(format!("the file is {} bytes long; the limit is {TEXT_LEN_MAX}", text.len()));

@@ -18,14 +18,11 @@ use narun_crdt::roster::Subject;
 use narun_ledger::question::{Answer as Answered, LedgerStatus, Question};
 
 use crate::Engine;
+use crate::compat::Feature;
 use crate::effect::Effect;
 use crate::out::Out;
 use crate::requests::Answer;
-use crate::runs::leases::version_of;
 use crate::view::NodeStatus;
-
-/// The first version whose leaders hand over the vote of a node that is about to be removed.
-const FIRST_VERSION: (u64, u64) = (0, 5);
 
 /// How long the replacement voter has to catch up and start voting. That takes a second or two, and longer over a slow
 /// link.
@@ -236,7 +233,7 @@ impl Engine {
             return refuse(text, "bring the other voters back first, or see `narun ledger recover --help`");
         };
         let heeds =
-            |node: &NodeKey| self.known.facts(node).is_some_and(|facts| version_of(&facts.version) >= FIRST_VERSION);
+            |node: &NodeKey| self.known.facts(node).is_some_and(|facts| Feature::VoteHandover.is_in(&facts.version));
         // A leader of an earlier version drops a voter only after its removal from the cluster.
         if !heeds(&leader) && rest > total / 2 {
             return Verdict::Go;

@@ -14,14 +14,11 @@ use narun_gossip::sync::{self, Offer, Roots};
 use super::addresses::to_dial;
 use super::reports::About;
 use crate::Engine;
+use crate::compat::Feature;
 use crate::effect::{Effect, Table};
 use crate::out::Out;
 use crate::restore::BOOT;
-use crate::runs::leases::version_of;
 use crate::services::programs;
-
-/// The first version that compacts an oversized history by itself. Earlier versions exit when a history exceeds 6 MiB.
-const FIRST_BOUNDED: (u64, u64) = (0, 5);
 
 /// The kinds of rejected messages, which are counted separately.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -256,7 +253,7 @@ impl Engine {
             }
             Ok(Merged::Shortened) => {
                 self.document_changed(&delta.key, out);
-                if self.has_members_before(FIRST_BOUNDED)
+                if self.has_members_without(Feature::BoundedHistory)
                     && let Some(whole) = self.catalog.since(&DocState::nothing(delta.key.clone()))
                 {
                     self.spread_once(whole, out);
@@ -413,9 +410,9 @@ impl Engine {
         }
     }
 
-    fn has_members_before(&self, version: (u64, u64)) -> bool {
+    fn has_members_without(&self, feature: Feature) -> bool {
         let facts = self.cluster.members().keys().filter_map(|key| self.known.facts(key));
-        facts.into_iter().any(|facts| version_of(&facts.version) < version)
+        facts.into_iter().any(|facts| !feature.is_in(&facts.version))
     }
 
     pub(crate) fn spread_document_and(

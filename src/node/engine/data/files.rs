@@ -15,8 +15,8 @@ use narun_crdt::revision::Revision;
 use narun_crdt::shared_file::{Content, Pinned, SharedFile};
 use narun_spec::{Mount, ServiceSpec, Source};
 
-use super::volumes::VOLUMES_SINCE;
 use crate::Engine;
+use crate::compat::Feature;
 use crate::effect::Response;
 use crate::input::NewFile;
 use crate::out::Out;
@@ -26,9 +26,6 @@ use crate::view::FileView;
 
 /// The maximum number of shared files in a cluster, equal to the limit on services.
 const FILES_MAX: usize = 10_000;
-
-/// First version with shared files. Earlier ones cannot read specifications with `mounts`.
-pub(crate) const FILES_SINCE: (u32, u32) = (0, 6);
 
 /// All shared files.
 #[derive(Debug, Default)]
@@ -167,7 +164,7 @@ impl Engine {
         }
         if new.services.as_ref().is_some_and(|services| !services.is_empty()) {
             // Earlier versions would let every service mount the file.
-            self.all_know("shared files restricted to some services", VOLUMES_SINCE)?;
+            self.all_know("shared files restricted to some services", Feature::RestrictedFiles)?;
         }
         if !dry_run && !self.copies.holds(&new.hash) {
             let text = format!("the content of `{}` is not in this node's store", new.name);
@@ -186,7 +183,7 @@ impl Engine {
     /// The files that a specification mounts, with their content from `new` or else their current content.
     pub(crate) fn pinned(&self, spec: &ServiceSpec, new: &[NewFile]) -> Result<Vec<Pinned>, Refusal> {
         if spec.files().next().is_some() || !new.is_empty() {
-            self.all_know("shared files", FILES_SINCE)?;
+            self.all_know("shared files", Feature::SharedFiles)?;
         }
         let pin = |name: &FileName| {
             let new = new.iter().find(|new| new.name == *name).map(|new| self.content_of(new));

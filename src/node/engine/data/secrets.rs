@@ -15,9 +15,9 @@ use narun_crdt::document::Content as Document;
 use narun_crdt::secret::{Reader, Sealing, Secret};
 use narun_spec::{OnChange, ServiceSpec};
 
-use super::volumes::VOLUMES_SINCE;
 use crate::Engine;
 use crate::cluster::Availability;
+use crate::compat::Feature;
 use crate::effect::{Effect, Response};
 use crate::input::{NewSecret, SealedSecret, SecretEvent};
 use crate::out::Out;
@@ -30,9 +30,6 @@ const SECRETS_MAX: usize = 10_000;
 
 /// How many nodes store a secret that no service uses. Two of them may fail at once.
 const REPLICA_NODES: usize = 3;
-
-/// First version with secrets.
-const SECRETS_SINCE: (u32, u32) = (0, 6);
 
 /// All secrets.
 #[derive(Debug)]
@@ -119,7 +116,7 @@ impl Secrets {
 impl Engine {
     /// Returns the nodes for which a new value must be encrypted, and its version.
     pub(crate) fn seal_for(&self, new: &NewSecret) -> Answer {
-        self.all_know("secrets", SECRETS_SINCE)?;
+        self.all_know("secrets", Feature::Secrets)?;
         if !self.secrets.of.contains_key(&new.name) && self.secrets.of.len() >= SECRETS_MAX {
             return Err(Refusal::new(RefusalCode::Limit, format!("too many secrets: the limit is {SECRETS_MAX}")));
         }
@@ -252,7 +249,7 @@ impl Engine {
                 nodes.join(" and ")
             )));
         }
-        self.all_know("requests for secrets", VOLUMES_SINCE)?;
+        self.all_know("requests for secrets", Feature::SecretRequests)?;
         if secret.asked_by.insert(self.me) {
             self.write_secret(name, secret, out);
         }
@@ -306,7 +303,7 @@ impl Engine {
     pub(crate) fn check_secrets(&self, spec: &ServiceSpec) -> Result<(), Refusal> {
         let names = spec.secrets();
         if !names.is_empty() {
-            self.all_know("secrets", SECRETS_SINCE)?;
+            self.all_know("secrets", Feature::Secrets)?;
         }
         for name in names {
             let Some(secret) = self.secrets.of.get(name) else {

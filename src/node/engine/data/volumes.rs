@@ -12,6 +12,7 @@ use narun_crdt::roster::{HeldVolume, InstanceReport, Subject, Volumes as Report}
 use narun_spec::{CronScope, NamedPlace, Place, Placement, RunMode, ServiceSpec};
 
 use crate::Engine;
+use crate::compat::Feature;
 use crate::effect::{Effect, Response};
 use crate::input::WhichVolumes;
 use crate::out::Out;
@@ -20,9 +21,6 @@ use crate::services::eligibility::Obstacle;
 use crate::services::placement::Incumbent;
 use crate::services::{Rev, Service};
 use crate::view::{InstanceView, NodeStatus, VolumeState, VolumeView};
-
-/// First version with volumes. Earlier ones would place instances without their data.
-pub(crate) const VOLUMES_SINCE: (u32, u32) = (0, 7);
 
 /// The maximum number of volumes pending deletion on one node.
 const DISCARDED_MAX: usize = 1_000;
@@ -150,7 +148,7 @@ impl Engine {
     /// Rejects a deploy that would silently leave data behind.
     pub(crate) fn check_volumes(&self, spec: &ServiceSpec) -> Result<(), Refusal> {
         if spec.has_volumes() {
-            self.all_know("volumes", VOLUMES_SINCE)?;
+            self.all_know("volumes", Feature::Volumes)?;
         }
         let (Placement::Named(places), Some(service)) = (&spec.placement, self.services.get(&spec.name)) else {
             return Ok(());

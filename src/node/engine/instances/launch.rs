@@ -18,7 +18,7 @@ use narun_crdt::shared_file::Pinned;
 use narun_ledger::run::{Fence, Run};
 use narun_spec::workflow::STEP_PROGRAM;
 use narun_spec::workflow::recipe::{Recipe, places};
-use narun_spec::{Health, ListenSocket, Mount, Placement, Port, RunMode, Source, Volume};
+use narun_spec::{Health, ListenSocket, Mount, Placement, Port, RunMode, ServiceSpec, Source, Volume};
 
 use crate::EngineConfig;
 use crate::blobs::copies::Copies;
@@ -96,9 +96,40 @@ impl Start<'_> {
     pub(crate) fn plan(&self, config: &EngineConfig) -> LaunchPlan {
         let layout = Layout::new(&config.data_dir);
         let spec = &self.rev.spec;
+        let ServiceSpec {
+            command,
+            directory,
+            args,
+            pre_start,
+            ports,
+            sockets,
+            shows_secrets,
+            placement,
+            confinement,
+            health,
+            mode,
+            // `environment`, `given`, `volumes` and `stop_of` read these from the revision.
+            env: _,
+            mounts: _,
+            volumes: _,
+            supervision: _,
+            // The instance ID and the program identify what runs.
+            name: _,
+            tag: _,
+            // The lease enforces it.
+            singleton: _,
+            // `pre_deploy`, `refresh` and `probe` derive separate plans.
+            pre_deploy: _,
+            on_change: _,
+            reload: _,
+            // These do not affect the process.
+            constraints: _,
+            updates: _,
+            metrics: _,
+        } = &**spec;
         let origin = self.rev.revision.origin;
         let work_dir = layout.work_dir(self.id, origin);
-        let mut confinement = spec.confinement.clone();
+        let mut confinement = confinement.clone();
         if !config.founding.parts_instances() {
             confinement.reach.get_or_insert(Reach::Signals);
         }
@@ -106,7 +137,7 @@ impl Start<'_> {
             Program::Image(image) => {
                 // A name with a slash would refer to a host program.
                 let called = Some(image.file_name.clone()).filter(|name| !name.is_empty() && !name.contains('/'));
-                (layout.executable(&image.hash), spec.command.clone(), called)
+                (layout.executable(&image.hash), command.clone(), called)
             }
             Program::Host(path) => (path.into(), None, Some(path.to_owned())),
         };
@@ -116,14 +147,12 @@ impl Start<'_> {
             launch_hash: self.rev.launch_hash,
             binary,
             interpreter,
-            args: spec.args.clone(),
+            args: args.clone(),
             env: self.environment(config, &work_dir.to_string_lossy()),
             log_dir: layout.log_dir(self.id),
             work_dir,
             // A started run is not undone when its node is lost, because it holds a fence.
-            replaceable: self.run.is_none()
-                && matches!(spec.placement, Placement::Cluster { .. })
-                && !spec.has_volumes(),
+            replaceable: self.run.is_none() && matches!(placement, Placement::Cluster { .. }) && !spec.has_volumes(),
             revision: self.rev.revision.number,
             confinement,
             identity: None,
@@ -134,24 +163,23 @@ impl Start<'_> {
             called,
             files: given(self.rev, &layout),
             secrets: self.secrets.clone(),
-            shows_secrets: spec.shows_secrets,
+            shows_secrets: *shows_secrets,
             volumes: volumes(self.rev, self.id, &layout),
-            ports: spec.ports.iter().map(given_port).collect(),
-            directory: spec.directory.clone(),
+            ports: ports.iter().map(given_port).collect(),
+            directory: directory.clone(),
             reloads: self.rev.revision.reloads,
-            before: spec.pre_start.clone(),
-            sockets: spec.sockets.iter().map(given_socket).collect(),
-            notify: spec.health.as_ref().and_then(notify),
+            before: pre_start.clone(),
+            sockets: sockets.iter().map(given_socket).collect(),
+            notify: health.as_ref().and_then(notify),
             instead: Vec::new(),
-            terminal: match &spec.mode {
+            terminal: match mode {
                 RunMode::Job(job) => job.terminal,
                 RunMode::Service | RunMode::Cron(_) => None,
             },
             starts: Vec::new(),
         };
         if plan.is_step() {
-            let recipe: Option<Recipe> = plan.args.get(1).and_then(|recipe| serde_json::from_str(recipe).ok());
-            let recipe = recipe.unwrap_or_default();
+            let recipe = Recipe::of_args(&plan.args).unwrap_or_default();
             plan.starts = recipe.programs();
             if let Some(landlock) = plan.confinement.landlock.as_mut().filter(|_| recipe.checkout.is_some()) {
                 // The files that git needs in order to fetch.

@@ -16,14 +16,12 @@ use narun_ledger::job::{ClassSample, Job, JobBlob, JobBody, JobClass, Offer};
 use super::steps::Told;
 use crate::Engine;
 use crate::blobs::demand::Use;
+use crate::compat::Feature;
 use crate::out::Out;
 use crate::services::eligibility::{Ineligible, Obstacle};
 use crate::services::placement::Drain;
 use crate::services::{Rev, Service, programs};
 use crate::view::NodeStatus;
-
-/// The first version with jobs. Earlier voters cannot read their commands.
-pub(crate) const JOBS_SINCE: (u32, u32) = (0, 8);
 
 /// How long a class without jobs is remembered. The ledger asks again if another such job arrives.
 const CLASS_KEPT_FOR: Duration = Duration::from_secs(600);
@@ -60,7 +58,7 @@ impl Engine {
         }
         // Voters of earlier versions cannot read the commands that an offer causes. After the first offer, jobs may
         // exist, so keep offering.
-        if !self.runs.jobs.has_offered && self.all_know("jobs", JOBS_SINCE).is_err() {
+        if !self.runs.jobs.has_offered && self.all_know("jobs", Feature::Jobs).is_err() {
             return;
         }
         self.runs.jobs.has_offered = true;

@@ -19,6 +19,7 @@ use narun_spec::{CronScope, RunMode};
 
 use crate::Engine;
 use crate::cluster::Availability;
+use crate::compat::Feature;
 use crate::effect::Effect;
 use crate::out::Out;
 use crate::services::Service;
@@ -34,9 +35,6 @@ const READY_MAX: usize = 2;
 /// The minimum interval between updates to the ledger, so that ten thousand consecutive deploys do not send ten
 /// thousand full lists.
 const TELL_EVERY: Duration = Duration::from_millis(100);
-
-/// The first version with a ledger. Earlier versions cannot vote.
-const FIRST_VERSION: (u64, u64) = (0, 4);
 
 /// The computed preferences, and what was sent to the ledger.
 #[derive(Debug)]
@@ -225,16 +223,10 @@ impl Engine {
 
     /// Whether a member can vote: it runs workloads, so it is expected to stay up, and its version has a ledger.
     pub(crate) fn can_vote(&self, node: &NodeKey) -> bool {
-        let has_ledger = self.known.facts(node).is_some_and(|facts| version_of(&facts.version) >= FIRST_VERSION);
+        let has_ledger = self.known.facts(node).is_some_and(|facts| Feature::Ledger.is_in(&facts.version));
         let carries_work = self.cluster.members().get(node).is_some_and(|member| member.role.carries_work());
         has_ledger && carries_work
     }
-}
-
-/// Parses the major and minor version. Unparsable text sorts before all versions.
-pub fn version_of(text: &str) -> (u64, u64) {
-    let mut numbers = text.split('.').map_while(|part| part.parse().ok());
-    (numbers.next().unwrap_or(0), numbers.next().unwrap_or(0))
 }
 
 fn first_eight(bytes: &[u8; 32]) -> u64 {
@@ -277,12 +269,5 @@ mod tests {
         // Expect a thousand each, with a standard deviation of about 3%.
         assert!(counts.len() == 10 && counts.values().all(|count| (880..1_120).contains(count)), "{counts:?}");
         assert_eq!(moved, counts[&node(9)]);
-    }
-
-    #[test]
-    fn versions_are_compared_by_number() {
-        assert!(version_of("0.10.2") > version_of("0.4.0"));
-        assert!(version_of("0.3.9") < FIRST_VERSION && version_of("") < FIRST_VERSION);
-        assert_eq!(version_of("1.2-rc"), (1, 0));
     }
 }

@@ -119,8 +119,7 @@ impl Engine {
         let Told { workflow_run, context, plan, archives, workspace } = told;
         let context = context.ok_or("too many steps with large outputs are starting on this node at once")?;
         let spec = Arc::make_mut(&mut rev.spec);
-        let recipe = spec.args.get(1).and_then(|recipe| serde_json::from_str::<Recipe>(recipe).ok());
-        let recipe = recipe.ok_or("this version of narun cannot read the step's definition")?;
+        let recipe = Recipe::of_args(&spec.args).ok_or("this version of narun cannot read the step's definition")?;
         let repository = recipe.checkout.as_ref().and_then(|checkout| {
             let context: Context = serde_json::from_str(&context).ok()?;
             let address = filled(&checkout.repository, &Names { context: &context, matrix: &recipe.matrix }).ok()?;

@@ -11,8 +11,8 @@ use narun_ledger::job::{BLOBS_MAX, BODY_LEN_MAX, JobBlob, JobBody, JobClass, New
 use narun_ledger::run::OnNodeLoss;
 use narun_spec::{OnNodeLoss as LossPolicy, RunMode, ServiceSpec};
 
-use super::jobs::JOBS_SINCE;
 use crate::Engine;
+use crate::compat::Feature;
 use crate::effect::Response;
 use crate::input::Submission;
 use crate::requests::{Answer, Draft};
@@ -22,7 +22,7 @@ impl Engine {
     /// Validates a job and returns what the ledger needs to know about it.
     pub(crate) fn submission(&mut self, submission: Submission) -> Answer {
         let Submission { mut spec, images, files: new } = submission;
-        self.all_know("jobs", JOBS_SINCE)?;
+        self.all_know("jobs", Feature::Jobs)?;
         let RunMode::Job(job) = spec.mode.clone() else {
             let text = format!("`{}` is not a job", spec.name);
             return Err(Refusal::new(RefusalCode::Invalid, text)

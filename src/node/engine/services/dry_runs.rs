@@ -21,10 +21,10 @@ use super::eligibility::Fit;
 use super::placement::Drain;
 use super::{Rev, Service, programs};
 use crate::Engine;
+use crate::compat::Feature;
 use crate::effect::{Effect, Obstacle, Response};
 use crate::instances::launch::{Program, Start, program_for};
 use crate::out::Out;
-use crate::runs::leases::version_of;
 use crate::view::RevisionStatus;
 
 /// How long to wait for the nodes. A check takes milliseconds, or longer if it looks up a user in a directory service.
@@ -35,9 +35,6 @@ const FOR_MEMBERS_MAX: usize = 32;
 
 /// The maximum length of a script's first line: as much as the kernel reads (execve(2)).
 const FIRST_LINE_MAX: usize = 256;
-
-/// The first version that runs checks for other members.
-const FIRST_VERSION: (u64, u64) = (0, 5);
 
 /// The dry runs that are waiting for responses, and the checks running on this node.
 #[derive(Debug, Default)]
@@ -120,7 +117,7 @@ impl Engine {
     }
 
     fn can_try(&self, node: &NodeKey) -> bool {
-        let is_new = self.known.facts(node).is_some_and(|facts| version_of(&facts.version) >= FIRST_VERSION);
+        let is_new = self.known.facts(node).is_some_and(|facts| Feature::RemoteChecks.is_in(&facts.version));
         is_new && self.cluster.connected().contains(node)
     }
 

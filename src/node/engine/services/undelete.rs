@@ -15,8 +15,8 @@ use super::Rev;
 use crate::Engine;
 use crate::blobs::demand::Use;
 use crate::blobs::references::released;
+use crate::compat::Feature;
 use crate::data::leftovers::KEPT_FOR;
-use crate::data::volumes::VOLUMES_SINCE;
 use crate::out::Out;
 use crate::requests::{Answer, Draft};
 
@@ -36,7 +36,7 @@ impl Engine {
         match (content, last) {
             (Some(content), Some(last)) if content.deleted_at.is_none() || last.keep_data => last.origin,
             // Older members would drop the origin when they write the next revision.
-            _ if self.all_know("volumes", VOLUMES_SINCE).is_err() => 0,
+            _ if self.all_know("volumes", Feature::Volumes).is_err() => 0,
             (Some(content), _) => content.revisions.keys().map(|id| id.number).max().map_or(0, |last| last + 1),
             (None, _) => self.catalog.last_forgotten(&key).map_or(0, |last| last + 1),
         }

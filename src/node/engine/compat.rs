@@ -1,0 +1,104 @@
+//! The features that older members lack, and the version that introduced each. Pure.
+//!
+//! Members report their version as text. The two checks differ in how they treat text that is unreadable.
+
+/// A major and a minor version.
+type Version = (u64, u64);
+
+/// Something that a member supports only from a certain version on.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Feature {
+    /// Earlier versions cannot vote.
+    Ledger,
+    /// The field `reach`.
+    Reach,
+    /// Running a host program in place. Earlier versions see such a service as lacking a binary.
+    HostPrograms,
+    /// A leader hands over the vote of a node that is about to be removed.
+    VoteHandover,
+    /// A node compacts an oversized history by itself. Earlier versions exit when a history exceeds 6 MiB.
+    BoundedHistory,
+    /// Running start checks for other members.
+    RemoteChecks,
+    /// The ledger query for failed cron runs.
+    FailedRunsQuery,
+    /// Earlier versions cannot read specifications with `mounts`.
+    SharedFiles,
+    Secrets,
+    /// Earlier versions would place instances without their data.
+    Volumes,
+    /// Shared files that only some services may mount.
+    RestrictedFiles,
+    /// A node requests that a secret be encrypted for it.
+    SecretRequests,
+    /// `service reload`, and an `onChange` that keeps the instance running.
+    Reload,
+    /// Earlier voters cannot read the commands of jobs.
+    Jobs,
+    /// Earlier voters cannot read the commands of workflows.
+    Workflows,
+    /// Earlier versions would roll back to a released revision.
+    ReleasedRevisions,
+    /// A specification field, with the version that the field table gives for it.
+    SpecField(Version),
+}
+
+impl Feature {
+    /// The first version with the feature.
+    fn since(self) -> Version {
+        match self {
+            Self::Ledger => (0, 4),
+            Self::Reach
+            | Self::HostPrograms
+            | Self::VoteHandover
+            | Self::BoundedHistory
+            | Self::RemoteChecks
+            | Self::FailedRunsQuery => (0, 5),
+            Self::SharedFiles | Self::Secrets => (0, 6),
+            Self::Volumes | Self::RestrictedFiles | Self::SecretRequests | Self::Reload => (0, 7),
+            Self::Jobs => (0, 8),
+            Self::Workflows => (0, 11),
+            Self::ReleasedRevisions => (0, 12),
+            Self::SpecField(since) => since,
+        }
+    }
+
+    /// Whether a node can rely on the feature in a member of `version`. An unreadable number counts as 0.
+    pub fn is_in(self, version: &str) -> bool {
+        let [major, minor] = parse(version).map(Option::unwrap_or_default);
+        (major, minor) >= self.since()
+    }
+
+    /// Whether `version` certainly lacks the feature, so that a request must be refused. An unreadable version does not
+    /// block requests.
+    pub(crate) fn is_missing_from(self, version: &str) -> bool {
+        matches!(parse(version), [Some(major), Some(minor)] if (major, minor) < self.since())
+    }
+}
+
+/// The major and the minor number, each `None` if it is unreadable.
+fn parse(version: &str) -> [Option<u64>; 2] {
+    let mut numbers = version.split('.').map(|number| number.parse().ok());
+    [numbers.next().flatten(), numbers.next().flatten()]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn versions_are_compared_by_number() {
+        for (version, has_ledger) in [("0.3.9", false), ("0.4.0", true), ("0.10.2", true), ("1.0.0", true)] {
+            assert_eq!(Feature::Ledger.is_in(version), has_ledger, "{version}");
+            assert_eq!(Feature::Ledger.is_missing_from(version), !has_ledger, "{version}");
+        }
+    }
+
+    #[test]
+    fn an_unreadable_version_is_not_relied_on_and_blocks_no_request() {
+        for version in ["", "unknown", "0.12-rc"] {
+            assert!(!Feature::Ledger.is_in(version) && !Feature::Ledger.is_missing_from(version), "{version}");
+        }
+        assert!(Feature::Ledger.is_in("1.2-rc"));
+    }
+}
