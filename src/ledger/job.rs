@@ -5,7 +5,9 @@ use std::fmt;
 use std::time::Duration;
 
 use narun_core::ids::{BlobHash, NodeKey, RunId, ServiceName};
+use narun_core::refusal::{Refusal, RefusalCode};
 use narun_core::time::Wall;
+use narun_spec::ServiceSpec;
 use narun_spec::workflow::recipe::{Archive, Report};
 
 use crate::command::SessionId;
@@ -104,6 +106,20 @@ pub struct NewJob {
     /// The workflow step that the job runs, if any.
     #[n(15)]
     pub step: Option<StepOf>,
+}
+
+/// The request ID for a client's idempotency key.
+pub fn request_id(key: &str) -> [u8; 16] {
+    *blake3::hash(key.as_bytes()).as_bytes().first_chunk().expect("sixteen of thirty-two")
+}
+
+/// Checks a submission that has the request ID of the existing job `id`. The specifications must be equal.
+pub fn check_resubmission(id: RunId, existing: &ServiceSpec, submitted: &ServiceSpec) -> Result<(), Refusal> {
+    if existing == submitted {
+        return Ok(());
+    }
+    let text = format!("`request_id` was already used for job `{id}`, with a different specification");
+    Err(Refusal::new(RefusalCode::Conflict, text))
 }
 
 /// A job and its progress.
@@ -318,6 +334,26 @@ impl Default for QueueSettings {
     }
 }
 
+/// A change to the settings of a queue. `None` keeps a setting.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct QueueUpdate {
+    pub is_paused: Option<bool>,
+    pub kept_max: Option<u32>,
+    pub kept_seconds: Option<u64>,
+}
+
+impl QueueUpdate {
+    /// The settings after the change. `before` is `None` for a new queue.
+    pub fn applied_to(self, before: Option<QueueSettings>) -> QueueSettings {
+        let before = before.unwrap_or_default();
+        QueueSettings {
+            is_paused: self.is_paused.unwrap_or(before.is_paused),
+            kept_max: self.kept_max.unwrap_or(before.kept_max),
+            kept_seconds: self.kept_seconds.unwrap_or(before.kept_seconds),
+        }
+    }
+}
+
 /// What a node is ready to run.
 #[derive(Clone, PartialEq, Eq, Debug, Default, minicbor::Encode, minicbor::Decode)]
 #[cbor(map)]
@@ -417,4 +453,45 @@ pub enum Watched {
     /// One workflow run or, with `None`, all of them.
     #[n(3)]
     WorkflowRun(#[n(0)] Option<RunId>),
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn request_ids_are_the_first_half_of_the_hash() {
+        // The start of the BLAKE3 hash of the empty string.
+        assert_eq!(RunId(request_id("")).to_string(), "af1349b9f5f9a1a6a0404dea36dcc949");
+        assert_ne!(request_id("a"), request_id("b"));
+    }
+
+    #[test]
+    fn a_resubmission_must_have_an_equal_specification() {
+        let existing = ServiceSpec::parse("{name: a, tag: v1}").unwrap();
+        for (submitted, code) in [
+            ("{name: a, tag: v1}", None),
+            ("{tag: v1, name: a}", None),
+            ("{name: a, tag: v2}", Some(RefusalCode::Conflict)),
+        ] {
+            let checked = check_resubmission(RunId([1; 16]), &existing, &ServiceSpec::parse(submitted).unwrap());
+            assert_eq!(checked.err().map(|refusal| refusal.code), code, "{submitted}");
+        }
+    }
+
+    #[test]
+    fn a_queue_update_keeps_the_settings_that_it_omits() {
+        let (none, default) = (QueueUpdate::default(), QueueSettings::default());
+        let set = QueueSettings { is_paused: true, kept_max: 5, kept_seconds: 60 };
+        for (before, update, after) in [
+            (None, none, default),
+            (None, QueueUpdate { is_paused: Some(true), ..none }, QueueSettings { is_paused: true, ..default }),
+            (Some(set), none, set),
+            (Some(set), QueueUpdate { is_paused: Some(false), ..none }, QueueSettings { is_paused: false, ..set }),
+            (Some(set), QueueUpdate { kept_max: Some(0), ..none }, QueueSettings { kept_max: 0, ..set }),
+            (Some(set), QueueUpdate { kept_seconds: Some(1), ..none }, QueueSettings { kept_seconds: 1, ..set }),
+        ] {
+            assert_eq!(update.applied_to(before), after, "{update:?}");
+        }
+    }
 }

@@ -10,12 +10,14 @@
 //! machine's cursor is.
 //!
 //! `jobs` runs the jobs that users submit. The leader assigns them to this node, so there is nothing to claim.
+//! `triggers` decides when the leader starts workflow runs; it is independent of the [`Runner`].
 
 mod jobs;
 mod questions;
 mod runs;
 mod session;
 mod slots;
+pub mod triggers;
 mod under_way;
 mod updates;
 

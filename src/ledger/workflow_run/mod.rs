@@ -1,10 +1,19 @@
 //! A workflow run: a graph of jobs and approvals. Pure.
 //!
-//! The leader decides which steps are next (`leader::progress`), and the state machine starts them.
+//! The leader decides which steps are next (`leader::progress`), and the state machine starts them. The node that
+//! receives a request applies the rules in `assembly`, `retry` and `approval` before it proposes a command.
+
+pub mod approval;
+pub mod assembly;
+pub mod retry;
+
+#[cfg(test)]
+pub(crate) mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use narun_core::ids::{NodeKey, RunId, ServiceName};
+use narun_core::refusal::{Refusal, RefusalCode};
 use narun_core::time::Wall;
 use narun_spec::workflow::flat::Scope;
 use narun_spec::workflow::graph::{Link, Outcome, steps_before};
@@ -113,6 +122,11 @@ impl WorkflowRunStep {
 }
 
 impl WorkflowRunStep {
+    /// Whether the step is an approval that has started and is not decided yet.
+    pub fn awaits_approval(&self) -> bool {
+        self.question.is_some() && self.begun.is_some() && self.end.is_none()
+    }
+
     /// Approximate size in bytes.
     pub fn len(&self) -> usize {
         /// The size of a step without its strings.
@@ -235,8 +249,7 @@ impl WorkflowRun {
         if let Some(brief) = &self.brief {
             return brief.clone();
         }
-        let asks = |step: &&WorkflowRunStep| step.question.is_some() && step.begun.is_some() && step.end.is_none();
-        let question = self.steps.iter().find(asks).and_then(|step| step.question.clone());
+        let question = self.steps.iter().find(|step| step.awaits_approval()).and_then(|step| step.question.clone());
         let state = match self.end {
             Some(end) => end.outcome.word(),
             None if question.is_some() => "waiting",
@@ -245,6 +258,16 @@ impl WorkflowRun {
         let count = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
         let ended = count(self.steps.iter().filter(|step| step.end.is_some()).count());
         Brief { state: state.to_owned(), steps: count(self.steps.len()), ended, question }
+    }
+
+    /// Fails if the run has not finished. Only a finished run can be retried or deleted.
+    pub fn check_finished(&self) -> Result<(), Refusal> {
+        if self.end.is_some() {
+            return Ok(());
+        }
+        let id = self.new.id;
+        Err(Refusal::new(RefusalCode::Conflict, format!("run `{id}` has not finished"))
+            .hint(format!("`narun workflow cancel {id}` cancels it")))
     }
 
     /// The archives that the steps have produced.

@@ -1,0 +1,99 @@
+//! Assembles a workflow run, and the commands that submit its steps. Pure.
+
+use std::collections::BTreeMap;
+
+use narun_core::ids::{RunId, ServiceName};
+use narun_core::time::Wall;
+use narun_crdt::workflow_file::WorkflowFile;
+use narun_spec::workflow::graph::{Link, Outcome};
+use narun_spec::workflow::{Step, Work};
+
+use super::{NewWorkflowRun, StepEnd, StepOf, WorkflowRunStep};
+use crate::command::Command;
+use crate::job::{self, NewJob};
+use crate::run::Overlap;
+
+/// Maximum bytes of steps per ledger entry: half the limit of a ledger request.
+const BATCH_LEN_MAX: usize = 256 << 10;
+
+/// Approximate size of a step without its job's body, in bytes.
+const OVERHEAD: usize = 1_024;
+
+/// A run of a workflow's revision, without inputs.
+pub fn new_run(id: RunId, workflow: &ServiceName, file: &WorkflowFile, owner: String, at: Wall) -> NewWorkflowRun {
+    NewWorkflowRun {
+        id,
+        request: id.0,
+        workflow: workflow.clone(),
+        revision: file.number,
+        text: file.text.clone(),
+        inputs: BTreeMap::new(),
+        at,
+        owner,
+        like: None,
+        slot: None,
+        overlap: Overlap::Allow,
+        person: String::new(),
+        scopes: Vec::new(),
+        causes: Vec::new(),
+    }
+}
+
+/// The request ID for a client's idempotency key. The name is hashed too, so that a key can be used once per workflow.
+pub fn request_id(workflow: &str, key: &str) -> [u8; 16] {
+    job::request_id(&format!("{workflow}/{key}"))
+}
+
+/// A step of a run. `reused` is the step of an earlier run whose result it takes over; otherwise `job` is its job.
+pub fn new_step(step: &Step, scope: u32, reused: Option<&WorkflowRunStep>, job: Option<NewJob>) -> WorkflowRunStep {
+    let question = match &step.work {
+        Work::Approval(question) => Some(question.clone()),
+        Work::Job { .. } | Work::Uses { .. } => None,
+    };
+    WorkflowRunStep {
+        applies: step.applies,
+        takes: step.takes.clone(),
+        scope,
+        question,
+        job: job.map(|job| Box::new(NewJob { metadata: [("step".to_owned(), step.title())].into(), ..job })),
+        end: reused.and_then(|reused| reused.end.clone()),
+        ..WorkflowRunStep::new(&step.name, step.link.clone())
+    }
+}
+
+/// The only step of a run that could not start.
+pub fn failed_start(error: String, at: Wall) -> WorkflowRunStep {
+    let failed = StepEnd { error: Some(error), ..StepEnd::new(Outcome::Failed, at) };
+    WorkflowRunStep { end: Some(failed), ..WorkflowRunStep::new("begin", Link::default()) }
+}
+
+/// Links the steps' jobs to their run, and gives them its owner.
+pub fn link_jobs(run: &NewWorkflowRun, steps: &mut [WorkflowRunStep]) {
+    for (number, step) in steps.iter_mut().enumerate() {
+        if let Some(job) = &mut step.job {
+            job.owner.clone_from(&run.owner);
+            job.step = Some(StepOf { workflow_run: run.id, step: number as u32 });
+            let of = [("workflow", run.workflow.to_string()), ("run", run.id.to_string())];
+            job.metadata.extend(of.map(|(key, value)| (key.to_owned(), value)));
+        }
+    }
+}
+
+/// Splits the steps of a run into [`Command::AddSteps`] that each fit in a ledger request.
+pub fn batches(workflow_run: RunId, steps: Vec<WorkflowRunStep>) -> Vec<Command> {
+    let len = |step: &WorkflowRunStep| OVERHEAD + step.job.as_ref().map_or(0, |job| job.body.0.len());
+    let (mut from, mut batch, mut batch_len, count) = (0, Vec::new(), 0, steps.len());
+    let mut commands = Vec::new();
+    for (place, step) in steps.into_iter().enumerate() {
+        batch_len += len(&step);
+        batch.push(step);
+        let is_last = place + 1 == count;
+        if is_last || batch_len > BATCH_LEN_MAX {
+            let steps = std::mem::take(&mut batch);
+            let next = from + steps.len() as u32;
+            commands.push(Command::AddSteps { workflow_run, from, steps, is_last });
+            (from, batch_len) = (next, 0);
+        }
+    }
+    commands
+}
