@@ -2,8 +2,8 @@
 //!
 //! `routes` lists all routes with the role that each requires, `access` enforces the roles, and the HTTPS listener
 //! admits remote clients. Each resource has its own file. Reads are served from the node's view, and writes go through
-//! the node's handle; nothing is decided here beyond whether a request is well-formed. `client` is the typed client.
-//! The types in `wire` are a contract: keys are added, never renamed.
+//! the node's handle; the rules for jobs and workflow runs are pure functions of the ledger. `ledger_client` proposes
+//! commands to the ledger. The types in `narun_client::wire` are a contract: keys are added, never renamed.
 //!
 //! Invariant: a write is acknowledged only after the node has confirmed it.
 
@@ -19,6 +19,7 @@ pub mod testing;
 
 pub mod cron;
 mod jobs;
+mod ledger_client;
 pub mod services;
 mod web_ui;
 pub mod workflows;

@@ -20,6 +20,7 @@ mod marker_file;
 mod modes;
 mod options;
 mod signals;
+mod triggers;
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -497,7 +498,7 @@ impl Prepared {
         let (api_ends, mut api_told) = watch::channel(());
         let http = https.as_ref().and_then(|https| https.listener.local_addr().ok());
         let mut api_ended = api_told.clone();
-        let triggers = narun_api::workflows::triggers::keep(state.clone());
+        let triggers = triggers::keep(state.clone());
         let api = tokio::spawn(async move {
             let by_http = async {
                 if let Some(https) = https {

@@ -4,10 +4,7 @@
 //! to this node's own runs. Invariant: a response that may be stale states its age, and a response that does not come
 //! from the ledger names its source.
 
-mod barred;
 pub(crate) mod problems;
-mod rows;
-pub mod slots;
 #[cfg(test)]
 mod tests;
 
@@ -17,17 +14,19 @@ use std::time::Duration;
 use axum::Json;
 use axum::extract::{Path, State};
 use axum::response::IntoResponse;
+use chrono::Utc;
 use data_encoding::HEXLOWER;
 use futures::{StreamExt, TryStreamExt};
 use tokio::time::Instant;
 
-use narun_client::wire::cron::{Cron, CronHistory, CronJob, CronRow, CronsWanted, HistoryWanted, RunAsked, RunNow};
+use narun_client::wire::cron::{Cron, CronHistory, CronRow, CronsWanted, HistoryWanted, RunAsked, RunNow};
 use narun_client::wire::{Part, Revised};
 use narun_core::ids::{NodeKey, NodeName, ServiceName};
 use narun_core::refusal::{Refusal, RefusalCode};
+use narun_core::time::Wall;
 use narun_engine::effect::Response;
 use narun_engine::input::Request;
-use narun_engine::view::{NodeView, OwnRun, RevisionView, ServiceView, View};
+use narun_engine::view::{NodeView, OwnRun, ServiceView, View};
 use narun_ledger::command::{Command, CommandError, CronKey, Reply};
 use narun_ledger::question::{Account, Answer, Question};
 use narun_node::clock::SystemClock;
@@ -35,20 +34,15 @@ use narun_node::shells::Clock;
 use narun_spec::{CronScope, RunMode};
 
 use crate::ApiState;
-use crate::cluster::ledger::{ledger, name_of};
+use crate::cluster::ledger::name_of;
+use crate::explain::cron::{barred, history_of, rows, summary};
+use crate::ledger_client::{LEDGER_HINT, propose_run_request, random, unanswered};
 use crate::server::error::{ApiError, Body, Params, invalid};
 use crate::server::pagination::part;
 use crate::services::{find, revise, service_name, unexpected};
 
 /// Maximum number of cron jobs queried concurrently. Each query is one message to a voter.
 pub(crate) const JOBS_AT_ONCE: usize = 16;
-
-/// Maximum attempts of a run request whose outcome is unknown. The ledger deduplicates by request ID.
-const RUN_TURNS: usize = 3;
-
-/// No attempt starts after this time: each takes up to [`ASK_WITHIN`](crate::ledger::raft::ASK_WITHIN), and the
-/// client's timeout is 15 s.
-const RUN_AGAIN_WITHIN: Duration = Duration::from_secs(5);
 
 /// `GET /v1/cron/{name}/history`
 pub(crate) async fn history(
@@ -69,7 +63,7 @@ pub(crate) async fn history(
     let accounts: Result<Vec<(CronKey, Option<Account>)>, Answer> =
         futures::stream::iter(asked).buffered(JOBS_AT_ONCE).try_collect().await;
     let mut history = match accounts {
-        Ok(accounts) => told(&view, &name, &there, &accounts)?,
+        Ok(accounts) => history_of(&view, &name, &there, &accounts)?,
         Err(answer) => own(&state, &view, &name, there.is_ok(), node, &answer).await?,
     };
     history.rows.truncate(wanted.limit.and_then(|limit| usize::try_from(limit).ok()).unwrap_or(usize::MAX));
@@ -81,9 +75,6 @@ pub(crate) async fn history(
 
 /// Maximum number of runs per cron spec in the list. More would not fit on a screen.
 const RUNS_MAX: usize = 50;
-
-/// Number of upcoming due times listed per cron spec.
-const NEXT: usize = 3;
 
 /// Time allowed for all ledger queries of a list. Specs that are not answered in time are listed without runs.
 const LIST_WITHIN: Duration = Duration::from_secs(3);
@@ -109,7 +100,7 @@ pub(crate) async fn list(
         }
     });
     let rows: Vec<Option<Vec<CronRow>>> = futures::stream::iter(rows).buffered(JOBS_AT_ONCE).collect().await;
-    let crons: Vec<Cron> = part.iter().zip(rows).map(|(service, rows)| cron_of(service, rows)).collect();
+    let crons: Vec<Cron> = part.iter().zip(rows).map(|(service, rows)| summary(service, rows, now())).collect();
     Ok((next, Json(crons)))
 }
 
@@ -127,52 +118,6 @@ async fn last_rows(state: &ApiState, view: &View, service: &ServiceView, count: 
     rows.sort_by(|one, other| other.scheduled_at.cmp(&one.scheduled_at));
     rows.truncate(count);
     Some(rows)
-}
-
-fn cron_of(service: &ServiceView, rows: Option<Vec<CronRow>>) -> Cron {
-    let spec = &service.current.spec;
-    let (schedule, zone) = match &spec.mode {
-        RunMode::Cron(cron) => (cron.schedule.clone(), cron.timezone.name().to_owned()),
-        RunMode::Service | RunMode::Job(_) => Default::default(),
-    };
-    let suspended = is_suspended(&service.current);
-    let next = if suspended { Vec::new() } else { slots::slots(spec, slots::now(), NEXT).unwrap_or_default() };
-    Cron {
-        service: service.name.to_string(),
-        cron_schedule: schedule,
-        timezone: zone,
-        suspended,
-        next: next.into_iter().map(|slot| slot.scheduled_at).collect(),
-        rows,
-    }
-}
-
-/// Builds a history from the ledger's responses.
-fn told(
-    view: &View,
-    name: &ServiceName,
-    there: &Result<&ServiceView, Refusal>,
-    accounts: &[(CronKey, Option<Account>)],
-) -> Result<CronHistory, Refusal> {
-    if let Err(refusal) = there
-        && accounts.iter().all(|(_, account)| account.is_none())
-    {
-        return Err(refusal.clone());
-    }
-    let name_of = |key: &NodeKey| name_of(view, key);
-    let mut history = CronHistory { service: name.to_string(), ..CronHistory::default() };
-    for (cron_job, account) in accounts {
-        let node = cron_job.node.as_ref().map(name_of);
-        history.jobs.push(job_of(node.clone(), account.as_ref(), &name_of));
-        let rows = account.iter().flat_map(|account| rows::rows(account, &name_of));
-        history.rows.extend(rows.map(|mut row| {
-            row.node = row.node.or_else(|| node.clone());
-            row
-        }));
-    }
-    // The sort is stable, so each node's order is kept for equal due times. The timestamps sort chronologically.
-    history.rows.sort_by(|one, other| other.scheduled_at.cmp(&one.scheduled_at));
-    Ok(history)
 }
 
 /// Builds a history from this node's own runs when no voter responded. Fails if the request is about another node, or
@@ -209,10 +154,6 @@ pub(crate) async fn own_runs(state: &ApiState, name: &ServiceName) -> Result<Vec
     }
 }
 
-/// How long to wait for a node to take the lease of a newly deployed spec, and the polling interval.
-const LEASED_WITHIN: Duration = Duration::from_secs(3);
-const LOOK_EVERY: Duration = Duration::from_millis(100);
-
 /// `POST /v1/cron/{name}/run`
 pub(crate) async fn run(
     State(state): State<ApiState>,
@@ -227,27 +168,9 @@ pub(crate) async fn run(
         return Err(Refusal::new(RefusalCode::Invalid, text).hint("select a node with `--node NAME`").into());
     }
     let cron_job = jobs_of(&view, service, node)?.remove(0);
-    let mut request = [0; 16];
-    getrandom::fill(&mut request).map_err(|error| {
-        let text = format!("cannot generate a random request ID: {error}");
-        Refusal::new(RefusalCode::Unavailable, text)
-    })?;
+    let request = random("request ID")?;
     let command = Command::RequestRun { cron_job, request, at: SystemClock.now().wall };
-    let (again_until, leased_until) = (Instant::now() + RUN_AGAIN_WITHIN, Instant::now() + LEASED_WITHIN);
-    let mut answer = Answer::Unknown;
-    for _ in 0..RUN_TURNS {
-        answer = state.ledger.ask(Question::Propose(command.clone())).await;
-        // A newly deployed spec has a cron job only once a node holds its lease.
-        while matches!(answer, Answer::Applied { reply: Reply::Refused(CommandError::NoCronJob), .. })
-            && Instant::now() < leased_until
-        {
-            tokio::time::sleep(LOOK_EVERY).await;
-            answer = state.ledger.ask(Question::Propose(command.clone())).await;
-        }
-        if answer != Answer::Unknown || Instant::now() >= again_until {
-            break;
-        }
-    }
+    let answer = propose_run_request(&*state.ledger, command).await;
     match answer {
         Answer::Applied { reply: Reply::Done, .. } => Ok(Json(RunAsked {
             service: name,
@@ -315,8 +238,6 @@ async fn account(state: &ApiState, cron_job: CronKey) -> Result<(CronKey, Option
     }
 }
 
-pub(crate) const LEDGER_HINT: &str = "`narun status` shows the ledger's voters and which of them are down";
-
 /// Explains why a run request failed.
 async fn not_asked(state: &ApiState, name: &str, answer: &Answer) -> Refusal {
     match answer {
@@ -341,37 +262,7 @@ async fn not_asked(state: &ApiState, name: &str, answer: &Answer) -> Refusal {
     }
 }
 
-/// Explains why a ledger request did not get the expected response.
-pub(crate) async fn unanswered(state: &ApiState, answer: &Answer) -> String {
-    match answer {
-        Answer::NotLeader { .. } | Answer::Unknown => {
-            let why = ledger(state).await.why;
-            why.unwrap_or_else(|| "the ledger's voters do not respond to this node".to_owned())
-        }
-        other => {
-            tracing::error!(?other, "unexpected response from the ledger");
-            "unexpected response from the ledger; see this node's log".to_owned()
-        }
-    }
-}
-
-fn job_of(node: Option<String>, account: Option<&Account>, name_of: &dyn Fn(&NodeKey) -> String) -> CronJob {
-    let Some(account) = account else { return CronJob { node, ..CronJob::default() } };
-    CronJob {
-        node,
-        known: true,
-        holder: account.holder.as_ref().map(name_of),
-        decided_until: Some(account.cursor.to_string()),
-        last_success: account.last_success.map(|run| run.to_string()),
-        asked: account.asked.len() as u64,
-        as_of: account.as_of.map(|at| at.to_string()),
-    }
-}
-
-/// Whether a revision is paused or stopped, so that no slot fires.
-pub(crate) fn is_suspended(revision: &RevisionView) -> bool {
-    match &revision.spec.mode {
-        RunMode::Cron(cron) => revision.stopped || cron.policy.suspend,
-        RunMode::Service | RunMode::Job(_) => false,
-    }
+/// The current time of this host's clock.
+pub fn now() -> Wall {
+    Wall(u64::try_from(Utc::now().timestamp_millis()).unwrap_or_default())
 }

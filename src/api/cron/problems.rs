@@ -1,18 +1,14 @@
-//! Problems with cron specs, for the cluster status. Wiring; the messages are pure.
+//! Collects problems with cron specs, for the cluster status. Wiring.
 
 use std::time::Duration;
 
 use narun_client::wire::Problem;
-use narun_core::reason::Reason;
 use narun_engine::compat::Feature;
 use narun_engine::view::{ServiceView, View};
 use narun_ledger::question::{Answer, FailedCronJob, Question};
-use narun_spec::RunMode;
 
-use super::barred::{barred, can_run};
-use super::{is_suspended, rows};
 use crate::ApiState;
-use crate::cluster::ledger::name_of;
+use crate::explain::cron::problems::{failure, is_fired, unrunnable};
 
 /// Timeout of the query for failed runs. It is short because the status request waits for it.
 const ASK_WITHIN: Duration = Duration::from_millis(1_500);
@@ -21,7 +17,7 @@ const ASK_WITHIN: Duration = Duration::from_millis(1_500);
 pub(crate) async fn problems(state: &ApiState, view: &View, answers: bool) -> Vec<Problem> {
     let crons: Vec<&ServiceView> =
         view.services.iter().map(AsRef::as_ref).filter(|service| is_fired(service)).collect();
-    let mut problems: Vec<Problem> = crons.iter().filter_map(|service| nobody(view, service)).collect();
+    let mut problems: Vec<Problem> = crons.iter().filter_map(|service| unrunnable(view, service)).collect();
     let is_new =
         view.nodes.iter().filter_map(|node| node.version.as_deref()).all(|text| Feature::FailedRunsQuery.is_in(text));
     if answers
@@ -33,55 +29,4 @@ pub(crate) async fn problems(state: &ApiState, view: &View, answers: bool) -> Ve
         problems.extend(failed.iter().filter(is_there).map(|one| failure(view, one)));
     }
     problems
-}
-
-fn is_fired(service: &ServiceView) -> bool {
-    matches!(service.current.spec.mode, RunMode::Cron(_)) && !is_suspended(&service.current)
-}
-
-fn nobody(view: &View, service: &ServiceView) -> Option<Problem> {
-    if view.nodes.iter().any(|node| can_run(node, service)) {
-        return None;
-    }
-    let reasons = barred(view, service).into_iter().map(|barred| format!("{} ({})", barred.node, barred.reason));
-    Some(Problem {
-        subject: service.name.to_string(),
-        message: format!("no node can run this schedule: {}", reasons.collect::<Vec<_>>().join("; ")),
-        hint: "make one of these nodes available, or deploy with different nodes, constraints or binaries".to_owned(),
-    })
-}
-
-fn failure(view: &View, FailedCronJob { cron_job, run }: &FailedCronJob) -> Problem {
-    let row = rows::row_of_run(run, &|key| name_of(view, key));
-    let on = row.node.map_or_else(String::new, |node| format!(" on {node}"));
-    let why = row.error.or_else(|| row.exit_code.map(|code| format!("exited with code {code}")));
-    let why = why.map_or_else(String::new, |why| format!(": {why}"));
-    let id = row.run_id.unwrap_or_default();
-    Problem {
-        subject: cron_job.name.to_string(),
-        message: Reason::LastRunFailed {
-            due: format!("{}{on}", row.scheduled_at),
-            outcome: format!("{}{why}", row.status),
-        }
-        .to_string(),
-        hint: format!("`narun logs {} --run {}` shows its output", cron_job.name, id.get(..10).unwrap_or(&id)),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use narun_ledger::run::{Run, RunStatus};
-
-    use super::*;
-    use crate::testing::cron::{cron_job, ended, run};
-    use crate::testing::view;
-
-    #[test]
-    fn a_failed_run_is_told_with_its_cause() {
-        let run = Run { end: Some(ended(RunStatus::Failure, Some(4))), ..run(60) };
-        let problem = failure(&view(), &FailedCronJob { cron_job: cron_job(None), run });
-        assert_eq!(problem.subject, "nightly");
-        assert!(problem.message.contains("on n1, ended with failure: exited with code 4"), "{}", problem.message);
-        assert!(problem.hint.contains("--run ababababab`"), "{}", problem.hint);
-    }
 }

@@ -25,7 +25,7 @@ use narun_ledger::question::{Answer, Question};
 use super::follow::{Followed, Heard};
 use super::{find, spec_of};
 use crate::access::Access;
-use crate::cron::unanswered;
+use crate::ledger_client::unanswered;
 use crate::server::error::{ApiError, Body, invalid};
 use crate::server::stream::gone;
 use crate::{ApiState, Ending};

@@ -27,8 +27,11 @@ use narun_crdt::shared_file::Pinned;
 use narun_engine::effect;
 use narun_engine::input::{Request, Submission};
 use narun_engine::view::{NodeStatus, View};
-use narun_ledger::command::{Command, CommandError, Reply};
-use narun_ledger::job::{Job, JobBody, JobQuery, JobState, NewJob, PAGE_MAX, QueueSettings, Watched};
+use narun_ledger::command::Command;
+use narun_ledger::job::{
+    Job, JobBody, JobQuery, JobState, NewJob, PAGE_MAX, QueueCounts, QueueUpdate, Watched, check_resubmission,
+    request_id,
+};
 use narun_ledger::question::{Answer, Question};
 use narun_ledger::run::RunEnd;
 use narun_spec::workflow::recipe::Recipe;
@@ -37,13 +40,12 @@ use narun_spec::{RunMode, ServiceSpec};
 
 use crate::access::Access;
 use crate::cluster::ledger::name_of;
-use crate::cron::{LEDGER_HINT, unanswered};
 use crate::data::files::new_file;
+use crate::ledger_client::{propose, random, refused};
 use crate::server::error::{ApiError, Body, Params, invalid};
 use crate::server::idempotency::key_of;
 use crate::services::{expect_blob, images_of, service_name, unexpected};
 use crate::{ApiState, Ending};
-use submits::TURNS;
 
 /// Default number of jobs listed.
 const LIMIT_DEFAULT: u32 = 50;
@@ -83,7 +85,7 @@ pub(crate) async fn submit(
         other => return Err(unexpected(&other).into()),
     };
     let request = match &asked.request_id {
-        Some(text) => first_half(blake3::hash(text.as_bytes()).as_bytes()),
+        Some(text) => request_id(text),
         None => job.request,
     };
     let owner = if asked.owner.is_empty() { access.holder() } else { asked.owner };
@@ -93,14 +95,15 @@ pub(crate) async fn submit(
 
 async fn submitted(state: &ApiState, job: NewJob) -> Result<Json<Submitted>, ApiError> {
     let (own, body) = (job.id, job.body.clone());
-    match state.submits.submit(&*state.ledger, job).await {
-        Ok(id) if id != own && spec_of(&find(state, &id.to_string()).await?.new.body)? != spec_of(&body)? => {
-            let text = format!("`request_id` was already used for job `{id}`, with a different specification");
-            Err(Refusal::new(RefusalCode::Conflict, text).into())
-        }
-        Ok(id) => Ok(Json(Submitted { job_id: id.to_string() })),
-        Err(answer) => Err(refused(state, &answer, "the job was not submitted").await.into()),
+    let id = match state.submits.submit(&*state.ledger, job).await {
+        Ok(id) => id,
+        Err(answer) => return Err(refused(state, &answer, "the job was not submitted").await.into()),
+    };
+    if id != own {
+        let existing = find(state, &id.to_string()).await?;
+        check_resubmission(id, &spec_of(&existing.new.body)?, &spec_of(&body)?)?;
     }
+    Ok(Json(Submitted { job_id: id.to_string() }))
 }
 
 /// Fetches the job's blobs that this node lacks, and returns the job's ID.
@@ -161,10 +164,6 @@ fn revision_of(body: &JobBody) -> Result<Revision, Refusal> {
 /// Decodes a job's specification.
 pub(crate) fn spec_of(body: &JobBody) -> Result<ServiceSpec, Refusal> {
     ServiceSpec::from_stored(&revision_of(body)?.spec).map_err(|_| unreadable())
-}
-
-pub(crate) fn first_half(bytes: &[u8; 32]) -> [u8; 16] {
-    *bytes.first_chunk().expect("sixteen of thirty-two")
 }
 
 fn check_texts(asked: &wire::NewJob) -> Result<(), Refusal> {
@@ -351,15 +350,8 @@ pub(crate) async fn retry(
     let job = find(&state, &id).await?;
     access.may_run(&spec_of(&job.new.body)?)?;
     let (like, at) = (Some(job.run.id), narun_node::shells::Clock::now(&narun_node::clock::SystemClock).wall);
-    let id = RunId(random()?);
+    let id = RunId(random("ID")?);
     submitted(&state, NewJob { id, request: id.0, at, like, ..job.new }).await
-}
-
-pub(crate) fn random() -> Result<[u8; 16], Refusal> {
-    let mut bytes = [0; 16];
-    getrandom::fill(&mut bytes)
-        .map_err(|error| Refusal::new(RefusalCode::Unavailable, format!("cannot generate a random ID: {error}")))?;
-    Ok(bytes)
 }
 
 /// `DELETE /v1/jobs/{id}`
@@ -390,12 +382,15 @@ pub(crate) async fn queues(State(state): State<ApiState>) -> Result<Json<Vec<Que
     Ok(Json(all_queues(&state).await?))
 }
 
+async fn queue_counts(state: &ApiState) -> Result<Vec<QueueCounts>, Refusal> {
+    match state.ledger.ask(Question::Queues).await {
+        Answer::Queues(queues) => Ok(queues),
+        answer => Err(refused(state, &answer, "cannot look up queues").await),
+    }
+}
+
 async fn all_queues(state: &ApiState) -> Result<Vec<Queue>, Refusal> {
-    let queues = match state.ledger.ask(Question::Queues).await {
-        Answer::Queues(queues) => queues,
-        answer => return Err(refused(state, &answer, "cannot look up queues").await),
-    };
-    let queue = |counts: narun_ledger::job::QueueCounts| Queue {
+    let queue = |counts: QueueCounts| Queue {
         queue: counts.name.to_string(),
         paused: counts.settings.is_paused,
         queued: counts.queued,
@@ -404,7 +399,7 @@ async fn all_queues(state: &ApiState) -> Result<Vec<Queue>, Refusal> {
         keep: counts.settings.kept_max,
         keep_seconds: counts.settings.kept_seconds,
     };
-    Ok(queues.into_iter().map(queue).collect())
+    Ok(queue_counts(state).await?.into_iter().map(queue).collect())
 }
 
 /// `POST /v1/queues/{name}`
@@ -414,51 +409,12 @@ pub(crate) async fn change_queue(
     Body(asked): Body<QueueChange>,
 ) -> Result<Json<Queue>, ApiError> {
     let queue: ServiceName = service_name(&name)?;
-    let before = all_queues(&state).await?.into_iter().find(|known| known.queue == name);
-    let before = before.map_or_else(QueueSettings::default, |known| QueueSettings {
-        is_paused: known.paused,
-        kept_max: known.keep,
-        kept_seconds: known.keep_seconds,
-    });
-    let settings = QueueSettings {
-        is_paused: asked.paused.unwrap_or(before.is_paused),
-        kept_max: asked.keep.unwrap_or(before.kept_max),
-        kept_seconds: asked.keep_seconds.unwrap_or(before.kept_seconds),
-    };
+    let before = queue_counts(&state).await?.into_iter().find(|known| known.name.as_str() == name);
+    let update = QueueUpdate { is_paused: asked.paused, kept_max: asked.keep, kept_seconds: asked.keep_seconds };
+    let settings = update.applied_to(before.map(|known| known.settings));
     propose(&state, Command::SetQueue { queue, settings }, "the queue was not changed").await?;
     let changed = all_queues(&state).await?.into_iter().find(|known| known.queue == name);
     changed.map(Json).ok_or_else(|| Refusal::new(RefusalCode::NotFound, format!("no queue `{name}`")).into())
-}
-
-/// Proposes an idempotent command to the ledger, retrying while the outcome is unknown.
-pub(crate) async fn propose(state: &ApiState, command: Command, failed: &str) -> Result<(), Refusal> {
-    let mut answer = Answer::Unknown;
-    for _ in 0..TURNS {
-        answer = state.ledger.ask(Question::Propose(command.clone())).await;
-        if answer != Answer::Unknown {
-            break;
-        }
-    }
-    match answer {
-        Answer::Applied { reply: Reply::Done, .. } => Ok(()),
-        answer => Err(refused(state, &answer, failed).await),
-    }
-}
-
-pub(crate) async fn refused(state: &ApiState, answer: &Answer, failed: &str) -> Refusal {
-    match answer {
-        Answer::Applied { reply: Reply::Refused(CommandError::Full), .. } => {
-            Refusal::new(RefusalCode::Limit, format!("{failed}: the ledger has reached its limit of jobs or queues"))
-                .hint("`narun queue set --keep` sets how many finished jobs are kept")
-        }
-        Answer::Applied { reply: Reply::Refused(error), .. } => {
-            Refusal::new(RefusalCode::Conflict, format!("{failed}: {error}"))
-        }
-        answer => {
-            let why = unanswered(state, answer).await;
-            Refusal::new(RefusalCode::Unavailable, format!("{failed}: {why}")).hint(LEDGER_HINT)
-        }
-    }
 }
 
 /// Converts a job to its wire form.
@@ -500,8 +456,7 @@ pub(crate) fn job_of(view: &View, job: &Job) -> wire::Job {
 /// The command of a workflow step, or the first line of its script that is neither blank nor a comment.
 fn of_step(spec: &ServiceSpec) -> Option<Vec<String>> {
     let is_step = spec.command.as_deref() == Some(STEP_PROGRAM) && spec.args.first()? == STEP_COMMAND;
-    let recipe = spec.args.get(1).filter(|_| is_step)?;
-    let recipe: Recipe = serde_json::from_str(recipe).ok()?;
+    let recipe = is_step.then(|| Recipe::of_args(&spec.args))??;
     if !recipe.command.is_empty() {
         return Some(recipe.command);
     }

@@ -7,9 +7,10 @@ use tokio::sync::oneshot;
 use narun_core::ids::RunId;
 use narun_ledger::command::{Command, Reply};
 use narun_ledger::job::NewJob;
-use narun_ledger::question::{Answer, Question};
+use narun_ledger::question::Answer;
 
 use crate::backends::LedgerBackend;
+use crate::ledger_client::propose_until_known;
 
 /// Maximum bytes and jobs per entry. The size is half the limit of a ledger request.
 const BATCH_LEN_MAX: usize = 256 << 10;
@@ -17,9 +18,6 @@ const BATCH_MAX: usize = 1_000;
 
 /// Approximate size of a job without its body, in bytes.
 const OVERHEAD: usize = 512;
-
-/// Maximum attempts of a command whose outcome is unknown. The ledger applies it only once.
-pub(crate) const TURNS: usize = 3;
 
 type Waiting = (NewJob, oneshot::Sender<Result<RunId, Answer>>);
 
@@ -46,7 +44,7 @@ impl Submits {
             }
             let batch = self.next();
             let (jobs, told): (Vec<_>, Vec<_>) = batch.into_iter().unzip();
-            let answer = propose(ledger, jobs).await;
+            let answer = propose_until_known(ledger, Command::Submit { jobs }).await;
             drop(turn);
             for (place, told) in told.into_iter().enumerate() {
                 let result = match &answer {
@@ -76,15 +74,4 @@ impl Submits {
         }
         waiting.drain(..count).collect()
     }
-}
-
-async fn propose(ledger: &dyn LedgerBackend, jobs: Vec<NewJob>) -> Answer {
-    let question = Question::Propose(Command::Submit { jobs });
-    for _ in 1..TURNS {
-        let answer = ledger.ask(question.clone()).await;
-        if answer != Answer::Unknown {
-            return answer;
-        }
-    }
-    ledger.ask(question).await
 }

@@ -381,7 +381,7 @@ fn revision_of(revision: &RevisionView) -> Revision {
         images: revision.images.iter().map(image_ref).collect(),
         spec: revision.spec.to_yaml(),
         released: revision.is_released,
-        suspended: crate::cron::is_suspended(revision),
+        suspended: crate::explain::cron::is_suspended(revision),
         reason: revision.reason.clone(),
         like: revision.like,
     }

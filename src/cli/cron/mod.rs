@@ -11,7 +11,8 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use tokio::time::Instant;
 
-use narun_api::cron::slots::{Slot, now, slots};
+use narun_api::cron::now;
+use narun_api::explain::cron::slots::{Slot, slots};
 use narun_api::explain::why::only;
 use narun_client::Client;
 use narun_client::wire::cron::{CronHistory, HistoryWanted};

@@ -2,7 +2,7 @@
 
 use serde::Serialize;
 
-use narun_api::cron::slots::Slot;
+use narun_api::explain::cron::slots::Slot;
 use narun_client::wire::cron::{Cron, CronHistory, CronRow};
 use narun_spec::{CatchUp, Concurrency, CronScope, CronSpec, OnNodeLoss};
 
@@ -261,7 +261,7 @@ ababababab  2026-11-21T10:28:00Z  2026-11-21T10:28:00Z  2026-11-21T10:28:07Z  su
     fn a_cron_spec_is_shown_in_full() {
         let spec = "{name: nightly, tag: v1, cronSchedule: '30 2 * * *', timezone: Europe/Berlin, jobMaxRetries: 2}";
         let spec = ServiceSpec::parse(spec).unwrap();
-        let next = narun_api::cron::slots::slots(&spec, Wall(1_792_843_200_000), 1).unwrap();
+        let next = narun_api::explain::cron::slots::slots(&spec, Wall(1_792_843_200_000), 1).unwrap();
         let RunMode::Cron(cron) = &spec.mode else { panic!("a cron spec") };
         let mut history = nightly(vec![run("success", 28)]);
         history.barred.push(Barred { node: "n2".into(), reason: "it is drained".into() });

@@ -11,7 +11,7 @@ use futures::stream::BoxStream;
 use serde_json::json;
 use zeroize::Zeroizing;
 
-use narun_api::cron::slots::now;
+use narun_api::cron::now;
 use narun_client::Client;
 use narun_client::wire::Hidden;
 use narun_client::wire::export::SecretsExport;

@@ -17,7 +17,7 @@ use std::path::{Path, PathBuf};
 use clap::{ArgAction, Args};
 use serde_json::json;
 
-use narun_api::cron::slots::{self, Slot};
+use narun_api::explain::cron::slots::{self, Slot};
 use narun_client::ClientError;
 use narun_client::wire::{self, ImageRef};
 use narun_core::ids::{FileName, NodeName};
@@ -165,7 +165,7 @@ impl Deploy {
         if let RunMode::Cron(cron) = &spec.mode {
             cron::note_firing(&client, spec.name.as_str(), cron.policy.suspend).await?;
         }
-        let next = slots::slots(&spec, slots::now(), cron::NEXT).map_err(Failure::failed)?;
+        let next = slots::slots(&spec, narun_api::cron::now(), cron::NEXT).map_err(Failure::failed)?;
         let obstacles = &checked.obstacles;
         if self.dry_run {
             let mut named = spec.clone();

@@ -9,7 +9,7 @@ use narun_spec::{RunMode, ServiceSpec};
 
 use super::super::words;
 use super::Finding;
-use crate::cron::slots;
+use crate::explain::cron::slots;
 
 /// The inputs for explaining a cron spec.
 pub(super) struct Known<'a> {

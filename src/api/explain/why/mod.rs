@@ -18,7 +18,6 @@ use super::wait::awaited;
 use super::words;
 use crate::ApiState;
 use crate::cluster::status;
-use crate::cron::slots;
 use crate::server::error::{ApiError, Params};
 use crate::services::{nearest, service_of};
 
@@ -116,7 +115,7 @@ fn of_service(service: &Service, known: &Known<'_>) -> Vec<Finding> {
         hint: hint.map(str::to_owned),
     };
     if let ("cron", Some(history)) = (service.revision.mode.as_str(), &known.history) {
-        let cron = cron::Known { service, ledger: &known.status.ledger, history, now: slots::now() };
+        let cron = cron::Known { service, ledger: &known.status.ledger, history, now: crate::cron::now() };
         let mut problems = known.problems(name, "cron");
         // The history has more detail about the last run.
         let is_last_run = |problem: &Finding| matches!(Reason::parse(&problem.message), Reason::LastRunFailed { .. });

@@ -154,7 +154,7 @@ struct Feed {
 }
 
 /// Follows the events of the types `kinds`, starting after the event ID `after`, if given, and at the time `since`.
-pub(crate) fn follow(
+pub fn follow(
     state: ApiState,
     kinds: &str,
     after: Option<&str>,

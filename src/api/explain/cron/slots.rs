@@ -1,6 +1,5 @@
-//! Formats the due times of cron specs. Pure, except for reading the current time.
+//! Formats the due times of cron specs. Pure.
 
-use chrono::Utc;
 use serde::Serialize;
 
 use narun_core::time::Wall;
@@ -38,11 +37,6 @@ impl Slot {
             format!("{} ({})", self.scheduled_at, self.local_time)
         }
     }
-}
-
-/// The current time of this host's clock.
-pub fn now() -> Wall {
-    Wall(u64::try_from(Utc::now().timestamp_millis()).unwrap_or_default())
 }
 
 /// The first `count` slots of a cron spec after `now`; empty for a service.

@@ -8,13 +8,13 @@ use narun_engine::services::eligibility::{Ineligible, Obstacle, Told, Work, Work
 use narun_engine::view::{NodeStatus, NodeView, ServiceView, View, clock_off};
 
 /// The ineligible members: those that the engine's lease rules exclude, and those that are down.
-pub(super) fn barred(view: &View, service: &ServiceView) -> Vec<Barred> {
+pub(crate) fn barred(view: &View, service: &ServiceView) -> Vec<Barred> {
     let told = |node: &NodeView| Some(Barred { node: node.name.to_string(), reason: reason(node, service)? });
     view.nodes.iter().filter_map(|node| told(node)).collect()
 }
 
 /// Whether a member can fire a cron spec now.
-pub(super) fn can_run(node: &NodeView, service: &ServiceView) -> bool {
+pub(crate) fn can_run(node: &NodeView, service: &ServiceView) -> bool {
     reason(node, service).is_none()
 }
 

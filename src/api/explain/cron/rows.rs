@@ -11,7 +11,7 @@ use narun_ledger::run::{Gap, GapReason, Run, RunEnd, RunStatus, Trigger};
 use narun_ledger::time::Slot;
 
 /// The rows of one cron job, newest first.
-pub(super) fn rows(account: &Account, name_of: &dyn Fn(&NodeKey) -> String) -> Vec<CronRow> {
+pub(crate) fn rows(account: &Account, name_of: &dyn Fn(&NodeKey) -> String) -> Vec<CronRow> {
     let runs = account.runs.iter().map(|run| (run.scheduled, row_of_run(run, name_of)));
     let gaps = account.gaps.iter().map(|gap| (gap.first.wall(), row_of_gap(gap)));
     let mut rows: Vec<_> = runs.chain(gaps).collect();
@@ -21,7 +21,7 @@ pub(super) fn rows(account: &Account, name_of: &dyn Fn(&NodeKey) -> String) -> V
 }
 
 /// The rows of this node's own runs, newest first.
-pub(super) fn own_rows(runs: &[OwnRun], name_of: &dyn Fn(&NodeKey) -> String) -> Vec<CronRow> {
+pub(crate) fn own_rows(runs: &[OwnRun], name_of: &dyn Fn(&NodeKey) -> String) -> Vec<CronRow> {
     let mut runs: Vec<&OwnRun> = runs.iter().collect();
     runs.sort_by_key(|own| std::cmp::Reverse((own.run.scheduled, own.run.fence)));
     let row = |own: &OwnRun| match (row_of_run(&own.run, name_of), own.is_told) {
@@ -64,7 +64,7 @@ fn state(run: &Run) -> JobState {
     }
 }
 
-pub(super) fn row_of_run(run: &Run, name_of: &dyn Fn(&NodeKey) -> String) -> CronRow {
+pub(crate) fn row_of_run(run: &Run, name_of: &dyn Fn(&NodeKey) -> String) -> CronRow {
     let (trigger, request) = match run.trigger {
         Trigger::Slot(_) => ("slot", None),
         Trigger::Asked(request) => ("asked", Some(HEXLOWER.encode(&request))),

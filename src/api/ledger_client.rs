@@ -1,0 +1,105 @@
+//! Proposes commands to the ledger, and converts its unexpected responses to refusals. A shell.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use narun_core::refusal::{Refusal, RefusalCode};
+use narun_ledger::command::{Command, CommandError, Reply};
+use narun_ledger::question::{Answer, Question};
+
+use crate::ApiState;
+use crate::backends::LedgerBackend;
+use crate::cluster::ledger::ledger;
+
+/// Maximum attempts of a command whose outcome is unknown. The ledger applies it only once.
+const TURNS: usize = 3;
+
+/// No attempt of a run request starts after this time: each takes up to the ledger's `ASK_WITHIN`, and the client's
+/// timeout is 15 s.
+const RUN_AGAIN_WITHIN: Duration = Duration::from_secs(5);
+
+/// How long to wait for a node to take the lease of a newly deployed spec, and the polling interval.
+const LEASED_WITHIN: Duration = Duration::from_secs(3);
+const LOOK_EVERY: Duration = Duration::from_millis(100);
+
+pub(crate) const LEDGER_HINT: &str = "`narun status` shows the ledger's voters and which of them are down";
+
+/// Proposes an idempotent command that has no result. `failed` starts the message of a refusal.
+pub(crate) async fn propose(state: &ApiState, command: Command, failed: &str) -> Result<(), Refusal> {
+    match propose_until_known(&*state.ledger, command).await {
+        Answer::Applied { reply: Reply::Done, .. } => Ok(()),
+        answer => Err(refused(state, &answer, failed).await),
+    }
+}
+
+/// Proposes an idempotent command, retrying while the outcome is unknown.
+pub(crate) async fn propose_until_known(ledger: &dyn LedgerBackend, command: Command) -> Answer {
+    let question = Question::Propose(command);
+    for _ in 1..TURNS {
+        let answer = ledger.ask(question.clone()).await;
+        if answer != Answer::Unknown {
+            return answer;
+        }
+    }
+    ledger.ask(question).await
+}
+
+/// Proposes a [`Command::RequestRun`], retrying while the outcome is unknown or the cron job does not exist yet.
+pub(crate) async fn propose_run_request(ledger: &dyn LedgerBackend, command: Command) -> Answer {
+    let (again_until, leased_until) = (Instant::now() + RUN_AGAIN_WITHIN, Instant::now() + LEASED_WITHIN);
+    let mut answer = Answer::Unknown;
+    for _ in 0..TURNS {
+        answer = ledger.ask(Question::Propose(command.clone())).await;
+        // A newly deployed spec has a cron job only once a node holds its lease.
+        while matches!(answer, Answer::Applied { reply: Reply::Refused(CommandError::NoCronJob), .. })
+            && Instant::now() < leased_until
+        {
+            tokio::time::sleep(LOOK_EVERY).await;
+            answer = ledger.ask(Question::Propose(command.clone())).await;
+        }
+        if answer != Answer::Unknown || Instant::now() >= again_until {
+            break;
+        }
+    }
+    answer
+}
+
+/// Converts an unexpected response to a refusal. `failed` starts its message.
+pub(crate) async fn refused(state: &ApiState, answer: &Answer, failed: &str) -> Refusal {
+    match answer {
+        Answer::Applied { reply: Reply::Refused(CommandError::Full), .. } => {
+            Refusal::new(RefusalCode::Limit, format!("{failed}: the ledger has reached its limit of jobs or queues"))
+                .hint("`narun queue set --keep` sets how many finished jobs are kept")
+        }
+        Answer::Applied { reply: Reply::Refused(error), .. } => {
+            Refusal::new(RefusalCode::Conflict, format!("{failed}: {error}"))
+        }
+        answer => {
+            let why = unanswered(state, answer).await;
+            Refusal::new(RefusalCode::Unavailable, format!("{failed}: {why}")).hint(LEDGER_HINT)
+        }
+    }
+}
+
+/// Explains why a ledger request did not get the expected response.
+pub(crate) async fn unanswered(state: &ApiState, answer: &Answer) -> String {
+    match answer {
+        Answer::NotLeader { .. } | Answer::Unknown => {
+            let why = ledger(state).await.why;
+            why.unwrap_or_else(|| "the ledger's voters do not respond to this node".to_owned())
+        }
+        other => {
+            tracing::error!(?other, "unexpected response from the ledger");
+            "unexpected response from the ledger; see this node's log".to_owned()
+        }
+    }
+}
+
+/// Generates the ID by which the ledger recognizes a repeated command. `what` names the ID in the error message.
+pub(crate) fn random(what: &str) -> Result<[u8; 16], Refusal> {
+    let mut bytes = [0; 16];
+    getrandom::fill(&mut bytes)
+        .map_err(|error| Refusal::new(RefusalCode::Unavailable, format!("cannot generate a random {what}: {error}")))?;
+    Ok(bytes)
+}

@@ -1,0 +1,391 @@
+//! Routes of workflow runs: start, show, cancel, retry, approve and delete. Wiring.
+
+use std::time::Duration;
+
+use axum::extract::{Path, State};
+use axum::http::header::LINK;
+use axum::response::{IntoResponse, Response};
+use axum::{Extension, Json};
+
+use narun_client::wire::workflows::{
+    self as wire, Decision, RunWorkflow, WorkflowArtifacts, WorkflowBegun, WorkflowPhase, WorkflowPlan, WorkflowRuns,
+    WorkflowStep, WorkflowWait,
+};
+use narun_core::ids::RunId;
+use narun_core::refusal::{Refusal, RefusalCode};
+use narun_crdt::access::Right;
+use narun_engine::view::View;
+use narun_ledger::command::Command;
+use narun_ledger::job::{PAGE_MAX, Watched};
+use narun_ledger::question::{Answer, Question};
+use narun_ledger::workflow_run::approval::{self, ApprovalRequest};
+use narun_ledger::workflow_run::retry::{check_retry, retry_of};
+use narun_ledger::workflow_run::{
+    ApprovalDecision, WorkflowRun, WorkflowRunPage, WorkflowRunQuery, WorkflowRunStep, assembly,
+};
+use narun_node::clock::SystemClock;
+use narun_node::shells::Clock;
+use narun_spec::workflow;
+use narun_spec::workflow::recipe::Archive;
+
+use super::find_workflow;
+use super::start::{begin, planned};
+use crate::access::Access;
+use crate::cluster::ledger::name_of;
+use crate::data::blobs::give;
+use crate::ledger_client::{propose, random, refused};
+use crate::server::error::{ApiError, Body, Params, invalid};
+use crate::server::idempotency::key_of;
+use crate::services::service_name;
+use crate::{ApiState, Ending};
+
+/// Default number of runs listed.
+const LIMIT_DEFAULT: u32 = 50;
+
+/// A run with more steps than this is assumed to change constantly. Its changes are batched for waiting clients,
+/// because each response contains all steps.
+const MANY_STEPS: usize = 100;
+
+/// How long the changes of such a run are batched.
+const GATHERED_FOR: Duration = Duration::from_millis(100);
+
+/// `POST /v1/workflows/{name}/run`
+pub(crate) async fn run(
+    State(state): State<ApiState>,
+    Extension(access): Extension<Access>,
+    Path(name): Path<String>,
+    headers: axum::http::HeaderMap,
+    Body(asked): Body<RunWorkflow>,
+) -> Result<Json<WorkflowBegun>, ApiError> {
+    let known = find_workflow(&state.node.view(), &name)?;
+    let parsed = read(&known.file.text)?;
+    let mut new = planned(&known, &parsed, &asked.inputs, access.who.clone())?;
+    if let Some(text) = asked.request_id.or(key_of(&headers)?) {
+        new.request = assembly::request_id(&name, &text);
+    }
+    Ok(started(begin(&state, &access, new, &parsed, None).await?))
+}
+
+/// `POST /v1/workflows/{name}/hook`: starts a run from a webhook, with inputs taken from its body
+pub(crate) async fn hook(
+    State(state): State<ApiState>,
+    Extension(access): Extension<Access>,
+    Path(name): Path<String>,
+    Body(body): Body<serde_json::Value>,
+) -> Result<Json<WorkflowBegun>, ApiError> {
+    let known = find_workflow(&state.node.view(), &name)?;
+    let parsed = read(&known.file.text)?;
+    let Some(given) = &parsed.triggers.webhook else {
+        let text = format!("workflow `{name}` does not accept webhooks");
+        return Err(Refusal::new(RefusalCode::Conflict, text).hint("add `on: {webhook: true}` to its file").into());
+    };
+    if known.file.is_paused {
+        let text = format!("workflow `{name}` is paused");
+        return Err(Refusal::new(RefusalCode::Conflict, text).hint("`narun workflow resume` resumes it").into());
+    }
+    let given = given.filled("body", &body).map_err(invalid)?;
+    let new = planned(&known, &parsed, &given, access.who.clone())?;
+    Ok(started(begin(&state, &access, new, &parsed, None).await?))
+}
+
+fn read(text: &str) -> Result<workflow::Workflow, Refusal> {
+    workflow::Workflow::parse(text).map_err(|mistakes| {
+        invalid(format!("this version of narun cannot run the workflow:\n{mistakes}")).hint("deploy it again")
+    })
+}
+
+fn started(id: RunId) -> Json<WorkflowBegun> {
+    Json(WorkflowBegun { run_id: id.to_string() })
+}
+
+/// Queries the ledger's leader for runs.
+pub async fn page(state: &ApiState, query: WorkflowRunQuery) -> Result<WorkflowRunPage, Refusal> {
+    match state.ledger.ask(Question::WorkflowRuns(query)).await {
+        Answer::WorkflowRuns(page) => Ok(page),
+        answer => Err(refused(state, &answer, "cannot look up runs").await),
+    }
+}
+
+/// Finds the run with this ID prefix, including its steps.
+async fn find(state: &ApiState, digits: &str) -> Result<WorkflowRun, Refusal> {
+    let digits = digits.trim().to_ascii_lowercase();
+    if digits.is_empty() || digits.len() > 32 || !digits.bytes().all(|digit| digit.is_ascii_hexdigit()) {
+        return Err(invalid(format!("invalid run ID `{digits}`: expected up to 32 hexadecimal digits"))
+            .hint("`narun workflow runs` lists the runs"));
+    }
+    let mut found = page(state, WorkflowRunQuery { id: Some(digits.clone()), limit: 2, ..WorkflowRunQuery::default() })
+        .await?
+        .workflow_runs;
+    match (found.pop(), found.pop()) {
+        (Some(workflow_run), None) => Ok(workflow_run),
+        (Some(_), Some(_)) => {
+            Err(Refusal::new(RefusalCode::Conflict, format!("several run IDs start with `{digits}`"))
+                .hint("give more digits"))
+        }
+        (None, _) => Err(Refusal::new(RefusalCode::NotFound, format!("no run `{digits}`"))
+            .hint("`narun workflow runs` lists the retained runs")),
+    }
+}
+
+/// `GET /v1/workflow-runs`
+pub(crate) async fn list(
+    State(state): State<ApiState>,
+    Params(asked): Params<WorkflowRuns>,
+) -> Result<Response, ApiError> {
+    let states = asked.state.iter().flat_map(|text| text.split(',')).map(str::trim).filter(|word| !word.is_empty());
+    let states: Vec<String> = states.map(str::to_owned).collect();
+    let known: Vec<&str> = ["running", "waiting", "succeeded", "failed", "cancelled", "rejected"].into();
+    if let Some(wrong) = states.iter().find(|state| !known.contains(&state.as_str())) {
+        return Err(invalid(format!("invalid run state `{wrong}`: expected one of `{}`", known.join("`, `"))).into());
+    }
+    let query = WorkflowRunQuery {
+        id: None,
+        workflow: asked.workflow.as_deref().map(service_name).transpose()?,
+        states,
+        before: asked.before,
+        limit: asked.limit.unwrap_or(LIMIT_DEFAULT).clamp(1, PAGE_MAX),
+        ..WorkflowRunQuery::default()
+    };
+    let page = page(&state, query).await?;
+    let view = state.node.view();
+    let rows: Vec<wire::WorkflowRun> =
+        page.workflow_runs.iter().map(|workflow_run| run_of(&view, workflow_run)).collect();
+    let Some(before) = page.next else { return Ok(Json(rows).into_response()) };
+    let mut pairs = vec![("before", before.to_string())];
+    pairs.extend(asked.workflow.map(|workflow| ("workflow", workflow)));
+    pairs.extend(asked.state.map(|state| ("state", state)));
+    pairs.extend(asked.limit.map(|limit| ("limit", limit.to_string())));
+    let pairs: Vec<(&str, &String)> = pairs.iter().map(|(key, value)| (*key, value)).collect();
+    let next = format!("<?{}>; rel=\"next\"", narun_client::query_text(&pairs));
+    Ok(([(LINK, next)], Json(rows)).into_response())
+}
+
+/// `GET /v1/workflow-runs/{id}`
+pub(crate) async fn info(
+    State(state): State<ApiState>,
+    Path(id): Path<String>,
+) -> Result<Json<wire::WorkflowRun>, ApiError> {
+    let workflow_run = find(&state, &id).await?;
+    Ok(Json(with_reasons(&state, run_of(&state.node.view(), &workflow_run)).await))
+}
+
+/// Adds what a run's queued steps are waiting for.
+async fn with_reasons(state: &ApiState, mut run: wire::WorkflowRun) -> wire::WorkflowRun {
+    /// Maximum number of steps looked up. The others usually wait for the same thing.
+    const LOOKED_UP_MAX: usize = 5;
+    for step in run.steps.iter_mut().filter(|step| step.state == "queued").take(LOOKED_UP_MAX) {
+        let Some(id) = &step.job_id else { continue };
+        // The step may have started since.
+        if let Ok(job) = crate::jobs::find(state, id).await {
+            step.waits_for = crate::jobs::waits_for(state, &job).await;
+        }
+    }
+    run
+}
+
+/// `GET /v1/workflow-runs/{id}/wait`
+pub(crate) async fn wait(
+    State(state): State<ApiState>,
+    Extension(Ending(ending)): Extension<Ending>,
+    Path(id): Path<String>,
+    Params(asked): Params<WorkflowWait>,
+) -> Result<Json<wire::WorkflowRun>, ApiError> {
+    let mut workflow_run = find(&state, &id).await?;
+    let has_changed = |workflow_run: &WorkflowRun| workflow_run.changed > asked.since;
+    let is_busy = asked.since > 0 && workflow_run.steps.len() > MANY_STEPS;
+    if workflow_run.end.is_none() && (is_busy || !has_changed(&workflow_run)) {
+        let news = async {
+            if !has_changed(&workflow_run) {
+                let question =
+                    Question::Await { watched: Watched::WorkflowRun(Some(workflow_run.new.id)), since: asked.since };
+                // The run is read again regardless of the response.
+                drop(state.ledger.ask_within(question, Duration::from_millis(asked.timeout_ms)).await);
+            }
+            if is_busy {
+                tokio::time::sleep(GATHERED_FOR).await;
+            }
+        };
+        if ending.run_until_cancelled(news).await.is_none() {
+            return Ok(Json(run_of(&state.node.view(), &workflow_run)));
+        }
+        workflow_run = find(&state, &workflow_run.new.id.to_string()).await?;
+        if !has_changed(&workflow_run) {
+            // Nothing has changed for a long time, so report what the run is waiting for.
+            return Ok(Json(with_reasons(&state, run_of(&state.node.view(), &workflow_run)).await));
+        }
+    }
+    Ok(Json(run_of(&state.node.view(), &workflow_run)))
+}
+
+/// `POST /v1/workflow-runs/{id}/cancel`
+pub(crate) async fn cancel(
+    State(state): State<ApiState>,
+    Path(id): Path<String>,
+) -> Result<Json<wire::WorkflowRun>, ApiError> {
+    let workflow_run = find(&state, &id).await?;
+    propose(&state, Command::CancelWorkflowRun { workflow_run: workflow_run.new.id }, "the run was not cancelled")
+        .await?;
+    let workflow_run = find(&state, &workflow_run.new.id.to_string()).await?;
+    Ok(Json(run_of(&state.node.view(), &workflow_run)))
+}
+
+/// `POST /v1/workflow-runs/{id}/retry`: reruns the steps that did not succeed
+pub(crate) async fn retry(
+    State(state): State<ApiState>,
+    Extension(access): Extension<Access>,
+    Path(id): Path<String>,
+) -> Result<Json<WorkflowBegun>, ApiError> {
+    let before = find(&state, &id).await?;
+    check_retry(&before)?;
+    let parsed = read(&before.new.text)?;
+    let new = retry_of(&before.new, RunId(random("ID")?), access.who.clone(), SystemClock.now().wall);
+    Ok(started(begin(&state, &access, new, &parsed, Some(&before)).await?))
+}
+
+/// `GET /v1/workflow-runs/{id}/artifacts`: a step's artifacts, as a tar archive
+pub(crate) async fn artifacts(
+    State(state): State<ApiState>,
+    Path(id): Path<String>,
+    Params(asked): Params<WorkflowArtifacts>,
+) -> Result<Response, ApiError> {
+    let workflow_run = find(&state, &id).await?;
+    let archive_of = |step: &WorkflowRunStep| step.end.as_ref()?.report.archive;
+    let of = |step: &WorkflowRunStep| workflow::title(&step.name, &step.link.matrix);
+    let found: Vec<(String, Archive)> =
+        workflow_run.steps.iter().filter_map(|step| Some((of(step), archive_of(step)?))).collect();
+    let names = || found.iter().map(|(name, _)| name.as_str()).collect::<Vec<_>>().join("`, `");
+    let is_it = |name: &str| asked.step.as_deref().is_none_or(|wanted| wanted == name);
+    let archive = match found.iter().filter(|(name, _)| is_it(name)).collect::<Vec<_>>()[..] {
+        [(_, archive)] => *archive,
+        [] if found.is_empty() => {
+            let text = format!("run `{}` produced no artifacts, or they are no longer kept", workflow_run.new.id);
+            return Err(Refusal::new(RefusalCode::NotFound, text).into());
+        }
+        [] => {
+            let text = format!("no artifacts for step `{}`", asked.step.unwrap_or_default());
+            return Err(Refusal::new(RefusalCode::NotFound, text)
+                .hint(format!("these steps have artifacts: `{}`", names()))
+                .into());
+        }
+        _ => {
+            let text = format!("several steps have artifacts: `{}`", names());
+            return Err(Refusal::new(RefusalCode::Conflict, text).hint("name one of them").into());
+        }
+    };
+    give(&state, &state.node.view(), archive.hash, archive.size, Some(archive.author)).await
+}
+
+/// `DELETE /v1/workflow-runs/{id}`
+pub(crate) async fn delete(
+    State(state): State<ApiState>,
+    Path(id): Path<String>,
+) -> Result<Json<wire::WorkflowRun>, ApiError> {
+    let workflow_run = find(&state, &id).await?;
+    workflow_run.check_finished()?;
+    propose(&state, Command::DiscardWorkflowRun { workflow_run: workflow_run.new.id }, "the run was not deleted")
+        .await?;
+    Ok(Json(run_of(&state.node.view(), &workflow_run)))
+}
+
+/// `POST /v1/workflow-runs/{id}/approve`
+pub(crate) async fn approve(
+    State(state): State<ApiState>,
+    Extension(access): Extension<Access>,
+    Path(id): Path<String>,
+    Body(asked): Body<Decision>,
+) -> Result<Json<wire::WorkflowRun>, ApiError> {
+    decide(&state, &access, &id, &asked, true).await
+}
+
+/// `POST /v1/workflow-runs/{id}/reject`
+pub(crate) async fn reject(
+    State(state): State<ApiState>,
+    Extension(access): Extension<Access>,
+    Path(id): Path<String>,
+    Body(asked): Body<Decision>,
+) -> Result<Json<wire::WorkflowRun>, ApiError> {
+    decide(&state, &access, &id, &asked, false).await
+}
+
+async fn decide(
+    state: &ApiState,
+    access: &Access,
+    id: &str,
+    asked: &Decision,
+    is_approved: bool,
+) -> Result<Json<wire::WorkflowRun>, ApiError> {
+    let workflow_run = find(state, id).await?;
+    let request = ApprovalRequest {
+        is_approved,
+        person: &access.person(),
+        // A local user has no token.
+        is_admin: access.token.as_ref().is_none_or(|token| token.right == Right::Admin),
+        step: asked.step.as_deref(),
+        plans: asked.plan.as_deref(),
+    };
+    let step = approval::check(&workflow_run, request)?;
+    let (by, at) = (access.who.clone(), SystemClock.now().wall);
+    let decision = ApprovalDecision { workflow_run: workflow_run.new.id, step, is_approved, by, at };
+    propose(state, Command::Approval(decision), "the decision was not recorded").await?;
+    let workflow_run = find(state, &workflow_run.new.id.to_string()).await?;
+    Ok(Json(run_of(&state.node.view(), &workflow_run)))
+}
+
+fn run_of(view: &View, workflow_run: &WorkflowRun) -> wire::WorkflowRun {
+    let brief = workflow_run.brief();
+    wire::WorkflowRun {
+        steps_total: brief.steps,
+        steps_ended: brief.ended,
+        question: brief.question,
+        run_id: workflow_run.new.id.to_string(),
+        workflow: workflow_run.new.workflow.to_string(),
+        revision: workflow_run.new.revision,
+        state: brief.state,
+        cancelled: workflow_run.is_cancelled,
+        inputs: workflow_run.new.inputs.clone(),
+        owner: workflow_run.new.owner.clone(),
+        begun_at: workflow_run.new.at.to_string(),
+        ended_at: workflow_run.end.map(|end| end.at.to_string()),
+        retry_of: workflow_run.new.like.map(|like| like.to_string()),
+        steps: workflow_run.steps.iter().map(|step| step_of(view, step)).collect(),
+        number: workflow_run.number,
+        changed: workflow_run.changed,
+    }
+}
+
+fn step_of(view: &View, step: &WorkflowRunStep) -> WorkflowStep {
+    let end = step.end.as_ref();
+    let state = match end {
+        Some(end) => end.outcome.word(),
+        None if step.begun.is_none() => "pending",
+        None if step.question.is_some() => "waiting",
+        None if step.node.is_none() => "queued",
+        None => "running",
+    };
+    let phase = |phase: &workflow::recipe::Phase| WorkflowPhase {
+        phase: phase.name.clone(),
+        state: if phase.is_done { "succeeded" } else { "failed" }.to_owned(),
+        took_ms: phase.millis,
+    };
+    WorkflowStep {
+        step: step.name.clone(),
+        matrix: step.link.matrix.clone(),
+        needs: step.link.needs.clone(),
+        state: state.to_owned(),
+        question: step.question.clone(),
+        job_id: step.run.map(|run| run.to_string()),
+        node: end.and_then(|end| end.node).or(step.node).map(|node| name_of(view, &node)),
+        exit_code: end.and_then(|end| end.code),
+        error: end.and_then(|end| end.error.clone()),
+        waits_for: None,
+        started_at: end.and_then(|end| end.started).or(step.started).map(|at| at.to_string()),
+        ended_at: end.map(|end| end.at.to_string()),
+        decided_by: end.and_then(|end| end.by.clone()),
+        outputs: end.map(|end| end.report.outputs.clone()).unwrap_or_default(),
+        phases: end.map(|end| end.report.phases.iter().map(phase).collect()).unwrap_or_default(),
+        artifacts_size: end.and_then(|end| end.report.archive).map(|archive| archive.size),
+        plan: end
+            .and_then(|end| end.report.plan.as_ref())
+            .map(|plan| WorkflowPlan { hash: plan.hash.clone(), text: plan.text.clone() }),
+    }
+}
