@@ -18,6 +18,7 @@
 
 #![cfg_attr(not(test), deny(clippy::disallowed_methods, clippy::disallowed_types))]
 
+pub mod inherit;
 pub mod platform;
 pub mod schedule;
 pub mod workflow;

@@ -5,7 +5,6 @@
 //! fails before that request leaves the service unchanged.
 
 pub(crate) mod binaries;
-pub(crate) mod kept;
 pub(crate) mod plan;
 pub(crate) mod send;
 pub(crate) mod spec;
@@ -22,6 +21,7 @@ use narun_client::ClientError;
 use narun_client::wire::{self, ImageRef};
 use narun_core::ids::{FileName, NodeName};
 use narun_engine::services::programs::of_host;
+use narun_spec::inherit::{self, Given};
 use narun_spec::{Flags, RunMode, ServiceSpec};
 
 use crate::connection::{Connection, TIMEOUT_DEFAULT};
@@ -30,7 +30,6 @@ use crate::console::output::{Output, note};
 use crate::cron;
 use crate::data::files;
 use binaries::Binary;
-use kept::Given;
 use plan::Plan;
 use spec::{indented, parsed, text_of};
 use upload::Content;
@@ -134,7 +133,8 @@ impl Deploy {
             Err(ClientError::Refused(_)) => Vec::new(),
             Err(error) => return Err(error.into()),
         };
-        let notes = kept::keep(&mut spec, self.given(text.as_deref()), &history);
+        let revisions: Vec<inherit::Revision> = history.iter().map(parsed_revision).collect();
+        let notes = inherit::inherit(&mut spec, self.given(text.as_deref()), &revisions);
         notes.into_iter().for_each(|text| note(format!("note: {text}")));
         if self.binaries.is_empty() && of_host(&spec, &[]).is_none() {
             let text = format!("no binary was given for `{}`", spec.name);
@@ -268,6 +268,16 @@ impl Deploy {
         };
         ServiceSpec::from_flags(&flags)
             .map_err(|mistakes| Failure::usage(format!("invalid specification options:\n{}", indented(&mistakes))))
+    }
+}
+
+fn parsed_revision(revision: &wire::Revision) -> inherit::Revision {
+    inherit::Revision {
+        number: revision.revision,
+        spec: ServiceSpec::from_yaml(&revision.spec).ok(),
+        is_current: revision.status == "current",
+        is_stopped: revision.stopped,
+        is_scale: revision.cause == "scale",
     }
 }
 

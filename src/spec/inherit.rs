@@ -3,32 +3,43 @@
 
 use std::collections::BTreeSet;
 
-use narun_client::wire::Revision;
-use narun_spec::{Placement, RunMode, ServiceSpec};
+use crate::{Placement, RunMode, ServiceSpec};
+
+/// A revision in the history of a service.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Revision {
+    pub number: u32,
+    /// `None` if this version cannot parse the specification.
+    pub spec: Option<ServiceSpec>,
+    pub is_current: bool,
+    pub is_stopped: bool,
+    /// Whether `service scale` created the revision.
+    pub is_scale: bool,
+}
 
 /// Which settings a deploy specifies explicitly.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct Given {
+pub struct Given {
     /// The placement: `--node`, or `nodes` in a file.
-    pub(crate) place: bool,
+    pub place: bool,
     /// The replica count: `--replicas`, or `replicas` or `nodes` in a file.
-    pub(crate) replicas: bool,
+    pub replicas: bool,
     /// The run mode: `--run-mode` or `--cron-schedule`.
-    pub(crate) mode: bool,
+    pub mode: bool,
     /// The specification comes from a file. A file is complete: omitted fields take their defaults, unless the service
     /// has been scaled.
-    pub(crate) by_file: bool,
+    pub by_file: bool,
 }
 
 /// Fills in the settings that `spec` inherits from the current revision. Returns notes on inherited or overridden
 /// settings that the user might not expect.
-pub(crate) fn keep(spec: &mut ServiceSpec, given: Given, history: &[Revision]) -> Vec<String> {
-    let Some(current) = history.iter().find(|revision| revision.status == "current") else { return Vec::new() };
-    let Ok(before) = ServiceSpec::from_yaml(&current.spec) else { return Vec::new() };
+pub fn inherit(spec: &mut ServiceSpec, given: Given, history: &[Revision]) -> Vec<String> {
+    let Some(current) = history.iter().find(|revision| revision.is_current) else { return Vec::new() };
+    let Some(before) = current.spec.clone() else { return Vec::new() };
     let mut notes = Vec::new();
     if !given.by_file {
         notes.extend(keep_schedule(spec, given, &before));
-        notes.extend(dropped(spec, &before, current.revision));
+        notes.extend(dropped(spec, &before, current.number));
     }
     notes.extend(keep_places(spec, given, history, current, before));
     notes
@@ -75,7 +86,7 @@ fn keep_places(
         return Vec::new();
     }
     let mut notes = Vec::new();
-    if current.stopped {
+    if current.is_stopped {
         notes.push(format!("`{}` was stopped; this deploy starts it", spec.name));
     }
     let is_scaled = was_scaled(current, history);
@@ -102,11 +113,11 @@ fn keep_places(
 
 /// Whether the current replica count was set by `service scale`, even if later deploys inherited it.
 fn was_scaled(current: &Revision, history: &[Revision]) -> bool {
-    let counted = |one: &Revision| ServiceSpec::from_yaml(&one.spec).ok().map(|spec| count(&spec.placement));
+    let counted = |one: &Revision| one.spec.as_ref().map(|spec| count(&spec.placement));
     let is = counted(current);
-    let mut since: Vec<&Revision> = history.iter().filter(|one| one.revision <= current.revision).collect();
-    since.sort_by_key(|one| std::cmp::Reverse(one.revision));
-    since.iter().take_while(|one| counted(one) == is).any(|one| one.cause == "scale")
+    let mut since: Vec<&Revision> = history.iter().filter(|one| one.number <= current.number).collect();
+    since.sort_by_key(|one| std::cmp::Reverse(one.number));
+    since.iter().take_while(|one| counted(one) == is).any(|one| one.is_scale)
 }
 
 /// The number of desired instances. For `EachNode`, the number per node.
@@ -140,30 +151,14 @@ mod tests {
     use super::*;
 
     fn revision(number: u32, cause: &str, spec: &str) -> Revision {
-        Revision {
-            revision: number,
-            id: format!("{number}-00000000"),
-            status: "past".into(),
-            tag: "v1".into(),
-            mode: "service".into(),
-            cron_schedule: None,
-            stopped: false,
-            cause: cause.into(),
-            author: "n1".into(),
-            at: String::new(),
-            images: Vec::new(),
-            spec: spec.into(),
-            suspended: false,
-            released: false,
-            reason: None,
-            like: None,
-        }
+        let spec = ServiceSpec::from_yaml(spec).ok();
+        Revision { number, spec, is_current: false, is_stopped: false, is_scale: cause == "scale" }
     }
 
     fn after(mut revisions: Vec<Revision>, spec: &str, given: Given) -> (Placement, usize) {
-        revisions.last_mut().unwrap().status = "current".into();
+        revisions.last_mut().unwrap().is_current = true;
         let mut spec = ServiceSpec::parse(spec).unwrap();
-        let notes = keep(&mut spec, given, &revisions);
+        let notes = inherit(&mut spec, given, &revisions);
         (spec.placement, notes.len())
     }
 
@@ -189,10 +184,10 @@ mod tests {
     #[test]
     fn options_keep_a_schedule_and_tell_what_they_drop() {
         let mut there = revision(1, "deploy", "{name: a, tag: v1, cronSchedule: '@daily', env: [{name: A, value: b}]}");
-        there.status = "current".into();
+        there.is_current = true;
         let kept = |given: Given| {
             let mut spec = ServiceSpec::parse("{name: a, tag: v2, nodes: [{name: local}]}").unwrap();
-            let notes = keep(&mut spec, Given { by_file: false, ..given }, std::slice::from_ref(&there));
+            let notes = inherit(&mut spec, Given { by_file: false, ..given }, std::slice::from_ref(&there));
             (
                 matches!(spec.mode, RunMode::Cron(_)),
                 spec.placement == Placement::Cluster { replicas: 1 },
@@ -216,5 +211,21 @@ mod tests {
         assert_eq!(after(there(), local, options), (stays, 0));
         let one = ServiceSpec::parse("{name: a, tag: v1, nodes: [{name: n1, replicas: 1}]}").unwrap().placement;
         assert_eq!(after(there(), local, Given { replicas: true, ..options }).0, one);
+    }
+
+    #[test]
+    fn nothing_is_inherited_without_a_readable_current_revision() {
+        let scaled = revision(1, "scale", "{name: a, tag: v1, replicas: 3}");
+        for (history, replicas, notes) in [
+            (vec![], 1, 0),
+            (vec![scaled.clone()], 1, 0),
+            (vec![Revision { is_current: true, spec: None, ..scaled.clone() }], 1, 0),
+            (vec![Revision { is_current: true, ..scaled.clone() }], 3, 1),
+            (vec![Revision { is_current: true, is_stopped: true, ..scaled }], 3, 2),
+        ] {
+            let mut spec = ServiceSpec::parse("{name: a, tag: v2}").unwrap();
+            assert_eq!(inherit(&mut spec, FILE, &history).len(), notes, "{history:?}");
+            assert_eq!(spec.placement, Placement::Cluster { replicas }, "{history:?}");
+        }
     }
 }
