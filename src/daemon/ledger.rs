@@ -17,7 +17,8 @@ use narun_node::copy_detection::Places;
 use narun_node::shells::Clock;
 use narun_node::store::Store;
 
-use crate::{RunError, WIND_DOWN, random};
+use crate::wind_down::WIND_DOWN;
+use crate::{RunError, random};
 
 /// The polling interval while waiting for the writer thread, which exits within about a millisecond.
 const LOOK_EVERY: Duration = Duration::from_millis(5);

@@ -1,0 +1,86 @@
+//! Acquires what a node needs before it belongs to a cluster: the data directory, key, database and port. Wiring.
+
+use std::path::Path;
+
+use nix::sys::prctl;
+use tokio::sync::mpsc;
+
+use narun_core::layout::Layout;
+use narun_crdt::admission::{Founding, Welcome};
+use narun_crdt::trust::Gone;
+use narun_engine::input::Input;
+use narun_engine::{EngineConfig, Stored};
+use narun_gossip::transport::Transport;
+use narun_identity::Identity;
+use narun_node::config::StartOptions;
+use narun_node::lock::DataDirLock;
+use narun_node::runtime::INPUTS_MAX;
+use narun_node::store::Store;
+
+use crate::address::{self, Place};
+use crate::options::Options;
+use crate::{RunError, former, modes, now_wall};
+
+/// The resources that a node acquires before it belongs to a cluster.
+pub(crate) struct Prepared {
+    pub(crate) layout: Layout,
+    pub(crate) lock: DataDirLock,
+    pub(crate) identity: Identity,
+    pub(crate) store: Store,
+    pub(crate) stored: Stored,
+    pub(crate) transport: Transport,
+    pub(crate) place: Place,
+    pub(crate) kept: Options,
+    pub(crate) inputs: (mpsc::Sender<Input>, mpsc::Receiver<Input>),
+}
+
+impl Prepared {
+    pub(crate) async fn prepare(options: &StartOptions) -> Result<Self, RunError> {
+        // Instances may run as the node's user. Hide the node's memory, environment and file descriptors from them, and
+        // disable core dumps.
+        prctl::set_dumpable(false).map_err(RunError::Dumpable)?;
+        modes::make_private();
+        let layout = Layout::new(prepare_data_dir(&options.data_dir)?);
+        let lock = DataDirLock::take_over(&layout)?;
+        modes::set(&layout).map_err(|cause| RunError::DataDir { dir: layout.root().to_owned(), cause })?;
+        // Continuing without the database would found a second cluster with the same key.
+        let has_database = std::fs::metadata(layout.database()).is_ok_and(|file| file.len() > 0);
+        if layout.identity().exists() && !has_database {
+            return Err(RunError::DatabaseGone(layout.database()));
+        }
+        let identity = Identity::load_or_create(&layout.identity())?;
+        let store = Store::open(&layout.database())?;
+        let stored = store.read()?;
+        let mut kept = Options::merge(&stored, options).map_err(|row| store.damaged(row))?;
+        let inputs = mpsc::channel(INPUTS_MAX);
+        let (transport, place) = address::open(&mut kept, &identity, &stored, &inputs.0).await?;
+        Ok(Self { layout, lock, identity, store, stored, transport, place, kept, inputs })
+    }
+
+    pub(crate) fn cluster(&self) -> Result<Option<(Founding, Option<Welcome>)>, RunError> {
+        EngineConfig::read_cluster(&self.stored).map_err(|error| self.store.damaged(error).into())
+    }
+
+    pub(crate) fn gone(&self) -> Result<Option<Gone>, RunError> {
+        EngineConfig::read_gone(&self.stored).map_err(|error| self.store.damaged(error).into())
+    }
+
+    /// Moves the former membership's files aside and prepares the same data directory with a new key.
+    pub(crate) async fn anew(self, options: &StartOptions) -> Result<Self, RunError> {
+        let Self { layout, lock, store, transport, .. } = self;
+        transport.stop().await;
+        drop(store);
+        former::put_aside(&layout, now_wall())
+            .map_err(|cause| RunError::Former { dir: layout.root().to_owned(), cause })?;
+        drop(lock);
+        Self::prepare(options).await
+    }
+}
+
+/// Creates the directory with mode 0700 if it is missing, and returns its absolute path.
+fn prepare_data_dir(dir: &Path) -> Result<std::path::PathBuf, RunError> {
+    use std::os::unix::fs::DirBuilderExt;
+    let failed = |cause| RunError::DataDir { dir: dir.to_owned(), cause };
+    std::fs::DirBuilder::new().recursive(true).mode(0o700).create(dir).map_err(failed)?;
+    std::fs::canonicalize(dir).map_err(failed)
+}

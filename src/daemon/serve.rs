@@ -1,0 +1,142 @@
+//! Starts the API, the servers for other nodes and the background tasks. Wiring.
+
+use std::io;
+use std::sync::Arc;
+
+use tokio::sync::watch;
+use tokio::task::JoinHandle;
+
+use narun_api::ApiState;
+use narun_api::access::AuditQueue;
+use narun_api::access::identity::OwnIdentity;
+use narun_api::backends::StopSender;
+use narun_api::monitoring::events::Journal;
+use narun_api::server::https::HttpsListener;
+use narun_api::server::peer::SocketListener;
+use narun_blobs::exchange::Exchange;
+use narun_blobs::shell::BlobShell;
+use narun_exec::logs::growth::Growth;
+use narun_ledger::raft::streams;
+use narun_node::alerts;
+use narun_node::backup::Original;
+use narun_node::clock::SystemClock;
+use narun_node::host_watch::HostWatch;
+use narun_node::ledger_shell::watch as watch_ledger;
+use narun_node::logs::disk::DiskLogs;
+use narun_node::logs::gather::Gather;
+use narun_node::sessions::serve::SessionServer;
+use narun_node::shells::Clock;
+use narun_node::stores::Stores;
+use narun_node::usage::Known;
+use narun_node::usage::disk::DiskUse;
+use narun_node::usage::gather::UsageGather;
+use narun_node::usage::past::Past;
+use narun_secrets::vault::Vault;
+
+use crate::address::Place;
+use crate::open::{Listeners, Parts, Running};
+use crate::run::Context;
+use crate::{adapters, blob_backend, dns, http, triggers};
+
+/// What the API and the tasks take over from the startup.
+pub(crate) struct Served {
+    pub(crate) socket: SocketListener,
+    pub(crate) listeners: Listeners,
+    pub(crate) vault: Arc<Vault>,
+    pub(crate) identity: Arc<OwnIdentity>,
+    pub(crate) backup: Original,
+    pub(crate) stop: StopSender,
+    pub(crate) exchange: Arc<Exchange>,
+    pub(crate) shell: BlobShell,
+    pub(crate) place: Place,
+    pub(crate) host: HostWatch,
+}
+
+/// The running API.
+pub(crate) struct Api {
+    pub(crate) task: JoinHandle<io::Result<()>>,
+    /// The API stops when this sender is dropped.
+    pub(crate) ends: watch::Sender<()>,
+}
+
+/// Starts the API, and adds all other servers and tasks to `running`.
+pub(crate) fn serve(cx: Context<'_>, parts: &Parts, running: &mut Running, served: Served) -> Api {
+    let Served { socket, listeners, vault, identity, backup, stop, exchange, shell, place, host } = served;
+    let Context { me, name, cluster, layout, kept, transport, inputs } = cx;
+    let Parts { keeper, ledger, .. } = parts;
+    let Running { node, tasks, .. } = running;
+    let logs = Arc::new(DiskLogs::new(layout.clone()));
+    let gather = Gather::new(node.clone(), logs.clone(), Arc::new(adapters::LogStreams(transport.clone())));
+    let known = Known { disk: DiskUse::new(layout.clone()), past: Past::default() };
+    let growth = Growth::start();
+    let sessions = Arc::new(SessionServer::new(node.clone(), keeper.clone(), layout.clone(), growth.clone()));
+    let metrics = Arc::<narun_api::Metrics>::default();
+    let journal = Journal::at(&layout.journal(), growth);
+    let stores = Arc::new(Stores { node: node.clone(), shell, transport: transport.clone() });
+    let state = ApiState {
+        vault,
+        node: node.clone(),
+        blobs: Arc::new(blob_backend::Blobs {
+            stores: stores.clone(),
+            arriving: Default::default(),
+            store_max: kept.limits.store_max(),
+        }),
+        backup: Arc::new(backup),
+        logs: Arc::new(gather),
+        usage: Arc::new(UsageGather::new(
+            node.clone(),
+            Arc::new(adapters::UsageStreams(transport.clone())),
+            known.clone(),
+        )),
+        ledger: Arc::new(ledger.clone()),
+        network: Arc::new(transport.clone()),
+        sessions: Arc::new(adapters::SessionStreams { me, server: sessions.clone(), transport: transport.clone() }),
+        submits: Arc::default(),
+        uploads: Arc::default(),
+        listed: Arc::default(),
+        metrics: metrics.clone(),
+        audit_entries: AuditQueue::start(node.clone()),
+        identity,
+        journal: journal.clone(),
+        links: Arc::default(),
+        page: listeners.https.as_ref().and_then(http::page_url),
+        stop,
+    };
+    let triggers = triggers::keep(state.clone());
+    let api = start_api(state, socket, listeners.https);
+    tasks.spawn(triggers);
+    tasks.spawn(journal.keep(node.clone(), metrics));
+    tasks.spawn(adapters::serve_joiners(transport.clone(), cluster, node.clone()));
+    if let Some(socket) = listeners.dns {
+        tasks.spawn(dns::serve(socket, node.clone()));
+    }
+    tasks.spawn(exchange.tidy());
+    tasks.spawn(stores.serve());
+    tasks.spawn(adapters::serve_logs(transport.clone(), logs, name.clone()));
+    tasks.spawn(adapters::serve_usage(transport.clone(), node.clone(), known.clone()));
+    tasks.spawn(known.past.keep(node.clone()));
+    tasks.spawn(adapters::serve_sessions(transport.clone(), sessions));
+    tasks.spawn(streams::serve(transport.clone(), ledger.clone()));
+    tasks.spawn(watch_ledger(me, ledger.clone(), inputs.clone()));
+    tasks.spawn(place.follow(transport.clone(), inputs.clone()));
+    tasks.spawn(host.run(inputs.clone()));
+    tasks.spawn(alerts::tell(node.clone(), || SystemClock.now().mono));
+    api
+}
+
+/// Serves the API on the local socket and, if it is enabled, over HTTPS.
+fn start_api(state: ApiState, socket: SocketListener, https: Option<HttpsListener>) -> Api {
+    let (ends, mut socket_ended) = watch::channel(());
+    let mut https_ended = socket_ended.clone();
+    let task = tokio::spawn(async move {
+        let by_https = async {
+            if let Some(https) = https {
+                narun_api::server::https::serve(https, state.clone(), async { drop(https_ended.changed().await) })
+                    .await;
+            }
+        };
+        let by_socket = narun_api::serve(socket, state.clone(), async move { drop(socket_ended.changed().await) });
+        tokio::join!(by_socket, by_https).0
+    });
+    Api { task, ends }
+}
