@@ -10,6 +10,7 @@ use futures::stream::BoxStream;
 use futures::{FutureExt, StreamExt};
 use tokio::sync::{mpsc, watch};
 
+use narun_client::wire::states::WaitOutcome;
 use narun_client::wire::{self, LogEvent};
 use narun_client::{Client, ClientError};
 use narun_core::ids::{BlobHash, ClusterId, NodeKey};
@@ -148,7 +149,15 @@ async fn placements_show_what_is_wanted_what_runs_and_what_strays() {
     let rows: Vec<_> = service
         .placements
         .iter()
-        .map(|row| (row.node.as_deref().unwrap(), row.node_status.as_deref(), row.desired, row.running, row.in_spec))
+        .map(|row| {
+            (
+                row.node.as_deref().unwrap(),
+                row.node_status.as_ref().map(|status| status.as_str()),
+                row.desired,
+                row.running,
+                row.in_spec,
+            )
+        })
         .collect();
     assert_eq!(rows, [("n1", Some("alive"), 2, 1, true), ("n9", None, 1, 0, true), ("n2", Some("down"), 0, 1, false)]);
     assert_eq!(service.placements[2].instance_ids, ["web-5"]);
@@ -412,7 +421,7 @@ async fn waiting_fails_at_once_with_the_instances_own_error() {
     Arc::make_mut(&mut view.instances)[1] = hopeless;
     let api = Api::start(view, revised).await;
     let waited = api.client.wait("web", &wire::WaitFor { revision: 2, timeout_ms: 20_000 }).await.unwrap();
-    assert_eq!(waited.outcome, "failed");
+    assert_eq!(waited.outcome, WaitOutcome::Failed);
     assert_eq!(waited.reasons, ["instance `web-1` on node `n1` is crash-loop: exit code 7"]);
 
     let mut view = settled();
@@ -428,7 +437,7 @@ async fn waiting_fails_at_once_with_the_instances_own_error() {
     assert_eq!(waited.reasons, ["instance `web-1` on node `n1` is finished: exited with code 3"]);
 
     let waited = api.client.wait("web", &wire::WaitFor { revision: 1, timeout_ms: 20_000 }).await.unwrap();
-    assert_eq!(waited.outcome, "failed", "another revision took its place");
+    assert_eq!(waited.outcome, WaitOutcome::Failed, "another revision took its place");
     let waited = api.client.wait("gone", &wire::WaitFor { revision: 1, timeout_ms: 20_000 }).await.unwrap();
     assert_eq!((waited.outcome.as_str(), waited.reasons[0].as_str()), ("failed", "service `gone` was deleted"));
 }

@@ -1,4 +1,7 @@
-//! The typed API client. A shell.
+//! A typed client for narun's HTTP API. A shell.
+//!
+//! [`Client`] talks to a node's socket or, with a [`Remote`], over HTTPS. [`wire`] has the types of all requests and
+//! responses. `examples/unready.rs` is a complete program.
 //!
 //! Each request opens its own connection: on a local socket that costs microseconds, and no state can go stale.
 

@@ -8,9 +8,10 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use narun_sys::testing::skip_even_in_ci;
 use serde_json::Value;
 use tempfile::TempDir;
+
+use narun_sys::testing::skip_even_in_ci;
 
 use crate::blobs::{MIB, program_of};
 use crate::cluster::{Node, eventually, text};

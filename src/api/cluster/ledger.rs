@@ -6,6 +6,7 @@ use axum::Json;
 use axum::extract::State;
 
 use narun_client::wire::cron::{Ledger, Voter};
+use narun_client::wire::states;
 use narun_core::ids::NodeKey;
 use narun_engine::view::{NodeStatus, View};
 use narun_ledger::question::{Answer, LedgerStatus, Question};
@@ -40,8 +41,7 @@ pub(crate) async fn ledger(state: &ApiState) -> Ledger {
 /// Derives the status from the voters, the leader and their reachability.
 fn judge(view: &View, standing: &LedgerStatus) -> Ledger {
     let voters: Vec<Voter> = standing.voters.iter().map(|key| voter(view, key)).collect();
-    let is_in_reach =
-        |voter: &&Voter| [NodeStatus::Alive, NodeStatus::Suspect].map(NodeStatus::word).contains(&&*voter.status);
+    let is_in_reach = |voter: &&Voter| matches!(voter.status, states::NodeStatus::Alive | states::NodeStatus::Suspect);
     let number = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
     let (quorum, in_reach) = (number(voters.len() / 2 + 1), number(voters.iter().filter(is_in_reach).count()));
     let why = if voters.is_empty() {
@@ -70,7 +70,7 @@ fn voter(view: &View, key: &NodeKey) -> Voter {
         Some(node) => node.status.word(),
         None => "removed",
     };
-    Voter { node: name_of(view, key), status: status.to_owned() }
+    Voter { node: name_of(view, key), status: status.into() }
 }
 
 /// A node's name or, for a former member, a prefix of its key.

@@ -143,7 +143,7 @@ pub(crate) fn node_of(node: &NodeView) -> Node {
     Node {
         name: node.name.to_string(),
         key: node.key.to_string(),
-        status: node.status.word().to_owned(),
+        status: node.status.word().into(),
         since: node.since.to_string(),
         is_me: node.is_me,
         role: node.role.word().to_owned(),
@@ -180,7 +180,7 @@ fn drain_of(drain: &DrainView) -> wire::Drain {
         .iter()
         .map(|left| Left { instance: format!("{}-{}", left.service, left.index), reason: left.why.clone() });
     wire::Drain {
-        state: drain.word().to_owned(),
+        state: drain.word().into(),
         since: drain.since.to_string(),
         asked_at: drain.asked_at.clone(),
         left: left.collect(),

@@ -145,7 +145,7 @@ fn count(view: &View, service: &ServiceView) -> ServiceCount {
     let number = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
     ServiceCount {
         service: service.name.to_string(),
-        mode: mode_word(&service.current.spec.mode).to_owned(),
+        mode: mode_word(&service.current.spec.mode).into(),
         stopped: service.current.stopped || is_suspended(&service.current),
         desired: service.wanted.iter().map(|wanted| wanted.desired).sum(),
         running: number(wanted().filter(|instance| instance.state == InstanceState::Running).count()),

@@ -7,6 +7,7 @@ use serde_json::Value;
 
 use narun_client::wire::LogEvent;
 use narun_client::wire::cron::{HistoryWanted, RunNow};
+use narun_client::wire::states::CronStatus;
 use narun_core::ids::{NodeKey, RunId};
 use narun_core::refusal::Refusal;
 use narun_core::time::Wall;
@@ -175,7 +176,7 @@ async fn a_run_is_asked_for_once_however_often_the_answer_is_lost() {
     assert_eq!(ledger.asked().len(), 3);
     let found = api.client.cron_history("nightly", &everything()).await.unwrap();
     let mine: Vec<_> = found.rows.iter().filter(|row| row.request.as_ref() == Some(&asked.request)).collect();
-    assert!(matches!(&mine[..], [row] if row.trigger == "asked" && row.status == "success"), "{mine:?}");
+    assert!(matches!(&mine[..], [row] if row.trigger == "asked" && row.status == CronStatus::Success), "{mine:?}");
 
     let (api, _) = started(with_cron(""), Held { lost: 9, ..held() }).await;
     let words = refused(api.client.cron_run("nightly", &RunNow::default()).await.unwrap_err());

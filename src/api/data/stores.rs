@@ -134,7 +134,7 @@ async fn described(state: &ApiState, blobs: BTreeMap<BlobHash, Referred>) -> Vec
         let mut add = |hash, size: Option<u64>, reason: Reason| {
             let (known, nodes) = copies.entry(hash).or_default();
             *known = known.or(size);
-            nodes.push(BlobCopy { node: node.clone(), state: reason.word().to_owned() });
+            nodes.push(BlobCopy { node: node.clone(), state: reason.word().into() });
         };
         let had = |hash: &&BlobHash| view.copies.of(hash).iter().any(|holder| holder.as_str() == node);
         match answer {

@@ -71,11 +71,11 @@ fn told(view: &View, volume: &VolumeView, usage: Option<&VolumeUsage>) -> Volume
         instance: volume.id.instance.to_string(),
         service: volume.id.instance.service.to_string(),
         node: volume.node.to_string(),
-        node_status: node.map_or("unknown", |node| node.status.word()).to_owned(),
+        node_status: node.map_or("unknown", |node| node.status.word()).into(),
         size: usage.and_then(|usage| usage.used),
         limit: usage.and_then(|usage| usage.limit),
         since: volume.since.to_string(),
-        state: volume.state.word().to_owned(),
+        state: volume.state.word().into(),
         origin: volume.id.origin,
         folder: Layout::new("").volume(&volume.id).display().to_string(),
     }

@@ -428,7 +428,7 @@ pub(crate) fn job_of(view: &View, job: &Job) -> wire::Job {
     wire::Job {
         job_id: run.id.to_string(),
         name: spec.as_ref().map(|spec| spec.name.to_string()).unwrap_or_default(),
-        state: state.word().to_owned(),
+        state: state.word().into(),
         cancelled: job.is_cancelled,
         queue: job.new.queue.to_string(),
         priority: job.new.priority,

@@ -16,7 +16,7 @@ use axum::response::IntoResponse;
 use axum::{Extension, Json};
 use bytes::Bytes;
 
-use narun_client::wire::{self, Deleted, Instance, Part, Placement, Revised, Revision, Service, Waited};
+use narun_client::wire::{self, Deleted, Instance, Part, Placement, Revised, Revision, Service, Waited, states};
 use narun_core::ids::{BlobHash, NodeKey, NodeName, ServiceName};
 use narun_core::image::Image;
 use narun_core::platform::Platform;
@@ -220,7 +220,7 @@ pub(crate) async fn wait(
         Err(_) => look(&state.node.view()),
     };
     let wait::Progress { verdict, desired, ready, running, reasons } = progress;
-    Ok(Json(Waited { outcome: verdict.word().to_owned(), desired, ready, running, reasons }))
+    Ok(Json(Waited { outcome: verdict.word().into(), desired, ready, running, reasons }))
 }
 
 pub(crate) async fn revise(
@@ -348,7 +348,7 @@ fn placement(view: &View, name: Option<&NodeName>, desired: u32, in_spec: bool, 
     let platform = node.and_then(|node| Some(format!("{}/{}", node.os.as_ref()?, node.arch.as_ref()?)));
     Placement {
         node: name.map(ToString::to_string),
-        node_status: node.map(|node| node.status.word().to_owned()),
+        node_status: node.map(|node| node.status.word().into()),
         node_platform: platform,
         desired,
         in_spec,
@@ -366,13 +366,12 @@ fn revision_of(revision: &RevisionView) -> Revision {
         revision: revision.number,
         id: revision.id.clone(),
         status: match revision.status {
-            RevisionStatus::Current => "current",
-            RevisionStatus::Past => "past",
-            RevisionStatus::Superseded => "superseded",
-        }
-        .to_owned(),
+            RevisionStatus::Current => states::RevisionStatus::Current,
+            RevisionStatus::Past => states::RevisionStatus::Past,
+            RevisionStatus::Superseded => states::RevisionStatus::Superseded,
+        },
         tag: revision.spec.tag.clone(),
-        mode: mode_word(&revision.spec.mode).to_owned(),
+        mode: mode_word(&revision.spec.mode).into(),
         cron_schedule: cron,
         stopped: revision.stopped,
         cause: revision.cause.clone(),
@@ -422,8 +421,8 @@ fn instance_of(service: &ServiceView, instance: &InstanceView) -> Instance {
         service: instance.service.to_string(),
         index: instance.index,
         node: instance.node.to_string(),
-        node_status: instance.node_status.word().to_owned(),
-        state: instance.state.word().to_owned(),
+        node_status: instance.node_status.word().into(),
+        state: instance.state.word().into(),
         ready: instance.ready,
         revision: instance.revision,
         current: instance.current,

@@ -125,7 +125,7 @@ fn shown(known: &WorkflowView, runs: &WorkflowRunPage) -> Workflow {
         steps,
         last_run: last.map(|workflow_run| LastRun {
             run_id: workflow_run.new.id.to_string(),
-            state: workflow_run.brief().state,
+            state: workflow_run.brief().state.as_str().into(),
             begun_at: workflow_run.new.at.to_string(),
         }),
         spec: Some(text.clone()),

@@ -7,6 +7,7 @@ use axum::http::header::LINK;
 use axum::response::{IntoResponse, Response};
 use axum::{Extension, Json};
 
+use narun_client::wire::states::StepState;
 use narun_client::wire::workflows::{
     self as wire, Decision, RunWorkflow, WorkflowArtifacts, WorkflowBegun, WorkflowPhase, WorkflowPlan, WorkflowRuns,
     WorkflowStep, WorkflowWait,
@@ -173,7 +174,7 @@ pub(crate) async fn info(
 async fn with_reasons(state: &ApiState, mut run: wire::WorkflowRun) -> wire::WorkflowRun {
     /// Maximum number of steps looked up. The others usually wait for the same thing.
     const LOOKED_UP_MAX: usize = 5;
-    for step in run.steps.iter_mut().filter(|step| step.state == "queued").take(LOOKED_UP_MAX) {
+    for step in run.steps.iter_mut().filter(|step| step.state == StepState::Queued).take(LOOKED_UP_MAX) {
         let Some(id) = &step.job_id else { continue };
         // The step may have started since.
         if let Ok(job) = crate::jobs::find(state, id).await {
@@ -340,7 +341,7 @@ fn run_of(view: &View, workflow_run: &WorkflowRun) -> wire::WorkflowRun {
         run_id: workflow_run.new.id.to_string(),
         workflow: workflow_run.new.workflow.to_string(),
         revision: workflow_run.new.revision,
-        state: brief.state,
+        state: brief.state.as_str().into(),
         cancelled: workflow_run.is_cancelled,
         inputs: workflow_run.new.inputs.clone(),
         owner: workflow_run.new.owner.clone(),
@@ -364,14 +365,14 @@ fn step_of(view: &View, step: &WorkflowRunStep) -> WorkflowStep {
     };
     let phase = |phase: &workflow::recipe::Phase| WorkflowPhase {
         phase: phase.name.clone(),
-        state: if phase.is_done { "succeeded" } else { "failed" }.to_owned(),
+        state: if phase.is_done { StepState::Succeeded } else { StepState::Failed },
         took_ms: phase.millis,
     };
     WorkflowStep {
         step: step.name.clone(),
         matrix: step.link.matrix.clone(),
         needs: step.link.needs.clone(),
-        state: state.to_owned(),
+        state: state.into(),
         question: step.question.clone(),
         job_id: step.run.map(|run| run.to_string()),
         node: end.and_then(|end| end.node).or(step.node).map(|node| name_of(view, &node)),

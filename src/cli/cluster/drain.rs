@@ -7,6 +7,7 @@ use serde::Serialize;
 use tokio::time::Instant;
 
 use narun_client::Client;
+use narun_client::wire::states::InstanceState;
 use narun_client::wire::{self, WaitForDrain};
 use narun_spec::{Placement, ServiceSpec};
 
@@ -75,7 +76,7 @@ impl Drain {
             Some(emptied(connection, &client, &name).await?)
         };
         let left = left.ok_or_else(|| uncordoned(&name))?;
-        let answer = Answer { node: &name, changed, state: &left.state, left: &left.left, bound: &bound };
+        let answer = Answer { node: &name, changed, state: left.state.as_str(), left: &left.left, bound: &bound };
         output.answer(&answer, || format!("node `{name}` is {}\n", left.state))
     }
 }
@@ -88,7 +89,8 @@ pub(crate) fn bound_to(services: &[wire::Service], node: &str) -> Vec<String> {
         !spec.is_ok_and(|spec| matches!(spec.placement, Placement::Cluster { .. }) && !spec.has_volumes())
     };
     let instances = services.iter().filter(is_bound).flat_map(|service| &service.instances);
-    let here = instances.filter(|one| one.node == node && matches!(one.state.as_str(), "starting" | "running"));
+    let here = instances
+        .filter(|one| one.node == node && matches!(one.state, InstanceState::Starting | InstanceState::Running));
     here.map(|one| one.instance.clone()).collect()
 }
 

@@ -36,7 +36,7 @@ impl<'a> Row<'a> {
     pub(crate) fn new(node: &'a wire::Node, now: DateTime<Utc>) -> Self {
         Self {
             name: &node.name,
-            status: &node.status,
+            status: node.status.as_str(),
             platform: platform(node),
             version: node.version.as_deref(),
             instances: node.instances,
@@ -69,7 +69,7 @@ pub(crate) fn labels(labels: &BTreeMap<String, String>) -> String {
 pub(crate) fn status(node: &wire::Node) -> String {
     match &node.drain {
         Some(drain) => format!("{}, {}", node.status, drain.state),
-        None => node.status.clone(),
+        None => node.status.to_string(),
     }
 }
 

@@ -4,6 +4,7 @@ use clap::Args;
 use serde_json::json;
 use tokio::time::Instant;
 
+use narun_client::wire::states::VolumeState;
 use narun_client::{Client, ClientError};
 
 use super::drain::{bound_to, emptied};
@@ -114,7 +115,9 @@ async fn volumes_on(client: &Client, node: &str) -> Result<Vec<String>, Failure>
         Err(ClientError::Refused(_)) => return Ok(Vec::new()),
         volumes => volumes?,
     };
-    let here = volumes.into_iter().filter(|one| one.node == node && matches!(one.state.as_str(), "used" | "idle"));
+    let here = volumes
+        .into_iter()
+        .filter(|one| one.node == node && matches!(one.state, VolumeState::Used | VolumeState::Idle));
     Ok(here.map(|one| format!("{}/{}", one.instance, one.volume)).collect())
 }
 

@@ -9,6 +9,7 @@ use tokio::time::Instant;
 
 use narun_client::Client;
 use narun_client::wire::Status;
+use narun_client::wire::states::ServiceMode;
 use narun_core::layout::Layout;
 use narun_exec::keeper;
 
@@ -109,7 +110,7 @@ async fn left_running(connection: &Connection, within: Duration) -> Result<bool,
 fn silenced(status: &Status) -> Option<String> {
     let (name, ledger) = (status.node.as_ref()?, &status.ledger);
     let votes = ledger.voters.iter().any(|voter| voter.node == *name);
-    let has_cron = status.services.iter().any(|service| service.mode == "cron" && !service.stopped);
+    let has_cron = status.services.iter().any(|service| service.mode == ServiceMode::Cron && !service.stopped);
     let is_needed = votes && ledger.fires && ledger.in_reach <= ledger.quorum;
     (is_needed && has_cron && status.nodes.len() > 1).then(|| {
         format!("no cron slot will run until `{name}` is back, because the ledger needs its vote; `narun leave` transfers the vote permanently")

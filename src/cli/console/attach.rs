@@ -9,6 +9,7 @@ use tokio::sync::mpsc;
 use narun_client::sessions::{Come, FromProgram, Line, ToProgram};
 use narun_client::wire::jobs::Job;
 use narun_client::wire::sessions::{JobEvent, Told};
+use narun_client::wire::states::JobState;
 use narun_core::terminal::Size;
 
 use super::failure::Failure;
@@ -143,7 +144,7 @@ async fn show(
             }
             Come::Event(event) => match *event {
                 JobEvent::End { exit_code, signal, .. } => last = Some(End::Command(exit_code, signal)),
-                JobEvent::Job { job } if has_gap && attach_options.awaits_end && job.state == "succeeded" => {
+                JobEvent::Job { job } if has_gap && attach_options.awaits_end && job.state == JobState::Succeeded => {
                     return Err(Failure::Said {
                         code: EXIT_NARUN_FAILED,
                         message: "the job succeeded, but the output shown is incomplete: it was not read fast enough"

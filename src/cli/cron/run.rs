@@ -8,6 +8,7 @@ use tokio::time::Instant;
 
 use narun_api::explain::why::outcome;
 use narun_client::wire::cron::{CronHistory, CronRow, HistoryWanted, RunAsked, RunNow};
+use narun_client::wire::states::CronStatus;
 use narun_client::{Client, ClientError};
 
 use crate::connection::Connection;
@@ -52,7 +53,7 @@ impl Run {
         let row = followed(connection, &client, &asked).await?;
         let id = row.run_id.as_deref().map(words::short).unwrap_or_default();
         let value = json!({ "service": service, "node": node, "request": request, "run": row });
-        if row.status == "success" {
+        if row.status == CronStatus::Success {
             return output.answer(&value, || format!("run {id} of `{service}` ended: {}\n", outcome(&row)));
         }
         output.answer(&value, String::new)?;

@@ -4,6 +4,7 @@ use serde::Serialize;
 
 use narun_api::explain::cron::slots::Slot;
 use narun_client::wire::cron::{Cron, CronHistory, CronRow};
+use narun_client::wire::states::CronStatus;
 use narun_spec::{CatchUp, Concurrency, CronScope, CronSpec, OnNodeLoss};
 
 use crate::console::table::table;
@@ -27,7 +28,7 @@ pub(crate) fn list(crons: &[Cron]) -> String {
         let last = cron.rows.as_ref().map(|rows| rows.first());
         let next = if cron.suspended { "paused".to_owned() } else { cron.next.first().cloned().unwrap_or_default() };
         let status = match last {
-            Some(row) => row.map(|row| row.status.clone()).unwrap_or_default(),
+            Some(row) => row.map(|row| row.status.to_string()).unwrap_or_default(),
             None => "unknown".to_owned(),
         };
         let at = last.flatten().map(|row| words::seconds(&row.scheduled_at)).unwrap_or_default();
@@ -61,7 +62,7 @@ fn rows(rows: &[CronRow]) -> String {
             words::seconds(&row.scheduled_at),
             time(&row.started_at),
             time(&row.ended_at),
-            row.status.clone(),
+            row.status.to_string(),
             row.exit_code.map(|code| code.to_string()).unwrap_or_default(),
             attempts(row),
             // Errors from a program or the kernel may contain line breaks. Keep each row on one line.
@@ -135,7 +136,7 @@ pub(crate) fn info(cron: &CronSpec, suspended: bool, info: &Info<'_>) -> String 
 fn last_success(history: &CronHistory) -> String {
     let mut out = String::new();
     if history.only_node.is_some()
-        && let Some(row) = history.rows.iter().find(|row| row.status == "success")
+        && let Some(row) = history.rows.iter().find(|row| row.status == CronStatus::Success)
     {
         let id = row.run_id.as_deref().map(words::short).unwrap_or_default();
         let at = row.ended_at.as_deref().map(words::seconds).unwrap_or_default();

@@ -4,6 +4,7 @@ use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
 
 use narun_blobs::inventory::Reason;
+use narun_client::wire::states::CopyState;
 use narun_client::wire::stores::{BlobCopy, Cleaned, Collection, ImageDeletion, Store, StoredBlob};
 use narun_client::{Client, ClientError, wire};
 
@@ -167,7 +168,7 @@ fn warn(node: &str, error: Option<&str>) {
 }
 
 fn is_unknown(copy: &BlobCopy) -> bool {
-    copy.state == Reason::Unknown.word()
+    copy.state == CopyState::Unknown
 }
 
 fn all_text(blobs: &[StoredBlob]) -> String {

@@ -6,6 +6,7 @@ use clap::{Args, Subcommand};
 use tokio::time::Instant;
 
 use narun_client::Client;
+use narun_client::wire::states::{NodeStatus, VolumeState};
 use narun_client::wire::volumes::{DeletedVolume, Volume as Row, VolumeDeletion, VolumesDeleted};
 
 use crate::connection::Connection;
@@ -100,8 +101,8 @@ impl Delete {
             (row.service == owner || row.instance == owner)
                 && volume.as_ref().is_none_or(|volume| *volume == row.volume)
                 && node.as_ref().is_none_or(|node| *node == row.node)
-                && row.state != "deleting"
-                && (!unused || matches!(row.state.as_str(), "unused" | "orphaned"))
+                && row.state != VolumeState::Deleting
+                && (!unused || matches!(row.state, VolumeState::Unused | VolumeState::Orphaned))
         };
         let meant: Vec<&Row> = volumes.iter().filter(is_meant).collect();
         let Some(first) = meant.first() else {
@@ -143,12 +144,12 @@ async fn wait_for(client: &Client, deleted: &[DeletedVolume]) -> Result<Vec<Dele
         let now = client.volumes().await?;
         let is_it = |row: &Row, one: &DeletedVolume| {
             (&row.volume, &row.instance, &row.node) == (&one.volume, &one.instance, &one.node)
-                && row.state == "deleting"
+                && row.state == VolumeState::Deleting
         };
         let left = deleted.iter().filter(|one| now.iter().any(|row| is_it(row, one)));
         let left: Vec<DeletedVolume> = left.cloned().collect();
         let is_reachable =
-            |one: &DeletedVolume| now.iter().any(|row| row.node == one.node && row.node_status != "down");
+            |one: &DeletedVolume| now.iter().any(|row| row.node == one.node && row.node_status != NodeStatus::Down);
         if !left.iter().any(is_reachable) || Instant::now() >= until {
             return Ok(left);
         }
@@ -175,7 +176,7 @@ fn text(volumes: &[Row]) -> String {
             size(row.size),
             size(row.limit),
             words::seconds(&row.since),
-            row.state.clone(),
+            row.state.to_string(),
             row.folder.clone(),
         ]
     };

@@ -18,6 +18,7 @@ use serde_json::json;
 
 use narun_api::explain::cron::slots::{self, Slot};
 use narun_client::ClientError;
+use narun_client::wire::states::RevisionStatus;
 use narun_client::wire::{self, ImageRef};
 use narun_core::ids::{FileName, NodeName};
 use narun_engine::services::programs::of_host;
@@ -275,7 +276,7 @@ fn parsed_revision(revision: &wire::Revision) -> inherit::Revision {
     inherit::Revision {
         number: revision.revision,
         spec: ServiceSpec::from_yaml(&revision.spec).ok(),
-        is_current: revision.status == "current",
+        is_current: revision.status == RevisionStatus::Current,
         is_stopped: revision.stopped,
         is_scale: revision.cause == "scale",
     }

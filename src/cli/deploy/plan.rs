@@ -2,6 +2,7 @@
 
 use serde_json::{Value, json};
 
+use narun_client::wire::states::RevisionStatus;
 use narun_client::wire::{Deploy, ImageRef, Revision};
 use narun_spec::{Change, ServiceSpec};
 
@@ -21,7 +22,7 @@ pub(crate) struct Plan {
 impl Plan {
     /// `changed` is the result of the node's dry run, which also compares the files.
     pub(crate) fn of(spec: &ServiceSpec, deploy: &Deploy, history: &[Revision], changed: bool) -> Self {
-        let current = history.iter().find(|revision| revision.status == "current");
+        let current = history.iter().find(|revision| revision.status == RevisionStatus::Current);
         let before = current.and_then(|current| Some((current, ServiceSpec::from_yaml(&current.spec).ok()?)));
         let at_once = spec.updates.max_unavailable;
         let Some((current, before)) = before else {

@@ -7,6 +7,7 @@ use serde::Serialize;
 use tokio::time::Instant;
 
 use narun_client::Client;
+use narun_client::wire::states::WaitOutcome;
 use narun_client::wire::{WaitFor, Waited};
 
 use crate::connection::Connection;
@@ -58,9 +59,9 @@ impl WaitArgs {
             let waited = client.wait(service, &WaitFor { revision, timeout_ms }).await?;
             // Without --timeout, a program that runs once may take as long as it needs.
             let may_go_on = connection.timeout().is_none() && waited.running.is_some_and(|running| running > 0);
-            match waited.outcome.as_str() {
-                "done" => return Ok(Some(Arrived { desired: waited.desired, ready: waited.ready })),
-                "failed" => {
+            match &waited.outcome {
+                WaitOutcome::Done => return Ok(Some(Arrived { desired: waited.desired, ready: waited.ready })),
+                WaitOutcome::Failed => {
                     return Err(Failure::failed(failed(service, revision, &waited)).hint(hint(service, &waited)));
                 }
                 _ if may_go_on => deadline = Instant::now() + within,

@@ -15,6 +15,7 @@ use clap::{Args, Subcommand};
 use serde_json::json;
 
 use narun_client::wire::jobs::{Job as Row, Jobs};
+use narun_client::wire::states::JobState;
 use narun_client::{Client, Page};
 
 use crate::connection::Connection;
@@ -170,8 +171,8 @@ impl Job {
                         Err(error) => return Err(error.into()),
                     }
                 }
-                let said = |job: &Row| match job.state.as_str() {
-                    "running" => format!("job {} is being stopped\n", words::short(&job.job_id)),
+                let said = |job: &Row| match &job.state {
+                    JobState::Running => format!("job {} is being stopped\n", words::short(&job.job_id)),
                     state => format!("job {} has ended: {state}\n", words::short(&job.job_id)),
                 };
                 output.answer(&cancelled, || cancelled.iter().map(said).collect())?;
@@ -259,7 +260,7 @@ fn text<'a>(jobs: impl IntoIterator<Item = &'a Row>) -> String {
     let row = |job: &Row| {
         [
             words::short(&job.job_id).to_owned(),
-            job.state.clone(),
+            job.state.to_string(),
             job.queue.clone(),
             job.node.clone().unwrap_or_default(),
             words::seconds(&job.submitted_at),
@@ -310,9 +311,9 @@ fn info(job: &Row) -> String {
 
 /// The job's state, with the reason.
 pub(crate) fn outcome(job: &Row) -> String {
-    let state = match job.state.as_str() {
-        "running" if job.cancelled => "running (stopping)".to_owned(),
-        state => state.to_owned(),
+    let state = match &job.state {
+        JobState::Running if job.cancelled => "running (stopping)".to_owned(),
+        state => state.to_string(),
     };
     let code = job.exit_code.filter(|code| *code != 0).map(|code| format!("exit code {code}"));
     let signal = job.signal.map(|signal| format!("signal {signal}"));

@@ -5,6 +5,7 @@ use clap::Args;
 use narun_client::Client;
 use narun_client::wire::jobs::Job;
 use narun_client::wire::sessions::JobEvents;
+use narun_client::wire::states::JobState;
 
 use super::options::Options;
 use super::outcome;
@@ -194,13 +195,13 @@ fn of_program(code: Option<i32>, signal: Option<i32>) -> Result<(), Failure> {
 
 /// Maps a finished job to this command's result and exit code.
 fn result(job: &Job) -> Result<(), Failure> {
-    let code = match (job.state.as_str(), job.exit_code, job.signal) {
-        ("succeeded", ..) => return Ok(()),
-        ("failed" | "cancelled", Some(code @ 1..), None) => {
+    let code = match (&job.state, job.exit_code, job.signal) {
+        (JobState::Succeeded, ..) => return Ok(()),
+        (JobState::Failed | JobState::Cancelled, Some(code @ 1..), None) => {
             return Err(Failure::Ended(u8::try_from(code).unwrap_or(1)));
         }
-        ("failed" | "cancelled", code, signal @ Some(_)) => attach::exit_code(code, signal),
-        ("timed-out", ..) => EXIT_TIMED_OUT,
+        (JobState::Failed | JobState::Cancelled, code, signal @ Some(_)) => attach::exit_code(code, signal),
+        (JobState::TimedOut, ..) => EXIT_TIMED_OUT,
         _ => EXIT_NARUN_FAILED,
     };
     let message = format!("job {} ended: {}", words::short(&job.job_id), outcome(job));

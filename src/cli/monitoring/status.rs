@@ -4,6 +4,7 @@ use clap::Args;
 
 use narun_client::wire;
 use narun_client::wire::cron::{Ledger, Voter};
+use narun_client::wire::states::{NodeStatus, ServiceMode};
 
 use crate::cluster::node_text;
 use crate::connection::Connection;
@@ -38,7 +39,7 @@ impl Status {
 }
 
 fn text(status: &wire::Status) -> String {
-    let alive = status.nodes.iter().filter(|node| node.status == "alive").count();
+    let alive = status.nodes.iter().filter(|node| node.status == NodeStatus::Alive).count();
     let mut out = format!(
         "Cluster  {}, {}, {alive} alive\nNode     {}, narun {}, started {}\nLedger   {}\n\n",
         words::short(&status.cluster),
@@ -60,7 +61,8 @@ fn text(status: &wire::Status) -> String {
     out += &table(["NODE", "STATUS", "SINCE", "INSTANCES", "ADDRESS"], status.nodes.iter().map(member));
     out.push('\n');
 
-    let (crons, services): (Vec<_>, Vec<_>) = status.services.iter().partition(|service| service.mode == "cron");
+    let (crons, services): (Vec<_>, Vec<_>) =
+        status.services.iter().partition(|service| service.mode == ServiceMode::Cron);
     if services.is_empty() {
         out += "No services\n";
     } else {
@@ -109,9 +111,9 @@ fn ledger(ledger: &Ledger) -> String {
     if ledger.voters.is_empty() {
         return fires;
     }
-    let voter = |voter: &Voter| match voter.status.as_str() {
-        "alive" if ledger.leader.as_ref() == Some(&voter.node) => format!("{} (leader)", voter.node),
-        "alive" => voter.node.clone(),
+    let voter = |voter: &Voter| match &voter.status {
+        NodeStatus::Alive if ledger.leader.as_ref() == Some(&voter.node) => format!("{} (leader)", voter.node),
+        NodeStatus::Alive => voter.node.clone(),
         status => format!("{} ({status})", voter.node),
     };
     let voters: Vec<_> = ledger.voters.iter().map(voter).collect();

@@ -4,6 +4,7 @@ use clap::Args;
 
 use narun_api::explain::why::{Finding, Known, findings, meant};
 use narun_client::wire::cron::{CronHistory, HistoryWanted};
+use narun_client::wire::states::ServiceMode;
 use narun_client::{Client, ClientError};
 
 use crate::connection::Connection;
@@ -28,7 +29,8 @@ impl Why {
     pub(crate) async fn run(self, connection: &Connection, output: &mut Output) -> Result<(), Failure> {
         let client = connection.client()?;
         let (status, services) = (client.status().await?, client.services().await?);
-        let cron = services.iter().find(|service| service.service == self.thing && service.revision.mode == "cron");
+        let cron =
+            services.iter().find(|service| service.service == self.thing && service.revision.mode == ServiceMode::Cron);
         let history = match cron {
             Some(cron) => Some(history(&client, &cron.service).await?),
             None => None,

@@ -10,6 +10,7 @@ use serde_json::json;
 
 use narun_api::explain::cron::slots;
 use narun_client::wire::cron::HistoryWanted;
+use narun_client::wire::states::ServiceMode;
 use narun_client::wire::{Restoration, Revised, Rollback, Scale as ScaleRequest, Service as ServiceForm};
 use narun_client::{Client, ClientError};
 use narun_spec::RunMode;
@@ -222,7 +223,7 @@ impl Service {
             }
             Self::Info(Info { service }) => {
                 let service = client.service(&service).await?;
-                if service.revision.mode == "cron" {
+                if service.revision.mode == ServiceMode::Cron {
                     return cron_info(&client, &service, output).await;
                 }
                 let usage = client.usage(&service.service).await?;
@@ -359,7 +360,7 @@ impl Delete {
             Err(error) if error.is_not_found() => None,
             Err(error) => return Err(error.into()),
         };
-        let is_cron = there.as_ref().is_some_and(|there| there.revision.mode == "cron");
+        let is_cron = there.as_ref().is_some_and(|there| there.revision.mode == ServiceMode::Cron);
         let question = match is_cron {
             true => format!("Delete cron spec `{service}`? Runs in progress will continue."),
             false => format!("Delete service `{service}` and stop its instances?"),

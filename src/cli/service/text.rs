@@ -3,6 +3,7 @@
 use serde::Serialize;
 
 use narun_api::explain::why::last_exit;
+use narun_client::wire::states::{NodeStatus, ServiceMode};
 use narun_client::wire::{Endpoint, Instance, Placement, Revision, Service};
 
 use crate::console::table::table;
@@ -35,7 +36,7 @@ pub(crate) fn rows(services: &[Service]) -> Vec<Row<'_>> {
         let bare = |desired| Row {
             service: &service.service,
             tag: &revision.tag,
-            mode: &revision.mode,
+            mode: revision.mode.as_str(),
             cron_schedule: revision.cron_schedule.as_deref(),
             node: None,
             node_status: None,
@@ -47,12 +48,12 @@ pub(crate) fn rows(services: &[Service]) -> Vec<Row<'_>> {
             stopped: revision.stopped || revision.suspended,
             running_tags: Vec::new(),
         };
-        match (revision.mode.as_str(), service.placements.as_slice()) {
-            ("cron", _) => rows.push(bare(None)),
+        match (&revision.mode, service.placements.as_slice()) {
+            (ServiceMode::Cron, _) => rows.push(bare(None)),
             (_, []) => rows.push(bare(Some(0))),
             (_, placements) => rows.extend(placements.iter().map(|placement| Row {
                 node: placement.node.as_deref(),
-                node_status: placement.node_status.as_deref(),
+                node_status: placement.node_status.as_ref().map(NodeStatus::as_str),
                 node_platform: placement.node_platform.as_deref(),
                 desired: Some(placement.desired),
                 running: Some(placement.running),
@@ -175,14 +176,14 @@ pub(crate) fn info(service: &Service) -> String {
     };
     out += &table(["  PLATFORM", "FILE", "SIZE", "DIGEST"], revision.images.iter().map(binary));
 
-    if revision.mode == "cron" {
+    if revision.mode == ServiceMode::Cron {
         return out;
     }
     out += "\nNode Status & Instances\n";
     let placement = |placement: &Placement| {
         [
             format!("  {}", placement.node.as_deref().unwrap_or("(no eligible node)")),
-            placement.node_status.clone().unwrap_or_else(|| match placement.node {
+            placement.node_status.as_ref().map(NodeStatus::to_string).unwrap_or_else(|| match placement.node {
                 Some(_) => "offline/unknown".to_owned(),
                 None => String::new(),
             }),
@@ -216,7 +217,7 @@ fn instances(instances: &[&Instance]) -> String {
         [
             format!("  {}", instance.instance),
             instance.node.clone(),
-            instance.state.clone(),
+            instance.state.to_string(),
             ready.to_owned(),
             format!("{}{}", instance.revision, if instance.current { "" } else { " (old)" }),
             number(instance.pid),
@@ -264,7 +265,7 @@ pub(crate) fn history(revisions: &[Revision]) -> String {
         let images = revision.images.iter().map(|image| format!("{}/{}", image.os, image.arch));
         [
             revision.revision.to_string(),
-            revision.status.clone(),
+            revision.status.to_string(),
             revision.cause.clone(),
             revision.tag.clone(),
             words::seconds(&revision.at),

@@ -5,6 +5,7 @@ use std::time::Duration;
 use clap::{Arg, ArgAction, Args, Command, CommandFactory};
 
 use narun_client::Client;
+use narun_client::wire::states::ServiceMode;
 
 use crate::Cli;
 use crate::connection::Connection;
@@ -70,7 +71,8 @@ async fn ask(client: &Client, names: Names) -> Result<Vec<String>, Failure> {
     Ok(match names {
         Names::Services => client.services().await?.into_iter().map(|service| service.service).collect(),
         Names::Crons => {
-            let crons = client.services().await?.into_iter().filter(|service| service.revision.mode == "cron");
+            let crons =
+                client.services().await?.into_iter().filter(|service| service.revision.mode == ServiceMode::Cron);
             crons.map(|cron| cron.service).collect()
         }
         Names::Nodes => client.nodes().await?.into_iter().map(|node| node.name).collect(),

@@ -12,6 +12,7 @@ use chrono::Utc;
 use clap::{Args, Subcommand};
 
 use narun_client::wire::sessions::JobEvents;
+use narun_client::wire::states::{StepState, WorkflowRunState};
 use narun_client::wire::workflows::{
     Decision, NewWorkflow, RunWorkflow, WorkflowRun, WorkflowRuns, WorkflowStep, WorkflowWait,
 };
@@ -366,7 +367,7 @@ async fn follow(client: &Client, id: &str, output: &mut Output) -> Result<(), Fa
     loop {
         let since = before.as_ref().map_or(0, |run| run.changed);
         // The node reports what a step is waiting for only when a poll times out.
-        let is_unexplained = |step: &WorkflowStep| step.state == "queued" && step.waits_for.is_none();
+        let is_unexplained = |step: &WorkflowStep| step.state == StepState::Queued && step.waits_for.is_none();
         let is_riddle = before.as_ref().is_some_and(|run| run.steps.iter().any(is_unexplained));
         let timeout_ms = if is_riddle { RIDDLE_MS } else { HELD_MS };
         let run = match client.wait_for_workflow_run(id, &WorkflowWait { since, timeout_ms }).await {
@@ -390,8 +391,8 @@ async fn follow(client: &Client, id: &str, output: &mut Output) -> Result<(), Fa
         }
         output.answer(&run, || drawing(&run, Utc::now()))?;
         output.flush()?;
-        return match run.state.as_str() {
-            "succeeded" => Ok(()),
+        return match &run.state {
+            WorkflowRunState::Succeeded => Ok(()),
             state => Err(Failure::failed(format!("run {} ended: {state}", words::short(id)))
                 .hint(format!("`narun workflow logs {}` shows the output of its steps", words::short(id)))),
         };

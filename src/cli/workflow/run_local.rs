@@ -14,6 +14,7 @@ use clap::Args;
 use nix::sys::signal::{SigSet, Signal, kill};
 use nix::unistd::Pid;
 
+use narun_client::wire::states::StepState;
 use narun_client::wire::workflows::{WorkflowPhase, WorkflowPlan, WorkflowRun, WorkflowStep};
 use narun_core::plan::REPORT_FILE;
 use narun_daemon::SLOTS_MIN;
@@ -237,7 +238,7 @@ fn shown(
         step: step.name.clone(),
         matrix: step.link.matrix.clone(),
         needs: step.link.needs.clone(),
-        state: done.outcome.map_or("pending", Outcome::word).to_owned(),
+        state: done.outcome.map_or("pending", Outcome::word).into(),
         question: if let Work::Approval(question) = &step.work { Some(question.clone()) } else { None },
         job_id: None,
         node: None,
@@ -254,7 +255,7 @@ fn shown(
             .iter()
             .map(|phase| WorkflowPhase {
                 phase: phase.name.clone(),
-                state: if phase.is_done { "succeeded" } else { "failed" }.to_owned(),
+                state: if phase.is_done { StepState::Succeeded } else { StepState::Failed },
                 took_ms: phase.millis,
             })
             .collect(),
@@ -265,7 +266,7 @@ fn shown(
         run_id: LOCAL_RUN.to_owned(),
         workflow: parsed.name.to_string(),
         revision: 0,
-        state: outcome.word().to_owned(),
+        state: outcome.word().into(),
         cancelled: outcome == Outcome::Cancelled,
         inputs: inputs.clone(),
         owner: String::new(),

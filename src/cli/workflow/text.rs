@@ -2,6 +2,7 @@
 
 use chrono::{DateTime, Utc};
 
+use narun_client::wire::states::StepState;
 use narun_client::wire::workflows::{Workflow, WorkflowRun, WorkflowStep};
 use narun_spec::workflow;
 
@@ -12,7 +13,7 @@ use crate::console::words;
 pub(crate) fn state(run: &WorkflowRun) -> String {
     match run.cancelled && run.ended_at.is_none() {
         true => "being cancelled".to_owned(),
-        false => run.state.clone(),
+        false => run.state.to_string(),
     }
 }
 
@@ -69,12 +70,12 @@ pub(crate) fn drawing(run: &WorkflowRun, now: DateTime<Utc>) -> String {
 }
 
 fn line(step: &WorkflowStep, branch: &str, width: usize, now: DateTime<Utc>) -> String {
-    let mark = match step.state.as_str() {
-        "succeeded" => '✓',
-        "pending" | "queued" => '·',
-        "running" => '▶',
-        "waiting" => '?',
-        "skipped" => '−',
+    let mark = match &step.state {
+        StepState::Succeeded => '✓',
+        StepState::Pending | StepState::Queued => '·',
+        StepState::Running => '▶',
+        StepState::Waiting => '?',
+        StepState::Skipped => '−',
         _ => '✗',
     };
     let title = title(step);
@@ -82,7 +83,7 @@ fn line(step: &WorkflowStep, branch: &str, width: usize, now: DateTime<Utc>) -> 
     let took = took(step.started_at.as_deref(), step.ended_at.as_deref(), now);
     let code = step.exit_code.filter(|code| *code != 0).map(|code| format!("exit code {code}"));
     let by = step.decided_by.as_ref().map(|by| format!("by {by}"));
-    let asks = step.question.clone().filter(|_| step.state == "waiting");
+    let asks = step.question.clone().filter(|_| step.state == StepState::Waiting);
     let waits = step.waits_for.as_ref().map(|what| format!("waits for {what}"));
     let notes: Vec<String> = [step.error.clone().or(code), by, asks, waits].into_iter().flatten().collect();
     let node = step.node.as_deref().unwrap_or_default();
@@ -113,8 +114,8 @@ pub(crate) fn progress(before: Option<&WorkflowRun>, run: &WorkflowRun) -> Vec<S
         if let Some(what) = step.waits_for.as_ref().filter(|_| before.is_none_or(|before| before.waits_for.is_none())) {
             return Some(format!("{}: waits for {what}", title(step)));
         }
-        let was = before.map_or("pending", |step| step.state.as_str());
-        if was == step.state || matches!(step.state.as_str(), "pending" | "queued") {
+        let was = before.map_or(&StepState::Pending, |step| &step.state);
+        if *was == step.state || matches!(step.state, StepState::Pending | StepState::Queued) {
             return None;
         }
         let asks = || {
@@ -122,9 +123,9 @@ pub(crate) fn progress(before: Option<&WorkflowRun>, run: &WorkflowRun) -> Vec<S
             let question = step.question.as_deref().unwrap_or_default();
             format!(": {question}\n  answer with `narun workflow approve {id}` or `narun workflow reject {id}`")
         };
-        let more = match step.state.as_str() {
-            "waiting" => asks(),
-            "running" => step.node.as_ref().map(|node| format!(" on {node}")).unwrap_or_default(),
+        let more = match &step.state {
+            StepState::Waiting => asks(),
+            StepState::Running => step.node.as_ref().map(|node| format!(" on {node}")).unwrap_or_default(),
             _ => step.error.as_ref().map(|error| format!(": {error}")).unwrap_or_default(),
         };
         Some(format!("{}: {}{more}", title(step), step.state))

@@ -2,6 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::states::{CronState, CronStatus, NodeStatus};
+
 /// The query of `GET /v1/cron/{name}/history`
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug, Default)]
@@ -67,11 +69,11 @@ pub struct CronRow {
     pub ended_at: Option<String>,
     /// For a run: `pending`, `running`, `retrying`, `success`, `failure`, `timeout`, `failure-to-start`, `replaced`,
     /// `aborted` or `lost`. For slots without a run: `skipped`, `missed`, `suspended` or `caught-up`.
-    pub status: String,
+    pub status: CronStatus,
     /// For a run, its state in the vocabulary of jobs: `queued` (before its next attempt), `running`, `succeeded`,
     /// `failed`, `timed-out`, `cancelled` or `lost`. For slots without a run, the same as `status`.
     #[serde(default)]
-    pub state: String,
+    pub state: CronState,
     /// The exit code of the last attempt, if it exited normally.
     pub exit_code: Option<i32>,
     /// The number of the current or last attempt; null if there was no run.
@@ -182,5 +184,5 @@ pub struct Voter {
     /// The node's name or, for a former member, a prefix of its key.
     pub node: String,
     /// The node's status, or `removed` if it is no longer a member.
-    pub status: String,
+    pub status: NodeStatus,
 }

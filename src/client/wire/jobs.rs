@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use super::states::JobState;
 use super::{ImageRef, NewFile};
 
 /// `POST /v1/jobs`
@@ -43,7 +44,7 @@ pub struct Job {
     /// The job's name, which need not be unique.
     pub name: String,
     /// `queued`, `running`, `succeeded`, `failed`, `timed-out`, `cancelled`, `lost` or `dead`.
-    pub state: String,
+    pub state: JobState,
     /// Whether cancellation was requested.
     pub cancelled: bool,
     /// The job's queue.

@@ -11,6 +11,7 @@ pub mod jobs;
 pub mod legacy_jobs;
 pub mod metrics;
 pub mod sessions;
+pub mod states;
 pub mod stores;
 pub mod volumes;
 pub mod workflows;
@@ -19,6 +20,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
+
+use states::{DrainState, InstanceState, NodeStatus, RevisionStatus, ServiceMode, WaitOutcome};
 
 /// The API version, as it appears in paths.
 pub const API_VERSION: u32 = 1;
@@ -45,7 +48,8 @@ pub struct ErrorBody {
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
 pub struct ErrorWords {
-    /// A stable error code, one of [`RefusalCode::word`](crate::node::engine::effect::RefusalCode::word).
+    /// A stable error code: `not_found`, `conflict`, `invalid`, `limit`, `not_allowed`, `no_token`, `timed_out` or
+    /// `unavailable`.
     pub code: String,
     /// A human-readable message.
     pub message: String,
@@ -128,7 +132,7 @@ pub struct ServiceCount {
     /// The service's name.
     pub service: String,
     /// `service` or `cron`.
-    pub mode: String,
+    pub mode: ServiceMode,
     /// Whether a user stopped or paused the service.
     pub stopped: bool,
     /// Number of desired instances.
@@ -159,7 +163,7 @@ pub struct Node {
     /// The node's public key.
     pub key: String,
     /// `alive`, `suspect`, `down` or `unknown`.
-    pub status: String,
+    pub status: NodeStatus,
     /// When the node entered this status.
     pub since: String,
     /// Whether this is the responding node.
@@ -257,7 +261,7 @@ pub struct Capacity {
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
 pub struct Drain {
     /// `draining` while instances remain, then `drained`.
-    pub state: String,
+    pub state: DrainState,
     /// When the drain was requested.
     pub since: String,
     /// The node that received the request.
@@ -340,7 +344,7 @@ pub struct Placement {
     /// The node's name; null if no node can currently take these instances.
     pub node: Option<String>,
     /// The node's status; null if it is not a member.
-    pub node_status: Option<String>,
+    pub node_status: Option<NodeStatus>,
     /// `os/arch`; null until the node has reported.
     pub node_platform: Option<String>,
     /// Number of desired instances on the node.
@@ -362,11 +366,11 @@ pub struct Revision {
     /// `<n>-<hash8>`.
     pub id: String,
     /// `current`, `past` or `superseded`.
-    pub status: String,
+    pub status: RevisionStatus,
     /// The version label of its binaries.
     pub tag: String,
     /// `service` or `cron`.
-    pub mode: String,
+    pub mode: ServiceMode,
     /// The schedule of a cron spec.
     pub cron_schedule: Option<String>,
     /// Whether the service is stopped.
@@ -422,11 +426,11 @@ pub struct Instance {
     /// The node that runs it.
     pub node: String,
     /// The status of that node.
-    pub node_status: String,
+    pub node_status: NodeStatus,
     /// `pending`, `fetching`, `starting`, `running`, `stopping`, `backoff`, `crash-loop` (it keeps failing, and is
     /// retried at `retry_at`), `unreachable`, `stopped` (its node must not run it for now; see `error`) or `finished`
     /// (it exited and is not restarted).
-    pub state: String,
+    pub state: InstanceState,
     /// Whether the instance has been up long enough to count as ready, or has finished with exit code 0.
     pub ready: bool,
     /// The revision that the instance was started with.
@@ -752,7 +756,7 @@ pub struct WaitFor {
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
 pub struct Waited {
     /// `done`, `waiting` (the timeout expired) or `failed`.
-    pub outcome: String,
+    pub outcome: WaitOutcome,
     /// Number of desired instances.
     pub desired: u32,
     /// Number of ready instances or, with `restart: never`, of instances that exited with code 0.

@@ -4,6 +4,8 @@ use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
 
+use super::states::CopyState;
+
 /// The progress of an upload. `POST /v1/uploads`
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug, Default)]
@@ -73,7 +75,7 @@ pub struct BlobCopy {
     pub node: String,
     /// `in-use`, `replica`, `uploaded`, `cached`, `unused`, or `unknown` if the node did not respond or does not know
     /// yet.
-    pub state: String,
+    pub state: CopyState,
 }
 
 /// The store of one node. `GET /v1/stores`

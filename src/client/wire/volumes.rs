@@ -2,6 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::states::{NodeStatus, VolumeState};
+
 /// A volume on a node. `GET /v1/volumes`
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
@@ -14,7 +16,7 @@ pub struct Volume {
     /// The node that has it.
     pub node: String,
     /// The status of that node.
-    pub node_status: String,
+    pub node_status: NodeStatus,
     /// The used space, in bytes; null if the node did not respond or has not measured it yet.
     pub size: Option<u64>,
     /// The size limit, in bytes; null if there is none.
@@ -23,7 +25,7 @@ pub struct Volume {
     pub since: String,
     /// `used`, `idle` (its instance is not running), `unused` (its service no longer needs it there), `orphaned` (its
     /// service was deleted) or `deleting`.
-    pub state: String,
+    pub state: VolumeState,
     /// The revision that redeployed the service after a deletion, or 0.
     pub origin: u32,
     /// The volume's directory, relative to the node's data directory.

@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use super::states::{StepState, WorkflowRunState};
+
 /// `POST /v1/workflows`
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug, Default)]
@@ -64,7 +66,7 @@ pub struct Workflow {
 pub struct LastRun {
     pub run_id: String,
     /// As in [`WorkflowRun::state`].
-    pub state: String,
+    pub state: WorkflowRunState,
     /// When the run started.
     pub begun_at: String,
 }
@@ -120,7 +122,7 @@ pub struct WorkflowRun {
     /// The revision of the workflow that it runs.
     pub revision: u32,
     /// `running`, `waiting` (for approval), `succeeded`, `failed`, `cancelled` or `rejected`.
-    pub state: String,
+    pub state: WorkflowRunState,
     /// Whether cancellation was requested.
     pub cancelled: bool,
     /// The run's input values.
@@ -161,7 +163,7 @@ pub struct WorkflowStep {
     pub needs: Vec<u32>,
     /// `pending`, `queued`, `running`, `waiting` (for approval), `succeeded`, `failed`, `timed-out`, `cancelled`,
     /// `lost`, `skipped` or `rejected`.
-    pub state: String,
+    pub state: StepState,
     /// The prompt of an approval step.
     pub question: Option<String>,
     /// The job that runs the step, and has its output.
@@ -221,7 +223,7 @@ pub struct WorkflowPhase {
     /// `prepare`, `fetch`, `validate`, `execute`, `outputs`, `cancel` or `cleanup`.
     pub phase: String,
     /// `succeeded` or `failed`.
-    pub state: String,
+    pub state: StepState,
     /// How long it took, in milliseconds.
     pub took_ms: u64,
 }

@@ -1,6 +1,7 @@
 //! Describes problems with cron specs. Pure.
 
 use narun_client::wire::Problem;
+use narun_core::reason::Reason;
 use narun_engine::view::{ServiceView, View};
 use narun_ledger::question::FailedCronJob;
 use narun_spec::RunMode;
@@ -8,7 +9,6 @@ use narun_spec::RunMode;
 use super::barred::{barred, can_run};
 use super::{is_suspended, rows};
 use crate::cluster::ledger::name_of;
-use narun_core::reason::Reason;
 
 /// Whether the service is a cron spec whose slots fire.
 pub(crate) fn is_fired(service: &ServiceView) -> bool {
@@ -37,7 +37,11 @@ pub(crate) fn failure(view: &View, FailedCronJob { cron_job, run }: &FailedCronJ
     let id = row.run_id.unwrap_or_default();
     Problem {
         subject: cron_job.name.to_string(),
-        message: Reason::LastRunFailed { due: format!("{}{on}", row.scheduled_at), outcome: format!("{}{why}", row.status) }.to_string(),
+        message: Reason::LastRunFailed {
+            due: format!("{}{on}", row.scheduled_at),
+            outcome: format!("{}{why}", row.status),
+        }
+        .to_string(),
         hint: format!("`narun logs {} --run {}` shows its output", cron_job.name, id.get(..10).unwrap_or(&id)),
     }
 }

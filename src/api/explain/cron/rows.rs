@@ -3,6 +3,7 @@
 use data_encoding::HEXLOWER;
 
 use narun_client::wire::cron::CronRow;
+use narun_client::wire::states::{CronState, CronStatus};
 use narun_core::ids::{NodeKey, RunId};
 use narun_engine::view::OwnRun;
 use narun_ledger::job::JobState;
@@ -75,8 +76,8 @@ pub(crate) fn row_of_run(run: &Run, name_of: &dyn Fn(&NodeKey) -> String) -> Cro
         scheduled_at: run.scheduled.to_string(),
         started_at: run.started.map(|at| at.to_string()),
         ended_at: run.end.as_ref().map(|end| end.at.to_string()),
-        status: status(run).to_owned(),
-        state: state(run).word().to_owned(),
+        status: status(run).into(),
+        state: state(run).word().into(),
         exit_code: last.and_then(|end| end.code),
         attempts: Some(run.attempt),
         error: error_of(run),
@@ -138,8 +139,8 @@ fn row_of_gap(gap: &Gap) -> CronRow {
     CronRow {
         scheduled_at: gap.first.wall().to_string(),
         last_scheduled_at: gap.last.wall().to_string(),
-        status: status.to_owned(),
-        state: status.to_owned(),
+        status: status.into(),
+        state: status.into(),
         error: Some(error),
         trigger: "slot".to_owned(),
         count: gap.count,
@@ -157,8 +158,8 @@ fn row_of_unknown(gap: &Gap) -> CronRow {
     CronRow {
         scheduled_at: gap.first.wall().to_string(),
         last_scheduled_at: gap.last.wall().to_string(),
-        status: "missed".to_owned(),
-        state: "missed".to_owned(),
+        status: CronStatus::Missed,
+        state: CronState::Missed,
         error: Some(error),
         trigger: "slot".to_owned(),
         count: 0,
@@ -240,14 +241,14 @@ mod tests {
             (Run { end: Some(end(RunStatus::Lost)), ..run() }, "lost", Some("outcome is unknown")),
         ] {
             let row = told(&run);
-            assert_eq!(row.status, status);
+            assert_eq!(row.status.as_str(), status);
             match error {
                 None => assert_eq!(row.error, None, "{status}"),
                 Some(words) => assert!(row.error.as_deref().is_some_and(|error| error.contains(words)), "{row:?}"),
             }
         }
         for (status, word) in [(RunStatus::Success, "succeeded"), (RunStatus::Timeout, "timed-out")] {
-            assert_eq!(told(&Run { end: Some(end(status)), ..run() }).state, word);
+            assert_eq!(told(&Run { end: Some(end(status)), ..run() }).state.as_str(), word);
         }
         let row = told(&run());
         assert_eq!((row.attempts, row.attempts_max, row.revision), (Some(2), Some(4), Some(3)), "a rerun is one more");
@@ -299,6 +300,6 @@ mod tests {
         let gap = |second| Gap { first: Slot(second), last: Slot(second), count: 1, reason: GapReason::Missed };
         let account = Account { runs: vec![at(240), at(60)], gaps: vec![gap(180), gap(120)], ..Account::default() };
         let found: Vec<_> = rows(&account, &|_| String::new()).into_iter().map(|row| row.status).collect();
-        assert_eq!(found, ["pending", "missed", "missed", "pending"]);
+        assert_eq!(found, [CronStatus::Pending, CronStatus::Missed, CronStatus::Missed, CronStatus::Pending]);
     }
 }

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use narun_client::wire::Service;
 use narun_client::wire::cron::{CronHistory, CronRow, Ledger};
+use narun_client::wire::states::CronStatus;
 use narun_core::time::Wall;
 use narun_spec::{RunMode, ServiceSpec};
 
@@ -75,21 +76,23 @@ pub(super) fn findings(known: &Known<'_>) -> Vec<Finding> {
                 find("asked", false, format!("{runs} requested but not started"), Some(hint.to_owned()));
             }
             for row in open(history) {
-                find(&row.status, row.status != "retrying", format!("run {}", told(row)), None);
+                find(row.status.as_str(), row.status != CronStatus::Retrying, format!("run {}", told(row)), None);
             }
-            if let Some(row) = history.rows.first().filter(|row| ["missed", "skipped"].contains(&row.status.as_str())) {
+            if let Some(row) =
+                history.rows.first().filter(|row| matches!(row.status, CronStatus::Missed | CronStatus::Skipped))
+            {
                 let error = row.error.as_deref().unwrap_or_default();
                 let message =
                     format!("the last slot, {}, was {}: {error}", words::seconds(&row.scheduled_at), row.status);
-                find(&row.status, false, message, gap_hint(&row.status, name));
+                find(row.status.as_str(), false, message, gap_hint(&row.status, name));
             }
             if let Some(row) = history.rows.iter().find(|row| row.run_id.is_some() && row.ended_at.is_some()) {
-                let well = row.status == "success";
+                let well = row.status == CronStatus::Success;
                 let id = row.run_id.as_deref().map(words::short).unwrap_or_default();
                 let hint = format!("`narun logs {name} --run {id}` shows its output");
                 // A successful run has an error only if it left processes behind.
                 let hint = (!well || row.error.is_some()).then_some(hint);
-                find(&row.status, well, format!("the last finished run was {}", told(row)), hint);
+                find(row.status.as_str(), well, format!("the last finished run was {}", told(row)), hint);
             }
         }
     }
@@ -106,9 +109,9 @@ pub fn only(node: &str) -> String {
 
 /// Describes the outcome or current state of a run.
 pub fn outcome(row: &CronRow) -> String {
-    let mut text = row.status.clone();
+    let mut text = row.status.to_string();
     // For a run that awaits a retry, the error already describes the last attempt.
-    if row.status != "retrying" {
+    if row.status != CronStatus::Retrying {
         text += &row.exit_code.map(|code| format!(", exit code {code}")).unwrap_or_default();
         if let (Some(attempt), Some(max @ 2..)) = (row.attempts, row.attempts_max) {
             text += &format!(", attempt {attempt}/{max}");
@@ -171,9 +174,9 @@ fn told(row: &CronRow) -> String {
     format!("{id}, due at {due}{node}: {}", outcome(row))
 }
 
-fn gap_hint(status: &str, name: &str) -> Option<String> {
+fn gap_hint(status: &CronStatus, name: &str) -> Option<String> {
     let hint = match status {
-        "skipped" => {
+        CronStatus::Skipped => {
             "a run took longer than the schedule's interval: `concurrencyPolicy` controls overlaps, and `jobTimeoutSeconds` limits \
              the run time"
         }

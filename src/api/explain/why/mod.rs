@@ -10,6 +10,7 @@ use axum::extract::{Path, State};
 use serde::Serialize;
 
 use narun_client::wire::cron::{CronHistory, HistoryWanted};
+use narun_client::wire::states::{InstanceState, NodeStatus, ServiceMode};
 use narun_client::wire::{Instance, Node, Problem, Service, Status};
 use narun_core::reason::{Awaited, InstanceSubject, Reason};
 use narun_core::refusal::{Refusal, RefusalCode};
@@ -31,13 +32,15 @@ pub(crate) async fn explain(
     let status = status::now(&state).await;
     let view = state.node.view();
     let services: Vec<Service> = view.services.iter().map(|service| service_of(&view, service)).collect();
-    let history = match services.iter().any(|service| service.service == thing && service.revision.mode == "cron") {
-        true => {
-            let told = crate::cron::history(State(state), Path(thing.clone()), Params(HistoryWanted::default())).await;
-            Some(told.map(|Json(history)| history).map_err(|ApiError(refusal)| refusal.message))
-        }
-        false => None,
-    };
+    let history =
+        match services.iter().any(|service| service.service == thing && service.revision.mode == ServiceMode::Cron) {
+            true => {
+                let told =
+                    crate::cron::history(State(state), Path(thing.clone()), Params(HistoryWanted::default())).await;
+                Some(told.map(|Json(history)| history).map_err(|ApiError(refusal)| refusal.message))
+            }
+            false => None,
+        };
     match findings(&thing, &Known { status: &status, services: &services, history }) {
         findings if findings.is_empty() => {
             let refusal = Refusal::new(RefusalCode::NotFound, format!("no service, instance or node `{thing}`"));
@@ -176,7 +179,7 @@ fn of_instance(instance: &Instance, known: &Known<'_>) -> Finding {
         output += "; a `Permission denied` there may come from its sandbox: `landlock` in the specification grants access to paths";
     }
     let restarts = words::count(instance.restarts as usize, "restart");
-    let (well, message, hint) = match instance.state.as_str() {
+    let (well, message, hint) = match &instance.state {
         state if instance.pending.is_some() => {
             let pending = instance.pending.as_ref().map(words::pending).unwrap_or_default();
             let hint = format!(
@@ -189,10 +192,10 @@ fn of_instance(instance: &Instance, known: &Known<'_>) -> Finding {
                 Some(hint),
             )
         }
-        "running" if !instance.wanted => {
+        InstanceState::Running if !instance.wanted => {
             (false, "is no longer assigned to this node: it is being moved, or is about to be stopped".into(), None)
         }
-        "running" if !instance.current => {
+        InstanceState::Running if !instance.current => {
             // The same revision may resolve to different files or secrets by now.
             let message = format!(
                 "was started before the latest change, with revision {}: it is replaced once the preceding instances are ready",
@@ -200,36 +203,36 @@ fn of_instance(instance: &Instance, known: &Known<'_>) -> Finding {
             );
             (false, message, None)
         }
-        "running" if !instance.ready => {
+        InstanceState::Running if !instance.ready => {
             let why = match &instance.unhealthy {
                 Some(wrong) => format!("is running, but is not healthy yet: {wrong}"),
                 None => "is running, but is not ready yet".to_owned(),
             };
             (false, why, None)
         }
-        "running" if matches!(error.map(Reason::parse), Some(Reason::RefreshFailed { .. })) => {
+        InstanceState::Running if matches!(error.map(Reason::parse), Some(Reason::RefreshFailed { .. })) => {
             let hint = "narun retries every 10 s; `narun logs` shows the output of the `reload` command";
             (false, because("is running with outdated files"), Some(hint.to_owned()))
         }
-        "running" => (true, ran(instance), None),
-        "finished" if instance.ready => {
+        InstanceState::Running => (true, ran(instance), None),
+        InstanceState::Finished if instance.ready => {
             let at = instance.exit.as_ref().map(|exit| words::seconds(&exit.at)).unwrap_or_default();
             let what = format!("exited with code 0 at {at}, and its restart policy does not restart it");
             (true, because(&what), Some(format!("`narun service restart {service}` runs it again")))
         }
-        "finished" => {
+        InstanceState::Finished => {
             let what = "has failed, and its restart policy is `never`";
             (false, because(what), Some(format!("{output}; `narun service restart {service}` runs it again")))
         }
-        "pending" => {
+        InstanceState::Pending => {
             let message = format!("node {node}, which is {}, has not reported it yet", instance.node_status);
             (false, message, Some(format!("`narun why {node}` shows the node's state")))
         }
-        "fetching" if known.runs_in_place(service) => {
+        InstanceState::Fetching if known.runs_in_place(service) => {
             let hint = format!("install it on {node}, which checks again automatically, or deploy to other nodes");
             (false, because("waits for its program"), error.map(|_| hint))
         }
-        "fetching" => {
+        InstanceState::Fetching => {
             let what = awaited(instance.error.as_deref());
             let hint = match what {
                 Awaited::Secrets => {
@@ -239,28 +242,30 @@ fn of_instance(instance: &Instance, known: &Known<'_>) -> Finding {
             };
             (false, because(words::waiting(what)), error.map(|_| hint.to_owned()))
         }
-        "starting" => (false, "is starting".into(), None),
-        "stopping" => (false, "was asked to stop, and is killed when its grace period expires".into(), None),
-        "backoff" => {
+        InstanceState::Starting => (false, "is starting".into(), None),
+        InstanceState::Stopping => {
+            (false, "was asked to stop, and is killed when its grace period expires".into(), None)
+        }
+        InstanceState::Backoff => {
             let at = instance.retry_at.as_deref().map(words::seconds);
             let until = at.map(|at| format!(" until {at}")).unwrap_or_default();
             let what = format!("is in backoff{until}, after {restarts}");
             (false, because(&what), Some(format!("narun restarts it automatically; {output}")))
         }
-        "crash-loop" => {
+        InstanceState::CrashLoop => {
             let at = instance.retry_at.as_deref().map(words::seconds);
             let next = at.map(|at| format!(", and is retried at {at}")).unwrap_or_default();
             let hint = format!("{output}; `narun service start {service}` retries immediately");
             (false, because(&format!("keeps failing ({restarts}){next}")), Some(hint))
         }
-        "unreachable" => {
+        InstanceState::Unreachable => {
             let message = format!(
                 "node {node} has been down since {}: the instance may or may not be running",
                 known.since(node)
             );
             (false, message, Some(format!("`narun why {node}` shows the node's state")))
         }
-        "stopped" => {
+        InstanceState::Stopped => {
             let hint = format!("`narun node info {node}` shows the node's labels, and whether it is drained");
             (false, because(&format!("must not run on node {node} for now")), Some(hint))
         }
@@ -268,7 +273,7 @@ fn of_instance(instance: &Instance, known: &Known<'_>) -> Finding {
         other => (false, because(&format!("is {other}")), None),
     };
     let subject = InstanceSubject { instance: name, node }.to_string();
-    Finding { subject, kind: "instance", state: instance.state.clone(), well, message, hint }
+    Finding { subject, kind: "instance", state: instance.state.to_string(), well, message, hint }
 }
 
 /// Describes a healthy instance.
@@ -297,16 +302,16 @@ fn of_node(node: &Node, known: &Known<'_>) -> Vec<Finding> {
         hint,
     };
     let runs = words::count(node.instances as usize, "instance");
-    let mut findings = vec![match node.status.as_str() {
-        "alive" => finding("alive", true, format!("reachable since {since}, running {runs}"), None),
-        "suspect" => {
+    let mut findings = vec![match &node.status {
+        NodeStatus::Alive => finding("alive", true, format!("reachable since {since}, running {runs}"), None),
+        NodeStatus::Suspect => {
             finding("suspect", false, format!("has not responded since {since}, and will be marked down shortly"), None)
         }
-        "down" => {
+        NodeStatus::Down => {
             let hint = "check that the host is up and reachable; `narun start` on that host restarts the node";
             finding("down", false, Reason::OutOfReach { since }.to_string(), Some(hint.to_owned()))
         }
-        other => finding(other, false, "not seen since the responding node started".to_owned(), None),
+        other => finding(other.as_str(), false, "not seen since the responding node started".to_owned(), None),
     }];
     if node.role == "operator-only" {
         let message = "is an operator-only member, and runs no workloads".to_owned();
@@ -316,7 +321,7 @@ fn of_node(node: &Node, known: &Known<'_>) -> Vec<Finding> {
         let at = words::seconds(&drain.since);
         let message = format!("{}, requested on node {} at {at}: it receives no new work", drain.state, drain.asked_at);
         findings.push(finding(
-            &drain.state,
+            drain.state.as_str(),
             true,
             message,
             Some(format!("`narun node uncordon {name}` makes it available again")),
@@ -324,13 +329,13 @@ fn of_node(node: &Node, known: &Known<'_>) -> Vec<Finding> {
         let left = drain.left.iter();
         findings.extend(left.map(|left| {
             let message = format!("{} is still there: {}", left.instance, left.reason);
-            finding(&drain.state, false, message, None)
+            finding(drain.state.as_str(), false, message, None)
         }));
     }
     // The first finding already says that the node is down.
     let told = known.problems(name, "node").into_iter();
     let is_out_of_reach = |problem: &Finding| matches!(Reason::parse(&problem.message), Reason::OutOfReach { .. });
-    findings.extend(told.filter(|problem| node.status != "down" || !is_out_of_reach(problem)));
+    findings.extend(told.filter(|problem| node.status != NodeStatus::Down || !is_out_of_reach(problem)));
     let here = known.services.iter().flat_map(|service| &service.instances).filter(|one| one.node == *name);
     findings.extend(here.map(|one| of_instance(one, known)).filter(|finding| !finding.well));
     findings

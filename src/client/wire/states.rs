@@ -1,0 +1,260 @@
+//! States and modes, which are words in JSON. Pure.
+//!
+//! A newer node may send a word that this version does not know. It becomes `Other`, and is serialized unchanged.
+
+use std::fmt;
+
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+macro_rules! words {
+    ($(#[$doc:meta])* $name:ident { $($(#[$variant_doc:meta])* $variant:ident = $word:literal,)+ }) => {
+        $(#[$doc])*
+        #[derive(Clone, PartialEq, Eq, Debug)]
+        pub enum $name {
+            $($(#[$variant_doc])* $variant,)+
+            /// A word that this version does not know.
+            Other(String),
+        }
+
+        impl $name {
+            pub fn as_str(&self) -> &str {
+                match self {
+                    $(Self::$variant => $word,)+
+                    Self::Other(word) => word,
+                }
+            }
+        }
+
+        impl From<&str> for $name {
+            fn from(word: &str) -> Self {
+                match word {
+                    $($word => Self::$variant,)+
+                    other => Self::Other(other.to_owned()),
+                }
+            }
+        }
+
+        /// The empty word, for a key that an older node omits.
+        impl Default for $name {
+            fn default() -> Self {
+                Self::Other(String::new())
+            }
+        }
+
+        impl fmt::Display for $name {
+            fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+                f.pad(self.as_str())
+            }
+        }
+
+        impl Serialize for $name {
+            fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+                serializer.serialize_str(self.as_str())
+            }
+        }
+
+        impl<'de> Deserialize<'de> for $name {
+            fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+                Ok(String::deserialize(deserializer)?.as_str().into())
+            }
+        }
+
+        /// A plain string, so that generated clients also accept new words.
+        #[cfg(feature = "schema")]
+        impl schemars::JsonSchema for $name {
+            fn inline_schema() -> bool {
+                true
+            }
+
+            fn schema_name() -> std::borrow::Cow<'static, str> {
+                String::schema_name()
+            }
+
+            fn json_schema(generator: &mut schemars::SchemaGenerator) -> schemars::Schema {
+                String::json_schema(generator)
+            }
+        }
+    };
+}
+
+words! {
+    NodeStatus {
+        Alive = "alive",
+        /// The node has missed a probe, and is marked down unless it responds soon.
+        Suspect = "suspect",
+        Down = "down",
+        Unknown = "unknown",
+        /// A voter of the ledger that is not a member any more.
+        Removed = "removed",
+    }
+}
+
+words! {
+    DrainState {
+        Draining = "draining",
+        Drained = "drained",
+    }
+}
+
+words! {
+    ServiceMode {
+        Service = "service",
+        Cron = "cron",
+    }
+}
+
+words! {
+    RevisionStatus {
+        Current = "current",
+        /// An ancestor of the current revision.
+        Past = "past",
+        /// Lost against a concurrent revision.
+        Superseded = "superseded",
+    }
+}
+
+words! {
+    InstanceState {
+        Pending = "pending",
+        Fetching = "fetching",
+        Starting = "starting",
+        Running = "running",
+        Stopping = "stopping",
+        Backoff = "backoff",
+        CrashLoop = "crash-loop",
+        Unreachable = "unreachable",
+        Stopped = "stopped",
+        Finished = "finished",
+    }
+}
+
+words! {
+    /// The result of waiting for a revision.
+    WaitOutcome {
+        Done = "done",
+        /// The timeout expired first.
+        Waiting = "waiting",
+        Failed = "failed",
+    }
+}
+
+words! {
+    JobState {
+        Queued = "queued",
+        Running = "running",
+        Succeeded = "succeeded",
+        Failed = "failed",
+        TimedOut = "timed-out",
+        Cancelled = "cancelled",
+        Lost = "lost",
+        Dead = "dead",
+    }
+}
+
+words! {
+    /// The status of a cron run, or the reason why slots have no run.
+    CronStatus {
+        Pending = "pending",
+        Running = "running",
+        Retrying = "retrying",
+        Success = "success",
+        Failure = "failure",
+        Timeout = "timeout",
+        FailureToStart = "failure-to-start",
+        Replaced = "replaced",
+        Aborted = "aborted",
+        Lost = "lost",
+        Cancelled = "cancelled",
+        Dead = "dead",
+        Skipped = "skipped",
+        Missed = "missed",
+        Suspended = "suspended",
+        CaughtUp = "caught-up",
+    }
+}
+
+words! {
+    /// A [`CronStatus`] in the vocabulary of jobs.
+    CronState {
+        Queued = "queued",
+        Running = "running",
+        Succeeded = "succeeded",
+        Failed = "failed",
+        TimedOut = "timed-out",
+        Cancelled = "cancelled",
+        Lost = "lost",
+        Dead = "dead",
+        Skipped = "skipped",
+        Missed = "missed",
+        Suspended = "suspended",
+        CaughtUp = "caught-up",
+    }
+}
+
+words! {
+    WorkflowRunState {
+        Running = "running",
+        /// A step is waiting for approval.
+        Waiting = "waiting",
+        Succeeded = "succeeded",
+        Failed = "failed",
+        Cancelled = "cancelled",
+        Rejected = "rejected",
+    }
+}
+
+words! {
+    /// The state of a workflow step, or of one of its phases.
+    StepState {
+        Pending = "pending",
+        Queued = "queued",
+        Running = "running",
+        /// The step is waiting for approval.
+        Waiting = "waiting",
+        Succeeded = "succeeded",
+        Failed = "failed",
+        TimedOut = "timed-out",
+        Cancelled = "cancelled",
+        Lost = "lost",
+        Skipped = "skipped",
+        Rejected = "rejected",
+    }
+}
+
+words! {
+    VolumeState {
+        Used = "used",
+        /// Its instance is not running.
+        Idle = "idle",
+        /// Its service does not need it on that node.
+        Unused = "unused",
+        /// Its service was deleted.
+        Orphaned = "orphaned",
+        Deleting = "deleting",
+    }
+}
+
+words! {
+    /// Why a node keeps its copy of a blob.
+    CopyState {
+        InUse = "in-use",
+        Replica = "replica",
+        Uploaded = "uploaded",
+        Cached = "cached",
+        Unused = "unused",
+        Unknown = "unknown",
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn known_and_unknown_words_survive_a_round_trip() {
+        let json = r#"["timed-out","hibernating"]"#;
+        let states: Vec<JobState> = serde_json::from_str(json).unwrap();
+        assert_eq!(states, [JobState::TimedOut, JobState::Other("hibernating".into())]);
+        assert_eq!(serde_json::to_string(&states).unwrap(), json);
+    }
+}
