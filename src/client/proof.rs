@@ -93,18 +93,18 @@ mod tests {
 
     #[test]
     fn only_a_member_can_vouch_for_a_certificate() {
-        let (own, stranger) = (Keys::generate(), Keys::generate());
+        let (own, outsider) = (Keys::generate(), Keys::generate());
         let founding = Founding { founder: own.key(), name: NodeName::new("n1").unwrap(), at: Wall(1), nonce: [1; 16] };
         let cluster = founding.cluster();
         let told = |by: &Keys, certificate: [u8; 32]| {
             let proof = create(by, &founding, Vec::new(), Some(certificate), "once".into());
             Identity { node: None, key: by.key().to_string(), cluster: cluster.to_string(), proof }
         };
-        let check = |told: &Identity, cluster, nonce| check(&stranger, told, (cluster, [7; 32], nonce));
+        let check = |told: &Identity, cluster, nonce| check(&outsider, told, (cluster, [7; 32], nonce));
         assert_eq!(check(&told(&own, [7; 32]), cluster, "once"), Ok(own.key()));
         assert!(check(&told(&own, [7; 32]), cluster, "again").unwrap_err().contains("between"));
         assert!(check(&told(&own, [8; 32]), cluster, "once").unwrap_err().contains("between"));
-        assert!(check(&told(&stranger, [7; 32]), cluster, "once").unwrap_err().contains("not a member"));
+        assert!(check(&told(&outsider, [7; 32]), cluster, "once").unwrap_err().contains("not a member"));
         assert!(check(&told(&own, [7; 32]), ClusterId([0; 32]), "once").unwrap_err().contains("another cluster"));
     }
 }

@@ -83,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn healthy_time_and_success_begin_the_delays_anew() {
+    fn healthy_time_and_success_reset_the_delays() {
         let (mut backoff, mut rng) = (Backoff::default(), ChaCha8Rng::seed_from_u64(1));
         for _ in 0..20 {
             backoff.failed(HEALTHY / 2, &mut rng);

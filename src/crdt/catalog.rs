@@ -625,7 +625,7 @@ mod tests {
     }
 
     #[test]
-    fn news_of_a_write_makes_both_equal() {
+    fn an_update_of_a_write_makes_both_equal() {
         let (mut a, mut b) = (Catalog::default(), Catalog::default());
         for body in [b"one", b"two"] {
             let delta = put(&mut a, 1, "web", body);
@@ -863,7 +863,7 @@ mod tests {
     }
 
     #[test]
-    fn a_thing_that_is_deployed_anew_wins_over_what_somebody_still_has_of_the_old_one() {
+    fn a_thing_that_is_deployed_again_wins_over_what_somebody_still_has_of_the_old_one() {
         let mut a = Catalog::default();
         for mark in 0..30 {
             put(&mut a, 1, "web", &authored(1, mark, 10));

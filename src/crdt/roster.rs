@@ -705,7 +705,7 @@ mod tests {
     }
 
     #[test]
-    fn saying_the_same_again_is_no_news() {
+    fn saying_the_same_again_is_no_update() {
         let me = signatures(1);
         let mut roster = Roster::default();
         let holdings = Holdings { blobs: vec![BlobHash([5; 32])] };
@@ -719,7 +719,7 @@ mod tests {
     }
 
     #[test]
-    fn an_emptied_record_goes_with_the_next_life() {
+    fn an_emptied_record_goes_with_the_next_boot() {
         let me = signatures(1);
         let web = Subject::service(&ServiceName::new("web").unwrap());
         let mut roster = Roster::default();

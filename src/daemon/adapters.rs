@@ -124,7 +124,7 @@ impl Network for Links {
                 // Fails only when the node is stopping.
                 Ok(statements) => drop(inputs.send(Input::Network(NetworkEvent::MembershipProof(statements))).await),
                 Err(error) => {
-                    tracing::debug!(peer = %member.short(), %error, "no response to the membership proof request")
+                    tracing::debug!(peer = %member.short(), %error, "no response to the membership proof request");
                 }
             }
         });

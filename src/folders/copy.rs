@@ -183,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_is_made_anew_once_it_was_changed() {
+    fn a_copy_is_made_again_once_it_was_changed() {
         let dir = tempfile::tempdir().unwrap();
         let folder = Folder::open(dir.path()).unwrap();
         let (content, copy) = (dir.path().join("content"), dir.path().join("copy"));

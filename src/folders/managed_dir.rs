@@ -247,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_program_changes_is_placed_anew_and_the_rest_left_alone() {
+    fn what_the_program_changes_is_placed_again_and_the_rest_left_alone() {
         let site = Site::new();
         let files = [("index", "one"), ("a/b", "b")];
         site.place(Some(&files), None, 0o444);

@@ -398,7 +398,7 @@ mod tests {
     }
 
     #[test]
-    fn small_news_reach_everybody_twice_and_large_news_once() {
+    fn small_updates_reach_everybody_twice_and_large_updates_once() {
         for (count, len, copies) in
             [(5, 10, 4), (21, 10, 20), (100, 10, 2 * 99), (1_000, 10, 2 * 999), (300, 100_000, 299)]
         {
@@ -412,7 +412,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_sends_more_of_large_news_than_it_can() {
+    fn nobody_sends_more_of_large_updates_than_it_can() {
         let mut net = Net::new(300);
         let peers = net.peers_of(&key(0));
         let node = net.nodes.get_mut(&key(0)).unwrap();
@@ -448,7 +448,7 @@ mod tests {
     }
 
     #[test]
-    fn news_is_passed_on_as_often_as_it_goes_round_and_refused_news_never() {
+    fn an_update_is_passed_on_as_often_as_it_goes_round_and_a_refused_update_never() {
         let mut node = Dissemination::new(key(0));
         let mut rng = ChaCha8Rng::seed_from_u64(1);
         let peers: BTreeSet<_> = (1..9).map(key).collect();

@@ -60,7 +60,7 @@ impl Files for HostFiles {
     fn seal(&mut self, sealing: Sealing) {
         let (vault, inputs) = (self.vault.clone(), self.inputs.clone());
         tokio::spawn(async move {
-            let sealed = tokio::task::spawn_blocking(move || seal_anew(&vault, sealing)).await;
+            let sealed = tokio::task::spawn_blocking(move || reseal(&vault, sealing)).await;
             if let Ok(event) = sealed {
                 // Fails only if the runtime has stopped.
                 let _ = inputs.send(Input::Secret(event)).await;
@@ -123,7 +123,7 @@ impl Files for HostFiles {
     }
 }
 
-fn seal_anew(vault: &Vault, sealing: Sealing) -> SecretEvent {
+fn reseal(vault: &Vault, sealing: Sealing) -> SecretEvent {
     let Sealing { name, version, sealed, readers } = sealing;
     let value = vault.open(name.as_str(), version, &sealed).map_err(|error| error.to_string());
     let keys = readers.iter().map(|(_, key)| key.as_str());

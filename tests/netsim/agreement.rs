@@ -25,8 +25,8 @@ use narun_node::shells::Agreement;
 use crate::clock::SimClock;
 use crate::disk::{Platter, Speed};
 use crate::ledger_disk::LedgerDisk;
-use crate::life::NodeProcess;
 use crate::network::Fabric;
+use crate::node_process::NodeProcess;
 use crate::random::Stream;
 use crate::trace::Trace;
 

@@ -15,8 +15,8 @@ use narun_core::layout::Layout;
 use narun_engine::input::Input;
 use narun_node::shells::Blobs;
 
-use crate::life::NodeProcess;
 use crate::network::Fabric;
+use crate::node_process::NodeProcess;
 use crate::outbox::Outbox;
 use crate::trace::Trace;
 

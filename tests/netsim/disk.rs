@@ -11,7 +11,7 @@ use narun_engine::Stored;
 use narun_engine::effect::{Change, Committed, Table};
 use narun_node::shells::{Disk, DiskError};
 
-use crate::life::{Fuse, NodeProcess};
+use crate::node_process::{Fuse, NodeProcess};
 use crate::random::{self, Stream};
 use crate::trace::Trace;
 

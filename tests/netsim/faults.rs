@@ -5,8 +5,8 @@ use std::time::Duration;
 use rand::RngExt;
 
 use crate::disk::Speed;
-use crate::life::Fuse;
 use crate::network::Weather;
+use crate::node_process::Fuse;
 use crate::random::{self, Stream};
 use crate::world::World;
 

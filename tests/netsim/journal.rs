@@ -10,8 +10,8 @@ use narun_core::refusal::{Refusal, RefusalCode};
 use narun_engine::effect::Response;
 use narun_engine::view::View;
 
+use crate::operations::{Deployment, Operation};
 use crate::trace::Trace;
-use crate::wish::{Deployment, Operation};
 
 /// The journal of one world; cheap to clone.
 #[derive(Clone)]
@@ -195,7 +195,7 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::wish::{anywhere, service_name};
+    use crate::operations::{anywhere, service_name};
 
     /// Records a request and its immediate response, one second after the previous request.
     async fn done(journal: &Journal, host: usize, operation: Operation, answer: Option<Response>) {

@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use redb::StorageBackend;
 
-use crate::life::NodeProcess;
+use crate::node_process::NodeProcess;
 
 /// Cheap to clone. The contents survive process exits and power loss.
 #[derive(Clone, Default)]

@@ -17,7 +17,7 @@
 mod world;
 
 mod host;
-mod life;
+mod node_process;
 
 mod agreement;
 mod blobs;
@@ -39,7 +39,7 @@ mod calm;
 mod comings;
 mod faults;
 mod forgery;
-mod wish;
+mod operations;
 mod workload;
 
 mod invariants;

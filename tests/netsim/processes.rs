@@ -16,7 +16,7 @@ use narun_node::shells::Processes;
 use crate::blobs::Shelf;
 use crate::clock::SimClock;
 use crate::invariants::{one_run, verified};
-use crate::life::NodeProcess;
+use crate::node_process::NodeProcess;
 use crate::outbox::Outbox;
 use crate::program::Program;
 use crate::random::{self, Stream};

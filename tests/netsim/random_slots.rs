@@ -13,10 +13,10 @@ use narun_spec::{CatchUp, Concurrency, OnNodeLoss};
 
 use crate::invariants::slots::{Spec, Tally, audit};
 use crate::network::Mode;
+use crate::operations::{Deployment, Operation, anywhere};
 use crate::program::Program;
 use crate::random::{self, Stream};
 use crate::random_seeds::{SEED_VARIABLE, heal_all, seed_asked, variable};
-use crate::wish::{Deployment, Operation, anywhere};
 use crate::world::{Plan, World, simulate};
 use crate::{faults, workload};
 

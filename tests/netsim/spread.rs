@@ -156,7 +156,7 @@ impl Net {
 }
 
 #[test]
-fn news_are_everywhere_in_a_blink() {
+fn updates_are_everywhere_in_a_blink() {
     let mut net = Net::new(NODES, 1);
     let mut times: Vec<u64> = (0..CHANGES).flat_map(|number| net.change(number)).collect();
     times.sort_unstable();

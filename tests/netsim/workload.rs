@@ -10,9 +10,9 @@ use narun_core::refusal::Refusal;
 use narun_engine::effect::Response;
 use narun_engine::input::Request;
 
+use crate::operations::{Deployment, Operation, anywhere, everywhere, on, service_name};
 use crate::program::Program;
 use crate::random::{self, Stream};
-use crate::wish::{Deployment, Operation, anywhere, everywhere, on, service_name};
 use crate::world::World;
 
 pub(crate) type Answer = Result<Response, Refusal>;

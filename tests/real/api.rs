@@ -85,10 +85,10 @@ fn with_a_token_another_host_does_everything() {
     // Every node has the audit entries and the events.
     for node in &cluster.nodes {
         eventually("the audit log", || {
-            let deeds = node.json(&["audit"]);
-            let mut deeds = deeds.as_array().unwrap().iter();
-            deeds.clone().find(|deed| deed["action"] == "exec" && deed["subject"] == "web-0")?;
-            let scaled = deeds.find(|deed| deed["action"] == "scale-service" && deed["subject"] == "web")?;
+            let entries = node.json(&["audit"]);
+            let mut entries = entries.as_array().unwrap().iter();
+            entries.clone().find(|entry| entry["action"] == "exec" && entry["subject"] == "web-0")?;
+            let scaled = entries.find(|entry| entry["action"] == "scale-service" && entry["subject"] == "web")?;
             assert!(text(&scaled["who"]).starts_with("test (token ") && scaled["from"] == "127.0.0.1", "{scaled}");
             Some(())
         });
@@ -152,8 +152,8 @@ fn through(cluster: &Cluster, port: u16, certificate: &str) {
     // The proxy forwards the client's address.
     client.ok(&["queue", "pause", "later"]);
     eventually("the change to be audited", || {
-        let deeds = cluster[0].json(&["audit"]);
-        let last = deeds.as_array().unwrap().iter().find(|deed| deed["action"] == "change-queue")?.clone();
+        let entries = cluster[0].json(&["audit"]);
+        let last = entries.as_array().unwrap().iter().find(|entry| entry["action"] == "change-queue")?.clone();
         (last["from"] == "127.0.0.1").then_some(())
     });
 }

@@ -5,7 +5,7 @@
 //! must respond and accept a deploy, and `narun status` must count the attack under its own name.
 
 mod floods;
-mod strangers;
+mod non_members;
 
 use std::fs;
 use std::net::SocketAddr;
@@ -118,7 +118,7 @@ impl Attacker {
         Self { transport, inputs }
     }
 
-    async fn stranger(victim: &Victim) -> Self {
+    async fn outsider(victim: &Victim) -> Self {
         Self::of(Identity::generate(), victim).await
     }
 

@@ -17,8 +17,8 @@ fn ticket(node: &Node, words: &[&str]) -> String {
 
 /// Asserts that joining with a ticket fails, and returns the error output.
 fn cannot_join(cluster: &Cluster, name: &str, ticket: &str, told: &[&str]) -> String {
-    let mut stranger = cluster.host(name);
-    let answer = stranger.fails(&["join", ticket, "--name", name, "--listen", "127.0.0.1:0"]);
+    let mut outsider = cluster.host(name);
+    let answer = outsider.fails(&["join", ticket, "--name", name, "--listen", "127.0.0.1:0"]);
     answer.refused(1, told)
 }
 
@@ -196,8 +196,8 @@ fn tickets_are_good_for_what_they_say() {
     for (wrong, told) in
         [("garbage", "invalid ticket"), ("narun1", damaged), (&good[..middle], damaged), (&mistyped, damaged)]
     {
-        let mut stranger = cluster.host("n4");
-        let answer = stranger.fails(&["join", wrong, "--name", "n4", "--listen", "127.0.0.1:0"]);
+        let mut outsider = cluster.host("n4");
+        let answer = outsider.fails(&["join", wrong, "--name", "n4", "--listen", "127.0.0.1:0"]);
         answer.refused(2, &[told]);
     }
 
@@ -234,7 +234,7 @@ fn a_ticket_is_used_up_for_good() {
 }
 
 #[test]
-fn a_stranger_gets_nothing() {
+fn a_non_member_gets_nothing() {
     let mut cluster = Cluster::start(2);
     let mut other = Cluster::start(1);
     let door = address(&cluster[0]);
@@ -265,11 +265,11 @@ fn a_stranger_gets_nothing() {
 
     // A ticket is bound to its issuer. The joining node detects another cluster's listener and sends it nothing.
     let theirs = ticket(&other[0], &[]);
-    let mut stranger = cluster.host("n9");
+    let mut outsider = cluster.host("n9");
     let words = ["join", &door, "--token", &theirs, "--name", "n9", "--listen", "127.0.0.1:0"];
     // The ticket also contains the issuer's address, so stop the issuer to leave only the wrong listener.
     other[0].crash();
-    stranger.fails(&words).refused(1, &[]);
+    outsider.fails(&words).refused(1, &[]);
     assert_eq!(cluster[0].members().len(), 2);
 
     // A member of another cluster that connects to the same address does not become a member.
@@ -283,8 +283,8 @@ fn a_stranger_gets_nothing() {
     cannot_join(&cluster, "n9", &orphan, &["127.0.0.1"]);
     assert!(asked.elapsed() < Duration::from_secs(45), "took {:?}", asked.elapsed());
     // A failed join leaves no state: the same directory can create a new cluster.
-    stranger.found();
-    assert_eq!(stranger.members().len(), 1);
+    outsider.found();
+    assert_eq!(outsider.members().len(), 1);
 }
 
 #[test]

@@ -47,11 +47,11 @@ impl Namespace {
     }
 
     /// Runs a closure in this namespace, on a separate thread.
-    pub(crate) fn inside<T: Send>(&self, deed: impl FnOnce() -> T + Send) -> T {
+    pub(crate) fn inside<T: Send>(&self, entry: impl FnOnce() -> T + Send) -> T {
         std::thread::scope(|scope| {
             let thread = scope.spawn(|| {
                 setns(&*self.0, CloneFlags::CLONE_NEWNET).expect("a namespace that this test made");
-                deed()
+                entry()
             });
             thread.join().expect("it did not panic")
         })

@@ -45,9 +45,10 @@ fn drive(cluster: &mut Cluster, script: &str, mut more: Value) {
         .stdout(Stdio::piped())
         .spawn()
         .expect("node is installed");
-    let (mut deeds, mut answers) = (running.stdout.take().map(BufReader::new).unwrap(), running.stdin.take().unwrap());
+    let (mut entries, mut answers) =
+        (running.stdout.take().map(BufReader::new).unwrap(), running.stdin.take().unwrap());
     let mut line = String::new();
-    while deeds.read_line(&mut line).expect("lines of text") > 0 {
+    while entries.read_line(&mut line).expect("lines of text") > 0 {
         match line.trim_start_matches("> ").split_whitespace().collect::<Vec<_>>()[..] {
             ["die", name] => cluster.named(name).die(),
             ["crash", name] => cluster.named(name).crash(),

@@ -117,7 +117,7 @@ fn port_says_nothing(node: &Node, secrets: &[String]) {
 }
 
 #[test]
-fn a_node_listens_where_it_says_and_tells_strangers_nothing() {
+fn a_node_listens_where_it_says_and_tells_non_members_nothing() {
     let mut cluster = Cluster::start(1);
     let url = cluster[0].answer_at("127.0.0.1:0");
     let node = &cluster[0];

@@ -3,7 +3,6 @@
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
 
-use narun_blobs::inventory::Reason;
 use narun_client::wire::states::CopyState;
 use narun_client::wire::stores::{BlobCopy, Cleaned, Collection, ImageDeletion, Store, StoredBlob};
 use narun_client::{Client, ClientError, wire};

@@ -59,7 +59,7 @@ fn members(statements: &[Signed]) -> Vec<u8> {
 }
 
 #[test]
-fn a_chain_to_the_founder_admits_in_any_order_of_news() {
+fn a_chain_to_the_founder_admits_in_any_order() {
     assert_eq!(members(&[admit(1, 2), admit(0, 1), admit(2, 3)]), [0, 1, 2, 3]);
     assert_eq!(members(&[admit(1, 2), admit(2, 3)]), [0], "the chain is broken");
 }

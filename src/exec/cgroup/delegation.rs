@@ -149,10 +149,10 @@ fn empty(group: &Path) -> Result<(), String> {
         if members.is_empty() {
             return Ok(());
         }
-        if let Some(stranger) = members.iter().find(|pid| !is_narun(**pid)) {
-            let name = read(Path::new(&format!("/proc/{stranger}/comm"))).unwrap_or_default();
+        if let Some(outsider) = members.iter().find(|pid| !is_narun(**pid)) {
+            let name = read(Path::new(&format!("/proc/{outsider}/comm"))).unwrap_or_default();
             return Err(format!(
-                "the cgroup `{}` contains processes that are not narun's, such as {stranger} (`{}`), so its children cannot \
+                "the cgroup `{}` contains processes that are not narun's, such as {outsider} (`{}`), so its children cannot \
                  have controllers; {HINT}",
                 group.display(),
                 name.trim_end(),
@@ -220,11 +220,11 @@ mod tests {
     #[test]
     fn nobody_elses_processes_are_moved() {
         let dir = tempfile::tempdir().unwrap();
-        let mut stranger = std::process::Command::new("sleep").arg("600").spawn().unwrap();
-        let (own, other) = (std::process::id(), stranger.id());
+        let mut outsider = std::process::Command::new("sleep").arg("600").spawn().unwrap();
+        let (own, other) = (std::process::id(), outsider.id());
         fs::write(dir.path().join("cgroup.procs"), format!("{own}\n{other}\n")).unwrap();
         let emptied = empty(dir.path());
-        stranger.kill().and_then(|()| stranger.wait()).unwrap();
+        outsider.kill().and_then(|()| outsider.wait()).unwrap();
         let reason = emptied.unwrap_err();
         assert!(reason.contains(&format!("are not narun's, such as {other} (")), "{reason}");
         assert!(!dir.path().join(LEAF_NAME).exists());

@@ -9,9 +9,9 @@
 //! keeper's initial cgroup, or the specification's `cgroupParent`. The rules come from the kernel's
 //! Documentation/admin-guide/cgroup-v2.rst and cgroup-v1/.
 //!
-//! Without I/O: `hierarchy` finds the mounts; `setting`, `memory`, `cpu` and `pids` map limits to control files. Shells:
-//! `delegation` enables controllers, `base` and `group` create cgroups, `above` manages memory protection in ancestors,
-//! `reading` reports usage, and `sweep` cleans up.
+//! Without I/O: `hierarchy` finds the mounts; `setting`, `memory`, `cpu` and `pids` map limits to control files.
+//! Shells: `delegation` enables controllers, `base` and `group` create cgroups, `above` manages memory protection in
+//! ancestors, `reading` reports usage, and `sweep` cleans up.
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -352,7 +352,7 @@ impl Task {
                 }
             }
             self.tell_lost().await;
-            match self.start_anew().await {
+            match self.start_again().await {
                 Ok(Some(new)) => {
                     let kept;
                     (link, kept) = self.met(new);
@@ -391,7 +391,7 @@ impl Task {
             // The request was not delivered. It is repeated on the next connection, unless the keeper is gone.
             return match self.reconnect().await? {
                 Some(again) => Ok(Some(again)),
-                None => self.start_anew().await,
+                None => self.start_again().await,
             };
         }
         let mut pause = RETRY_FIRST;
@@ -402,7 +402,7 @@ impl Task {
             }
             self.pause(&mut pause).await?;
         }
-        self.start_anew().await
+        self.start_again().await
     }
 
     /// Sends requests and receives events until the connection can no longer be used.
@@ -854,7 +854,7 @@ impl Task {
     }
 
     /// Starts a new keeper, retrying indefinitely. Returns `None` if a shutdown was requested.
-    async fn start_anew(&mut self) -> Result<Option<Connected>, NotNeeded> {
+    async fn start_again(&mut self) -> Result<Option<Connected>, NotNeeded> {
         let mut pause = RETRY_FIRST;
         while self.leaving.is_none() {
             match self.place.connect_or_start().await {

@@ -73,7 +73,7 @@ impl Write for &KeeperLog {
 impl State {
     fn write(&mut self, line: &[u8]) -> io::Result<()> {
         if self.len >= LOG_LEN_MAX {
-            self.begin_anew();
+            self.start_over();
         }
         let mut text = Vec::new();
         if self.lost > 0 {
@@ -94,7 +94,7 @@ impl State {
 
     /// Rotates the file. If that fails, for example because the disk has no space for a directory entry, truncates it
     /// instead.
-    fn begin_anew(&mut self) {
+    fn start_over(&mut self) {
         let Some(path) = &self.path else { return };
         let old = path.with_added_extension("old");
         let begun = fs::rename(path, &old).and_then(|()| {

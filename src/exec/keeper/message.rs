@@ -165,7 +165,8 @@ pub(super) enum Event {
         /// Whether this is the last batch.
         #[n(1)]
         last: bool,
-        /// Runs whose launch is in progress. They are separate from `kept` because older nodes would report them as running.
+        /// Runs whose launch is in progress. They are separate from `kept` because older nodes would report them as
+        /// running.
         #[n(2)]
         #[cbor(default)]
         starting: Vec<Kept>,

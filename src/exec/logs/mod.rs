@@ -1,8 +1,8 @@
 //! The output of instances, stored in segment files on the node that ran them.
 //!
-//! Without I/O: `frame` is the disk format, `lines` splits chunks into lines, and `happened` defines the events recorded
-//! besides output. Shells: `writer` appends (only in the keeper, so each instance has one writer), `segments` reads
-//! frames, `reader` returns lines, and `follow` waits for more. `events` streams a run chunk by chunk, woken
+//! Without I/O: `frame` is the disk format, `lines` splits chunks into lines, and `happened` defines the events
+//! recorded besides output. Shells: `writer` appends (only in the keeper, so each instance has one writer), `segments`
+//! reads frames, `reader` returns lines, and `follow` waits for more. `events` streams a run chunk by chunk, woken
 //! immediately by `growth`. The writer and the readers share only the files.
 //!
 //! A log is a directory of segments named `<number of the first line, 20 digits>.seg`. Each starts with

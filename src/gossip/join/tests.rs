@@ -126,14 +126,14 @@ impl Drop for Maker {
 async fn join_as(name: &str, ticket: &Ticket) -> Result<Welcome, JoinError> {
     let addresses = ["10.0.0.9:7000".to_owned()];
     let (identity, name) = (Identity::generate(), NodeName::new(name).unwrap());
-    let knocking = super::request_join(&identity, ticket, &name, &addresses);
-    let (welcome, worked) = timeout(PATIENCE, knocking).await.expect("a knock has a deadline of its own")?;
+    let joining = super::request_join(&identity, ticket, &name, &addresses);
+    let (welcome, worked) = timeout(PATIENCE, joining).await.expect("a knock has a deadline of its own")?;
     assert!(ticket.addresses.contains(&worked[0]), "{worked:?}");
     Ok(welcome)
 }
 
 #[tokio::test]
-async fn a_ticket_lets_a_stranger_in() {
+async fn a_ticket_lets_a_non_member_in() {
     let maker = Maker::start(|welcome| welcome).await;
     let welcome = join_as("second", &maker.ticket()).await.unwrap();
     assert_eq!(welcome.name.as_str(), "second");
@@ -226,7 +226,7 @@ async fn sent_to(maker: &Maker, bytes: &[u8]) -> Result<Answer, JoinError> {
 }
 
 #[tokio::test]
-async fn garbage_at_the_door_is_counted_and_harms_nothing() {
+async fn garbage_at_the_join_server_is_counted_and_harms_nothing() {
     let maker = Maker::start(|welcome| welcome).await;
     let began = maker.transport.counters();
     let garbage = [&[0, 0, 0, 5][..], b"hello"].concat();
@@ -258,7 +258,7 @@ async fn garbage_at_the_door_is_counted_and_harms_nothing() {
 }
 
 #[tokio::test]
-async fn many_knocks_at_once_are_slowed_and_told_so() {
+async fn many_join_requests_at_once_are_slowed_and_told_so() {
     let maker = Maker::start(|welcome| welcome).await;
     let ticket = maker.ticket();
     let (mut welcome, mut busy) = (0, 0);
@@ -280,7 +280,7 @@ async fn many_knocks_at_once_are_slowed_and_told_so() {
 }
 
 #[tokio::test]
-async fn a_node_without_a_door_says_so() {
+async fn a_node_without_a_join_server_says_so() {
     let maker = Maker::start(|welcome| welcome).await;
     let ticket = maker.ticket();
     maker.server.abort();

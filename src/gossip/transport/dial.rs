@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn pauses_double_up_to_the_longest_and_begin_anew_after_a_greeting() {
+    fn pauses_double_up_to_the_longest_and_reset_after_a_greeting() {
         let mut now = Instant::now();
         let mut dial = Dial::new(now);
         let mut pauses = Vec::new();

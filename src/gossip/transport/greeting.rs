@@ -159,7 +159,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_another_life_of_the_same_key_can_say_that_one_is_a_copy() {
+    fn only_another_boot_of_the_same_key_can_say_that_one_is_a_copy() {
         let (identity, non_member) = (Identity::generate(), Identity::generate());
         let [mine, other, earlier] = [1, 2, 3].map(|byte| ProcessId([byte; 16]));
         let key = identity.key();

@@ -172,7 +172,7 @@ async fn three_members_form_a_mesh_and_large_messages_pass() {
 }
 
 #[tokio::test]
-async fn a_stranger_gets_nothing_but_the_door() {
+async fn a_non_member_gets_nothing_but_the_join_server() {
     let mut one = Node::start().await;
     let mut blobs = one.transport.accept(Protocol::Blobs);
     let mut server = one.transport.server();
@@ -204,7 +204,7 @@ async fn a_stranger_gets_nothing_but_the_door() {
 }
 
 #[tokio::test]
-async fn few_strangers_are_let_in_and_not_for_long() {
+async fn few_non_members_are_let_in_and_not_for_long() {
     let one = Node::start().await;
     let mut server = one.transport.server();
     let began = Instant::now();

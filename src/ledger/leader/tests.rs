@@ -492,7 +492,7 @@ fn job(number: u8, priority: i32, class: u64) -> NewJob {
 }
 
 #[test]
-fn tasks_go_out_by_priority_to_nodes_that_can_run_them() {
+fn jobs_go_out_by_priority_to_nodes_that_can_run_them() {
     let mut cluster = Cluster::of(2);
     let [first, second] = [1, 2].map(|number| cluster.machine.session_of(&node(number)).unwrap());
     let offer =

@@ -666,7 +666,7 @@ fn no_slot_has_two_runs_and_none_is_forgotten_whatever_happens() {
 }
 
 #[test]
-fn a_seed_repeats_a_life() {
+fn a_seed_repeats_a_simulation() {
     let told = |seed| {
         let world = rough(seed);
         let launches: Vec<_> =

@@ -95,7 +95,7 @@ fn promises_are_kept_whatever_happens() {
 }
 
 #[test]
-fn one_seed_is_one_life() {
+fn one_seed_is_one_simulation() {
     let lived = |seed| {
         let outcome = live(Setup { lasts: 25_000, ..Setup::brief(seed, Bias::Nowhere) }, None);
         assert_clean(seed, &outcome);
@@ -118,7 +118,7 @@ fn setup_for(bug: Bug, seed: u64, bias: Bias) -> Setup {
 
 /// `NARUN_TRIAL_LIVES` sets the number of simulations with jobs, and `NARUN_TRIAL_SEED` the first seed.
 #[test]
-fn tasks_are_run_whatever_happens() {
+fn jobs_are_run_whatever_happens() {
     let (first, lives) = (number("NARUN_TRIAL_SEED").unwrap_or(0), number("NARUN_TRIAL_LIVES").unwrap_or(6));
     for seed in first..first + lives {
         let bias = Bias::ALL[usize::try_from(seed).expect("a small number") % Bias::ALL.len()];

@@ -269,7 +269,7 @@ impl Engine {
             self.read_statements(&key);
         }
         self.refresh_restored();
-        self.look_back_at_last_life();
+        self.look_back_at_last_boot();
         Ok(())
     }
 

@@ -509,7 +509,7 @@ fn a_forged_record_is_counted_against_its_sender() {
 }
 
 #[test]
-fn what_an_earlier_life_said_of_its_connections_is_taken_back() {
+fn what_an_earlier_boot_said_of_its_connections_is_taken_back() {
     use narun_crdt::roster::{Links, Record, Roster, Stamp, Subject};
 
     let (mut a, b) = two_nodes();
@@ -698,7 +698,7 @@ fn a_node_that_was_set_back_speaks_on_above_what_members_know() {
 }
 
 #[test]
-fn a_node_that_is_taken_for_dead_in_its_present_life_was_not_set_back() {
+fn a_node_that_is_taken_for_dead_in_its_present_boot_was_not_rolled_back() {
     let (mut a, mut b) = two_nodes();
     let (one, boot) = (a.engine.me, b.engine.boot);
     for incarnation in 0..3 {

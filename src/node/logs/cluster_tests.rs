@@ -371,7 +371,7 @@ async fn a_reader_that_leaves_ends_all_that_was_begun_for_it() {
 }
 
 #[tokio::test]
-async fn garbage_at_the_door_of_the_logs_harms_nothing() {
+async fn garbage_on_the_log_stream_harms_nothing() {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     let cluster = Cluster::new(&TWO);
     for garbage in [&b"GET / HTTP/1.1\r\n\r\n"[..], &[0, 0, 0, 2, 0xff, 0xff], &[0, 0]] {

@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn a_line_in_pieces_is_shown_once_however_often_the_answer_begins_anew() {
+    fn a_line_in_pieces_is_shown_once_however_often_the_answer_restarts() {
         let mut heard = Heard::default();
         let piece = |text| LogItem::Piece(record(4, text));
         assert_eq!(shown(&mut heard, LogItem::Line(record(4, "before"))).as_deref(), Some("before"));

@@ -14,8 +14,8 @@ use narun_ledger::time::Slot;
 use narun_spec::{CatchUp, CronScope};
 
 use crate::calm::is_drained;
+use crate::operations::Deployment;
 use crate::stamps::Stamp;
-use crate::wish::Deployment;
 use crate::world::World;
 
 /// The maximum age of an open run: longer than any fake program takes, including retries.

@@ -21,7 +21,7 @@ use narun_node::handle::NodeHandle;
 
 use super::wire::{Parcel, Wire, dial_after, give_up_after};
 use super::{Mode, Weather, word};
-use crate::life::NodeProcess;
+use crate::node_process::NodeProcess;
 use crate::random::Stream;
 use crate::trace::Trace;
 

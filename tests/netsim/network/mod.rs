@@ -18,7 +18,7 @@ use narun_crdt::admission::{Peer, Signed};
 use narun_node::shells::Network;
 
 use crate::forgery;
-use crate::life::NodeProcess;
+use crate::node_process::NodeProcess;
 use crate::trace::Trace;
 
 pub(crate) use fabric::{Death, Fabric};

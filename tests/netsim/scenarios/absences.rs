@@ -6,7 +6,7 @@ use narun_engine::effect::Table;
 use narun_gossip::sync::REPAIR_BYTES_MAX;
 
 use super::*;
-use crate::wish::{anywhere, on};
+use crate::operations::{anywhere, on};
 use crate::workload::submit;
 
 /// How long nodes must agree before histories are compacted, plus time for the periodic check.

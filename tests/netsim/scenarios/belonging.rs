@@ -8,7 +8,7 @@ use narun_gossip::event::Admit;
 
 use super::*;
 use crate::host::Host;
-use crate::wish::{anywhere, everywhere, on};
+use crate::operations::{anywhere, everywhere, on};
 
 /// How long a removal may take to reach all reachable nodes and stop the removed node.
 const HEARD_WITHIN: Duration = Duration::from_secs(15);

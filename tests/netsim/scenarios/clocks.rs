@@ -1,7 +1,7 @@
 //! Skewed clocks.
 
 use super::*;
-use crate::wish::anywhere;
+use crate::operations::anywhere;
 
 #[test]
 fn the_later_deploy_wins_whatever_the_clocks_say() {

@@ -2,9 +2,9 @@
 
 use super::*;
 use crate::disk::Speed;
-use crate::life::Fuse;
+use crate::node_process::Fuse;
+use crate::operations::{anywhere, everywhere, on};
 use crate::program::Program;
-use crate::wish::{anywhere, everywhere, on};
 
 /// Deploys at n0, crashes n0 at `fuse` and restarts it. Acknowledged writes are checked at the restart, and on all
 /// nodes at the end. Returns whether the service exists and whether the deploy was acknowledged.

@@ -4,8 +4,8 @@ use narun_engine::view::InstanceState;
 use narun_spec::Restart;
 
 use super::*;
+use crate::operations::{anywhere, everywhere, on};
 use crate::program::Program;
-use crate::wish::{anywhere, everywhere, on};
 
 #[test]
 fn a_deploy_at_any_node_runs_where_it_is_wanted() {

@@ -7,7 +7,7 @@ use narun_engine::instances::supervisor::READY_AFTER;
 use narun_engine::view::DrainView;
 
 use super::*;
-use crate::wish::{anywhere, everywhere, on};
+use crate::operations::{anywhere, everywhere, on};
 
 /// How long a drain may take: a binary is fetched and started and must stay up for a second, then the old instance
 /// stops.

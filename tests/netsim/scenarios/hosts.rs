@@ -5,7 +5,7 @@ use tokio::time::Instant;
 use narun_engine::view::NodeStatus;
 
 use super::*;
-use crate::wish::{anywhere, everywhere, on};
+use crate::operations::{anywhere, everywhere, on};
 
 /// How long the indices of a missing host must stay in place, because the host may only be slow.
 const GRACE: Duration = Duration::from_secs(10);

@@ -13,8 +13,8 @@ use narun_engine::effect::Table;
 use narun_gossip::message::{Message, Stretch, Update};
 
 use super::*;
+use crate::operations::anywhere;
 use crate::signatures::SimSignatures;
-use crate::wish::anywhere;
 
 /// A document's row, after its version byte.
 #[derive(minicbor::Decode)]

@@ -31,8 +31,8 @@ use narun_core::refusal::RefusalCode;
 use narun_engine::effect::Response;
 
 use crate::network::Mode;
+use crate::operations::{Deployment, Operation, service_name};
 use crate::random_seeds::{REST, SEED_VARIABLE, seeds};
-use crate::wish::{Deployment, Operation, service_name};
 use crate::world::{Plan, World, simulate};
 use crate::{invariants, workload};
 

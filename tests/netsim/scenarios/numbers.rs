@@ -1,7 +1,7 @@
 //! Scaling up and down.
 
 use super::*;
-use crate::wish::{anywhere, on};
+use crate::operations::{anywhere, on};
 
 fn scale(replicas: u32) -> Operation {
     Operation::Scale { service: service_name("web"), node: None, replicas }

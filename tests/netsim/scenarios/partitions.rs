@@ -5,7 +5,7 @@ use narun_engine::view::{NodeStatus, Problem, RevisionStatus};
 
 use super::*;
 use crate::network::Weather;
-use crate::wish::{anywhere, everywhere, on};
+use crate::operations::{anywhere, everywhere, on};
 
 #[test]
 fn of_two_deploys_on_two_sides_one_wins_everywhere_and_the_other_is_superseded() {

@@ -9,7 +9,7 @@ use narun_gossip::event::Admit;
 
 use super::*;
 use crate::host::Host;
-use crate::wish::{anywhere, on};
+use crate::operations::{anywhere, on};
 use crate::workload::submit;
 
 /// Overrides the number of nodes in large worlds. 300 or more need an optimized build.

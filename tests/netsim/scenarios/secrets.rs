@@ -6,7 +6,7 @@ use narun_engine::input::{NewSecret, Request, SealedSecret};
 use super::scale::{large, nodes};
 use super::*;
 use crate::files::sealed_for;
-use crate::wish::{anywhere, everywhere};
+use crate::operations::{anywhere, everywhere};
 
 /// Stores a value the way a node's API does.
 async fn store(world: &mut World, host: usize, name: &SecretName) {

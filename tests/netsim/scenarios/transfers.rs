@@ -1,7 +1,7 @@
 //! Transfers of binaries.
 
 use super::*;
-use crate::wish::{everywhere, on};
+use crate::operations::{everywhere, on};
 
 /// A size that takes seconds to transfer between two hosts.
 const LARGE: u64 = 40_000_000;

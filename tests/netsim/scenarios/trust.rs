@@ -8,8 +8,8 @@ use narun_gossip::message::{Message, Update};
 
 use super::*;
 use crate::host::key_of;
+use crate::operations::{anywhere, everywhere};
 use crate::signatures::SimSignatures;
-use crate::wish::{anywhere, everywhere};
 
 #[test]
 fn a_member_that_alters_what_others_say_is_refused_and_named() {
@@ -39,11 +39,11 @@ fn a_member_that_alters_what_others_say_is_refused_and_named() {
 }
 
 /// An update that admits a non-member in the name of n0, signed by `signer`.
-fn admission_of_a_stranger(world: &World, signer: usize) -> Vec<u8> {
-    let (founder, stranger) = (&world.hosts[0], key_of("stranger"));
+fn admission_of_a_non_member(world: &World, signer: usize) -> Vec<u8> {
+    let (founder, outsider) = (&world.hosts[0], key_of("stranger"));
     let admission = Admission {
         cluster: world.view(0).me.cluster,
-        key: stranger,
+        key: outsider,
         name: NodeName::new("stranger").expect("a good name"),
         by: founder.key,
         ticket: String::new(),
@@ -55,7 +55,7 @@ fn admission_of_a_stranger(world: &World, signer: usize) -> Vec<u8> {
     let mut document = Document::default();
     let actor = Actor { key: world.hosts[signer].key, boot: 900 };
     document.put_revision(actor, |_| minicbor::to_vec(&signed).expect("encoding into memory cannot fail"));
-    let key = DocKey::admission(&stranger);
+    let key = DocKey::admission(&outsider);
     let news = Update::Document(DocDelta { key, epoch: document.epoch(), changes: document.save() }).encode();
     Message::Update { news, acknowledge: false }.encode()
 }
@@ -64,7 +64,7 @@ fn admission_of_a_stranger(world: &World, signer: usize) -> Vec<u8> {
 fn nobody_is_admitted_in_the_name_of_another_member() {
     scenario("nobody_is_admitted_in_the_name_of_another_member", 3, async |mut world| {
         // At every step, the world checks that no node shows a member that was never admitted.
-        let forged = admission_of_a_stranger(&world, 1);
+        let forged = admission_of_a_non_member(&world, 1);
         world.send_as(1, 0, forged.clone());
         world.send_as(1, 2, forged);
         world.run_for(Duration::from_secs(30)).await;
@@ -72,7 +72,7 @@ fn nobody_is_admitted_in_the_name_of_another_member() {
 
         // The same admission is accepted with the right signature, so the signature caused the rejection.
         world.journal.admit(key_of("stranger"));
-        let honest = admission_of_a_stranger(&world, 0);
+        let honest = admission_of_a_non_member(&world, 0);
         world.send_as(0, 2, honest);
         world
             .until(Duration::from_secs(30), "admitted", |world| {

@@ -3,8 +3,8 @@
 use narun_engine::view::InstanceView;
 
 use super::*;
+use crate::operations::{anywhere, on};
 use crate::program::Program;
-use crate::wish::{anywhere, on};
 
 /// A size that takes three seconds to transfer between two hosts.
 const LARGE: u64 = 40_000_000;

@@ -3,7 +3,7 @@
 use narun_engine::input::{Request, WhichVolumes};
 
 use super::*;
-use crate::wish::anywhere;
+use crate::operations::anywhere;
 
 /// The hosts that run instances of `db`.
 fn hosts(world: &World) -> Vec<usize> {

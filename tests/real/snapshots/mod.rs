@@ -1,7 +1,7 @@
 //! Snapshots of what users and older releases depend on: help, tables, JSON keys and stored specifications.
 //!
-//! `NARUN_UPDATE_SNAPSHOTS=1` rewrites the files beside this one. Prose may change; a name, flag, default, column or key
-//! may only be added, and `specifications.txt` must never change for an existing specification.
+//! `NARUN_UPDATE_SNAPSHOTS=1` rewrites the files beside this one. Prose may change; a name, flag, default, column or
+//! key may only be added, and `specifications.txt` must never change for an existing specification.
 
 use std::collections::BTreeSet;
 use std::fmt::Write;

@@ -74,7 +74,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn strangers_make_room_and_others_stay() {
+    fn non_members_are_evicted_and_others_stay() {
         let connection_limit = Arc::new(ConnectionLimit::default());
         let mut places: Vec<Place> = (0..PLACES_MAX).map(|_| connection_limit.enter().unwrap()).collect();
         places[0].prove();

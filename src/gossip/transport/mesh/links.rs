@@ -388,7 +388,7 @@ impl Mesh {
         match member.rival_of(connection, process_id) {
             None => self.welcome(key, connection, process_id, stream),
             Some(_) if member.challenge.is_some() => {
-                self.close(key, connection, "another process with the same key is being checked")
+                self.close(key, connection, "another process with the same key is being checked");
             }
             Some(standing) => {
                 let peer = member.peer;

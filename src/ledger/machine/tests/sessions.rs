@@ -3,7 +3,7 @@
 use super::*;
 
 #[test]
-fn a_life_that_asks_twice_gets_one_session() {
+fn a_boot_that_asks_twice_gets_one_session() {
     let mut log = Log::default();
     let session = log.open_boot(1, 7);
     assert_eq!(log.open_boot(1, 7), session);
@@ -11,7 +11,7 @@ fn a_life_that_asks_twice_gets_one_session() {
 }
 
 #[test]
-fn another_life_ends_the_session_and_its_leases() {
+fn another_boot_ends_the_session_and_its_leases() {
     let (mut log, cron_job) = (Log::default(), cron_job("backup"));
     let first = log.holder(1, &cron_job);
     let second = log.open_boot(1, 2);
@@ -116,7 +116,7 @@ fn a_lost_node_that_comes_back_before_the_rerun_is_believed() {
 }
 
 #[test]
-fn a_run_is_begun_anew_for_three_lost_nodes_and_no_more() {
+fn a_run_is_restarted_for_three_lost_nodes_and_no_more() {
     let (mut log, cron_job) = (Log::default(), cron_job("backup"));
     let mut session = log.holder(1, &cron_job);
     let mut fence = log.start(&cron_job, session, Claim { on_node_loss: OnNodeLoss::Rerun, ..claim(101, 1) });

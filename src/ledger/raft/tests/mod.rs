@@ -447,7 +447,7 @@ async fn lived(seed: u64) -> (String, u64) {
 }
 
 #[test]
-fn one_seed_is_one_life() {
+fn one_seed_is_one_simulation() {
     let live = |seed| {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
         runtime.block_on(lived(seed))

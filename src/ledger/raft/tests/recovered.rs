@@ -50,7 +50,7 @@ async fn a_survivor_goes_on_alone_with_all_that_it_knew() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_only_voter_of_two_that_comes_back_follows_the_ledger_that_was_begun_anew() {
+async fn the_only_voter_of_two_that_comes_back_follows_the_ledger_that_was_restarted() {
     seeded(13, async {
         let mut cluster = TestCluster::new(2, 13).await;
         cluster.until_voters(1).await;

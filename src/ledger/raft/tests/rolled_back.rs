@@ -51,7 +51,7 @@ async fn votes_again(cluster: &mut TestCluster, number: usize) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_restored_copy_of_a_voter_is_let_in_anew() {
+async fn a_restored_copy_of_a_voter_is_let_in_again() {
     seeded(21, async {
         let (mut cluster, session) = claiming(3, 21).await;
         let copy = cluster.copy_of(2);

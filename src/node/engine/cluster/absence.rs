@@ -35,7 +35,7 @@ pub(crate) struct Absence {
 
 impl Engine {
     /// Checks at startup, from this node's last report before the restart, whether it was absent for long.
-    pub(crate) fn look_back_at_last_life(&mut self) {
+    pub(crate) fn look_back_at_last_boot(&mut self) {
         let spoke = self.known.catalog(&self.me).and_then(|report| report.at);
         self.absence.was_away = spoke.is_some_and(|at| self.is_long_ago(at));
     }

@@ -639,7 +639,7 @@ mod tests {
     }
 
     #[test]
-    fn a_secret_is_sealed_anew_when_asked_and_deleted_when_nobody_has_it() {
+    fn a_secret_is_sealed_again_when_asked_and_deleted_when_nobody_has_it() {
         let mut node = Node::founder();
         store(&mut node, new("db"), 9).unwrap();
         node.deploy(WEB).unwrap();

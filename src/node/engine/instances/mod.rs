@@ -266,7 +266,7 @@ impl Instances {
     /// Restarts an instance. Returns false if it does not exist.
     pub(crate) fn restart(&mut self, id: &InstanceId, now: Mono, out: &mut Out) -> bool {
         let Some(one) = self.here.get_mut(&id.service).and_then(|here| here.get_mut(&id.index)) else { return false };
-        match one.start_anew(now) {
+        match one.start_again(now) {
             Some(Act::Signal(run, signal, why)) => out.act(Effect::Signal { run, signal, why }),
             Some(Act::Kill(run)) => out.act(Effect::Kill { run }),
             Some(Act::Launch(_) | Act::Probe(_)) | None => {}
@@ -748,8 +748,8 @@ impl Instances {
 
 /// Whether a stored report already accounts for the exit of a run that the keeper still holds.
 ///
-/// A crash can lose any number of acknowledgements, and the report may already name a later run. The runs of an instance exit
-/// in order, so the report covers its own exit and all earlier exits.
+/// A crash can lose any number of acknowledgements, and the report may already name a later run. The runs of an
+/// instance exit in order, so the report covers its own exit and all earlier exits.
 fn is_exit_counted(report: &InstanceReport, kept: &Kept) -> bool {
     let (Some(reported), Some(ended)) = (report.exit, kept.ended) else { return false };
     reported == ended || report.run != Some(kept.plan.run) && ended.at <= reported.at

@@ -534,7 +534,7 @@ impl Supervisor {
     }
 
     /// Restarts the instance at a user's request, ignoring any backoff and the restart policy.
-    pub fn start_anew(&mut self, now: Mono) -> Option<Act> {
+    pub fn start_again(&mut self, now: Mono) -> Option<Act> {
         match self.phase {
             Phase::Starting | Phase::Running { .. } => {
                 self.restarts = self.restarts.saturating_add(1);

@@ -105,7 +105,7 @@ impl PreDeploys {
                 let state = found(account.as_ref(), &known.request);
                 // A new cron job exists as soon as a node holds its lease.
                 known.is_missing = state.is_none() && account.is_some();
-                known.state = state.unwrap_or_else(|| State::Waits(Reason::PreDeployPending));
+                known.state = state.unwrap_or(State::Waits(Reason::PreDeployPending));
             }
             // The run was requested.
             Answer::Applied { .. } => {}

@@ -66,7 +66,7 @@ impl Reader {
                 }
                 Node::Null => {}
                 Node::List(_) => {
-                    self.wrong(&path, "found a list, expected a default or a map with `type` and `default`")
+                    self.wrong(&path, "found a list, expected a default or a map with `type` and `default`");
                 }
                 Node::Flag(..) => (input.kind, input.default) = (Kind::Flag, node.text().map(str::to_owned)),
                 Node::Whole(..) | Node::Fraction(..) => {

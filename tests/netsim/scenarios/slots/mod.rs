@@ -5,7 +5,7 @@ mod jobs;
 mod members;
 mod outages;
 mod policies;
-mod setbacks;
+mod restores;
 mod takeovers;
 
 use std::collections::BTreeSet;
@@ -20,9 +20,9 @@ use narun_ledger::time::Slot;
 use super::*;
 use crate::clock::EPOCH_MS;
 use crate::invariants::slots::{Spec, Tally, account, audit};
+use crate::operations::anywhere;
 use crate::program::Program;
 use crate::stamps::Stamp;
-use crate::wish::anywhere;
 
 /// Exits well within one second.
 const QUICK: Program = Program::Ends { code: 0, after_ms: 200 };

@@ -4,7 +4,7 @@ use narun_ledger::run::GapReason;
 use narun_spec::{Concurrency, CronPolicy};
 
 use super::*;
-use crate::wish::Operation;
+use crate::operations::Operation;
 
 fn concurrency(name: &str, concurrency: Concurrency) -> Deployment {
     let slow = Program::Ends { code: 0, after_ms: 2_600 };

@@ -5,7 +5,7 @@ use narun_ledger::run::Run;
 use narun_spec::{Concurrency, CronPolicy, OnNodeLoss};
 
 use super::*;
-use crate::wish::Operation;
+use crate::operations::Operation;
 
 /// The maximum delay of the next slot after the holder is lost.
 const LATE_MAX: Duration = Duration::from_secs(3);

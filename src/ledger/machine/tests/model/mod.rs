@@ -76,7 +76,7 @@ impl World {
             Act::Ask { cron_job, request } => self.ask(&cron_job_of(cron_job), request),
             Act::Started { cron_job, run, is_stale } => self.started(&cron_job_of(cron_job), run, is_stale),
             Act::Ended { cron_job, run, is_stale, status, again } => {
-                self.ended(&cron_job_of(cron_job), run, is_stale, status, again)
+                self.ended(&cron_job_of(cron_job), run, is_stale, status, again);
             }
             Act::Attempt { who, cron_job, run, is_stale } => self.attempt(who, &cron_job_of(cron_job), run, is_stale),
             Act::Retire { cron_job } => self.retire(&cron_job_of(cron_job)),

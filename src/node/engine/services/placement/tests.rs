@@ -127,10 +127,10 @@ fn a_node_that_has_just_started_places_nothing_new_before_it_has_heard_of_all() 
 
 #[test]
 fn who_runs_an_index_keeps_it_while_its_platform_is_not_known() {
-    let stranger = Candidate { fit: Fit::Unknown, ..candidate(2) };
+    let outsider = Candidate { fit: Fit::Unknown, ..candidate(2) };
     let incumbents = BTreeMap::from([(0, vec![Incumbent { node: NodeKey([2; 32]), running: true, finished: false }])]);
     let placement = Placement::Cluster { replicas: 2 };
-    let placed = assignments(&web(), &placement, &[candidate(1), stranger], &incumbents);
+    let placed = assignments(&web(), &placement, &[candidate(1), outsider], &incumbents);
     assert_eq!(
         placed.iter().map(|assignment| assignment.node).collect::<Vec<_>>(),
         [Some(NodeKey([2; 32])), Some(NodeKey([1; 32]))]

@@ -83,7 +83,7 @@ fn its_lease_is_let_go_of_once_nothing_runs_here() {
 }
 
 #[test]
-fn what_an_earlier_life_started_ends_before_this_one_has_a_session() {
+fn what_an_earlier_boot_started_ends_before_this_one_has_a_session() {
     let mut solo = running();
     let plan = solo.launched[0].clone();
     let started_at = solo.node.now.wall;

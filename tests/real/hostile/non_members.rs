@@ -85,7 +85,7 @@ fn half_open_connections_by_the_thousand_harm_nothing() {
 }
 
 #[test]
-fn a_key_that_is_not_admitted_gets_no_stream_but_the_door_s() {
+fn a_key_that_is_not_admitted_gets_only_the_join_stream() {
     let mut victim = Victim::start();
     attack(async {
         for protocol in [
@@ -97,14 +97,14 @@ fn a_key_that_is_not_admitted_gets_no_stream_but_the_door_s() {
             Protocol::ProcessId,
             Protocol::Sessions,
         ] {
-            let stranger = Attacker::stranger(&victim).await;
-            if let Some(mut stream) = stranger.open(&victim, protocol).await {
+            let outsider = Attacker::outsider(&victim).await;
+            if let Some(mut stream) = outsider.open(&victim, protocol).await {
                 let mut said = Vec::new();
                 // An error, such as a broken connection, also counts as closing without data.
                 let _ = tokio::time::timeout(WAIT_MAX, stream.read_to_end(&mut said)).await.expect("it is cut");
                 assert_eq!(said, b"", "{protocol:?}");
             }
-            stranger.transport.stop().await;
+            outsider.transport.stop().await;
         }
     });
     victim.until_counted("strangers_trespassing", 5);
@@ -139,7 +139,7 @@ fn a_ticket_for_one_admits_one_of_two_that_come_at_once() {
 }
 
 #[test]
-fn a_flood_of_knocks_is_slowed_and_the_door_opens_afterwards() {
+fn a_flood_of_join_requests_is_slowed_and_joins_work_afterwards() {
     let mut victim = Victim::start();
     attack(async {
         let good = victim.ticket(1);
@@ -167,18 +167,18 @@ fn a_flood_of_knocks_is_slowed_and_the_door_opens_afterwards() {
 }
 
 #[test]
-fn who_dawdles_at_the_door_is_sent_away() {
+fn who_dawdles_at_the_join_server_is_sent_away() {
     let mut victim = Victim::start();
     attack(async {
         let mut dawdlers = Vec::new();
         for _ in 0..NON_MEMBERS_FROM_ONE_MAX + 4 {
-            let stranger = Transport::outward(&Identity::generate()).await.expect("a transport");
-            stranger.set_members(vec![victim.peer()]);
-            if let Ok(mut stream) = stranger.open(victim.key, Protocol::Join).await {
+            let outsider = Transport::outward(&Identity::generate()).await.expect("a transport");
+            outsider.set_members(vec![victim.peer()]);
+            if let Ok(mut stream) = outsider.open(victim.key, Protocol::Join).await {
                 // Send only the start of a request.
                 let _ = stream.write_all(&[0, 0, 1]).await;
                 let _ = stream.flush().await;
-                dawdlers.push((stranger, stream));
+                dawdlers.push((outsider, stream));
             }
         }
         victim.until_counted("strangers_crowded", 1);
