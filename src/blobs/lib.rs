@@ -1,6 +1,6 @@
 //! Content-addressed storage.
 //!
-//! Pure: `image` names a binary by service, tag and platform; `plan` decides which nodes store which blob; `manifest`
+//! Pure: `plan` decides which nodes store which blob; `manifest`
 //! splits a blob into pieces and chunks; `swarm` decides which node sends which piece where; `limits` defines a node's
 //! disk and bandwidth limits; `inventory` decides what to evict first.
 //!

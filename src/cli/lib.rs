@@ -1,9 +1,9 @@
 //! The command-line interface: arguments, tables and exit codes. Wiring; the pure parts are in separate files.
 //!
-//! There is one file per noun. Each command builds a request, sends it to a node and prints the response. Arguments are
-//! validated before any node is contacted. Only results go to standard output; everything else goes to standard error.
-//! Pure functions format tables and JSON from the API's wire types. That output is a contract: columns and keys may be
-//! added, but never renamed.
+//! Commands are grouped by subject, with one file per noun. Each command builds a request, sends it to a node and
+//! prints the response. Arguments are validated before any node is contacted. Only results go to standard output;
+//! everything else goes to standard error. Pure functions format tables and JSON from the API's wire types. That output
+//! is a contract: columns and keys may be added, but never renamed.
 //!
 //! Exit codes: 0 success, 1 refused or failed, 2 usage error, 3 no node reachable.
 

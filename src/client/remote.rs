@@ -1,7 +1,7 @@
 //! Connections to a remote node over HTTPS. A shell.
 //!
 //! The token is sent only to a member of the cluster that issued it. A node proves its membership with its own key,
-//! regardless of its certificate ([`identity`](crate::api::identity)). A proxy needs a certificate from a CA that this
+//! regardless of its certificate ([`proof`]). A proxy needs a certificate from a CA that this
 //! host trusts.
 
 use std::io;

@@ -1,12 +1,8 @@
 //! Runs processes on this host.
 //!
 //! Pure modules:
-//! - `plan`: the fully resolved launch plan that is sent to the keeper; it knows no specification
-//! - `supervisor`: the state machine of one instance
-//! - `backoff`: restart delays
 //! - `usage`: resource usage
 //! - `shebang`: parses the first line of scripts
-//! - `ports`: chooses ports
 //!
 //! Shells:
 //! - `keeper`: the process that owns all instances, and its client

@@ -93,7 +93,7 @@ pub enum Asked {
 #[derive(Clone, PartialEq, Eq, Debug, Encode, Decode)]
 #[cbor(map)]
 pub struct Refused {
-    /// Machine-readable: the word of a [`RefusalCode`](crate::node::engine::effect::RefusalCode).
+    /// Machine-readable: the word of a `RefusalCode`.
     #[n(0)]
     pub code: String,
     /// Human-readable.

@@ -63,7 +63,7 @@ pub enum Which {
 #[derive(Clone, PartialEq, Eq, Debug, minicbor::Encode, minicbor::Decode)]
 #[cbor(map)]
 pub struct RecordState {
-    /// As in [`record_key`](crate::crdt::roster::record_key).
+    /// As in [`record_key`](narun_crdt::roster::record_key).
     #[n(0)]
     #[cbor(with = "minicbor::bytes")]
     pub key: Vec<u8>,
@@ -131,7 +131,7 @@ pub enum Message {
     Buckets {
         #[n(0)]
         which: Which,
-        /// As in [`HashTree::bucket_hashes`](crate::crdt::tree::HashTree::bucket_hashes).
+        /// As in [`HashTree::bucket_hashes`](narun_crdt::tree::HashTree::bucket_hashes).
         #[n(1)]
         #[cbor(with = "minicbor::bytes")]
         hashes: Vec<u8>,

@@ -10,12 +10,12 @@
 //! direction. A member counts as *connected* only after it has sent its greeting on that stream, because the dialler
 //! completes a handshake before the listener has decided whether to accept it.
 //!
-//! The transport never decides who is a member. [`Network::members`](crate::node::shells::Network::members) sets the
+//! The transport never decides who is a member. `Network::members` sets the
 //! list, and all other nodes are disconnected immediately.
 //!
 //! It limits the connections per address (`origin`), how long non-members stay connected (`gate`), and each member's
 //! traffic (`pace`), connections (`mesh`) and streams (`slots`). A peer that exceeds a limit is disconnected, counted
-//! (`counters`) and temporarily banned (`conduct`). If two processes have the same key, the second is refused
+//! (`counters`) and temporarily banned (`bans`). If two processes have the same key, the second is refused
 //! (`greeting`).
 
 mod address;
@@ -381,7 +381,7 @@ impl Transport {
         TransportSender { shared: self.shared.clone() }
     }
 
-    /// Replaces the member list; see [`Network::members`](crate::node::shells::Network::members).
+    /// Replaces the member list; see `Network::members`.
     pub fn set_members(&self, members: Vec<Peer>) {
         self.shared.members.send_replace(members);
     }
@@ -486,7 +486,7 @@ pub struct TransportSender {
 }
 
 impl TransportSender {
-    /// See [`Network::send`](crate::node::shells::Network::send).
+    /// See `Network::send`.
     pub fn send(&mut self, to: NodeKey, bytes: Vec<u8>) {
         let tally = &self.shared.tally;
         if bytes.len() > FRAME_LEN_MAX {
@@ -501,7 +501,7 @@ impl TransportSender {
         }
     }
 
-    /// See [`Network::members`](crate::node::shells::Network::members).
+    /// See `Network::members`.
     pub fn members(&mut self, members: Vec<Peer>) {
         self.shared.members.send_replace(members);
     }

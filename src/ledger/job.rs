@@ -22,7 +22,7 @@ pub const BODY_LEN_MAX: usize = 32 << 10;
 /// Maximum blobs per job.
 pub const BLOBS_MAX: usize = 64;
 
-/// What a node needs to run a job: an encoded [`Revision`](crate::crdt::revision::Revision), opaque to the ledger.
+/// What a node needs to run a job: an encoded [`Revision`](narun_crdt::revision::Revision), opaque to the ledger.
 /// `Debug` hides the content, because environments can hold sensitive values.
 #[derive(Clone, PartialEq, Eq, Default, minicbor::Encode, minicbor::Decode)]
 #[cbor(transparent)]

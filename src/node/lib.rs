@@ -1,10 +1,9 @@
-//! One member of the cluster: the pure engine, and the wiring that lets it act.
+//! The wiring that lets the engine act, and the node's own shells.
 //!
-//! `engine` decides, `runtime` carries out the decisions, `handle` accepts requests, and `shells` holds the traits
-//! between them. `config` holds the user's options, `layout` the paths in the data directory, and `run` assembles
-//! everything. The node's own shells are here too:
+//! `narun-engine` decides, `runtime` carries out the decisions, `handle` accepts requests, and `shells` holds the
+//! traits between them. `config` holds the user's options. `narun-daemon` assembles everything. The shells are:
 //!
-//! - Storage: `store` (the database), `lock`, `identity` (the key), `backup` and `copy_detection`.
+//! - Storage: `store` (the database), `lock`, `backup` and `copy_detection`.
 //! - Host: `clock`, `host` (capacity), `host_watch` (problems) and `host_files` (host programs and leftover data).
 //! - Logging: `own_log` (standard error) and `alerts` (cluster problems in that log).
 //! - Ledger: `ledger_shell`, `recovery` (a new Raft group from a stopped node) and `recovery_guard` (checks that no

@@ -1,7 +1,7 @@
 //! The small traits through which the runtime connects the pure engine to the outside world.
 //!
 //! On a real host they are libp2p, redb, the keeper, the blob store and the system clock; in `tests/netsim/` they are
-//! simulated. No call blocks: results arrive as an [`Input`](super::engine::input::Input) through the sender that the
+//! simulated. No call blocks: results arrive as an [`Input`](narun_engine::input::Input) through the sender that the
 //! shell was created with, or as a confirmation from the disk.
 
 use std::collections::BTreeSet;
@@ -45,10 +45,10 @@ pub trait Disk {
 #[error("cannot write the node's database: {0}")]
 pub struct DiskError(pub String);
 
-/// The host's files other than blobs. Results arrive as a [`FilesEvent`](super::engine::input::FilesEvent).
+/// The host's files other than blobs. Results arrive as a [`FilesEvent`](narun_engine::input::FilesEvent).
 pub trait Files {
     /// Re-encrypts a secret, using the node's key file. The result is a
-    /// [`SecretEvent`](super::engine::input::SecretEvent).
+    /// [`SecretEvent`](narun_engine::input::SecretEvent).
     fn seal(&mut self, sealing: Sealing);
     /// Checks which of these program paths exist on the host.
     fn look_for(&mut self, programs: BTreeSet<String>);
@@ -65,7 +65,7 @@ pub trait Files {
 /// The ledger, for decisions that need consensus.
 pub trait Agreement {
     /// Sends a request. Exactly one response arrives, as
-    /// [`LedgerEvent::Answered`](super::engine::input::LedgerEvent::Answered) with the same ID.
+    /// [`LedgerEvent::Answered`](narun_engine::input::LedgerEvent::Answered) with the same ID.
     fn ask(&mut self, id: u64, question: Question);
     /// Sets the preferred holders of each lease.
     fn wants(&mut self, wants: Arc<Wants>);

@@ -1,6 +1,6 @@
 //! Secret values, the key that decrypts them, and the redaction of program output.
 //!
-//! Pure: `value`, `redact`. Shell: `vault` and `export`, which use randomness; `vault` also stores a key file.
+//! `redact` is pure. Shell: `vault` and `export`, which use randomness; `vault` also stores a key file.
 
 pub mod export;
 pub mod redact;

@@ -5,7 +5,7 @@
 //! working directory, which the node reads.
 //!
 //! The runner runs as the step's user and in its sandbox, so it has no more privileges than the scripts that it starts.
-//! Steps that only run a program do not need the runner ([`plain`]).
+//! Steps that only run a program do not need the runner (see `plain_step` in `narun-exec`).
 
 mod archive;
 mod checkout;

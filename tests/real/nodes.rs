@@ -74,7 +74,7 @@ fn labels_outlast_restarts_and_services_follow_them() {
     let answer = cluster[0].run(&["deploy", "--config", &lost, &program, "--wait", "--timeout", "1s"]);
     answer.refused(1, &["of 3 nodes", "3 do not meet `labels.zone: z`", "3 do not meet `coresMin: 60000`"]);
     let status = cluster[0].ok(&["status"]);
-    assert!(status.contains("lost: 1 instances have no node that can run them: of 3 nodes"), "{status}");
+    assert!(status.contains("lost: no node can run 1 instance: of 3 nodes"), "{status}");
     let named = spec("named", "nodes: [{name: n1}]\nconstraints: {labels: {zone: b}}");
     cluster[0].run(&["deploy", "--config", &named, &program]).refused(1, &["node `n1`", "`labels.zone: b`"]);
 

@@ -1,7 +1,7 @@
 //! Authorization of API requests, and the audit log. Wiring around `crdt::access`.
 //!
-//! A caller that is admitted to the local socket ([`peer`](super::peer)) has all rights. A remote caller has the rights
-//! of its token.
+//! A caller that is admitted to the local socket ([`peer`](crate::server::peer)) has all rights. A remote caller has
+//! the rights of its token.
 
 pub(crate) mod audit;
 pub mod identity;

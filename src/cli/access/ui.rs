@@ -76,7 +76,7 @@ impl Ui {
             return Ok(NewLink { token: Hidden::new(token), temporary: false });
         }
         let user =
-            User::from_uid(Uid::effective()).ok().flatten().map_or_else(|| "somebody".to_owned(), |user| user.name);
+            User::from_uid(Uid::effective()).ok().flatten().map_or_else(|| "unknown".to_owned(), |user| user.name);
         let new = NewToken {
             holder: format!("{user}{PAGE_SUFFIX}"),
             role: self.role.unwrap_or_else(|| "admin".to_owned()),

@@ -404,7 +404,9 @@ fn log_filter(text: &str) -> Result<Targets, String> {
             return Err(format!("invalid log level `{word}`: expected error, warn, info, debug or trace"));
         }
     }
-    text.parse().map_err(|error| format!("`{text}`: {error}"))
+    // In 0.12.1, the crates were modules of `narun`.
+    let targets = text.replace("narun::node::run", "narun_daemon").replace("narun::", "narun_");
+    targets.parse().map_err(|error| format!("`{text}`: {error}"))
 }
 
 /// The one place where the command line hands over to the node.
@@ -457,6 +459,7 @@ mod tests {
             assert!(log_filter(known).is_ok(), "{known}");
         }
         assert!(log_filter("info").unwrap().would_enable("narun", &tracing::Level::INFO));
+        assert!(log_filter("narun::gossip=debug").unwrap().would_enable("narun_gossip::join", &tracing::Level::DEBUG));
         for wrong in ["loud", "info,warning", "narun=loud"] {
             assert!(log_filter(wrong).is_err(), "{wrong}");
         }

@@ -1,5 +1,5 @@
 //! `narun cron`: due times, runs and their results. Wiring. Slots are formatted by pure functions here, runs by
-//! `cron_text`.
+//! `text`.
 
 #[cfg(test)]
 mod command_tests;

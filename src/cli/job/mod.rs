@@ -1,5 +1,5 @@
-//! `narun job`. Wiring, plus pure table formatting. `job_options` builds a specification from the command line, and
-//! `job_run` follows a job until it finishes.
+//! `narun job`. Wiring, plus pure table formatting. `options` builds a specification from the command line, and
+//! `run` follows a job until it finishes.
 
 pub(crate) mod create;
 pub(crate) mod edit;

@@ -1,4 +1,4 @@
-//! `narun service`: inspects and changes services. Wiring; `service_text` formats the output.
+//! `narun service`: inspects and changes services. Wiring; `text` formats the output.
 
 pub(crate) mod exec;
 pub(crate) mod logs;

@@ -1,4 +1,4 @@
-//! `narun workflow`. Wiring; `workflow_text` formats workflow runs, and `workflow_local` runs a file without a cluster.
+//! `narun workflow`. Wiring; `text` formats workflow runs, and `run_local` runs a file without a cluster.
 
 pub(crate) mod download;
 pub(crate) mod run_local;

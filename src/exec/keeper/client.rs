@@ -187,10 +187,10 @@ pub trait Processes {
     /// Starts a process.
     fn launch(&mut self, plan: LaunchPlan);
     /// Checks whether a process could be started, without starting it. The result arrives as
-    /// [`ProcessEvent::Checked`](crate::exec::plan::ProcessEvent::Checked), unless the keeper is lost first.
+    /// [`ProcessEvent::Checked`](narun_core::plan::ProcessEvent::Checked), unless the keeper is lost first.
     fn check(&mut self, plan: LaunchPlan);
     /// Probes the health of a running program. The result arrives as
-    /// [`ProcessEvent::Checked`](crate::exec::plan::ProcessEvent::Checked).
+    /// [`ProcessEvent::Checked`](narun_core::plan::ProcessEvent::Checked).
     fn probe(&mut self, probe: PortProbe);
     /// Sends a signal to the first process of a run, if the run exists. `why` is added to its log.
     fn signal(&mut self, run: RunId, signal: i32, why: Option<String>);

@@ -559,7 +559,7 @@ impl Instance {
                 (ended.oom_kills, ended.out_of_memory) = (killed.count, killed.whose);
                 if let Some(above) = killed.above {
                     self.notice.get_or_insert_default().push_str(&format!(
-                        "the kernel killed processes of this instance, since the control group `{}` had reached its limit of memory\n",
+                        "the kernel killed processes of this instance, because the cgroup `{}` reached its memory limit\n",
                         above.display()
                     ));
                 }
@@ -732,10 +732,10 @@ fn notice(plan: &LaunchPlan, count: u32, names: &[String]) -> String {
         who = format!(" (`{who}`{})", if distinct.len() > NAMES_MAX { " and others" } else { "" });
     }
     let hint = match plan.is_ledger_run {
-        true => "a run lasts as long as its first process, which has to wait for the others: in a shell, `wait` does",
+        true => "a run lasts as long as its first process, which must wait for the others: in a shell, use `wait`",
         false => "an instance lasts as long as its first process: have the program stay in the foreground",
     };
-    format!("the first process has ended and left {what} in the background{who}, asked to end now; {hint}\n")
+    format!("the first process exited and left {what} in the background{who}, now being stopped; {hint}\n")
 }
 
 /// Decodes a wait status (wait(2)).

@@ -202,7 +202,7 @@ pub(super) enum Event {
         run: RunId,
         #[n(1)]
         ended: Ended,
-        /// A job's report, from [`REPORT_FILE`](crate::exec::plan::REPORT_FILE).
+        /// A job's report, from [`REPORT_FILE`](narun_core::plan::REPORT_FILE).
         #[n(2)]
         report: Option<String>,
     },

@@ -2,7 +2,7 @@
 //!
 //! With `nonet`, the program connects to a forwarded port on its private loopback interface, where the keeper listens.
 //! The sockets are created here, in the instance's namespace, and passed to the keeper over the report socket.
-//! [`forward`](crate::exec::forward) relays their traffic to the same port on the host's loopback interface, without a
+//! [`forward`](crate::forward) relays their traffic to the same port on the host's loopback interface, without a
 //! helper process.
 
 use std::fs::File;

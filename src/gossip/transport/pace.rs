@@ -11,7 +11,7 @@ use super::rate::{Bucket, Rate};
 
 /// Message rate per member. In a 300-node cluster each pair exchanges a few messages per second when idle, and a few
 /// hundred during a wave of deploys. The burst covers a full exchange of a large catalog after a week offline, in
-/// messages of at most [`REPAIR_BYTES_MAX`](crate::gossip::sync::REPAIR_BYTES_MAX).
+/// messages of at most [`REPAIR_BYTES_MAX`](crate::sync::REPAIR_BYTES_MAX).
 pub const MESSAGES: Rate = Rate { per_second: 2_000, burst: 10_000 };
 
 /// Byte rate per member: more than its share of a gigabit link in a mesh, with a burst of several maximum-size

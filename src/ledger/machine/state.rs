@@ -82,7 +82,7 @@ pub(super) struct JobTable {
 pub(super) struct Session {
     #[n(0)]
     pub(super) node: NodeKey,
-    /// See `life` in [`Command::Open`](crate::ledger::command::Command::Open).
+    /// See `life` in [`Command::Open`](crate::command::Command::Open).
     #[n(1)]
     pub(super) boot_id: u64,
 }

@@ -287,7 +287,7 @@ pub struct Pending {
 pub struct Committed(());
 
 impl Committed {
-    /// For implementations of [`Disk`](crate::node::shells::Disk) only: calling this *is* the promise.
+    /// For implementations of `Disk` only: calling this *is* the promise.
     pub fn after_sync() -> Self {
         Self(())
     }

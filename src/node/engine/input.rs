@@ -90,7 +90,7 @@ pub enum Data {
     /// The logs of all services that ever had the name.
     Logs,
     /// Working directories and volumes, with their service's origin (see
-    /// [`Revision`](crate::crdt::revision::Revision)).
+    /// [`Revision`](narun_crdt::revision::Revision)).
     Files(u32),
 }
 

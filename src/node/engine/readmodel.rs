@@ -417,7 +417,8 @@ impl Engine {
                 service.wanted.iter().filter(|wanted| wanted.node.is_none()).map(|wanted| wanted.desired).sum();
             if unplaced > 0 {
                 let why = service.wanted.iter().find_map(|wanted| wanted.why.as_deref()).unwrap_or_default();
-                let text = format!("{unplaced} instances have no node that can run them: {why}");
+                let instances = if unplaced == 1 { "instance" } else { "instances" };
+                let text = format!("no node can run {unplaced} {instances}: {why}");
                 tell(
                     &service.name,
                     ProblemCode::NoNodeFits,

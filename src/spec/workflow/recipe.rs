@@ -146,7 +146,7 @@ pub struct Archive {
 }
 
 impl Recipe {
-    /// The recipe in the arguments of a step, where it follows [`STEP_COMMAND`](super::STEP_COMMAND). The caller checks
+    /// The recipe in the arguments of a step, where it follows `STEP_COMMAND`. The caller checks
     /// that the arguments belong to a step.
     pub fn of_args(args: &[String]) -> Option<Self> {
         Self::of_json(args.get(1)?)

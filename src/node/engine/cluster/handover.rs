@@ -6,7 +6,7 @@
 //! (`ledger::voters`), and only then is the removal recorded. If the vote cannot be handed over, the request is
 //! rejected with an explanation of the risk.
 //!
-//! [`Facts::departing`]: crate::crdt::roster::Facts::departing
+//! [`Facts::departing`]: narun_crdt::roster::Facts::departing
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -122,7 +122,7 @@ fn what_no_node_can_take_is_told_with_the_constraints_that_fail() {
     a.request(label("n1", &[("zone", "a")], &[])).unwrap();
     a.deploy("{name: web, tag: v1, replicas: 2, constraints: {labels: {zone: a}, memoryMinMB: 9000}}").unwrap();
     assert!(a.obey().is_empty());
-    let told = "web: 2 instances have no node that can run them: of 2 nodes, 1 does not meet `labels.zone: a`, \
+    let told = "web: no node can run 2 instances: of 2 nodes, 1 does not meet `labels.zone: a`, \
                 2 do not meet `memoryMinMB: 9000`";
     assert!(problems(&a).contains(told), "{}", problems(&a));
     a.deploy("{name: web, tag: v1, replicas: 2, constraints: {labels: {zone: a}}}").unwrap();
@@ -151,7 +151,7 @@ fn the_last_node_keeps_what_could_go_elsewhere() {
     node.deploy("{name: each, tag: v1, nodes: [{name: all}]}").unwrap();
     assert!(node.obey().is_empty());
     assert!(
-        problems(&node).contains("more: 1 instances have no node that can run them: of 1 node, 1 is drained"),
+        problems(&node).contains("more: no node can run 1 instance: of 1 node, 1 is drained"),
         "{}",
         problems(&node)
     );

@@ -3,7 +3,7 @@
 //! The node announces this in its facts ([`Facts::stopping`]), and every member treats it as drained. It is not a
 //! stored setting, so it ends when the node restarts.
 //!
-//! [`Facts::stopping`]: crate::crdt::roster::Facts::stopping
+//! [`Facts::stopping`]: narun_crdt::roster::Facts::stopping
 
 use narun_core::ids::{NodeKey, ServiceName};
 
