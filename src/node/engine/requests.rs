@@ -412,7 +412,7 @@ impl Engine {
 
     /// Whether the service's `preDeploy` or all its instances have failed.
     fn is_stuck(&self, service: &Service) -> bool {
-        if self.pre_deploys.has_failed(&service.name) {
+        if self.has_pre_deploy_failed(service) {
             return true;
         }
         let mut instances = self.known.reports(&service.name).flat_map(|(_, report)| &report.instances).peekable();

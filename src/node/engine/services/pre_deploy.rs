@@ -152,6 +152,21 @@ fn request(rev: &Rev) -> Request {
 }
 
 impl Engine {
+    /// Whether `preDeploy` of the current revision has failed. Only nodes with an instance poll the ledger, each at its
+    /// own time, so their reports count as well.
+    pub(crate) fn has_pre_deploy_failed(&self, service: &Service) -> bool {
+        let current = service.current.id.number;
+        let mut reasons =
+            self.known.reports(&service.name).flat_map(|(_, report)| &report.instances).filter_map(|one| {
+                match &one.pending {
+                    Some(pending) => pending.reason.as_deref().filter(|_| pending.revision == current),
+                    None => one.error.as_deref().filter(|_| one.launch_hash == service.current.launch_hash),
+                }
+            });
+        self.pre_deploys.has_failed(&service.name)
+            || reasons.any(|reason| matches!(Reason::parse(reason), Reason::PreDeployFailed { .. }))
+    }
+
     /// Checks whether the current revision of a service may start.
     pub(crate) fn settle_pre_deploy(&mut self, name: &ServiceName, out: &mut Out) {
         let has_command = |service: &&Service| service.wants_instances() && !service.current.spec.pre_deploy.is_empty();
@@ -248,6 +263,19 @@ mod tests {
             assert!(started(&mut cluster).is_empty());
             let pending = cluster.node.engine.view().instances[0].pending.clone().unwrap();
             assert!(pending.cannot_start && pending.reason.unwrap().contains("exited with code 3"));
+        }
+    }
+
+    #[test]
+    fn a_node_that_knows_of_a_failure_only_from_reports_retries_too() {
+        let mut cluster = SoloCluster::with(WEB);
+        for _ in 0..2 {
+            cluster.wait(Duration::from_secs(3));
+            let [(_, run)] = started(&mut cluster)[..] else { panic!("expected one run of `preDeploy`") };
+            cluster.end(run, 3);
+            cluster.wait(Duration::from_secs(3));
+            cluster.node.engine.pre_deploys.known.clear();
+            cluster.node.deploy(WEB).unwrap();
         }
     }
 }
