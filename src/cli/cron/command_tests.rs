@@ -69,7 +69,7 @@ async fn without_a_voter_in_reach_the_history_is_the_node_s_own() {
     let (done, text) = told_by(with_cron("cronScope: node"), nobody(), "cron history nightly --node n2").await;
     let failure = done.unwrap_err();
     assert_eq!((failure.code(), text.as_str()), (1, ""));
-    assert!(failure.text().contains("no voter of the ledger has answered"), "{}", failure.text());
+    assert!(failure.text().contains("no ledger voter has responded"), "{}", failure.text());
     assert!(failure.text().contains("`narun status`"), "{}", failure.text());
 }
 
@@ -139,7 +139,10 @@ async fn why_says_what_stands_in_the_way() {
     held.accounts.get_mut(&cron_job(None)).unwrap().runs = vec![failed];
     let (done, text) = against(held, "why nightly").await;
     done.unwrap();
-    assert!(text.contains("nightly: the last run to end was ababababab, due at 1970-01-01T00:05:00Z on n1"), "{text}");
+    assert!(
+        text.contains("nightly: the last finished run was ababababab, due at 1970-01-01T00:05:00Z on n1"),
+        "{text}"
+    );
     assert!(text.contains("`narun logs nightly --run ababababab`") && text.contains("next due at"), "{text}");
     let nobody = Arc::new(FakeLedger(None.into()));
     let (done, text) = told_by(with_cron("suspend: true"), nobody, "why nightly -o json").await;

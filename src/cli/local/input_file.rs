@@ -55,11 +55,11 @@ mod tests {
             assert_eq!(read(&path, 100).as_deref(), Ok("größe: 1\r\n"), "{bytes:?}");
         }
         for (bytes, reason) in [
-            (&b"a: 1\nb: gr\xfc\xdfe\n"[..], "line 2 is not UTF-8: it holds the byte 0xFC"),
-            (b"\x7fELF\x02\x01\x01\0\0\0\xff", "it is no text"),
+            (&b"a: 1\nb: gr\xfc\xdfe\n"[..], "line 2 is not UTF-8: it contains the byte 0xFC"),
+            (b"\x7fELF\x02\x01\x01\0\0\0\xff", "it is not a text file"),
             (b"\xff\xfe\0\0a\0\0\0", "it is UTF-32"),
-            (b"\xff\xfea\0b", "it is UTF-16 and damaged"),
-            (b"\xff\xfe\0\xd8", "it is UTF-16 and damaged"),
+            (b"\xff\xfea\0b", "it is invalid UTF-16"),
+            (b"\xff\xfe\0\xd8", "it is invalid UTF-16"),
             (&[b'a'; 101], "more than 100 bytes"),
         ] {
             std::fs::write(&path, bytes).unwrap();

@@ -101,7 +101,7 @@ mod tests {
                 ready: 1,
             }],
             problems: vec![
-                Problem { subject: "web".into(), message: "1 instances have no node".into(), hint: "add one".into() },
+                Problem { subject: "web".into(), message: "no node can run 1 instance".into(), hint: "add one".into() },
                 Problem { subject: "n2".into(), message: "out of reach since then".into(), hint: "see".into() },
             ],
             cron_fires: false,
@@ -130,11 +130,11 @@ mod tests {
             told("web", vec![instance("web-0", "n1", true), waits], nodes()),
             "\
 web: 1 of 3 instances ready
-web: 1 instances have no node
+web: no node can run 1 instance
   add one
-web-1 on n1: waits until 2026-11-21T10:31:00Z to be started again, after 5 restarts: cannot join the network namespace \
+web-1 on n1: is in backoff until 2026-11-21T10:31:00Z, after 5 restarts: cannot join the network namespace \
 `/run/netns/a`: no such file or directory
-  it is tried again by itself; `narun logs --instance web-1 --tail 20` shows its last output
+  narun restarts it automatically; `narun logs --instance web-1 --tail 20` shows its last output
 "
         );
     }
@@ -142,8 +142,8 @@ web-1 on n1: waits until 2026-11-21T10:31:00Z to be started again, after 5 resta
     #[test]
     fn each_state_of_an_instance_has_its_cause() {
         for (one, words) in [
-            (failing("crash-loop", "exited with code 3"), "fails again and again (5 restarts): exited with code 3\n"),
-            (failing("crash-loop", ""), "`narun service start web` tries it at once"),
+            (failing("crash-loop", "exited with code 3"), "keeps failing (5 restarts): exited with code 3\n"),
+            (failing("crash-loop", ""), "`narun service start web` retries immediately"),
             (
                 Instance {
                     pending: Some(PendingRevision {
@@ -158,14 +158,17 @@ web-1 on n1: waits until 2026-11-21T10:31:00Z to be started again, after 5 resta
             (failing("finished", "exited with code 3"), "restart policy is `never`: exited with code 3\n"),
             (failing("fetching", "no node in reach holds it"), "waits for its binary: no node in reach holds it\n"),
             (failing("stopped", "the node is drained"), "must not run on node n1 for now: the node is drained\n"),
-            (failing("pending", ""), "node n1, which is alive, has not said anything of it yet\n"),
+            (failing("pending", ""), "node n1, which is alive, has not reported it yet\n"),
             (failing("later", "who knows"), "is later: who knows\n"),
-            (Instance { node: "n2".into(), ..failing("unreachable", "") }, "n2 is down since 2026-11-21T10:00:00Z"),
+            (
+                Instance { node: "n2".into(), ..failing("unreachable", "") },
+                "n2 has been down since 2026-11-21T10:00:00Z",
+            ),
             (
                 Instance { current: false, ..instance("web-1", "n1", true) },
                 "was started before the latest change, with revision 2: it is replaced once",
             ),
-            (Instance { state: "finished".into(), ..instance("web-1", "n1", true) }, "has ended with code 0 at 2026"),
+            (Instance { state: "finished".into(), ..instance("web-1", "n1", true) }, "exited with code 0 at 2026"),
         ] {
             let text = told("web-1", vec![one], nodes());
             assert!(text.contains(words), "`{words}` is not in: {text}");
@@ -176,7 +179,7 @@ web-1 on n1: waits until 2026-11-21T10:31:00Z to be started again, after 5 resta
         };
         assert_eq!(
             told("web-1", vec![weakened], nodes()),
-            "web-1 on n1: runs since 2026-11-21T10:30:00Z, after 1 restart; it ended last with signal 9; not enforced: TCP rules \
+            "web-1 on n1: running since 2026-11-21T10:30:00Z, after 1 restart; it last exited with signal 9; not enforced: TCP rules \
              need version 4\n"
         );
     }
@@ -187,7 +190,7 @@ web-1 on n1: waits until 2026-11-21T10:31:00Z to be started again, after 5 resta
             told("n2", Vec::new(), nodes()),
             "\
 n2: out of reach since 2026-11-21T10:00:00Z
-  see whether the host is up and can be reached; `narun start` there resumes it
+  check that the host is up and reachable; `narun start` on that host restarts the node
 "
         );
         let left = vec![Left { instance: "web-0".into(), reason: "no other node can take it".into() }];
@@ -196,9 +199,9 @@ n2: out of reach since 2026-11-21T10:00:00Z
         assert_eq!(
             told("n1", Vec::new(), vec![Node { drain: Some(drain), ..node("n1", "alive") }]),
             "\
-n1: answers since 2026-11-21T10:00:00Z, and runs 3 instances
-n1: draining, as asked at node n2 at 2026-11-21T09:00:00Z: it gets nothing new
-  `narun node uncordon n1` ends that
+n1: reachable since 2026-11-21T10:00:00Z, running 3 instances
+n1: draining, requested on node n2 at 2026-11-21T09:00:00Z: it receives no new work
+  `narun node uncordon n1` makes it available again
 n1: web-0 is still there: no other node can take it
 "
         );
@@ -232,7 +235,7 @@ n1: web-0 is still there: no other node can take it
         service.revision.stopped = true;
         assert_eq!(
             told_of(service),
-            "web: stopped by its user, on node n1 at 2026-11-21T10:30:00Z\n  `narun service start web` starts it\n"
+            "web: stopped by a user on node n1 at 2026-11-21T10:30:00Z\n  `narun service start web` starts it\n"
         );
     }
 }

@@ -250,7 +250,7 @@ impl JobRunner {
 
     /// Whether the last renewal is recent enough to guarantee a live session for a launch.
     fn is_fresh(&self, now: Mono) -> bool {
-        self.renewed.is_some_and(|at| now.since(at) <= START_WITHIN) || bug!(OldTaskGrantCarriedOut)
+        self.renewed.is_some_and(|at| now.since(at) <= START_WITHIN) || bug!(OldJobGrantCarriedOut)
     }
 
     /// Launches new jobs. Returns whether a launch needs a renewal first.

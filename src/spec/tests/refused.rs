@@ -115,12 +115,12 @@ fn numbers_out_of_range_are_refused() {
 #[test]
 fn names_keep_their_rules() {
     for (name, reason) in [
-        ("my web", "holds ` `"),
-        ("a/b", "holds `/`"),
-        ("Web", "holds `W`"),
-        ("-web", "must begin and end with a letter or a digit"),
-        ("..", "must begin and end"),
-        ("wéb", "holds `é`"),
+        ("my web", "contains ` `"),
+        ("a/b", "contains `/`"),
+        ("Web", "contains `W`"),
+        ("-web", "must start and end with a letter or a digit"),
+        ("..", "must start and end"),
+        ("wéb", "contains `é`"),
         (&"x".repeat(300), "is 300 characters long"),
         (&"x".repeat(64), "is 64 characters long"),
     ] {
@@ -131,7 +131,7 @@ fn names_keep_their_rules() {
     }
     exactly(
         "name: \"a\\nb\"\ntag: v1",
-        &["`name`: `a\u{fffd}b` holds `\\n`; a name is made of the letters a-z, digits, `-`, `_` and `.`"],
+        &["`name`: `a\u{fffd}b` contains `\\n`; a name may contain only the letters a-z, digits, `-`, `_` and `.`"],
     );
     exactly("name: ''\ntag: v1", &["`name`: a name must not be empty"]);
     exactly("tag: v1", &["`name`: missing"]);
@@ -166,7 +166,7 @@ fn placement_keeps_its_rules() {
         ("nodes: [{name: n1}, {name: all}]", "`nodes[1].name`: `all` cannot be combined with other nodes"),
         (
             "nodes: [{name: 'n 1'}]",
-            "`nodes[0].name`: `n 1` holds ` `; a name is made of the letters a-z, digits, `-`, `_` and `.`",
+            "`nodes[0].name`: `n 1` contains ` `; a name may contain only the letters a-z, digits, `-`, `_` and `.`",
         ),
         ("nodes: [{name: ''}]", "`nodes[0].name`: a name must not be empty"),
     ] {
@@ -196,7 +196,7 @@ fn environment_keeps_its_rules() {
         ("env: [{name: A, valueFromSecret: }]", "`env[0].valueFromSecret`: must name a secret"),
         (
             "env: [{name: A, valueFromSecret: a/b}]",
-            "`env[0].valueFromSecret`: `a/b` holds `/`, which a name cannot have",
+            "`env[0].valueFromSecret`: `a/b` contains `/`, which is not allowed in a name",
         ),
     ] {
         one_mistake(lines, expected);
@@ -396,8 +396,8 @@ fn files_are_placed_where_their_path_says() {
             "mounts: [{path: x, source: {objectStore: a, secret: b}}]",
             "`mounts[0].source`: `objectStore` and `secret` are both set",
         ),
-        ("mounts: [{path: x, source: {secret: a/b}}]", "`mounts[0].source.secret`: `a/b` holds `/`"),
-        ("mounts: [{path: x, source: {objectStore: a/b}}]", "`mounts[0].source.objectStore`: `a/b` holds `/`"),
+        ("mounts: [{path: x, source: {secret: a/b}}]", "`mounts[0].source.secret`: `a/b` contains `/`"),
+        ("mounts: [{path: x, source: {objectStore: a/b}}]", "`mounts[0].source.objectStore`: `a/b` contains `/`"),
         ("mounts: [{path: x, source: {objectStore: a}, mode: rw}]", "`mounts[0].mode`: invalid permissions `rw`"),
         ("mounts: [{path: x, source: {objectStore: a}, mode: 4755}]", "`mounts[0].mode`: invalid permissions `4755`"),
         (
@@ -491,7 +491,7 @@ fn all_mistakes_are_told_at_once() {
     exactly(
         "name: My App\nreplicas: 0\nCPUCores: 2\nenv: [{name: 'A B'}, {name: B, value: [x]}]\nargs: x\nspread: zone\nrunMode: cron\n",
         &[
-            "`name`: `My App` holds `M`; a name is made of the letters a-z, digits, `-`, `_` and `.`",
+            "`name`: `My App` contains `M`; a name may contain only the letters a-z, digits, `-`, `_` and `.`",
             "`tag`: missing",
             "`replicas`: found `0`, expected a whole number of at least 1",
             "`CPUCores`: unknown field; did you mean `cpuCores`?",
@@ -525,11 +525,11 @@ fn mistakes_of_options_name_the_options() {
             "`--env`: `A` has no `=`, expected `NAME=VALUE`",
             "`--env`: `B` is listed more than once",
             "`--env`: must not be empty",
-            "`--job-max-retries`: found `-1`, expected a whole number of at least 0",
             "`--job-max-retries`: applies only to cron specs; requires `--run-mode cron`",
+            "`--job-max-retries`: found `-1`, expected a whole number of at least 0",
             "`--job-timeout-seconds`: applies only to cron specs; requires `--run-mode cron`",
-            "`--name`: `my app` holds ` `; a name is made of the letters a-z, digits, `-`, `_` and `.`",
-            "`--node`: `n/1` holds `/`; a name is made of the letters a-z, digits, `-`, `_` and `.`",
+            "`--name`: `my app` contains ` `; a name may contain only the letters a-z, digits, `-`, `_` and `.`",
+            "`--node`: `n/1` contains `/`; a name may contain only the letters a-z, digits, `-`, `_` and `.`",
             "`--replicas`: found text `three`, expected a whole number",
             "`--tag`: missing",
         ]

@@ -60,15 +60,15 @@ fn mistakes_of_form_are_told_by_their_cause() {
     }
     for (text, reason) in [
         ("```yaml\nname: web\ntag: v1\n```\n", "line 1 is a Markdown code fence"),
-        ("name:\u{a0}web\ntag: v1\n", "line 1 contains a character that does not show (U+00A0); use a plain space"),
-        ("name:\u{a0}web", "it contains a character that does not show (U+00A0) instead of a plain space"),
+        ("name:\u{a0}web\ntag: v1\n", "line 1 contains an invisible character (U+00A0); use a plain space"),
+        ("name:\u{a0}web", "it contains an invisible character (U+00A0) instead of a plain space"),
         ("name:web\ntag: v1\n", "line 1: missing space after `name:`"),
         ("name:web\ntag:v1\n", "missing space after `name:`"),
         ("  name: web\n  tag: v1\nreplicas: 2\n", "line 3, `replicas: 2`, is not aligned with the lines above it"),
         ("PORT=8080\n# comment\nA=1\n", "found text `PORT=8080`, expected a map of fields"),
         ("PORT=8080\nA=1\n", "variables belong in `env`, a list of `name` and `value`"),
-        ("name: web\u{200b}\ntag: v1\n", "holds a character that does not show (U+200B)"),
-        ("name: \u{430}pp\ntag: v1\n", "holds `\u{430}` (U+0430)"),
+        ("name: web\u{200b}\ntag: v1\n", "contains an invisible character (U+200B)"),
+        ("name: \u{430}pp\ntag: v1\n", "contains `\u{430}` (U+0430)"),
     ] {
         let mistakes = refused(text).to_string();
         assert!(mistakes.contains(reason), "{text}\n{mistakes}");

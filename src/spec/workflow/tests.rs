@@ -135,7 +135,7 @@ fn mistakes_are_told_with_their_places() {
         ("name: w\nsteps:\n  - {run: a, env: {A: }}", "found nothing"),
         ("name: w\nsteps:\n  - {run: a, env: {NARUN_A: b}}", "reserved"),
         ("name: w\nsteps:\n  - {run: a, matrix: {x: []}}", "would never run"),
-        ("name: w\nsteps:\n  - {run: a, timeout: soon}", "no duration"),
+        ("name: w\nsteps:\n  - {run: a, timeout: soon}", "invalid duration"),
         ("name: w\nsteps:\n  - {run: a, checkout: --upload-pack=x}", "begins with a dash"),
         ("name: w\nsteps:\n  - {checkout: https://host/a}", "also needs `run`"),
         ("name: w\ninputs: {a-b: 1, A_B: 2}\nsteps: [{run: a}]", "given twice"),

@@ -80,7 +80,7 @@ mod tests {
             ("", NodeView { os: None, ..n1() }, Some("has not reported")),
             ("constraints: {coresMin: 1}", NodeView { capacity: None, ..n1() }, Some("has not reported")),
             ("constraints: {coresMin: 1}", n1(), None),
-            ("", NodeView { role: Role::OPERATOR, ..n1() }, Some("to operate the cluster from")),
+            ("", NodeView { role: Role::OPERATOR, ..n1() }, Some("operator-only node")),
             ("", node("n1", NodeStatus::Down), Some("it is down")),
             ("", drained("n1"), Some("it is drained")),
             (

@@ -1,6 +1,6 @@
 //! Generates the OpenAPI description from the code, and validates a node's responses against it.
 //!
-//! `NARUN_WRITE_OPENAPI=1 cargo test --lib description` regenerates the file.
+//! `NARUN_WRITE_OPENAPI=1 cargo test -p narun-api description` regenerates the file.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -328,7 +328,7 @@ fn the_description_is_that_of_the_code() {
         std::fs::write(&path, &now).unwrap();
     }
     let written = std::fs::read_to_string(&path).unwrap();
-    assert!(written == now, "`NARUN_WRITE_OPENAPI=1 cargo test --lib description` regenerates {FILE}");
+    assert!(written == now, "`NARUN_WRITE_OPENAPI=1 cargo test -p narun-api description` regenerates {FILE}");
 }
 
 /// A fake engine that accepts every request.

@@ -40,7 +40,7 @@ fn known(log: &Log) -> Vec<WorkflowRun> {
 }
 
 #[test]
-fn a_slot_is_decided_by_the_flow_that_is_whole_first() {
+fn a_slot_is_decided_by_the_workflow_run_that_is_whole_first() {
     let mut log = Log::default();
     log.give(Command::StartWorkflowRun(workflow_run(1, 1, Some(100), Overlap::Skip)));
     // The sending node is lost, and another node starts the slot.

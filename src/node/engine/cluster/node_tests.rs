@@ -70,7 +70,7 @@ fn labels_are_set_removed_and_kept() {
     for (request, code, told) in [
         (label("n9", &[("a", "b")], &[]), RefusalCode::NotFound, "`n9`"),
         (label("n1", &[("", "b")], &[]), RefusalCode::Invalid, "must not be empty"),
-        (label("n1", &[("a", "b c")], &[]), RefusalCode::Invalid, "holds ` `"),
+        (label("n1", &[("a", "b c")], &[]), RefusalCode::Invalid, "contains ` `"),
         (label("n1", &[("a", "b")], &["a"]), RefusalCode::Invalid, "at once"),
     ] {
         let refusal = node.request(request).unwrap_err();

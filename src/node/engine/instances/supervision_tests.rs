@@ -233,7 +233,7 @@ fn several_unacknowledged_exits_are_counted_once_each() {
     let first = node.obey().remove(0);
     let exit = |number: u8| Ended { at: Wall(10 * u64::from(number)), ..ended(number.into()) };
     let run = |number: u8| {
-        let run = if number == 1 { first.run } else { RunId([number; 16]) };
+        let run = RunId([number; 16]);
         kept(&LaunchPlan { run, ..first.clone() }, number.into(), Some(exit(number)))
     };
     for _ in 0..3 {
