@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Holds a narun binary against budgets that do not depend on how busy the machine is: its size, and the memory and traffic of idle nodes.
 
-Run it as root in a network of its own, with a program that is built like CI's: `unshare --net scripts/check-sizes.py target/debug/narun`. A
+Run it as root in a network of its own, with a program that is built like CI's: `unshare --net scripts/check-sizes.py target/suite/narun`. A
 change may raise a budget, and says why. Figures of the release build stand in docs/reference/benchmarks.md.
 """
 

@@ -3,7 +3,7 @@
 #
 #   scripts/test.sh             all tests
 #   scripts/test.sh --long      the same with large simulations, then the sandbox tests on two other kernels
-#   scripts/test.sh ARG...      `cargo test --workspace ARG...`, such as `--test real cron::`
+#   scripts/test.sh ARG...      `cargo test ARG...` in the same build, such as `--test real cron::`
 #
 # A test that cannot run here appends a line to the file that NARUN_TEST_SKIPS names; these lines are printed at the end.
 # In CI (CI=true) a missing program or privilege is a failure.
@@ -108,7 +108,7 @@ if [[ -z ${NARUN_TEST_RELEASES-} && -d ../shared/releases ]]; then
 fi
 
 # Every command selects the whole workspace: the enabled features are then the same, and nothing is compiled twice.
-cargo_test=(cargo test --locked --workspace --no-fail-fast)
+cargo_test=(cargo test --locked --profile suite --workspace --no-fail-fast)
 
 # start NAME NICENESS ARG...: runs tests in the background.
 start() {

@@ -1,6 +1,6 @@
 //! Generates and replays the fuzz corpus, which is stored in `fuzz/corpus`.
 //!
-//! `NARUN_WRITE_CORPUS=1 cargo test --lib decoders` regenerates it. Add inputs found by fuzzing by hand, with a
+//! `NARUN_WRITE_CORPUS=1 cargo test -p narun-decoders` regenerates it. Add inputs found by fuzzing by hand, with a
 //! descriptive file name.
 
 use std::fs;

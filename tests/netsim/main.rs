@@ -6,11 +6,11 @@
 //! worlds:
 //!
 //! ```text
-//! cargo test -p narun-netsim                                        the scenarios and a few hundred seeds
-//! NARUN_SIM_SEEDS=5000 cargo test -p narun-netsim random_seeds      more seeds
-//! NARUN_SIM_SEED=42 cargo test -p narun-netsim random_seeds         a single seed
-//! NARUN_SIM_SLOTS=100000 cargo test -p narun-netsim random_slots    more cron slots
-//! NARUN_SIM_HOURS=24 cargo test -p narun-netsim long_lives          longer worlds with cron jobs
+//! scripts/test.sh --test netsim                                        the scenarios and a few hundred seeds
+//! NARUN_SIM_SEEDS=5000 scripts/test.sh --test netsim random_seeds      more seeds
+//! NARUN_SIM_SEED=42 scripts/test.sh --test netsim random_seeds         a single seed
+//! NARUN_SIM_SLOTS=100000 scripts/test.sh --test netsim random_slots    more cron slots
+//! NARUN_SIM_HOURS=24 scripts/test.sh --test netsim long_lives          longer worlds with cron jobs
 //! NARUN_SIM_TRACE=1                                                 also print each event as it happens
 //! ```
 

@@ -63,7 +63,7 @@ fn plan_of(seed: u64) -> Plan {
 }
 
 fn run(seed: u64) -> (blake3::Hash, u64) {
-    let replay = format!("{SEED_VARIABLE}={seed} cargo test -p narun-netsim random_seeds -- --nocapture");
+    let replay = format!("{SEED_VARIABLE}={seed} scripts/test.sh --test netsim random_seeds -- --nocapture");
     simulate(plan_of(seed), &replay, chaos)
 }
 

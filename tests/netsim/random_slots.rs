@@ -87,7 +87,7 @@ struct Outcome {
 fn run(shape: &Shape, seed: u64) -> (blake3::Hash, u64, Outcome) {
     let name = shape.name;
     let replay =
-        format!("{SEED_VARIABLE}={seed} cargo test -p narun-netsim random_slots::{name} -- --exact --nocapture");
+        format!("{SEED_VARIABLE}={seed} scripts/test.sh --test netsim random_slots::{name} -- --exact --nocapture");
     let outcome = Mutex::new(Outcome::default());
     let (hash, events) = simulate(plan_of(seed), &replay, |world| async {
         let came = story(shape, world).await;

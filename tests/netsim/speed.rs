@@ -33,7 +33,7 @@ async fn operations(mut world: World) {
 fn speed() {
     let plan = Plan { seed: SEED, hosts: HOSTS, mode: Mode::Streams, skew_minutes: 0, has_ledger: false };
     let began = std::time::Instant::now();
-    simulate(plan, "cargo test -p narun-netsim speed -- --ignored --nocapture", operations);
+    simulate(plan, "scripts/test.sh --test netsim speed -- --ignored --nocapture", operations);
     let node_seconds = SPAN.as_secs_f64() * HOSTS as f64;
     let rate = node_seconds / began.elapsed().as_secs_f64();
     eprintln!("simulated node-seconds per second: {rate:.0}");

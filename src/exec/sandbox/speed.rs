@@ -1,4 +1,4 @@
-//! Measures what each step adds to a start. Run it manually and on its own: `cargo test --lib sandbox::speed --
+//! Measures what each step adds to a start. Run it manually and on its own: `cargo test -p narun-exec sandbox::speed --
 //! --ignored --nocapture --test-threads=1`.
 
 use std::fs::File;

@@ -17,7 +17,7 @@ const CAUGHT_UP_WITHIN: Duration = Duration::from_secs(30);
 
 /// Runs a single world, because these scenarios span hours and each hour costs seconds.
 fn one_world<F: Future<Output = ()>>(name: &str, plan: Plan, story: impl FnOnce(World) -> F) {
-    let replay = format!("cargo test -p narun-netsim {name} -- --nocapture");
+    let replay = format!("scripts/test.sh --test netsim {name} -- --nocapture");
     simulate(plan, &replay, story);
 }
 

@@ -13,7 +13,7 @@ use crate::random;
 /// Runs a long `story` in a single world with the given network mode.
 fn once<F: Future<Output = ()>>(name: &str, hosts: usize, mode: Mode, story: impl Fn(World) -> F) {
     for seed in seeds(1) {
-        let replay = format!("{SEED_VARIABLE}={seed} cargo test -p narun-netsim {name} -- --nocapture");
+        let replay = format!("{SEED_VARIABLE}={seed} scripts/test.sh --test netsim {name} -- --nocapture");
         simulate(Plan { seed, hosts, mode, skew_minutes: 0, has_ledger: false }, &replay, |mut world| {
             let story = &story;
             async move {

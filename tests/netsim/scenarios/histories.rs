@@ -41,7 +41,7 @@ fn resident() -> u64 {
 /// Runs a single seed, because these tests measure only sizes.
 fn one_world<F: Future<Output = ()>>(name: &str, hosts: usize, story: impl FnOnce(World) -> F) {
     let plan = Plan { seed: 1, hosts, mode: Mode::Streams, skew_minutes: 0, has_ledger: false };
-    simulate(plan, &format!("cargo test -p narun-netsim {name} -- --nocapture"), |mut world| async move {
+    simulate(plan, &format!("scripts/test.sh --test netsim {name} -- --nocapture"), |mut world| async move {
         world.found(hosts).await;
         at_rest(&mut world, &[]).await;
         story(world).await;

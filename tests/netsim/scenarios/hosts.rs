@@ -119,7 +119,7 @@ fn a_deletion_while_one_sleeps_is_final() {
 #[test]
 fn a_node_that_joins_late_learns_all_and_takes_part() {
     for seed in seeds(SEEDS) {
-        let replay = format!("{SEED_VARIABLE}={seed} cargo test -p narun-netsim a_node_that_joins_late");
+        let replay = format!("{SEED_VARIABLE}={seed} scripts/test.sh --test netsim a_node_that_joins_late");
         let plan = Plan { seed, hosts: 4, mode: Mode::Streams, skew_minutes: 3, has_ledger: false };
         simulate(plan, &replay, async |mut world| {
             world.found(3).await;
@@ -138,7 +138,7 @@ fn a_node_that_joins_late_learns_all_and_takes_part() {
 #[test]
 fn who_was_let_in_by_a_node_that_is_lost_tells_of_it_itself() {
     for seed in seeds(SEEDS) {
-        let replay = format!("{SEED_VARIABLE}={seed} cargo test -p narun-netsim who_was_let_in_by");
+        let replay = format!("{SEED_VARIABLE}={seed} scripts/test.sh --test netsim who_was_let_in_by");
         let plan = Plan { seed, hosts: 3, mode: Mode::Streams, skew_minutes: 0, has_ledger: false };
         simulate(plan, &replay, async |mut world| {
             world.found(2).await;

@@ -53,7 +53,7 @@ fn scenario<F: Future<Output = ()>>(name: &str, hosts: usize, story: impl Fn(Wor
 fn scenario_with_skew<F: Future<Output = ()>>(name: &str, hosts: usize, skew_minutes: i64, story: impl Fn(World) -> F) {
     for seed in seeds(SEEDS) {
         for mode in [Mode::Streams, Mode::Datagrams] {
-            let replay = format!("{SEED_VARIABLE}={seed} cargo test -p narun-netsim {name} -- --nocapture");
+            let replay = format!("{SEED_VARIABLE}={seed} scripts/test.sh --test netsim {name} -- --nocapture");
             simulate(Plan { seed, hosts, mode, skew_minutes, has_ledger: false }, &replay, |mut world| {
                 let story = &story;
                 async move {

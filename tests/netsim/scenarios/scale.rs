@@ -41,7 +41,7 @@ pub(super) fn nodes() -> usize {
 
 /// Runs `story` in one world of `hosts` hosts, none of which is started.
 pub(super) fn large<F: Future<Output = ()>>(name: &str, hosts: usize, mode: Mode, story: impl FnOnce(World) -> F) {
-    let replay = format!("{NODES_VARIABLE}={hosts} cargo test -p narun-netsim {name} -- --nocapture");
+    let replay = format!("{NODES_VARIABLE}={hosts} scripts/test.sh --test netsim {name} -- --nocapture");
     simulate(Plan { seed: 1, hosts, mode, skew_minutes: 0, has_ledger: false }, &replay, story);
 }
 

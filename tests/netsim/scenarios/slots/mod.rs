@@ -48,7 +48,7 @@ fn scenario_with_ledger<F: Future<Output = ()>>(name: &str, hosts: usize, story:
 
 /// Runs `story` in a world with a ledger and `hosts` hosts, none of which is started.
 fn with_ledger<F: Future<Output = ()>>(name: &str, seed: u64, hosts: usize, story: impl FnOnce(World) -> F) {
-    let replay = format!("{SEED_VARIABLE}={seed} cargo test -p narun-netsim {name} -- --nocapture");
+    let replay = format!("{SEED_VARIABLE}={seed} scripts/test.sh --test netsim {name} -- --nocapture");
     simulate(Plan { seed, hosts, mode: Mode::Streams, skew_minutes: 0, has_ledger: true }, &replay, story);
 }
 
