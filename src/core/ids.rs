@@ -318,7 +318,7 @@ pub fn job_digits(service: &ServiceName) -> Option<&str> {
 }
 
 /// The pseudo-service of a workflow run's workspaces.
-pub fn workflow_run_service(workflow_run: RunId) -> ServiceName {
+pub fn workflow_run_service(workflow_run: WorkflowRunId) -> ServiceName {
     named_after(WORKFLOW_RUN_PREFIX, workflow_run)
 }
 
@@ -337,7 +337,7 @@ pub fn attempt_digits(service: &ServiceName) -> Option<&str> {
     digits(ATTEMPT_PREFIX, service)
 }
 
-fn named_after(prefix: &str, id: RunId) -> ServiceName {
+fn named_after(prefix: &str, id: impl fmt::Display) -> ServiceName {
     ServiceName(format!("{prefix}{}", &id.to_string()[..JOB_DIGITS]))
 }
 
@@ -367,31 +367,46 @@ impl fmt::Display for VolumeId {
     }
 }
 
-/// Identifies one start of one instance. It is unique in the cluster, so a late message about an earlier start can be
-/// recognized.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, minicbor::Encode, minicbor::Decode)]
-#[cbor(transparent)]
-pub struct RunId(#[cbor(with = "minicbor::bytes")] pub [u8; 16]);
+/// Defines an ID of 16 bytes, which is written as 32 hexadecimal digits.
+macro_rules! bytes16 {
+    ($(#[$doc:meta])* $name:ident) => {
+        $(#[$doc])*
+        #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, minicbor::Encode, minicbor::Decode)]
+        #[cbor(transparent)]
+        pub struct $name(#[cbor(with = "minicbor::bytes")] pub [u8; 16]);
 
-impl fmt::Display for RunId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&HEXLOWER.encode(&self.0))
-    }
+        impl fmt::Display for $name {
+            fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+                f.write_str(&HEXLOWER.encode(&self.0))
+            }
+        }
+
+        impl fmt::Debug for $name {
+            fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+                write!(f, "{}({})", stringify!($name), HEXLOWER.encode(&self.0[..4]))
+            }
+        }
+
+        impl FromStr for $name {
+            type Err = IdError;
+
+            fn from_str(text: &str) -> Result<Self, IdError> {
+                let bytes = HEXLOWER.decode(text.as_bytes()).ok().and_then(|bytes| <[u8; 16]>::try_from(bytes).ok());
+                bytes.map(Self).ok_or_else(|| IdError { what: "a run identifier", text: text.to_owned() })
+            }
+        }
+    };
 }
 
-impl fmt::Debug for RunId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "RunId({})", HEXLOWER.encode(&self.0[..4]))
-    }
+bytes16! {
+    /// Identifies one start of an instance, a cron run, a job, or one attempt of a run or job. It is unique in the
+    /// cluster, so a late message about an earlier start can be recognized.
+    RunId
 }
 
-impl FromStr for RunId {
-    type Err = IdError;
-
-    fn from_str(text: &str) -> Result<Self, IdError> {
-        let bytes = HEXLOWER.decode(text.as_bytes()).ok().and_then(|bytes| <[u8; 16]>::try_from(bytes).ok());
-        bytes.map(RunId).ok_or_else(|| IdError { what: "a run identifier", text: text.to_owned() })
-    }
+bytes16! {
+    /// Identifies a run of a workflow. Its steps are jobs, which have a [`RunId`].
+    WorkflowRunId
 }
 
 #[cfg(test)]

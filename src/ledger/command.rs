@@ -1,6 +1,6 @@
 //! The commands in the log, and the state machine's replies. Pure.
 
-use narun_core::ids::{NodeKey, RunId, ServiceName};
+use narun_core::ids::{NodeKey, RunId, ServiceName, WorkflowRunId};
 use narun_core::time::Wall;
 use narun_crdt::document::RevisionId;
 
@@ -211,7 +211,7 @@ pub enum Command {
     #[n(19)]
     AddSteps {
         #[n(0)]
-        workflow_run: RunId,
+        workflow_run: WorkflowRunId,
         /// The index of the first of these steps.
         #[n(1)]
         from: u32,
@@ -233,13 +233,13 @@ pub enum Command {
     #[n(22)]
     CancelWorkflowRun {
         #[n(0)]
-        workflow_run: RunId,
+        workflow_run: WorkflowRunId,
     },
     /// By any node: a user removes a finished workflow run.
     #[n(23)]
     DiscardWorkflowRun {
         #[n(0)]
-        workflow_run: RunId,
+        workflow_run: WorkflowRunId,
     },
 }
 
@@ -335,6 +335,7 @@ pub enum Reply {
     #[n(4)]
     Refused(#[n(0)] CommandError),
     /// The jobs of a [`Command::Submit`], in order: new jobs, or those that the same requests created earlier.
+    /// For a workflow run, this and `Skipped` hold the bytes of its ID.
     #[n(5)]
     Submitted(#[n(0)] Vec<RunId>),
 }

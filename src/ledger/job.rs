@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
-use narun_core::ids::{BlobHash, NodeKey, RunId, ServiceName};
+use narun_core::ids::{BlobHash, NodeKey, RunId, ServiceName, WorkflowRunId};
 use narun_core::refusal::{Refusal, RefusalCode};
 use narun_core::time::Wall;
 use narun_spec::ServiceSpec;
@@ -452,7 +452,7 @@ pub enum Watched {
     One(#[n(0)] RunId),
     /// One workflow run or, with `None`, all of them.
     #[n(3)]
-    WorkflowRun(#[n(0)] Option<RunId>),
+    WorkflowRun(#[n(0)] Option<WorkflowRunId>),
 }
 
 #[cfg(test)]

@@ -3,7 +3,7 @@
 //! Any voter accepts a request. A voter that is not the leader forwards the request to the leader, once, or responds
 //! that it knows no leader.
 
-use narun_core::ids::{NodeKey, RunId, ServiceName};
+use narun_core::ids::{NodeKey, RunId, ServiceName, WorkflowRunId};
 use narun_core::time::Wall;
 
 use crate::command::{Command, CronKey, LeaseKey, Reply, SessionId};
@@ -204,7 +204,7 @@ pub enum Happened {
     #[n(3)]
     WorkflowRun {
         #[n(0)]
-        run: RunId,
+        run: WorkflowRunId,
         #[n(1)]
         workflow: ServiceName,
         #[n(2)]

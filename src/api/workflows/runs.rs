@@ -12,7 +12,7 @@ use narun_client::wire::workflows::{
     self as wire, Decision, RunWorkflow, WorkflowArtifacts, WorkflowBegun, WorkflowPhase, WorkflowPlan, WorkflowRuns,
     WorkflowStep, WorkflowWait,
 };
-use narun_core::ids::RunId;
+use narun_core::ids::WorkflowRunId;
 use narun_core::refusal::{Refusal, RefusalCode};
 use narun_crdt::access::Right;
 use narun_engine::view::View;
@@ -95,7 +95,7 @@ fn read(text: &str) -> Result<workflow::Workflow, Refusal> {
     })
 }
 
-fn started(id: RunId) -> Json<WorkflowBegun> {
+fn started(id: WorkflowRunId) -> Json<WorkflowBegun> {
     Json(WorkflowBegun { run_id: id.to_string() })
 }
 
@@ -239,7 +239,7 @@ pub(crate) async fn retry(
     let before = find(&state, &id).await?;
     check_retry(&before)?;
     let parsed = read(&before.new.text)?;
-    let new = retry_of(&before.new, RunId(random("ID")?), access.who.clone(), SystemClock.now().wall);
+    let new = retry_of(&before.new, WorkflowRunId(random("ID")?), access.who.clone(), SystemClock.now().wall);
     Ok(started(begin(&state, &access, new, &parsed, Some(&before)).await?))
 }
 

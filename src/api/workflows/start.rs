@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use narun_core::ids::{NodeName, RunId};
+use narun_core::ids::{NodeName, WorkflowRunId};
 use narun_core::image::Image;
 use narun_core::refusal::{Refusal, RefusalCode};
 use narun_engine::effect;
@@ -38,7 +38,7 @@ pub(super) async fn begin(
     mut new: NewWorkflowRun,
     workflow: &Workflow,
     before: Option<&WorkflowRun>,
-) -> Result<RunId, Refusal> {
+) -> Result<WorkflowRunId, Refusal> {
     let (mut steps, scopes) = steps_of(state, workflow, before).await?;
     (new.person, new.scopes) = (access.person(), scopes);
     assembly::link_jobs(&new, &mut steps);
@@ -80,17 +80,17 @@ pub(super) fn planned(
 }
 
 fn without_inputs(known: &WorkflowView, owner: String) -> Result<NewWorkflowRun, Refusal> {
-    Ok(assembly::new_run(RunId(random("ID")?), &known.name, &known.file, owner, SystemClock.now().wall))
+    Ok(assembly::new_run(WorkflowRunId(random("ID")?), &known.name, &known.file, owner, SystemClock.now().wall))
 }
 
 /// Submits a run to the ledger, and returns the ID of the new or already existing run.
-async fn send(state: &ApiState, new: NewWorkflowRun, steps: Vec<WorkflowRunStep>) -> Result<RunId, Refusal> {
+async fn send(state: &ApiState, new: NewWorkflowRun, steps: Vec<WorkflowRunStep>) -> Result<WorkflowRunId, Refusal> {
     let own = new.id;
     let failed = "cannot start the workflow";
     let id = match propose_until_known(&*state.ledger, Command::StartWorkflowRun(Box::new(new))).await {
-        Answer::Applied { reply: Reply::Submitted(ids), .. } => ids.first().copied().unwrap_or(own),
+        Answer::Applied { reply: Reply::Submitted(ids), .. } => ids.first().map_or(own, |id| WorkflowRunId(id.0)),
         // An earlier run is still active, and this one may not overlap it.
-        Answer::Applied { reply: Reply::Skipped(open), .. } => open,
+        Answer::Applied { reply: Reply::Skipped(open), .. } => WorkflowRunId(open.0),
         answer => return Err(refused(state, &answer, failed).await),
     };
     if id == own {
@@ -102,8 +102,8 @@ async fn send(state: &ApiState, new: NewWorkflowRun, steps: Vec<WorkflowRunStep>
 }
 
 /// Records a run that could not start, because there is no client to report the error to.
-async fn send_failed(state: &ApiState, new: NewWorkflowRun, error: &Refusal) -> Result<RunId, Refusal> {
-    let id = RunId(random("ID")?);
+async fn send_failed(state: &ApiState, new: NewWorkflowRun, error: &Refusal) -> Result<WorkflowRunId, Refusal> {
+    let id = WorkflowRunId(random("ID")?);
     let step = assembly::failed_start(error.message.clone(), new.at);
     send(state, NewWorkflowRun { id, request: id.0, ..new }, vec![step]).await
 }

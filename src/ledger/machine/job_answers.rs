@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::ops::Bound::{Excluded, Unbounded};
 
-use narun_core::ids::{NodeKey, RunId, ServiceName};
+use narun_core::ids::{NodeKey, RunId, ServiceName, WorkflowRunId};
 
 use super::job_index::Place;
 use super::workflow_runs::Told;
@@ -178,11 +178,12 @@ impl Machine {
         let edge = |start: &JobStart, rest: u8| {
             let mut id = [rest; 16];
             id[..8].copy_from_slice(&start.to_be_bytes());
-            RunId(id)
+            id
         };
         let is_absent = |start: &&JobStart| {
-            let ids = edge(start, 0)..=edge(start, u8::MAX);
-            self.state.jobs.all.range(ids.clone()).next().is_none() && !self.is_workflow_run_open(ids)
+            let (first, last) = (edge(start, 0), edge(start, u8::MAX));
+            self.state.jobs.all.range(RunId(first)..=RunId(last)).next().is_none()
+                && !self.is_workflow_run_open(WorkflowRunId(first)..=WorkflowRunId(last))
         };
         jobs.iter().filter(is_absent).copied().collect()
     }

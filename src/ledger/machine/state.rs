@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use narun_core::ids::{NodeKey, RunId, ServiceName};
+use narun_core::ids::{NodeKey, RunId, ServiceName, WorkflowRunId};
 use narun_core::time::Wall;
 
 use crate::command::{CronKey, SessionId};
@@ -51,7 +51,7 @@ pub(super) struct State {
 #[cbor(map)]
 pub(super) struct WorkflowRunTable {
     #[cbor(n(0), with = "shared")]
-    pub(super) all: BTreeMap<RunId, Arc<WorkflowRun>>,
+    pub(super) all: BTreeMap<WorkflowRunId, Arc<WorkflowRun>>,
     /// The number of runs started so far.
     #[n(1)]
     pub(super) count: u64,
@@ -60,7 +60,7 @@ pub(super) struct WorkflowRunTable {
     pub(super) slots: BTreeMap<ServiceName, Slot>,
     /// For each workflow, the log index at which a plan was last applied, and the run that applied it.
     #[cbor(n(3), default)]
-    pub(super) applied: BTreeMap<ServiceName, (u64, RunId)>,
+    pub(super) applied: BTreeMap<ServiceName, (u64, WorkflowRunId)>,
 }
 
 /// The jobs, including finished jobs that are still kept.

@@ -9,7 +9,7 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
-use narun_core::ids::{BlobHash, NodeKey, RunId, ServiceName};
+use narun_core::ids::{BlobHash, NodeKey, RunId, ServiceName, WorkflowRunId};
 use narun_spec::workflow::flat::{name_in, seen_from};
 use narun_spec::workflow::graph::{Link, Moves, Now, Outcome, next, steps_before};
 use narun_spec::workflow::recipe::{Archive, Context, Report, Seen};
@@ -50,18 +50,18 @@ const ARRIVES_WITHIN: Duration = Duration::from_secs(60);
 /// Indexes derived from the workflow runs.
 #[derive(Clone, PartialEq, Debug, Default)]
 pub(super) struct WorkflowRunIndex {
-    requests: BTreeMap<[u8; 16], RunId>,
+    requests: BTreeMap<[u8; 16], WorkflowRunId>,
     /// Runs by sequence number.
-    numbers: BTreeMap<u64, RunId>,
+    numbers: BTreeMap<u64, WorkflowRunId>,
     /// The sequence numbers of each workflow's runs.
     of_workflows: BTreeMap<ServiceName, BTreeSet<u64>>,
     /// Unfinished runs, by the log index of their last change.
-    open: BTreeSet<(u64, RunId)>,
+    open: BTreeSet<(u64, WorkflowRunId)>,
     /// Finished runs, in the order in which they finished.
-    ended: BTreeSet<(u64, RunId)>,
-    expiring: BTreeSet<(LedgerTime, RunId)>,
+    ended: BTreeSet<(u64, WorkflowRunId)>,
+    expiring: BTreeSet<(LedgerTime, WorkflowRunId)>,
     /// The size of each run and the total, in bytes, so that the end of one step does not scan a thousand steps.
-    sums: BTreeMap<RunId, Sums>,
+    sums: BTreeMap<WorkflowRunId, Sums>,
     len: usize,
     /// The log index of the last change to any run.
     changed: u64,
@@ -70,7 +70,7 @@ pub(super) struct WorkflowRunIndex {
     /// The log index of the last change to `archives`.
     pub(super) archives_changed: u64,
     /// Finished runs with archives, in the order in which they finished.
-    archived: BTreeSet<(u64, RunId)>,
+    archived: BTreeSet<(u64, WorkflowRunId)>,
 }
 
 /// The size of a run, in bytes.
@@ -113,7 +113,7 @@ impl WorkflowRunIndex {
         self.put_sums(&workflow_run.new.id, Some(Sums { all: workflow_run.len(), outputs }));
     }
 
-    fn put_sums(&mut self, id: &RunId, sums: Option<Sums>) {
+    fn put_sums(&mut self, id: &WorkflowRunId, sums: Option<Sums>) {
         let before = match sums {
             Some(sums) => self.sums.insert(*id, sums),
             None => self.sums.remove(id),
@@ -177,7 +177,7 @@ impl Machine {
         let known = self.index.workflow_runs.requests.get(&new.request).copied();
         if let Some(id) = known.or(self.state.workflow_runs.all.contains_key(&new.id).then_some(new.id)) {
             if id == new.id || self.workflow_run(&id).is_some_and(|workflow_run| workflow_run.is_whole) {
-                return Ok(Reply::Submitted(vec![id]));
+                return Ok(Reply::Submitted(vec![RunId(id.0)]));
             }
             // The request is being repeated, and the node that first sent it may be lost.
             self.remove_workflow_run(&id);
@@ -192,7 +192,7 @@ impl Machine {
             self.is_next_slot(&new.workflow, slot)?;
             if let Some(open) = self.open_slot(&new.workflow).filter(|_| new.overlap == Overlap::Skip) {
                 self.state.workflow_runs.slots.insert(new.workflow.clone(), slot);
-                return Ok(Reply::Skipped(open));
+                return Ok(Reply::Skipped(RunId(open.0)));
             }
         }
         self.state.workflow_runs.count += 1;
@@ -212,7 +212,7 @@ impl Machine {
         self.index.workflow_runs.add(&workflow_run);
         self.state.workflow_runs.all.insert(new.id, Arc::new(workflow_run));
         self.evict_for_workflow_runs();
-        Ok(Reply::Submitted(vec![new.id]))
+        Ok(Reply::Submitted(vec![RunId(new.id.0)]))
     }
 
     fn is_next_slot(&self, workflow: &ServiceName, slot: Slot) -> Result<(), CommandError> {
@@ -221,7 +221,7 @@ impl Machine {
     }
 
     /// Returns an open scheduled run of the workflow.
-    fn open_slot(&self, workflow: &ServiceName) -> Option<RunId> {
+    fn open_slot(&self, workflow: &ServiceName) -> Option<WorkflowRunId> {
         let mut open = self.index.workflow_runs.open.iter().filter_map(|(_, id)| self.workflow_run(id));
         let is_it = |workflow_run: &&WorkflowRun| {
             workflow_run.is_whole && workflow_run.new.slot.is_some() && workflow_run.new.workflow == *workflow
@@ -232,7 +232,7 @@ impl Machine {
     /// Decides the slot of a run whose last steps are arriving. This cannot happen earlier: the sending node may be
     /// lost partway, and another node then starts the same slot. If the run is skipped, removes it and returns the open
     /// run that caused the skip.
-    fn take_slot(&mut self, entry: Entry, id: &RunId) -> Result<Option<RunId>, CommandError> {
+    fn take_slot(&mut self, entry: Entry, id: &WorkflowRunId) -> Result<Option<WorkflowRunId>, CommandError> {
         let Some((workflow, slot, overlap)) = self.workflow_run(id).and_then(|workflow_run| {
             Some((workflow_run.new.workflow.clone(), workflow_run.new.slot?, workflow_run.new.overlap))
         }) else {
@@ -258,7 +258,7 @@ impl Machine {
     pub(super) fn add_steps(
         &mut self,
         entry: Entry,
-        id: &RunId,
+        id: &WorkflowRunId,
         from: u32,
         steps: &[WorkflowRunStep],
         is_last: bool,
@@ -279,7 +279,7 @@ impl Machine {
             return Err(CommandError::Malformed);
         }
         if is_last && let Some(open) = self.take_slot(entry, id)? {
-            return Ok(Reply::Skipped(open));
+            return Ok(Reply::Skipped(RunId(open.0)));
         }
         self.change_workflow_run(entry, id, |workflow_run| {
             workflow_run.steps.extend(steps.iter().skip(known).cloned());
@@ -371,7 +371,7 @@ impl Machine {
     }
 
     /// Emits an event if the run is waiting for approval or has finished.
-    fn tell_workflow_run(&mut self, entry: Entry, id: &RunId, asks: bool) {
+    fn tell_workflow_run(&mut self, entry: Entry, id: &WorkflowRunId, asks: bool) {
         let Some(workflow_run) = self.workflow_run(id).filter(|workflow_run| asks || workflow_run.end.is_some()) else {
             return;
         };
@@ -396,7 +396,7 @@ impl Machine {
 
     /// Cancels a run. Running steps are stopped, including those marked to run always. Such steps that have not started
     /// yet still start.
-    pub(super) fn cancel_workflow_run(&mut self, entry: Entry, id: &RunId) -> Result<Reply, CommandError> {
+    pub(super) fn cancel_workflow_run(&mut self, entry: Entry, id: &WorkflowRunId) -> Result<Reply, CommandError> {
         let workflow_run = self.workflow_run(id).ok_or(CommandError::NoJob)?;
         if workflow_run.end.is_some() {
             return Ok(Reply::Done);
@@ -419,7 +419,7 @@ impl Machine {
         Ok(Reply::Done)
     }
 
-    pub(super) fn discard_workflow_run(&mut self, id: &RunId) -> Result<Reply, CommandError> {
+    pub(super) fn discard_workflow_run(&mut self, id: &WorkflowRunId) -> Result<Reply, CommandError> {
         if self.workflow_run(id).ok_or(CommandError::NoJob)?.end.is_none() {
             return Err(CommandError::NotEnded);
         }
@@ -468,7 +468,7 @@ impl Machine {
         }
     }
 
-    fn drop_archives(&mut self, id: &RunId) {
+    fn drop_archives(&mut self, id: &WorkflowRunId) {
         let Some(workflow_run) = self.state.workflow_runs.all.get_mut(id).map(Arc::make_mut) else { return };
         let (index, before) = (&mut self.index.workflow_runs, workflow_run.archives().collect::<Vec<_>>());
         index.leave(workflow_run);
@@ -493,7 +493,7 @@ impl Machine {
     }
 
     /// Whether any run in this ID range is unfinished.
-    pub(super) fn is_workflow_run_open(&self, ids: RangeInclusive<RunId>) -> bool {
+    pub(super) fn is_workflow_run_open(&self, ids: RangeInclusive<WorkflowRunId>) -> bool {
         self.state.workflow_runs.all.range(ids).any(|(_, workflow_run)| workflow_run.end.is_none())
     }
 
@@ -505,7 +505,7 @@ impl Machine {
         }
     }
 
-    fn remove_workflow_run(&mut self, id: &RunId) {
+    fn remove_workflow_run(&mut self, id: &WorkflowRunId) {
         let Some(workflow_run) = self.state.workflow_runs.all.remove(id) else { return };
         let index = &mut self.index.workflow_runs;
         index.leave(&workflow_run);
@@ -523,7 +523,7 @@ impl Machine {
     }
 
     /// All changes to a run go through here, which keeps the index up to date.
-    fn change_workflow_run(&mut self, entry: Entry, id: &RunId, change: impl FnOnce(&mut WorkflowRun)) {
+    fn change_workflow_run(&mut self, entry: Entry, id: &WorkflowRunId, change: impl FnOnce(&mut WorkflowRun)) {
         let Some(workflow_run) = self.state.workflow_runs.all.get_mut(id).map(Arc::make_mut) else { return };
         let (index, before) = (&mut self.index.workflow_runs, workflow_run.archives().collect::<Vec<_>>());
         index.leave(workflow_run);
@@ -535,7 +535,7 @@ impl Machine {
     }
 
     /// Ends a step and updates the index incrementally, because this happens once for every step.
-    fn end_step(&mut self, entry: Entry, id: &RunId, number: u32, end: StepEnd) {
+    fn end_step(&mut self, entry: Entry, id: &WorkflowRunId, number: u32, end: StepEnd) {
         let Some(workflow_run) = self.state.workflow_runs.all.get_mut(id).map(Arc::make_mut) else { return };
         let index = &mut self.index.workflow_runs;
         let sums = index.sums.get(id).copied().unwrap_or_default();
@@ -552,18 +552,18 @@ impl Machine {
         index.keep_archives(entry.index, &[], &archive);
     }
 
-    fn workflow_run(&self, id: &RunId) -> Option<&WorkflowRun> {
+    fn workflow_run(&self, id: &WorkflowRunId) -> Option<&WorkflowRun> {
         self.state.workflow_runs.all.get(id).map(|workflow_run| &**workflow_run)
     }
 
     /// The open runs that changed after log index `since`, each with its next moves.
     pub fn next_moves(&self, since: u64) -> impl Iterator<Item = (u64, WorkflowRunMoves)> {
-        let changed = self.index.workflow_runs.open.range((Excluded((since, RunId([u8::MAX; 16]))), Unbounded));
+        let changed = self.index.workflow_runs.open.range((Excluded((since, WorkflowRunId([u8::MAX; 16]))), Unbounded));
         changed.filter_map(|(at, id)| Some((*at, self.workflow_run(id)?.moves()?)))
     }
 
     /// The log index of the last change to the given run, or to any run.
-    pub fn last_change_of_workflow_run(&self, id: Option<&RunId>) -> u64 {
+    pub fn last_change_of_workflow_run(&self, id: Option<&WorkflowRunId>) -> u64 {
         match id {
             // Removal counts as a change.
             Some(id) => self.workflow_run(id).map_or(self.state.applied, |workflow_run| workflow_run.changed),

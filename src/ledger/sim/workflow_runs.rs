@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use rand::RngExt;
 use rand::rngs::StdRng;
 
-use narun_core::ids::{RunId, ServiceName};
+use narun_core::ids::{ServiceName, WorkflowRunId};
 use narun_core::time::Wall;
 use narun_spec::workflow::graph::Link;
 
@@ -20,7 +20,7 @@ const STEPS_MAX: u32 = 8;
 
 /// A workflow run as a user knows it.
 pub(super) struct Begun {
-    pub(super) id: RunId,
+    pub(super) id: WorkflowRunId,
     pub(super) steps: Vec<WorkflowRunStep>,
     /// Whether the ledger has accepted all its steps.
     pub(super) is_whole: bool,
@@ -29,7 +29,7 @@ pub(super) struct Begun {
 }
 
 pub(super) fn draw(random: &mut StdRng, at: Wall) -> (NewWorkflowRun, Vec<WorkflowRunStep>) {
-    let id = RunId(random.random());
+    let id = WorkflowRunId(random.random());
     let new = NewWorkflowRun {
         id,
         request: id.0,

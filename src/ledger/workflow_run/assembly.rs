@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use narun_core::ids::{RunId, ServiceName};
+use narun_core::ids::{ServiceName, WorkflowRunId};
 use narun_core::time::Wall;
 use narun_crdt::workflow_file::WorkflowFile;
 use narun_spec::workflow::graph::{Link, Outcome};
@@ -20,7 +20,13 @@ const BATCH_LEN_MAX: usize = 256 << 10;
 const OVERHEAD: usize = 1_024;
 
 /// A run of a workflow's revision, without inputs.
-pub fn new_run(id: RunId, workflow: &ServiceName, file: &WorkflowFile, owner: String, at: Wall) -> NewWorkflowRun {
+pub fn new_run(
+    id: WorkflowRunId,
+    workflow: &ServiceName,
+    file: &WorkflowFile,
+    owner: String,
+    at: Wall,
+) -> NewWorkflowRun {
     NewWorkflowRun {
         id,
         request: id.0,
@@ -80,7 +86,7 @@ pub fn link_jobs(run: &NewWorkflowRun, steps: &mut [WorkflowRunStep]) {
 }
 
 /// Splits the steps of a run into [`Command::AddSteps`] that each fit in a ledger request.
-pub fn batches(workflow_run: RunId, steps: Vec<WorkflowRunStep>) -> Vec<Command> {
+pub fn batches(workflow_run: WorkflowRunId, steps: Vec<WorkflowRunStep>) -> Vec<Command> {
     let len = |step: &WorkflowRunStep| OVERHEAD + step.job.as_ref().map_or(0, |job| job.body.0.len());
     let (mut from, mut batch, mut batch_len, count) = (0, Vec::new(), 0, steps.len());
     let mut commands = Vec::new();

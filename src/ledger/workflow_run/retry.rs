@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use narun_core::ids::RunId;
+use narun_core::ids::WorkflowRunId;
 use narun_core::refusal::{Refusal, RefusalCode};
 use narun_core::time::Wall;
 use narun_spec::workflow::Step;
@@ -23,7 +23,7 @@ pub fn check_retry(before: &WorkflowRun) -> Result<(), Refusal> {
 }
 
 /// A run with the file and the inputs of `before`. It has no slot, because the ledger accepts each slot once.
-pub fn retry_of(before: &NewWorkflowRun, id: RunId, owner: String, at: Wall) -> NewWorkflowRun {
+pub fn retry_of(before: &NewWorkflowRun, id: WorkflowRunId, owner: String, at: Wall) -> NewWorkflowRun {
     NewWorkflowRun { id, request: id.0, at, owner, like: Some(before.id), slot: None, ..before.clone() }
 }
 

@@ -1,6 +1,6 @@
 //! Tests of the rules for assembling, retrying and approving workflow runs.
 
-use narun_core::ids::BlobHash;
+use narun_core::ids::{BlobHash, WorkflowRunId};
 use narun_crdt::workflow_file::WorkflowFile;
 use narun_spec::workflow::{Step, Work};
 
@@ -12,7 +12,7 @@ use crate::command::Command;
 use crate::job::{JobBody, JobClass};
 use crate::run::OnNodeLoss;
 
-const ID: RunId = RunId([1; 16]);
+const ID: WorkflowRunId = WorkflowRunId([1; 16]);
 
 /// An unfinished run of the workflow `w`, started by `ann`.
 pub(crate) fn run(steps: Vec<WorkflowRunStep>) -> WorkflowRun {
@@ -124,7 +124,7 @@ fn only_a_run_that_finished_without_success_can_be_retried() {
 #[test]
 fn a_retry_has_its_own_request_id_and_no_slot() {
     let before = NewWorkflowRun { slot: Some(Slot(60)), ..run(Vec::new()).new };
-    let retry = retry_of(&before, RunId([3; 16]), "bob".into(), Wall(9));
+    let retry = retry_of(&before, WorkflowRunId([3; 16]), "bob".into(), Wall(9));
     assert_eq!((retry.request, retry.like, retry.slot, retry.owner.as_str()), ([3; 16], Some(ID), None, "bob"));
 }
 

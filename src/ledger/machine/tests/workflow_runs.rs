@@ -2,14 +2,19 @@
 
 use std::collections::BTreeMap;
 
+use narun_core::ids::WorkflowRunId;
 use narun_spec::workflow::graph::Link;
 
 use super::*;
 use crate::workflow_run::{NewWorkflowRun, WorkflowRun, WorkflowRunQuery, WorkflowRunStep};
 
+fn workflow_run_id(number: u8) -> WorkflowRunId {
+    WorkflowRunId(run_id(number).0)
+}
+
 fn workflow_run(number: u8, request: u8, slot: Option<u64>, overlap: Overlap) -> Box<NewWorkflowRun> {
     Box::new(NewWorkflowRun {
-        id: run_id(number),
+        id: workflow_run_id(number),
         request: [request; 16],
         workflow: ServiceName::new("w").unwrap(),
         revision: 1,
@@ -32,7 +37,7 @@ fn step() -> WorkflowRunStep {
 }
 
 fn rest(number: u8) -> Command {
-    Command::AddSteps { workflow_run: run_id(number), from: 0, steps: vec![step()], is_last: true }
+    Command::AddSteps { workflow_run: workflow_run_id(number), from: 0, steps: vec![step()], is_last: true }
 }
 
 fn known(log: &Log) -> Vec<WorkflowRun> {
@@ -57,9 +62,9 @@ fn a_slot_is_decided_by_the_workflow_run_that_is_whole_first() {
     );
     log.give(Command::StartWorkflowRun(workflow_run(4, 4, Some(120), Overlap::Replace)));
     assert_eq!(log.give(rest(4)), Reply::Done);
-    let open: Vec<(RunId, bool)> =
+    let open: Vec<(WorkflowRunId, bool)> =
         known(&log).iter().map(|workflow_run| (workflow_run.new.id, workflow_run.is_cancelled)).collect();
-    assert_eq!(open, [(run_id(4), false), (run_id(2), true)]);
+    assert_eq!(open, [(workflow_run_id(4), false), (workflow_run_id(2), true)]);
 }
 
 #[test]

@@ -19,7 +19,7 @@ pub(super) fn check(evidence: &Evidence<'_>, machine: &Machine, violations: &mut
     for submitted in &evidence.history.jobs {
         let Some(id) = submitted.id else { continue };
         if jobs.get(&id).is_none_or(|job| job.new.request != submitted.new.request) {
-            violations.push(format!("task {id} was submitted, and is forgotten"));
+            violations.push(format!("job {id} was submitted, and is forgotten"));
         }
     }
     let requests: BTreeSet<_> = jobs.values().map(|job| job.new.request).collect();
@@ -32,7 +32,7 @@ pub(super) fn check(evidence: &Evidence<'_>, machine: &Machine, violations: &mut
     }
     for (id, starts) in &starts {
         if !jobs.contains_key(id) {
-            violations.push(format!("task {id} was started at {}, and has no record", starts[0].at));
+            violations.push(format!("job {id} was started at {}, and has no record", starts[0].at));
         }
     }
     for (id, job) in &jobs {
@@ -40,7 +40,7 @@ pub(super) fn check(evidence: &Evidence<'_>, machine: &Machine, violations: &mut
         check_starts(job, starts, violations);
         match &job.run.end {
             Some(end) => check_end(evidence, job, end, starts, violations),
-            None => violations.push(format!("task {id} has no end: {:?}", job.run)),
+            None => violations.push(format!("job {id} has no end: {:?}", job.run)),
         }
         for start in starts {
             check_stop(evidence, job, start, violations);
@@ -63,20 +63,20 @@ fn all(machine: &Machine) -> BTreeMap<RunId, Job> {
 fn check_starts(job: &Job, starts: &[&Start], violations: &mut Vec<String>) {
     let id = job.run.id;
     if starts.len() > job.run.attempts_allowed() as usize {
-        violations.push(format!("task {id} was started {} times", starts.len()));
+        violations.push(format!("job {id} was started {} times", starts.len()));
     }
     for (one, next) in starts.iter().zip(starts.iter().skip(1)) {
         if next.run.fence <= one.run.fence {
-            violations.push(format!("task {id} was started at {} under an old or used fence", next.at));
+            violations.push(format!("job {id} was started at {} under an old or used fence", next.at));
         }
         let is_over = one.end.is_some_and(|end| end.at <= next.at);
         if !is_over && job.new.on_node_loss != OnNodeLoss::Rerun {
-            violations.push(format!("task {id} was started at {} while it ran on host {}", next.at, one.host));
+            violations.push(format!("job {id} was started at {} while it ran on host {}", next.at, one.host));
         }
         // Only a program that has failed is retried.
         let has_failed = one.end.is_some_and(|end| end.cause == Cause::Itself && end.code != Some(0));
         if !has_failed && job.new.on_node_loss != OnNodeLoss::Rerun {
-            violations.push(format!("task {id} was started at {}, and had not failed on host {}", next.at, one.host));
+            violations.push(format!("job {id} was started at {}, and had not failed on host {}", next.at, one.host));
         }
     }
 }
@@ -100,7 +100,7 @@ fn check_end(evidence: &Evidence<'_>, job: &Job, end: &RunEnd, starts: &[&Start]
     };
     if !is_true {
         let really = really.map(|really| (really.wall, really.code, really.cause));
-        violations.push(format!("task {} is recorded as {end:?}, and really {really:?}", job.run.id));
+        violations.push(format!("job {} is recorded as {end:?}, and really {really:?}", job.run.id));
     }
 }
 
@@ -118,6 +118,6 @@ fn check_stop(evidence: &Evidence<'_>, job: &Job, start: &Start, violations: &mu
     };
     let was_stopped = start.end.is_some_and(|end| end.cause != Cause::Itself);
     if end > due + STOPS_WITHIN && is_well(start.at, due + STOPS_WITHIN) && !was_stopped {
-        violations.push(format!("task {} had to end at {due}, and ran until {end}", job.run.id));
+        violations.push(format!("job {} had to end at {due}, and ran until {end}", job.run.id));
     }
 }

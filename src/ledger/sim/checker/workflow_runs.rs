@@ -26,7 +26,7 @@ pub(super) fn check(evidence: &Evidence<'_>, machine: &Machine, violations: &mut
         let query = WorkflowRunQuery { id: Some(begun.id.to_string()), limit: 1, ..WorkflowRunQuery::default() };
         match machine.workflow_runs(&query).workflow_runs.first() {
             Some(workflow_run) => check_workflow_run(evidence, machine, workflow_run, begun, &starts, violations),
-            None => violations.push(format!("flow {} was begun, and is forgotten", begun.id)),
+            None => violations.push(format!("workflow run {} was begun, and is forgotten", begun.id)),
         }
     }
 }
@@ -46,7 +46,7 @@ fn check_workspaces(
         return;
     }
     let started = |number: &usize| {
-        let job = begun.steps[*number].job.as_ref().expect("every step is a task").id;
+        let job = begun.steps[*number].job.as_ref().expect("every step is a job").id;
         starts.get(&job).into_iter().flatten().map(|start| (*number, *start)).collect::<Vec<_>>()
     };
     let mut all: Vec<(usize, &Start)> = sharing.iter().flat_map(started).collect();
@@ -57,12 +57,15 @@ fn check_workspaces(
             continue;
         }
         if first.end.is_some_and(|end| end.at > second.at) {
-            violations
-                .push(format!("flow {}: the steps {before} and {after} were in their workspace at once", begun.id));
+            violations.push(format!(
+                "workflow run {}: the steps {before} and {after} were in their workspace at once",
+                begun.id
+            ));
         }
         let is_cleaning = workflow_run.steps[*after].link.is_always;
         if first.host != second.host && !is_cleaning {
-            violations.push(format!("flow {}: step {after} was not in the workspace of step {before}", begun.id));
+            violations
+                .push(format!("workflow run {}: step {after} was not in the workspace of step {before}", begun.id));
         }
     }
 }
@@ -78,11 +81,11 @@ fn check_workflow_run(
     let id = begun.id;
     if workflow_run.end.is_none() {
         let steps: Vec<_> = workflow_run.steps.iter().map(|step| (&step.run, &step.end)).collect();
-        violations.push(format!("flow {id} has no end: {steps:?}"));
+        violations.push(format!("workflow run {id} has no end: {steps:?}"));
     }
     check_workspaces(workflow_run, begun, starts, violations);
     for (number, step) in workflow_run.steps.iter().enumerate() {
-        let planned = begun.steps[number].job.as_ref().expect("every step is a task");
+        let planned = begun.steps[number].job.as_ref().expect("every step is a job");
         let of_step = starts.get(&planned.id).map_or(&[][..], Vec::as_slice);
         let cancelled = begun.cancelled.filter(|_| !step.link.is_always);
         let is_late = |start: &&&Start| {
@@ -91,11 +94,12 @@ fn check_workflow_run(
             })
         };
         if let Some(start) = of_step.iter().find(is_late) {
-            violations.push(format!("flow {id} was cancelled, and step {number} was started at {}", start.at));
+            violations.push(format!("workflow run {id} was cancelled, and step {number} was started at {}", start.at));
         }
         let Some(end) = &step.end else { continue };
         if (end.outcome == Outcome::Skipped) != step.run.is_none() || (step.run.is_none() && !of_step.is_empty()) {
-            violations.push(format!("flow {id}: step {number} is {:?}, and was started {of_step:?}", end.outcome));
+            violations
+                .push(format!("workflow run {id}: step {number} is {:?}, and was started {of_step:?}", end.outcome));
         }
         // Jobs that finished long ago may have been removed.
         let query = JobQuery { id: step.run.map(|run| run.to_string()), limit: 1, ..JobQuery::default() };
@@ -109,10 +113,14 @@ fn check_workflow_run(
             Outcome::Skipped | Outcome::Rejected => false,
         };
         if let Some(job) = job.filter(|job| !is_same(job.state())) {
-            violations.push(format!("flow {id}: step {number} is {:?}, and its task {:?}", end.outcome, job.state()));
+            violations.push(format!(
+                "workflow run {id}: step {number} is {:?}, and its job {:?}",
+                end.outcome,
+                job.state()
+            ));
         }
         for need in &step.link.needs {
-            let needed = begun.steps[*need as usize].job.as_ref().expect("every step is a task").id;
+            let needed = begun.steps[*need as usize].job.as_ref().expect("every step is a job").id;
             let before = starts.get(&needed).and_then(|starts| starts.last());
             let is_over = |before: &Start| before.end.is_some_and(|end| of_step.iter().all(|one| one.at >= end.at));
             // A lost step may keep running unobserved.
@@ -120,7 +128,7 @@ fn check_workflow_run(
                 workflow_run.steps[*need as usize].end.as_ref().is_some_and(|end| end.outcome != Outcome::Lost);
             let by_itself = before.is_some_and(|start| start.end.is_some_and(|end| end.cause == Cause::Itself));
             if was_seen && by_itself && !before.is_some_and(|before| is_over(before)) {
-                violations.push(format!("flow {id}: step {number} was started before step {need} had ended"));
+                violations.push(format!("workflow run {id}: step {number} was started before step {need} had ended"));
             }
         }
     }

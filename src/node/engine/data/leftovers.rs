@@ -13,7 +13,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use narun_core::ids::{
-    RunId, ServiceName, attempt_digits, job_digits, job_service, workflow_run_digits, workflow_run_service,
+    RunId, ServiceName, WorkflowRunId, attempt_digits, job_digits, job_service, workflow_run_digits,
+    workflow_run_service,
 };
 use narun_core::time::Mono;
 use narun_crdt::catalog::DocKey;
@@ -207,7 +208,7 @@ impl Engine {
         for job in jobs {
             let mut id = [0; 16];
             id[..8].copy_from_slice(&job.to_be_bytes());
-            let workspaces = workflow_run_service(RunId(id));
+            let workspaces = workflow_run_service(WorkflowRunId(id));
             if self.leftovers.workspaces.contains(job) && !self.runs.works_in(&workspaces) {
                 out.act(Effect::RemoveData(workspaces, Data::Files(0)));
                 continue;
@@ -360,7 +361,7 @@ mod tests {
     fn workspaces_go_with_their_runs() {
         let mut node = Node::founder();
         settle(&mut node);
-        let (open, over, lost) = (RunId([1; 16]), RunId([2; 16]), RunId([3; 16]));
+        let (open, over, lost) = (WorkflowRunId([1; 16]), WorkflowRunId([2; 16]), RunId([3; 16]));
         let found = [workflow_run_service(open), workflow_run_service(over), attempt_service(lost)]
             .map(|name| (name, Data::Files(0)));
         node.input(Input::Files(FilesEvent::Data(found.into())));
@@ -369,7 +370,7 @@ mod tests {
             _ => None,
         };
         assert_eq!(node.take(removed), [attempt_service(lost)], "nothing works there any more");
-        let start = |run: RunId| u64::from_be_bytes(*run.0.first_chunk().unwrap());
+        let start = |run: WorkflowRunId| u64::from_be_bytes(*run.0.first_chunk().unwrap());
         let asked = node.take(|effect| match effect {
             Effect::AskLedger { id: JOBS_QUESTION, question } => Some(question.clone()),
             _ => None,

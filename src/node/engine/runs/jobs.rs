@@ -151,7 +151,6 @@ impl Engine {
     /// Adds an attempt of a job. It is launched once its inputs are available.
     pub(super) fn begin_job(&mut self, attempt: RunId, job: Job) {
         let Job { context, plan, archives, workspace, .. } = job;
-        let told = Told { workflow_run: attempt, context, plan, archives, workspace };
         let (now, run) = (self.now, Box::new(job.run));
         let Some(mut rev) = self.rev_of_job(&job.new.body) else {
             let error = "this version of narun cannot read the job's specification".to_owned();
@@ -159,7 +158,11 @@ impl Engine {
         };
         let id = InstanceId { service: job_service(run.id), index: run.attempt.saturating_sub(1) };
         let given = match job.new.step {
-            Some(of) => match self.tell_step(&mut rev, attempt, Told { workflow_run: of.workflow_run, ..told }) {
+            Some(of) => match self.tell_step(
+                &mut rev,
+                attempt,
+                Told { workflow_run: of.workflow_run, context, plan, archives, workspace },
+            ) {
                 Ok(given) => Some(given),
                 Err(error) => return self.runs.runner.failed_to_start(now, attempt, error),
             },

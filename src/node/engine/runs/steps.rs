@@ -10,8 +10,8 @@ use std::sync::Arc;
 use data_encoding::BASE64;
 
 use narun_core::ids::{
-    BlobHash, FileName, InstanceId, RunId, SecretName, ServiceName, VolumeId, VolumeName, attempt_digits,
-    attempt_service, workflow_run_digits, workflow_run_service,
+    BlobHash, FileName, InstanceId, RunId, SecretName, ServiceName, VolumeId, VolumeName, WorkflowRunId,
+    attempt_digits, attempt_service, workflow_run_digits, workflow_run_service,
 };
 use narun_core::layout::Layout;
 use narun_core::plan::{Ended, GivenFile, GivenSecret, GivenVolume, LaunchPlan};
@@ -35,7 +35,7 @@ const NOT_STORED: i32 = 125;
 /// What the ledger provides for a step that is starting.
 pub(super) struct Told {
     /// The workflow run.
-    pub(super) workflow_run: RunId,
+    pub(super) workflow_run: WorkflowRunId,
     pub(super) context: Option<String>,
     /// The plan that the step applies, with its name.
     pub(super) plan: Option<(String, String)>,
@@ -105,7 +105,7 @@ impl Given {
 pub(super) type Storing = BTreeMap<RunId, Ended>;
 
 /// Identifies the directory of a workspace within its workflow run.
-fn place_of_workspace(workflow_run: RunId, workspace: &str) -> InstanceId {
+fn place_of_workspace(workflow_run: WorkflowRunId, workspace: &str) -> InstanceId {
     let BlobHash(hash) = BlobHash::of(workspace.as_bytes());
     InstanceId {
         service: workflow_run_service(workflow_run),
