@@ -103,7 +103,7 @@ enum Command {
     /// List, inspect, scale, restart and delete services
     #[command(subcommand)]
     Service(service::Service),
-    /// Manage cron specs: due times, runs and history
+    /// Manage schedules: due times, runs and history
     #[command(subcommand)]
     Cron(cron::Cron),
     /// Run and manage one-off jobs

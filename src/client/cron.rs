@@ -1,16 +1,16 @@
-//! Client methods for cron specs and the ledger. A shell.
+//! Client methods for schedules and the ledger. A shell.
 
 use crate::wire::Revised;
 use crate::wire::cron::{Cron, CronHistory, HistoryWanted, Ledger, RunAsked, RunNow};
 use crate::{Client, ClientError, LEDGER, escaped, query_text};
 
 impl Client {
-    /// All cron specs, with their next due times and last runs.
+    /// All schedules, with their next due times and last runs.
     pub async fn crons(&self) -> Result<Vec<Cron>, ClientError> {
         self.awaiting(LEDGER).get("/v1/cron").await
     }
 
-    /// The run history of a cron spec.
+    /// The run history of a schedule.
     pub async fn cron_history(&self, name: &str, wanted: &HistoryWanted) -> Result<CronHistory, ClientError> {
         let limit = wanted.limit.map(|limit| limit.to_string());
         let pairs = [("node", &wanted.node), ("limit", &limit)];
@@ -18,17 +18,17 @@ impl Client {
         self.awaiting(LEDGER).get(&format!("{}?{}", path(name, "history"), query_text(&pairs))).await
     }
 
-    /// Requests a manual run of a cron spec.
+    /// Requests a manual run of a schedule.
     pub async fn cron_run(&self, name: &str, run: &RunNow) -> Result<RunAsked, ClientError> {
         self.awaiting(LEDGER).post(&path(name, "run"), run).await
     }
 
-    /// Pauses a cron spec, so that no slot fires.
+    /// Pauses a schedule, so that no slot fires.
     pub async fn cron_pause(&self, name: &str) -> Result<Revised, ClientError> {
         self.post(&path(name, "pause"), &()).await
     }
 
-    /// Resumes a paused or stopped cron spec.
+    /// Resumes a paused or stopped schedule.
     pub async fn cron_resume(&self, name: &str) -> Result<Revised, ClientError> {
         self.post(&path(name, "resume"), &()).await
     }

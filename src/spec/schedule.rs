@@ -106,7 +106,7 @@ pub enum ScheduleError {
         form: String,
     },
     /// The text names a time zone.
-    #[error("`{0}` is not allowed in the schedule; set the time zone in the field `timezone`")]
+    #[error("`{0}` is not allowed in the schedule; set the time zone with `timezone`")]
     Zone(String),
     /// An unknown zone, with the zone that was most likely meant.
     #[error("unknown time zone `{0}`; {hint}", hint = suggestion(.1))]

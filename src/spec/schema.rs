@@ -10,7 +10,7 @@ use crate::tree::WRITTEN_LEN_MAX;
 /// The JSON schema (draft 2020-12) of the specification. narun accepts slightly more than the schema does: a null field
 /// counts as omitted.
 pub fn json_schema() -> Value {
-    let limit = format!("A service or cron spec, at most {WRITTEN_LEN_MAX} bytes of YAML or JSON.");
+    let limit = format!("A service or schedule, at most {WRITTEN_LEN_MAX} bytes of YAML or JSON.");
     of("narun specification", &limit, FIELDS)
 }
 

@@ -174,7 +174,7 @@ impl<'a> Rules<'a> {
     fn one_run(&self) -> &'static str {
         match self.kind() {
             Some(Kind::Job) => "a job runs only once, expected 1",
-            _ => "a cron spec runs once per scheduled time, expected 1",
+            _ => "a schedule runs once per due time, expected 1",
         }
     }
 
@@ -190,7 +190,7 @@ impl<'a> Rules<'a> {
             let is_shared = |name: &&str| kind == Kind::Job && FAILURE_FIELDS.contains(name);
             for name in CRON_FIELDS.iter().filter(|name| !is_shared(name)) {
                 if self.asked(name).is_some() {
-                    self.wrong(*name, "applies only to cron specs; requires `runMode: cron`");
+                    self.wrong(*name, "applies only to schedules; requires `runMode: cron`");
                 }
             }
             return if kind == Kind::Job { job::read(self.top).map(RunMode::Job) } else { Some(RunMode::Service) };
@@ -262,7 +262,7 @@ impl<'a> Rules<'a> {
                     let hint = match self.kind() {
                         Some(Kind::Job) => "a job runs only once; omit `nodes` to let any node run it",
                         _ => {
-                            "a cron spec runs once per scheduled time; omit `nodes` to let any node run it, or set \
+                            "a schedule runs once per due time; omit `nodes` to let any node run it, or set \
                              `cronScope: node` to let each node run it"
                         }
                     };

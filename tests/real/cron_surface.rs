@@ -105,7 +105,7 @@ fn without_a_majority_everything_says_why_nothing_fires() {
         answer.stderr.contains("showing a voter's data as of").then_some(answer)
     });
     assert!(told.done().contains("success"));
-    assert!(node.ok(&["why", "tick"]).contains("no cron spec can fire: 1 of 3 voters"));
+    assert!(node.ok(&["why", "tick"]).contains("no schedule can fire: 1 of 3 voters"));
     let refused = node.run(&["cron", "run", "tick"]);
     refused.refused(1, &["tick"]);
 }

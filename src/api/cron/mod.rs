@@ -205,7 +205,7 @@ fn scope(service: &ServiceView) -> Result<CronScope, Refusal> {
     match &service.current.spec.mode {
         RunMode::Cron(cron) => Ok(cron.scope),
         RunMode::Service | RunMode::Job(_) => {
-            let text = format!("`{}` is a service: only cron specs have slots and runs", service.name);
+            let text = format!("`{}` is a service: only schedules have slots and runs", service.name);
             Err(Refusal::new(RefusalCode::Invalid, text).hint(format!("see `narun service info {}`", service.name)))
         }
     }

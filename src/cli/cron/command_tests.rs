@@ -108,7 +108,7 @@ async fn a_run_that_nobody_takes_is_waited_for_as_long_as_was_said() {
 async fn pause_and_resume_tell_what_was_done() {
     let (done, text) = against(held(), "cron pause nightly").await;
     done.unwrap();
-    assert_eq!(text, "cron spec `nightly` paused until `narun cron resume`: revision 2\n");
+    assert_eq!(text, "schedule `nightly` paused until `narun cron resume`: revision 2\n");
     let (done, text) = against(held(), "cron resume nightly -o json").await;
     done.unwrap();
     assert_eq!(json(&text), serde_json::json!({ "service": "nightly", "revision": 2, "changed": true }));
@@ -170,13 +170,13 @@ async fn deleting_says_what_becomes_of_open_runs() {
         let api = Api::start_with(with_cron(""), |_| Ok(Response::Deleted { existed: true }), ledger).await;
         run(&format!("--api unix:{} service delete nightly -y", api.client.socket().unwrap().display())).await.1
     };
-    assert_eq!(deleted(held()).await, "cron spec `nightly` deleted\n");
+    assert_eq!(deleted(held()).await, "schedule `nightly` deleted\n");
     let mut open = held();
     open.accounts.get_mut(&cron_job(None)).unwrap().runs = vec![Run { is_started: true, ..a_run(300) }, a_run(360)];
-    assert_eq!(deleted(open).await, "cron spec `nightly` deleted; 2 runs in progress will continue\n");
+    assert_eq!(deleted(open).await, "schedule `nightly` deleted; 2 runs in progress will continue\n");
     let mut unknown = held();
     unknown.accounts.clear();
-    assert_eq!(deleted(unknown).await, "cron spec `nightly` deleted\n");
+    assert_eq!(deleted(unknown).await, "schedule `nightly` deleted\n");
 }
 
 #[tokio::test]

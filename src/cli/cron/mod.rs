@@ -47,13 +47,13 @@ pub(crate) enum Cron {
     History(History),
 }
 
-/// Show the next due times of a cron spec
+/// Show the next due times of a schedule
 ///
 /// Columns and JSON keys: SCHEDULED_AT LOCAL_TIME TIMEZONE.
 #[derive(Args, Debug)]
 #[command(after_long_help = "Example:\n  narun cron next nightly\n  narun cron next nightly -n 20 -o json")]
 pub(crate) struct Next {
-    /// Name of the cron spec
+    /// Name of the schedule
     #[arg(value_name = "NAME")]
     cron: String,
     /// Number of due times to show
@@ -61,7 +61,7 @@ pub(crate) struct Next {
     count: u64,
 }
 
-/// List cron specs with their next due times and last runs
+/// List schedules with their next due times and last runs
 ///
 /// Columns: SERVICE CRON_SCHEDULE TIMEZONE NEXT LAST STATUS. JSON keys: service, cron_schedule, timezone, suspended,
 /// next (the next due times), rows (the last run, with the keys of `narun cron history`; null if the ledger is
@@ -70,31 +70,31 @@ pub(crate) struct Next {
 #[command(after_long_help = "Example:\n  narun cron list")]
 pub(crate) struct List {}
 
-/// Pause a cron spec
+/// Pause a schedule
 ///
-/// Stores a revision with `suspend: true`. Runs in progress continue. Slots that become due while the cron spec is
+/// Stores a revision with `suspend: true`. Runs in progress continue. Slots that become due while the schedule is
 /// paused are recorded as `suspended` and are not caught up. `narun cron run` still works. JSON keys: service,
 /// revision, changed.
 #[derive(Args, Debug)]
 #[command(after_long_help = "Example:\n  narun cron pause nightly")]
 pub(crate) struct Pause {
-    /// Name of the cron spec
+    /// Name of the schedule
     #[arg(value_name = "NAME")]
     cron: String,
 }
 
-/// Resume a paused or stopped cron spec
+/// Resume a paused or stopped schedule
 ///
 /// Undoes `narun cron pause` and `narun service stop`. JSON keys: service, revision, changed.
 #[derive(Args, Debug)]
 #[command(after_long_help = "Example:\n  narun cron resume nightly")]
 pub(crate) struct Resume {
-    /// Name of the cron spec
+    /// Name of the schedule
     #[arg(value_name = "NAME")]
     cron: String,
 }
 
-/// List the runs of a cron spec, newest first
+/// List the runs of a schedule, newest first
 ///
 /// Columns: RUN_ID SCHEDULED_AT STARTED_AT ENDED_AT STATUS EXIT_CODE ATTEMPTS ERROR.
 ///
@@ -111,7 +111,7 @@ pub(crate) struct Resume {
 #[derive(Args, Debug)]
 #[command(after_long_help = "Example:\n  narun cron history nightly\n  narun cron history nightly -n 5 -o json")]
 pub(crate) struct History {
-    /// Name of the cron spec
+    /// Name of the schedule
     #[arg(value_name = "NAME")]
     cron: String,
     /// Show only runs on this node (for `cronScope: node`)
@@ -147,8 +147,8 @@ impl Cron {
 fn told(revised: &Revised, done: &str) -> String {
     let Revised { service, revision, changed, .. } = revised;
     match changed {
-        true => format!("cron spec `{service}` {done}: revision {revision}\n"),
-        false => format!("cron spec `{service}` is unchanged: revision {revision}\n"),
+        true => format!("schedule `{service}` {done}: revision {revision}\n"),
+        false => format!("schedule `{service}` is unchanged: revision {revision}\n"),
     }
 }
 
@@ -174,7 +174,7 @@ fn note_clocks(history: &CronHistory) {
     for barred in
         history.barred.iter().filter(|barred| matches!(Reason::parse(&barred.reason), Reason::ClockSkew { .. }))
     {
-        note(format!("node {} cannot run this cron spec: {}", barred.node, barred.reason));
+        note(format!("node {} cannot run this schedule: {}", barred.node, barred.reason));
     }
 }
 
@@ -189,7 +189,7 @@ pub(crate) fn note_source(history: &CronHistory) {
     }
 }
 
-/// Warns on deploy if the deploy resumes a paused cron spec, or if the ledger currently cannot fire any slots.
+/// Warns on deploy if the deploy resumes a paused schedule, or if the ledger currently cannot fire any slots.
 pub(crate) async fn note_firing(client: &Client, name: &str, suspend: bool) -> Result<(), Failure> {
     let was_paused = match client.service(name).await {
         Ok(service) => service.revision.suspended,
@@ -215,7 +215,7 @@ impl Next {
         let service = connection.client()?.service(&self.cron).await?;
         let spec = spec_of(&service)?;
         if !matches!(spec.mode, RunMode::Cron(_)) {
-            return Err(Failure::failed(format!("`{}` is a service; only cron specs have due times", self.cron)));
+            return Err(Failure::failed(format!("`{}` is a service; only schedules have due times", self.cron)));
         }
         if service.revision.suspended {
             note(format!("`{0}` is paused: these slots will not run until `narun cron resume {0}`", self.cron));

@@ -19,16 +19,16 @@ use crate::console::words;
 /// The polling interval for the history: short enough to feel immediate, and cheap for a voter.
 const LOOK_EVERY: Duration = Duration::from_millis(250);
 
-/// Run a cron spec now
+/// Run a schedule now
 ///
 /// The node that holds the lease starts the run immediately. If an earlier run is in progress, `concurrencyPolicy`
-/// applies. This also works for a paused cron spec. With --wait, the command waits until the run finishes (or --timeout
+/// applies. This also works for a paused schedule. With --wait, the command waits until the run finishes (or --timeout
 /// expires) and exits with 0 on success, otherwise 1. JSON keys: service, node, request, run (a row of `narun cron
 /// history`; null without --wait).
 #[derive(Args, Debug)]
 #[command(after_long_help = "Example:\n  narun cron run nightly\n  narun cron run nightly --wait --timeout 10m")]
 pub(crate) struct Run {
-    /// Name of the cron spec
+    /// Name of the schedule
     #[arg(value_name = "NAME")]
     cron: String,
     /// Node to run on; required with `cronScope: node`, not allowed otherwise
@@ -103,7 +103,7 @@ async fn followed(connection: &Connection, client: &Client, asked: &RunAsked) ->
     }
 }
 
-/// Returns true if the cron spec was deleted, in which case its pending requests never run.
+/// Returns true if the schedule was deleted, in which case its pending requests never run.
 async fn is_gone(client: &Client, cron: &str) -> Result<bool, Failure> {
     match client.service(cron).await {
         Ok(_) => Ok(false),

@@ -1,4 +1,4 @@
-//! Formats cron specs and their history as tables and JSON. Pure.
+//! Formats schedules and their history as tables and JSON. Pure.
 
 use serde::Serialize;
 
@@ -10,7 +10,7 @@ use narun_spec::{CatchUp, Concurrency, CronScope, CronSpec, OnNodeLoss};
 use crate::console::table::table;
 use crate::console::words;
 
-/// The part of `service info` that only cron specs have.
+/// The part of `service info` that only schedules have.
 #[derive(Serialize, Debug)]
 pub(crate) struct Info<'a> {
     /// The next due times.
@@ -83,7 +83,7 @@ fn attempts(row: &CronRow) -> String {
     }
 }
 
-/// The text of `service info` below a cron spec's binaries.
+/// The text of `service info` below a schedule's binaries.
 pub(crate) fn info(cron: &CronSpec, suspended: bool, info: &Info<'_>) -> String {
     let scope = match cron.scope {
         CronScope::Cluster => "one run per slot in the cluster",
@@ -232,7 +232,7 @@ ababababab  2026-11-21T10:28:00Z  2026-11-21T10:28:00Z  2026-11-21T10:28:07Z  su
     #[test]
     fn what_one_node_alone_tells_is_marked_as_such() {
         let spec = ServiceSpec::parse("{name: nightly, tag: v1, cronSchedule: '30 2 * * *'}").unwrap();
-        let RunMode::Cron(cron) = &spec.mode else { panic!("a cron spec") };
+        let RunMode::Cron(cron) = &spec.mode else { panic!("a schedule") };
         let recalled = CronRow { attempts_max: None, trigger: String::new(), ..run("running", 29) };
         let own = |rows| CronHistory { jobs: Vec::new(), only_node: Some("n3".into()), ..nightly(rows) };
         let text = info(cron, false, &Info { next: &[], history: Some(&own(vec![recalled, run("success", 28)])) });
@@ -263,7 +263,7 @@ ababababab  2026-11-21T10:28:00Z  2026-11-21T10:28:00Z  2026-11-21T10:28:07Z  su
         let spec = "{name: nightly, tag: v1, cronSchedule: '30 2 * * *', timezone: Europe/Berlin, jobMaxRetries: 2}";
         let spec = ServiceSpec::parse(spec).unwrap();
         let next = narun_api::explain::cron::slots::slots(&spec, Wall(1_792_843_200_000), 1).unwrap();
-        let RunMode::Cron(cron) = &spec.mode else { panic!("a cron spec") };
+        let RunMode::Cron(cron) = &spec.mode else { panic!("a schedule") };
         let mut history = nightly(vec![run("success", 28)]);
         history.barred.push(Barred { node: "n2".into(), reason: "it is drained".into() });
         assert_eq!(

@@ -91,7 +91,7 @@ impl Restore {
         }
         output.answer(&json!({ "restored": true, "data_dir": dir }), || match gone {
             Some(_) => format!("restored to {}\n", dir.display()),
-            None => format!("restored to {}; start the node with `narun start`\n", dir.display()),
+            None => format!("restored to {0}; start the node with `narun start --data-dir {0}`\n", dir.display()),
         })
     }
 }

@@ -28,7 +28,7 @@ use crate::local::output_file::Target;
 
 /// Export the cluster's configuration to a file
 ///
-/// The export contains services and cron specs with their binaries, workflows, shared files and secrets. It does not
+/// The export contains services and schedules with their binaries, workflows, shared files and secrets. It does not
 /// contain instance data, logs or run history. Use `narun import` to load it into another cluster. Secrets are
 /// encrypted with a passphrase, which narun prompts for, or to age public keys. JSON keys: to, services, files,
 /// secrets, workflows, size.

@@ -36,13 +36,13 @@ use spec::{indented, parsed, text_of};
 use upload::Content;
 use wait::WaitArgs;
 
-/// Deploy a service or a cron spec
+/// Deploy a service or a schedule
 ///
 /// The specification comes from a file (--config) or from the options below. Pass one binary per platform; narun
 /// detects the platform from the binary. Nothing changes unless everything is valid.
 ///
 /// If the new revision cannot start on a node, narun prints the reason and keeps the instance that is running there;
-/// --wait and --dry-run then fail. For a cron spec, the next due times are printed. JSON keys: service, revision,
+/// --wait and --dry-run then fail. For a schedule, the next due times are printed. JSON keys: service, revision,
 /// changed, dry_run, images, desired, ready, next (as in `narun cron next`), obstacles (node and reason). A dry run
 /// adds changes (field, before, after) and replaces (whether running instances would be replaced).
 #[derive(Args, Debug)]
@@ -70,8 +70,8 @@ pub(crate) struct Deploy {
     /// Version label of the binaries
     #[arg(long, required_unless_present = "config", help_heading = "Specification")]
     tag: Option<String>,
-    /// Where to run: `local`, `any`, `all` or a node name [default: unchanged; local for a new service, any for a cron
-    /// spec]
+    /// Where to run: `local`, `any`, `all` or a node name [default: unchanged; local for a new service, any for a
+    /// schedule]
     #[arg(long, help_heading = "Specification")]
     node: Option<String>,
     /// Number of instances [default: unchanged; 1 for a new service]
@@ -80,7 +80,7 @@ pub(crate) struct Deploy {
     /// `service` (kept running) or `cron` (run at due times) [default: service]
     #[arg(long, alias = "runMode", value_name = "MODE", help_heading = "Specification")]
     run_mode: Option<String>,
-    /// Schedule of a cron spec, such as `0 2 * * *` or `@every 5m`
+    /// When a schedule runs, such as `0 2 * * *` or `@every 5m`
     #[arg(long, alias = "cronSchedule", value_name = "EXPRESSION", help_heading = "Specification")]
     cron_schedule: Option<String>,
     /// Time zone of the schedule, such as `Europe/Berlin` [default: UTC]
@@ -268,7 +268,7 @@ impl Deploy {
             env: self.env.clone(),
         };
         ServiceSpec::from_flags(&flags)
-            .map_err(|mistakes| Failure::usage(format!("invalid specification options:\n{}", indented(&mistakes))))
+            .map_err(|mistakes| Failure::usage(format!("invalid options:\n{}", indented(&mistakes))))
     }
 }
 

@@ -43,7 +43,7 @@ impl Spec {
                 let spec = parsed(&text_of(&file)?, &file)?;
                 let (mode, kind) = match spec.mode {
                     RunMode::Service => ("service", "service"),
-                    RunMode::Cron(_) => ("cron", "cron spec"),
+                    RunMode::Cron(_) => ("cron", "schedule"),
                     RunMode::Job(_) => ("job", "job"),
                 };
                 let value = json!({ "file": file.display().to_string(), "service": spec.name.as_str(), "mode": mode, "tag": spec.tag });

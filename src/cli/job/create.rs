@@ -1,4 +1,4 @@
-//! `narun job create`: maps the three job types of k1s to a job, a cron spec or a service. Wiring.
+//! `narun job create`: maps the three job types of k1s to a job, a schedule or a service. Wiring.
 
 use clap::{ArgAction, Args, ValueEnum};
 use serde_json::{Map, json};
@@ -12,7 +12,7 @@ use crate::console::output::{Output, note};
 
 /// Create a one-time, periodic or continuous job
 ///
-/// A one-time job is an ordinary job, and its ID is printed. A periodic job becomes a cron spec, and a continuous job
+/// A one-time job is an ordinary job, and its ID is printed. A periodic job becomes a schedule, and a continuous job
 /// becomes a service that can run on any node; manage them with `narun cron` and `narun service`.
 #[derive(Args, Debug)]
 #[command(after_long_help = "\

@@ -38,7 +38,7 @@ pub(crate) struct Options {
     /// Run this script, with COMMAND as its arguments; `-` is standard input
     #[arg(long, value_name = "FILE")]
     script: Option<PathBuf>,
-    /// Run the stored program of a service or cron spec, with COMMAND as its arguments; NAME is the service's name, or
+    /// Run the stored program of a service or schedule, with COMMAND as its arguments; NAME is the service's name, or
     /// a name or digest from `narun list-images`
     #[arg(long, value_name = "NAME", conflicts_with = "script")]
     image: Option<String>,

@@ -78,7 +78,7 @@ fn text(status: &wire::Status) -> String {
             true => format!("{} (paused)", cron.service),
             false => cron.service.clone(),
         };
-        out += &format!("\nCron specs: {}\n", crons.iter().map(name).collect::<Vec<_>>().join(", "));
+        out += &format!("\nSchedules: {}\n", crons.iter().map(name).collect::<Vec<_>>().join(", "));
     }
     out.push('\n');
 
@@ -124,8 +124,8 @@ fn ledger(ledger: &Ledger) -> String {
 fn state(service: &wire::ServiceCount) -> &'static str {
     match service {
         _ if service.stopped => "stopped",
-        _ if service.ready >= service.desired => "as wanted",
-        _ => "short",
+        _ if service.ready >= service.desired => "ready",
+        _ => "degraded",
     }
 }
 
@@ -213,7 +213,7 @@ SERVICE  DESIRED  RUNNING  READY  STATE
 old      3        0        0      stopped
 web      3        3        2      short
 
-Cron specs: nightly, weekly (paused)
+Schedules: nightly, weekly (paused)
 
 Problems
   node n2: is down since 2026-11-21T10:00:00Z

@@ -13,12 +13,12 @@ use crate::console::output::Output;
 
 /// Explain why something is not running as specified, and how to fix it
 ///
-/// THING is a service, a cron spec, an instance such as `web-0`, or a node. JSON is an array of objects with the keys
+/// THING is a service, a schedule, an instance such as `web-0`, or a node. JSON is an array of objects with the keys
 /// subject, kind (service, cron, instance or node), state, well, message and hint.
 #[derive(Args, Debug)]
 #[command(after_long_help = "Example:\n  narun why web\n  narun why nightly\n  narun why web-0\n  narun why n1")]
 pub(crate) struct Why {
-    /// A service, a cron spec, an instance or a node
+    /// A service, a schedule, an instance or a node
     thing: String,
 }
 
@@ -52,7 +52,7 @@ impl Why {
     }
 }
 
-/// A cron spec's history, or the node's refusal. The other findings do not depend on it.
+/// A schedule's history, or the node's refusal. The other findings do not depend on it.
 async fn history(client: &Client, cron: &str) -> Result<Result<CronHistory, String>, Failure> {
     match client.cron_history(cron, &HistoryWanted::default()).await {
         Ok(history) => Ok(Ok(history)),

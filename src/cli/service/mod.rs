@@ -55,9 +55,9 @@ pub(crate) struct List {}
 
 /// Show a service: specification, instances, errors, resource usage
 ///
-/// `Usage` is the current resource usage of each instance, including its descendant processes. For a cron spec, the
+/// `Usage` is the current resource usage of each instance, including its descendant processes. For a schedule, the
 /// output shows the schedule, policy, next due times, lease holder and last runs. JSON keys: service, revision,
-/// placements, instances, usage, and for a cron spec also cron (next, history).
+/// placements, instances, usage, and for a schedule also cron (next, history).
 #[derive(Args, Debug)]
 #[command(after_long_help = "Example:\n  narun service info web")]
 pub(crate) struct Info {
@@ -125,14 +125,15 @@ pub(crate) struct Restore {
 
 /// Roll a service back to an earlier revision
 ///
-/// Creates a new revision with the earlier specification, binaries and files. Secrets and shared directories keep their
-/// current content, and a stopped service stays stopped.
+/// Creates a new revision with the earlier specification, binaries and files. Secrets, and shared files with
+/// `onChange`, keep their current content, and a stopped service stays stopped.
 #[derive(Args, Debug)]
 #[command(after_long_help = "Example:\n  narun service rollback web --wait\n  narun service rollback web 4")]
 pub(crate) struct RollBack {
     /// Name of the service
     service: String,
-    /// Revision to roll back to, from `narun service history` [default: the newest one that ran something different]
+    /// Revision to roll back to, from `narun service history` [default: the newest earlier one that differs, preferring
+    /// one that has run]
     revision: Option<u32>,
     #[command(flatten)]
     wait: WaitArgs,
@@ -150,7 +151,7 @@ pub(crate) struct Start {
 
 /// Stop a service and keep its specification
 ///
-/// A stopped cron spec runs no slots until `narun service start` or `narun cron resume`. Runs in progress continue.
+/// A stopped schedule runs no slots until `narun service start` or `narun cron resume`. Runs in progress continue.
 #[derive(Args, Debug)]
 #[command(after_long_help = "Example:\n  narun service stop web --wait")]
 pub(crate) struct Stop {
@@ -300,7 +301,7 @@ impl Restart {
     }
 }
 
-/// `service info` for a cron spec: the catalog's data, plus the ledger's if it is available.
+/// `service info` for a schedule: the catalog's data, plus the ledger's if it is available.
 async fn cron_info(client: &Client, service: &ServiceForm, output: &mut Output) -> Result<(), Failure> {
     let spec = cron::spec_of(service)?;
     let history = match client.cron_history(&service.service, &HistoryWanted::default()).await {
@@ -362,7 +363,7 @@ impl Delete {
         };
         let is_cron = there.as_ref().is_some_and(|there| there.revision.mode == ServiceMode::Cron);
         let question = match is_cron {
-            true => format!("Delete cron spec `{service}`? Runs in progress will continue."),
+            true => format!("Delete schedule `{service}`? Runs in progress will continue."),
             false => format!("Delete service `{service}` and stop its instances?"),
         };
         if there.is_some() && !confirmed(&question, self.yes)? {
@@ -379,12 +380,12 @@ impl Delete {
         output.answer(&value, || match (existed, is_cron) {
             (false, _) => String::new(),
             (true, false) => format!("service `{service}` deleted\n"),
-            (true, true) => format!("cron spec `{service}` deleted{}\n", left_open(open)),
+            (true, true) => format!("schedule `{service}` deleted{}\n", left_open(open)),
         })
     }
 }
 
-/// The number of unfinished runs of a cron spec, or `None` if the ledger is unavailable.
+/// The number of unfinished runs of a schedule, or `None` if the ledger is unavailable.
 async fn open_runs(client: &Client, cron: &str) -> Option<usize> {
     let history = client.cron_history(cron, &HistoryWanted::default()).await.ok()?;
     // A single node's local history is incomplete.
@@ -392,7 +393,7 @@ async fn open_runs(client: &Client, cron: &str) -> Option<usize> {
     Some(history.rows.iter().filter(|row| row.run_id.is_some() && row.ended_at.is_none()).count())
 }
 
-/// Describes the unfinished runs of a deleted cron spec.
+/// Describes the unfinished runs of a deleted schedule.
 fn left_open(open: Option<usize>) -> String {
     match open {
         None => "; any runs in progress will continue".to_owned(),

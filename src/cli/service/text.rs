@@ -28,7 +28,7 @@ pub(crate) struct Row<'a> {
     running_tags: Vec<&'a str>,
 }
 
-/// The rows of `service list`: one per service and node, one per cron spec, and one per service without any placement.
+/// The rows of `service list`: one per service and node, one per schedule, and one per service without any placement.
 pub(crate) fn rows(services: &[Service]) -> Vec<Row<'_>> {
     let mut rows = Vec::new();
     for service in services {
@@ -407,7 +407,7 @@ Orphaned Instances
         let mut tidy = web();
         tidy.instances.truncate(1);
         assert!(info(&tidy).ends_with("Orphaned Instances\n  (No orphaned instances found)\n"));
-        assert!(!info(&nightly()).contains("Instances"), "a cron spec has runs instead");
+        assert!(!info(&nightly()).contains("Instances"), "a schedule has runs instead");
     }
 
     #[test]

@@ -15,9 +15,9 @@ use crate::cron::text::Info;
 pub(crate) struct Answer<'a> {
     #[serde(flatten)]
     pub(crate) service: &'a Service,
-    /// `None` for a cron spec, which has no instances.
+    /// `None` for a schedule, which has no instances.
     pub(crate) usage: Option<&'a ServiceUsage>,
-    /// Present only for a cron spec.
+    /// Present only for a schedule.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) cron: Option<&'a Info<'a>>,
 }
@@ -33,7 +33,7 @@ pub(crate) fn usage(usage: &ServiceUsage) -> String {
         usage.instances.iter().map(row),
     );
     if usage.instances.iter().any(|one| one.memory_is_summed) {
-        out += "  ~ the sum over its processes: that node has no exact figure without a memory limit\n";
+        out += "  ~ estimated from the instance's processes; set a memory limit for an exact value\n";
     }
     for silent in &usage.silent {
         out += &format!("  no data from node {}: {}\n", silent.node, silent.reason);
@@ -123,7 +123,7 @@ mod tests {
         let (now, max, peak) = (size(12 << 20), size(64 << 20), size(20 << 20));
         assert_eq!(words(lines[3]), format!("web-0 n1 {now} / {max} {peak} 1.23s 15.0s 3 / 4096 1 {}", size(5 << 20)));
         assert_eq!(words(lines[4]), format!("web-1 n1 ~{now} - 1.23s - - - -"));
-        assert!(lines[5].starts_with("  ~ the sum over its processes"), "{text}");
+        assert!(lines[5].starts_with("  ~ estimated from the instance's processes"), "{text}");
         assert_eq!(lines[6], "  no data from node n2: it is down");
         assert_eq!(usage(&ServiceUsage::default()), "");
     }

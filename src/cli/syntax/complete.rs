@@ -27,7 +27,7 @@ pub(crate) struct Complete {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Names {
     Services,
-    /// Services that are cron specs.
+    /// Services that are schedules.
     Crons,
     Nodes,
     Instances,

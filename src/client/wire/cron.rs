@@ -1,4 +1,4 @@
-//! The JSON types for cron specs and the ledger. Pure, plain data. A contract, like all wire types.
+//! The JSON types for schedules and the ledger. Pure, plain data. A contract, like all wire types.
 
 use serde::{Deserialize, Serialize};
 
@@ -17,11 +17,11 @@ pub struct HistoryWanted {
     pub limit: Option<u64>,
 }
 
-/// The history of a cron spec. `GET /v1/cron/{name}/history`
+/// The history of a schedule. `GET /v1/cron/{name}/history`
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug, Default)]
 pub struct CronHistory {
-    /// The cron spec's name.
+    /// The schedule's name.
     pub service: String,
     /// The spec's cron jobs: one or, with `cronScope: node`, one per node. Empty if no voter was reachable.
     pub jobs: Vec<CronJob>,
@@ -106,15 +106,15 @@ pub struct CronsWanted {
     pub after: Option<String>,
     /// Maximum number of items. Default: all.
     pub limit: Option<std::num::NonZeroU32>,
-    /// Number of recent runs per cron spec. Default: 1.
+    /// Number of recent runs per schedule. Default: 1.
     pub runs: Option<u32>,
 }
 
-/// A cron spec with its next due times and last runs. `GET /v1/cron`
+/// A schedule with its next due times and last runs. `GET /v1/cron`
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug, Default)]
 pub struct Cron {
-    /// The cron spec's name.
+    /// The schedule's name.
     pub service: String,
     /// The schedule, as written.
     pub cron_schedule: String,
@@ -128,7 +128,7 @@ pub struct Cron {
     pub rows: Option<Vec<CronRow>>,
 }
 
-/// A member that currently cannot run a cron spec.
+/// A member that currently cannot run a schedule.
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
 pub struct Barred {
@@ -150,7 +150,7 @@ pub struct RunNow {
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
 pub struct RunAsked {
-    /// The cron spec.
+    /// The schedule.
     pub service: String,
     /// The node that was named.
     pub node: Option<String>,
@@ -171,7 +171,7 @@ pub struct Ledger {
     pub quorum: u32,
     /// Number of reachable voters.
     pub in_reach: u32,
-    /// Whether cron specs can fire.
+    /// Whether schedules can fire.
     pub fires: bool,
     /// If `fires` is false, the reason.
     pub why: Option<String>,

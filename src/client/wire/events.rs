@@ -21,7 +21,7 @@ pub struct Event {
     /// The node on which the event happened.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node: Option<String>,
-    /// The service or cron spec.
+    /// The service or schedule.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub service: Option<String>,
     /// The revision number.

@@ -110,11 +110,11 @@ pub struct Status {
     pub version: String,
     /// All members.
     pub nodes: Vec<Node>,
-    /// Instance counts of all services and cron specs.
+    /// Instance counts of all services and schedules.
     pub services: Vec<ServiceCount>,
     /// Current problems, most severe first.
     pub problems: Vec<Problem>,
-    /// Whether cron specs can currently fire; see `ledger`.
+    /// Whether schedules can currently fire; see `ledger`.
     pub cron_fires: bool,
     /// Counters of what the node's network layer has refused, dropped or lost since it started. Zero counters are
     /// omitted.
@@ -324,7 +324,7 @@ pub struct WaitForDrain {
     pub timeout_ms: u64,
 }
 
-/// A service or cron spec. `GET /v1/services`, `GET /v1/services/{name}`
+/// A service or schedule. `GET /v1/services`, `GET /v1/services/{name}`
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
 pub struct Service {
@@ -371,7 +371,7 @@ pub struct Revision {
     pub tag: String,
     /// `service` or `cron`.
     pub mode: ServiceMode,
-    /// The schedule of a cron spec.
+    /// The cron expression of a schedule.
     pub cron_schedule: Option<String>,
     /// Whether the service is stopped.
     pub stopped: bool,
@@ -385,7 +385,7 @@ pub struct Revision {
     pub images: Vec<ImageRef>,
     /// The whole specification, in YAML.
     pub spec: String,
-    /// For a cron spec, whether it is paused or stopped, so that no slot fires.
+    /// For a schedule, whether it is paused or stopped, so that no slot fires.
     #[serde(default)]
     pub suspended: bool,
     /// Whether the revision's binaries and files were released, which rules out a rollback to it.

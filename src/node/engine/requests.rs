@@ -366,7 +366,7 @@ impl Engine {
     fn scale(&mut self, name: &ServiceName, node: Option<&NodeName>, replicas: u32, out: &mut Out) -> Answer {
         let service = self.existing(name)?;
         if service.current.spec.mode != RunMode::Service {
-            let text = format!("`{name}` is a cron spec: it has no replicas");
+            let text = format!("`{name}` is a schedule: it has no replicas");
             return Err(Refusal::new(RefusalCode::Invalid, text).hint(
                 "`concurrencyPolicy: allow` lets its runs overlap, and `cronScope: node` runs it on every node",
             ));
@@ -423,7 +423,7 @@ impl Engine {
     fn running(&self, name: &ServiceName) -> Result<&Service, Refusal> {
         let service = self.existing(name)?;
         if service.current.spec.mode != RunMode::Service {
-            let text = format!("`{name}` is a cron spec: each run starts a new process");
+            let text = format!("`{name}` is a schedule: each run starts a new process");
             return Err(Refusal::new(RefusalCode::Invalid, text).hint(format!("`narun cron run {name}` runs it now")));
         }
         if service.current.revision.stopped {

@@ -230,7 +230,7 @@ fn what_execve_cannot_take_is_refused() {
 
 #[test]
 fn cron_keeps_its_rules() {
-    let needs_cron = "applies only to cron specs; requires `runMode: cron`";
+    let needs_cron = "applies only to schedules; requires `runMode: cron`";
     for (lines, expected) in [
         ("runMode: cron", "`cronSchedule`: missing; `runMode: cron` requires a schedule"),
         ("runMode: cron\ncronSchedule: ''", "`cronSchedule`: missing; `runMode: cron` requires a schedule"),
@@ -238,18 +238,15 @@ fn cron_keeps_its_rules() {
         ("runMode: cron\ncronSchedule: '61 * * * *'", "`cronSchedule`: minute `61`: `61` is not a number from 0 to 59"),
         ("runMode: job\nreplicas: 2", "`replicas`: a job runs only once, expected 1"),
         ("queue: builds", "`queue`: applies only to jobs; requires `runMode: job`"),
-        (
-            "runMode: job\ncronSchedule: '@daily'",
-            "`cronSchedule`: applies only to cron specs; requires `runMode: cron`",
-        ),
-        ("cronSchedule: '@daily'\nreplicas: 2", "`replicas`: a cron spec runs once per scheduled time, expected 1"),
+        ("runMode: job\ncronSchedule: '@daily'", "`cronSchedule`: applies only to schedules; requires `runMode: cron`"),
+        ("cronSchedule: '@daily'\nreplicas: 2", "`replicas`: a schedule runs once per due time, expected 1"),
         (
             "cronSchedule: '@daily'\nnodes: [{name: n1, replicas: 2}]",
-            "`nodes[0].replicas`: a cron spec runs once per scheduled time, expected 1",
+            "`nodes[0].replicas`: a schedule runs once per due time, expected 1",
         ),
         (
             "cronSchedule: '@daily'\nnodes: [{name: all}]",
-            "`nodes[0].name`: a cron spec runs once per scheduled time; omit `nodes` to let any node run it, or set \
+            "`nodes[0].name`: a schedule runs once per due time; omit `nodes` to let any node run it, or set \
              `cronScope: node` to let each node run it",
         ),
         (
@@ -525,9 +522,9 @@ fn mistakes_of_options_name_the_options() {
             "`--env`: `A` has no `=`, expected `NAME=VALUE`",
             "`--env`: `B` is listed more than once",
             "`--env`: must not be empty",
-            "`--job-max-retries`: applies only to cron specs; requires `--run-mode cron`",
+            "`--job-max-retries`: applies only to schedules; requires `--run-mode cron`",
             "`--job-max-retries`: found `-1`, expected a whole number of at least 0",
-            "`--job-timeout-seconds`: applies only to cron specs; requires `--run-mode cron`",
+            "`--job-timeout-seconds`: applies only to schedules; requires `--run-mode cron`",
             "`--name`: `my app` contains ` `; a name may contain only the letters a-z, digits, `-`, `_` and `.`",
             "`--node`: `n/1` contains `/`; a name may contain only the letters a-z, digits, `-`, `_` and `.`",
             "`--replicas`: found text `three`, expected a whole number",
@@ -536,7 +533,7 @@ fn mistakes_of_options_name_the_options() {
     );
     let cron = Flags { run_mode: Some("cron".to_owned()), replicas: Some("2".to_owned()), ..Flags::default() };
     let found = ServiceSpec::from_flags(&cron).unwrap_err().to_string();
-    assert!(found.contains("`--replicas`: a cron spec runs once"), "{found}");
+    assert!(found.contains("`--replicas`: a schedule runs once"), "{found}");
     assert!(found.contains("`--cron-schedule`: missing; `--run-mode cron` requires a schedule"), "{found}");
 }
 

@@ -42,7 +42,7 @@ pub(super) fn findings(known: &Known<'_>) -> Vec<Finding> {
     if let Some(why) = known.ledger.why.as_ref().filter(|_| !known.ledger.fires) {
         let hint =
             "a slot is run only when a majority of the voters agree; `narun status` shows which of them are down";
-        find("no majority", false, format!("no cron spec can fire: {why}"), Some(hint.to_owned()));
+        find("no majority", false, format!("no schedule can fire: {why}"), Some(hint.to_owned()));
     }
     match known.history {
         Err(why) => find("unknown", false, why.clone(), None),
@@ -270,7 +270,7 @@ mod tests {
         assert_eq!(
             said(&spec(), &ledger, &unknown),
             [
-                "no majority false no cron spec can fire: 1 of 3 voters are in reach, and 2 are needed",
+                "no majority false no schedule can fire: 1 of 3 voters are in reach, and 2 are needed",
                 "unknown false the history of `nightly` cannot be told: nobody answers",
                 DUE
             ]

@@ -22,7 +22,7 @@ fn current(node: &Node) -> RevisionView {
 }
 
 fn is_suspended(revision: &RevisionView) -> bool {
-    let RunMode::Cron(cron) = &revision.spec.mode else { panic!("a cron spec") };
+    let RunMode::Cron(cron) = &revision.spec.mode else { panic!("a schedule") };
     cron.policy.suspend
 }
 
@@ -79,6 +79,6 @@ fn what_has_no_sense_is_refused_by_name() {
     ] {
         let refusal = node.request(request).unwrap_err();
         assert_eq!(refusal.code, RefusalCode::Invalid);
-        assert!(refusal.message.contains("is a cron spec") && refusal.hint.unwrap().contains(hint));
+        assert!(refusal.message.contains("is a schedule") && refusal.hint.unwrap().contains(hint));
     }
 }

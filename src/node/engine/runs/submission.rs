@@ -26,7 +26,7 @@ impl Engine {
         let RunMode::Job(job) = spec.mode.clone() else {
             let text = format!("`{}` is not a job", spec.name);
             return Err(Refusal::new(RefusalCode::Invalid, text)
-                .hint("set `runMode: job`, or use `narun deploy` for services and cron specs"));
+                .hint("set `runMode: job`, or use `narun deploy` for services and schedules"));
         };
         if spec.has_volumes() {
             let text = "jobs cannot have volumes: each job runs in a new directory, which is removed when it finishes";

@@ -42,7 +42,9 @@ impl Engine {
             None => match self.last_that_worked(service) {
                 Some(earlier) => earlier,
                 None => {
-                    return refuse(format!("`{name}` has no earlier retained revision that runs something different"));
+                    return refuse(format!(
+                        "`{name}` has no earlier retained revision that differs from the current one"
+                    ));
                 }
             },
         };
