@@ -107,25 +107,31 @@ if [[ -z ${NARUN_TEST_RELEASES-} && -d ../shared/releases ]]; then
     export NARUN_TEST_RELEASES
 fi
 
-# Every command selects the whole workspace: the enabled features are then the same, and nothing is compiled twice.
 cargo_test=(cargo test --locked --profile suite --workspace --no-fail-fast)
 
-# start NAME NICENESS ARG...: runs tests in the background.
+# start NAME NICENESS ARG...: runs the integration test NAME in the background.
 start() {
+    local program
+    program=$(sed -n "s|^ *Executable .*(\(.*/$1-[0-9a-f]*\))|\1|p" "$outputs/build")
     set -m
-    nice -n "$2" "${cargo_test[@]}" "${@:3}" </dev/null >"$outputs/$1" 2>&1 &
+    nice -n "$2" "$program" "${@:3}" </dev/null >"$outputs/$1" 2>&1 &
     beside+=($!)
     set +m
 }
 
-# The compiler finishes before any test starts. Tests with real processes mostly wait, so several run per core. The unit
-# tests have a lower priority, and the simulator, which no real clock affects, has the lowest.
+# The compiler finishes before any test starts. The test programs are then run directly, because cargo would compile some
+# crates again, with other features, for a selection of them. Tests with real processes mostly wait, so several run per
+# core. The unit tests have a lower priority, and the simulator, which no real clock affects, has the lowest.
 all_tests() {
-    local status=0 group
-    "${cargo_test[@]}" --no-run || return
-    start real 0 --test real -- --test-threads=$((2 * $(nproc)))
-    start netsim 19 --test netsim
-    nice -n 5 "${cargo_test[@]}" --lib || status=$?
+    local status=0 group program programs
+    "${cargo_test[@]}" --no-run --color never 2>&1 | tee "$outputs/build" || return
+    start real 0 --test-threads=$((2 * $(nproc)))
+    start netsim 10
+    mapfile -t programs < <(sed -n 's|^ *Executable unittests .*(\(.*\))|\1|p' "$outputs/build")
+    for program in "${programs[@]}"; do
+        echo "test: running $program"
+        nice -n 5 "$program" || status=$?
+    done
     echo "test: waiting for the simulator and the tests with real processes"
     for group in "${beside[@]}"; do
         wait "$group" || status=$?

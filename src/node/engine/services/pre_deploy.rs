@@ -267,15 +267,22 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_knows_of_a_failure_only_from_reports_retries_too() {
+    fn a_failure_is_known_from_reports_alone() {
+        let has_failed = |cluster: &mut SoloCluster| {
+            // A node without an instance of the service never polls the ledger.
+            let engine = &mut cluster.node.engine;
+            let polled = std::mem::take(&mut engine.pre_deploys);
+            let has_failed =
+                engine.has_pre_deploy_failed(engine.services.get(&ServiceName::new("web").unwrap()).unwrap());
+            engine.pre_deploys = polled;
+            has_failed
+        };
         let mut cluster = SoloCluster::with(WEB);
-        for _ in 0..2 {
-            cluster.wait(Duration::from_secs(3));
-            let [(_, run)] = started(&mut cluster)[..] else { panic!("expected one run of `preDeploy`") };
-            cluster.end(run, 3);
-            cluster.wait(Duration::from_secs(3));
-            cluster.node.engine.pre_deploys.known.clear();
-            cluster.node.deploy(WEB).unwrap();
-        }
+        cluster.wait(Duration::from_secs(3));
+        assert!(!has_failed(&mut cluster));
+        let run = started(&mut cluster)[0].1;
+        cluster.end(run, 3);
+        cluster.wait(Duration::from_secs(3));
+        assert!(has_failed(&mut cluster));
     }
 }
