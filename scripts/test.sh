@@ -144,7 +144,8 @@ all_tests() {
 # Every quarter of an hour of every calendar, clusters of 200 nodes, 20,000 slots under overlapping faults, and eight hours
 # of cluster time under lasting faults. Virtual machines need root.
 long_tests() {
-    NARUN_CALENDARS=all NARUN_SIM_NODES=200 NARUN_SIM_SLOTS=20000 NARUN_SIM_HOURS=8 all_tests &&
+    NARUN_CALENDARS=all NARUN_SIM_NODES=200 NARUN_SIM_SEEDS=200 NARUN_SIM_SLOTS=20000 NARUN_SIM_HOURS=8 \
+        NARUN_TRIAL_SLOTS=14000 all_tests &&
         scripts/vm.sh setup && scripts/vm-tests.sh
 }
 

@@ -6,7 +6,7 @@
 //! worlds:
 //!
 //! ```text
-//! scripts/test.sh --test netsim                                        the scenarios and a few hundred seeds
+//! scripts/test.sh --test netsim                                        the scenarios and 80 seeds
 //! NARUN_SIM_SEEDS=5000 scripts/test.sh --test netsim random_seeds      more seeds
 //! NARUN_SIM_SEED=42 scripts/test.sh --test netsim random_seeds         a single seed
 //! NARUN_SIM_SLOTS=100000 scripts/test.sh --test netsim random_slots    more cron slots

@@ -15,7 +15,7 @@ use crate::world::{Plan, World, simulate};
 use crate::{faults, invariants, random, workload};
 
 /// The default number of seeds.
-const SEEDS: u64 = 200;
+const SEEDS: u64 = 80;
 
 /// Overrides the number of seeds.
 const SEEDS_VARIABLE: &str = "NARUN_SIM_SEEDS";

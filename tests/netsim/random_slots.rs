@@ -21,7 +21,7 @@ use crate::world::{Plan, World, simulate};
 use crate::{faults, workload};
 
 /// The default number of slots. Together with the ledger's own simulation, the tests cover 20,000.
-const SLOTS: u64 = 6_000;
+const SLOTS: u64 = 3_000;
 
 /// Overrides the number of slots.
 const SLOTS_VARIABLE: &str = "NARUN_SIM_SLOTS";

@@ -8,9 +8,8 @@ use nix::time::{ClockId, clock_gettime};
 
 use super::*;
 
-/// How many slots to simulate unless `NARUN_TRIAL_SLOTS` is set: a minute and a half on two cores, unoptimised. With
-/// the simulations of whole nodes (`tests/netsim/random_slots.rs`) the total is 20,000.
-const SLOTS: u64 = 14_000;
+/// How many slots to simulate unless `NARUN_TRIAL_SLOTS` is set, as `scripts/test.sh --long` does.
+const SLOTS: u64 = 6_000;
 
 /// A bug must be caught within this much CPU time.
 const CAUGHT_WITHIN: Duration = Duration::from_secs(60);
