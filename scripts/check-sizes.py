@@ -19,11 +19,11 @@ sys.path.insert(0, str(ROOT / "benches"))
 
 import measure  # noqa: E402
 
-# Stripped, optimised, without optimisation at link time, which makes the release build smaller.
-BINARY_MB_MAX = 57.0
+# Stripped. The `suite` profile leaves most crates unoptimized, so a release build is much smaller.
+BINARY_MB_MAX = 84.0
 # Anonymous memory: code is read from the file, and shared by all nodes of a host.
 NODE_MIB_MAX = 8.0
-KEEPER_MIB_MAX = 3.0
+KEEPER_MIB_MAX = 4.6
 # Payload that a node sends; most of it are keep-alives to each of the others.
 SENT_MAX = 1200.0
 

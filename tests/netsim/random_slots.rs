@@ -20,7 +20,7 @@ use crate::random_seeds::{SEED_VARIABLE, heal_all, seed_asked, variable};
 use crate::world::{Plan, World, simulate};
 use crate::{faults, workload};
 
-/// The default number of slots. Together with the ledger's own simulation, the tests cover 20,000.
+/// The default number of slots.
 const SLOTS: u64 = 3_000;
 
 /// Overrides the number of slots.
