@@ -211,7 +211,7 @@ n2    down    2026-11-21T10:00:00Z  3          10.0.0.1:7470
 
 SERVICE  DESIRED  RUNNING  READY  STATE
 old      3        0        0      stopped
-web      3        3        2      short
+web      3        3        2      degraded
 
 Schedules: nightly, weekly (paused)
 
