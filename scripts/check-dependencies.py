@@ -18,7 +18,7 @@ ROOT = Path(__file__).resolve().parent.parent
 KNOWN = {
     "graph": {"targets", "all-features"},
     "licenses": {"allow", "confidence-threshold", "private"},
-    "bans": {"multiple-versions", "wildcards", "deny"},
+    "bans": {"multiple-versions", "wildcards", "allow-wildcard-paths", "deny"},
     "sources": {"unknown-registry", "unknown-git", "allow-registry", "allow-git"},
 }
 
@@ -103,7 +103,7 @@ def ban_faults(packages, rules):
             yield f"`{package['name']}` {package['version']} is banned: {banned[package['name']]}"
         if package["source"] is None and rules["wildcards"] == "deny":
             for dependency in package["dependencies"]:
-                if dependency["req"] == "*":
+                if dependency["req"] == "*" and not (rules.get("allow-wildcard-paths") and "path" in dependency):
                     yield f"`{package['name']}` takes any version of `{dependency['name']}`; name one"
 
 

@@ -191,11 +191,7 @@ export function deploy({ service: given, files = [], isCron = false } = {}) {
         ? h("progress", { value: one.part, "aria-label": `Upload of ${one.name}` })
         : h("span.soft", null, one.images.map((image) => `${image.os}/${image.arch}`).join(", ")),
       " ",
-      h(
-        "button",
-        { type: "button", "aria-label": `Remove ${one.name}`, onclick: () => drop(one.name) },
-        "Remove",
-      ),
+      h("button", { type: "button", "aria-label": `Remove ${one.name}`, onclick: () => drop(one.name) }, "Remove"),
       one.whyNone && h("small", null, ...told(one.whyNone)),
     );
 
@@ -205,7 +201,11 @@ export function deploy({ service: given, files = [], isCron = false } = {}) {
     const isNew = old.length > 0 && sent.some((one) => !old.includes(one.name));
     return (
       isNew &&
-      h("p.warning", null, ...told(`\`${service?.service}\` currently runs \`${old.join(", ")}\`, which will be replaced.`))
+      h(
+        "p.warning",
+        null,
+        ...told(`\`${service?.service}\` currently runs \`${old.join(", ")}\`, which will be replaced.`),
+      )
     );
   };
 

@@ -179,8 +179,7 @@ function signInPage() {
     begin({ token: entry.token });
     entry.token = "";
   };
-  const help =
-    "Run `narun ui` on a cluster host to sign in automatically, or enter a token from `narun token create`.";
+  const help = "Run `narun ui` on a cluster host to sign in automatically, or enter a token from `narun token create`.";
   return [
     h(
       "form.panel.sign-in",

@@ -274,8 +274,7 @@ export function detail(name) {
       content: [
         h("section.top", null, h("h1", null, name)),
         waiting(live),
-        isGone &&
-          h("p", null, "If it was deleted within the last day: ", button("Restore", change(name, "restore"))),
+        isGone && h("p", null, "If it was deleted within the last day: ", button("Restore", change(name, "restore"))),
       ],
     };
   }
