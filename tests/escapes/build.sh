@@ -8,3 +8,5 @@ cd "$(dirname "$0")"
 # shellcheck disable=SC2016  # The inner shell expands them.
 printf '%s\0' ./*.c targets/*.c | xargs -0 -P "$(nproc)" -I{} sh -c \
     'cc -std=gnu11 -O1 -static -pthread -Wall -Wextra -Wno-unused-result -o "$1/$(basename "$2" .c)" "$2"' sh "$into" {}
+# The tests read what each case needs from its source, also as a user who cannot enter this folder.
+cp ./*.c "$into"

@@ -65,7 +65,7 @@ fn no_case_gets_out_as_an_ordinary_user() {
 async fn run_all(built: &Path, who: As) -> usize {
     let mut world = World::new(built).await;
     let (mut held, mut weak, mut wrong) = (BTreeMap::<String, usize>::new(), Vec::new(), Vec::new());
-    for case in Case::all().into_iter().filter(|case| case.is_for(who)) {
+    for case in Case::all(built).into_iter().filter(|case| case.is_for(who)) {
         if let Some(complaint) = world.control(&case, who) {
             wrong.push(format!("{}: {complaint}", case.name));
             continue;

@@ -77,9 +77,9 @@ pub(super) fn folder() -> PathBuf {
 }
 
 impl Case {
-    /// Returns all cases, sorted by name.
-    pub(super) fn all() -> Vec<Self> {
-        let mut cases: Vec<Self> = fs::read_dir(folder())
+    /// Returns all cases that were compiled into `built`, sorted by name.
+    pub(super) fn all(built: &Path) -> Vec<Self> {
+        let mut cases: Vec<Self> = fs::read_dir(built)
             .expect("the folder of the cases")
             .map(|entry| entry.expect("an entry of the folder").path())
             .filter(|path| path.extension().is_some_and(|extension| extension == "c"))
