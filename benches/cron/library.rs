@@ -263,7 +263,7 @@ impl Assignment {
             let wanted = Wanted { nodes: vec![peer.key], begin: Slot(FIRST) };
             leases.insert(LeaseKey::Cron(cron_job(&peer.key)?), wanted);
         }
-        self.ledger.wants(Arc::new(Wants { version: 1, leases }));
+        self.ledger.wants(Arc::new(Wants { may_upgrade: false, version: 1, leases }));
         self.transport.set_members(peers);
         Ok(())
     }
@@ -353,5 +353,5 @@ impl Assignment {
 }
 
 fn cron_job(node: &NodeKey) -> Result<CronKey, Failure> {
-    Ok(CronKey { name: ServiceName::new(&format!("job-{}", node.short()))?, node: None })
+    Ok(CronKey { is_workflow: false, name: ServiceName::new(&format!("job-{}", node.short()))?, node: None })
 }

@@ -69,8 +69,11 @@ pub(crate) async fn propose_run_request(ledger: &dyn LedgerBackend, command: Com
 pub(crate) async fn refused(state: &ApiState, answer: &Answer, failed: &str) -> Refusal {
     match answer {
         Answer::Applied { reply: Reply::Refused(CommandError::Full), .. } => {
-            Refusal::new(RefusalCode::Limit, format!("{failed}: the ledger has reached its limit of jobs or queues"))
-                .hint("`narun queue set --keep` sets how many finished jobs are kept")
+            Refusal::new(RefusalCode::Limit, format!("{failed}: the ledger has reached a limit on jobs or queues"))
+                .hint(match state.node.view().is_ledger_upgraded {
+                    true => "`narun status` names the limit; wait for queued jobs to finish, or cancel some",
+                    false => "`narun queue set --keep` sets how many finished jobs are kept",
+                })
         }
         Answer::Applied { reply: Reply::Refused(error), .. } => {
             Refusal::new(RefusalCode::Conflict, format!("{failed}: {error}"))

@@ -139,6 +139,7 @@ fn router(state: ApiState) -> Router {
         .fallback(no_such_resource)
         .method_not_allowed_fallback(no_such_method)
         .layer(middleware::from_fn_with_state(gate, access::guard))
+        .layer(middleware::from_fn(server::complete::to_completion))
         .with_state(state)
 }
 

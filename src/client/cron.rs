@@ -18,6 +18,12 @@ impl Client {
         self.awaiting(LEDGER).get(&format!("{}?{}", path(name, "history"), query_text(&pairs))).await
     }
 
+    /// The slots of a scheduled workflow, with their runs.
+    pub async fn workflow_history(&self, name: &str, limit: Option<u64>) -> Result<CronHistory, ClientError> {
+        let query = limit.map(|limit| format!("?limit={limit}")).unwrap_or_default();
+        self.awaiting(LEDGER).get(&format!("/v1/workflows/{}/history{query}", escaped(name))).await
+    }
+
     /// Requests a manual run of a schedule.
     pub async fn cron_run(&self, name: &str, run: &RunNow) -> Result<RunAsked, ClientError> {
         self.awaiting(LEDGER).post(&path(name, "run"), run).await

@@ -47,6 +47,8 @@ pub use remote::Remote;
 
 use narun_sys::socket;
 
+use crate::wire::Departure;
+use crate::wire::impact::{Impact, ImpactWanted};
 use wire::{
     BackedUp, Backup, Blob, Deleted, Deploy, ErrorBody, ErrorWords, FileDeleted, FileStored, HasLeft, Image,
     InstanceRestart, InstanceRestarted, Label, Labelled, LogEvent, Logs, MadeTicket, NewFile, NewSecret, NewTicket,
@@ -246,19 +248,29 @@ impl Client {
     }
 
     /// Removes a member permanently.
-    pub async fn remove_node(&self, name: &str, force: bool) -> Result<RemovedNode, ClientError> {
-        let path = format!("/v1/nodes/{}?force={force}", escaped(name));
-        decode(&self.handing_over().send(Method::DELETE, &path, empty()).await?)
+    pub async fn remove_node(&self, name: &str, how: &Departure) -> Result<RemovedNode, ClientError> {
+        let path = format!("/v1/nodes/{}?{}", escaped(name), query_of(how));
+        decode(&self.handing_over(how).send(Method::DELETE, &path, empty()).await?)
     }
 
     /// Permanently removes the connected node from its cluster. The node then exits.
-    pub async fn leave(&self, force: bool) -> Result<HasLeft, ClientError> {
-        decode(&self.handing_over().send(Method::POST, &format!("/v1/leave?force={force}"), empty()).await?)
+    pub async fn leave(&self, how: &Departure) -> Result<HasLeft, ClientError> {
+        decode(&self.handing_over(how).send(Method::POST, &format!("/v1/leave?{}", query_of(how)), empty()).await?)
     }
 
-    /// A client for requests that wait until a ledger vote has been handed over.
-    fn handing_over(&self) -> Self {
-        Self { timeout: self.timeout.max(HANDED_OVER_WITHIN), ..self.awaiting("another member to take over its vote") }
+    /// What an operation would move, stop or lose. Nodes before 0.13.0 respond with `not_found`.
+    pub async fn impact(&self, wanted: &ImpactWanted) -> Result<Impact, ClientError> {
+        self.awaiting(LEDGER).get(&format!("/v1/impact?{}", query_of(wanted))).await
+    }
+
+    /// A client for requests that wait until a member has handed everything over.
+    fn handing_over(&self, how: &Departure) -> Self {
+        match how.timeout_ms {
+            Some(timeout_ms) => self.clone().within(Duration::from_millis(timeout_ms) + HANDED_OVER_WITHIN),
+            None => {
+                Self { timeout: self.timeout.max(HANDED_OVER_WITHIN), ..self.awaiting("other members to take over") }
+            }
+        }
     }
 
     /// All services.
@@ -603,3 +615,15 @@ pub fn query_text(pairs: &[(&str, &String)]) -> String {
 
 /// A stream of bytes.
 pub type Content = BoxStream<'static, io::Result<Bytes>>;
+
+/// The query string for a struct of plain fields. Fields that are null or false are left out, since earlier versions
+/// reject keys that they do not know.
+fn query_of(fields: &impl Serialize) -> String {
+    let Ok(serde_json::Value::Object(fields)) = serde_json::to_value(fields) else { return String::new() };
+    let pairs = fields.iter().filter_map(|(key, value)| match value {
+        serde_json::Value::Null | serde_json::Value::Bool(false) => None,
+        serde_json::Value::String(text) => Some(format!("{key}={}", escaped(text))),
+        other => Some(format!("{key}={other}")),
+    });
+    pairs.collect::<Vec<_>>().join("&")
+}

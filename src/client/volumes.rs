@@ -2,9 +2,9 @@
 
 use hyper::Method;
 
-use crate::wire::volumes::{Volume, VolumeDeletion, VolumesDeleted};
+use crate::wire::volumes::{Volume, VolumeDeletion, VolumeUndeletion, VolumesDeleted, VolumesUndeleted};
 use crate::wire::{Endpoint, Restoration, Revised, Rollback};
-use crate::{Client, ClientError, decode, empty, query_text, service_path};
+use crate::{Client, ClientError, decode, empty, query_of, service_path};
 
 impl Client {
     /// All volumes.
@@ -12,15 +12,23 @@ impl Client {
         self.awaiting("other nodes").get("/v1/volumes").await
     }
 
+    /// All volumes, including the deleted ones that can still be restored.
+    pub async fn volumes_with_deleted(&self) -> Result<Vec<Volume>, ClientError> {
+        self.awaiting("other nodes").get("/v1/volumes?deleted=true").await
+    }
+
+    /// Restores deleted volumes of a service.
+    pub async fn undelete_volumes(
+        &self,
+        service: &str,
+        which: &VolumeUndeletion,
+    ) -> Result<VolumesUndeleted, ClientError> {
+        self.post(&format!("/v1/volumes/{}/undelete", crate::escaped(service)), which).await
+    }
+
     /// Deletes volumes of a service.
     pub async fn delete_volumes(&self, service: &str, which: &VolumeDeletion) -> Result<VolumesDeleted, ClientError> {
-        let VolumeDeletion { index, volume, node, unused } = which;
-        let index = index.map(|index| index.to_string());
-        let unused = unused.then(|| "true".to_owned());
-        let pairs = [("index", &index), ("volume", volume), ("node", node), ("unused", &unused)];
-        let pairs: Vec<(&str, &String)> =
-            pairs.iter().filter_map(|(key, value)| Some((*key, value.as_ref()?))).collect();
-        let path = format!("/v1/volumes/{}?{}", crate::escaped(service), query_text(&pairs));
+        let path = format!("/v1/volumes/{}?{}", crate::escaped(service), query_of(which));
         decode(&self.send(Method::DELETE, &path, empty()).await?)
     }
 

@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use crate::ids::{BlobHash, InstanceId, ServiceName, VolumeId};
+use crate::time::Wall;
 
 /// A data directory.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -126,6 +127,16 @@ impl Layout {
     /// The volumes, one directory per instance.
     pub fn volumes(&self) -> PathBuf {
         self.root.join("volumes")
+    }
+
+    /// The deleted volumes that can still be restored.
+    pub fn deleted_volumes(&self) -> PathBuf {
+        self.volumes().join(".deleted")
+    }
+
+    /// The folder of a volume that was deleted at this time.
+    pub fn deleted_volume(&self, id: &VolumeId, at: Wall) -> PathBuf {
+        self.deleted_volumes().join(format!("{}@{}@{}", folder_of(&id.instance, id.origin), id.name, at.0))
     }
 
     /// The folder of a volume.

@@ -40,6 +40,12 @@ pub struct NodeSettings {
     #[n(6)]
     #[cbor(default)]
     pub discarded: Vec<HeldVolume>,
+    /// Volumes, deleted or still to be deleted, that the node must not keep for a day.
+    #[cbor(n(7), skip_if = "Vec::is_empty")]
+    pub purged: Vec<HeldVolume>,
+    /// Deleted volumes that the node must restore.
+    #[cbor(n(8), skip_if = "Vec::is_empty")]
+    pub undeleted: Vec<HeldVolume>,
 }
 
 /// Whether `text` has the form `HOST:PORT`. The name is not resolved.
@@ -98,6 +104,8 @@ mod tests {
             at: Wall(5),
             addresses: vec!["10.0.0.2:7470".into()],
             discarded: Vec::new(),
+            purged: Vec::new(),
+            undeleted: Vec::new(),
         };
         let start =
             BTreeMap::from([("zone".into(), "a".into()), ("disk".into(), "ssd".into()), ("x".into(), "y".into())]);

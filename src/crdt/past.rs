@@ -128,7 +128,8 @@ mod tests {
         let labels = BTreeMap::new();
         let addresses = Vec::new();
         let (author, discarded) = (NodeKey(key), Vec::new());
-        NodeSettings { number: 0, labels, drained: None, author, at: Wall(0), addresses, discarded }.encode()
+        let (at, purged, undeleted) = (Wall(0), Vec::new(), Vec::new());
+        NodeSettings { number: 0, labels, drained: None, author, at, addresses, discarded, purged, undeleted }.encode()
     }
 
     fn id(number: u32) -> RevisionId {

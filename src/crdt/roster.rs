@@ -157,6 +157,9 @@ pub struct Facts {
     /// The port of the HTTPS API, if other hosts can reach it.
     #[n(13)]
     pub http: Option<u16>,
+    /// The disk of the data directory is full, so other nodes are preferred for runs.
+    #[cbor(n(14), skip_if = "is_false")]
+    pub is_disk_full: bool,
 }
 
 /// A user-facing description of a host problem. It must not contain fluctuating numbers, because every change is
@@ -198,6 +201,9 @@ pub struct Volumes {
     /// Sorted by name.
     #[n(0)]
     pub volumes: Vec<HeldVolume>,
+    /// The deleted volumes that can still be restored. Their `since` is the time of the deletion.
+    #[cbor(n(1), skip_if = "Vec::is_empty")]
+    pub deleted: Vec<HeldVolume>,
 }
 
 /// The most recent audit entries of a node.
@@ -580,6 +586,10 @@ impl Roster {
     pub fn tree(&self) -> &HashTree {
         &self.tree
     }
+}
+
+fn is_false(value: &bool) -> bool {
+    !value
 }
 
 #[cfg(test)]

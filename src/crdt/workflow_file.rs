@@ -26,6 +26,9 @@ pub struct WorkflowFile {
     /// Whether the triggers in `on` are disabled.
     #[cbor(n(4), default)]
     pub is_paused: bool,
+    /// Since when the workflow has had its schedule without a pause, if that was before this revision.
+    #[n(5)]
+    pub scheduled_since: Option<Wall>,
 }
 
 impl WorkflowFile {

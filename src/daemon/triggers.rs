@@ -1,7 +1,8 @@
-//! Starts workflow runs on schedules and on events. Wiring; the rules are in [`triggers`].
+//! Starts workflow runs on events. Wiring; the rules are in [`triggers`].
 //!
-//! The ledger's leader does this. The ledger accepts each slot once, and never after a later slot. Two nodes that both
-//! believe they lead therefore do no harm, and a new leader continues where the previous one stopped.
+//! The ledger's leader does this. While a member runs 0.12.1, the leader also starts scheduled runs, as that version
+//! does. The ledger then accepts each slot once, and never after a later slot, so two nodes that both believe they lead
+//! do no harm.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -12,15 +13,14 @@ use futures::stream::BoxStream;
 use narun_api::ApiState;
 use narun_api::monitoring::events;
 use narun_api::workflows::runs;
-use narun_api::workflows::start::begin_alone;
 use narun_client::wire::events::Event;
 use narun_core::ids::ServiceName;
 use narun_core::time::Wall;
-use narun_engine::view::WorkflowView;
+use narun_engine::input::{Cause, Request, StartWorkflow, Starter};
 use narun_ledger::job::JobQuery;
 use narun_ledger::question::{Answer, Question};
 use narun_ledger::runner::triggers::{self, Triggered, Triggers};
-use narun_ledger::workflow_run::{NewWorkflowRun, WorkflowRunQuery};
+use narun_ledger::workflow_run::WorkflowRunQuery;
 use narun_node::clock::SystemClock;
 use narun_node::shells::Clock;
 
@@ -52,7 +52,10 @@ pub(crate) async fn keep(state: ApiState) {
             last = Some(event.id);
             continue;
         }
-        known.update(&state.node.view().workflows.iter().map(|one| (&one.name, &one.file)).collect::<Vec<_>>());
+        let view = state.node.view();
+        // A workflow written by a later version is left to nodes that can parse it.
+        let readable = view.workflows.iter().filter_map(|one| Some((&one.name, &one.file, one.outline.as_ref()?)));
+        known.update(&readable.collect::<Vec<_>>());
         let wanted = known.event_kinds();
         if feed.as_ref().map_or("", |(kinds, _)| kinds) != wanted {
             // Events since the workflow was deployed count too.
@@ -63,7 +66,9 @@ pub(crate) async fn keep(state: ApiState) {
         if feed.is_none() || since.is_none() {
             (last, since) = (None, Some(SystemClock.now().wall));
         }
-        fire(&state, &known).await;
+        if !view.is_ledger_upgraded && !view.are_members_upgraded {
+            fire(&state, &known).await;
+        }
     }
 }
 
@@ -85,24 +90,33 @@ async fn fire(state: &ApiState, known: &Triggers) {
     let Ok(page) = runs::page(state, triggers::open_runs()).await else { return };
     for triggered in due {
         let Some((slot, overlap)) = triggered.next_slot(&page, now) else { continue };
-        let view = WorkflowView { name: triggered.name.clone(), file: triggered.file.clone() };
-        let with = |new| NewWorkflowRun { slot: Some(slot), overlap, ..new };
-        begin_alone(state, (&view, &triggered.workflow), Ok(BTreeMap::new()), "schedule", with).await;
+        start(state, triggered, Ok(BTreeMap::new()), "schedule", Cause::Slot(slot, overlap)).await;
     }
 }
 
 async fn begin_for(state: &ApiState, triggered: &Triggered, event: &Event) {
-    let Triggered { file, workflow, .. } = triggered;
-    let view = WorkflowView { name: workflow.name.clone(), file: file.clone() };
-    let value = serde_json::to_value(event).unwrap_or_default();
     let causes = causes_of(state, event).await;
     if triggered.is_among(&causes) {
-        tracing::debug!(workflow = %workflow.name, event = event.kind, "ignoring an event caused by the workflow's own run");
+        tracing::debug!(workflow = %triggered.name, event = event.kind, "ignoring an event caused by the workflow's own run");
         return;
     }
-    let given = workflow.triggers.of_events.filled("event", &value);
-    let with = |new| NewWorkflowRun { causes: causes.clone(), ..new };
-    begin_alone(state, (&view, workflow), given, &format!("event {}", event.kind), with).await;
+    let inputs =
+        triggered.workflow.triggers.of_events.filled("event", &serde_json::to_value(event).unwrap_or_default());
+    start(state, triggered, inputs, &format!("event {}", event.kind), Cause::Event(causes)).await;
+}
+
+/// Starts a run. The engine records one that cannot start as a failed run, unless the ledger is unavailable.
+async fn start(
+    state: &ApiState,
+    triggered: &Triggered,
+    inputs: Result<BTreeMap<String, String>, String>,
+    owner: &str,
+    cause: Cause,
+) {
+    let start = StartWorkflow { name: triggered.name.clone(), inputs, key: None, by: Starter::trigger(owner), cause };
+    if let Err(error) = state.node.request(Request::StartWorkflow(Box::new(start))).await {
+        tracing::warn!(workflow = %triggered.name, owner, %error, "cannot start a workflow run");
+    }
 }
 
 /// The workflows that caused an event: the workflow of its run, or of the run that its job is a step of, and the

@@ -167,7 +167,7 @@ fn samples() -> Vec<(&'static str, &'static str, Vec<u8>)> {
 /// A short log, its snapshot, and related requests and responses.
 fn ledger_samples() -> Vec<(&'static str, &'static str, Vec<u8>)> {
     let (node, session) = (NodeKey([1; 32]), SessionId(1));
-    let cron_job = CronKey { name: ServiceName::new("backup").unwrap(), node: None };
+    let cron_job = CronKey { is_workflow: false, name: ServiceName::new("backup").unwrap(), node: None };
     let gap = Gap { first: Slot(101), last: Slot(109), count: 9, reason: GapReason::Missed };
     let claim = Claim {
         run: RunId([4; 16]),

@@ -1,10 +1,10 @@
-//! Deliberate bugs that the checker in `ledger::sim` must find. Pure.
+//! Deliberate bugs that the checker in `ledger::sim` or the invariants in `tests/netsim/` must find. Pure.
 //!
 //! Outside tests, [`bug!`] is `false` and none of this is compiled. In a test, a bug is enabled for one thread while
 //! its [`Switch`] exists.
 
 /// Whether this bug is enabled.
-#[cfg(test)]
+#[cfg(any(test, feature = "testing"))]
 macro_rules! bug {
     ($bug:ident) => {
         $crate::bugs::is_on($crate::bugs::Bug::$bug)
@@ -12,17 +12,17 @@ macro_rules! bug {
 }
 
 /// Always false outside tests.
-#[cfg(not(test))]
+#[cfg(not(any(test, feature = "testing")))]
 macro_rules! bug {
     ($bug:ident) => {
         false
     };
 }
 
-#[cfg(test)]
-pub(super) use switch::{Bug, Switch, is_on};
+#[cfg(any(test, feature = "testing"))]
+pub use switch::{Bug, Switch, is_on};
 
-#[cfg(test)]
+#[cfg(any(test, feature = "testing"))]
 mod switch {
     use std::cell::Cell;
 
@@ -33,12 +33,12 @@ mod switch {
     macro_rules! bugs {
         ($($(#[doc = $doc:literal])+ $name:ident,)+) => {
             #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-            pub(crate) enum Bug {
+            pub enum Bug {
                 $($(#[doc = $doc])+ $name,)+
             }
 
             impl Bug {
-                pub(crate) const ALL: &[Bug] = &[$(Bug::$name,)+];
+                pub const ALL: &[Bug] = &[$(Bug::$name,)+];
             }
         };
     }
@@ -128,17 +128,41 @@ mod switch {
         StepsOutliveCancel,
         /// A step runs on a node that does not have its workspace.
         StepLeavesWorkspace,
+        /// Several retries of one workflow run are started.
+        RetriedTwice,
+        /// A plan is applied although another run was applying one while it was made.
+        AppliesOverlap,
+        /// Jobs and steps that were waiting in a restored state are started.
+        RestoredWorkRuns,
+        /// Slots between a backup and its restore are decided again.
+        RestoredSlotsRun,
+        /// A slot of a workflow can still be decided in the old way after the upgrade.
+        BothSchedulersRun,
+        /// The cron job of a workflow ignores the slots that were decided before the upgrade.
+        EarlierSlotsForgotten,
     }
 
-    pub(crate) fn is_on(bug: Bug) -> bool {
+    impl Bug {
+        /// The bugs that other tests than `ledger::sim` find.
+        pub const ELSEWHERE: &[Bug] = &[
+            Bug::RetriedTwice,
+            Bug::AppliesOverlap,
+            Bug::RestoredWorkRuns,
+            Bug::RestoredSlotsRun,
+            Bug::BothSchedulersRun,
+            Bug::EarlierSlotsForgotten,
+        ];
+    }
+
+    pub fn is_on(bug: Bug) -> bool {
         ON.get() == Some(bug)
     }
 
     /// Enables a bug in this thread until dropped.
-    pub(crate) struct Switch(());
+    pub struct Switch(());
 
     impl Switch {
-        pub(crate) fn on(bug: Option<Bug>) -> Self {
+        pub fn on(bug: Option<Bug>) -> Self {
             assert_eq!(ON.replace(bug), None, "one bug at a time");
             Self(())
         }

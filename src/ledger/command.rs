@@ -4,10 +4,10 @@ use narun_core::ids::{NodeKey, RunId, ServiceName, WorkflowRunId};
 use narun_core::time::Wall;
 use narun_crdt::document::RevisionId;
 
-use crate::job::{JobGrant, JobReport, NewJob, QueueSettings};
+use crate::job::{JobGrant, JobReport, NewJob, QueueSettings, QueueUpdate};
 use crate::run::{Fence, Gap, OnNodeLoss, Overlap, Run, RunEnd, Trigger};
 use crate::time::{LedgerTime, Slot};
-use crate::workflow_run::{ApprovalDecision, NewWorkflowRun, WorkflowRunMoves, WorkflowRunStep};
+use crate::workflow_run::{ApprovalDecision, NewWorkflowRun, ResealedPlan, WorkflowRunMoves, WorkflowRunStep};
 
 /// What a lease is for.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, minicbor::Encode, minicbor::Decode)]
@@ -24,12 +24,22 @@ pub enum LeaseKey {
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, minicbor::Encode, minicbor::Decode)]
 #[cbor(map)]
 pub struct CronKey {
-    /// The name of the spec. All its revisions share the cron job.
+    /// Whether the name is a workflow's. Workflows and specs have separate names.
+    #[cbor(n(2), skip_if = "crate::is_default")]
+    pub is_workflow: bool,
+    /// The name of the spec or workflow. All its revisions share the cron job.
     #[n(0)]
     pub name: ServiceName,
     /// Set with `cronScope: node`.
     #[n(1)]
     pub node: Option<NodeKey>,
+}
+
+impl CronKey {
+    /// The cron job of a workflow's schedule.
+    pub fn of_workflow(name: &ServiceName) -> Self {
+        Self { is_workflow: true, name: name.clone(), node: None }
+    }
 }
 
 /// The log index at which the session was opened.
@@ -196,7 +206,7 @@ pub enum Command {
         #[n(0)]
         job: RunId,
     },
-    /// By any node: a user changes a queue.
+    /// By any node: replaces all settings of a queue. Used until the ledger is upgraded.
     #[n(17)]
     SetQueue {
         #[n(0)]
@@ -241,6 +251,64 @@ pub enum Command {
         #[n(0)]
         workflow_run: WorkflowRunId,
     },
+    /// By the leader: every member runs 0.13.0 or later, whose rules apply from this entry on. 0.12.1 does not know this
+    /// command or the later ones.
+    #[n(24)]
+    Upgrade,
+    /// By any node: a user changes some settings of a queue. Resuming a queue also releases its held jobs.
+    #[n(25)]
+    UpdateQueue {
+        #[n(0)]
+        queue: ServiceName,
+        #[n(1)]
+        update: QueueUpdate,
+    },
+    /// By any node: starts a workflow run whose steps fit in one entry.
+    #[n(26)]
+    SubmitWorkflowRun {
+        #[n(0)]
+        run: Box<NewWorkflowRun>,
+        #[n(1)]
+        steps: Vec<WorkflowRunStep>,
+    },
+    /// By any node: replaces a waiting plan with the same plan, encrypted for other nodes.
+    #[n(27)]
+    ResealPlan(#[n(0)] Box<ResealedPlan>),
+    /// By any node: it is about to remove a member. The reply lists all recent departures, so that of two nodes that
+    /// depart at once, the later one does not rely on the earlier one.
+    #[n(28)]
+    Depart(#[n(0)] Departure),
+    /// By the same node: withdraws a departure.
+    #[n(29)]
+    Stay(#[n(0)] Departure),
+}
+
+impl Command {
+    /// Whether 0.12.1 cannot read the command, or would drop a part of it.
+    pub fn needs_upgrade(&self) -> bool {
+        match self {
+            Self::UpdateQueue { .. }
+            | Self::SubmitWorkflowRun { .. }
+            | Self::ResealPlan(_)
+            | Self::Depart(_)
+            | Self::Stay(_) => true,
+            Self::Grant { lease: LeaseKey::Cron(key), .. } => key.is_workflow,
+            Self::StartWorkflowRun(new) => new.needs_upgrade(),
+            Self::AddSteps { steps, .. } => steps.iter().any(WorkflowRunStep::needs_upgrade),
+            _ => false,
+        }
+    }
+}
+
+/// One attempt to remove a member.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, minicbor::Encode, minicbor::Decode)]
+#[cbor(map)]
+pub struct Departure {
+    #[n(0)]
+    pub node: NodeKey,
+    /// A random ID, so that a late withdrawal does not affect a later attempt.
+    #[n(1)]
+    pub id: u64,
 }
 
 /// Decides all slots of a cron job up to `upto`.
@@ -313,6 +381,7 @@ impl Claim {
             end: None,
             last_failure: None,
             reruns: 0,
+            workflow_run: None,
         }
     }
 }
@@ -338,6 +407,9 @@ pub enum Reply {
     /// For a workflow run, this and `Skipped` hold the bytes of its ID.
     #[n(5)]
     Submitted(#[n(0)] Vec<RunId>),
+    /// The members that have departed recently or are about to, including the one that the command names.
+    #[n(6)]
+    Departing(#[n(0)] Vec<NodeKey>),
 }
 
 /// Why the state machine rejects a command.
@@ -384,4 +456,8 @@ pub enum CommandError {
     #[error("the ledger has no such job")]
     #[n(11)]
     NoJob,
+    /// Another retry of the same run is open or has succeeded.
+    #[error("the run was already retried as `{0}`")]
+    #[n(12)]
+    Retried(#[n(0)] WorkflowRunId),
 }

@@ -106,6 +106,10 @@ pub struct NewJob {
     /// The workflow step that the job runs, if any.
     #[n(15)]
     pub step: Option<StepOf>,
+    /// Set if `body` is a [patch](crate::workflow_run::patch) to the shared body of this step of the same workflow run.
+    /// Responses always contain the whole body.
+    #[n(16)]
+    pub base: Option<u32>,
 }
 
 /// The request ID for a client's idempotency key.
@@ -170,6 +174,10 @@ pub struct Job {
     /// The workspace shared with other steps, or empty. Set only in responses to the job's node.
     #[cbor(n(14), default)]
     pub workspace: String,
+    /// The job was queued in a state that was restored from a backup, so it may have run since. It is not assigned
+    /// until a user resumes its queue.
+    #[cbor(n(15), skip_if = "crate::is_default")]
+    pub is_held: bool,
 }
 
 /// Restricts a job to one node.
@@ -272,7 +280,7 @@ impl Job {
 
     /// Whether the job is ready to be assigned.
     pub fn waits(&self) -> bool {
-        self.run.end.is_none() && self.run.node.is_none() && self.not_before.is_none()
+        self.run.end.is_none() && self.run.node.is_none() && self.not_before.is_none() && !self.is_held
     }
 
     /// The delay before the next attempt.
@@ -335,10 +343,14 @@ impl Default for QueueSettings {
 }
 
 /// A change to the settings of a queue. `None` keeps a setting.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, minicbor::Encode, minicbor::Decode)]
+#[cbor(map)]
 pub struct QueueUpdate {
+    #[n(0)]
     pub is_paused: Option<bool>,
+    #[n(1)]
     pub kept_max: Option<u32>,
+    #[n(2)]
     pub kept_seconds: Option<u64>,
 }
 
@@ -377,6 +389,9 @@ pub struct ClassSample {
     pub class: JobClass,
     #[n(1)]
     pub body: JobBody,
+    /// Whether the class's jobs are steps that must run where their workspace is.
+    #[cbor(n(2), skip_if = "crate::is_default")]
+    pub is_pinned: bool,
 }
 
 /// A filter for jobs. All given conditions must hold.

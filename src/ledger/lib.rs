@@ -9,7 +9,10 @@
 //! and covers all slots up to the one that it claims. The state machine rejects it if the cursor has moved. If two
 //! nodes claim one slot, the first claim in the log therefore wins and the other is rejected, however late it arrives.
 //!
-//! - `command`, `run`, `job`, `workflow_run`, `question`, `time`: the shared types.
+//! Voters of different versions must compute the same state. The rules of 0.12.1 therefore apply until the entry
+//! [`command::Command::Upgrade`], which the leader proposes once every member runs 0.13.0 or later.
+//!
+//! - `command`, `run`, `job`, `workflow_run`, `question`, `survey`, `time`: the shared types.
 //! - `machine`: the replicated state machine.
 //! - `runner`: each node's part: it keeps a session, claims slots and executes runs.
 //! - `leader`: the leader's work outside the log: sessions, leases and time.
@@ -17,10 +20,8 @@
 //! - `raft`: the shell around all of this: openraft, its storage and its network.
 //! - `sim`: the whole ledger in simulated time, for tests.
 
-// A comment that only repeats a name is no documentation.
-
 #[macro_use]
-mod bugs;
+pub mod bugs;
 
 #[cfg_attr(not(test), deny(clippy::disallowed_methods, clippy::disallowed_types))]
 pub mod command;
@@ -38,6 +39,8 @@ pub mod run;
 #[cfg_attr(not(test), deny(clippy::disallowed_methods, clippy::disallowed_types))]
 pub mod runner;
 #[cfg_attr(not(test), deny(clippy::disallowed_methods, clippy::disallowed_types))]
+pub mod survey;
+#[cfg_attr(not(test), deny(clippy::disallowed_methods, clippy::disallowed_types))]
 pub mod time;
 #[cfg_attr(not(test), deny(clippy::disallowed_methods, clippy::disallowed_types))]
 pub mod voters;
@@ -46,3 +49,8 @@ pub mod workflow_run;
 
 #[cfg(test)]
 mod sim;
+
+/// Whether a field can be left out of the encoding, so that values that do not use it keep their earlier bytes.
+fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
+}

@@ -9,6 +9,7 @@ use narun_core::time::Wall;
 use crate::command::{Command, CronKey, LeaseKey, Reply, SessionId};
 use crate::job::{ClassSample, Job, JobBlob, JobPage, JobQuery, Offer, QueueCounts, Watched};
 use crate::run::{Gap, Run, Trigger};
+use crate::survey::{Survey, SurveyScope};
 use crate::time::Slot;
 use crate::workflow_run::{WorkflowRunPage, WorkflowRunQuery};
 
@@ -72,6 +73,9 @@ pub enum Question {
     /// Lists workflow runs. The leader responds.
     #[n(10)]
     WorkflowRuns(#[n(0)] WorkflowRunQuery),
+    /// What has gone wrong, and what depends on a node. The leader responds. 0.12.1 does not know this request.
+    #[n(11)]
+    Survey(#[n(0)] SurveyScope),
 }
 
 /// The first eight bytes of a job's ID, as a number.
@@ -141,6 +145,9 @@ pub enum Answer {
     /// See [`Question::WorkflowRuns`].
     #[n(15)]
     WorkflowRuns(#[n(0)] WorkflowRunPage),
+    /// See [`Question::Survey`].
+    #[n(16)]
+    Survey(#[n(0)] Box<Survey>),
 }
 
 /// A page of events, in log order.
@@ -251,6 +258,9 @@ pub struct NodeUpdate {
     pub clock_ahead_ms: Option<i64>,
     #[cbor(n(6), default)]
     pub jobs: JobUpdate,
+    /// Whether the ledger has applied [`Command::Upgrade`].
+    #[cbor(n(7), skip_if = "crate::is_default")]
+    pub is_upgraded: bool,
 }
 
 /// What changed for the jobs of one node.

@@ -1,6 +1,6 @@
 //! A run as the ledger stores it, and the slots that had no run. Pure.
 
-use narun_core::ids::{NodeKey, RunId};
+use narun_core::ids::{NodeKey, RunId, WorkflowRunId};
 use narun_core::time::Wall;
 use narun_crdt::document::RevisionId;
 
@@ -79,13 +79,17 @@ pub struct Run {
     /// [`Run::attempts_max`].
     #[n(16)]
     pub reruns: u32,
+    /// The workflow run that a slot of a workflow has started. From then on the run has no node, and it ends with the
+    /// workflow run.
+    #[n(17)]
+    pub workflow_run: Option<WorkflowRunId>,
 }
 
 impl Run {
     /// Whether the run is waiting for its next attempt: the last attempt has ended or lost its node, and the next has
     /// not been claimed.
     pub fn is_waiting(&self) -> bool {
-        self.end.is_none() && (self.last_failure.is_some() || self.node.is_none())
+        self.end.is_none() && self.workflow_run.is_none() && (self.last_failure.is_some() || self.node.is_none())
     }
 
     /// The maximum number of attempts, including reruns for lost nodes.
@@ -123,6 +127,18 @@ pub struct RunEnd {
 }
 
 impl RunEnd {
+    /// Why the run or attempt ended, if the exit code does not explain it.
+    pub fn reason(&self) -> Option<String> {
+        self.error.clone().or_else(|| match (self.status, self.signal) {
+            (RunStatus::Timeout, _) => Some("exceeded `jobTimeoutSeconds` and was stopped".to_owned()),
+            (RunStatus::Replaced, _) => Some("was stopped for a later slot".to_owned()),
+            (RunStatus::Aborted, _) => Some("was stopped together with its node or its spec".to_owned()),
+            (RunStatus::Lost, _) => Some("its node was lost: the outcome is unknown".to_owned()),
+            (_, Some(signal)) => Some(format!("ended by signal {signal}")),
+            (_, None) => None,
+        })
+    }
+
     /// Returns a copy with the error text truncated to [`ERROR_LEN_MAX`] bytes.
     pub fn shortened(&self) -> Self {
         let shortened = |text: &String| text[..text.floor_char_boundary(ERROR_LEN_MAX)].to_owned();
@@ -160,6 +176,23 @@ pub enum RunStatus {
     /// Abandoned after losing several nodes. Jobs only.
     #[n(8)]
     Dead,
+}
+
+impl RunStatus {
+    /// The word in JSON and tables.
+    pub fn word(self) -> &'static str {
+        match self {
+            Self::Success => "success",
+            Self::Failure => "failure",
+            Self::Timeout => "timeout",
+            Self::FailureToStart => "failure-to-start",
+            Self::Replaced => "replaced",
+            Self::Aborted => "aborted",
+            Self::Lost => "lost",
+            Self::Cancelled => "cancelled",
+            Self::Dead => "dead",
+        }
+    }
 }
 
 /// What to do with a run whose node is lost during an attempt. Between two attempts, another node simply makes the next

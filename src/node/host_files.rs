@@ -12,10 +12,11 @@ use std::time::Duration;
 use nix::fcntl::{Flock, FlockArg};
 use tokio::sync::mpsc;
 
-use narun_core::ids::{InstanceId, ServiceName, VolumeId, VolumeName, attempt_digits, workflow_run_digits};
+use narun_core::ids::{InstanceId, ServiceName, VolumeId, attempt_digits, workflow_run_digits};
 use narun_core::layout::{Layout, owner_of};
 use narun_core::plan::{JOB_PREFIX, given_dir};
 use narun_crdt::secret::Sealing;
+use narun_engine::effect::VolumeChange;
 use narun_engine::input::{Data, FilesEvent, Input, SecretEvent};
 use narun_exec::logs::segments;
 use narun_folders::remove::remove;
@@ -23,6 +24,7 @@ use narun_secrets::vault::{self, Vault};
 use narun_workflow::REPOSITORY_LOCK;
 
 use crate::shells::Files;
+use crate::volume_files;
 
 /// The name prefix of directories that are being removed. No instance name starts with it.
 const GONE: &str = ".gone-";
@@ -105,21 +107,11 @@ impl Files for HostFiles {
     }
 
     fn list_volumes(&mut self) {
-        self.begin(|layout| FilesEvent::Volumes(volumes(layout)));
+        self.begin(|layout| volume_files::list(layout));
     }
 
-    fn remove_volume(&mut self, id: VolumeId) {
-        self.begin(move |layout| {
-            if let Err(error) = put_one_aside(&layout.volume(&id), &layout.volumes()) {
-                tracing::warn!(volume = %id, %error, "cannot delete a volume");
-                return FilesEvent::Volumes(volumes(layout));
-            }
-            tracing::info!(volume = %id, "deleting a volume");
-            // Delete in the background, because there may be many files.
-            let layout = layout.clone();
-            std::thread::spawn(move || remove_gone(&layout));
-            FilesEvent::VolumeRemoved(id)
-        });
+    fn change_volumes(&mut self, changes: Vec<(VolumeId, VolumeChange)>) {
+        self.begin(move |layout| volume_files::change(layout, &changes));
     }
 }
 
@@ -145,7 +137,7 @@ fn is_program(path: &Path) -> bool {
 }
 
 /// The names in a folder.
-fn names(folder: &Path) -> impl Iterator<Item = String> + use<> {
+pub(crate) fn names(folder: &Path) -> impl Iterator<Item = String> + use<> {
     let entries = fs::read_dir(folder).into_iter().flatten().flatten();
     entries.filter_map(|entry| entry.file_name().into_string().ok())
 }
@@ -181,22 +173,6 @@ fn files_of(layout: &Layout, instance: &InstanceId) -> impl Iterator<Item = (u32
     })
 }
 
-/// All volumes on the disk.
-fn volumes(layout: &Layout) -> BTreeSet<VolumeId> {
-    let of_instance = |folder: String| {
-        let owner = owner_of(&folder).into_iter();
-        let folder = layout.volumes().join(folder);
-        owner.flat_map(move |(instance, origin)| {
-            let is_folder = |name: &String| folder.join(name).symlink_metadata().is_ok_and(|found| found.is_dir());
-            let found: Vec<String> = names(&folder).filter(is_folder).collect();
-            found.into_iter().filter_map(move |name| {
-                Some(VolumeId { instance: instance.clone(), origin, name: VolumeName::new(&name).ok()? })
-            })
-        })
-    };
-    names(&layout.volumes()).flat_map(of_instance).collect()
-}
-
 /// Renames an instance's directories for deletion. Renaming is atomic, so a later start never finds a half-deleted
 /// directory.
 fn put_aside(layout: &Layout, instance: &InstanceId, data: Data) -> io::Result<()> {
@@ -212,7 +188,7 @@ fn put_aside(layout: &Layout, instance: &InstanceId, data: Data) -> io::Result<(
     }
 }
 
-fn put_one_aside(path: &Path, folder: &Path) -> io::Result<()> {
+pub(crate) fn put_one_aside(path: &Path, folder: &Path) -> io::Result<()> {
     match path.symlink_metadata() {
         Ok(metadata) if metadata.is_dir() => {
             let name = path.file_name().unwrap_or_default().to_string_lossy();
@@ -230,7 +206,7 @@ fn put_one_aside(path: &Path, folder: &Path) -> io::Result<()> {
 
 /// Removes directories that were renamed for deletion, including by an earlier process, and job files left by earlier
 /// versions.
-fn remove_gone(layout: &Layout) {
+pub(crate) fn remove_gone(layout: &Layout) {
     let given = given_dir(Path::new(JOB_PREFIX));
     let is_left = |name: &String| {
         let job = given.to_str().and_then(|prefix| name.strip_prefix(prefix));
@@ -320,31 +296,6 @@ mod tests {
         assert_eq!(left(layout.instances()), ["backup-1".to_owned()].into());
         assert_eq!(left(layout.logs()), ["other-web-0".to_owned(), "web-01".to_owned()].into());
         assert!(outside.join("kept").exists());
-    }
-
-    #[tokio::test]
-    async fn volumes_are_found_and_deleted() {
-        let dir = tempfile::tempdir().unwrap();
-        let layout = Layout::new(dir.path());
-        let id = |origin, name: &str| VolumeId {
-            instance: InstanceId { service: service("db"), index: 1 },
-            origin,
-            name: VolumeName::new(name).unwrap(),
-        };
-        for id in [id(0, "data"), id(4, "data"), id(4, "wal")] {
-            fs::create_dir_all(layout.volume(&id)).unwrap();
-        }
-        fs::create_dir_all(layout.volumes().join("lost+found")).unwrap();
-        fs::write(layout.volumes().join("db-1/note"), "").unwrap();
-        let (sender, mut inputs) = mpsc::channel(4);
-        let mut files = HostFiles::new(layout.clone(), sender, Vault::generate().into());
-        files.list_volumes();
-        let all = [id(0, "data"), id(4, "data"), id(4, "wal")];
-        assert_eq!(next(&mut inputs).await, FilesEvent::Volumes(all.into()));
-        files.remove_volume(id(4, "data"));
-        assert_eq!(next(&mut inputs).await, FilesEvent::VolumeRemoved(id(4, "data")));
-        files.list_volumes();
-        assert_eq!(next(&mut inputs).await, FilesEvent::Volumes([id(0, "data"), id(4, "wal")].into()));
     }
 
     #[tokio::test]

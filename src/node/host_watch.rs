@@ -49,10 +49,11 @@ impl HostWatch {
     fn look(&self) -> HostState {
         let unwritable = self.databases.iter().find_map(FreeSpace::trouble);
         let mut host_problems = Vec::new();
-        if let Some(what) = unwritable.clone().or_else(|| lacks_space(&self.data_dir)) {
+        let lack = unwritable.clone().or_else(|| lacks_space(&self.data_dir));
+        if let Some(what) = &lack {
             host_problems.push(HostProblem {
                 message: format!("no space on the disk of `{}`: {what}", self.data_dir.display()),
-                hint: "free up space: until then, program output is lost and nothing new can be deployed there"
+                hint: "free up space: until then, program output is lost, and the node accepts no deploys or jobs"
                     .to_owned(),
             });
         }
@@ -62,7 +63,7 @@ impl HostWatch {
                 hint: "log lines are being dropped; check where the node's standard error goes".to_owned(),
             });
         }
-        HostState { host_problems, unwritable }
+        HostState { host_problems, unwritable, is_disk_full: lack.is_some() }
     }
 }
 

@@ -32,5 +32,6 @@ pub mod sessions;
 pub mod store;
 pub mod stores;
 pub mod usage;
+mod volume_files;
 
 pub mod config;

@@ -197,7 +197,7 @@ impl<N: Network, D: Disk, P: Processes, B: Blobs, F: Files, L: Agreement, C: Clo
             Effect::ListData => files.list_data(),
             Effect::RemoveData(service, data) => files.remove_data(service, data),
             Effect::ListVolumes => files.list_volumes(),
-            Effect::RemoveVolume(id) => files.remove_volume(id),
+            Effect::ChangeVolumes(changes) => files.change_volumes(changes),
             Effect::Seal(sealing) => files.seal(*sealing),
             Effect::AskLedger { id, question } => ledger.ask(id, question),
             Effect::Wants(wants) => ledger.wants(wants),

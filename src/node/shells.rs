@@ -12,6 +12,7 @@ use narun_core::ids::{NodeKey, ServiceName, VolumeId};
 use narun_core::time::{Mono, Now};
 use narun_crdt::admission::{Peer, Signed};
 use narun_crdt::secret::Sealing;
+use narun_engine::effect::VolumeChange;
 use narun_engine::effect::{Change, Committed};
 use narun_engine::input::Data;
 use narun_ledger::leader::Wants;
@@ -58,8 +59,8 @@ pub trait Files {
     fn remove_data(&mut self, service: ServiceName, data: Data);
     /// Lists the volumes on this node.
     fn list_volumes(&mut self);
-    /// Deletes a volume.
-    fn remove_volume(&mut self, id: VolumeId);
+    /// Deletes, sets aside or restores volumes, and then lists them.
+    fn change_volumes(&mut self, changes: Vec<(VolumeId, VolumeChange)>);
 }
 
 /// The ledger, for decisions that need consensus.

@@ -1,5 +1,6 @@
 // Windows over the page, questions and messages.
 
+import { call, query } from "./api.js";
 import { h, render } from "./dom.js";
 import { redraw } from "./live.js";
 import { told } from "./parts.js";
@@ -76,9 +77,10 @@ export function complain(error) {
  *
  * @param {string} name
  * @param {() => Promise<any>} deed
- * @param {{ done?: string, kind?: string, label?: string, ask?: string }} [how] `ask`: what to ask first, since it cannot be undone
+ * @param {{ done?: string, kind?: string, label?: string, ask?: string, impact?: Record<string, string> }} [how]
+ *   `ask`: what to ask first, since it cannot be undone. `impact`: the query for the consequences to show with it.
  */
-export function button(name, deed, { done, kind = "", label, ask } = {}) {
+export function button(name, deed, { done, kind = "", label, ask, impact } = {}) {
   return h(
     "button",
     {
@@ -88,7 +90,11 @@ export function button(name, deed, { done, kind = "", label, ask } = {}) {
       "aria-label": label,
       onclick: async (/** @type {Event} */ event) => {
         const pressed = /** @type {HTMLButtonElement} */ (event.currentTarget);
-        if (ask && !(await confirmed(name, ask))) return;
+        /** @type {import("./types").Consequence[]} */
+        let consequences = [];
+        const find = async () => ({ consequences } = await call("GET", `v1/impact?${query(impact ?? {})}`));
+        if (impact && !(await act(find))) return;
+        if (ask && !(await confirmed(name, ask, consequences))) return;
         pressed.disabled = true;
         await act(deed, done);
         pressed.disabled = false;
@@ -98,14 +104,20 @@ export function button(name, deed, { done, kind = "", label, ask } = {}) {
   );
 }
 
-/** @param {string} name @param {string} text */
-export function confirmed(name, text) {
+/** @param {string} name @param {string} text @param {import("./types").Consequence[]} [consequences] */
+export function confirmed(name, text, consequences = []) {
   return /** @type {Promise<boolean>} */ (
     new Promise((resolve) => {
       dialog(
         name,
         (close) => [
           h("p", null, ...told(text)),
+          consequences.length > 0 &&
+            h(
+              "ul.consequences",
+              null,
+              ...consequences.map((one) => h("li", null, h("strong", null, `${one.fate}: `), ...told(one.message))),
+            ),
           h(
             "footer",
             null,

@@ -1,6 +1,6 @@
 // What programs are given: shared files, secrets and volumes.
 
-import { ask, call, named, save, upload } from "./api.js";
+import { ask, call, named, query, save, upload } from "./api.js";
 import { h } from "./dom.js";
 import { look, redraw } from "./live.js";
 import { act, button, complain, confirmed, dialog, say } from "./dialogs.js";
@@ -79,14 +79,31 @@ function setSecret(old) {
   ]);
 }
 
-/** @param {string} kind @param {string} name @param {string[]} users */
-function remove(kind, name, users) {
-  const used = users.length > 0 ? ` ${users.join(", ")} still use${users.length === 1 ? "s" : ""} it.` : "";
+/** Deletes a volume, or restores a deleted one. @param {Volume} volume */
+function volumeAction({ service, instance, volume, node, state }) {
+  const which = { index: instance.slice(instance.lastIndexOf("-") + 1), volume, node };
+  if (state === "deleted" || state === "deleting")
+    return button(
+      "Undelete",
+      () => call("POST", `v1/volumes/${named(service)}/undelete`, { ...which, index: Number(which.index) }),
+      { label: `Undelete the volume ${volume} of ${instance}`, done: `\`${instance}/${volume}\` is being restored` },
+    );
+  return button("Delete", () => call("DELETE", `v1/volumes/${named(service)}?${query(which)}`), {
+    label: `Delete the volume ${volume} of ${instance}`,
+    kind: "danger",
+    ask: `Delete the volume \`${volume}\` of \`${instance}\` on \`${node}\`?`,
+    impact: { operation: "delete-volumes", name: service, ...which },
+  });
+}
+
+/** @param {string} kind @param {string} name */
+function remove(kind, name) {
   return button("Delete", () => call("DELETE", `v1/${kind}/${named(name)}?force=true`), {
     label: `Delete ${name}`,
     kind: "danger",
     done: `\`${name}\` was deleted`,
-    ask: `Delete \`${name}\`?${used} This cannot be undone.`,
+    ask: `Delete \`${name}\`? This cannot be undone.`,
+    impact: { operation: kind === "files" ? "delete-file" : "delete-secret", name },
   });
 }
 
@@ -94,7 +111,7 @@ export function page() {
   const [files, secrets, volumes] = [
     look("v1/files", { when: /^(file|revision)-/ }),
     look("v1/secrets", { when: /^(secret|revision)-/ }),
-    look("v1/volumes", { when: /^(instance|service)-/ }),
+    look("v1/volumes?deleted=true", { when: /^(instance|service)-/ }),
   ];
   const operates = may("operate");
   return {
@@ -153,7 +170,7 @@ export function page() {
                       "span.buttons",
                       null,
                       button("Download", () => download(file), { label: `Download ${file.name}` }),
-                      remove("files", file.name, file.used_by),
+                      remove("files", file.name),
                     ),
                 ),
               ),
@@ -191,7 +208,7 @@ export function page() {
                         { "aria-label": `New value for ${secret.name}`, onclick: () => setSecret(secret) },
                         "New value",
                       ),
-                      remove("secrets", secret.name, secret.used_by),
+                      remove("secrets", secret.name),
                     ),
                 ),
               ),
@@ -207,7 +224,7 @@ export function page() {
             row: (/** @type {Volume} */ volume) =>
               h(
                 "tr",
-                { key: `${volume.instance} ${volume.volume} ${volume.node}` },
+                { key: `${volume.instance} ${volume.volume} ${volume.node} ${volume.since}` },
                 h(
                   "th",
                   { scope: "row" },
@@ -223,22 +240,7 @@ export function page() {
                 h(
                   "td.num",
                   null,
-                  operates &&
-                    volume.state !== "used" &&
-                    volume.state !== "deleting" &&
-                    button(
-                      "Delete",
-                      () =>
-                        call(
-                          "DELETE",
-                          `v1/volumes/${named(volume.service)}?index=${volume.instance.slice(volume.instance.lastIndexOf("-") + 1)}&volume=${named(volume.volume)}&node=${named(volume.node)}`,
-                        ),
-                      {
-                        label: `Delete the volume ${volume.volume} of ${volume.instance}`,
-                        kind: "danger",
-                        ask: `Delete the volume \`${volume.volume}\` of \`${volume.instance}\` on \`${volume.node}\` and all its data? This cannot be undone.`,
-                      },
-                    ),
+                  operates && volume.state !== "used" && volumeAction(volume),
                 ),
               ),
           })

@@ -126,13 +126,15 @@ export function detail(name) {
               ? button("Uncordon", post("uncordon"), { done: `\`${name}\` accepts instances again` })
               : button("Drain", post("drain"), {
                   done: `\`${name}\` is being drained`,
-                  ask: `Drain \`${name}\`? Its instances move to other nodes, and it receives no new work until you uncordon it.`,
+                  ask: `Drain \`${name}\`? It receives no new work until you uncordon it.`,
+                  impact: { operation: "drain", name },
                 })),
           may("operate") && h("button", { onclick: () => label(node) }, "Labels"),
           may("admin") &&
             button("Remove", remove, {
               kind: "danger",
               ask: `Remove the node \`${name}\` from the cluster? It stops all its instances, and can only rejoin as a new node.`,
+              impact: { operation: "remove", name },
             }),
         ),
       ),

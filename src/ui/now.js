@@ -102,6 +102,8 @@ function shown(problem, all) {
       return button("Drain", post(`v1/nodes/${named(name)}/drain`), {
         label: `Drain ${name}`,
         done: `\`${name}\` is being drained`,
+        ask: `Drain \`${name}\`? It receives no new work until you uncordon it.`,
+        impact: { operation: "drain", name },
       });
     return null;
   };

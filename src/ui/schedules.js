@@ -158,6 +158,7 @@ export function detail(name) {
             button("Delete", remove(name, "schedules"), {
               kind: "danger",
               ask: `Delete the schedule \`${name}\`?`,
+              impact: { operation: "delete-service", name },
             }),
           ],
         ),

@@ -59,6 +59,7 @@ function actions(service) {
     button("Delete", remove(name, "services"), {
       kind: "danger",
       ask: `Delete the service \`${name}\`? It stops now. Its data is deleted after 24 hours.`,
+      impact: { operation: "delete-service", name },
     }),
   ];
 }

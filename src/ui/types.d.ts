@@ -10,8 +10,17 @@ export interface Session {
   run_as: string[];
   expires: string | null;
 }
+export interface Consequence {
+  fate: "lost" | "stops" | "kept" | "finishes" | "moves";
+  kind: string;
+  subject: string;
+  message: string;
+  needs_force: boolean;
+}
 export interface Problem {
   subject: string;
+  kind: string;
+  code: string;
   message: string;
   hint: string;
 }

@@ -215,6 +215,7 @@ export function detail(name, id) {
             button("Delete", remove, {
               kind: "danger",
               ask: `Delete the workflow \`${name}\`? Active runs continue.`,
+              impact: { operation: "delete-workflow", name },
             }),
           ],
         ),

@@ -86,6 +86,7 @@ impl Agreement for SimAgreement {
 /// Names a request for the trace.
 fn word(question: &Question) -> String {
     match question {
+        Question::Survey(_) => "survey".to_owned(),
         Question::Propose(command) => {
             let text = format!("{command:?}");
             let end = text.find([' ', '(']).unwrap_or(text.len());

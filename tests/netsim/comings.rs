@@ -16,6 +16,7 @@ use narun_gossip::event::Admit;
 
 use crate::random::{self, Stream};
 use crate::world::World;
+use narun_engine::input::Departing;
 
 /// The minimum number of members.
 const MEMBERS_MIN: usize = 3;
@@ -134,7 +135,7 @@ impl Comings {
     async fn remove(&mut self, world: &mut World, host: usize) {
         let node = world.hosts[host].name.clone();
         world.trace.record(node.as_str(), "to be removed", &[]);
-        let request = Request::RemoveNode { node, force: !world.plan.has_ledger };
+        let request = Request::RemoveNode { node, how: Departing::forced(!world.plan.has_ledger) };
         if let Some(Ok(Response::Removed { .. })) = world.ask(self.porter, request).await {
             world.journal.strike(world.hosts[host].key);
             self.to_go.remove(&host);
@@ -143,7 +144,7 @@ impl Comings {
 
     async fn leave(&mut self, world: &mut World, host: usize) {
         world.trace.record(world.hosts[host].name.as_str(), "to leave", &[]);
-        match world.ask(host, Request::Leave { force: !world.plan.has_ledger }).await {
+        match world.ask(host, Request::Leave(Departing::forced(!world.plan.has_ledger))).await {
             Some(Ok(Response::Left)) => world.journal.strike(world.hosts[host].key),
             // Some nodes may have seen the request, so a node that started to leave must be removed.
             None => drop(self.to_go.insert(host)),

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use narun_core::ids::{ServiceName, VolumeId};
 use narun_crdt::secret::{Reader, Sealing};
+use narun_engine::effect::VolumeChange;
 use narun_engine::input::{Data, FilesEvent, Input, SecretEvent};
 use narun_node::shells::Files;
 
@@ -15,6 +16,11 @@ pub(crate) fn sealed_for(readers: &[(Reader, String)]) -> Vec<u8> {
     readers.iter().flat_map(|(_, key)| [key.as_str(), ","]).collect::<String>().into_bytes()
 }
 
+/// Whether a host can decrypt a sealed value.
+pub(crate) fn is_sealed_for(sealed: &[u8], host: &str) -> bool {
+    String::from_utf8_lossy(sealed).contains(&format!("age1{host},"))
+}
+
 /// A node process's handle to its host's files.
 pub(crate) struct SimFiles {
     pub(crate) outbox: Outbox,
@@ -24,7 +30,10 @@ pub(crate) struct SimFiles {
 
 impl Files for SimFiles {
     fn seal(&mut self, sealing: Sealing) {
-        let Sealing { name, version, readers, .. } = sealing;
+        let Sealing { name, version, readers, sealed } = sealing;
+        if !is_sealed_for(&sealed, self.keeper.host()) {
+            return self.outbox.put(Input::Secret(SecretEvent::Failed { name }));
+        }
         let sealed = sealed_for(&readers);
         let readers = readers.into_iter().map(|(reader, _)| reader).collect();
         self.outbox.put(Input::Secret(SecretEvent::Sealed { name, version, readers, sealed }));
@@ -44,11 +53,11 @@ impl Files for SimFiles {
     }
 
     fn list_volumes(&mut self) {
-        self.outbox.put(Input::Files(FilesEvent::Volumes(self.keeper.volumes())));
+        self.outbox.put(Input::Files(self.keeper.listed_volumes()));
     }
 
-    fn remove_volume(&mut self, id: VolumeId) {
-        self.keeper.remove_volume(&id);
-        self.outbox.put(Input::Files(FilesEvent::VolumeRemoved(id)));
+    fn change_volumes(&mut self, changes: Vec<(VolumeId, VolumeChange)>) {
+        changes.into_iter().for_each(|(id, change)| self.keeper.change_volume(id, change));
+        self.list_volumes();
     }
 }

@@ -10,6 +10,7 @@
 //! NARUN_SIM_SEEDS=5000 scripts/test.sh --test netsim random_seeds      more seeds
 //! NARUN_SIM_SEED=42 scripts/test.sh --test netsim random_seeds         a single seed
 //! NARUN_SIM_SLOTS=100000 scripts/test.sh --test netsim random_slots    more cron slots
+//! NARUN_SIM_SEEDS=500 scripts/test.sh --test netsim random_operators   more planned operations
 //! NARUN_SIM_HOURS=24 scripts/test.sh --test netsim long_lives          longer worlds with cron jobs
 //! NARUN_SIM_TRACE=1                                                 also print each event as it happens
 //! ```
@@ -29,6 +30,7 @@ mod network;
 mod processes;
 mod program;
 mod signatures;
+mod steps;
 
 mod outbox;
 mod random;
@@ -40,11 +42,13 @@ mod comings;
 mod faults;
 mod forgery;
 mod operations;
+mod operator;
 mod workload;
 
 mod invariants;
 mod journal;
 
+mod random_operators;
 mod random_seeds;
 mod random_slots;
 mod scenarios;

@@ -10,7 +10,9 @@ use narun_core::confinement::Enforced;
 use narun_core::ids::{RunId, ServiceName, VolumeId};
 use narun_core::plan::{Ended, Kept, LaunchPlan, PortProbe, ProcessEvent};
 use narun_core::time::Mono;
-use narun_engine::input::Input;
+use narun_crdt::roster::HeldVolume;
+use narun_engine::effect::VolumeChange;
+use narun_engine::input::{FilesEvent, Input};
 use narun_node::shells::Processes;
 
 use crate::blobs::Shelf;
@@ -21,6 +23,7 @@ use crate::outbox::Outbox;
 use crate::program::Program;
 use crate::random::{self, Stream};
 use crate::stamps::Stamps;
+use crate::steps;
 use crate::trace::Trace;
 
 /// How long a keeper without a node waits before it stops replaceable instances: the failure detection time plus the
@@ -48,6 +51,7 @@ struct State {
     runs: BTreeMap<RunId, Run>,
     /// The volumes on the host's disk.
     volumes: BTreeSet<VolumeId>,
+    deleted_volumes: BTreeSet<HeldVolume>,
     next_pid: u32,
     /// Counts keeper deaths, to invalidate operations that an earlier keeper started.
     generation: u64,
@@ -77,6 +81,7 @@ impl Keeper {
             stream,
             runs: BTreeMap::new(),
             volumes: BTreeSet::new(),
+            deleted_volumes: BTreeSet::new(),
             next_pid: 100,
             generation: 0,
             node: None,
@@ -95,14 +100,31 @@ impl Keeper {
         self.lock().volumes.clone()
     }
 
-    /// Deletes a volume. Records a violation if the volume is in use.
-    pub(crate) fn remove_volume(&self, id: &VolumeId) {
+    pub(crate) fn host(&self) -> &str {
+        &self.0.host
+    }
+
+    /// The result of a scan for volumes.
+    pub(crate) fn listed_volumes(&self) -> FilesEvent {
+        let state = self.lock();
+        FilesEvent::Volumes { present: state.volumes.clone(), deleted: state.deleted_volumes.clone() }
+    }
+
+    /// Deletes or restores a volume. Records a violation if the volume is in use.
+    pub(crate) fn change_volume(&self, id: VolumeId, change: VolumeChange) {
         let mut state = self.lock();
-        let uses = |run: &Run| run.lives() && run.kept.plan.volumes.iter().any(|volume| volume.id == *id);
-        if state.runs.values().any(uses) {
+        let uses = |run: &Run| run.lives() && run.kept.plan.volumes.iter().any(|volume| volume.id == id);
+        if state.runs.values().any(uses) && !matches!(change, VolumeChange::Purge(_)) {
             self.0.trace.violated("volumes in use stay", &format!("{id} on {}", self.0.host));
         }
-        state.volumes.remove(id);
+        let State { volumes, deleted_volumes, .. } = &mut *state;
+        let held = |since| HeldVolume { id: id.clone(), since };
+        match change {
+            VolumeChange::Remove => volumes.remove(&id),
+            VolumeChange::SetAside(at) => volumes.remove(&id) && deleted_volumes.insert(held(at)),
+            VolumeChange::Restore(at) => deleted_volumes.remove(&held(at)) && volumes.insert(id.clone()),
+            VolumeChange::Purge(at) => deleted_volumes.remove(&held(at)),
+        };
     }
 
     /// The number of runs held, including exited runs that are not yet acknowledged.
@@ -197,7 +219,7 @@ impl Keeper {
         if let Err(text) = verified::check(&plan, &self.0.shelf) {
             self.0.trace.violated("verified bytes only", &format!("on {}: {text}", self.0.host));
         }
-        let Some(program) = Program::of_args(&plan.args) else {
+        let Some(program) = steps::program(&plan, &self.0.host).or_else(|| Program::of_args(&plan.args)) else {
             return self.0.trace.violated("plans carry arguments", &format!("{}: {:?}", plan.instance, plan.args));
         };
         state.next_pid += 1;
@@ -311,6 +333,10 @@ impl Keeper {
             held.kept.ended = Some(ended);
             if let Some(stamp) = held.stamp {
                 keeper.0.stamps.end(stamp);
+            }
+            held.kept.report = steps::report(&held.kept.plan).filter(|_| code == Some(0));
+            if let Some(text) = held.kept.report.clone() {
+                keeper.tell(&state, ProcessEvent::Reported { run, text });
             }
             keeper.tell(&state, ProcessEvent::Exited { run, ended });
         });

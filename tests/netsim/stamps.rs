@@ -14,6 +14,7 @@ use narun_core::ids::ServiceName;
 use narun_core::plan::LaunchPlan;
 use narun_ledger::time::Slot;
 
+use crate::steps::{self, Step};
 use crate::trace::Trace;
 
 /// Marks the environment of a spec that every node runs separately.
@@ -37,6 +38,8 @@ pub(crate) struct Stamp {
     /// Whether every node runs the slot separately.
     pub(crate) is_each_node: bool,
     is_rerun: bool,
+    /// Set if the attempt runs a workflow step.
+    pub(crate) step: Option<Step>,
 }
 
 /// All stamps of a world; cheap to clone.
@@ -130,5 +133,6 @@ fn read(host: &str, plan: &LaunchPlan, began: Duration) -> Result<Stamp, &'stati
         ended: None,
         is_each_node: env.get(EACH_NODE.0) == Some(&EACH_NODE.1),
         is_rerun: env.get(RERUNS.0) == Some(&RERUNS.1),
+        step: steps::step(plan),
     })
 }

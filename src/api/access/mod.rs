@@ -75,11 +75,6 @@ pub(crate) struct Access {
 }
 
 impl Access {
-    /// Access for narun itself, when it acts on a request that was already authorized.
-    pub(crate) fn of_narun(who: &str) -> Self {
-        Self { who: who.to_owned(), from: None, token: None, token_id: None }
-    }
-
     /// The token's holder; empty for local users.
     pub(crate) fn holder(&self) -> String {
         self.token.as_ref().map(|token| token.holder.clone()).unwrap_or_default()

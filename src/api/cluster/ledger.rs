@@ -76,7 +76,7 @@ fn voter(view: &View, key: &NodeKey) -> Voter {
 /// A node's name or, for a former member, a prefix of its key.
 pub(crate) fn name_of(view: &View, key: &NodeKey) -> String {
     let found = view.nodes.iter().find(|node| node.key == *key);
-    found.map_or_else(|| key.short(), |node| node.name.to_string())
+    found.map(|node| &node.name).or(view.former.get(key)).map_or_else(|| key.short(), ToString::to_string)
 }
 
 #[cfg(test)]

@@ -1,5 +1,6 @@
 //! Routes for the cluster itself: status, nodes, tickets and the ledger.
 
+pub(crate) mod impact;
 pub(crate) mod ledger;
 pub(crate) mod nodes;
 pub(crate) mod status;

@@ -12,7 +12,7 @@ use narun_core::capacity::Capacity;
 use narun_core::ids::NodeName;
 use narun_core::refusal::{Refusal, RefusalCode};
 use narun_engine::effect::Response;
-use narun_engine::input::Request;
+use narun_engine::input::{Departing, Request};
 use narun_engine::view::{DrainView, NodeView, View};
 
 use crate::ApiState;
@@ -99,7 +99,7 @@ async fn set(state: &ApiState, node: &NodeName, request: Request) -> Result<Json
 }
 
 /// Resolves the name of a member in this node's view. A typo fails here, with a suggestion.
-fn member(state: &ApiState, name: &str) -> Result<NodeName, Refusal> {
+pub(super) fn member(state: &ApiState, name: &str) -> Result<NodeName, Refusal> {
     let name = NodeName::new(name).map_err(invalid)?;
     find(&state.node.view(), name.as_str()).map(|node| node.name.clone())
 }
@@ -115,28 +115,32 @@ pub(crate) fn find<'a>(view: &'a View, name: &str) -> Result<&'a NodeView, Refus
     })
 }
 
-/// `DELETE /v1/nodes/{name}`: responds once the node's ledger vote, if any, has been handed over
+/// `DELETE /v1/nodes/{name}`: responds once the node has handed over its data and its ledger vote
 pub(crate) async fn remove(
     State(state): State<ApiState>,
     Path(name): Path<String>,
-    Params(Departure { force }): Params<Departure>,
+    Params(asked): Params<Departure>,
 ) -> Result<Json<RemovedNode>, ApiError> {
     let node = NodeName::new(&name).map_err(invalid)?;
-    match state.node.request(Request::RemoveNode { node, force }).await? {
+    match state.node.request(Request::RemoveNode { node, how: departing(Departure { now: true, ..asked }) }).await? {
         Response::Removed { existed } => Ok(Json(RemovedNode { node: name, removed: existed })),
         other => Err(unexpected(&other).into()),
     }
 }
 
-/// `POST /v1/leave`: removes the responding node in the same way
+/// `POST /v1/leave`: removes the responding node in the same way, after its jobs have finished
 pub(crate) async fn leave(
     State(state): State<ApiState>,
-    Params(Departure { force }): Params<Departure>,
+    Params(asked): Params<Departure>,
 ) -> Result<Json<HasLeft>, ApiError> {
-    match state.node.request(Request::Leave { force }).await? {
+    match state.node.request(Request::Leave(departing(asked))).await? {
         Response::Left => Ok(Json(HasLeft { left: true })),
         other => Err(unexpected(&other).into()),
     }
+}
+
+fn departing(Departure { force, now, timeout_ms }: Departure) -> Departing {
+    Departing { force, waits_for_work: !now, within: timeout_ms.map_or(Departing::WITHIN, Duration::from_millis) }
 }
 
 pub(crate) fn node_of(node: &NodeView) -> Node {

@@ -8,20 +8,22 @@ use axum::http::StatusCode;
 
 use narun_client::wire::cron::Ledger;
 use narun_client::wire::{API_VERSION, BackedUp, Backup, Health, Problem, ServiceCount, Status, Version};
-use narun_engine::view::{InstanceState, ServiceView, View};
+use narun_engine::effect::Response;
+use narun_engine::input::Request;
+use narun_engine::view::{self, InstanceState, ServiceView, View};
 use narun_gossip::transport::{PROTOCOL_MAJOR, ReachabilityHint};
-use narun_node::clock::SystemClock;
-use narun_node::shells::Clock;
 
 use super::ledger::ledger;
 use super::nodes::node_of;
 use crate::ApiState;
 use crate::backends::NetworkBackend;
-use crate::cron::problems::problems;
 use crate::explain::cron::is_suspended;
 use crate::explain::wait::counts;
 use crate::server::error::{ApiError, Body, invalid};
 use crate::services::mode_word;
+
+/// How long a status waits for a new search for problems, which asks the ledger. After that it lists those of the last one.
+const SEARCHED_WITHIN: Duration = Duration::from_millis(1_500);
 
 /// `GET /health`: whether the node process is alive; requires no token
 pub(crate) async fn health() -> Json<Health> {
@@ -51,12 +53,14 @@ pub(crate) async fn status(State(state): State<ApiState>) -> Json<Status> {
 }
 
 pub(crate) async fn now(state: &ApiState) -> Status {
-    let ledger = ledger(state).await;
+    let searched = tokio::time::timeout(SEARCHED_WITHIN, state.node.request(Request::Problems));
+    let (ledger, searched) = tokio::join!(ledger(state), searched);
     let view = state.node.view();
-    let of_crons = problems(state, &view, ledger.fires).await;
-    let mut status = status_of(&view, &*state.network, ledger);
-    status.problems.extend(of_crons);
-    status
+    let problems = match &searched {
+        Ok(Ok(Response::Problems(problems))) => problems,
+        _ => &*view.problems,
+    };
+    status_of(&view, problems, &*state.network, ledger)
 }
 
 /// `POST /v1/stop`: responds first, then stops the instances, the keeper and the node
@@ -77,29 +81,11 @@ pub(crate) async fn backup(
     Ok(Json(BackedUp { to: wanted.to, binaries }))
 }
 
-/// Current binaries and shared files that no member has, not even one that is down.
-fn lost_blobs(view: &View) -> impl Iterator<Item = Problem> {
-    /// The update about a deploy may arrive before the one about its upload.
-    const HEARD_WITHIN: Duration = Duration::from_secs(5);
-    let now = SystemClock.now().wall;
-    let is_lost = move |hash, stored_at| view.copies.of(hash).is_empty() && now.since(stored_at) > HEARD_WITHIN;
-    let services = view
-        .services
-        .iter()
-        .filter(move |one| one.current.images.iter().any(|image| is_lost(&image.hash, one.current.at)));
-    let files = view.files.iter().filter(move |file| is_lost(&file.content.hash, file.content.at));
-    let services = services.map(|service| (service.name.to_string(), "its binary", "deploy the same file again"));
-    let files = files.map(|file| (file.name.to_string(), "this shared file", "add or deploy it again"));
-    services.chain(files).map(|(subject, what, hint)| Problem {
-        subject,
-        message: format!("no node has {what}"),
-        hint: hint.to_owned(),
-    })
-}
-
-fn status_of(view: &View, network: &dyn NetworkBackend, ledger: Ledger) -> Status {
-    let problems = view.problems.iter().map(|problem| Problem {
+fn status_of(view: &View, problems: &[view::Problem], network: &dyn NetworkBackend, ledger: Ledger) -> Status {
+    let problems = problems.iter().map(|problem| Problem {
         subject: problem.subject.clone(),
+        kind: problem.code.words().1.to_owned(),
+        code: problem.code.words().0.to_owned(),
         message: problem.message.clone(),
         hint: problem.hint.clone(),
     });
@@ -107,6 +93,8 @@ fn status_of(view: &View, network: &dyn NetworkBackend, ledger: Ledger) -> Statu
         let node = view.nodes.iter().find(|node| node.key == key)?;
         Some(Problem {
             subject: node.name.to_string(),
+            kind: "node".to_owned(),
+            code: "newer-protocol".to_owned(),
             message: format!("speaks a newer version of narun's protocol than this node ({PROTOCOL_MAJOR})"),
             hint: "upgrade narun on this node".to_owned(),
         })
@@ -115,12 +103,16 @@ fn status_of(view: &View, network: &dyn NetworkBackend, ledger: Ledger) -> Statu
         let node = view.nodes.iter().find(|node| node.key == key)?;
         Some(Problem {
             subject: node.name.to_string(),
+            kind: "node".to_owned(),
+            code: "cannot-connect".to_owned(),
             message: format!("cannot connect: {causes}"),
             hint: format!("if its address has changed, set it with `narun node address {} HOST:PORT`", node.name),
         })
     });
     let reachability_hint = network.reachability_hint().into_iter().map(|ReachabilityHint { message, hint }| Problem {
         subject: view.me.name.as_ref().map(ToString::to_string).unwrap_or_default(),
+        kind: "node".to_owned(),
+        code: "not-reachable".to_owned(),
         message,
         hint,
     });
@@ -133,7 +125,7 @@ fn status_of(view: &View, network: &dyn NetworkBackend, ledger: Ledger) -> Statu
         version: env!("CARGO_PKG_VERSION").to_owned(),
         nodes: view.nodes.iter().map(|node| node_of(node)).collect(),
         services: view.services.iter().map(|service| count(view, service)).collect(),
-        problems: newer.chain(reachability_hint).chain(unreachable).chain(problems).chain(lost_blobs(view)).collect(),
+        problems: newer.chain(reachability_hint).chain(unreachable).chain(problems).collect(),
         network: counted.map(|(name, count)| (name.to_owned(), count)).collect(),
         cron_fires: ledger.fires,
         ledger,

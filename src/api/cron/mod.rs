@@ -4,7 +4,6 @@
 //! to this node's own runs. Invariant: a response that may be stale states its age, and a response that does not come
 //! from the ledger names its source.
 
-pub(crate) mod problems;
 #[cfg(test)]
 mod tests;
 
@@ -36,7 +35,7 @@ use narun_spec::{CronScope, RunMode};
 use crate::ApiState;
 use crate::cluster::ledger::name_of;
 use crate::explain::cron::{barred, history_of, rows, summary};
-use crate::ledger_client::{LEDGER_HINT, propose_run_request, random, unanswered};
+use crate::ledger_client::{LEDGER_HINT, propose_run_request, random, refused, unanswered};
 use crate::server::error::{ApiError, Body, Params, invalid};
 use crate::server::pagination::part;
 use crate::services::{find, revise, service_name, unexpected};
@@ -54,22 +53,47 @@ pub(crate) async fn history(
     let name = service_name(&name)?;
     // The ledger keeps the history of a deleted spec for a day.
     let there = find(&view, name.as_str());
+    if there.is_err() && view.workflows.iter().any(|workflow| workflow.name == name) {
+        return history_of_workflow(&state, &name, wanted.limit).await;
+    }
     let node = wanted.node.as_deref().map(|node| member(&view, node)).transpose()?;
     let jobs = match &there {
         Ok(service) => jobs_of(&view, service, node)?,
-        Err(_) => vec![CronKey { name: name.clone(), node: node.map(|node| node.key) }],
+        Err(_) => vec![CronKey { is_workflow: false, name: name.clone(), node: node.map(|node| node.key) }],
     };
     let asked = jobs.into_iter().map(|cron_job| account(&state, cron_job));
     let accounts: Result<Vec<(CronKey, Option<Account>)>, Answer> =
         futures::stream::iter(asked).buffered(JOBS_AT_ONCE).try_collect().await;
     let mut history = match accounts {
-        Ok(accounts) => history_of(&view, &name, &there, &accounts)?,
+        Ok(accounts) => history_of(&view, &name, there.as_ref().err(), &accounts)?,
         Err(answer) => own(&state, &view, &name, there.is_ok(), node, &answer).await?,
     };
     history.rows.truncate(wanted.limit.and_then(|limit| usize::try_from(limit).ok()).unwrap_or(usize::MAX));
     if let Ok(service) = there {
         history.barred = barred::barred(&view, service);
     }
+    Ok(Json(history))
+}
+
+/// The slots of a scheduled workflow, with their runs.
+pub(crate) async fn history_of_workflow(
+    state: &ApiState,
+    name: &ServiceName,
+    limit: Option<u64>,
+) -> Result<Json<CronHistory>, ApiError> {
+    let view = state.node.view();
+    if !view.is_ledger_upgraded && !view.are_members_upgraded {
+        let text = "the ledger records the slots of workflows once every node runs version 0.13.0 or later";
+        return Err(Refusal::new(RefusalCode::Unavailable, text).hint("`narun workflow runs` lists the runs").into());
+    }
+    let account = match account(state, CronKey::of_workflow(name)).await {
+        Ok(account) => account,
+        Err(answer) => {
+            return Err(refused(state, &answer, &format!("cannot read the history of `{name}`")).await.into());
+        }
+    };
+    let mut history = history_of(&view, name, None, &[account])?;
+    history.rows.truncate(limit.and_then(|limit| usize::try_from(limit).ok()).unwrap_or(usize::MAX));
     Ok(Json(history))
 }
 
@@ -213,7 +237,7 @@ fn scope(service: &ServiceView) -> Result<CronScope, Refusal> {
 
 /// The cron jobs of a spec; at least one.
 pub(crate) fn jobs_of(view: &View, service: &ServiceView, node: Option<&NodeView>) -> Result<Vec<CronKey>, Refusal> {
-    let key = |node: Option<NodeKey>| CronKey { name: service.name.clone(), node };
+    let key = |node: Option<NodeKey>| CronKey { is_workflow: false, name: service.name.clone(), node };
     match (scope(service)?, node) {
         (CronScope::Cluster, None) => Ok(vec![key(None)]),
         (CronScope::Cluster, Some(_)) => {

@@ -92,7 +92,7 @@ fn shared(view: &View, file: &FileView) -> SharedFile {
         digest: format!("blake3:{}", file.content.hash),
         directory: file.content.is_folder,
         executable: file.content.is_executable,
-        used_by: view.services.iter().filter(has_it).map(|service| service.name.to_string()).collect(),
+        used_by: super::users(view, has_it, |outline| outline.files.contains(&file.name)),
         nodes: view.copies.of(&file.content.hash).iter().map(ToString::to_string).collect(),
         service: file.service.as_ref().map(ToString::to_string),
         services: file.services.iter().map(ToString::to_string).collect(),

@@ -4,51 +4,30 @@ use std::collections::BTreeMap;
 
 use narun_client::wire::{Image, ImageRef};
 use narun_core::ids::BlobHash;
+use narun_core::platform::Platform;
 use narun_core::refusal::{Refusal, RefusalCode};
+use narun_engine::blobs::names::{self, DIGEST, DIGITS_MIN, StoredProgram};
 use narun_engine::blobs::references::{Reference, Referred};
 
-/// The hint for a name that matches nothing.
-pub const NOT_STORED: &str =
-    "`narun list-images` lists the stored programs; programs installed on hosts are not stored";
+pub use narun_engine::blobs::names::NOT_STORED;
 
-/// The prefix of a digest.
-const DIGEST: &str = "blake3:";
-
-/// Minimum number of digits in a digest prefix. Shorter strings are often names.
-const DIGITS_MIN: usize = 6;
-
-/// Resolves a name to a program's images for all platforms. The name is a service (its newest program), or an image
-/// name or digest from `narun list-images`, with or without the platform.
+/// Resolves a name to a program's images for all platforms, by the same rule as for a workflow step.
 pub fn named(images: Vec<Image>, name: &str) -> Result<Vec<ImageRef>, String> {
-    let wanted = name.trim();
-    let means: [&dyn Fn(&Image) -> bool; 3] = [
-        &|image| image.object_name == wanted,
-        &|image| image.used_by.iter().any(|service| service == wanted),
-        &|image| {
-            let platform = format!("-{}-{}", image.os, image.arch);
-            let digits = wanted.strip_prefix(DIGEST).unwrap_or(wanted);
-            image.object_name.strip_suffix(&platform) == Some(&wanted.replacen(':', "-", 1))
-                || digits.len() >= DIGITS_MIN && image.digest[DIGEST.len()..].starts_with(&digits.to_lowercase())
-        },
-    ];
-    let Some(means) = means.into_iter().find(|means| images.iter().any(means)) else {
-        return Err(format!("no stored program is named `{name}`"));
+    let program = |Image { object_name, size, modified, os, arch, digest, used_by, .. }: Image| {
+        let hash = digest.strip_prefix(DIGEST)?.parse().ok()?;
+        let image =
+            narun_core::image::Image { platform: Platform::new(&os, &arch), hash, size, file_name: String::new() };
+        Some(StoredProgram { image, object_name, used_by, modified })
     };
-    let mut newest: BTreeMap<(String, String), Image> = BTreeMap::new();
-    for image in images.into_iter().filter(|image| means(image)) {
-        let platform = (image.os.clone(), image.arch.clone());
-        if newest.get(&platform).is_none_or(|known| known.modified < image.modified) {
-            newest.insert(platform, image);
-        }
-    }
-    let image_of = |image: Image| ImageRef {
-        hash: image.digest[DIGEST.len()..].to_owned(),
-        size: image.size,
-        file_name: image.used_by.into_iter().next().unwrap_or(image.object_name),
-        os: image.os,
-        arch: image.arch,
+    let found = names::named(&images.into_iter().filter_map(program).collect::<Vec<_>>(), name)?;
+    let image_of = |narun_core::image::Image { platform, hash, size, file_name }| ImageRef {
+        hash: hash.to_string(),
+        size,
+        file_name,
+        os: platform.os,
+        arch: platform.arch,
     };
-    Ok(newest.into_values().map(image_of).collect())
+    Ok(found.into_iter().map(image_of).collect())
 }
 
 /// Resolves a name to blobs. The name is an image (with or without its platform), a shared file, a service, or a unique

@@ -183,7 +183,7 @@ fn told(view: &View, secret: &SecretView) -> Secret {
         created: secret.created.to_string(),
         updated: secret.updated.to_string(),
         version: secret.version,
-        used_by: view.services.iter().filter(has_it).map(|service| service.name.to_string()).collect(),
+        used_by: super::users(view, has_it, |outline| outline.secrets.contains_key(&secret.name)),
         services: secret.services.iter().map(ToString::to_string).collect(),
         nodes: secret.nodes.iter().map(ToString::to_string).collect(),
         readable_by: secret.readers.iter().map(ToString::to_string).collect(),

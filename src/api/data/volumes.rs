@@ -1,4 +1,4 @@
-//! Volumes: listing and deleting. Wiring.
+//! Volumes: listing, deleting and restoring. Wiring.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,23 +6,26 @@ use axum::Json;
 use axum::extract::{Path, State};
 use futures::{StreamExt, stream};
 
-use narun_client::wire::volumes::{DeletedVolume, Volume, VolumeDeletion, VolumesDeleted};
+use narun_client::wire::volumes::{
+    DeletedVolume, Volume, VolumeDeletion, VolumeUndeletion, VolumesDeleted, VolumesUndeleted, VolumesWanted,
+};
 use narun_core::ids::{NodeName, ServiceName, VolumeId, VolumeName};
 use narun_core::layout::Layout;
+use narun_core::refusal::Refusal;
 use narun_engine::effect::Response;
 use narun_engine::input::{Request, WhichVolumes};
-use narun_engine::view::{View, VolumeView};
+use narun_engine::view::{View, VolumeState, VolumeView};
 use narun_node::usage::VolumeUsage;
 
 use crate::ApiState;
-use crate::server::error::{ApiError, Params, invalid};
+use crate::server::error::{ApiError, Body, Params, invalid};
 use crate::services::{service_name, unexpected};
 
 /// Number of services queried concurrently.
 const ASKED_AT_ONCE: usize = 16;
 
 /// `GET /v1/volumes`
-pub(crate) async fn list(State(state): State<ApiState>) -> Json<Vec<Volume>> {
+pub(crate) async fn list(State(state): State<ApiState>, Params(wanted): Params<VolumesWanted>) -> Json<Vec<Volume>> {
     let view = state.node.view();
     let services: BTreeSet<ServiceName> =
         view.volumes.iter().map(|volume| volume.id.instance.service.clone()).collect();
@@ -35,7 +38,8 @@ pub(crate) async fn list(State(state): State<ApiState>) -> Json<Vec<Volume>> {
     let usage: BTreeMap<(NodeName, VolumeId), VolumeUsage> =
         answers.map(|(node, usage)| ((node, usage.id.clone()), usage)).collect();
     let told = |volume: &VolumeView| told(&view, volume, usage.get(&(volume.node.clone(), volume.id.clone())));
-    Json(view.volumes.iter().map(told).collect())
+    let listed = view.volumes.iter().filter(|volume| wanted.deleted || volume.state != VolumeState::Deleted);
+    Json(listed.map(told).collect())
 }
 
 /// `DELETE /v1/volumes/{service}`
@@ -44,28 +48,53 @@ pub(crate) async fn delete(
     Path(service): Path<String>,
     Params(asked): Params<VolumeDeletion>,
 ) -> Result<Json<VolumesDeleted>, ApiError> {
-    let which = WhichVolumes {
-        service: service_name(&service)?,
-        index: asked.index,
-        name: asked.volume.as_deref().map(VolumeName::new).transpose().map_err(invalid)?,
-        node: asked.node.as_deref().map(NodeName::new).transpose().map_err(invalid)?,
-        unused: asked.unused,
+    let VolumeDeletion { index, volume, node, unused, now } = asked;
+    let which = which(&service, index, (volume, node), unused)?;
+    Ok(Json(VolumesDeleted { deleted: change(&state, Request::DeleteVolumes { which, now }).await? }))
+}
+
+/// `POST /v1/volumes/{service}/undelete`
+pub(crate) async fn undelete(
+    State(state): State<ApiState>,
+    Path(service): Path<String>,
+    Body(VolumeUndeletion { index, volume, node }): Body<VolumeUndeletion>,
+) -> Result<Json<VolumesUndeleted>, ApiError> {
+    let which = which(&service, index, (volume, node), false)?;
+    Ok(Json(VolumesUndeleted { undeleted: change(&state, Request::UndeleteVolumes(which)).await? }))
+}
+
+pub(crate) fn which(
+    service: &str,
+    index: Option<u32>,
+    (volume, node): (Option<String>, Option<String>),
+    unused: bool,
+) -> Result<WhichVolumes, Refusal> {
+    Ok(WhichVolumes {
+        service: service_name(service)?,
+        index,
+        name: volume.as_deref().map(VolumeName::new).transpose().map_err(invalid)?,
+        node: node.as_deref().map(NodeName::new).transpose().map_err(invalid)?,
+        unused,
+    })
+}
+
+async fn change(state: &ApiState, request: Request) -> Result<Vec<DeletedVolume>, Refusal> {
+    let changed = |(node, id): (NodeName, VolumeId)| DeletedVolume {
+        volume: id.name.to_string(),
+        instance: id.instance.to_string(),
+        node: node.to_string(),
     };
-    match state.node.request(Request::DeleteVolumes(which)).await? {
-        Response::VolumesDeleted(volumes) => {
-            let deleted = |(node, id): (NodeName, VolumeId)| DeletedVolume {
-                volume: id.name.to_string(),
-                instance: id.instance.to_string(),
-                node: node.to_string(),
-            };
-            Ok(Json(VolumesDeleted { deleted: volumes.into_iter().map(deleted).collect() }))
-        }
-        other => Err(unexpected(&other).into()),
+    match state.node.request(request).await? {
+        Response::VolumesChanged(volumes) => Ok(volumes.into_iter().map(changed).collect()),
+        other => Err(unexpected(&other)),
     }
 }
 
 fn told(view: &View, volume: &VolumeView, usage: Option<&VolumeUsage>) -> Volume {
     let node = view.nodes.iter().find(|node| node.key == volume.node_key);
+    let (layout, is_deleted) = (Layout::new(""), volume.state == VolumeState::Deleted);
+    let folder = if is_deleted { layout.deleted_volume(&volume.id, volume.since) } else { layout.volume(&volume.id) };
+    let usage = usage.filter(|_| !is_deleted);
     Volume {
         volume: volume.id.name.to_string(),
         instance: volume.id.instance.to_string(),
@@ -77,6 +106,6 @@ fn told(view: &View, volume: &VolumeView, usage: Option<&VolumeUsage>) -> Volume
         since: volume.since.to_string(),
         state: volume.state.word().into(),
         origin: volume.id.origin,
-        folder: Layout::new("").volume(&volume.id).display().to_string(),
+        folder: folder.display().to_string(),
     }
 }

@@ -291,6 +291,10 @@ pub(crate) async fn waits_for(state: &ApiState, job: &Job) -> Option<String> {
         return None;
     }
     let queue = job.new.queue.as_str();
+    if job.is_held {
+        let why = "the ledger was restored from a backup, and the job may have run since";
+        return Some(format!("`narun queue resume {queue}`: {why}"));
+    }
     let is_paused = all_queues(state).await.is_ok_and(|all| all.iter().any(|one| one.queue == queue && one.paused));
     if is_paused {
         return Some(format!("the queue `{queue}`, which is paused"));
@@ -300,7 +304,7 @@ pub(crate) async fn waits_for(state: &ApiState, job: &Job) -> Option<String> {
         let node = view.nodes.iter().find(|node| node.key == pin.node);
         let trouble = match node {
             Some(node) if node.status != NodeStatus::Alive => format!(" and is {}", node.status.word()),
-            Some(node) => node.drain.as_ref().map(|drain| format!(" and is {}", drain.word())).unwrap_or_default(),
+            Some(_) => String::new(),
             None => " but is no longer a member".to_owned(),
         };
         return Some(format!("node `{}`, which holds its workspace{trouble}", name_of(&view, &pin.node)));
@@ -409,10 +413,15 @@ pub(crate) async fn change_queue(
     Body(asked): Body<QueueChange>,
 ) -> Result<Json<Queue>, ApiError> {
     let queue: ServiceName = service_name(&name)?;
-    let before = queue_counts(&state).await?.into_iter().find(|known| known.name.as_str() == name);
     let update = QueueUpdate { is_paused: asked.paused, kept_max: asked.keep, kept_seconds: asked.keep_seconds };
-    let settings = update.applied_to(before.map(|known| known.settings));
-    propose(&state, Command::SetQueue { queue, settings }, "the queue was not changed").await?;
+    let command = if state.node.view().is_ledger_upgraded {
+        Command::UpdateQueue { queue, update }
+    } else {
+        // Voters of 0.12.1 can only replace all settings.
+        let before = queue_counts(&state).await?.into_iter().find(|known| known.name == queue);
+        Command::SetQueue { queue, settings: update.applied_to(before.map(|known| known.settings)) }
+    };
+    propose(&state, command, "the queue was not changed").await?;
     let changed = all_queues(&state).await?.into_iter().find(|known| known.queue == name);
     changed.map(Json).ok_or_else(|| Refusal::new(RefusalCode::NotFound, format!("no queue `{name}`")).into())
 }

@@ -21,6 +21,7 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::registry::Registry;
 
+use narun_client::wire::Problem;
 use narun_client::wire::events::Event;
 use narun_core::ids::{InstanceId, ServiceName};
 use narun_core::time::Wall;
@@ -54,16 +55,28 @@ pub struct Metrics {
     jobs: Totals,
     slots: Totals,
     delays: Family<Labels, Histogram>,
+    workflows: Mutex<BTreeMap<ServiceName, WorkflowCounts>>,
     /// Out-of-memory exits by service and instance.
     kills: Mutex<BTreeMap<(ServiceName, String), u64>>,
     /// The schedules that have metrics, each with the Unix time of its last successful run.
     schedules: Mutex<BTreeMap<ServiceName, Option<f64>>>,
 }
 
+/// What this node has counted of one workflow while it led the ledger.
+#[derive(Clone, Default)]
+struct WorkflowCounts {
+    /// Finished runs by state.
+    runs: BTreeMap<String, u64>,
+    /// Slots without a run, by reason.
+    slots: BTreeMap<&'static str, u64>,
+    /// The Unix time of the last successful run, which every node knows.
+    last_success: Option<f64>,
+}
+
 impl Default for Metrics {
     fn default() -> Self {
         let delays = Family::new_with_constructor((|| Histogram::new(DELAYS)) as fn() -> Histogram);
-        let (known, schedules, kills) = Default::default();
+        let (known, schedules, kills, workflows) = Default::default();
         let began = SystemClock.now().wall;
         Self {
             began,
@@ -72,6 +85,7 @@ impl Default for Metrics {
             jobs: Totals::default(),
             slots: Totals::default(),
             delays,
+            workflows,
             kills,
             schedules,
         }
@@ -86,8 +100,8 @@ pub(crate) async fn scrape(State(state): State<ApiState>, headers: HeaderMap) ->
         Answer::Queues(queues) => queues,
         _ => Vec::new(),
     };
-    let problems = crate::cluster::status::now(&state).await.problems.len();
-    let text = text(&state, &view, problems, &queues, &state.usage.own().await);
+    let problems = crate::cluster::status::now(&state).await.problems;
+    let text = text(&state, &view, &problems, &queues, &state.usage.own().await);
     let accepted = headers.get(ACCEPT).and_then(|accepted| accepted.to_str().ok()).unwrap_or_default();
     match accepted.contains("openmetrics") {
         true => ([(CONTENT_TYPE, "application/openmetrics-text; version=1.0.0; charset=utf-8")], text),
@@ -116,7 +130,7 @@ fn as_plain(text: &str) -> String {
 fn text(
     state: &ApiState,
     view: &View,
-    problems: usize,
+    problems: &[Problem],
     queues: &[QueueCounts],
     used: &[(InstanceId, Usage)],
 ) -> String {
@@ -136,6 +150,11 @@ fn float(number: impl TryInto<u64>) -> f64 {
     number.try_into().unwrap_or_default() as f64
 }
 
+/// Escapes a name that users have chosen freely. The encoder writes label values as they are.
+fn label_value(text: &str) -> String {
+    text.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n")
+}
+
 fn gauge(registry: &mut Registry, name: &str, help: &str, rows: impl IntoIterator<Item = (Labels, f64)>) {
     let family = Family::<Labels, Gauge<f64, AtomicU64>>::default();
     for (labels, value) in rows {
@@ -152,7 +171,7 @@ fn counter(registry: &mut Registry, name: &str, help: &str, rows: impl IntoItera
     registry.register(name, help, family);
 }
 
-fn of_cluster(registry: &mut Registry, state: &ApiState, view: &View, problems: usize) {
+fn of_cluster(registry: &mut Registry, state: &ApiState, view: &View, problems: &[Problem]) {
     let version = ("version", env!("CARGO_PKG_VERSION").to_owned());
     let name = ("node", view.me.name.as_ref().map(ToString::to_string).unwrap_or_default());
     gauge(registry, "node_info", "Name and version of this node", [(vec![version, name], 1.0)]);
@@ -160,7 +179,11 @@ fn of_cluster(registry: &mut Registry, state: &ApiState, view: &View, problems: 
     view.nodes.iter().for_each(|node| *nodes.entry(node.status.word()).or_default() += 1);
     let nodes = nodes.into_iter().map(|(status, count)| (vec![("status", status.to_owned())], float(count)));
     gauge(registry, "nodes", "Number of members by status, as seen by this node", nodes);
-    gauge(registry, "problems", "Number of problems in `narun status`", [(vec![], float(problems))]);
+    gauge(registry, "problems", "Number of problems in `narun status`", [(vec![], float(problems.len()))]);
+    let labels = |Problem { code, kind, subject, .. }: &Problem| {
+        vec![("code", code.clone()), ("kind", kind.clone()), ("subject", label_value(subject))]
+    };
+    gauge(registry, "problem", "1 for each problem in `narun status`", problems.iter().map(|one| (labels(one), 1.0)));
     let traffic = state.blobs.traffic();
     counter(registry, "blob_sent_bytes", "Bytes of blobs sent to members", [(vec![], float(traffic.sent))]);
     counter(
@@ -263,6 +286,7 @@ impl Metrics {
             self.slots.clone(),
         );
         registry.register("jobs", "Jobs finished on this node, by state", self.jobs.clone());
+        self.register_workflows(registry);
         let kills = self.kills.lock().unwrap_or_else(PoisonError::into_inner).clone();
         let rows = kills.into_iter().map(|((service, instance), count)| {
             (vec![("service", service.to_string()), ("narun_instance", instance)], float(count))
@@ -278,6 +302,25 @@ impl Metrics {
         );
     }
 
+    fn register_workflows(&self, registry: &mut Registry) {
+        let workflows = self.workflows.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let of = |name: &ServiceName| ("workflow", name.to_string());
+        let rows = workflows.iter().flat_map(|(name, counts)| {
+            counts.runs.iter().map(move |(state, count)| (vec![of(name), ("state", state.clone())], float(*count)))
+        });
+        counter(registry, "workflow_runs", "Finished workflow runs by state, reported by the ledger's leader", rows);
+        let rows = workflows.iter().flat_map(|(name, counts)| {
+            counts.slots.iter().map(move |(why, count)| (vec![of(name), ("reason", (*why).to_owned())], float(*count)))
+        });
+        counter(registry, "workflow_slots_passed", "Slots without a run, reported by the ledger's leader", rows);
+        let rows = workflows.iter().filter_map(|(name, counts)| Some((vec![of(name)], counts.last_success?)));
+        gauge(registry, "workflow_last_success_timestamp_seconds", "Time of the last successful run", rows);
+    }
+
+    fn count_workflow(&self, name: &ServiceName, count: impl FnOnce(&mut WorkflowCounts)) {
+        count(self.workflows.lock().unwrap_or_else(PoisonError::into_inner).entry(name.clone()).or_default());
+    }
+
     /// Counts the ledger's events since the last scrape.
     async fn count(&self, state: &ApiState, view: &View) {
         let mut known = self.known.lock().await;
@@ -289,6 +332,15 @@ impl Metrics {
             for one in &page.told {
                 let is_new = one.at >= self.began;
                 match &one.what {
+                    Happened::RunEnded { cron_job: Some(cron_job), .. } if cron_job.is_workflow => {}
+                    Happened::WorkflowRun { workflow, state, .. } if state != "waiting" => {
+                        self.count_workflow(workflow, |counts| {
+                            *counts.runs.entry(state.clone()).or_default() += u64::from(leads && is_new);
+                            if state == "succeeded" {
+                                counts.last_success = Some(float(one.at.0) / 1e3);
+                            }
+                        });
+                    }
                     Happened::RunEnded { cron_job, run } if run.node == Some(view.me.key) => {
                         let schedule = cron_job.as_ref().map(|cron_job| &cron_job.name);
                         self.note_success(schedule, run);
@@ -303,6 +355,12 @@ impl Metrics {
                             GapReason::Suspended => 2,
                             GapReason::CaughtUp(_) => 3,
                         }];
+                        if cron_job.is_workflow {
+                            let add =
+                                |counts: &mut WorkflowCounts| *counts.slots.entry(reason).or_default() += gap.count;
+                            self.count_workflow(&cron_job.name, add);
+                            continue;
+                        }
                         self.schedules
                             .lock()
                             .unwrap_or_else(PoisonError::into_inner)
@@ -360,6 +418,8 @@ impl Metrics {
 
     /// Drops the metrics of deleted services and schedules, so that label cardinality stays bounded.
     fn forget_deleted(&self, view: &View) {
+        let mut workflows = self.workflows.lock().unwrap_or_else(PoisonError::into_inner);
+        workflows.retain(|name, _| view.workflows.iter().any(|workflow| workflow.name == *name));
         let mut kills = self.kills.lock().unwrap_or_else(PoisonError::into_inner);
         kills.retain(|(service, _), _| view.service(service.as_str()).is_some());
         let mut schedules = self.schedules.lock().unwrap_or_else(PoisonError::into_inner);

@@ -1,5 +1,6 @@
 //! The HTTP server: listeners, the route table, and what all handlers share.
 
+pub(crate) mod complete;
 pub(crate) mod description;
 pub mod error;
 pub mod https;

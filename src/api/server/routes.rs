@@ -13,7 +13,7 @@ use narun_crdt::access::Right::{self, Admin, Approve, Operate, Read};
 
 use super::description;
 use crate::access::{HOOK, SIGN_IN, audit, identity, sign_in, tokens};
-use crate::cluster::{ledger, nodes, status, tickets};
+use crate::cluster::{impact, ledger, nodes, status, tickets};
 use crate::data::{blobs, export, files, images, secrets, stores, uploads, volumes};
 use crate::explain::why;
 use crate::jobs::{legacy, sessions};
@@ -113,6 +113,7 @@ pub(crate) fn routes() -> Vec<Route> {
         post(Read, "create-link", "/v1/links", sign_in::create_link),
         get(Read, "version", "/v1/version", status::version),
         get(Read, "status", "/v1/status", status::status),
+        get(Operate, "show-impact", "/v1/impact", impact::show),
         post(Admin, "stop-node", "/v1/stop", status::stop),
         post(Admin, "back-up-node", "/v1/backup", status::backup),
         get(Read, "list-nodes", "/v1/nodes", nodes::list),
@@ -163,6 +164,7 @@ pub(crate) fn routes() -> Vec<Route> {
         post(Operate, "deploy-workflow", "/v1/workflows", workflows::deploy),
         get(Read, "show-workflow", "/v1/workflows/{name}", workflows::info),
         delete(Operate, "delete-workflow", "/v1/workflows/{name}", workflows::delete),
+        get(Read, "show-workflow-history", "/v1/workflows/{name}/history", workflows::history),
         post(Operate, "run-workflow", "/v1/workflows/{name}/run", workflows::runs::run),
         post(Operate, HOOK, "/v1/workflows/{name}/hook", workflows::runs::hook),
         post(Operate, "pause-workflow", "/v1/workflows/{name}/pause", workflows::pause),
@@ -199,6 +201,7 @@ pub(crate) fn routes() -> Vec<Route> {
         post(Operate, "rotate-secret", "/v1/secrets/{name}/rotate", secrets::rotate),
         get(Read, "list-volumes", "/v1/volumes", volumes::list),
         delete(Operate, "delete-volume", "/v1/volumes/{service}", volumes::delete),
+        post(Operate, "undelete-volume", "/v1/volumes/{service}/undelete", volumes::undelete),
         get(Admin, "list-tickets", "/v1/tickets", tickets::list),
         post(Admin, "create-ticket", "/v1/tickets", tickets::create),
         delete(Admin, "revoke-ticket", "/v1/tickets/{id}", tickets::revoke),

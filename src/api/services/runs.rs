@@ -156,7 +156,7 @@ fn cron_jobs(view: &View, query: &LogQuery, seen: &BTreeSet<ServiceName>) -> Vec
     let cron_jobs = names.into_iter().flat_map(|name| match view.service(name.as_str()) {
         Some(service) => jobs_of(view, service, None).unwrap_or_default(),
         // The ledger keeps deleted cron jobs for a day.
-        None => vec![CronKey { name: name.clone(), node: None }],
+        None => vec![CronKey { is_workflow: false, name: name.clone(), node: None }],
     });
     cron_jobs.collect()
 }

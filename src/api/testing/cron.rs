@@ -87,6 +87,7 @@ impl Held {
             | Question::Renew { .. }
             | Question::Jobs(_)
             | Question::Queues
+            | Question::Survey(_)
             | Question::WorkflowRuns(_)
             | Question::Absent(_)
             | Question::Happened { .. }
@@ -130,11 +131,12 @@ pub fn run(second: u64) -> Run {
         end: None,
         last_failure: None,
         reruns: 0,
+        workflow_run: None,
     }
 }
 
 pub fn cron_job(node: Option<NodeKey>) -> CronKey {
-    CronKey { name: name("nightly"), node }
+    CronKey { is_workflow: false, name: name("nightly"), node }
 }
 
 pub fn account() -> Account {

@@ -415,6 +415,9 @@ pub fn view() -> View {
     let past = RevisionView { status: RevisionStatus::Past, ..revision(1, WEB) };
     let stray = InstanceView { wanted: false, ..instance(5, "n2", InstanceState::Running) };
     View {
+        former: Arc::default(),
+        is_ledger_upgraded: true,
+        are_members_upgraded: true,
         files: Arc::default(),
         secrets: Arc::default(),
         volumes: Arc::default(),

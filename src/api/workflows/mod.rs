@@ -1,13 +1,13 @@
 //! Workflow routes: deploy, show, pause and delete. Wiring.
 //!
-//! `runs` has the routes of workflow runs, and `start` submits a new run to the ledger.
+//! `runs` has the routes of workflow runs.
 
 pub mod runs;
-pub mod start;
 
 use axum::extract::{Path, State};
 use axum::{Extension, Json};
 
+use narun_client::wire::cron::{CronHistory, HistoryWanted};
 use narun_client::wire::workflows::{LastRun, NewWorkflow, Workflow, WorkflowDeleted, WorkflowDeployed, WorkflowInput};
 use narun_core::refusal::{Refusal, RefusalCode};
 use narun_crdt::workflow_file::WorkflowFile;
@@ -19,9 +19,8 @@ use narun_spec::workflow::{self, Work};
 
 use crate::ApiState;
 use crate::access::{Access, Subject};
-use crate::server::error::{ApiError, Body, invalid};
+use crate::server::error::{ApiError, Body, Params, invalid};
 use crate::services::{nearest, service_name, unexpected};
-use start::steps_of;
 
 /// `POST /v1/workflows`
 pub(crate) async fn deploy(
@@ -34,8 +33,10 @@ pub(crate) async fn deploy(
     crate::monitoring::events::kinds_of(Some(&parsed.triggers.events.join(",")))?;
     let name = parsed.name.clone();
     let known = state.node.view().workflows.iter().find(|one| one.name == name).map(|one| one.file.clone());
+    drop(parsed);
     // Only a warning, because what the workflow needs may be added later.
-    let warning = steps_of(&state, &parsed, None).await.err().map(|refusal| refusal.message);
+    let checked = state.node.request(Request::CheckWorkflow { text: asked.spec.clone() }).await;
+    let warning = checked.err().map(|refusal| refusal.message);
     let deployed = |revision: u32, changed: bool| {
         let subject = Subject(Some(name.to_string()).filter(|_| changed && !asked.dry_run));
         let workflow = name.to_string();
@@ -86,6 +87,16 @@ pub(crate) async fn info(State(state): State<ApiState>, Path(name): Path<String>
     Ok(Json(shown(&known, &runs::page(&state, query).await.unwrap_or_default())))
 }
 
+/// `GET /v1/workflows/{name}/history`: the slots of the workflow's schedule, with their runs
+pub(crate) async fn history(
+    State(state): State<ApiState>,
+    Path(name): Path<String>,
+    Params(wanted): Params<HistoryWanted>,
+) -> Result<Json<CronHistory>, ApiError> {
+    let known = find_workflow(&state.node.view(), &name)?;
+    crate::cron::history_of_workflow(&state, &known.name, wanted.limit).await
+}
+
 fn find_workflow(view: &View, name: &str) -> Result<WorkflowView, Refusal> {
     view.workflows.iter().find(|known| known.name.as_str() == name).cloned().ok_or_else(|| {
         let refusal = Refusal::new(RefusalCode::NotFound, format!("no workflow `{name}`"));
@@ -97,15 +108,7 @@ fn find_workflow(view: &View, name: &str) -> Result<WorkflowView, Refusal> {
 }
 
 fn shown(known: &WorkflowView, runs: &WorkflowRunPage) -> Workflow {
-    let WorkflowFile { number, text, at, by, is_paused } = &*known.file;
-    // The file was validated at deploy, but a later version may have written what this one cannot parse.
-    let parsed = workflow::Workflow::parse(text).ok();
-    let mut steps: Vec<String> = Vec::new();
-    for step in parsed.iter().flat_map(|parsed| &parsed.steps) {
-        if steps.last() != Some(&step.name) {
-            steps.push(step.name.clone());
-        }
-    }
+    let (WorkflowFile { number, text, at, by, is_paused, .. }, parsed) = (&*known.file, &known.outline);
     let input = |input: &workflow::Input| WorkflowInput {
         name: input.name.clone(),
         kind: input.kind.word().to_owned(),
@@ -122,7 +125,7 @@ fn shown(known: &WorkflowView, runs: &WorkflowRunPage) -> Workflow {
         deployed_by: by.clone(),
         paused: *is_paused,
         inputs: parsed.iter().flat_map(|parsed| &parsed.inputs).map(input).collect(),
-        steps,
+        steps: parsed.as_ref().map(|parsed| parsed.steps.clone()).unwrap_or_default(),
         last_run: last.map(|workflow_run| LastRun {
             run_id: workflow_run.new.id.to_string(),
             state: workflow_run.brief().state.as_str().into(),

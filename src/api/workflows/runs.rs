@@ -12,32 +12,29 @@ use narun_client::wire::workflows::{
     self as wire, Decision, RunWorkflow, WorkflowArtifacts, WorkflowBegun, WorkflowPhase, WorkflowPlan, WorkflowRuns,
     WorkflowStep, WorkflowWait,
 };
-use narun_core::ids::WorkflowRunId;
 use narun_core::refusal::{Refusal, RefusalCode};
 use narun_crdt::access::Right;
+use narun_engine::effect;
+use narun_engine::input::{Cause, Request, StartWorkflow, Starter};
 use narun_engine::view::View;
 use narun_ledger::command::Command;
 use narun_ledger::job::{PAGE_MAX, Watched};
 use narun_ledger::question::{Answer, Question};
 use narun_ledger::workflow_run::approval::{self, ApprovalRequest};
-use narun_ledger::workflow_run::retry::{check_retry, retry_of};
-use narun_ledger::workflow_run::{
-    ApprovalDecision, WorkflowRun, WorkflowRunPage, WorkflowRunQuery, WorkflowRunStep, assembly,
-};
+use narun_ledger::workflow_run::{ApprovalDecision, WorkflowRun, WorkflowRunPage, WorkflowRunQuery, WorkflowRunStep};
 use narun_node::clock::SystemClock;
 use narun_node::shells::Clock;
 use narun_spec::workflow;
 use narun_spec::workflow::recipe::Archive;
 
 use super::find_workflow;
-use super::start::{begin, planned};
 use crate::access::Access;
 use crate::cluster::ledger::name_of;
 use crate::data::blobs::give;
-use crate::ledger_client::{propose, random, refused};
+use crate::ledger_client::{propose, propose_until_known, refused};
 use crate::server::error::{ApiError, Body, Params, invalid};
 use crate::server::idempotency::key_of;
-use crate::services::service_name;
+use crate::services::{service_name, unexpected};
 use crate::{ApiState, Ending};
 
 /// Default number of runs listed.
@@ -59,12 +56,9 @@ pub(crate) async fn run(
     Body(asked): Body<RunWorkflow>,
 ) -> Result<Json<WorkflowBegun>, ApiError> {
     let known = find_workflow(&state.node.view(), &name)?;
-    let parsed = read(&known.file.text)?;
-    let mut new = planned(&known, &parsed, &asked.inputs, access.who.clone())?;
-    if let Some(text) = asked.request_id.or(key_of(&headers)?) {
-        new.request = assembly::request_id(&name, &text);
-    }
-    Ok(started(begin(&state, &access, new, &parsed, None).await?))
+    let (key, by) = (asked.request_id.or(key_of(&headers)?), starter(&access));
+    let new = StartWorkflow { name: known.name, inputs: Ok(asked.inputs), key, by, cause: Cause::User };
+    start(&state, Request::StartWorkflow(Box::new(new))).await
 }
 
 /// `POST /v1/workflows/{name}/hook`: starts a run from a webhook, with inputs taken from its body
@@ -75,8 +69,7 @@ pub(crate) async fn hook(
     Body(body): Body<serde_json::Value>,
 ) -> Result<Json<WorkflowBegun>, ApiError> {
     let known = find_workflow(&state.node.view(), &name)?;
-    let parsed = read(&known.file.text)?;
-    let Some(given) = &parsed.triggers.webhook else {
+    let Some(given) = known.outline.as_ref().and_then(|outline| outline.triggers.webhook.as_ref()) else {
         let text = format!("workflow `{name}` does not accept webhooks");
         return Err(Refusal::new(RefusalCode::Conflict, text).hint("add `on: {webhook: true}` to its file").into());
     };
@@ -84,19 +77,22 @@ pub(crate) async fn hook(
         let text = format!("workflow `{name}` is paused");
         return Err(Refusal::new(RefusalCode::Conflict, text).hint("`narun workflow resume` resumes it").into());
     }
-    let given = given.filled("body", &body).map_err(invalid)?;
-    let new = planned(&known, &parsed, &given, access.who.clone())?;
-    Ok(started(begin(&state, &access, new, &parsed, None).await?))
+    let (inputs, by) = (given.filled("body", &body), starter(&access));
+    let new = StartWorkflow { name: known.name, inputs, key: None, by, cause: Cause::Webhook };
+    start(&state, Request::StartWorkflow(Box::new(new))).await
 }
 
-fn read(text: &str) -> Result<workflow::Workflow, Refusal> {
-    workflow::Workflow::parse(text).map_err(|mistakes| {
-        invalid(format!("this version of narun cannot run the workflow:\n{mistakes}")).hint("deploy it again")
-    })
+/// The steps were authorized at deploy, so the starter needs no further rights.
+fn starter(access: &Access) -> Starter {
+    Starter { owner: access.who.clone(), person: access.person() }
 }
 
-fn started(id: WorkflowRunId) -> Json<WorkflowBegun> {
-    Json(WorkflowBegun { run_id: id.to_string() })
+/// Sends the engine a request that starts or retries a run.
+async fn start(state: &ApiState, request: Request) -> Result<Json<WorkflowBegun>, ApiError> {
+    match state.node.request(request).await? {
+        effect::Response::WorkflowStarted(id) => Ok(Json(WorkflowBegun { run_id: id.to_string() })),
+        other => Err(unexpected(&other).into()),
+    }
 }
 
 /// Queries the ledger's leader for runs.
@@ -236,11 +232,8 @@ pub(crate) async fn retry(
     Extension(access): Extension<Access>,
     Path(id): Path<String>,
 ) -> Result<Json<WorkflowBegun>, ApiError> {
-    let before = find(&state, &id).await?;
-    check_retry(&before)?;
-    let parsed = read(&before.new.text)?;
-    let new = retry_of(&before.new, WorkflowRunId(random("ID")?), access.who.clone(), SystemClock.now().wall);
-    Ok(started(begin(&state, &access, new, &parsed, Some(&before)).await?))
+    let before = Box::new(find(&state, &id).await?);
+    start(&state, Request::RetryWorkflow { before, by: starter(&access) }).await
 }
 
 /// `GET /v1/workflow-runs/{id}/artifacts`: a step's artifacts, as a tar archive
@@ -327,8 +320,12 @@ async fn decide(
     let step = approval::check(&workflow_run, request)?;
     let (by, at) = (access.who.clone(), SystemClock.now().wall);
     let decision = ApprovalDecision { workflow_run: workflow_run.new.id, step, is_approved, by, at };
-    propose(state, Command::Approval(decision), "the decision was not recorded").await?;
+    let answer = propose_until_known(&*state.ledger, Command::Approval(decision.clone())).await;
+    if !matches!(answer, Answer::Applied { .. }) {
+        return Err(refused(state, &answer, "the decision was not recorded").await.into());
+    }
     let workflow_run = find(state, &workflow_run.new.id.to_string()).await?;
+    approval::check_recorded(&workflow_run, &decision)?;
     Ok(Json(run_of(&state.node.view(), &workflow_run)))
 }
 

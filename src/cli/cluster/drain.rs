@@ -7,7 +7,8 @@ use serde::Serialize;
 use tokio::time::Instant;
 
 use narun_client::Client;
-use narun_client::wire::states::InstanceState;
+use narun_client::wire::impact::{Consequence, Impact, ImpactWanted};
+use narun_client::wire::states::{ConsequenceKind, Fate, InstanceState, Operation};
 use narun_client::wire::{self, WaitForDrain};
 use narun_spec::{Placement, ServiceSpec};
 
@@ -15,6 +16,7 @@ use super::node_text::left_text;
 use crate::connection::Connection;
 use crate::console::confirm::confirmed;
 use crate::console::failure::Failure;
+use crate::console::impact;
 use crate::console::output::{Output, note};
 use crate::console::words;
 
@@ -24,13 +26,17 @@ const DRAINED_WITHIN: Duration = Duration::from_secs(600);
 /// The duration of one long poll. Progress is printed between polls.
 const ASK_FOR: Duration = Duration::from_secs(5);
 
+/// The polling interval while data is handed over.
+const LOOK_EVERY: Duration = Duration::from_millis(250);
+
 /// Move instances off a node
 ///
 /// Instances that narun places start on other nodes before they stop on this one. Instances bound to the node, by its
 /// name or by their volumes, stop after the others have moved and return with `node uncordon`; -y stops them without
-/// confirmation. The node gets no new instances, but remains a member and serves requests.
+/// confirmation. The node gets no new instances or jobs, but remains a member and serves requests. Running jobs finish
+/// there.
 ///
-/// The command waits until the node is empty. If --timeout (10m) expires first, or no other node can run an instance,
+/// The command waits until the node is empty and other nodes have every binary and file that only it had. If --timeout (10m) expires first, or no other node can run an instance,
 /// it prints the remaining instances with the reasons and exits with 1; the node stays drained. JSON keys: node,
 /// changed, state, left, bound.
 #[derive(Args, Debug)]
@@ -46,6 +52,9 @@ pub(crate) struct Drain {
     /// Do not ask for confirmation
     #[arg(short, long)]
     yes: bool,
+    /// Only print what would be stopped or lost
+    #[arg(long)]
+    dry_run: bool,
 }
 
 /// The JSON output.
@@ -64,7 +73,17 @@ impl Drain {
         let client = connection.client()?;
         // Look up the node first, so that the user is not prompted about an unknown node.
         let name = client.node(&self.node).await?.name;
-        let bound = bound_to(&client.services().await?, &name);
+        let wanted = ImpactWanted::new(Operation::Drain, &name);
+        if self.dry_run {
+            return impact::dry_run(&client, &wanted, output).await;
+        }
+        let bound = match impact::announce(&client, &wanted).await? {
+            Some(Impact { consequences }) => {
+                let stops = |one: &Consequence| (&one.kind, &one.fate) == (&ConsequenceKind::Instance, &Fate::Stops);
+                consequences.into_iter().filter(stops).map(|one| one.subject).collect()
+            }
+            None => bound_to(&client.services().await?, &name),
+        };
         if !bound.is_empty() && !confirmed(&question(&name, &bound), self.yes)? {
             note("nothing was drained");
             return Ok(());
@@ -73,7 +92,14 @@ impl Drain {
         let left = if self.no_wait {
             client.node(&name).await?.drain
         } else {
-            Some(emptied(connection, &client, &name).await?)
+            let deadline = Deadline::of(connection);
+            let drain = emptied(deadline, &client, &name).await?;
+            let late = || Failure::failed(format!("other nodes do not have all data of `{name}` yet"));
+            let late = || {
+                late().hint(format!("the drain continues; `narun node drain {name} --dry-run` lists what is missing"))
+            };
+            tokio::time::timeout_at(deadline.at, handed_over(&client, &wanted)).await.map_err(|_| late())?;
+            Some(drain)
         };
         let left = left.ok_or_else(|| uncordoned(&name))?;
         let answer = Answer { node: &name, changed, state: left.state.as_str(), left: &left.left, bound: &bound };
@@ -81,8 +107,8 @@ impl Drain {
     }
 }
 
-/// The starting or running instances on a node that cannot move to another node.
-pub(crate) fn bound_to(services: &[wire::Service], node: &str) -> Vec<String> {
+/// The starting or running instances on a node that cannot move, if a node before 0.13.0 cannot tell.
+fn bound_to(services: &[wire::Service], node: &str) -> Vec<String> {
     let is_bound = |service: &&wire::Service| {
         // Treat an unparsable specification as bound, so that the user is asked.
         let spec = ServiceSpec::from_yaml(&service.revision.spec);
@@ -98,10 +124,46 @@ fn question(node: &str, bound: &[String]) -> String {
     format!("Drain node `{node}`? These instances are bound to it and will be stopped: {}.", bound.join(", "))
 }
 
+/// When a drain or a departure times out.
+#[derive(Clone, Copy)]
+pub(crate) struct Deadline {
+    within: Duration,
+    at: Instant,
+}
+
+impl Deadline {
+    pub(crate) fn of(connection: &Connection) -> Self {
+        let within = connection.timeout().unwrap_or(DRAINED_WITHIN);
+        Self { within, at: Instant::now() + within }
+    }
+
+    pub(crate) fn left_ms(self) -> u64 {
+        u64::try_from(self.at.saturating_duration_since(Instant::now()).as_millis()).unwrap_or(u64::MAX)
+    }
+}
+
+/// Reports the data that is being copied and the work that a leaving node waits for, until nothing remains.
+pub(crate) async fn handed_over(client: &Client, wanted: &ImpactWanted) {
+    let is_awaited = |one: &&Consequence| match one.kind {
+        ConsequenceKind::Blob | ConsequenceKind::Secret | ConsequenceKind::Plan => one.fate == Fate::Moves,
+        _ => one.fate == Fate::Finishes && wanted.operation == Operation::Leave,
+    };
+    let (began, mut said) = (Instant::now(), Instant::now());
+    while let Ok(Impact { consequences }) = client.impact(wanted).await {
+        let awaited: Vec<&Consequence> = consequences.iter().filter(is_awaited).collect();
+        let Some(first) = awaited.first() else { return };
+        if said.elapsed() >= ASK_FOR {
+            let (count, waited) = (words::count(awaited.len(), "item"), began.elapsed().as_secs());
+            note(format!("`{}`: {count} left after {waited} s; {}", wanted.name, first.message));
+            said = Instant::now();
+        }
+        tokio::time::sleep(LOOK_EVERY).await;
+    }
+}
+
 /// Waits until the node is empty. On timeout, the error lists the remaining instances.
-pub(crate) async fn emptied(connection: &Connection, client: &Client, node: &str) -> Result<wire::Drain, Failure> {
-    let within = connection.timeout().unwrap_or(DRAINED_WITHIN);
-    let deadline = Instant::now() + within;
+pub(crate) async fn emptied(deadline: Deadline, client: &Client, node: &str) -> Result<wire::Drain, Failure> {
+    let Deadline { within, at: deadline } = deadline;
     let mut said = Vec::new();
     loop {
         let left = deadline.saturating_duration_since(Instant::now());

@@ -4,14 +4,17 @@ use clap::Args;
 use serde_json::json;
 use tokio::time::Instant;
 
-use narun_client::wire::states::VolumeState;
+use narun_client::wire::Departure;
+use narun_client::wire::impact::ImpactWanted;
+use narun_client::wire::states::Operation;
 use narun_client::{Client, ClientError};
 
-use super::drain::{bound_to, emptied};
+use super::drain::{Deadline, emptied, handed_over};
 use super::stop::{END_WITHIN, gone};
 use crate::connection::Connection;
 use crate::console::confirm::confirmed;
 use crate::console::failure::Failure;
+use crate::console::impact;
 use crate::console::output::{Output, note};
 
 /// Remove a node from the cluster
@@ -20,9 +23,9 @@ use crate::console::output::{Output, note};
 /// as soon as it learns of the removal. If the node is alive, it stops its instances and exits. To rejoin, the host
 /// needs a new ticket.
 ///
-/// If the node is a ledger voter, its vote is transferred first, which takes a second or two. If no other node can take
-/// the vote, or a majority of the voters is unreachable, the node stays a member, because no cron slot could run
-/// without its vote. JSON keys: node, removed.
+/// The command prints what would stop or be lost, also with -y. The node's binaries, files, secrets, waiting plans and
+/// ledger vote are then handed over, for up to --timeout (10m). If one of them cannot be, the node stays a member.
+/// Volumes are not copied. JSON keys: node, removed.
 #[derive(Args, Debug)]
 #[command(after_long_help = "Example:\n  narun node remove n3\n  narun node remove n3 -y")]
 pub(crate) struct Remove {
@@ -31,24 +34,31 @@ pub(crate) struct Remove {
     /// Do not ask for confirmation
     #[arg(short, long)]
     yes: bool,
-    /// Remove the node even if the ledger may become unavailable without its vote
+    /// Hand nothing over, even if that loses data or makes the ledger unavailable
     #[arg(long)]
     force: bool,
+    /// Only print what would be stopped or lost
+    #[arg(long)]
+    dry_run: bool,
 }
 
 impl Remove {
     pub(crate) async fn run(self, connection: &Connection, output: &mut Output) -> Result<(), Failure> {
-        let Self { node, yes, force } = self;
+        let Self { node, yes, force, dry_run } = self;
         let client = connection.client()?;
-        let question = format!(
-            "This permanently removes `{node}` from the cluster and stops all its instances.{}",
-            given_up(&volumes_on(&client, &node).await?)
-        );
-        if !confirmed(&question, yes)? {
+        let wanted = ImpactWanted::new(Operation::Remove, &node);
+        if dry_run {
+            client.node(&node).await?;
+            return impact::dry_run(&client, &wanted, output).await;
+        }
+        let impact = impact::announce(&client, &wanted).await?;
+        if !confirmed(&format!("This permanently removes `{node}` from the cluster and stops all its instances."), yes)?
+        {
             return Err(Failure::failed(format!("`{node}` was not removed")));
         }
         let readable = readable_by(&client, &node).await?;
-        let removed = client.remove_node(&node, force).await?;
+        let how = Departure { force, now: false, timeout_ms: impact.map(|_| Deadline::of(connection).left_ms()) };
+        let removed = with_progress(&client, &wanted, client.remove_node(&node, &how)).await?;
         tell_of_secrets(&node, &readable);
         output.answer(&removed, || match removed.removed {
             true => format!("node `{node}` removed; members disconnect it when they learn of the removal\n"),
@@ -59,24 +69,25 @@ impl Remove {
 
 /// Remove this host's node from its cluster
 ///
-/// First moves the node's instances to other nodes, like `node drain`; instances bound to the node by name are stopped.
-/// If some instances cannot move within --timeout (10m), the node stays a member and remains drained. To rejoin, use a
-/// new ticket.
-///
-/// If the node is a ledger voter, it transfers its vote first. If no other node can take the vote, the node stays a
-/// member; see `narun node remove --help`. JSON keys: left.
+/// Prints what would stop or be lost, also with -y. Then moves the node's instances to other nodes, like `node drain`,
+/// waits for its jobs, and hands over its binaries, files, secrets, waiting plans and ledger vote. Volumes are not
+/// copied. If that is not possible within --timeout (10m), or you press Ctrl-C, the node stays a member. To rejoin
+/// after leaving, use a new ticket. JSON keys: left.
 #[derive(Args, Debug)]
 #[command(after_long_help = "Example:\n  narun leave\n  narun leave -y --now --data-dir /srv/narun")]
 pub(crate) struct Leave {
     /// Do not ask for confirmation
     #[arg(short, long)]
     yes: bool,
-    /// Do not move instances first; they start elsewhere after this node has left
+    /// Do not move instances first, and do not wait for jobs
     #[arg(long)]
     now: bool,
-    /// Leave even if the ledger may become unavailable without this node's vote
+    /// Hand nothing over, even if that loses data or makes the ledger unavailable
     #[arg(long)]
     force: bool,
+    /// Only print what would be stopped or lost
+    #[arg(long)]
+    dry_run: bool,
 }
 
 impl Leave {
@@ -84,19 +95,31 @@ impl Leave {
         let client = connection.client()?;
         let status = client.status().await?;
         let name = status.node.ok_or_else(|| Failure::failed("this node is not a member of a cluster"))?;
-        let bound = bound_to(&client.services().await?, &name);
-        let volumes = volumes_on(&client, &name).await?;
-        if !confirmed(&(question(&name, &bound) + &given_up(&volumes)), self.yes)? {
+        let wanted = ImpactWanted { now: self.now || self.force, ..ImpactWanted::new(Operation::Leave, &name) };
+        if self.dry_run {
+            return impact::dry_run(&client, &wanted, output).await;
+        }
+        let impact = impact::announce(&client, &wanted).await?;
+        if !confirmed(&format!("This permanently removes `{name}` from its cluster."), self.yes)? {
             return Err(Failure::failed(format!("`{name}` is still a member")));
         }
-        // Skip the drain for the only node: it has nowhere to move instances, and the node reports that itself.
-        let drained = !self.now && status.nodes.len() > 1 && {
+        let deadline = Deadline::of(connection);
+        // The node refuses at once if it is the only one or if data would be lost, so nothing is stopped for that.
+        let is_refused = status.nodes.len() == 1
+            || !self.force && impact.iter().flat_map(|impact| &impact.consequences).any(|one| one.needs_force);
+        let drained = !self.now && !is_refused && {
             let changed = client.drain_node(&name).await?.changed;
-            emptied(connection, &client, &name).await?;
+            emptied(deadline, &client, &name).await?;
             changed
         };
         let readable = readable_by(&client, &name).await?;
-        if let Err(error) = client.leave(self.force).await {
+        // Earlier versions know only `force`.
+        let how = Departure {
+            force: self.force,
+            now: self.now && impact.is_some(),
+            timeout_ms: impact.map(|_| deadline.left_ms()),
+        };
+        if let Err(error) = with_progress(&client, &wanted, client.leave(&how)).await {
             // The node stays a member, so undo the drain.
             if drained && matches!(error, ClientError::Refused(_)) {
                 client.uncordon_node(&name).await?;
@@ -109,26 +132,24 @@ impl Leave {
     }
 }
 
-/// The volumes that services have on a node. A 0.4.0 node has no volumes and refuses the request.
-async fn volumes_on(client: &Client, node: &str) -> Result<Vec<String>, Failure> {
-    let volumes = match client.volumes().await {
-        Err(ClientError::Refused(_)) => return Ok(Vec::new()),
-        volumes => volumes?,
+/// Waits for a departure and reports its progress. Ctrl-C cancels the departure, which the node then refuses.
+async fn with_progress<T>(
+    client: &Client,
+    wanted: &ImpactWanted,
+    departure: impl Future<Output = Result<T, ClientError>>,
+) -> Result<T, ClientError> {
+    let progress = async {
+        handed_over(client, wanted).await;
+        std::future::pending::<()>().await;
     };
-    let here = volumes
-        .into_iter()
-        .filter(|one| one.node == node && matches!(one.state, VolumeState::Used | VolumeState::Idle));
-    Ok(here.map(|one| format!("{}/{}", one.instance, one.volume)).collect())
-}
-
-fn given_up(volumes: &[String]) -> String {
-    match volumes {
-        [] => String::new(),
-        some => format!(
-            " Its volumes stay on its disk, and the services start elsewhere with empty volumes: {}.",
-            some.join(", ")
-        ),
+    let mut departure = std::pin::pin!(departure);
+    tokio::select! {
+        departed = &mut departure => return departed,
+        () = progress => {}
+        Ok(()) = tokio::signal::ctrl_c() => {}
     }
+    client.uncordon_node(&wanted.name).await?;
+    departure.await
 }
 
 /// The secrets whose current value a node could decrypt. A 0.4.0 node has no secrets and refuses the request.
@@ -150,12 +171,4 @@ fn tell_of_secrets(node: &str, readable: &[String]) {
             readable.join(", ")
         ));
     }
-}
-
-fn question(name: &str, bound: &[String]) -> String {
-    let stopped = match bound {
-        [] => String::new(),
-        some => format!(" These instances are bound to it and will be stopped: {}.", some.join(", ")),
-    };
-    format!("This permanently removes `{name}` from its cluster.{stopped}")
 }

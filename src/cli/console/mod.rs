@@ -3,6 +3,7 @@
 pub(crate) mod attach;
 pub(crate) mod confirm;
 pub(crate) mod failure;
+pub(crate) mod impact;
 pub(crate) mod output;
 pub(crate) mod own_terminal;
 pub(crate) mod progress;

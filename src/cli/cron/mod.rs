@@ -156,16 +156,21 @@ impl History {
     async fn run(self, connection: &Connection, output: &mut Output) -> Result<(), Failure> {
         let wanted = HistoryWanted { node: self.node, limit: self.limit };
         let history = connection.client()?.cron_history(&self.cron, &wanted).await?;
-        note_source(&history);
-        note_clocks(&history);
-        if history.rows.is_empty() {
-            note(match &history.only_node {
-                None => format!("`{}` has no history yet", self.cron),
-                Some(node) => format!("node {node} has no local runs of `{}`", self.cron),
-            });
-        }
-        output.answer(&history.rows, || text::history(&history))
+        print_history(&history, output)
     }
+}
+
+/// Prints the history of a schedule or of a scheduled workflow.
+pub(crate) fn print_history(history: &CronHistory, output: &mut Output) -> Result<(), Failure> {
+    note_source(history);
+    note_clocks(history);
+    if history.rows.is_empty() {
+        note(match &history.only_node {
+            None => format!("`{}` has no history yet", history.service),
+            Some(node) => format!("node {node} has no local runs of `{}`", history.service),
+        });
+    }
+    output.answer(&history.rows, || text::history(history))
 }
 
 /// Warns about nodes whose clock prevents them from firing the spec. The history alone would not explain the missing

@@ -19,12 +19,15 @@ use narun_folders::held::Folder;
 use crate::connection::Connection;
 use crate::console::confirm::confirmed;
 use crate::console::failure::Failure;
+use crate::console::impact;
 use crate::console::output::{Output, note};
 use crate::console::progress::Progress;
 use crate::console::table::table;
 use crate::console::words;
 use crate::deploy::upload::{Content, pieces};
 use crate::local::output_file::Target;
+use narun_client::wire::impact::ImpactWanted;
+use narun_client::wire::states::Operation;
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum Files {
@@ -96,6 +99,9 @@ pub(crate) struct Delete {
     /// Delete the file even if services mount it
     #[arg(short, long)]
     force: bool,
+    /// Only print what would be stopped or lost
+    #[arg(long)]
+    dry_run: bool,
 }
 
 impl Files {
@@ -270,7 +276,15 @@ async fn download(
 impl Delete {
     async fn run(self, client: &Client, output: &mut Output) -> Result<(), Failure> {
         let name = &self.file;
+        let wanted = ImpactWanted::new(Operation::DeleteFile, name);
+        if self.dry_run {
+            return impact::dry_run(client, &wanted, output).await;
+        }
         let is_there = client.files().await?.iter().any(|file| file.name == *name);
+        // Without --force, the node refuses the deletion if anything would stop.
+        if is_there && self.force {
+            impact::announce_stops(client, &wanted).await?;
+        }
         if is_there && !confirmed(&format!("Delete the shared file `{name}`?"), self.yes)? {
             note("nothing was deleted");
             return output.answer(&json!({ "name": name, "existed": true, "deleted": false }), String::new);

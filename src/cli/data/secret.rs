@@ -17,9 +17,12 @@ use narun_core::secret_value::VALUE_LEN_MAX;
 use crate::connection::Connection;
 use crate::console::confirm::confirmed;
 use crate::console::failure::Failure;
+use crate::console::impact;
 use crate::console::output::{Output, note};
 use crate::console::table::table;
 use crate::console::words;
+use narun_client::wire::impact::ImpactWanted;
+use narun_client::wire::states::Operation;
 
 /// How long to wait for secrets to be re-encrypted.
 const SEALED_WITHIN: Duration = Duration::from_secs(15);
@@ -93,6 +96,9 @@ pub(crate) struct Delete {
     /// Delete the secret even if services use it
     #[arg(short, long)]
     force: bool,
+    /// Only print what would be stopped or lost
+    #[arg(long)]
+    dry_run: bool,
 }
 
 /// Re-encrypt secrets with new keys
@@ -272,7 +278,15 @@ fn discard_typed() {
 impl Delete {
     async fn run(self, client: &Client, output: &mut Output) -> Result<(), Failure> {
         let name = &self.secret;
+        let wanted = ImpactWanted::new(Operation::DeleteSecret, name);
+        if self.dry_run {
+            return impact::dry_run(client, &wanted, output).await;
+        }
         let is_there = client.secrets().await?.iter().any(|secret| secret.name == *name);
+        // Without --force, the node refuses the deletion if anything would stop.
+        if is_there && self.force {
+            impact::announce_stops(client, &wanted).await?;
+        }
         if is_there && !confirmed(&format!("Delete the secret `{name}`? Its value will be lost."), self.yes)? {
             note("nothing was deleted");
             return output.answer(&json!({ "name": name, "existed": true, "deleted": false }), String::new);

@@ -7,17 +7,20 @@ use tokio::time::Instant;
 
 use narun_client::Client;
 use narun_client::wire::states::{NodeStatus, VolumeState};
-use narun_client::wire::volumes::{DeletedVolume, Volume as Row, VolumeDeletion, VolumesDeleted};
+use narun_client::wire::volumes::{DeletedVolume, Volume as Row, VolumeDeletion, VolumeUndeletion, VolumesDeleted};
 
 use crate::connection::Connection;
 use crate::console::confirm::confirmed;
 use crate::console::failure::Failure;
+use crate::console::impact;
 use crate::console::output::{Output, note};
 use crate::console::table::table;
 use crate::console::words;
+use narun_client::wire::impact::ImpactWanted;
+use narun_client::wire::states::Operation;
 
-/// How long to wait until reachable nodes have deleted their volumes.
-const DELETED_WITHIN: Duration = Duration::from_secs(15);
+/// How long to wait until reachable nodes have deleted or restored their volumes.
+const CHANGED_WITHIN: Duration = Duration::from_secs(15);
 /// The polling interval during that wait.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 
@@ -25,19 +28,23 @@ const LOOK_EVERY: Duration = Duration::from_millis(100);
 pub(crate) enum Volume {
     List(List),
     Delete(Delete),
+    Undelete(Undelete),
 }
 
 /// List volumes, with their sizes and limits
 ///
 /// Columns and JSON keys: VOLUME INSTANCE NODE SIZE LIMIT SINCE STATE FOLDER. FOLDER is relative to the node's data
 /// directory. States: `used`, `idle` (the instance is not running), `unused` (the service does not need the volume on
-/// that node), `orphaned` (the service was deleted; the volume is deleted one day later), `deleting`. JSON also has
-/// service, node_status and origin.
+/// that node), `orphaned` (the service was deleted; the volume is deleted one day later), `deleting`, `deleted`. JSON
+/// also has service, node_status and origin.
 #[derive(Args, Debug)]
 #[command(after_long_help = "Examples:\n  narun volume list\n  narun volume list db")]
 pub(crate) struct List {
     /// Show only the volumes of this service
     service: Option<String>,
+    /// Also list the deleted volumes that can still be restored
+    #[arg(long)]
+    deleted: bool,
 }
 
 /// Delete volumes and their data
@@ -45,6 +52,8 @@ pub(crate) struct List {
 /// The instances that use the volumes must be stopped. Those instances can then run on another node, and start with
 /// empty volumes. This also works while the volumes' node is down; the node deletes them when it returns. Succeeds if
 /// there are no matching volumes.
+///
+/// The node keeps the data for a day, during which `narun volume undelete` restores it.
 #[derive(Args, Debug)]
 #[command(after_long_help = "\
 Examples:
@@ -65,14 +74,36 @@ pub(crate) struct Delete {
     /// Do not ask for confirmation
     #[arg(short, long)]
     yes: bool,
+    /// Free the space immediately, including that of matching volumes that were deleted earlier
+    #[arg(long)]
+    now: bool,
+    /// Only print what would be stopped or lost
+    #[arg(long)]
+    dry_run: bool,
+}
+
+/// Restore deleted volumes
+///
+/// Works for a day after the volume's node has learned of the deletion. If the instance has a new volume on another
+/// node by then, it stays there: stop the service and delete the new volume to return to the restored one. JSON keys:
+/// undeleted.
+#[derive(Args, Debug)]
+#[command(after_long_help = "Examples:\n  narun volume undelete db\n  narun volume undelete db-0/data --node n1")]
+pub(crate) struct Undelete {
+    /// A service, an instance, or a volume of an instance
+    #[arg(value_name = "SERVICE|INSTANCE[/VOLUME]")]
+    instance: String,
+    /// Restore only volumes on this node
+    #[arg(long, value_name = "NAME")]
+    node: Option<String>,
 }
 
 impl Volume {
     pub(crate) async fn run(self, connection: &Connection, output: &mut Output) -> Result<(), Failure> {
         let client = connection.client()?;
         match self {
-            Self::List(List { service }) => {
-                let mut volumes = client.volumes().await?;
+            Self::List(List { service, deleted }) => {
+                let mut volumes = if deleted { client.volumes_with_deleted().await? } else { client.volumes().await? };
                 volumes.retain(|row| service.as_ref().is_none_or(|service| *service == row.service));
                 match service {
                     _ if !volumes.is_empty() => {}
@@ -82,72 +113,114 @@ impl Volume {
                 output.answer(&volumes, || text(&volumes))
             }
             Self::Delete(delete) => delete.run(&client, output).await,
+            Self::Undelete(undelete) => undelete.run(&client, output).await,
         }
     }
 }
 
+/// The volumes that an argument names.
+struct Selection {
+    rows: Vec<Row>,
+    /// The service of those volumes, and the instance's index and the volume's name if the argument has them.
+    service: String,
+    index: Option<u32>,
+    volume: Option<String>,
+}
+
+/// Resolves `SERVICE|INSTANCE[/VOLUME]` among the volumes in a state that `is_state` accepts. `None` if none match.
+async fn select(
+    client: &Client,
+    (argument, node): (&str, Option<&str>),
+    is_state: impl Fn(&VolumeState) -> bool,
+) -> Result<Option<Selection>, Failure> {
+    if let Some(node) = node {
+        client.node(node).await?;
+    }
+    let (owner, volume) = argument.split_once('/').map_or((argument, None), |(owner, volume)| (owner, Some(volume)));
+    let mut rows = client.volumes_with_deleted().await?;
+    rows.retain(|row| {
+        (row.service == owner || row.instance == owner)
+            && volume.is_none_or(|volume| volume == row.volume)
+            && node.is_none_or(|node| node == row.node)
+            && is_state(&row.state)
+    });
+    let Some(first) = rows.first() else { return Ok(None) };
+    let (service, index) = (first.service.clone(), index_of(&first.instance).filter(|_| first.service != owner));
+    Ok(Some(Selection { rows, service, index, volume: volume.map(str::to_owned) }))
+}
+
 impl Delete {
     async fn run(self, client: &Client, output: &mut Output) -> Result<(), Failure> {
-        let Self { instance, node, unused, yes } = self;
-        if let Some(node) = &node {
-            client.node(node).await?;
-        }
-        let volumes = client.volumes().await?;
-        let (owner, volume) = match instance.split_once('/') {
-            Some((owner, volume)) => (owner, Some(volume.to_owned())),
-            None => (instance.as_str(), None),
+        let Self { instance, node, unused, yes, now, dry_run } = self;
+        let is_state = |state: &VolumeState| match state {
+            VolumeState::Deleting | VolumeState::Deleted => now,
+            VolumeState::Unused | VolumeState::Orphaned => true,
+            _ => !unused,
         };
-        let is_meant = |row: &&Row| {
-            (row.service == owner || row.instance == owner)
-                && volume.as_ref().is_none_or(|volume| *volume == row.volume)
-                && node.as_ref().is_none_or(|node| *node == row.node)
-                && row.state != VolumeState::Deleting
-                && (!unused || matches!(row.state, VolumeState::Unused | VolumeState::Orphaned))
-        };
-        let meant: Vec<&Row> = volumes.iter().filter(is_meant).collect();
-        let Some(first) = meant.first() else {
+        let Some(Selection { rows, service, index, volume }) =
+            select(client, (&instance, node.as_deref()), is_state).await?
+        else {
             note(format!("no volumes for `{instance}`: nothing to delete"));
             return output.answer(&VolumesDeleted { deleted: Vec::new() }, String::new);
         };
-        let index = (first.service != owner).then(|| index_of(&first.instance)).flatten();
-        let question = match meant.as_slice() {
-            [only] => format!("Delete the volume {} and its data?", described(only)),
+        let operation = Operation::DeleteVolumes;
+        let wanted = ImpactWanted { operation, name: service, index, volume, node, unused, now };
+        if dry_run {
+            return impact::dry_run(client, &wanted, output).await;
+        }
+        let impact = impact::announce(client, &wanted).await?;
+        let question = match rows.as_slice() {
+            [only] => format!("Delete the volume {}?", described(only)),
             several => {
-                several.iter().for_each(|row| note(described(row)));
-                format!("Delete these {} volumes and their data?", several.len())
+                several.iter().filter(|_| impact.is_none()).for_each(|row| note(described(row)));
+                format!("Delete these {} volumes?", several.len())
             }
         };
         if !confirmed(&question, yes)? {
             note("nothing was deleted");
             return output.answer(&VolumesDeleted { deleted: Vec::new() }, String::new);
         }
-        let deletion = VolumeDeletion { index, volume, node, unused };
-        let deleted = client.delete_volumes(&first.service, &deletion).await?;
-        let left = wait_for(client, &deleted.deleted).await?;
-        output.answer(&deleted, || {
-            let line = |one: &DeletedVolume| {
-                let DeletedVolume { volume, instance, node } = one;
-                match left.contains(one) {
-                    true => format!("volume `{instance}/{volume}` will be deleted when `{node}` is back\n"),
-                    false => format!("volume `{instance}/{volume}` on `{node}` deleted\n"),
-                }
-            };
-            deleted.deleted.iter().map(line).collect()
-        })
+        // Earlier versions always delete the data immediately.
+        let ImpactWanted { name, index, volume, node, .. } = wanted;
+        let deletion = VolumeDeletion { index, volume, node, unused, now: now && impact.is_some() };
+        let deleted = client.delete_volumes(&name, &deletion).await?;
+        let left = wait_for(client, &deleted.deleted, |rows| rows.iter().all(|row| row.state != VolumeState::Deleting))
+            .await?;
+        output.answer(&deleted, || outcome(&deleted.deleted, &left, "deleted"))
     }
 }
 
-/// Waits until reachable nodes have deleted their volumes. Returns the volumes that remain.
-async fn wait_for(client: &Client, deleted: &[DeletedVolume]) -> Result<Vec<DeletedVolume>, Failure> {
-    let until = Instant::now() + DELETED_WITHIN;
-    loop {
-        let now = client.volumes().await?;
-        let is_it = |row: &Row, one: &DeletedVolume| {
-            (&row.volume, &row.instance, &row.node) == (&one.volume, &one.instance, &one.node)
-                && row.state == VolumeState::Deleting
+impl Undelete {
+    async fn run(self, client: &Client, output: &mut Output) -> Result<(), Failure> {
+        let Self { instance, node } = self;
+        let is_deleted = |state: &VolumeState| matches!(state, VolumeState::Deleting | VolumeState::Deleted);
+        let Some(Selection { service, index, volume, .. }) =
+            select(client, (&instance, node.as_deref()), is_deleted).await?
+        else {
+            let hint = "deleted volumes are kept for a day; `narun volume list --deleted` lists them";
+            return Err(Failure::failed(format!("no deleted volumes for `{instance}`")).hint(hint));
         };
-        let left = deleted.iter().filter(|one| now.iter().any(|row| is_it(row, one)));
-        let left: Vec<DeletedVolume> = left.cloned().collect();
+        let restored = client.undelete_volumes(&service, &VolumeUndeletion { index, volume, node }).await?;
+        let left = wait_for(client, &restored.undeleted, |rows| rows.iter().any(|row| !is_deleted(&row.state))).await?;
+        output.answer(&restored, || outcome(&restored.undeleted, &left, "restored"))
+    }
+}
+
+/// Waits until reachable nodes have changed their volumes, and returns the volumes that remain. `is_done` gets the rows
+/// that have a volume's name, instance and node.
+async fn wait_for(
+    client: &Client,
+    volumes: &[DeletedVolume],
+    is_done: impl Fn(&[&Row]) -> bool,
+) -> Result<Vec<DeletedVolume>, Failure> {
+    let until = Instant::now() + CHANGED_WITHIN;
+    loop {
+        let now = client.volumes_with_deleted().await?;
+        let rows_of = |one: &DeletedVolume| {
+            let is_it = |row: &&Row| (&row.volume, &row.instance, &row.node) == (&one.volume, &one.instance, &one.node);
+            now.iter().filter(is_it).collect::<Vec<_>>()
+        };
+        let left: Vec<DeletedVolume> = volumes.iter().filter(|one| !is_done(&rows_of(one))).cloned().collect();
         let is_reachable =
             |one: &DeletedVolume| now.iter().any(|row| row.node == one.node && row.node_status != NodeStatus::Down);
         if !left.iter().any(is_reachable) || Instant::now() >= until {
@@ -155,6 +228,14 @@ async fn wait_for(client: &Client, deleted: &[DeletedVolume]) -> Result<Vec<Dele
         }
         tokio::time::sleep(LOOK_EVERY).await;
     }
+}
+
+fn outcome(volumes: &[DeletedVolume], left: &[DeletedVolume], done: &str) -> String {
+    let line = |one @ DeletedVolume { volume, instance, node }: &DeletedVolume| match left.contains(one) {
+        true => format!("volume `{instance}/{volume}` will be {done} when `{node}` is back\n"),
+        false => format!("volume `{instance}/{volume}` on `{node}` {done}\n"),
+    };
+    volumes.iter().map(line).collect()
 }
 
 fn index_of(instance: &str) -> Option<u32> {

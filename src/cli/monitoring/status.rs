@@ -191,6 +191,8 @@ mod tests {
             services: vec![cron, stopped, service("web", 2), paused],
             problems: vec![wire::Problem {
                 subject: "node n2".into(),
+                kind: "node".into(),
+                code: "down".into(),
                 message: "is down since 2026-11-21T10:00:00Z".into(),
                 hint: "start it again there with `narun start`".into(),
             }],

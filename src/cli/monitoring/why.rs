@@ -101,8 +101,8 @@ mod tests {
                 ready: 1,
             }],
             problems: vec![
-                Problem { subject: "web".into(), message: "no node can run 1 instance".into(), hint: "add one".into() },
-                Problem { subject: "n2".into(), message: "out of reach since then".into(), hint: "see".into() },
+                problem("web", "no node can run 1 instance", "add one"),
+                problem("n2", "out of reach since then", "see"),
             ],
             cron_fires: false,
             network: [].into(),
@@ -118,6 +118,11 @@ mod tests {
     fn failing(state: &str, error: &str) -> Instance {
         let error = Some(error.to_owned()).filter(|error| !error.is_empty());
         Instance { state: state.into(), ready: false, restarts: 5, error, ..instance("web-1", "n1", true) }
+    }
+
+    fn problem(subject: &str, message: &str, hint: &str) -> Problem {
+        let (kind, code) = (String::new(), String::new());
+        Problem { subject: subject.into(), kind, code, message: message.into(), hint: hint.into() }
     }
 
     #[test]

@@ -18,10 +18,13 @@ use narun_spec::RunMode;
 use crate::connection::Connection;
 use crate::console::confirm::confirmed;
 use crate::console::failure::Failure;
+use crate::console::impact;
 use crate::console::output::{Output, note};
 use crate::console::words;
 use crate::cron;
 use crate::deploy::wait::{Arrived, WaitArgs};
+use narun_client::wire::impact::ImpactWanted;
+use narun_client::wire::states::Operation;
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum Service {
@@ -104,6 +107,9 @@ pub(crate) struct Delete {
     /// Keep working directories, volumes and logs permanently, for the next service with this name
     #[arg(long, alias = "keepData")]
     keep_data: bool,
+    /// Only print what would be stopped or lost
+    #[arg(long)]
+    dry_run: bool,
 }
 
 /// Restore a service that was deleted less than a day ago
@@ -355,6 +361,10 @@ async fn finish(
 impl Delete {
     async fn run(self, client: &Client, output: &mut Output) -> Result<(), Failure> {
         let service = &self.service;
+        let wanted = ImpactWanted::new(Operation::DeleteService, service);
+        if self.dry_run {
+            return impact::dry_run(client, &wanted, output).await;
+        }
         // Look up the service first, so that the user is not prompted about an unknown service.
         let there = match client.service(service).await {
             Ok(there) => Some(there),
@@ -366,6 +376,9 @@ impl Delete {
             true => format!("Delete schedule `{service}`? Runs in progress will continue."),
             false => format!("Delete service `{service}` and stop its instances?"),
         };
+        if there.is_some() {
+            impact::announce_stops(client, &wanted).await?;
+        }
         if there.is_some() && !confirmed(&question, self.yes)? {
             note("nothing was deleted");
             return output.answer(&json!({ "service": service, "existed": true, "deleted": false }), String::new);

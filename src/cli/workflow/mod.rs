@@ -23,12 +23,15 @@ use crate::connection::Connection;
 use crate::console::attach::{self, AttachOptions};
 use crate::console::confirm::confirmed;
 use crate::console::failure::Failure;
+use crate::console::impact;
 use crate::console::output::{Output, note};
 use crate::console::table::table;
 use crate::console::words;
 use crate::deploy::spec::{indented, text_of};
 use crate::local::input_file::shown;
 use download::Download;
+use narun_client::wire::impact::ImpactWanted;
+use narun_client::wire::states::Operation;
 use run_local::{DryRunOptions, Local};
 use text::{drawing, progress};
 
@@ -52,6 +55,7 @@ pub(crate) enum Workflow {
     List(List),
     Runs(Runs),
     Info(Info),
+    History(History),
     Logs(Logs),
     Approve(Decide),
     Reject(Decide),
@@ -233,6 +237,20 @@ pub(crate) struct Resume {
     workflow: String,
 }
 
+/// List the slots of a scheduled workflow, with their runs
+///
+/// Also lists the slots that got no run, with the reason. Columns and JSON keys are those of `narun cron history`.
+#[derive(Args, Debug)]
+#[command(after_long_help = "Example:\n  narun workflow history backup")]
+pub(crate) struct History {
+    /// Name of the workflow
+    #[arg(value_name = "WORKFLOW")]
+    workflow: String,
+    /// Show at most this many rows
+    #[arg(short = 'n', long, value_name = "COUNT")]
+    limit: Option<u64>,
+}
+
 /// Delete a workflow
 ///
 /// Runs in progress continue, and the run history is kept.
@@ -245,6 +263,9 @@ pub(crate) struct Delete {
     /// Do not ask for confirmation
     #[arg(short = 'y', long)]
     yes: bool,
+    /// Only print what would be stopped or lost
+    #[arg(long)]
+    dry_run: bool,
 }
 
 /// Print the JSON schema of workflow files, for editors
@@ -302,10 +323,18 @@ impl Workflow {
                     false => output.answer(&begun, || format!("{}\n", begun.run_id)),
                 }
             }
+            Self::History(History { workflow, limit }) => {
+                crate::cron::print_history(&client.workflow_history(&workflow, limit).await?, output)
+            }
             Self::Download(download) => download.run(&client, output).await,
             Self::Pause(Pause { workflow }) => pause(&client, &workflow, true, output).await,
             Self::Resume(Resume { workflow }) => pause(&client, &workflow, false, output).await,
-            Self::Delete(Delete { workflow, yes }) => {
+            Self::Delete(Delete { workflow, yes, dry_run }) => {
+                let wanted = ImpactWanted::new(Operation::DeleteWorkflow, &workflow);
+                if dry_run {
+                    return impact::dry_run(&client, &wanted, output).await;
+                }
+                impact::announce_stops(&client, &wanted).await?;
                 if !confirmed(&format!("Delete the workflow `{workflow}`?"), yes)? {
                     return Ok(());
                 }

@@ -7,6 +7,7 @@ pub mod access;
 pub mod cron;
 pub mod events;
 pub mod export;
+pub mod impact;
 pub mod jobs;
 pub mod legacy_jobs;
 pub mod metrics;
@@ -149,6 +150,13 @@ pub struct ServiceCount {
 pub struct Problem {
     /// The affected object.
     pub subject: String,
+    /// The kind of that object: `node`, `service`, `instance`, `volume`, `schedule`, `workflow`, `job`, `secret`, `blob`
+    /// or `ledger`.
+    #[serde(default)]
+    pub kind: String,
+    /// What is wrong, as a word that does not change between releases, such as `crash-loop`.
+    #[serde(default)]
+    pub code: String,
     /// A description of the problem.
     pub message: String,
     /// What to do.
@@ -213,9 +221,15 @@ pub struct SetAddresses {
 #[derive(Serialize, Deserialize, Clone, Copy, PartialEq, Eq, Debug, Default)]
 #[serde(deny_unknown_fields)]
 pub struct Departure {
-    /// Remove the node even if the ledger may lose its majority.
+    /// Hand nothing over, even if that loses data or the ledger's majority.
     #[serde(default)]
     pub force: bool,
+    /// Leave without waiting for the node's jobs, runs and steps. A removal never waits for them.
+    #[serde(default)]
+    pub now: bool,
+    /// How long the handover may take, in milliseconds; 10 minutes by default. After that, the node stays a member.
+    #[serde(default)]
+    pub timeout_ms: Option<u64>,
 }
 
 /// `DELETE /v1/nodes/{name}`

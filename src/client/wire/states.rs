@@ -231,6 +231,8 @@ words! {
         /// Its service was deleted.
         Orphaned = "orphaned",
         Deleting = "deleting",
+        /// Its node keeps the data for a day.
+        Deleted = "deleted",
     }
 }
 
@@ -243,6 +245,49 @@ words! {
         Cached = "cached",
         Unused = "unused",
         Unknown = "unknown",
+    }
+}
+
+words! {
+    /// An operation whose impact can be requested.
+    Operation {
+        Drain = "drain",
+        Leave = "leave",
+        Remove = "remove",
+        DeleteService = "delete-service",
+        DeleteWorkflow = "delete-workflow",
+        DeleteSecret = "delete-secret",
+        DeleteFile = "delete-file",
+        DeleteVolumes = "delete-volumes",
+    }
+}
+
+words! {
+    /// What an operation does to an object.
+    Fate {
+        Lost = "lost",
+        Stops = "stops",
+        Kept = "kept",
+        Finishes = "finishes",
+        Moves = "moves",
+    }
+}
+
+words! {
+    /// The kind of object that an operation affects.
+    ConsequenceKind {
+        Volume = "volume",
+        Secret = "secret",
+        Blob = "blob",
+        Plan = "plan",
+        Service = "service",
+        Instance = "instance",
+        Schedule = "schedule",
+        Workflow = "workflow",
+        Job = "job",
+        Vote = "vote",
+        Logs = "logs",
+        Audit = "audit",
     }
 }
 

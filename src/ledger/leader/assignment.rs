@@ -42,6 +42,7 @@ struct Basis {
     closing: usize,
     clocks: u64,
     leases: u64,
+    is_upgraded: bool,
 }
 
 impl Assignment {
@@ -63,6 +64,7 @@ impl Assignment {
             closing: renewals.closing(),
             clocks: clocks.version(),
             leases: machine.leases_changed(),
+            is_upgraded: machine.is_upgraded(),
         };
         if self.is_stale(now, &basis) {
             self.scan(now, wants, &choice);
@@ -135,6 +137,9 @@ struct Choice<'a> {
 impl Choice<'_> {
     /// Returns the new holder of the lease, `Some(None)` to revoke it, or `None` to leave it unchanged.
     fn of(&self, lease: &LeaseKey, wanted: &Wanted) -> Option<Option<SessionId>> {
+        if matches!(lease, LeaseKey::Cron(key) if key.is_workflow) && !self.machine.is_upgraded() {
+            return None;
+        }
         let holder = self.machine.holder(lease);
         let best = wanted.nodes.iter().find_map(|node| self.fit(node, holder));
         let is_well = match (lease, holder, best) {

@@ -51,6 +51,8 @@ pub struct Wants {
     pub version: u64,
     /// All leases that should exist. A cron job that is missing here was deleted.
     pub leases: BTreeMap<LeaseKey, Wanted>,
+    /// Whether every member can read [`Command::Upgrade`].
+    pub may_upgrade: bool,
 }
 
 /// The candidates for one lease.
@@ -73,8 +75,9 @@ pub struct Leader {
     assignment: Assignment,
     distribution: Distribution,
     progress: Progress,
-    /// When a [`Command::Tick`] and when [`Command::Forget`]s were last proposed.
+    /// When a [`Command::Tick`], a [`Command::Upgrade`] and [`Command::Forget`]s were last proposed.
     ticked: Option<Mono>,
+    upgraded: Option<Mono>,
     forgot: Option<Mono>,
 }
 
@@ -89,6 +92,7 @@ impl Leader {
             distribution: Distribution::default(),
             progress: Progress::default(),
             ticked: None,
+            upgraded: None,
             forgot: None,
         }
     }
@@ -142,6 +146,9 @@ impl Leader {
         let mut commands = self.renewals.overdue(mono);
         if machine.is_due(time) && is_to_propose(&mut self.ticked, mono) {
             commands.push(Command::Tick);
+        }
+        if wants.may_upgrade && !machine.is_upgraded() && is_to_propose(&mut self.upgraded, mono) {
+            commands.push(Command::Upgrade);
         }
         commands.extend(self.assignment.due(mono, machine, wants, &self.renewals, &self.clocks));
         commands.extend(self.advance(mono, machine));

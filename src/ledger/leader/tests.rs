@@ -13,7 +13,7 @@ fn node(number: u8) -> NodeKey {
 }
 
 fn cron_job(name: &str) -> CronKey {
-    CronKey { name: ServiceName::new(name).unwrap(), node: None }
+    CronKey { is_workflow: false, name: ServiceName::new(name).unwrap(), node: None }
 }
 
 fn cron(name: &str) -> LeaseKey {
@@ -488,6 +488,7 @@ fn job(number: u8, priority: i32, class: u64) -> NewJob {
         owner: String::new(),
         metadata: BTreeMap::new(),
         step: None,
+        base: None,
     }
 }
 

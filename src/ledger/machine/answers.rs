@@ -21,6 +21,11 @@ impl Machine {
         self.state.time
     }
 
+    /// Whether [`Command::Upgrade`] was applied.
+    pub fn is_upgraded(&self) -> bool {
+        self.state.is_upgraded
+    }
+
     /// The node of a session. None if it is not open.
     pub fn session(&self, session: SessionId) -> Option<NodeKey> {
         self.state.sessions.get(&session).map(|session| session.node)
@@ -81,6 +86,9 @@ impl Machine {
     /// state machine rejects it.
     pub fn is_allowed(&self, from: &NodeKey, command: &Command) -> bool {
         let is_own_session = |id: SessionId| self.session(id).is_none_or(|node| node == *from);
+        if command.needs_upgrade() && !self.state.is_upgraded {
+            return false;
+        }
         match command {
             Command::Open { node, .. } => node == from,
             Command::Close { session } | Command::Release { session, .. } | Command::Attempt { session, .. } => {
@@ -101,11 +109,17 @@ impl Machine {
             | Command::AddSteps { .. }
             | Command::Approval(_)
             | Command::CancelWorkflowRun { .. }
-            | Command::DiscardWorkflowRun { .. } => true,
+            | Command::DiscardWorkflowRun { .. }
+            | Command::UpdateQueue { .. }
+            | Command::SubmitWorkflowRun { .. }
+            | Command::ResealPlan(_)
+            | Command::Depart(_)
+            | Command::Stay(_) => true,
             Command::Grant { .. }
             | Command::Retire { .. }
             | Command::Forget { .. }
             | Command::Tick
+            | Command::Upgrade
             | Command::AssignJobs { .. }
             | Command::AdvanceSteps { .. } => false,
         }
@@ -133,7 +147,8 @@ impl Machine {
             let told = |status| !matches!(status, RunStatus::Replaced | RunStatus::Aborted);
             let run = cron_job.ended.iter().rev().find(|run| run.end.as_ref().is_some_and(|end| told(end.status)))?;
             let is_well = run.end.as_ref().is_some_and(|end| end.status == RunStatus::Success);
-            (!is_well).then(|| FailedCronJob { cron_job: key.clone(), run: run.clone() })
+            // The outcome of a workflow run is reported by itself.
+            (!is_well && run.workflow_run.is_none()).then(|| FailedCronJob { cron_job: key.clone(), run: run.clone() })
         });
         failed.take(FAILED_MAX).collect()
     }
@@ -146,6 +161,10 @@ impl Machine {
     /// What changed for a node after log index `since`. Returns the complete state if `since` is 0 or too old, and
     /// nothing if this state machine has not applied that index yet.
     pub fn update_for(&self, node: &NodeKey, since: u64) -> NodeUpdate {
+        NodeUpdate { is_upgraded: self.state.is_upgraded, ..self.changes_for(node, since) }
+    }
+
+    fn changes_for(&self, node: &NodeKey, since: u64) -> NodeUpdate {
         let upto = self.state.applied;
         if since > upto {
             return NodeUpdate { upto, ..NodeUpdate::default() };

@@ -44,7 +44,8 @@ impl RecentEvents {
             self.tell(entry, Happened::Passed { cron_job: decide.cron_job.clone(), gap: gap.clone() });
         }
         match (&decide.claim, reply) {
-            (Some(Claim { run, trigger, .. }), Reply::Granted(_)) => {
+            // A workflow's run has events of its own.
+            (Some(Claim { run, trigger, .. }), Reply::Granted(_)) if !decide.cron_job.is_workflow => {
                 self.tell(entry, Happened::Claimed { cron_job: decide.cron_job.clone(), run: *run, trigger: *trigger });
             }
             (Some(Claim { trigger: Trigger::Slot(slot), .. }), Reply::Skipped(open)) => {
@@ -58,7 +59,7 @@ impl RecentEvents {
     /// Records the runs of a cron job that finished after the run `last`.
     pub(super) fn tell_ended(&mut self, entry: Entry, cron_job: &CronKey, ended: &VecDeque<Run>, last: Option<RunId>) {
         let new = ended.iter().rev().take_while(|run| Some(run.id) != last).count();
-        for run in ended.iter().skip(ended.len() - new) {
+        for run in ended.iter().skip(ended.len() - new).filter(|run| run.workflow_run.is_none()) {
             self.tell(entry, Happened::RunEnded { cron_job: Some(cron_job.clone()), run: Box::new(run.clone()) });
         }
     }

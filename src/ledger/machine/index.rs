@@ -10,7 +10,7 @@ use narun_core::ids::{NodeKey, RunId, ServiceName};
 use super::job_index::{JobIndex, take};
 use super::state::{CronJob, State};
 use super::watch::Watch;
-use super::workflow_runs::WorkflowRunIndex;
+use super::workflow_index::WorkflowRunIndex;
 use crate::command::{CronKey, LeaseKey, SessionId};
 use crate::time::LedgerTime;
 

@@ -6,11 +6,14 @@ use std::ops::Bound::{Excluded, Unbounded};
 use narun_core::ids::{NodeKey, RunId, ServiceName, WorkflowRunId};
 
 use super::job_index::Place;
-use super::workflow_runs::Told;
+use super::workflow_answers::Told;
 use super::{Machine, ORPHAN_GRACE};
-use crate::job::{ClassSample, Job, JobClass, JobPage, JobQuery, JobState, Offer, PAGE_MAX, QueueCounts, Watched};
+use crate::job::{
+    ClassSample, Job, JobBody, JobClass, JobPage, JobQuery, JobState, NewJob, Offer, PAGE_MAX, QueueCounts, Watched,
+};
 use crate::question::{JobStart, JobUpdate};
 use crate::time::LedgerTime;
+use crate::workflow_run::patch;
 
 /// Maximum classes that a node is asked to evaluate at once.
 const SAMPLES_MAX: usize = 16;
@@ -71,11 +74,11 @@ impl Machine {
         let known = watch.filter(|watch| since > 0 && watch.reaches(since));
         let mut len = 0;
         let mut told = |job: &Job| {
-            let Some(Told { context, plan, archives, workspace }) = self.told_to(job) else { return job.clone() };
+            let Some(Told { context, plan, archives, workspace }) = self.told_to(job) else { return self.whole(job) };
             len += context.len() + plan.as_ref().map_or(0, |(_, sealed)| sealed.len());
             let fits = len <= CONTEXTS_LEN_MAX;
             let (context, plan) = (Some(context).filter(|_| fits), plan.filter(|_| fits));
-            Job { context, plan, archives, workspace, ..job.clone() }
+            Job { context, plan, archives, workspace, ..self.whole(job) }
         };
         let mut jobs =
             |ids: &mut dyn Iterator<Item = &RunId>| ids.filter_map(|id| self.job(id)).map(&mut told).collect();
@@ -95,6 +98,23 @@ impl Machine {
         }
     }
 
+    /// Copies a job for a response.
+    fn whole(&self, job: &Job) -> Job {
+        let mut whole = job.clone();
+        if whole.new.base.take().is_some() {
+            whole.new.body = self.body_of(&job.new);
+        }
+        whole
+    }
+
+    /// The body of a job, with any patch applied. Empty if that fails, and then the job fails to start.
+    pub(super) fn body_of(&self, job: &NewJob) -> JobBody {
+        let Some(base) = job.base else { return job.body.clone() };
+        let run = job.step.and_then(|of| self.workflow_run(&of.workflow_run));
+        let shared = run.and_then(|run| run.steps.get(base as usize)?.shared.as_ref());
+        shared.and_then(|shared| patch::apply(shared, &job.body)).unwrap_or_default()
+    }
+
     /// The classes of queued jobs that a node has not evaluated.
     fn unjudged(&self, offer: &Offer) -> Vec<ClassSample> {
         let is_judged = |class: &JobClass| offer.able.contains(class) || offer.unable.contains(class);
@@ -103,7 +123,8 @@ impl Machine {
         let new = lines.filter(|line| named.insert(line.class));
         let sample = |line: Line<'_>| {
             let (.., first) = line.places.first()?;
-            Some(ClassSample { class: line.class, body: self.job(first)?.new.body.clone() })
+            let job = self.job(first)?;
+            Some(ClassSample { class: line.class, body: self.body_of(&job.new), is_pinned: job.pin.is_some() })
         };
         new.filter_map(sample).take(SAMPLES_MAX).collect()
     }
@@ -130,7 +151,8 @@ impl Machine {
         }
         if let Some(digits) = &query.id {
             let found = self.jobs_named(digits).filter(|job| query.wants(job));
-            return JobPage { jobs: found.take(limit).cloned().collect(), next: None, changed: index.changed };
+            let jobs = found.take(limit).map(|job| self.whole(job)).collect();
+            return JobPage { jobs, next: None, changed: index.changed };
         }
         let end = query.before.unwrap_or(u64::MAX);
         let numbers = index.numbers.range((Unbounded, Excluded(end))).rev();
@@ -140,7 +162,7 @@ impl Machine {
                 page.next = Some(number + 1);
                 break;
             }
-            page.jobs.extend(self.job(id).filter(|job| query.wants(job)).cloned());
+            page.jobs.extend(self.job(id).filter(|job| query.wants(job)).map(|job| self.whole(job)));
         }
         page
     }
@@ -169,7 +191,7 @@ impl Machine {
         });
         changed.truncate(whole);
         let last = changed.last().filter(|_| rest.is_some()).map_or(self.index.jobs.changed, |job| job.changed);
-        JobPage { jobs: changed.into_iter().cloned().collect(), next: None, changed: last }
+        JobPage { jobs: changed.into_iter().map(|job| self.whole(job)).collect(), next: None, changed: last }
     }
 
     /// Returns the given IDs that match no job. The IDs may also name workflow runs, where finished runs count as

@@ -31,6 +31,13 @@ pub(super) struct JobIndex {
     /// The blobs that jobs need, each with its reference count.
     pub(super) blobs: BTreeMap<BlobHash, (JobBlob, usize)>,
     pub(super) bodies_len: usize,
+    /// The share of unfinished jobs in the limits.
+    pub(super) unfinished: Load,
+    /// Finished jobs by the log index of their end, and those among them that have blobs.
+    pub(super) finished: BTreeSet<(u64, RunId)>,
+    pub(super) finished_with_blobs: BTreeSet<(u64, RunId)>,
+    /// The held jobs of each queue.
+    pub(super) held: BTreeMap<ServiceName, BTreeSet<RunId>>,
     /// The changes for each node.
     pub(super) watches: BTreeMap<NodeKey, Watch<RunId>>,
     /// The log index of the last change to any job, to the blobs, and to each node's jobs.
@@ -40,6 +47,34 @@ pub(super) struct JobIndex {
     /// Recently seen job classes, and the log index at which the last new one appeared.
     classes: BTreeSet<JobClass>,
     pub(super) classes_changed: u64,
+}
+
+/// What a set of jobs uses.
+#[derive(Clone, PartialEq, Debug, Default)]
+pub(super) struct Load {
+    pub(super) count: usize,
+    pub(super) bodies_len: usize,
+    /// Each blob with its reference count.
+    pub(super) blobs: BTreeMap<BlobHash, usize>,
+}
+
+impl Load {
+    fn add(&mut self, job: &Job) {
+        self.count += 1;
+        self.bodies_len += job.new.body.0.len();
+        job.new.blobs.iter().for_each(|blob| *self.blobs.entry(blob.hash).or_default() += 1);
+    }
+
+    fn remove(&mut self, job: &Job) {
+        self.count -= 1;
+        self.bodies_len -= job.new.body.0.len();
+        for blob in &job.new.blobs {
+            match self.blobs.get_mut(&blob.hash) {
+                Some(count @ 2..) => *count -= 1,
+                _ => drop(self.blobs.remove(&blob.hash)),
+            }
+        }
+    }
 }
 
 /// Maximum classes remembered. Beyond that, nodes are woken for some classes that they already know.
@@ -57,8 +92,13 @@ pub(super) struct QueueIndex {
 }
 
 impl QueueIndex {
+    /// Whether the queue has no unfinished job.
+    pub(super) fn is_idle(&self) -> bool {
+        self.queued == 0 && self.running == 0
+    }
+
     fn is_empty(&self) -> bool {
-        self.queued == 0 && self.running == 0 && self.ended.is_empty()
+        self.is_idle() && self.ended.is_empty()
     }
 }
 
@@ -124,6 +164,15 @@ impl JobIndex {
                 }
             }
         }
+        if job.run.end.is_some() {
+            self.finished.insert((job.changed, id));
+            self.finished_with_blobs.extend(job.new.blobs.first().map(|_| (job.changed, id)));
+        } else {
+            self.unfinished.add(job);
+        }
+        if job.is_held {
+            self.held.entry(job.new.queue.clone()).or_default().insert(id);
+        }
         self.delayed.extend(job.not_before.map(|until| (until, id)));
         self.orphans.extend(job.run.orphaned.map(|since| (since, id)));
         self.expiring.extend(job.expires.map(|due| (due, id)));
@@ -151,6 +200,13 @@ impl JobIndex {
                 }
             }
         }
+        if job.run.end.is_some() {
+            self.finished.remove(&(job.changed, id));
+            self.finished_with_blobs.remove(&(job.changed, id));
+        } else {
+            self.unfinished.remove(job);
+        }
+        take(&mut self.held, &job.new.queue, &id);
         job.not_before.map(|until| self.delayed.remove(&(until, id)));
         job.run.orphaned.map(|since| self.orphans.remove(&(since, id)));
         job.expires.map(|due| self.expiring.remove(&(due, id)));

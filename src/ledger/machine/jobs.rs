@@ -12,21 +12,10 @@ use super::sessions::{ORPHAN_GRACE, RERUNS_MAX};
 use super::state::JobTable;
 use super::{Entry, Machine};
 use crate::command::{CommandError, Reply, SessionId};
-use crate::job::{BLOBS_MAX, BODY_LEN_MAX, Job, JobGrant, JobReport, NewJob, Pin, QueueSettings};
+use crate::job::{BLOBS_MAX, BODY_LEN_MAX, Job, JobGrant, JobReport, NewJob, Pin, QueueSettings, QueueUpdate};
 use crate::question::Happened;
 use crate::run::{Fence, OnNodeLoss, Run, RunEnd, RunStatus, Trigger};
-
-/// Maximum number of jobs, including finished ones. Each takes about a kilobyte on a voter.
-const JOBS_MAX: usize = 250_000;
-
-/// Maximum total size of all job bodies, in bytes.
-const BODIES_LEN_MAX: usize = 256 << 20;
-
-/// Maximum number of blobs across all jobs. The full list is sent to every node.
-const ALL_BLOBS_MAX: usize = 4_096;
-
-/// Maximum number of queues. Assigning a job examines each of them.
-const QUEUES_MAX: usize = 1_000;
+use crate::time::LedgerTime;
 
 /// Minimum time for which a finished job is kept, so that clients that follow it see its end.
 const SURPLUS_KEPT: Duration = Duration::from_secs(30);
@@ -34,28 +23,13 @@ const SURPLUS_KEPT: Duration = Duration::from_secs(30);
 impl Machine {
     /// Accepts all of these jobs, or none.
     pub(super) fn submit(&mut self, entry: Entry, jobs: &[NewJob]) -> Result<Reply, CommandError> {
-        let index = &self.index.jobs;
-        let is_new = |new: &&NewJob| !index.requests.contains_key(&new.request);
-        let added: usize = jobs.iter().filter(is_new).map(|new| new.body.0.len()).sum();
         let is_sound =
             |new: &NewJob| new.attempts_max > 0 && new.body.0.len() <= BODY_LEN_MAX && new.blobs.len() <= BLOBS_MAX;
         if !jobs.iter().all(is_sound) {
             return Err(CommandError::Malformed);
         }
-        let blobs = jobs.iter().flat_map(|new| &new.blobs).filter(|blob| !index.blobs.contains_key(&blob.hash));
-        let is_full = self.state.jobs.all.len() + jobs.len() > JOBS_MAX
-            || index.bodies_len + added > BODIES_LEN_MAX
-            || index.blobs.len() + blobs.count() > ALL_BLOBS_MAX
-            || jobs.iter().any(|new| !self.has_space_for(&new.queue));
-        if is_full {
-            return Err(CommandError::Full);
-        }
+        self.make_space_for_jobs(entry, jobs)?;
         Ok(Reply::Submitted(jobs.iter().map(|new| self.submit_one(entry, new)).collect()))
-    }
-
-    fn has_space_for(&self, queue: &ServiceName) -> bool {
-        let queues = &self.index.jobs.queues;
-        queues.contains_key(queue) || self.state.jobs.queues.contains_key(queue) || queues.len() < QUEUES_MAX
     }
 
     fn submit_one(&mut self, entry: Entry, new: &NewJob) -> RunId {
@@ -84,6 +58,7 @@ impl Machine {
             end: None,
             last_failure: None,
             reruns: 0,
+            workflow_run: None,
         };
         let job = Job {
             new: new.clone(),
@@ -101,6 +76,7 @@ impl Machine {
             pin: None,
             archives: Vec::new(),
             workspace: String::new(),
+            is_held: false,
         };
         self.index.jobs.add(entry.index, &job);
         all.insert(new.id, Arc::new(job));
@@ -167,7 +143,7 @@ impl Machine {
         if self.job(id).ok_or(CommandError::NoJob)?.run.end.is_none() {
             return Err(CommandError::NotEnded);
         }
-        self.remove_job(entry, id);
+        self.remove_job(entry.index, id);
         Ok(Reply::Done)
     }
 
@@ -177,13 +153,42 @@ impl Machine {
         queue: &ServiceName,
         settings: QueueSettings,
     ) -> Result<Reply, CommandError> {
-        if !self.has_space_for(queue) {
-            return Err(CommandError::Full);
-        }
+        self.make_space_for_queue(entry, queue)?;
+        let before = self.queue_settings(queue);
         self.state.jobs.queues.insert(queue.clone(), settings);
+        if self.state.is_upgraded && before.kept_seconds != settings.kept_seconds {
+            self.move_expiries(entry, queue, before.kept_seconds);
+        }
         self.keep_to_count(entry, queue);
         self.index.jobs.changed = entry.index;
         Ok(Reply::Done)
+    }
+
+    pub(super) fn update_queue(
+        &mut self,
+        entry: Entry,
+        queue: &ServiceName,
+        update: QueueUpdate,
+    ) -> Result<Reply, CommandError> {
+        let reply = self.set_queue(entry, queue, update.applied_to(Some(self.queue_settings(queue))))?;
+        let held = self.index.jobs.held.get(queue).filter(|_| update.is_paused == Some(false));
+        for id in held.cloned().unwrap_or_default() {
+            self.change_job(entry, &id, |job| job.is_held = false);
+        }
+        Ok(reply)
+    }
+
+    /// Applies a queue's new retention time to its finished jobs, which were to be kept for `before` seconds.
+    fn move_expiries(&mut self, entry: Entry, queue: &ServiceName, before: u64) {
+        let [before, after] = [before, self.queue_settings(queue).kept_seconds].map(|kept| kept.saturating_mul(1_000));
+        for (_, id) in self.index.jobs.queues.get(queue).map(|queue| queue.ended.clone()).unwrap_or_default() {
+            let Some(job) = self.state.jobs.all.get_mut(&id).map(Arc::make_mut) else { continue };
+            self.index.jobs.leave(job);
+            job.expires = job.expires.map(|due| LedgerTime(due.0.saturating_sub(before).saturating_add(after)));
+            // This change is not reported to any node.
+            self.index.jobs.enter(entry.index, job);
+        }
+        self.settle_jobs(entry);
     }
 
     /// Pins a job to a node.
@@ -207,7 +212,7 @@ impl Machine {
 
     /// Processes timeouts: handles jobs whose node is lost, ends backoffs and removes expired jobs.
     pub(super) fn settle_jobs(&mut self, entry: Entry) {
-        let is_lost = |since: crate::time::LedgerTime| since + ORPHAN_GRACE <= entry.time;
+        let is_lost = |since: LedgerTime| since + ORPHAN_GRACE <= entry.time;
         while let Some((since, id)) = self.index.jobs.orphans.first().copied()
             && is_lost(since)
             && !bug!(LostJobKept)
@@ -224,12 +229,12 @@ impl Machine {
         while let Some((due, id)) = self.index.jobs.expiring.first().copied()
             && due <= entry.time
         {
-            self.remove_job(entry, &id);
+            self.remove_job(entry.index, &id);
         }
     }
 
     /// Sets the expiry of a finished job and enforces its queue's retention count.
-    fn has_ended(&mut self, entry: Entry, id: &RunId) {
+    pub(super) fn has_ended(&mut self, entry: Entry, id: &RunId) {
         let Some(job) = self.job(id) else { return };
         let (queue, run) = (job.new.queue.clone(), Box::new(job.run.clone()));
         self.news.tell(entry, Happened::RunEnded { cron_job: None, run });
@@ -257,13 +262,14 @@ impl Machine {
         }
     }
 
-    fn remove_job(&mut self, entry: Entry, id: &RunId) {
+    /// Removes a job at log index `at`.
+    pub(super) fn remove_job(&mut self, at: u64, id: &RunId) {
         if let Some(job) = self.state.jobs.all.remove(id) {
-            self.index.jobs.remove(entry.index, &job);
+            self.index.jobs.remove(at, &job);
         }
     }
 
-    fn change_job<T>(&mut self, entry: Entry, id: &RunId, change: impl FnOnce(&mut Job) -> T) -> Option<T> {
+    pub(super) fn change_job<T>(&mut self, entry: Entry, id: &RunId, change: impl FnOnce(&mut Job) -> T) -> Option<T> {
         self.change_told_job(entry, id, None, change)
     }
 
@@ -348,18 +354,18 @@ impl Job {
     }
 
     /// Queues the job for another attempt on any node.
-    fn queue_again(&mut self, failure: Option<RunEnd>) {
+    pub(super) fn queue_again(&mut self, failure: Option<RunEnd>) {
         let run = &mut self.run;
         (run.node, run.is_started, run.orphaned, run.last_failure) = (None, false, None, failure);
         self.session = None;
     }
 
-    fn give_up(&mut self, entry: Entry, status: RunStatus, error: Option<String>) {
+    pub(super) fn give_up(&mut self, entry: Entry, status: RunStatus, error: Option<String>) {
         self.finish(RunEnd { status, at: entry.wall, code: None, signal: None, error, started: None });
     }
 
     fn finish(&mut self, end: RunEnd) {
         (self.run.end, self.run.orphaned, self.run.last_failure) = (Some(end), None, None);
-        (self.session, self.not_before) = (None, None);
+        (self.session, self.not_before, self.is_held) = (None, None, false);
     }
 }

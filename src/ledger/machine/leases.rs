@@ -55,7 +55,11 @@ impl Machine {
             if self.state.cron_jobs.len() >= CRON_JOBS_MAX {
                 return Err(CommandError::Full);
             }
-            self.state.cron_jobs.insert(key.clone(), Arc::new(CronJob::new(begin.max(self.state.floor))));
+            let mut cron_job = CronJob::new(begin.max(self.state.floor));
+            if key.is_workflow {
+                self.take_over_slots(entry, &key.name, &mut cron_job);
+            }
+            self.state.cron_jobs.insert(key.clone(), Arc::new(cron_job));
         }
         let cron_job = self.cron_job(key)?;
         if cron_job.holder != Some(to) || cron_job.retired.is_some() {

@@ -9,26 +9,33 @@
 //! - A report about an attempt other than the current one changes nothing.
 //! - A job is assigned to one node at a time.
 //!
-//! `sessions`, `leases`, `slots`, `attempts`, `jobs` and `workflow_runs` apply the commands. `history` limits what is
-//! kept, `state` is the content of a snapshot, and `index` and `job_index` are derived from it. `answers`,
-//! `job_answers`, `watch` and the event buffer serve queries.
+//! `sessions`, `leases`, `slots`, `attempts`, `jobs`, `workflow_runs`, `workflow_slots`, `plans` and `departures` apply
+//! the commands. `history` and `job_limits` limit what is kept, `state` is the content of a snapshot, and the indexes
+//! are derived from it. The `answers` modules, `survey`, `watch` and the event buffer serve queries.
 
 mod answers;
 mod attempts;
-mod clock_rollback;
+mod departures;
+mod disk_rollback;
 mod events;
 mod history;
 mod index;
 mod job_answers;
 mod job_index;
+mod job_limits;
 mod jobs;
 mod leases;
+mod plans;
 mod sessions;
 mod slots;
 mod snapshot;
 mod state;
+mod survey;
 mod watch;
+mod workflow_answers;
+mod workflow_index;
 mod workflow_runs;
+mod workflow_slots;
 
 #[cfg(test)]
 mod tests;
@@ -97,6 +104,9 @@ impl Machine {
     }
 
     fn execute(&mut self, entry: Entry, command: &Command) -> Result<Reply, CommandError> {
+        if command.needs_upgrade() && !self.state.is_upgraded {
+            return Err(CommandError::Malformed);
+        }
         match command {
             Command::Open { node, boot_id } => self.open(entry, *node, *boot_id),
             Command::Close { session } => self.close(entry, *session),
@@ -126,6 +136,15 @@ impl Machine {
             Command::Approval(decision) => self.rule(entry, decision),
             Command::CancelWorkflowRun { workflow_run } => self.cancel_workflow_run(entry, workflow_run),
             Command::DiscardWorkflowRun { workflow_run } => self.discard_workflow_run(workflow_run),
+            Command::Upgrade => {
+                self.state.is_upgraded = true;
+                Ok(Reply::Done)
+            }
+            Command::UpdateQueue { queue, update } => self.update_queue(entry, queue, *update),
+            Command::SubmitWorkflowRun { run, steps } => self.submit_workflow_run(entry, run, steps),
+            Command::ResealPlan(plan) => self.reseal_plan(entry, plan),
+            Command::Depart(departure) => self.depart(entry, *departure),
+            Command::Stay(departure) => Ok(self.stay(departure)),
         }
     }
 

@@ -34,6 +34,7 @@ impl Machine {
         let reply = self.change(entry, &decide.cron_job, |cron_job| cron_job.decide(entry, decide, node));
         let reply = reply.ok_or(CommandError::NoCronJob)?;
         self.news.tell_decision(entry, decide, &reply);
+        self.cancel_replaced(entry, &decide.cron_job);
         Ok(reply)
     }
 

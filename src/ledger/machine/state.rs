@@ -6,7 +6,7 @@ use std::sync::Arc;
 use narun_core::ids::{NodeKey, RunId, ServiceName, WorkflowRunId};
 use narun_core::time::Wall;
 
-use crate::command::{CronKey, SessionId};
+use crate::command::{CronKey, Departure, SessionId};
 use crate::job::{Job, QueueSettings};
 use crate::question::RunRequest;
 use crate::run::{Fence, Gap, Run};
@@ -44,6 +44,12 @@ pub(super) struct State {
     pub(super) jobs: JobTable,
     #[cbor(n(8), default)]
     pub(super) workflow_runs: WorkflowRunTable,
+    /// Whether [`Command::Upgrade`](crate::command::Command::Upgrade) was applied.
+    #[cbor(n(9), skip_if = "crate::is_default")]
+    pub(super) is_upgraded: bool,
+    /// Recent departures, each with its time.
+    #[cbor(n(10), skip_if = "crate::is_default")]
+    pub(super) departures: BTreeMap<Departure, LedgerTime>,
 }
 
 /// The workflow runs, including finished runs that are still kept.
@@ -55,12 +61,15 @@ pub(super) struct WorkflowRunTable {
     /// The number of runs started so far.
     #[n(1)]
     pub(super) count: u64,
-    /// The last decided slot of each workflow.
+    /// The last slot of each workflow that was decided before the ledger was upgraded.
     #[cbor(n(2), default)]
     pub(super) slots: BTreeMap<ServiceName, Slot>,
     /// For each workflow, the log index at which a plan was last applied, and the run that applied it.
     #[cbor(n(3), default)]
     pub(super) applied: BTreeMap<ServiceName, (u64, WorkflowRunId)>,
+    /// For each workflow, the log index at which any other run than that one last applied a plan.
+    #[cbor(n(4), skip_if = "crate::is_default")]
+    pub(super) applied_before: BTreeMap<ServiceName, u64>,
 }
 
 /// The jobs, including finished jobs that are still kept.
@@ -82,7 +91,7 @@ pub(super) struct JobTable {
 pub(super) struct Session {
     #[n(0)]
     pub(super) node: NodeKey,
-    /// See `life` in [`Command::Open`](crate::command::Command::Open).
+    /// See `boot_id` in [`Command::Open`](crate::command::Command::Open).
     #[n(1)]
     pub(super) boot_id: u64,
 }
@@ -144,7 +153,8 @@ impl CronJob {
     /// The position of a run among the open runs, if `fence` belongs to its current attempt. Every report about an
     /// attempt goes through this check.
     pub(super) fn current(&self, run: &RunId, fence: Fence) -> Option<usize> {
-        self.position(run).filter(|at| self.open[*at].fence == fence || bug!(OldFenceAccepted))
+        let is_current = |run: &Run| run.workflow_run.is_none() && (run.fence == fence || bug!(OldFenceAccepted));
+        self.position(run).filter(|at| is_current(&self.open[*at]))
     }
 
     /// All runs that are kept.

@@ -3,27 +3,29 @@
 //! A step starts on the leader's command, and the same log entry submits its job. The entry that ends the job also ends
 //! the step. No step is therefore started twice, whichever node leads.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Unbounded};
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
-use narun_core::ids::{BlobHash, NodeKey, RunId, ServiceName, WorkflowRunId};
+use narun_core::ids::{NodeKey, RunId, ServiceName, WorkflowRunId};
 use narun_spec::workflow::flat::{name_in, seen_from};
 use narun_spec::workflow::graph::{Link, Moves, Now, Outcome, next, steps_before};
 use narun_spec::workflow::recipe::{Archive, Context, Report, Seen};
-use narun_spec::workflow::{INPUTS_LEN_MAX, STEPS_MAX, title};
+use narun_spec::workflow::{INPUTS_LEN_MAX, STEPS_MAX};
 
+use super::plans::STALE_PLAN;
+use super::workflow_index::Sums;
 use super::{Entry, Machine};
 use crate::command::{CommandError, Reply};
-use crate::job::{Job, JobBlob, PAGE_MAX, Pin};
+use crate::job::{Job, Pin};
 use crate::question::Happened;
-use crate::run::{Overlap, RunStatus};
-use crate::time::{LedgerTime, Slot};
+use crate::run::RunStatus;
+use crate::survey::{Limit, Usage};
 use crate::workflow_run::{
     ApprovalDecision, NewWorkflowRun, StepEnd, TEXT_LEN_MAX, WorkflowRun, WorkflowRunEnd, WorkflowRunMoves,
-    WorkflowRunPage, WorkflowRunQuery, WorkflowRunStep, texts_len,
+    WorkflowRunStep, texts_len,
 };
 
 /// Maximum number of unfinished workflow runs.
@@ -47,131 +49,6 @@ const ARCHIVES_MAX: usize = 1_024;
 /// How long the steps of a run may take to arrive. After that, the sending node is assumed lost.
 const ARRIVES_WITHIN: Duration = Duration::from_secs(60);
 
-/// Indexes derived from the workflow runs.
-#[derive(Clone, PartialEq, Debug, Default)]
-pub(super) struct WorkflowRunIndex {
-    requests: BTreeMap<[u8; 16], WorkflowRunId>,
-    /// Runs by sequence number.
-    numbers: BTreeMap<u64, WorkflowRunId>,
-    /// The sequence numbers of each workflow's runs.
-    of_workflows: BTreeMap<ServiceName, BTreeSet<u64>>,
-    /// Unfinished runs, by the log index of their last change.
-    open: BTreeSet<(u64, WorkflowRunId)>,
-    /// Finished runs, in the order in which they finished.
-    ended: BTreeSet<(u64, WorkflowRunId)>,
-    expiring: BTreeSet<(LedgerTime, WorkflowRunId)>,
-    /// The size of each run and the total, in bytes, so that the end of one step does not scan a thousand steps.
-    sums: BTreeMap<WorkflowRunId, Sums>,
-    len: usize,
-    /// The log index of the last change to any run.
-    changed: u64,
-    /// The archives of all steps, each with the number of steps that produced it.
-    archives: BTreeMap<BlobHash, (Archive, usize)>,
-    /// The log index of the last change to `archives`.
-    pub(super) archives_changed: u64,
-    /// Finished runs with archives, in the order in which they finished.
-    archived: BTreeSet<(u64, WorkflowRunId)>,
-}
-
-/// The size of a run, in bytes.
-#[derive(Clone, Copy, PartialEq, Debug, Default)]
-struct Sums {
-    all: usize,
-    outputs: usize,
-}
-
-impl Sums {
-    fn of_step(step: &WorkflowRunStep) -> Self {
-        Self { all: step.len(), outputs: step.outputs_len() }
-    }
-}
-
-/// The data about its workflow run that a step receives when it starts.
-pub(super) struct Told {
-    /// The results of other steps, as JSON.
-    pub(super) context: String,
-    /// The plan that the step applies, with its name.
-    pub(super) plan: Option<(String, String)>,
-    /// Each archive with the name of the step that produced it.
-    pub(super) archives: Vec<(String, Archive)>,
-    pub(super) workspace: String,
-}
-
-impl WorkflowRunIndex {
-    pub(super) fn add(&mut self, workflow_run: &WorkflowRun) {
-        self.requests.insert(workflow_run.new.request, workflow_run.new.id);
-        self.numbers.insert(workflow_run.number, workflow_run.new.id);
-        self.of_workflows.entry(workflow_run.new.workflow.clone()).or_default().insert(workflow_run.number);
-        self.enter(workflow_run);
-        self.weigh(workflow_run);
-        self.keep_archives(workflow_run.changed, &[], &workflow_run.archives().collect::<Vec<_>>());
-    }
-
-    /// Recomputes the size of a run.
-    fn weigh(&mut self, workflow_run: &WorkflowRun) {
-        let outputs = workflow_run.steps.iter().map(WorkflowRunStep::outputs_len).sum();
-        self.put_sums(&workflow_run.new.id, Some(Sums { all: workflow_run.len(), outputs }));
-    }
-
-    fn put_sums(&mut self, id: &WorkflowRunId, sums: Option<Sums>) {
-        let before = match sums {
-            Some(sums) => self.sums.insert(*id, sums),
-            None => self.sums.remove(id),
-        };
-        self.len += sums.unwrap_or_default().all;
-        self.len -= before.unwrap_or_default().all;
-    }
-
-    /// Records that a run's archives changed at log index `at`.
-    fn keep_archives(&mut self, at: u64, before: &[Archive], after: &[Archive]) {
-        if before == after {
-            return;
-        }
-        for archive in after {
-            self.archives.entry(archive.hash).or_insert((*archive, 0)).1 += 1;
-        }
-        for archive in before {
-            if let Some((_, count)) = self.archives.get_mut(&archive.hash) {
-                *count -= 1;
-                if *count == 0 {
-                    self.archives.remove(&archive.hash);
-                }
-            }
-        }
-        self.archives_changed = at;
-    }
-
-    /// The blobs of all archives.
-    pub(super) fn archives(&self) -> impl Iterator<Item = JobBlob> {
-        self.archives.values().map(|(Archive { hash, size, author }, _)| JobBlob {
-            hash: *hash,
-            size: *size,
-            author: *author,
-        })
-    }
-
-    fn enter(&mut self, workflow_run: &WorkflowRun) {
-        let of = if workflow_run.end.is_some() { &mut self.ended } else { &mut self.open };
-        of.insert((workflow_run.changed, workflow_run.new.id));
-        self.expiring.extend(
-            workflow_run.expires.into_iter().chain(workflow_run.archives_until).map(|due| (due, workflow_run.new.id)),
-        );
-        if workflow_run.archives_until.is_some() {
-            self.archived.insert((workflow_run.changed, workflow_run.new.id));
-        }
-        self.changed = self.changed.max(workflow_run.changed);
-    }
-
-    fn leave(&mut self, workflow_run: &WorkflowRun) {
-        let of = if workflow_run.end.is_some() { &mut self.ended } else { &mut self.open };
-        of.remove(&(workflow_run.changed, workflow_run.new.id));
-        for due in workflow_run.expires.into_iter().chain(workflow_run.archives_until) {
-            self.expiring.remove(&(due, workflow_run.new.id));
-        }
-        self.archived.remove(&(workflow_run.changed, workflow_run.new.id));
-    }
-}
-
 impl Machine {
     pub(super) fn start_workflow_run(&mut self, entry: Entry, new: &NewWorkflowRun) -> Result<Reply, CommandError> {
         let known = self.index.workflow_runs.requests.get(&new.request).copied();
@@ -188,13 +65,10 @@ impl Machine {
         if self.index.workflow_runs.open.len() >= OPEN_MAX {
             return Err(CommandError::Full);
         }
-        if let Some(slot) = new.slot {
-            self.is_next_slot(&new.workflow, slot)?;
-            if let Some(open) = self.open_slot(&new.workflow).filter(|_| new.overlap == Overlap::Skip) {
-                self.state.workflow_runs.slots.insert(new.workflow.clone(), slot);
-                return Ok(Reply::Skipped(RunId(open.0)));
-            }
+        if let Some(open) = self.skip_slot(new)? {
+            return Ok(Reply::Skipped(RunId(open.0)));
         }
+        self.check_start(new)?;
         self.state.workflow_runs.count += 1;
         let workflow_run = WorkflowRun {
             new: new.clone(),
@@ -215,43 +89,50 @@ impl Machine {
         Ok(Reply::Submitted(vec![RunId(new.id.0)]))
     }
 
-    fn is_next_slot(&self, workflow: &ServiceName, slot: Slot) -> Result<(), CommandError> {
-        let last = self.state.workflow_runs.slots.get(workflow).copied().filter(|last| *last >= slot);
-        last.map_or(Ok(()), |last| Err(CommandError::Cursor(last)))
+    /// Starts a run with all its steps, or changes nothing.
+    pub(super) fn submit_workflow_run(
+        &mut self,
+        entry: Entry,
+        new: &NewWorkflowRun,
+        steps: &[WorkflowRunStep],
+    ) -> Result<Reply, CommandError> {
+        let reply = self.start_workflow_run(entry, new)?;
+        if self.workflow_run(&new.id).is_some_and(|run| !run.is_whole) {
+            self.add_steps(entry, &new.id, 0, steps, true).inspect_err(|_| self.remove_workflow_run(&new.id))?;
+        }
+        Ok(reply)
     }
 
-    /// Returns an open scheduled run of the workflow.
-    fn open_slot(&self, workflow: &ServiceName) -> Option<WorkflowRunId> {
-        let mut open = self.index.workflow_runs.open.iter().filter_map(|(_, id)| self.workflow_run(id));
-        let is_it = |workflow_run: &&WorkflowRun| {
-            workflow_run.is_whole && workflow_run.new.slot.is_some() && workflow_run.new.workflow == *workflow
+    /// Checks that no other run has taken this run's place. Repeated when the run's last steps arrive.
+    fn check_start(&self, new: &NewWorkflowRun) -> Result<(), CommandError> {
+        self.check_claim(new)?;
+        let Some(original) = new.original.filter(|_| !bug!(RetriedTwice)) else { return Ok(()) };
+        let has_won = |run: &&WorkflowRun| {
+            run.is_whole
+                && run.new.original == Some(original)
+                && run.end.is_none_or(|end| end.outcome == Outcome::Succeeded)
         };
-        open.find(is_it).map(|workflow_run| workflow_run.new.id)
+        self.runs_of(&new.workflow).find(has_won).map_or(Ok(()), |run| Err(CommandError::Retried(run.new.id)))
     }
 
-    /// Decides the slot of a run whose last steps are arriving. This cannot happen earlier: the sending node may be
-    /// lost partway, and another node then starts the same slot. If the run is skipped, removes it and returns the open
-    /// run that caused the skip.
-    fn take_slot(&mut self, entry: Entry, id: &WorkflowRunId) -> Result<Option<WorkflowRunId>, CommandError> {
-        let Some((workflow, slot, overlap)) = self.workflow_run(id).and_then(|workflow_run| {
-            Some((workflow_run.new.workflow.clone(), workflow_run.new.slot?, workflow_run.new.overlap))
-        }) else {
-            return Ok(None);
-        };
-        if let Err(error) = self.is_next_slot(&workflow, slot) {
-            self.remove_workflow_run(id);
-            return Err(error);
-        }
-        self.state.workflow_runs.slots.insert(workflow.clone(), slot);
-        match (self.open_slot(&workflow), overlap) {
-            (Some(open), Overlap::Skip) => {
-                self.remove_workflow_run(id);
-                return Ok(Some(open));
-            }
-            (Some(open), Overlap::Replace) => drop(self.cancel_workflow_run(entry, &open)),
-            (_, Overlap::Allow) | (None, _) => {}
-        }
-        Ok(None)
+    /// The runs of a workflow, newest first.
+    pub(super) fn runs_of(&self, workflow: &ServiceName) -> impl Iterator<Item = &WorkflowRun> {
+        let index = &self.index.workflow_runs;
+        let numbers = index.of_workflows.get(workflow).into_iter().flatten().rev();
+        numbers.filter_map(|number| self.workflow_run(index.numbers.get(number)?))
+    }
+
+    /// The unfinished runs that have all their steps.
+    pub(super) fn open_runs(&self) -> impl Iterator<Item = &WorkflowRun> {
+        self.index.workflow_runs.open.iter().filter_map(|(_, id)| self.workflow_run(id)).filter(|run| run.is_whole)
+    }
+
+    /// How much of each limit the unfinished runs use.
+    pub(super) fn workflow_usage(&self) -> [Usage; 2] {
+        let index = &self.index.workflow_runs;
+        let len = index.open.iter().filter_map(|(_, id)| index.sums.get(id)).map(|sums| sums.all).sum();
+        [(Limit::WorkflowRuns, index.open.len(), OPEN_MAX), (Limit::WorkflowBytes, len, ALL_LEN_MAX)]
+            .map(|(limit, used, max)| Usage { limit, used: used as u64, max: max as u64 })
     }
 
     /// Adds steps to an incomplete run. Steps that the run already has are skipped, so a repeated command counts once.
@@ -278,6 +159,11 @@ impl Machine {
         if all > STEPS_MAX || !steps.iter().all(is_sound) {
             return Err(CommandError::Malformed);
         }
+        let [_, bytes] = self.workflow_usage();
+        let added: usize = steps.iter().skip(known).map(WorkflowRunStep::len).sum();
+        let is_full = self.state.is_upgraded && bytes.used + added as u64 > bytes.max;
+        let checked = if is_full { Err(CommandError::Full) } else { self.check_start(&workflow_run.new) };
+        checked.inspect_err(|_| self.remove_workflow_run(id))?;
         if is_last && let Some(open) = self.take_slot(entry, id)? {
             return Ok(Reply::Skipped(RunId(open.0)));
         }
@@ -288,6 +174,9 @@ impl Machine {
                 workflow_run.expires = None;
             }
         });
+        if is_last {
+            self.take_claim(entry, id);
+        }
         self.evict_for_workflow_runs();
         Ok(Reply::Done)
     }
@@ -316,16 +205,13 @@ impl Machine {
                 .partition(|number| self.may_apply(workflow_run, &workflow_run.steps[*number as usize]));
             let jobs = starts.iter().filter_map(|number| workflow_run.steps[*number as usize].job.as_deref().cloned());
             let jobs: Vec<_> = jobs.collect();
-            let applies = starts.iter().any(|number| workflow_run.steps[*number as usize].applies.is_some());
-            let applies = applies.then(|| workflow_run.new.workflow.clone());
             let mut asked = Vec::new();
+            let begun_index = if self.state.is_upgraded { entry.index } else { 0 };
             // If there is no space for the jobs, the leader retries.
             if !jobs.is_empty() && self.submit(entry, &jobs).is_err() {
                 continue;
             }
-            if let Some(workflow) = applies {
-                self.state.workflow_runs.applied.insert(workflow, (entry.index, *id));
-            }
+            starts.iter().for_each(|number| self.note_apply(entry, id, *number));
             let pins: Vec<(RunId, Pin)> =
                 starts.iter().filter_map(|number| workflow_run_pin(self.workflow_run(id)?, *number)).collect();
             pins.into_iter().for_each(|(job, pin)| self.pin_job(entry, &job, pin));
@@ -333,17 +219,14 @@ impl Machine {
                 for number in starts {
                     let step = &mut workflow_run.steps[number as usize];
                     step.run = step.job.take().map(|job| job.id);
-                    step.begun = Some(entry.wall);
+                    (step.begun, step.begun_index) = (Some(entry.wall), begun_index);
                     if step.question.is_some() {
                         asked.push(step.question.clone());
                     }
                 }
                 for number in overtaken {
                     let step = &mut workflow_run.steps[number as usize];
-                    let error = Some(
-                        "another plan was applied after this one was made: use `narun workflow run` to plan again"
-                            .to_owned(),
-                    );
+                    let error = Some(STALE_PLAN.to_owned());
                     (step.job, step.end) = (None, Some(StepEnd { error, ..StepEnd::new(Outcome::Failed, entry.wall) }));
                 }
                 for number in skips {
@@ -351,27 +234,18 @@ impl Machine {
                     (step.job, step.end) = (None, Some(StepEnd::new(Outcome::Skipped, entry.wall)));
                 }
                 if let Some(outcome) = end.filter(|_| workflow_run.steps.iter().all(|step| step.end.is_some())) {
-                    workflow_run.end = Some(WorkflowRunEnd { outcome, at: entry.wall });
-                    workflow_run.expires = Some(entry.time + KEPT);
-                    let has_archives = workflow_run.archives().next().is_some();
-                    workflow_run.archives_until = has_archives.then(|| entry.time + ARCHIVES_KEPT);
+                    workflow_run.finish(entry, outcome);
                 }
             });
             self.tell_workflow_run(entry, id, !asked.is_empty());
+            self.end_slot(entry, id);
         }
         self.evict_for_workflow_runs();
         Reply::Done
     }
 
-    /// Whether the plan that a step applies is still valid: no other run has applied a plan since it was made.
-    fn may_apply(&self, workflow_run: &WorkflowRun, step: &WorkflowRunStep) -> bool {
-        let plan = step.applies.and_then(|plan| workflow_run.steps.get(plan as usize)?.end.as_ref());
-        let last = self.state.workflow_runs.applied.get(&workflow_run.new.workflow);
-        plan.zip(last).is_none_or(|(plan, (at, by))| *by == workflow_run.new.id || *at < plan.index)
-    }
-
     /// Emits an event if the run is waiting for approval or has finished.
-    fn tell_workflow_run(&mut self, entry: Entry, id: &WorkflowRunId, asks: bool) {
+    pub(super) fn tell_workflow_run(&mut self, entry: Entry, id: &WorkflowRunId, asks: bool) {
         let Some(workflow_run) = self.workflow_run(id).filter(|workflow_run| asks || workflow_run.end.is_some()) else {
             return;
         };
@@ -441,6 +315,9 @@ impl Machine {
         let has_space = self.index.workflow_runs.archives.len() < ARCHIVES_MAX;
         let end = if has_space || end.report.archive.is_none() { end } else { without_archive(end) };
         self.end_step(entry, &of.workflow_run, of.step, end);
+        if self.state.is_upgraded {
+            self.note_apply(entry, &of.workflow_run, of.step);
+        }
     }
 
     /// Removes expired runs and archives.
@@ -505,8 +382,14 @@ impl Machine {
         }
     }
 
-    fn remove_workflow_run(&mut self, id: &WorkflowRunId) {
+    pub(super) fn remove_workflow_run(&mut self, id: &WorkflowRunId) {
         let Some(workflow_run) = self.state.workflow_runs.all.remove(id) else { return };
+        // These jobs cannot be read without the run.
+        for id in workflow_run.steps.iter().filter_map(|step| step.run) {
+            if self.job(&id).is_some_and(|job| job.new.base.is_some()) {
+                self.remove_job(self.state.applied, &id);
+            }
+        }
         let index = &mut self.index.workflow_runs;
         index.leave(&workflow_run);
         index.put_sums(id, None);
@@ -523,7 +406,12 @@ impl Machine {
     }
 
     /// All changes to a run go through here, which keeps the index up to date.
-    fn change_workflow_run(&mut self, entry: Entry, id: &WorkflowRunId, change: impl FnOnce(&mut WorkflowRun)) {
+    pub(super) fn change_workflow_run(
+        &mut self,
+        entry: Entry,
+        id: &WorkflowRunId,
+        change: impl FnOnce(&mut WorkflowRun),
+    ) {
         let Some(workflow_run) = self.state.workflow_runs.all.get_mut(id).map(Arc::make_mut) else { return };
         let (index, before) = (&mut self.index.workflow_runs, workflow_run.archives().collect::<Vec<_>>());
         index.leave(workflow_run);
@@ -552,7 +440,7 @@ impl Machine {
         index.keep_archives(entry.index, &[], &archive);
     }
 
-    fn workflow_run(&self, id: &WorkflowRunId) -> Option<&WorkflowRun> {
+    pub(super) fn workflow_run(&self, id: &WorkflowRunId) -> Option<&WorkflowRun> {
         self.state.workflow_runs.all.get(id).map(|workflow_run| &**workflow_run)
     }
 
@@ -560,105 +448,6 @@ impl Machine {
     pub fn next_moves(&self, since: u64) -> impl Iterator<Item = (u64, WorkflowRunMoves)> {
         let changed = self.index.workflow_runs.open.range((Excluded((since, WorkflowRunId([u8::MAX; 16]))), Unbounded));
         changed.filter_map(|(at, id)| Some((*at, self.workflow_run(id)?.moves()?)))
-    }
-
-    /// The log index of the last change to the given run, or to any run.
-    pub fn last_change_of_workflow_run(&self, id: Option<&WorkflowRunId>) -> u64 {
-        match id {
-            // Removal counts as a change.
-            Some(id) => self.workflow_run(id).map_or(self.state.applied, |workflow_run| workflow_run.changed),
-            None => self.index.workflow_runs.changed,
-        }
-    }
-
-    /// The workflow data for a job that is a step and has not started yet.
-    pub(super) fn told_to(&self, job: &Job) -> Option<Told> {
-        let of = job.new.step.filter(|_| !job.run.is_started && job.run.end.is_none())?;
-        let workflow_run = self.workflow_run(&of.workflow_run)?;
-        let step = workflow_run.steps.get(of.step as usize)?;
-        let archive_of = |from: &u32| {
-            let from = workflow_run.steps.get(*from as usize)?;
-            Some((title(&from.name, &from.link.matrix), from.end.as_ref()?.report.archive?))
-        };
-        let archives = step.takes.iter().filter_map(archive_of).collect();
-        let planned = step.applies.and_then(|plan| workflow_run.steps.get(plan as usize));
-        let plan = planned.and_then(|step| step.end.as_ref()?.report.plan.as_ref());
-        let plan = plan.map(|plan| (plan.name.clone(), plan.sealed.clone()));
-        let context = serde_json::to_string(&workflow_run.context(of.step)).ok()?;
-        Some(Told { context, plan, archives, workspace: step.link.workspace.clone() })
-    }
-
-    /// Lists workflow runs, newest first.
-    pub fn workflow_runs(&self, query: &WorkflowRunQuery) -> WorkflowRunPage {
-        let limit = usize::try_from(query.limit.clamp(1, PAGE_MAX)).unwrap_or(usize::MAX);
-        let mut page = WorkflowRunPage { changed: self.index.workflow_runs.changed, ..WorkflowRunPage::default() };
-        if query.with_slots {
-            page.slots.clone_from(&self.state.workflow_runs.slots);
-        }
-        let index = &self.index.workflow_runs;
-        let found = |number: &u64| self.workflow_run(index.numbers.get(number)?);
-        if query.is_newest {
-            let newest = index.of_workflows.values().filter_map(|numbers| found(numbers.last()?));
-            page.workflow_runs = newest.map(|workflow_run| self.told(workflow_run, false)).collect();
-            // The inputs of all runs would not fit in one message.
-            page.workflow_runs.iter_mut().for_each(|workflow_run| workflow_run.new.inputs.clear());
-            return page;
-        }
-        let upto = (Unbounded, Excluded(query.before.unwrap_or(u64::MAX)));
-        let none = BTreeSet::new();
-        let numbers: Box<dyn Iterator<Item = &u64>> = match &query.workflow {
-            Some(workflow) => Box::new(index.of_workflows.get(workflow).unwrap_or(&none).range(upto).rev()),
-            None => Box::new(index.numbers.range(upto).rev().map(|(number, _)| number)),
-        };
-        for number in numbers {
-            let Some(workflow_run) = found(number).filter(|workflow_run| query.wants(workflow_run)) else { continue };
-            if page.workflow_runs.len() == limit {
-                page.next = Some(number + 1);
-                break;
-            }
-            page.workflow_runs.push(self.told(workflow_run, query.id.is_some()));
-        }
-        page
-    }
-
-    /// Copies a run for a response. If `is_whole`, adds the node of each running step; otherwise omits steps and texts.
-    fn told(&self, workflow_run: &WorkflowRun, is_whole: bool) -> WorkflowRun {
-        if !is_whole {
-            let new = NewWorkflowRun { text: String::new(), ..workflow_run.new.clone() };
-            let WorkflowRun { number, is_whole, is_cancelled, end, expires, changed, .. } = *workflow_run;
-            let (steps, brief) = (Vec::new(), Some(workflow_run.brief()));
-            let (workspaces, archives_until) = (BTreeMap::new(), None);
-            return WorkflowRun {
-                new,
-                number,
-                steps,
-                is_whole,
-                is_cancelled,
-                end,
-                expires,
-                changed,
-                brief,
-                workspaces,
-                archives_until,
-            };
-        }
-        let mut workflow_run = workflow_run.clone();
-        for step in &mut workflow_run.steps {
-            if let Some(job) = step.run.filter(|_| step.end.is_none()).and_then(|run| self.job(&run)) {
-                (step.node, step.started) = (job.run.node, job.run.started);
-            }
-            step.job = None;
-        }
-        workflow_run
-    }
-}
-
-impl WorkflowRunQuery {
-    fn wants(&self, workflow_run: &WorkflowRun) -> bool {
-        let Self { id, workflow, states, before: _, limit: _, with_slots: _, is_newest: _ } = self;
-        id.as_ref().is_none_or(|digits| workflow_run.new.id.to_string().starts_with(digits))
-            && workflow.as_ref().is_none_or(|name| *name == workflow_run.new.workflow)
-            && (states.is_empty() || states.contains(&workflow_run.brief().state))
     }
 }
 
@@ -669,6 +458,13 @@ impl WorkflowRunStep {
 }
 
 impl WorkflowRun {
+    pub(super) fn finish(&mut self, entry: Entry, outcome: Outcome) {
+        self.end = Some(WorkflowRunEnd { outcome, at: entry.wall });
+        self.expires = Some(entry.time + KEPT);
+        let has_archives = self.archives().next().is_some();
+        self.archives_until = has_archives.then(|| entry.time + ARCHIVES_KEPT);
+    }
+
     /// The next moves, or `None` if there is nothing to do.
     fn moves(&self) -> Option<WorkflowRunMoves> {
         if !self.is_whole || self.end.is_some() {
@@ -689,7 +485,7 @@ impl WorkflowRun {
     }
 
     /// The context that is visible to a step.
-    fn context(&self, number: u32) -> Context {
+    pub(super) fn context(&self, number: u32) -> Context {
         let links: Vec<&Link> = self.steps.iter().map(|step| &step.link).collect();
         let before = steps_before(&links, number);
         let whole = |prefix: &str| {

@@ -187,6 +187,11 @@ impl LeaderTask {
                 Question::WorkflowRuns(query) => SubmissionResult::Answered(Answer::WorkflowRuns(
                     self.machines.applied().machine.workflow_runs(&query),
                 )),
+                Question::Survey(scope) => {
+                    let machine = &self.machines.applied().machine;
+                    let time = leadership.leader.stamp((self.clock)().mono, machine);
+                    SubmissionResult::Answered(Answer::Survey(Box::new(machine.survey(scope, time))))
+                }
                 Question::Absent(jobs) => {
                     SubmissionResult::Answered(Answer::Absent(self.machines.applied().machine.absent(&jobs)))
                 }

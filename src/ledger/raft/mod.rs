@@ -485,6 +485,7 @@ impl Shared {
             | Question::Jobs(_)
             | Question::Queues
             | Question::WorkflowRuns(_)
+            | Question::Survey(_)
             | Question::Absent(_) => {}
         }
         self.submit(asker, question, deadline).await

@@ -13,7 +13,7 @@ use narun_core::time::{Mono, Now, Wall};
 use narun_spec::workflow::graph::Outcome;
 use narun_spec::workflow::recipe::{Archive, Report};
 
-use super::runs::{HeldAttempt, Permit, START_WITHIN, end_of, judged};
+use super::runs::{HeldAttempt, Permit, START_WITHIN, end_of, judged, vanished};
 use super::session::ASK_AGAIN;
 use super::{Act, Runner, Topic, attempt_of, earlier};
 use crate::command::{Command, SessionId};
@@ -271,7 +271,7 @@ impl JobRunner {
                 self.attempts.insert(name, Attempt::new(Phase::Launching));
                 acts.push(Act::LaunchJob { attempt: name, job: Box::new(job.clone()) });
             } else if self.is_keeper_known {
-                let error = Some("its node was unavailable between claim and start".to_owned());
+                let error = Some(vanished(&job.run));
                 let (status, at) = (RunStatus::Lost, now.wall);
                 let end = RunEnd { status, at, code: None, signal: None, error, started: None };
                 self.attempts.insert(name, Attempt::new(Phase::Ended(end)));

@@ -10,7 +10,7 @@
 //! machine's cursor is.
 //!
 //! `jobs` runs the jobs that users submit. The leader assigns them to this node, so there is nothing to claim.
-//! `triggers` decides when the leader starts workflow runs; it is independent of the [`Runner`].
+//! `triggers` decides the slots of workflows until the ledger is upgraded; it is independent of the [`Runner`].
 
 mod jobs;
 mod questions;
@@ -50,7 +50,7 @@ use crate::time::{LedgerTime, Slot};
 /// The existing cron specs.
 pub trait Specs {
     /// `None` if the spec was deleted, or this node has not received it yet.
-    fn cron_job(&self, name: &ServiceName) -> Option<&CronPlan>;
+    fn cron_job(&self, key: &CronKey) -> Option<&CronPlan>;
 }
 
 /// An action for the caller to perform.
@@ -97,6 +97,7 @@ pub struct Runner {
     /// All changes up to this log index that concern this node are known.
     known: u64,
     clock_ahead: Option<i64>,
+    is_upgraded: bool,
     cron_jobs: BTreeMap<CronKey, CronView>,
     singletons: BTreeMap<LeaseKey, Fence>,
     /// Outstanding requests, by ID.
@@ -160,13 +161,14 @@ struct CronView {
 }
 
 impl Runner {
-    /// `life` must differ for every process of this node.
+    /// `boot_id` must differ for every process of this node.
     pub fn new(me: NodeKey, boot_id: u64) -> Self {
         Self {
             me,
             session: SessionRenewal::new(boot_id),
             known: 0,
             clock_ahead: None,
+            is_upgraded: false,
             cron_jobs: BTreeMap::new(),
             singletons: BTreeMap::new(),
             asked: BTreeMap::new(),
@@ -217,6 +219,16 @@ impl Runner {
         held.map(|(key, cron_job)| (&key.name, cron_job.cursor)).next()
     }
 
+    /// Whether the ledger has applied [`Command::Upgrade`], as far as this node knows.
+    pub fn is_upgraded(&self) -> bool {
+        self.is_upgraded
+    }
+
+    /// The log index up to which this node has all its updates.
+    pub fn known(&self) -> u64 {
+        self.known
+    }
+
     /// Whether this node has a session, as far as it knows.
     pub fn is_present(&self) -> bool {
         self.session.id().is_some()
@@ -230,9 +242,14 @@ impl Runner {
         acts.pop()
     }
 
+    /// Notifies the runner that the schedule of a workflow has changed.
+    pub fn workflow_changed(&mut self, name: &ServiceName) {
+        self.dirty.insert(CronKey::of_workflow(name));
+    }
+
     /// Notifies the runner that the spec `name` has changed.
     pub fn spec_changed(&mut self, name: &ServiceName) {
-        let first = CronKey { name: name.clone(), node: None };
+        let first = CronKey { is_workflow: false, name: name.clone(), node: None };
         let cron_jobs = self.cron_jobs.range(first..).map(|(key, _)| key).take_while(|key| key.name == *name);
         self.dirty.extend(cron_jobs.cloned());
     }
@@ -316,7 +333,7 @@ impl Runner {
         acts: &mut Vec<Act>,
     ) {
         self.forget_if_dropped(key);
-        let spec = specs.cron_job(&key.name);
+        let spec = specs.cron_job(key);
         if let Some(cron_job) = self.cron_jobs.get_mut(key) {
             let attempts = &self.attempts;
             let ended = |run: &Run| attempts.get(&attempt_of(run.id, run.fence)).and_then(Attempt::ended_at);

@@ -59,6 +59,8 @@ enum Phase {
         at: Wall,
     },
     Ended(RunEnd),
+    /// The attempt has started a workflow run, which the ledger continues by itself.
+    Delegated,
 }
 
 impl Attempt {
@@ -66,14 +68,18 @@ impl Attempt {
     fn started_at(&self) -> Option<Wall> {
         match &self.phase {
             Phase::Running { at, .. } => Some(*at),
-            Phase::Launching | Phase::Ended(_) => None,
+            Phase::Launching | Phase::Ended(_) | Phase::Delegated => None,
         }
+    }
+
+    fn is_over(&self) -> bool {
+        matches!(self.phase, Phase::Ended(_) | Phase::Delegated)
     }
 
     pub(super) fn ended_at(&self) -> Option<Wall> {
         match &self.phase {
             Phase::Ended(end) => Some(end.at),
-            Phase::Launching | Phase::Running { .. } => None,
+            Phase::Launching | Phase::Running { .. } | Phase::Delegated => None,
         }
     }
 }
@@ -118,7 +124,7 @@ pub fn attempt_of(run: RunId, fence: Fence) -> RunId {
 impl Runner {
     /// The open runs of a spec whose current attempt is on this node, as the ledger last described them.
     pub fn open_here(&self, name: &ServiceName) -> impl Iterator<Item = &Run> {
-        let cron_jobs = self.cron_jobs.iter().filter(move |(key, _)| key.name == *name);
+        let cron_jobs = self.cron_jobs.iter().filter(move |(key, _)| key.name == *name && !key.is_workflow);
         cron_jobs.flat_map(|(_, cron_job)| &cron_job.open).filter(|run| run.node == Some(self.me))
     }
 
@@ -144,7 +150,7 @@ impl Runner {
     pub fn end_of_attempt(&self, attempt: &RunId) -> Option<&RunEnd> {
         match &self.attempts.get(attempt)?.phase {
             Phase::Ended(end) => Some(end),
-            Phase::Launching | Phase::Running { .. } => None,
+            Phase::Launching | Phase::Running { .. } | Phase::Delegated => None,
         }
     }
 
@@ -177,7 +183,8 @@ impl Runner {
     /// The keeper was lost, and all attempts with it.
     pub fn keeper_lost(&mut self, now: Now) {
         self.jobs.keeper_lost(now);
-        for attempt in self.attempts.values_mut().filter(|attempt| !matches!(attempt.phase, Phase::Ended(_))) {
+        let has_program = |attempt: &Attempt| attempt.cron_job.as_ref().is_none_or(|key| !key.is_workflow);
+        for attempt in self.attempts.values_mut().filter(|attempt| has_program(attempt) && !attempt.is_over()) {
             attempt.phase = Phase::Ended(RunEnd {
                 status: RunStatus::Lost,
                 at: now.wall,
@@ -196,6 +203,15 @@ impl Runner {
         if let Some(known) = self.attempts.get_mut(&attempt) {
             known.phase = Phase::Running { since: now.mono, at };
             self.mark(&attempt);
+        }
+    }
+
+    /// The ledger has accepted the workflow run that an attempt was to start.
+    pub fn delegated(&mut self, attempt: RunId) {
+        if let Some(known) = self.attempts.get_mut(&attempt) {
+            known.phase = Phase::Delegated;
+            self.mark(&attempt);
+            self.session.hurry();
         }
     }
 
@@ -267,7 +283,7 @@ impl Runner {
 
     /// Lets the keeper forget ended attempts whose runs the ledger has closed.
     pub(super) fn forget_passed_over(&mut self, acts: &mut Vec<Act>) {
-        let has_ended = self.attempts.values().any(|attempt| matches!(attempt.phase, Phase::Ended(_)));
+        let has_ended = self.attempts.values().any(Attempt::is_over);
         // Until the first renewal, it is unknown which runs the ledger has closed.
         if !has_ended || self.known == 0 {
             return;
@@ -278,9 +294,9 @@ impl Runner {
             .flat_map(|cron_job| &cron_job.open)
             .map(|run| attempt_of(run.id, run.fence))
             .collect();
-        let is_over =
-            |id: &RunId, attempt: &mut Attempt| matches!(attempt.phase, Phase::Ended(_)) && !current.contains(id);
+        let is_over = |id: &RunId, attempt: &mut Attempt| attempt.is_over() && !current.contains(id);
         let over = self.attempts.extract_if(.., is_over);
+        let over = over.filter(|(_, attempt)| !matches!(attempt.phase, Phase::Delegated));
         acts.extend(over.map(|(attempt, _)| Act::Acknowledge { attempt }));
     }
 
@@ -389,8 +405,7 @@ impl Runner {
                 }
                 // This process was not granted the attempt, and no outstanding response could grant it.
                 None if self.is_keeper_known && !cron_job.questions.may_be_permitted(&run.id) => {
-                    let error = "its node was unavailable between claim and start".to_owned();
-                    let (status, error) = (RunStatus::Lost, Some(error));
+                    let (status, error) = (RunStatus::Lost, Some(vanished(run)));
                     let end = RunEnd { status, at: now.wall, code: None, signal: None, error, started: None };
                     let phase = Phase::Ended(end);
                     self.attempts
@@ -403,7 +418,7 @@ impl Runner {
         };
         attempt.cron_job.get_or_insert_with(|| key.clone());
         match &attempt.phase {
-            Phase::Launching => None,
+            Phase::Launching | Phase::Delegated => None,
             Phase::Running { since, at } => {
                 let limit = spec
                     .map(|spec| spec.policy.timeout_seconds)
@@ -472,6 +487,15 @@ impl Runner {
                 self.session.hurry();
             }
         }
+    }
+}
+
+/// The error of an attempt that the ledger gave to an earlier process of this node, and that the keeper does not have.
+/// A start is reported after the fact, so the attempt may have run even if the ledger knows of no start.
+pub(super) fn vanished(run: &Run) -> String {
+    match run.is_started {
+        true => "its host restarted, or its keeper process was lost, while it was running".to_owned(),
+        false => "its node restarted and does not have it any more: it may have started".to_owned(),
     }
 }
 

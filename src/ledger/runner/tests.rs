@@ -33,7 +33,7 @@ fn name() -> ServiceName {
 }
 
 fn cron_job() -> CronKey {
-    CronKey { name: name(), node: None }
+    CronKey { is_workflow: false, name: name(), node: None }
 }
 
 fn spec(expression: &str, policy: CronPolicy) -> CronPlan {
@@ -50,8 +50,8 @@ fn spec(expression: &str, policy: CronPolicy) -> CronPlan {
 struct One(Option<CronPlan>);
 
 impl Specs for One {
-    fn cron_job(&self, name: &ServiceName) -> Option<&CronPlan> {
-        self.0.as_ref().filter(|_| name.as_str() == "job")
+    fn cron_job(&self, key: &CronKey) -> Option<&CronPlan> {
+        self.0.as_ref().filter(|_| key.name.as_str() == "job")
     }
 }
 
@@ -111,7 +111,8 @@ impl World {
         let mut rng = ChaCha8Rng::seed_from_u64(seed);
         let keys: Vec<NodeKey> = (1..=nodes).map(|at| NodeKey([at; 32])).collect();
         let wanted = Wanted { nodes: keys.clone(), begin: Slot(BEGIN) };
-        let wants = Wants { version: 1, leases: BTreeMap::from([(LeaseKey::Cron(cron_job()), wanted)]) };
+        let wants =
+            Wants { may_upgrade: false, version: 1, leases: BTreeMap::from([(LeaseKey::Cron(cron_job()), wanted)]) };
         let node = |key: &NodeKey| Node {
             key: *key,
             runner: Runner::new(*key, rng.random()),

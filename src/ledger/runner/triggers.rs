@@ -1,6 +1,7 @@
 //! Decides which slots and events start workflow runs. Pure.
 //!
-//! The ledger's leader applies these rules. They are separate from the rules for cron jobs in `slots`.
+//! The ledger's leader applies these rules. Those for slots are the rules of 0.12.1, and apply only while a member runs
+//! that version; afterwards a workflow's schedule is a cron job.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,7 +11,7 @@ use narun_core::ids::ServiceName;
 use narun_core::time::Wall;
 use narun_crdt::workflow_file::WorkflowFile;
 use narun_spec::schedule::Schedule;
-use narun_spec::workflow::Workflow;
+use narun_spec::workflow::outline::Outline;
 use narun_spec::{CatchUp, Concurrency, CronSpec};
 
 use crate::run::Overlap;
@@ -28,20 +29,21 @@ pub struct Triggers(BTreeMap<ServiceName, Triggered>);
 pub struct Triggered {
     pub name: ServiceName,
     pub file: Arc<WorkflowFile>,
-    pub workflow: Workflow,
+    pub workflow: Arc<Outline>,
     schedule: Option<Schedule>,
 }
 
 impl Triggers {
-    /// Updates the workflows from the catalog. Only files that have changed are parsed.
-    pub fn update(&mut self, workflows: &[(&ServiceName, &Arc<WorkflowFile>)]) {
-        self.0.retain(|name, known| workflows.iter().any(|(one, file)| *one == name && Arc::ptr_eq(file, &known.file)));
-        for &(name, file) in workflows {
+    /// Updates the workflows from the catalog.
+    pub fn update(&mut self, workflows: &[(&ServiceName, &Arc<WorkflowFile>, &Arc<Outline>)]) {
+        self.0.retain(|name, known| {
+            workflows.iter().any(|(one, file, _)| *one == name && Arc::ptr_eq(file, &known.file))
+        });
+        for &(name, file, workflow) in workflows {
             if self.0.contains_key(name) || file.is_paused {
                 continue;
             }
-            // A workflow written by a later version is left to nodes that can parse it.
-            let Ok(workflow) = Workflow::parse(&file.text) else { continue };
+            let workflow = workflow.clone();
             let schedule = workflow.triggers.cron.as_ref().and_then(|cron| cron.slots(name.as_str()).ok());
             self.0.insert(name.clone(), Triggered { name: name.clone(), file: file.clone(), workflow, schedule });
         }
@@ -88,7 +90,7 @@ impl Triggered {
 
     /// Whether the workflow is among the [`causes`] of an event. Such an event must not trigger the workflow again.
     pub fn is_among(&self, causes: &[ServiceName]) -> bool {
-        causes.contains(&self.workflow.name)
+        causes.contains(&self.name)
     }
 }
 
@@ -130,6 +132,8 @@ fn slot_of(schedule: &Schedule, cron: &CronSpec, after: Wall, now: Wall, has_ope
 
 #[cfg(test)]
 mod tests {
+    use narun_spec::workflow::Workflow;
+
     use super::*;
     use crate::workflow_run::tests::run;
 
@@ -164,25 +168,30 @@ mod tests {
     /// The file of the workflow `w`, deployed at minute 100.
     fn file(on: &str) -> WorkflowFile {
         let text = format!("name: w\non: {on}\nsteps: [{{run: a}}]\n");
-        WorkflowFile { number: 1, text, at: minute(100), by: String::new(), is_paused: false }
+        WorkflowFile { number: 1, text, at: minute(100), by: String::new(), is_paused: false, scheduled_since: None }
     }
 
     fn triggers(on: &str) -> Triggers {
         let mut triggers = Triggers::default();
-        triggers.update(&[(&name("w"), &Arc::new(file(on)))]);
+        update(&mut triggers, Some(file(on)));
         triggers
     }
 
+    fn update(triggers: &mut Triggers, file: Option<WorkflowFile>) {
+        let outline = file.as_ref().map(|file| Arc::new(Outline::of(&Workflow::parse(&file.text).unwrap())));
+        let (name, both) = (name("w"), file.map(Arc::new).zip(outline));
+        triggers.update(&both.iter().map(|(file, outline)| (&name, file, outline)).collect::<Vec<_>>());
+    }
+
     #[test]
-    fn paused_unreadable_and_deleted_workflows_have_no_triggers() {
+    fn paused_and_deleted_workflows_have_no_triggers() {
         for (file, kinds) in [
             (Some(file("{events: [node-down, job]}")), "node-down,job"),
             (Some(WorkflowFile { is_paused: true, ..file("{events: [job]}") }), ""),
-            (Some(file("{push: main}")), ""),
             (None, ""),
         ] {
-            let (mut triggers, name, file) = (triggers("{events: [job]}"), name("w"), file.map(Arc::new));
-            triggers.update(&file.iter().map(|file| (&name, file)).collect::<Vec<_>>());
+            let mut triggers = triggers("{events: [job]}");
+            update(&mut triggers, file);
             assert_eq!(triggers.event_kinds(), kinds);
         }
     }

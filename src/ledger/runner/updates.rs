@@ -25,6 +25,7 @@ impl Runner {
     /// Handles the response to a renewal that was sent at `asked`.
     pub(super) fn take_update(&mut self, asked: Mono, update: NodeUpdate) {
         self.clock_ahead = steady(self.clock_ahead, update.clock_ahead_ms);
+        self.is_upgraded = update.is_upgraded;
         if update.is_whole {
             let named: BTreeSet<&CronKey> = update.cron_jobs.iter().map(|cron_job| &cron_job.cron_job).collect();
             let gone: Vec<CronKey> = self.cron_jobs.keys().filter(|key| !named.contains(key)).cloned().collect();

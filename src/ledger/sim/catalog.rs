@@ -34,8 +34,8 @@ pub(super) struct View {
 }
 
 impl Specs for View {
-    fn cron_job(&self, name: &ServiceName) -> Option<&CronPlan> {
-        self.specs.get(name)
+    fn cron_job(&self, key: &CronKey) -> Option<&CronPlan> {
+        self.specs.get(&key.name)
     }
 }
 
@@ -126,7 +126,7 @@ impl Catalog {
             };
             let name = ServiceName::new(&format!("job-{number}")).expect("it is a name");
             CronJob {
-                key: CronKey { name, node: None },
+                key: CronKey { is_workflow: false, name, node: None },
                 behaviour: Behaviour { runs_for, failures },
                 periods: vec![Period { from: 0, spec: Some(spec), nodes: Vec::new() }],
                 order: (0..hosts).map(|turn| (number + turn) % hosts).collect(),
@@ -168,7 +168,7 @@ impl Catalog {
     pub(super) fn publish(&mut self, now: Moment, may_have: impl Fn(usize, usize) -> bool) -> Arc<View> {
         self.version += 1;
         let mut view = View { version: self.version, ..View::default() };
-        let mut wants = Wants { version: self.version, leases: BTreeMap::new() };
+        let mut wants = Wants { may_upgrade: false, version: self.version, leases: BTreeMap::new() };
         for (number, cron_job) in self.cron_jobs.iter_mut().enumerate() {
             let nodes: Vec<usize> = cron_job.order.iter().copied().filter(|host| may_have(number, *host)).collect();
             let last = cron_job.periods.last_mut().expect("a job has a chapter");

@@ -31,7 +31,7 @@ pub(super) struct Submitted {
 
 /// The key under which the programs of jobs are recorded.
 pub(super) fn key() -> CronKey {
-    CronKey { name: ServiceName::new("task").expect("it is a name"), node: None }
+    CronKey { is_workflow: false, name: ServiceName::new("task").expect("it is a name"), node: None }
 }
 
 pub(super) fn is_job(cron_job: &CronKey) -> bool {
@@ -57,6 +57,7 @@ pub(super) fn draw(random: &mut StdRng, at: Wall) -> NewJob {
         owner: String::new(),
         metadata: std::collections::BTreeMap::new(),
         step: None,
+        base: None,
     }
 }
 

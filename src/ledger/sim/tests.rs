@@ -188,7 +188,7 @@ macro_rules! caught {
         #[test]
         fn seeds_that_catch_bugs_are_clean_without_them() {
             let bugs = [$(Bug::$bug,)+];
-            assert!(Bug::ALL.iter().all(|bug| bugs.contains(bug)), "a bug is not tried");
+            assert!(Bug::ALL.iter().all(|bug| bugs.contains(bug) || Bug::ELSEWHERE.contains(bug)), "a bug is not tried");
             let bugs = [$((Bug::$bug, [$(Bias::$bias,)? Bias::Nowhere][0], $seed)),+];
             let setups: BTreeMap<(Bias, u64, [bool; 2]), Setup> = bugs.map(|(bug, bias, seed)| {
                 let setup = setup_for(bug, seed, bias);

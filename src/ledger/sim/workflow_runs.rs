@@ -45,6 +45,9 @@ pub(super) fn draw(random: &mut StdRng, at: Wall) -> (NewWorkflowRun, Vec<Workfl
         person: String::new(),
         scopes: Vec::new(),
         causes: Vec::new(),
+        claim: None,
+        original: None,
+        is_unattended: false,
     };
     let count = random.random_range(1..=STEPS_MAX);
     let step = |number: u32, random: &mut StdRng| {

@@ -1,9 +1,10 @@
 //! Checks a decision on an approval step: who may decide, on which step, and about which plans. Pure.
 
 use narun_core::refusal::{Refusal, RefusalCode};
+use narun_spec::workflow::graph::Outcome;
 use narun_spec::workflow::recipe::Plan;
 
-use super::{WorkflowRun, WorkflowRunStep};
+use super::{ApprovalDecision, WorkflowRun, WorkflowRunStep};
 
 /// A user's request to approve or reject a step.
 #[derive(Clone, Copy, Debug)]
@@ -28,6 +29,21 @@ pub fn check(run: &WorkflowRun, request: ApprovalRequest<'_>) -> Result<u32, Ref
     let step = waiting_step(run, request.step)?;
     check_plans(run, step, request.plans.unwrap_or_default())?;
     Ok(step)
+}
+
+/// Checks that the ledger has recorded this very decision. Of two decisions at once, only the first is recorded.
+pub fn check_recorded(run: &WorkflowRun, decision: &ApprovalDecision) -> Result<(), Refusal> {
+    let id = run.new.id;
+    let Some(end) = run.steps.get(decision.step as usize).and_then(|step| step.end.as_ref()) else {
+        return Err(conflict(format!("run `{id}` is not waiting for approval")));
+    };
+    let is_approved = end.outcome == Outcome::Succeeded;
+    match &end.by {
+        Some(by) if (by, end.at, is_approved) == (&decision.by, decision.at, decision.is_approved) => Ok(()),
+        Some(by) if is_approved => Err(conflict(format!("run `{id}` was already approved by {by}"))),
+        Some(by) => Err(conflict(format!("run `{id}` was already rejected by {by}"))),
+        None => Err(conflict(format!("run `{id}` was cancelled or lost before the decision arrived"))),
+    }
 }
 
 /// The index of the only waiting step, or of the only waiting step with this name.

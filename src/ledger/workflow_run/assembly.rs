@@ -8,7 +8,7 @@ use narun_crdt::workflow_file::WorkflowFile;
 use narun_spec::workflow::graph::{Link, Outcome};
 use narun_spec::workflow::{Step, Work};
 
-use super::{NewWorkflowRun, StepEnd, StepOf, WorkflowRunStep};
+use super::{NewWorkflowRun, StepEnd, StepOf, WorkflowRunStep, patch};
 use crate::command::Command;
 use crate::job::{self, NewJob};
 use crate::run::Overlap;
@@ -16,8 +16,11 @@ use crate::run::Overlap;
 /// Maximum bytes of steps per ledger entry: half the limit of a ledger request.
 const BATCH_LEN_MAX: usize = 256 << 10;
 
-/// Approximate size of a step without its job's body, in bytes.
-const OVERHEAD: usize = 1_024;
+/// Approximate size of a job without its body, in bytes.
+const OVERHEAD: usize = 600;
+
+/// The shortest body that later steps of a matrix share, in bytes.
+const SHARED_LEN_MIN: usize = 1_024;
 
 /// A run of a workflow's revision, without inputs.
 pub fn new_run(
@@ -42,6 +45,9 @@ pub fn new_run(
         person: String::new(),
         scopes: Vec::new(),
         causes: Vec::new(),
+        claim: None,
+        original: None,
+        is_unattended: false,
     }
 }
 
@@ -67,6 +73,23 @@ pub fn new_step(step: &Step, scope: u32, reused: Option<&WorkflowRunStep>, job: 
     }
 }
 
+/// Turns the body of the last step into a patch, if an earlier step of the same matrix has a long body.
+pub fn share_body(steps: &mut [WorkflowRunStep]) {
+    let [earlier @ .., previous, last] = steps else { return };
+    let Some(job) = last.job.as_mut().filter(|job| previous.name == last.name && job.body.0.len() >= SHARED_LEN_MIN)
+    else {
+        return;
+    };
+    let Some(before) = &previous.job else { return };
+    let base = before.base.unwrap_or_else(|| {
+        previous.shared = Some(before.body.clone());
+        earlier.len() as u32
+    });
+    if let Some(shared) = &earlier.get(base as usize).unwrap_or(previous).shared {
+        (job.body, job.base) = (patch::diff(shared, &job.body), Some(base));
+    }
+}
+
 /// The only step of a run that could not start.
 pub fn failed_start(error: String, at: Wall) -> WorkflowRunStep {
     let failed = StepEnd { error: Some(error), ..StepEnd::new(Outcome::Failed, at) };
@@ -85,9 +108,20 @@ pub fn link_jobs(run: &NewWorkflowRun, steps: &mut [WorkflowRunStep]) {
     }
 }
 
+/// The commands that start a run, in order. The run exists for users once the last one is applied.
+pub fn commands(run: NewWorkflowRun, steps: Vec<WorkflowRunStep>, is_upgraded: bool) -> Vec<Command> {
+    let (mut batches, run) = (batches(run.id, steps), Box::new(run));
+    match &mut batches[..] {
+        [Command::AddSteps { steps, .. }] if is_upgraded => {
+            vec![Command::SubmitWorkflowRun { run, steps: std::mem::take(steps) }]
+        }
+        _ => [Command::StartWorkflowRun(run)].into_iter().chain(batches).collect(),
+    }
+}
+
 /// Splits the steps of a run into [`Command::AddSteps`] that each fit in a ledger request.
 pub fn batches(workflow_run: WorkflowRunId, steps: Vec<WorkflowRunStep>) -> Vec<Command> {
-    let len = |step: &WorkflowRunStep| OVERHEAD + step.job.as_ref().map_or(0, |job| job.body.0.len());
+    let len = |step: &WorkflowRunStep| OVERHEAD + step.len();
     let (mut from, mut batch, mut batch_len, count) = (0, Vec::new(), 0, steps.len());
     let mut commands = Vec::new();
     for (place, step) in steps.into_iter().enumerate() {

@@ -5,6 +5,7 @@
 
 pub mod approval;
 pub mod assembly;
+pub mod patch;
 pub mod retry;
 
 #[cfg(test)]
@@ -19,8 +20,8 @@ use narun_spec::workflow::flat::Scope;
 use narun_spec::workflow::graph::{Link, Outcome, steps_before};
 use narun_spec::workflow::recipe::{Archive, Plan, Report};
 
-use crate::job::NewJob;
-use crate::run::Overlap;
+use crate::job::{JobBody, NewJob};
+use crate::run::{Fence, Overlap};
 use crate::time::{LedgerTime, Slot};
 
 /// Maximum size of the workflow file that a run stores, in bytes: a thousand steps of a line or two each.
@@ -55,7 +56,8 @@ pub struct NewWorkflowRun {
     /// The run that this run retries.
     #[n(8)]
     pub like: Option<WorkflowRunId>,
-    /// The schedule slot of the run. The ledger accepts one complete run per slot, and none for earlier slots.
+    /// The slot of a scheduled run, until the ledger is upgraded. The ledger accepts one complete run per slot, and none
+    /// for earlier slots.
     #[n(9)]
     pub slot: Option<Slot>,
     /// What to do if the run of an earlier slot is still open.
@@ -70,10 +72,26 @@ pub struct NewWorkflowRun {
     /// The workflows whose events led to this run, so that no workflow triggers itself.
     #[cbor(n(13), default)]
     pub causes: Vec<ServiceName>,
+    /// For a scheduled run, the run of the workflow's cron job and the fence of its current attempt.
+    #[n(14)]
+    pub claim: Option<(RunId, Fence)>,
+    /// For a retry, the first run of the chain of retries.
+    #[n(15)]
+    pub original: Option<WorkflowRunId>,
+    /// Whether no user waits for the run, so that its failure is reported as a problem.
+    #[cbor(n(16), skip_if = "crate::is_default")]
+    pub is_unattended: bool,
+}
+
+impl NewWorkflowRun {
+    /// Whether the run has a field that 0.12.1 would drop.
+    pub fn needs_upgrade(&self) -> bool {
+        self.claim.is_some() || self.original.is_some() || self.is_unattended
+    }
 }
 
 /// A step of a workflow run.
-#[derive(Clone, PartialEq, Eq, Debug, minicbor::Encode, minicbor::Decode)]
+#[derive(Clone, PartialEq, Eq, Debug, Default, minicbor::Encode, minicbor::Decode)]
 #[cbor(map)]
 pub struct WorkflowRunStep {
     #[n(0)]
@@ -110,21 +128,36 @@ pub struct WorkflowRunStep {
     /// The indices of the steps whose archives this step receives.
     #[cbor(n(11), default)]
     pub takes: Vec<u32>,
+    /// The body that the jobs of later steps are patches to. See [`NewJob::base`].
+    #[n(12)]
+    pub shared: Option<JobBody>,
+    /// The workflow that defines the step, if the step applies a plan and was included with `uses`.
+    #[n(13)]
+    pub defined_in: Option<ServiceName>,
+    /// The log index at which the step was started, or 0 if that was before the ledger was upgraded.
+    #[cbor(n(14), skip_if = "crate::is_default")]
+    pub begun_index: u64,
 }
 
 impl WorkflowRunStep {
     /// Creates a step with no job and no approval.
     pub fn new(name: &str, link: Link) -> Self {
-        let (question, job, run, begun, end, node, started) = (None, None, None, None, None, None, None);
-        let (name, takes) = (name.to_owned(), Vec::new());
-        Self { name, link, question, job, run, begun, end, node, started, applies: None, scope: 0, takes }
+        Self { name: name.to_owned(), link, ..Self::default() }
     }
-}
 
-impl WorkflowRunStep {
+    /// Whether the step has a field that 0.12.1 would drop.
+    pub fn needs_upgrade(&self) -> bool {
+        self.shared.is_some() || self.defined_in.is_some() || self.job.as_ref().is_some_and(|job| job.base.is_some())
+    }
+
+    /// Whether the step has started and not finished.
+    pub fn is_open(&self) -> bool {
+        self.begun.is_some() && self.end.is_none()
+    }
+
     /// Whether the step is an approval that has started and is not decided yet.
     pub fn awaits_approval(&self) -> bool {
-        self.question.is_some() && self.begun.is_some() && self.end.is_none()
+        self.question.is_some() && self.is_open()
     }
 
     /// Approximate size in bytes.
@@ -133,7 +166,8 @@ impl WorkflowRunStep {
         const STEP_LEN: usize = 400;
         let plan = |report: &Report| report.plan.as_ref().map_or(0, |plan| plan.sealed.len() + plan.text.len());
         let report = self.end.as_ref().map_or(0, |end| texts_len(&end.report.outputs) + plan(&end.report));
-        STEP_LEN + self.name.len() + report + self.job.as_ref().map_or(0, |job| job.body.0.len())
+        let bodies = self.job.iter().map(|job| &job.body).chain(&self.shared);
+        STEP_LEN + self.name.len() + report + bodies.map(|body| body.0.len()).sum::<usize>()
     }
 
     /// Always false.
@@ -172,13 +206,16 @@ pub struct StepEnd {
     /// The log index at which the step ended.
     #[cbor(n(8), default)]
     pub index: u64,
+    /// The nodes that can decrypt the step's plan, if it was encrypted again.
+    #[cbor(n(9), skip_if = "crate::is_default")]
+    pub readers: Vec<NodeKey>,
 }
 
 impl StepEnd {
     /// The result of a step that ran no program.
     pub fn new(outcome: Outcome, at: Wall) -> Self {
         let (started, node, code, error, by) = (None, None, None, None, None);
-        Self { outcome, at, started, node, code, error, report: Report::default(), by, index: 0 }
+        Self { outcome, at, started, node, code, error, report: Report::default(), by, index: 0, readers: Vec::new() }
     }
 }
 
@@ -270,6 +307,18 @@ impl WorkflowRun {
             .hint(format!("`narun workflow cancel {id}` cancels it")))
     }
 
+    /// The first step that failed, with its error or exit code.
+    pub fn first_failure(&self) -> Option<(&str, String)> {
+        self.steps.iter().find_map(|step| {
+            let end = step.end.as_ref()?;
+            let is_failure = matches!(end.outcome, Outcome::Failed | Outcome::TimedOut | Outcome::Lost);
+            let code =
+                end.code.filter(|_| end.outcome == Outcome::Failed).map(|code| format!("exited with code {code}"));
+            let error = end.error.clone().or(code).unwrap_or_else(|| end.outcome.word().to_owned());
+            is_failure.then_some((step.name.as_str(), error))
+        })
+    }
+
     /// The archives that the steps have produced.
     pub fn archives(&self) -> impl Iterator<Item = Archive> {
         self.steps.iter().filter_map(|step| step.end.as_ref()?.report.archive)
@@ -341,6 +390,25 @@ pub struct ApprovalDecision {
     pub by: String,
     #[n(4)]
     pub at: Wall,
+}
+
+/// A waiting plan, encrypted for other nodes.
+#[derive(Clone, PartialEq, Eq, Debug, minicbor::Encode, minicbor::Decode)]
+#[cbor(map)]
+pub struct ResealedPlan {
+    #[n(0)]
+    pub workflow_run: WorkflowRunId,
+    /// The index of the step that made the plan.
+    #[n(1)]
+    pub step: u32,
+    /// The readers that the proposer knew. The command is rejected if another node was faster.
+    #[n(2)]
+    pub before: Vec<NodeKey>,
+    #[n(3)]
+    pub readers: Vec<NodeKey>,
+    /// See [`Plan::sealed`].
+    #[n(4)]
+    pub sealed: String,
 }
 
 /// A filter for workflow runs. All given conditions must hold.

@@ -24,7 +24,9 @@ pub fn check_retry(before: &WorkflowRun) -> Result<(), Refusal> {
 
 /// A run with the file and the inputs of `before`. It has no slot, because the ledger accepts each slot once.
 pub fn retry_of(before: &NewWorkflowRun, id: WorkflowRunId, owner: String, at: Wall) -> NewWorkflowRun {
-    NewWorkflowRun { id, request: id.0, at, owner, like: Some(before.id), slot: None, ..before.clone() }
+    let (like, original) = (Some(before.id), before.original.or(Some(before.id)));
+    let (slot, claim, is_unattended) = (None, None, false);
+    NewWorkflowRun { id, request: id.0, at, owner, like, original, slot, claim, is_unattended, ..before.clone() }
 }
 
 /// Which steps of the previous run can be reused: those that succeeded and depend on nothing that runs again. These run

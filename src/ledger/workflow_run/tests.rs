@@ -16,7 +16,14 @@ const ID: WorkflowRunId = WorkflowRunId([1; 16]);
 
 /// An unfinished run of the workflow `w`, started by `ann`.
 pub(crate) fn run(steps: Vec<WorkflowRunStep>) -> WorkflowRun {
-    let file = WorkflowFile { number: 1, text: String::new(), at: Wall(0), by: String::new(), is_paused: false };
+    let file = WorkflowFile {
+        number: 1,
+        text: String::new(),
+        at: Wall(0),
+        by: String::new(),
+        is_paused: false,
+        scheduled_since: None,
+    };
     let new = new_run(ID, &ServiceName::new("w").unwrap(), &file, "ann".into(), Wall(1));
     WorkflowRun {
         new: NewWorkflowRun { person: "ann".into(), ..new },
@@ -65,6 +72,7 @@ fn job() -> NewJob {
         owner: String::new(),
         metadata: BTreeMap::new(),
         step: None,
+        base: None,
     }
 }
 

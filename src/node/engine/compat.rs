@@ -39,6 +39,12 @@ pub enum Feature {
     Workflows,
     /// Earlier versions would roll back to a released revision.
     ReleasedRevisions,
+    /// The ledger's rules and commands after `Command::Upgrade`.
+    UpgradedLedger,
+    /// A node keeps deleted volumes for a day.
+    VolumeUndelete,
+    /// A node confirms that it has the catalog of a member that is leaving.
+    CatalogHandover,
     /// A specification field, with the version that the field table gives for it.
     SpecField(Version),
 }
@@ -59,6 +65,7 @@ impl Feature {
             Self::Jobs => (0, 8),
             Self::Workflows => (0, 11),
             Self::ReleasedRevisions => (0, 12),
+            Self::UpgradedLedger | Self::VolumeUndelete | Self::CatalogHandover => (0, 13),
             Self::SpecField(since) => since,
         }
     }

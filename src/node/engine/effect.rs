@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use narun_blobs::inventory::Inventory;
 use narun_blobs::plan::{Sweep, Urgency};
-use narun_core::ids::{BlobHash, NodeKey, NodeName, RunId, ServiceName, VolumeId};
+use narun_core::ids::{BlobHash, NodeKey, NodeName, RunId, ServiceName, VolumeId, WorkflowRunId};
 use narun_core::plan::{LaunchPlan, PortProbe};
 use narun_core::time::{Mono, Wall};
 use narun_crdt::admission::{Peer, Signed};
@@ -21,8 +21,9 @@ use narun_ledger::question::Question;
 use narun_ledger::voters::Candidate;
 
 use crate::blobs::references::{Reference, Referred};
+use crate::impact::Consequence;
 use crate::input::Data;
-use crate::view::OwnRun;
+use crate::view::{OwnRun, Problem};
 pub(crate) use narun_core::refusal::Refusal;
 
 /// An action for the runtime to carry out.
@@ -90,8 +91,8 @@ pub enum Effect {
     RemoveData(ServiceName, Data),
     /// List the volumes on this node.
     ListVolumes,
-    /// Delete a volume.
-    RemoveVolume(VolumeId),
+    /// Change volumes, and then list them.
+    ChangeVolumes(Vec<(VolumeId, VolumeChange)>),
     /// Re-encrypt a secret for a different set of nodes.
     Seal(Box<Sealing>),
     /// Send a request to the ledger. Every request gets exactly one response, which may be that the outcome is unknown.
@@ -110,6 +111,19 @@ pub enum Effect {
     RequestMembershipProof(NodeKey, Vec<Signed>),
     /// This node's removal is persisted: stop its instances and exit.
     End(Gone),
+}
+
+/// A change to the folder of a volume. A deleted volume is identified by the time of its deletion.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum VolumeChange {
+    /// Delete the volume permanently.
+    Remove,
+    /// Delete the volume, but keep its data.
+    SetAside(Wall),
+    /// Put a deleted volume back.
+    Restore(Wall),
+    /// Delete the data of a deleted volume.
+    Purge(Wall),
 }
 
 /// The response to a successful request.
@@ -178,8 +192,16 @@ pub enum Response {
         /// False if it did not exist.
         existed: bool,
     },
-    /// These volumes are marked for deletion; their nodes delete them.
-    VolumesDeleted(Vec<(NodeName, VolumeId)>),
+    /// The nodes of these volumes delete or restore them, as requested.
+    VolumesChanged(Vec<(NodeName, VolumeId)>),
+    /// The ledger has accepted this workflow run, now or for an earlier request with the same ID.
+    WorkflowStarted(WorkflowRunId),
+    /// A run of the workflow could be started.
+    WorkflowChecked,
+    /// What an operation would move, stop or lose.
+    Impact(Vec<Consequence>),
+    /// The current problems.
+    Problems(Vec<Problem>),
     /// The label change is recorded.
     Labelled {
         /// All of the node's labels after the change.

@@ -15,14 +15,18 @@ use narun_core::plan::ProcessEvent;
 use narun_core::terminal::Size;
 use narun_crdt::access::Right;
 use narun_crdt::admission::{Role, Signed};
-use narun_crdt::roster::HostProblem;
+use narun_crdt::roster::{HeldVolume, HostProblem};
 use narun_crdt::secret::Reader;
 use narun_gossip::event::{Admit, NetworkEvent};
 use narun_ledger::job::JobBody;
 use narun_ledger::question::{Answer, LedgerStatus};
+use narun_ledger::run::Overlap;
+use narun_ledger::time::Slot;
+use narun_ledger::workflow_run::WorkflowRun;
 use narun_spec::ServiceSpec;
 
 use crate::blobs::references::Release;
+use crate::impact::Operation;
 
 /// An event for the engine.
 #[derive(Clone, Debug)]
@@ -79,9 +83,11 @@ pub enum FilesEvent {
     /// The data was removed, as far as possible.
     Removed(ServiceName, Data),
     /// The volumes that exist on this node.
-    Volumes(BTreeSet<VolumeId>),
-    /// This volume was deleted.
-    VolumeRemoved(VolumeId),
+    Volumes {
+        present: BTreeSet<VolumeId>,
+        /// The deleted volumes that can be restored, each with the time of its deletion.
+        deleted: BTreeSet<HeldVolume>,
+    },
 }
 
 /// Data of a service on a node.
@@ -117,6 +123,8 @@ pub struct HostState {
     pub host_problems: Vec<HostProblem>,
     /// Why the node's database is currently unwritable, if it is. Pending changes wait, and new ones are rejected.
     pub unwritable: Option<String>,
+    /// Whether the disk of the data directory has no space for programs and their output.
+    pub is_disk_full: bool,
 }
 
 /// What the ledger reports.
@@ -194,8 +202,14 @@ pub enum Request {
         /// The revision to roll back to. Defaults to the newest one that ran something different.
         revision: Option<u32>,
     },
-    /// Delete volumes and their contents.
-    DeleteVolumes(WhichVolumes),
+    /// Delete volumes. Their nodes keep the data for a day.
+    DeleteVolumes {
+        which: WhichVolumes,
+        /// Delete the data immediately, including that of matching volumes that were deleted earlier.
+        now: bool,
+    },
+    /// Restore deleted volumes.
+    UndeleteVolumes(WhichVolumes),
     /// Store a revision with a different number of instances.
     Scale {
         service: ServiceName,
@@ -272,6 +286,16 @@ pub enum Request {
     },
     /// Delete a workflow. Its runs continue.
     DeleteWorkflow { name: ServiceName },
+    /// Start a run of a workflow. The run is started even if the client does not wait for the response.
+    StartWorkflow(Box<StartWorkflow>),
+    /// Start a run that repeats the steps of a finished run that did not succeed.
+    RetryWorkflow { before: Box<WorkflowRun>, by: Starter },
+    /// Check that a run of this workflow file could be started.
+    CheckWorkflow { text: String },
+    /// Describe what an operation would move, stop or lose.
+    Impact(Operation),
+    /// Search for problems now, and list all of them.
+    Problems,
     /// Record an audit entry.
     RecordAudit(Box<NewAuditEntry>),
     /// A join request from a non-member, with a ticket's secret.
@@ -286,16 +310,9 @@ pub enum Request {
     /// Return this node's own membership proof.
     Prove,
     /// Remove a member permanently.
-    RemoveNode {
-        node: NodeName,
-        /// Proceed even if losing its vote may lose the ledger.
-        force: bool,
-    },
+    RemoveNode { node: NodeName, how: Departing },
     /// Remove this node from the cluster permanently.
-    Leave {
-        /// Proceed even if losing its vote may lose the ledger.
-        force: bool,
-    },
+    Leave(Departing),
     /// Return what this process knows of its own runs of a cron spec. Not part of the view, because it changes with
     /// every run and is needed only while no ledger voter is reachable.
     OwnRuns { cron: ServiceName },
@@ -315,6 +332,11 @@ impl Request {
             | Self::SealFor(_)
             | Self::Exec(_)
             | Self::WhyWaits(_)
+            | Self::StartWorkflow(_)
+            | Self::RetryWorkflow { .. }
+            | Self::CheckWorkflow { .. }
+            | Self::Impact(_)
+            | Self::Problems
             | Self::PrepareJob(_) => true,
             Self::MembershipProof { shown, .. } => shown.is_empty(),
             Self::Deploy(deploy) => deploy.dry_run,
@@ -322,6 +344,66 @@ impl Request {
             _ => false,
         }
     }
+}
+
+/// How a member departs.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Departing {
+    /// Hand nothing over, even if that loses data or the ledger.
+    pub force: bool,
+    /// Wait until the member's jobs, runs and steps have finished.
+    pub waits_for_work: bool,
+    /// How long the handover may take. After that, the node stays a member.
+    pub within: Duration,
+}
+
+impl Departing {
+    /// The default of [`Departing::within`]. Copying blobs takes minutes over a slow link.
+    pub const WITHIN: Duration = Duration::from_secs(600);
+
+    /// A departure with the default time limit that does not wait for work.
+    pub fn forced(force: bool) -> Self {
+        Self { force, waits_for_work: false, within: Self::WITHIN }
+    }
+}
+
+/// A request for a workflow run.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct StartWorkflow {
+    pub name: ServiceName,
+    /// The given inputs, or why a trigger could not compute them.
+    pub inputs: Result<BTreeMap<String, String>, String>,
+    /// The client's idempotency key.
+    pub key: Option<String>,
+    pub by: Starter,
+    pub cause: Cause,
+}
+
+/// Who starts a workflow run.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Starter {
+    /// Shown as the run's owner.
+    pub owner: String,
+    /// The user behind the owner, who may not approve the run.
+    pub person: String,
+}
+
+impl Starter {
+    /// A trigger, with its description.
+    pub fn trigger(what: &str) -> Self {
+        Self { owner: what.to_owned(), person: what.to_owned() }
+    }
+}
+
+/// Why a workflow run is started.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Cause {
+    User,
+    Webhook,
+    /// An event, with the workflows that led to it.
+    Event(Vec<ServiceName>),
+    /// A slot, decided as in 0.12.1. Once the ledger is upgraded, the engine starts scheduled runs by itself.
+    Slot(Slot, Overlap),
 }
 
 /// A command to run alongside an instance.

@@ -15,11 +15,16 @@
 //!   (which can be removed).
 //! - Processes: `instances`, `successors` (their replacements) and `refreshes` (files that change while they run).
 //! - Ledger: `leases` (preferred holders), `runs` (cron slots and jobs) and `singletons`.
+//! - Workflows: `workflow_runs` (starting runs, and keeping their plans readable).
+//! - Planned operations: `impact` (what would stop or be lost) and `handover` (departures of members).
 //! - Host: `programs` (host programs), `volumes`, `leftovers` (data of deleted services) and `undelete`.
 //! - History: `housekeeping` (compaction) and `absence` (the members that it does not wait for).
-//! - API: `tokens`, `audit`, `workflows` and `readmodel` (the view).
+//! - API: `tokens`, `audit`, `workflows`, `checkup` (problems that take a search) and `readmodel` (the view).
 
 #![cfg_attr(not(test), deny(clippy::disallowed_methods, clippy::disallowed_types))]
+
+#[macro_use]
+pub mod bugs;
 
 pub mod blobs;
 pub(crate) mod catalog;
@@ -27,17 +32,21 @@ pub mod cluster;
 pub mod compat;
 pub(crate) mod data;
 pub mod effect;
+pub mod impact;
 pub mod input;
 pub mod services;
 pub mod view;
 
+mod checkup;
 pub mod instances;
+mod ledger_calls;
 mod out;
 mod readmodel;
 mod requests;
 mod restore;
 mod runs;
 mod settle;
+mod workflow_runs;
 
 #[cfg(test)]
 mod solo_cluster;
@@ -70,6 +79,7 @@ use catalog::acks::Acks;
 use catalog::housekeeping::Housekeeping;
 use catalog::tokens::Tokens;
 use catalog::workflows::Workflows;
+use checkup::Checkup;
 use cluster::absence::Absence;
 use cluster::addresses::Worked;
 use cluster::handover::Handover;
@@ -87,6 +97,7 @@ use data::volumes::Volumes;
 use effect::Turn;
 use input::{FilesEvent, HostState, Input};
 use instances::Instances;
+use ledger_calls::Calls;
 use out::Out;
 use readmodel::ReadModel;
 use runs::Runs;
@@ -98,6 +109,8 @@ use services::pre_deploy::PreDeploys;
 use services::programs::Programs;
 use services::singletons::Singletons;
 use view::View;
+use workflow_runs::plans::Resealing;
+use workflow_runs::start::Starts;
 
 pub use restore::{RestoreError, Stored, first_rows, next_boot};
 
@@ -236,6 +249,10 @@ pub struct Engine {
     pre_deploys: PreDeploys,
     singletons: Singletons,
     handover: Handover,
+    calls: Calls,
+    starts: Starts,
+    resealing: Resealing,
+    checkup: Checkup,
     shutdown_drain: ShutdownDrain,
     dry_runs: DryRuns,
     /// When each service's instances next need attention.
@@ -281,8 +298,8 @@ impl Engine {
             Input::Files(FilesEvent::Programs(found)) => self.found_programs(found),
             Input::Files(FilesEvent::Data(found)) => self.found_data(found, out),
             Input::Files(FilesEvent::Removed(service, data)) => self.removed_data(&service, data, out),
-            Input::Files(FilesEvent::Volumes(found)) => self.found_volumes(found, out),
-            Input::Files(FilesEvent::VolumeRemoved(id)) => self.removed_volume(id, out),
+            Input::Files(FilesEvent::Volumes { present, deleted }) => self.found_volumes(&present, deleted, out),
+            Input::Secret(event) if self.resealing.is_about(&event) => self.plan_resealed(event, out),
             Input::Secret(event) => self.apply_secret(event, out),
             Input::Ledger(event) => self.apply_ledger(event, out),
             Input::Host(state) => {
@@ -315,6 +332,8 @@ impl Engine {
             self.singletons_deadline(),
             self.pre_deploys.next_deadline(),
             self.handover.next_deadline(),
+            self.starts.next_deadline(now),
+            Some(self.checkup.next_deadline()),
             self.hears_first,
             self.dry_runs.next_deadline(),
             self.programs.next_deadline(),

@@ -14,6 +14,7 @@ use narun_crdt::admission::Admission;
 use narun_crdt::roster::{Facts, InstanceReport, PendingRevision, State};
 
 use crate::Engine;
+use crate::compat::Feature;
 use crate::services::placement::Assignment;
 use crate::services::{Rev, Service};
 use crate::view::{
@@ -56,6 +57,9 @@ impl ReadModel {
             workflows: keep(&old.workflows, new.workflows),
             audit_entries: keep(&old.audit_entries, new.audit_entries),
             problems: keep(&old.problems, new.problems),
+            former: keep(&old.former, new.former),
+            is_ledger_upgraded: new.is_ledger_upgraded,
+            are_members_upgraded: new.are_members_upgraded,
             overlooked: new.overlooked,
         };
         let same = Arc::ptr_eq(&old.nodes, &view.nodes)
@@ -70,6 +74,9 @@ impl ReadModel {
             && Arc::ptr_eq(&old.workflows, &view.workflows)
             && Arc::ptr_eq(&old.audit_entries, &view.audit_entries)
             && Arc::ptr_eq(&old.problems, &view.problems)
+            && Arc::ptr_eq(&old.former, &view.former)
+            && (old.is_ledger_upgraded, old.are_members_upgraded)
+                == (view.is_ledger_upgraded, view.are_members_upgraded)
             && old.overlooked == view.overlooked;
         if !same {
             self.view = Arc::new(view);
@@ -143,6 +150,9 @@ impl Engine {
             view.copies = Arc::new(self.copies_view());
         }
         if all {
+            view.former = Arc::new(self.former_members());
+            view.is_ledger_upgraded = self.runs.runner().is_upgraded();
+            view.are_members_upgraded = self.all_support(Feature::UpgradedLedger);
             view.services = self.service_rows(&view.services);
         } else {
             self.renew_rows(&mut view.services, &rows);
@@ -160,6 +170,16 @@ impl Engine {
 
     pub(crate) fn name_of(&self, key: &NodeKey) -> Option<&NodeName> {
         self.cluster.members().get(key).map(|member| &member.name)
+    }
+
+    /// A member's name, or the start of the key of a node that is not a member.
+    pub(crate) fn shown(&self, node: &NodeKey) -> String {
+        self.name_of(node).map_or_else(|| node.short(), ToString::to_string)
+    }
+
+    /// Whether a member is alive or only suspected.
+    pub(crate) fn is_up(&self, node: &NodeKey) -> bool {
+        matches!(self.cluster.status(node).0, NodeStatus::Alive | NodeStatus::Suspect)
     }
 
     /// All members by name. Unchanged rows keep their allocation, and so does an unchanged list, because a large
@@ -346,7 +366,7 @@ impl Engine {
         }
     }
 
-    fn problems(
+    pub(crate) fn problems(
         &self,
         nodes: &[Arc<NodeView>],
         services: &[Arc<ServiceView>],
@@ -508,6 +528,7 @@ impl Engine {
                 tell(name, ProblemCode::BadMessages(kind.to_string()), format!("sent {count} {kind}"), hint);
             }
         }
+        problems.extend_from_slice(self.checkup.problems());
         problems
     }
 }

@@ -13,6 +13,8 @@ use narun_crdt::revision::{DESIRED_LEN_MAX, Revision};
 use narun_crdt::roster::{InstanceReport, State};
 use narun_crdt::shared_file::Pinned;
 use narun_crdt::ticket::Ticket;
+use narun_ledger::question::Question;
+use narun_ledger::survey::{Survey, SurveyScope};
 use narun_spec::{NamedPlace, Place, Placement, REPLICAS_MAX, RunMode, ServiceSpec};
 
 use crate::Engine;
@@ -21,7 +23,9 @@ use crate::cluster::tickets::Grant;
 use crate::compat::Feature;
 use crate::data::files::same_files;
 use crate::effect::Response;
+use crate::impact::Operation;
 use crate::input::{Deploy, NewFile, Request};
+use crate::ledger_calls::Call;
 use crate::out::Out;
 use crate::services::Service;
 use crate::services::eligibility::held_against;
@@ -43,6 +47,30 @@ fn is_given_up(one: &InstanceReport) -> bool {
 
 impl Engine {
     pub(crate) fn apply_request(&mut self, id: u64, request: Request, out: &mut Out) {
+        match self.survey_scope(&request).filter(|_| self.may_survey()) {
+            Some(scope) => self.call(Call::ForRequest(id, Box::new(request)), Question::Survey(scope), out),
+            None if matches!(request, Request::Problems) && self.may_ask_for_failures() => {
+                self.call(Call::ForRequest(id, Box::new(request)), Question::Failed, out);
+            }
+            None => self.execute(id, request, &Survey::default(), out),
+        }
+    }
+
+    /// What the ledger must report before a request can be executed.
+    fn survey_scope(&self, request: &Request) -> Option<SurveyScope> {
+        let unstarted = SurveyScope { node: None, with_unstarted: true };
+        match request {
+            Request::Problems => Some(SurveyScope::default()),
+            Request::DeleteSecret { force: false, .. } | Request::Impact(Operation::DeleteSecret(_)) => Some(unstarted),
+            Request::Impact(Operation::Drain(node) | Operation::Leave(node) | Operation::Remove(node)) => {
+                Some(SurveyScope { node: Some(self.cluster.by_name(node)?.key), with_unstarted: false })
+            }
+            _ => None,
+        }
+    }
+
+    /// Executes a request. `survey` is empty if the request needs none or the ledger is unavailable.
+    pub(crate) fn execute(&mut self, id: u64, request: Request, survey: &Survey, out: &mut Out) {
         let is_reading = request.is_reading();
         if let Some(refusal) = self.why_unwritable().filter(|_| !is_reading) {
             return out.answer(id, Err(refusal));
@@ -59,6 +87,11 @@ impl Engine {
                 None => return,
             },
             Request::PrepareJob(submission) => self.submission(*submission),
+            Request::StartWorkflow(start) => return self.start_workflow(id, *start, out),
+            Request::RetryWorkflow { before, by } => return self.retry_workflow(id, before, by, out),
+            Request::CheckWorkflow { text } => return self.check_workflow(id, text, out),
+            Request::Impact(operation) => self.impact(&operation, survey).map(Response::Impact),
+            Request::Problems => Ok(Response::Problems(self.problems_now())),
             Request::References => Ok(Response::References(self.references())),
             Request::Release { which, dry_run } => self.release_revisions(&which, dry_run, out),
             Request::CleanStore(cleanup) => Ok(self.clean_store(&cleanup, out)),
@@ -74,11 +107,12 @@ impl Engine {
             Request::ChangeSecret(new) => self.change_secret(*new, out),
             Request::RenewSecret { name } => self.renew_secret(&name, out),
             Request::AskForSecret { name } => self.ask_for_secret(&name, out),
-            Request::DeleteSecret { name, force } => self.delete_secret(&name, force, out),
+            Request::DeleteSecret { name, force } => self.delete_secret(&name, force, survey, out),
             Request::Delete { service, keep_data } => self.delete(&service, keep_data, out),
             Request::Restore { service, revision } => self.restore_service(&service, revision, out),
             Request::RollBack { service, revision } => self.roll_back(&service, revision, out),
-            Request::DeleteVolumes(which) => self.delete_volumes(&which, out),
+            Request::DeleteVolumes { which, now } => self.delete_volumes(&which, now, out),
+            Request::UndeleteVolumes(which) => self.undelete_volumes(&which, out),
             Request::Scale { service, node, replicas } => self.scale(&service, node.as_ref(), replicas, out),
             Request::Stop { service } => self.stop(&service, out),
             Request::Start { service } => self.start(&service, out),
@@ -104,11 +138,11 @@ impl Engine {
             Request::RecordAudit(new) => self.record_audit(*new, out),
             Request::Admit(admit) => self.admit(&admit, out),
             Request::MembershipProof { key, shown } => self.membership_proof_of(&key, &shown, out),
-            Request::RemoveNode { node, force } => match self.remove_in_order(id, &node, force, out) {
+            Request::RemoveNode { node, how } => match self.remove_in_order(id, &node, how, out) {
                 Some(answer) => answer,
                 None => return,
             },
-            Request::Leave { force } => match self.leave_in_order(id, force, out) {
+            Request::Leave(how) => match self.leave_in_order(id, how, out) {
                 Some(answer) => answer,
                 None => return,
             },

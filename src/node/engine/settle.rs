@@ -49,7 +49,14 @@ impl Engine {
         }
         self.settle_singletons(out);
         self.settle_secrets(out);
-        self.settle_handover(out);
+        if self.settle_handover(out) {
+            // A departure changes which nodes hold blobs and secrets.
+            self.settle_cluster(out);
+            self.settle_services(out);
+            self.settle_secrets(out);
+        }
+        self.settle_starts(out);
+        self.settle_checkup(out);
         self.settle_dry_runs(out);
         self.settle_programs(out);
         self.settle_leftovers(out);
@@ -127,7 +134,8 @@ impl Engine {
         }
         self.settle_links(out);
         if std::mem::take(&mut self.dirty.cluster) {
-            self.leases.members_changed = true;
+            self.settle_member_leases();
+            self.members_changed_for_plans();
             self.dirty.copies = true;
             self.dirty.secrets = true;
             self.dirty.view = true;
@@ -153,6 +161,7 @@ impl Engine {
             recipient: Some(self.config.recipient.clone()),
             stopping: self.is_stopping(&self.me),
             http: self.config.http,
+            is_disk_full: self.host.is_disk_full,
         }
     }
 
@@ -278,14 +287,22 @@ impl Engine {
     pub(crate) fn blob_holders(&self) -> Holders {
         let availability = |key: &NodeKey| self.cluster.availability(self.now.mono, key) > Availability::Gone;
         let members = self.cluster.members().iter().filter(|(_, member)| member.role.carries_work());
-        let (spared, open) =
-            members.map(|(key, _)| *key).filter(availability).partition(|node| self.drain_of(node) != Drain::No);
+        let departing = self.departing();
+        let is_spared = |node: &NodeKey| self.drain_of(node) != Drain::No || departing.contains(node);
+        let (spared, open) = members.map(|(key, _)| *key).filter(availability).partition(is_spared);
         Holders { open, spared }
+    }
+
+    /// The other members whose blobs are copied at full speed, because a user has drained them or is removing them.
+    fn handing_over(&self) -> BTreeSet<NodeKey> {
+        let drained = self.drains.keys().filter(|node| self.settings.drained(node).is_some());
+        drained.copied().chain(self.departing()).filter(|node| *node != self.me).collect()
     }
 
     fn settle_copies(&mut self, out: &mut Out) {
         let (now, needs, nodes) = (self.now.mono, self.needs(), self.blob_holders());
         let is_keeper = |hash: &BlobHash| replica_nodes(hash, &nodes).contains(&self.me);
+        self.copies.set_handing_over(self.handing_over());
         out.act_all(self.copies.settle(now, &needs, is_keeper, self.caught_up));
         if self.knows_references() {
             out.act_all(self.copies.sweep_unused(now));
@@ -335,7 +352,9 @@ impl Engine {
             return;
         }
         let wants = self.services.get(name).is_some_and(Service::wants_instances);
-        let waits = (self.hears_first.is_some() && wants)
+        // A member in reach knows within moments whether the service was deleted or changed in the meantime.
+        let may_be_stale = self.hears_first.is_some() || (!self.caught_up && self.cluster.is_heard());
+        let waits = (may_be_stale && wants)
             || (!self.caught_up && self.may_be_elsewhere(name))
             || self.leftovers.is_removing(name)
             || self.volumes.is_removing(name);

@@ -179,6 +179,12 @@ impl SoloCluster {
             }
             Question::Status => Answer::Status(self.standing.clone()),
             Question::History { cron_job } => Answer::History(self.machine.account(&cron_job)),
+            Question::Survey(scope) => {
+                let time = self.leader.stamp(now.mono, &self.machine);
+                Answer::Survey(Box::new(self.machine.survey(scope, time)))
+            }
+            Question::Failed => Answer::Failed(self.machine.failed()),
+            Question::WorkflowRuns(query) => Answer::WorkflowRuns(self.machine.workflow_runs(&query)),
             other => unreachable!("an engine does not ask that: {other:?}"),
         }
     }
@@ -205,7 +211,7 @@ impl SoloCluster {
     }
 
     pub(crate) fn account(&self, cron_job: &str) -> Account {
-        self.machine.account(&CronKey { name: name(cron_job), node: None }).unwrap()
+        self.machine.account(&CronKey { is_workflow: false, name: name(cron_job), node: None }).unwrap()
     }
 
     pub(crate) fn problems(&self) -> Vec<String> {

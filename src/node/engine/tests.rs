@@ -448,7 +448,7 @@ fn a_node_that_is_cut_off_while_it_leaves_has_left() {
             _ => None,
         })
     };
-    b.input(Input::Request { id: 50, request: Request::Leave { force: true } });
+    b.input(Input::Request { id: 50, request: Request::Leave(crate::input::Departing::forced(true)) });
     b.input(Input::Network(NetworkEvent::ShutOut(a.engine.me)));
     assert_eq!(answer(&mut b), [], "a member is still connected, and may answer");
     b.input(Input::Network(NetworkEvent::Broken(a.engine.me)));

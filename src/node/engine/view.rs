@@ -19,6 +19,7 @@ use narun_crdt::shared_file::Content;
 use narun_crdt::workflow_file::WorkflowFile;
 use narun_ledger::run::Run;
 use narun_spec::ServiceSpec;
+use narun_spec::workflow::outline::Outline;
 
 /// A snapshot of everything that can be read from a node.
 #[derive(Clone, Debug, Default)]
@@ -48,6 +49,12 @@ pub struct View {
     pub audit_entries: Arc<BTreeMap<NodeKey, Vec<AuditEntry>>>,
     /// The current problems, worst first, each with a hint.
     pub problems: Arc<Vec<Problem>>,
+    /// The names of former members.
+    pub former: Arc<BTreeMap<NodeKey, NodeName>>,
+    /// Whether the ledger accepts the commands of this version, as far as this node knows.
+    pub is_ledger_upgraded: bool,
+    /// Whether every member runs this version or a later one, so that the ledger is upgraded or about to be.
+    pub are_members_upgraded: bool,
     /// How often a full settle found work that the dirty flags had missed. Anything but zero is a bug.
     pub overlooked: u64,
 }
@@ -381,7 +388,7 @@ pub struct VolumeView {
     pub id: VolumeId,
     pub node: NodeName,
     pub node_key: NodeKey,
-    /// When the node first found the volume.
+    /// When the node first found the volume, or when it set a deleted volume aside.
     pub since: Wall,
     pub state: VolumeState,
 }
@@ -399,6 +406,8 @@ pub enum VolumeState {
     Orphaned,
     /// A user has deleted the volume, but its node has not removed it yet.
     Deleting,
+    /// The volume is deleted, and its node keeps the data for a day.
+    Deleted,
 }
 
 impl VolumeState {
@@ -410,6 +419,7 @@ impl VolumeState {
             Self::Unused => "unused",
             Self::Orphaned => "orphaned",
             Self::Deleting => "deleting",
+            Self::Deleted => "deleted",
         }
     }
 }
@@ -456,6 +466,15 @@ pub struct WorkflowView {
     pub name: ServiceName,
     /// The newest revision.
     pub file: Arc<WorkflowFile>,
+    /// `None` if a later version wrote a file that this version cannot parse.
+    pub outline: Option<Arc<Outline>>,
+}
+
+impl WorkflowView {
+    /// Since when the workflow has had its schedule. Earlier slots get no run.
+    pub fn scheduled_since(&self) -> Wall {
+        self.file.scheduled_since.unwrap_or(self.file.at)
+    }
 }
 
 /// The kind of a problem. Problems with the same subject and code are the same problem, whatever numbers their messages
@@ -494,6 +513,69 @@ pub enum ProblemCode {
     Overlooked,
     /// A member has sent invalid messages of this kind.
     BadMessages(String),
+    /// A member runs a version that cannot read the ledger.
+    OlderVersion,
+    /// No node can run a schedule.
+    ScheduleCannotRun,
+    /// The last run of a schedule failed.
+    RunFailed,
+    /// A workflow with triggers needs something that does not exist.
+    WorkflowCannotStart,
+    /// A run that a trigger started has failed.
+    WorkflowFailed,
+    /// No node can run some queued jobs or steps.
+    JobsCannotRun,
+    /// Jobs are held after a restore.
+    JobsHeld,
+    /// No member can decrypt a secret.
+    SecretUnreadable,
+    /// No member has a current binary or a shared file.
+    BlobLost,
+    /// A blob has had too few copies for a while.
+    TooFewCopies,
+    /// Unfinished work has nearly used up a limit of the ledger.
+    LedgerFull,
+}
+
+impl ProblemCode {
+    /// The stable code in JSON and metrics, and the kind of object that has the problem.
+    pub fn words(&self) -> (&'static str, &'static str) {
+        match self {
+            Self::OutOfReach => ("node-down", "node"),
+            Self::NotConnected => ("not-connected", "node"),
+            Self::UnstableConnection => ("unstable-connection", "node"),
+            Self::WrongClock => ("wrong-clock", "node"),
+            Self::OldTimeZones => ("old-time-zones", "node"),
+            Self::Host(_) => ("host", "node"),
+            Self::Overlooked => ("missed-change", "node"),
+            Self::BadMessages(_) => ("invalid-messages", "node"),
+            Self::OlderVersion => ("older-version", "node"),
+            Self::NewerVersion => ("newer-version", "service"),
+            Self::DeletionOutlived => ("deletion-overridden", "service"),
+            Self::UndoneUpdate => ("update-rolled-back", "service"),
+            Self::NoNodeFits => ("no-node-fits", "service"),
+            Self::MissingProgram => ("missing-program", "service"),
+            Self::UnknownNode => ("unknown-node", "service"),
+            Self::Retried => ("retrying", "instance"),
+            Self::CrashLoop => ("crash-loop", "instance"),
+            Self::Finished => ("failed", "instance"),
+            Self::Stopped => ("stopped", "instance"),
+            Self::VolumesOutOfReach => ("volume-unreachable", "volume"),
+            Self::ClockRolledBack => ("clock-set-back", "schedule"),
+            Self::ScheduleCannotRun => ("schedule-cannot-run", "schedule"),
+            Self::RunFailed => ("run-failed", "schedule"),
+            Self::WorkflowCannotStart => ("workflow-cannot-start", "workflow"),
+            Self::WorkflowFailed => ("workflow-failed", "workflow"),
+            Self::JobsCannotRun => ("jobs-cannot-run", "job"),
+            Self::JobsHeld => ("jobs-held", "job"),
+            Self::SecretUnreadable => ("secret-unreadable", "secret"),
+            Self::BlobLost => ("blob-lost", "blob"),
+            Self::TooFewCopies => ("too-few-copies", "blob"),
+            Self::DiskRolledBack => ("disk-rolled-back", "ledger"),
+            Self::NoSlotFires => ("ledger-unavailable", "ledger"),
+            Self::LedgerFull => ("ledger-full", "ledger"),
+        }
+    }
 }
 
 /// A problem, as shown by `narun status`.

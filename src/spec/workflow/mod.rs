@@ -6,6 +6,7 @@
 pub mod expression;
 pub mod flat;
 pub mod graph;
+pub mod outline;
 pub mod outputs;
 pub mod recipe;
 

@@ -4,11 +4,13 @@ pub(crate) mod acknowledged;
 pub(crate) mod bounded;
 pub(crate) mod convergence;
 pub(crate) mod copies;
+pub(crate) mod last_copies;
 pub(crate) mod membership;
 pub(crate) mod one_run;
 pub(crate) mod replicas;
 pub(crate) mod slots;
 pub(crate) mod verified;
+pub(crate) mod work;
 
 use crate::calm::Calm;
 use crate::world::World;

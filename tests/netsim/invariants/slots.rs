@@ -94,7 +94,8 @@ pub(crate) async fn audit(world: &mut World, specs: &[Spec]) -> Tally {
         };
         for host in series {
             let name = spec.deployment.service.clone();
-            let cron_job = CronKey { name: name.clone(), node: host.map(|host| world.hosts[host].key) };
+            let cron_job =
+                CronKey { is_workflow: false, name: name.clone(), node: host.map(|host| world.hosts[host].key) };
             let asked = *world.up().first().expect("the world was healed");
             let at = world.stamps.now();
             let account = account(world, asked, cron_job).await;

@@ -1,10 +1,16 @@
 //! A process starts only from the verified executable of a blob that is complete on its host.
 
+use std::path::Path;
+
 use narun_core::plan::LaunchPlan;
+use narun_spec::workflow::STEP_PROGRAM;
 
 use crate::blobs::Shelf;
 
 /// Checks that `plan` may be launched from the host's blobs.
 pub(crate) fn check(plan: &LaunchPlan, shelf: &Shelf) -> Result<(), String> {
+    if plan.binary == Path::new(STEP_PROGRAM) {
+        return Ok(());
+    }
     shelf.may_run(&plan.binary).map_err(|reason| format!("{}: {reason}", plan.instance))
 }

@@ -9,13 +9,14 @@ use narun_gossip::event::Admit;
 use super::*;
 use crate::host::Host;
 use crate::operations::{anywhere, everywhere, on};
+use narun_engine::input::Departing;
 
 /// How long a removal may take to reach all reachable nodes and stop the removed node.
 const HEARD_WITHIN: Duration = Duration::from_secs(15);
 
 async fn remove(world: &mut World, at: usize, host: usize) {
     let node = world.hosts[host].name.clone();
-    let answer = world.ask(at, Request::RemoveNode { node, force: true }).await;
+    let answer = world.ask(at, Request::RemoveNode { node, how: Departing::forced(true) }).await;
     assert_eq!(answer, Some(Ok(Response::Removed { existed: true })));
     world.journal.strike(world.hosts[host].key);
 }
@@ -116,7 +117,7 @@ fn two_that_remove_one_another_on_two_sides_do_not_both_go() {
         world.run_for(Duration::from_secs(15)).await;
         remove(&mut world, 1, 2).await;
         let node = world.hosts[1].name.clone();
-        let back = world.ask(2, Request::RemoveNode { node, force: true }).await;
+        let back = world.ask(2, Request::RemoveNode { node, how: Departing::forced(true) }).await;
         assert_eq!(back, Some(Ok(Response::Removed { existed: true })));
         world.run_for(Duration::from_secs(5)).await;
         world.fabric.heal_all();
@@ -131,7 +132,7 @@ fn who_leaves_is_gone_from_everywhere_and_its_name_is_free() {
     scenario("who_leaves_is_gone_from_everywhere_and_its_name_is_free", 4, async |mut world| {
         deployed(&mut world, 0, Deployment::new("web", "a", anywhere(4))).await;
         at_rest(&mut world, &[]).await;
-        assert_eq!(world.ask(1, Request::Leave { force: true }).await, Some(Ok(Response::Left)));
+        assert_eq!(world.ask(1, Request::Leave(Departing::forced(true))).await, Some(Ok(Response::Left)));
         world.journal.strike(world.hosts[1].key);
         gone(&mut world, &[1]).await;
         at_rest(&mut world, &[]).await;
@@ -147,14 +148,14 @@ fn the_last_member_and_one_that_nobody_hears_cannot_leave() {
     scenario("the_last_member_and_one_that_nobody_hears_cannot_leave", 2, async |mut world| {
         split(&world, &[1]);
         world.run_for(Duration::from_secs(20)).await;
-        let alone = world.ask(1, Request::Leave { force: true }).await;
+        let alone = world.ask(1, Request::Leave(Departing::forced(true))).await;
         assert!(matches!(&alone, Some(Err(refusal)) if refusal.message.contains("no other member")), "{alone:?}");
         world.fabric.heal_all();
         at_rest(&mut world, &[]).await;
-        assert_eq!(world.ask(1, Request::Leave { force: true }).await, Some(Ok(Response::Left)));
+        assert_eq!(world.ask(1, Request::Leave(Departing::forced(true))).await, Some(Ok(Response::Left)));
         world.journal.strike(world.hosts[1].key);
         gone(&mut world, &[1]).await;
-        let last = world.ask(0, Request::Leave { force: true }).await;
+        let last = world.ask(0, Request::Leave(Departing::forced(true))).await;
         assert!(matches!(&last, Some(Err(refusal)) if refusal.message.contains("only member")), "{last:?}");
     });
 }

@@ -48,8 +48,8 @@ fn an_instance_waits_for_the_node_with_its_volume() {
         world.kill(home).await;
         world.run_for(Duration::from_secs(30)).await;
         let which = WhichVolumes { service: service_name("db"), index: None, name: None, node: None, unused: false };
-        let answer = world.ask(other, Request::DeleteVolumes(which)).await;
-        assert!(matches!(&answer, Some(Ok(Response::VolumesDeleted(volumes))) if volumes.len() == 1), "{answer:?}");
+        let answer = world.ask(other, Request::DeleteVolumes { which, now: false }).await;
+        assert!(matches!(&answer, Some(Ok(Response::VolumesChanged(volumes))) if volumes.len() == 1), "{answer:?}");
         world
             .until(REST, "db elsewhere", |world| match hosts(world)[..] {
                 [host] if host != home => Ok(()),

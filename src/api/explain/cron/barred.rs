@@ -13,11 +13,6 @@ pub(crate) fn barred(view: &View, service: &ServiceView) -> Vec<Barred> {
     view.nodes.iter().filter_map(|node| told(node)).collect()
 }
 
-/// Whether a member can fire a cron spec now.
-pub(crate) fn can_run(node: &NodeView, service: &ServiceView) -> bool {
-    reason(node, service).is_none()
-}
-
 fn reason(node: &NodeView, service: &ServiceView) -> Option<String> {
     let platform = node.os.as_ref().zip(node.arch.as_ref()).map(|(os, arch)| Platform::new(os, arch));
     let labels: BTreeMap<_, _> = node.labels.iter().cloned().collect();

@@ -1,7 +1,6 @@
 //! Describes cron specs: their due times, their history and the nodes that cannot run them. Pure.
 
 pub(crate) mod barred;
-pub(crate) mod problems;
 pub(crate) mod rows;
 pub mod slots;
 
@@ -38,14 +37,14 @@ pub(crate) fn summary(service: &ServiceView, rows: Option<Vec<CronRow>>, now: Wa
     }
 }
 
-/// Builds a history from the ledger's responses.
+/// Builds a history from the ledger's responses. `missing` is the refusal for a name that the catalog does not have.
 pub(crate) fn history_of(
     view: &View,
     name: &ServiceName,
-    there: &Result<&ServiceView, Refusal>,
+    missing: Option<&Refusal>,
     accounts: &[(CronKey, Option<Account>)],
 ) -> Result<CronHistory, Refusal> {
-    if let Err(refusal) = there
+    if let Some(refusal) = missing
         && accounts.iter().all(|(_, account)| account.is_none())
     {
         return Err(refusal.clone());

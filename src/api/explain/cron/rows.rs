@@ -8,7 +8,7 @@ use narun_core::ids::{NodeKey, RunId};
 use narun_engine::view::OwnRun;
 use narun_ledger::job::JobState;
 use narun_ledger::question::Account;
-use narun_ledger::run::{Gap, GapReason, Run, RunEnd, RunStatus, Trigger};
+use narun_ledger::run::{Gap, GapReason, Run, Trigger};
 use narun_ledger::time::Slot;
 
 /// The rows of one cron job, newest first.
@@ -35,24 +35,10 @@ pub(crate) fn own_rows(runs: &[OwnRun], name_of: &dyn Fn(&NodeKey) -> String) ->
 /// The run's status word.
 fn status(run: &Run) -> &'static str {
     match &run.end {
-        Some(end) => word(end.status),
+        Some(end) => end.status.word(),
         None if run.is_waiting() => "retrying",
         None if run.is_started => "running",
         None => "pending",
-    }
-}
-
-fn word(status: RunStatus) -> &'static str {
-    match status {
-        RunStatus::Success => "success",
-        RunStatus::Failure => "failure",
-        RunStatus::Timeout => "timeout",
-        RunStatus::FailureToStart => "failure-to-start",
-        RunStatus::Replaced => "replaced",
-        RunStatus::Aborted => "aborted",
-        RunStatus::Lost => "lost",
-        RunStatus::Cancelled => "cancelled",
-        RunStatus::Dead => "dead",
     }
 }
 
@@ -60,7 +46,7 @@ fn word(status: RunStatus) -> &'static str {
 fn state(run: &Run) -> JobState {
     match &run.end {
         Some(end) => JobState::of_end(end.status),
-        None if run.last_failure.is_some() || run.node.is_none() => JobState::Queued,
+        None if run.is_waiting() => JobState::Queued,
         None => JobState::Running,
     }
 }
@@ -72,7 +58,7 @@ pub(crate) fn row_of_run(run: &Run, name_of: &dyn Fn(&NodeKey) -> String) -> Cro
     };
     let last = run.end.as_ref().or(run.last_failure.as_ref());
     CronRow {
-        run_id: Some(run.id.to_string()),
+        run_id: Some(run.workflow_run.map_or_else(|| run.id.to_string(), |id| id.to_string())),
         scheduled_at: run.scheduled.to_string(),
         started_at: run.started.map(|at| at.to_string()),
         ended_at: run.end.as_ref().map(|end| end.at.to_string()),
@@ -94,32 +80,19 @@ pub(crate) fn row_of_run(run: &Run, name_of: &dyn Fn(&NodeKey) -> String) -> Cro
 /// The detail shown next to a run's status.
 fn error_of(run: &Run) -> Option<String> {
     match (&run.end, &run.last_failure) {
-        (Some(end), _) => reason(end),
+        (Some(end), _) => end.reason(),
         (None, Some(failure)) => {
             let how =
-                reason(failure).unwrap_or_else(|| format!("exited with code {}", failure.code.unwrap_or_default()));
+                failure.reason().unwrap_or_else(|| format!("exited with code {}", failure.code.unwrap_or_default()));
             Some(format!("attempt {}: {how}", run.attempt))
         }
-        (None, None) if run.node.is_none() => Some("its node was lost; another node will take it over".to_owned()),
+        (None, None) if run.is_waiting() => Some("its node was lost; another node will take it over".to_owned()),
         (None, None) if run.orphaned.is_some() => {
             Some("its node is unreachable: the run counts as lost unless the node returns".to_owned())
         }
         (None, None) if run.is_replaced => Some("it is being stopped for a later slot".to_owned()),
         (None, None) => None,
     }
-}
-
-/// Why a run or attempt ended, if the exit code does not explain it.
-fn reason(end: &RunEnd) -> Option<String> {
-    let own = end.error.clone();
-    own.or_else(|| match (end.status, end.signal) {
-        (RunStatus::Timeout, _) => Some("exceeded `jobTimeoutSeconds` and was stopped".to_owned()),
-        (RunStatus::Replaced, _) => Some("was stopped for a later slot".to_owned()),
-        (RunStatus::Aborted, _) => Some("was stopped together with its node or its spec".to_owned()),
-        (RunStatus::Lost, _) => Some("its node was lost: the outcome is unknown".to_owned()),
-        (_, Some(signal)) => Some(format!("ended by signal {signal}")),
-        (_, None) => None,
-    })
 }
 
 fn row_of_gap(gap: &Gap) -> CronRow {
@@ -184,6 +157,8 @@ mod tests {
     use narun_ledger::run::{Fence, OnNodeLoss};
     use narun_ledger::time::LedgerTime;
 
+    use narun_ledger::run::{RunEnd, RunStatus};
+
     use super::*;
 
     fn run() -> Run {
@@ -202,6 +177,7 @@ mod tests {
             is_started: false,
             orphaned: None,
             is_replaced: false,
+            workflow_run: None,
             end: None,
             last_failure: None,
             reruns: 1,

@@ -144,7 +144,9 @@ impl Known<'_> {
     /// The problems that the responding node reports for a subject.
     fn problems(&self, subject: &str, kind: &'static str) -> Vec<Finding> {
         let own = self.status.problems.iter().filter(|problem| problem.subject == subject);
-        own.map(|Problem { subject, message, hint }| Finding {
+        // These kinds have names of their own.
+        let own = own.filter(|problem| !["workflow", "job", "secret"].contains(&problem.kind.as_str()));
+        own.map(|Problem { subject, message, hint, .. }| Finding {
             subject: subject.clone(),
             kind,
             state: "problem".to_owned(),

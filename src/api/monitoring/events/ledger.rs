@@ -54,7 +54,8 @@ fn event_of(view: &View, happening: &Happening) -> Event {
                 GapReason::Suspended => ("slot-skipped", "it is paused"),
                 GapReason::CaughtUp(_) => ("slot-skipped", "a later slot was run in its place"),
             };
-            event(kind, cron_job.name.to_string(), format!("{slots} of `{}` did not run: {why}", cron_job.name))
+            let of = if cron_job.is_workflow { "workflow " } else { "" };
+            event(kind, cron_job.name.to_string(), format!("{slots} of {of}`{}` did not run: {why}", cron_job.name))
         }
         Happened::RunEnded { cron_job, run } => {
             let ended = ended(view, run);
@@ -65,7 +66,7 @@ fn event_of(view: &View, happening: &Happening) -> Event {
                         subject: cron_job.name.to_string(),
                         kind: "run-ended".to_owned(),
                         message,
-                        service: Some(cron_job.name.to_string()),
+                        service: Some(cron_job.name.to_string()).filter(|_| !cron_job.is_workflow),
                         ..ended
                     }
                 }
@@ -94,7 +95,8 @@ fn event_of(view: &View, happening: &Happening) -> Event {
         }
     };
     let timestamp = happening.at.to_string();
-    match told.service.is_none() && told.kind.starts_with("slot") {
+    let is_of_workflow = matches!(&happening.what, Happened::Passed { cron_job, .. } if cron_job.is_workflow);
+    match told.service.is_none() && told.kind.starts_with("slot") && !is_of_workflow {
         true => Event { service: Some(told.subject.clone()), timestamp, ..told },
         false => Event { timestamp, ..told },
     }

@@ -21,7 +21,9 @@ use narun_client::wire::legacy_jobs::{Command, NewCommand, Version as CommandVer
 use narun_client::wire::metrics::Targets;
 use narun_client::wire::sessions::{JobEvent, JobEvents};
 use narun_client::wire::stores::*;
-use narun_client::wire::volumes::{Volume, VolumeDeletion, VolumesDeleted};
+use narun_client::wire::volumes::{
+    Volume, VolumeDeletion, VolumeUndeletion, VolumesDeleted, VolumesUndeleted, VolumesWanted,
+};
 use narun_client::wire::workflows::{
     Decision, NewWorkflow, RunWorkflow, Workflow, WorkflowArtifacts, WorkflowBegun, WorkflowDeleted, WorkflowDeployed,
     WorkflowRun, WorkflowRuns, WorkflowWait,
@@ -35,6 +37,7 @@ use narun_engine::input::Request;
 use crate::explain::why::Finding;
 use crate::server::routes::{Route, routes};
 use crate::testing::{Api, view};
+use narun_client::wire::impact::{Impact, ImpactWanted};
 
 const FILE: &str = "server/description/openapi.json";
 
@@ -107,6 +110,8 @@ fn forms(of: &mut SchemaGenerator) -> BTreeMap<&'static str, Form> {
         "list-nodes": query<Part> gives<Vec<Node>>;
         "show-node": gives<Node>;
         "remove-node": query<Departure> gives<RemovedNode>;
+        "show-impact": query<ImpactWanted> gives<Impact>;
+        "show-workflow-history": query<HistoryWanted> gives<CronHistory>;
         "leave": query<Departure> gives<HasLeft>;
         "label-node": takes<Label> gives<Labelled>;
         "address-node": takes<SetAddresses> gives<NodeSet>;
@@ -183,7 +188,8 @@ fn forms(of: &mut SchemaGenerator) -> BTreeMap<&'static str, Form> {
         "export-secrets": takes<SecretsExport> gives<SecretsExported>;
         "delete-secret": query<SecretDeletion> gives<SecretDeleted>;
         "rotate-secret": gives<SecretRenewed>;
-        "list-volumes": gives<Vec<Volume>>;
+        "list-volumes": query<VolumesWanted> gives<Vec<Volume>>;
+        "undelete-volume": takes<VolumeUndeletion> gives<VolumesUndeleted>;
         "delete-volume": query<VolumeDeletion> gives<VolumesDeleted>;
         "list-tickets": gives<Vec<Ticket>>;
         "create-ticket": takes<NewTicket> gives<MadeTicket>;
@@ -337,7 +343,8 @@ fn willing(request: &Request) -> Result<Response, Refusal> {
         Request::Delete { .. } | Request::DeleteFile { .. } | Request::DeleteSecret { .. } => {
             Response::Deleted { existed: true }
         }
-        Request::DeleteVolumes(_) => Response::VolumesDeleted(Vec::new()),
+        Request::DeleteVolumes { .. } | Request::UndeleteVolumes(_) => Response::VolumesChanged(Vec::new()),
+        Request::Impact(_) => Response::Impact(Vec::new()),
         Request::PutFile(_) => Response::FileStored { changed: true },
         Request::ChangeSecret(_) => Response::SecretStored { version: 1 },
         Request::RenewSecret { .. } => Response::SecretRenewed { sealing: 1 },

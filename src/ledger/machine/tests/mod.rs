@@ -1,6 +1,7 @@
 //! A state machine with a log that tests write directly.
 
 mod attempts;
+mod jobs;
 mod leases;
 mod model;
 mod nonsense;
@@ -31,7 +32,7 @@ fn node(number: u8) -> NodeKey {
 }
 
 fn cron_job(name: &str) -> CronKey {
-    CronKey { name: ServiceName::new(name).unwrap(), node: None }
+    CronKey { is_workflow: false, name: ServiceName::new(name).unwrap(), node: None }
 }
 
 fn run_id(number: u8) -> RunId {
@@ -72,6 +73,13 @@ struct Log {
 }
 
 impl Log {
+    /// A log in which the current rules apply.
+    fn upgraded() -> Self {
+        let mut log = Self::default();
+        assert_eq!(log.give(Command::Upgrade), Reply::Done);
+        log
+    }
+
     /// Applies the next entry.
     fn give(&mut self, command: Command) -> Reply {
         let at = LedgerTime::default() + self.now;

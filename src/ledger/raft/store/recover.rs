@@ -68,10 +68,15 @@ pub(in crate::raft) fn recover_in(
     now: Wall,
 ) -> Result<u64, StoreError> {
     let contents = rows::read(database, path)?;
+    let is_rolled_back = contents.log.is_rolled_back;
     let mut whole = Whole::of(contents).unwrap_or_else(|| Whole::anew(now));
     let last = whole.raised();
-    // The state machine must know the new index to serve queries for later changes.
-    whole.machine.apply(last.index, &Stamped { at: whole.machine.time(), command: Command::Tick, wall: now });
+    // Either way, the state machine learns the new index, which it needs to serve queries for later changes.
+    if is_rolled_back {
+        whole.machine.pass_over(last.index, now);
+    } else {
+        whole.machine.apply(last.index, &Stamped { at: whole.machine.time(), command: Command::Tick, wall: now });
+    }
     let writes = [
         Write::Snapshot(covers(last, own), Bytes::from(whole.machine.freeze().encode())),
         Write::Truncate(0),

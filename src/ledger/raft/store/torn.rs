@@ -91,7 +91,8 @@ fn writes(step: &Step) -> Vec<Write> {
 }
 
 fn stamped(number: u64) -> Stamped {
-    let cron_job = CronKey { name: ServiceName::new(&format!("job-{}", number % 7)).unwrap(), node: None };
+    let cron_job =
+        CronKey { is_workflow: false, name: ServiceName::new(&format!("job-{}", number % 7)).unwrap(), node: None };
     let mut request = [0; 16];
     request[..8].copy_from_slice(&number.to_be_bytes());
     let command = match number % 3 {

@@ -40,7 +40,7 @@ pub(super) fn node(number: usize) -> NodeKey {
 }
 
 pub(super) fn cron_job(number: usize) -> CronKey {
-    CronKey { name: ServiceName::new(&format!("job-{number}")).unwrap(), node: None }
+    CronKey { is_workflow: false, name: ServiceName::new(&format!("job-{number}")).unwrap(), node: None }
 }
 
 /// A host. Its disk outlives its process.
@@ -343,7 +343,7 @@ impl TestCluster {
             let nodes = order(number).into_iter().map(node).collect();
             (LeaseKey::Cron(cron_job(number)), Wanted { nodes, begin: Slot::at(EPOCH) })
         };
-        let wants = Arc::new(Wants { version, leases: cron_jobs.map(lease).collect() });
+        let wants = Arc::new(Wants { may_upgrade: false, version, leases: cron_jobs.map(lease).collect() });
         for ledger in self.fabric.ledgers() {
             ledger.wants(wants.clone());
         }

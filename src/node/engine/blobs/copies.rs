@@ -22,6 +22,9 @@ const SWEEP_AFTER: Duration = Duration::from_secs(15 * 60);
 /// How long an upload is protected from the size limit and `narun image gc`, unless its deploy or job arrives sooner.
 const UPLOAD_SAFE_FOR: Duration = Duration::from_secs(10 * 60);
 
+/// How many blobs a node fetches at once from members that are drained or departing.
+const HANDOVERS_MAX: usize = 8;
+
 /// The cluster's demand for one blob.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Need {
@@ -80,6 +83,8 @@ pub(crate) struct Copies {
     referred: Option<BTreeSet<BlobHash>>,
     fetches: BTreeMap<BlobHash, Fetch>,
     executables: BTreeMap<BlobHash, Executable>,
+    /// The members whose blobs are fetched at full speed, because a user waits for that.
+    handing_over: BTreeSet<NodeKey>,
 }
 
 impl Copies {
@@ -129,6 +134,15 @@ impl Copies {
         if self.executables.get(hash) == Some(&Executable::Ready) {
             self.executables.remove(hash);
         }
+    }
+
+    pub(crate) fn set_handing_over(&mut self, members: BTreeSet<NodeKey>) {
+        self.handing_over = members;
+    }
+
+    /// Whether a transfer of the blob is in progress.
+    pub(crate) fn is_fetching(&self, hash: &BlobHash) -> bool {
+        self.fetches.get(hash).is_some_and(Fetch::is_under_way)
     }
 
     /// Whether a blob is completely stored on this node.
@@ -200,6 +214,8 @@ impl Copies {
             return Vec::new();
         }
         let (mut effects, mut wanted) = (Vec::new(), BTreeSet::new());
+        let urgent = self.fetches.values().filter(|fetch| fetch.urgency == Urgency::Awaited && fetch.is_under_way());
+        let mut handovers = HANDOVERS_MAX.saturating_sub(urgent.count());
         for (hash, need) in needs {
             let is_new = self.referred.as_ref().is_some_and(|referred| !referred.contains(hash));
             if let Some(held) = self.held.get_mut(hash) {
@@ -210,7 +226,10 @@ impl Copies {
             } else if need.to_run || is_keeper(hash) {
                 wanted.insert(*hash);
                 let fetch = self.fetches.entry(*hash).or_insert_with(|| Fetch::new(now));
-                effects.extend(fetch.settle(now, hash, need, need.to_run || is_new));
+                let is_handed_over =
+                    handovers > 0 && fetch.urgency == Urgency::Repair && !need.holders.is_disjoint(&self.handing_over);
+                handovers -= usize::from(is_handed_over);
+                effects.extend(fetch.settle(now, hash, need, need.to_run || is_new || is_handed_over));
             }
         }
         self.fetches.retain(|hash, fetch| wanted.contains(hash) || fetch.is_under_way());

@@ -2,5 +2,6 @@
 
 pub(crate) mod copies;
 pub(crate) mod demand;
+pub mod names;
 pub mod references;
 pub(crate) mod retention;

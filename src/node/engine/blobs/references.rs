@@ -26,6 +26,8 @@ pub enum Reference {
     File(FileName),
     /// The ledger retains a job or a workflow run that uses the blob.
     Job,
+    /// A step of this workflow names the program.
+    Workflow(ServiceName),
 }
 
 /// Why a revision is retained.
@@ -53,6 +55,13 @@ pub struct Referred {
     pub references: BTreeSet<Reference>,
 }
 
+impl Referred {
+    /// The blob's first name, or its digest.
+    pub(crate) fn name(&self, hash: &BlobHash) -> String {
+        self.files.first().or(self.images.first()).cloned().unwrap_or_else(|| format!("blake3:{}", hash.short()))
+    }
+}
+
 /// Which revisions to release.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Release {
@@ -73,6 +82,7 @@ impl Reference {
             Self::Revision(.., Role::Deleted) => "restore",
             Self::File(_) => "file",
             Self::Job => "job",
+            Self::Workflow(_) => "workflow",
         }
     }
 
@@ -86,6 +96,7 @@ impl Reference {
             Self::Revision(name, _, Role::Running) => Some(format!("wait for the update: `narun why {name}`")),
             Self::File(name) => Some(format!("`narun files delete {name}` deletes the file")),
             Self::Job => Some("it is kept as long as the job or run is; `narun job delete` deletes a job".to_owned()),
+            Self::Workflow(name) => Some(format!("deploy the workflow `{name}` with another `image` first")),
         }
     }
 }
@@ -101,6 +112,7 @@ impl fmt::Display for Reference {
             },
             Self::File(name) => write!(f, "the shared file `{name}`"),
             Self::Job => f.write_str("a job or a workflow run"),
+            Self::Workflow(name) => write!(f, "a step of the workflow `{name}`"),
         }
     }
 }
@@ -131,6 +143,9 @@ impl Engine {
         for (name, file) in self.files.iter() {
             add(file.content.hash, file.content.size, None, Some(name), Reference::File(name.clone()));
         }
+        for (workflow, image) in self.images_of_workflows() {
+            add(image.hash, image.size, None, None, Reference::Workflow(workflow.clone()));
+        }
         for one in self.demand.of_jobs() {
             add(one.hash, one.size, None, None, Reference::Job);
         }
@@ -142,7 +157,10 @@ impl Engine {
         let references = self.references();
         let released = match which {
             Release::Of(blobs) => releasable(&references, blobs)?,
-            Release::AllBut(keep) => self.services.iter().flat_map(|service| self.older(service, *keep)).collect(),
+            Release::AllBut(keep) => {
+                let named = self.images_of_workflows().into_iter().map(|(_, image)| image.hash).collect();
+                self.services.iter().flat_map(|service| self.older(service, *keep, &named)).collect()
+            }
         };
         if !released.is_empty() {
             let known = self.all_know("releasing revisions", Feature::ReleasedRevisions);
@@ -163,15 +181,15 @@ impl Engine {
         Ok(Response::Released { blobs: freed.map(|(hash, _)| *hash).collect(), references: released })
     }
 
-    /// The past revisions of a service beyond its newest versions.
-    fn older(&self, service: &Service, keep: u32) -> Vec<Reference> {
+    /// The past revisions of a service beyond its newest versions, except those with a program that a workflow names.
+    fn older(&self, service: &Service, keep: u32, named: &BTreeSet<BlobHash>) -> Vec<Reference> {
         let (mut kept, mut space): (BTreeSet<BlobHash>, _) = (service.current.blobs().collect(), keep);
         let mut older = Vec::new();
         for rev in service.kept() {
             if rev.blobs().all(|hash| kept.contains(&hash)) {
                 continue;
             }
-            if space > 0 || self.role(service, rev) != Role::Past {
+            if space > 0 || self.role(service, rev) != Role::Past || rev.blobs().any(|hash| named.contains(&hash)) {
                 kept.extend(rev.blobs());
                 space = space.saturating_sub(1);
             } else {

@@ -5,9 +5,16 @@ use std::sync::Arc;
 
 use narun_core::ids::ServiceName;
 use narun_core::refusal::{Refusal, RefusalCode};
+use narun_core::time::Wall;
 use narun_crdt::catalog::DocKey;
+use narun_crdt::document::RevisionId;
 use narun_crdt::workflow_file::WorkflowFile;
+use narun_ledger::runner::CronPlan;
+use narun_ledger::time::Slot;
 use narun_ledger::workflow_run::TEXT_LEN_MAX;
+use narun_spec::workflow::Workflow;
+use narun_spec::workflow::outline::Outline;
+use narun_spec::{CronPolicy, OnNodeLoss};
 
 use crate::Engine;
 use crate::compat::Feature;
@@ -20,7 +27,7 @@ use crate::view::WorkflowView;
 const WORKFLOWS_MAX: usize = 1_000;
 
 /// All workflows, by name.
-pub(crate) type Workflows = BTreeMap<ServiceName, Arc<WorkflowFile>>;
+pub(crate) type Workflows = BTreeMap<ServiceName, WorkflowView>;
 
 impl Engine {
     /// Stores a validated workflow file.
@@ -36,7 +43,8 @@ impl Engine {
         if text.len() > TEXT_LEN_MAX {
             return limit(format!("the file is {} bytes long; the limit is {TEXT_LEN_MAX}", text.len()));
         }
-        let known = self.workflows.get(name);
+        let before = self.workflows.get(name);
+        let known = before.map(|before| &before.file);
         let is_paused = is_paused.or_else(|| known.map(|known| known.is_paused)).unwrap_or_default();
         match known {
             Some(known) if known.text == text && known.is_paused == is_paused => {
@@ -47,10 +55,14 @@ impl Engine {
             }
             _ => {}
         }
+        // A slot that is due during a deploy is not lost, unless the deploy changes the schedule.
+        let scheduled_since = before.filter(|before| !before.file.is_paused).and_then(|before| {
+            let cron = before.outline.as_ref()?.triggers.cron.as_ref()?;
+            (Workflow::parse(&text).ok()?.triggers.cron? == *cron).then(|| before.scheduled_since())
+        });
         let (key, at) = (DocKey::workflow(name), self.now.wall);
-        let (id, delta) = self
-            .catalog
-            .put_revision(&key, self.actor(), |number| WorkflowFile { number, text, at, by, is_paused }.encode());
+        let file = |number| WorkflowFile { number, text, at, by, is_paused, scheduled_since }.encode();
+        let (id, delta) = self.catalog.put_revision(&key, self.actor(), file);
         self.document_changed(&key, out);
         self.spread_document(delta, out);
         Ok(Response::Revised { revision: id.number, changed: true })
@@ -68,14 +80,44 @@ impl Engine {
 
     /// Handles a change of a workflow's document.
     pub(crate) fn workflow_changed(&mut self, name: &ServiceName) {
-        match self.catalog.get(&DocKey::workflow(name)).and_then(|entry| WorkflowFile::of(entry.content())) {
-            Some(file) => drop(self.workflows.insert(name.clone(), Arc::new(file))),
-            None => drop(self.workflows.remove(name)),
-        }
+        let before = self.workflows.remove(name);
+        let file = self.catalog.get(&DocKey::workflow(name)).and_then(|entry| WorkflowFile::of(entry.content()));
+        let workflow = file.map(|file| {
+            let outline = match before.filter(|before| before.file.text == file.text) {
+                Some(before) => before.outline,
+                None => Workflow::parse(&file.text).ok().map(|parsed| Arc::new(Outline::of(&parsed))),
+            };
+            WorkflowView { name: name.clone(), file: Arc::new(file), outline }
+        });
+        self.runs.set_workflow(name, workflow.as_ref().and_then(|workflow| plan_of(workflow, self.now.wall)));
+        self.workflows.extend(workflow.map(|workflow| (name.clone(), workflow)));
+        self.settle_workflow_lease(name);
         self.dirty.files = true;
     }
 
     pub(crate) fn workflow_views(&self) -> Vec<WorkflowView> {
-        self.workflows.iter().map(|(name, file)| WorkflowView { name: name.clone(), file: file.clone() }).collect()
+        self.workflows.values().cloned().collect()
     }
+
+    /// The outlines of all workflows that this version can read.
+    pub(crate) fn outlines(&self) -> impl Iterator<Item = (&ServiceName, &Outline)> {
+        self.workflows.iter().filter_map(|(name, workflow)| Some((name, workflow.outline.as_deref()?)))
+    }
+}
+
+/// The plan of a workflow's schedule, if it has one.
+fn plan_of(workflow: &WorkflowView, now: Wall) -> Option<CronPlan> {
+    let cron = workflow.outline.as_ref()?.triggers.cron.as_ref()?;
+    Some(CronPlan {
+        schedule: cron.slots(workflow.name.as_str()).ok()?,
+        policy: CronPolicy {
+            suspend: cron.policy.suspend || workflow.file.is_paused,
+            // The ledger accepts one workflow run per slot, so another node can safely try again.
+            on_node_loss: OnNodeLoss::Rerun,
+            ..cron.policy
+        },
+        revision: RevisionId { number: workflow.file.number, hash: [0; 4] },
+        suspended_until: Slot::at(workflow.scheduled_since().min(now)),
+        is_on_demand: false,
+    })
 }

@@ -1,145 +1,216 @@
-//! Removals that wait for the ledger: a voter hands over its vote before it is removed from the cluster. Pure.
+//! Departures: a member hands over what it holds before it is removed from the cluster. Pure.
 //!
-//! A majority that includes a removed node may be lost permanently: if two of three voters left in turn, the ledger
-//! would be lost. So a node that is asked to remove a member first queries the voters. If the member is a voter, its
-//! departure is announced ([`Facts::departing`]), the ledger's leader replaces it or shrinks the voter set
-//! (`ledger::voters`), and only then is the removal recorded. If the vote cannot be handed over, the request is
-//! rejected with an explanation of the risk.
+//! The node that receives the request announces the departure ([`Facts::departing`]). Other members then copy the
+//! member's blobs at full speed, its secrets and waiting plans are encrypted for other nodes, and the ledger's leader
+//! moves its vote. Once nothing depends on the member, the departure is entered in the ledger, which orders it among
+//! concurrent ones. The check is repeated without the members that depart earlier, and only then is the removal
+//! recorded. If something cannot be handed over, the request is refused and the node stays a member.
 //!
 //! [`Facts::departing`]: narun_crdt::roster::Facts::departing
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use rand::RngExt;
+
 use narun_core::ids::{NodeKey, NodeName};
 use narun_core::refusal::{Refusal, RefusalCode};
 use narun_core::time::Mono;
-use narun_crdt::roster::Subject;
+use narun_gossip::sync;
+use narun_ledger::command::{self, Command, Reply};
 use narun_ledger::question::{Answer as Answered, LedgerStatus, Question};
+use narun_ledger::survey::{Survey, SurveyScope};
 
+use super::votes::PATIENCE;
 use crate::Engine;
 use crate::compat::Feature;
-use crate::effect::Effect;
+use crate::effect::Response;
+use crate::impact::nodes::Absentees;
+use crate::impact::{Consequence, Fate};
+use crate::input::Departing;
+use crate::ledger_calls::Call;
 use crate::out::Out;
 use crate::requests::Answer;
 use crate::view::NodeStatus;
 
-/// How long the replacement voter has to catch up and start voting. That takes a second or two, and longer over a slow
-/// link.
-const WITHIN: Duration = Duration::from_secs(30);
+/// How often a departure is checked. A change of voters takes a few hundred milliseconds.
+const CHECK_EVERY: Duration = Duration::from_millis(250);
 
-/// How long to wait for a leader or a possible replacement voter. An election and a new member's first report each take
-/// a second or two.
-const PATIENCE: Duration = Duration::from_secs(5);
-
-/// How often to query the voters. A change of voters takes a few hundred milliseconds.
-const ASK_EVERY: Duration = Duration::from_millis(250);
+/// How long a departure waits for the next copy of a blob that another member already has. Repairs finish the rest.
+const COPIED_WITHIN: Duration = Duration::from_secs(20);
 
 /// How long a departure stays announced after the removal is recorded. By then every reachable member has learned of
 /// the removal.
 const ANNOUNCED_FOR: Duration = Duration::from_secs(60);
 
-/// The request ID for querying the voters. The runner's IDs count up from 0.
-const QUESTION: u64 = u64::MAX;
+/// Maximum objects that a refusal names.
+const NAMED_MAX: usize = 5;
 
-/// Pending removals, and what is known about the voters.
+/// Pending departures, and what is known about the voters.
 #[derive(Debug, Default)]
 pub(crate) struct Handover {
     waiting: BTreeMap<NodeKey, Departure>,
-    /// The members whose departure this node announces, and until when.
-    announced: BTreeMap<NodeKey, Mono>,
-    asked: Option<Mono>,
+    /// The members that this node has removed and still announces, and until when.
+    removed: BTreeMap<NodeKey, Mono>,
+    is_asking: bool,
     /// When the last answered query was sent, and the status it returned (`None` if no voter responded).
     heard: Option<(Mono, Option<LedgerStatus>)>,
     /// When the next query is due.
     due: Mono,
+    /// Whether a response has arrived since the departures were last checked.
+    has_news: bool,
+    /// The root of each member's catalog, as last heard while this node is leaving.
+    catalogs: BTreeMap<NodeKey, [u8; 32]>,
 }
 
-/// A request to remove a node, or to leave.
-#[derive(Clone, Copy, Debug)]
+/// A request to remove a member, or to leave.
+#[derive(Debug)]
 struct Departure {
     request: u64,
+    /// Identifies the departure in the ledger.
+    id: u64,
+    how: Departing,
     since: Mono,
+    is_cancelled: bool,
+    /// The last survey, and when it was requested.
+    survey: Option<(Mono, Survey)>,
+    order: Order,
+    /// The fewest missing copies so far, and when that number was reached.
+    missing: (usize, Mono),
+    /// Whether the member accepts no new work, because the departure has had to wait for some.
+    waits_for_work: bool,
+}
+
+/// The place of a departure among concurrent ones.
+#[derive(Debug)]
+enum Order {
+    Unknown,
+    Asked,
+    /// The ledger has entered the departure at this log index and time, after those of these members.
+    Entered {
+        index: u64,
+        at: Mono,
+        earlier: BTreeSet<NodeKey>,
+    },
 }
 
 /// The next step for a departure.
-enum Verdict {
-    /// The ledger can do without the node.
+pub(super) enum Verdict {
     Go,
     Wait,
-    /// Announce the departure, so that the leader hands over the vote.
-    Announce,
     Refuse(Refusal),
 }
 
 impl Handover {
     /// Members whose departure this node announces.
     pub(crate) fn announced(&self) -> Vec<NodeKey> {
-        self.announced.keys().copied().collect()
+        self.waiting.keys().chain(self.removed.keys()).copied().collect::<BTreeSet<_>>().into_iter().collect()
+    }
+
+    pub(crate) fn is_departing(&self, node: &NodeKey) -> bool {
+        self.waiting.contains_key(node)
+    }
+
+    /// Whether a member's departure is at its last check.
+    pub(crate) fn is_final(&self, node: &NodeKey) -> bool {
+        self.waiting.get(node).is_some_and(|departure| !matches!(departure.order, Order::Unknown))
+    }
+
+    pub(crate) fn waits_for_work(&self, node: &NodeKey) -> bool {
+        self.waiting.get(node).is_some_and(|departure| departure.waits_for_work)
+    }
+
+    /// Cancels the departure of a member, if this node has a request for it.
+    pub(crate) fn cancel(&mut self, node: &NodeKey) {
+        if let Some(departure) = self.waiting.get_mut(node) {
+            (departure.is_cancelled, self.has_news) = (true, true);
+        }
     }
 
     pub(crate) fn next_deadline(&self) -> Option<Mono> {
-        let asks = (!self.waiting.is_empty() && self.asked.is_none()).then_some(self.due);
-        asks.into_iter().chain(self.announced.values().copied()).min()
+        let asks = (!self.waiting.is_empty() && !self.is_asking).then_some(self.due);
+        asks.into_iter().chain(self.removed.values().copied()).min()
     }
 
-    /// Handles the response to this module's query. Returns false if the response is for another request.
-    pub(crate) fn answered(&mut self, now: Mono, id: u64, answer: &Answered) -> bool {
-        if id != QUESTION {
-            return false;
-        }
+    pub(crate) fn voters_answered(&mut self, now: Mono, asked: Mono, answer: Answered) {
         let standing = match answer {
-            Answered::Status(standing) if !standing.voters.is_empty() => Some(standing.clone()),
+            Answered::Status(standing) if !standing.voters.is_empty() => Some(standing),
             _ => None,
         };
-        self.heard = self.asked.take().map(|asked| (asked, standing));
-        self.due = now + ASK_EVERY;
-        true
+        (self.heard, self.due) = (Some((asked, standing)), now + CHECK_EVERY);
+        (self.is_asking, self.has_news) = (false, true);
+    }
+
+    pub(crate) fn survey_answered(&mut self, node: &NodeKey, asked: Mono, answer: Answered) {
+        if let (Some(departure), Answered::Survey(survey)) = (self.waiting.get_mut(node), answer)
+            && departure.survey.as_ref().map_or(departure.since, |(before, _)| *before) <= asked
+        {
+            (departure.survey, self.has_news) = (Some((asked, *survey)), true);
+        }
+    }
+
+    pub(crate) fn depart_answered(&mut self, now: Mono, (node, id): (&NodeKey, u64), answer: Answered) {
+        let Some(departure) = self.waiting.get_mut(node).filter(|departure| departure.id == id) else { return };
+        departure.order = match answer {
+            Answered::Applied { index, reply: Reply::Departing(earlier) } => {
+                self.due = now;
+                Order::Entered { index, at: now, earlier: earlier.into_iter().collect() }
+            }
+            _ => Order::Unknown,
+        };
     }
 }
 
 impl Engine {
-    /// Removes a member once the ledger can do without its vote. Returns `None` if the response is deferred.
-    pub(crate) fn remove_in_order(&mut self, id: u64, name: &NodeName, force: bool, out: &mut Out) -> Option<Answer> {
+    /// Removes a member once it has handed everything over. Returns `None` if the response is deferred.
+    pub(crate) fn remove_in_order(
+        &mut self,
+        id: u64,
+        name: &NodeName,
+        how: Departing,
+        out: &mut Out,
+    ) -> Option<Answer> {
         match self.cluster.by_name(name).map(|member| member.key) {
-            Some(key) if key != self.me && !force => match self.keeps_secrets(&key) {
-                Ok(()) => self.begin_departure(id, key),
-                Err(refusal) => Some(Err(refusal)),
-            },
+            Some(key) if key != self.me && !how.force => self.begin_departure(id, key, how),
             _ => Some(self.remove(name, out)),
         }
     }
 
-    /// Leaves once the ledger can do without this node's vote. Returns `None` if the response is deferred.
-    pub(crate) fn leave_in_order(&mut self, id: u64, force: bool, out: &mut Out) -> Option<Answer> {
-        if force || self.cluster.connected().is_empty() {
+    /// Leaves once this node has handed everything over. Returns `None` if the response is deferred.
+    pub(crate) fn leave_in_order(&mut self, id: u64, how: Departing, out: &mut Out) -> Option<Answer> {
+        if how.force || self.cluster.connected().is_empty() {
             return self.leave(id, out);
         }
-        match self.keeps_secrets(&self.me) {
-            Ok(()) => self.begin_departure(id, self.me),
-            Err(refusal) => Some(Err(refusal)),
-        }
+        self.begin_departure(id, self.me, how)
     }
 
-    /// Refuses to remove the only node that can decrypt some secret.
-    fn keeps_secrets(&self, node: &NodeKey) -> Result<(), Refusal> {
-        let lost: Vec<String> = self.secrets_lost_with(node).iter().map(|name| format!("`{name}`")).collect();
-        if lost.is_empty() {
-            return Ok(());
-        }
-        let text =
-            format!("only `{}` can decrypt these secrets, which would be lost: {}", self.shown(node), lost.join(", "));
-        Err(Refusal::new(RefusalCode::Conflict, text)
-            .hint("add other nodes with `narun secret set NAME --nodes`, or use `--force` to discard the secrets"))
-    }
-
-    fn begin_departure(&mut self, request: u64, node: NodeKey) -> Option<Answer> {
+    fn begin_departure(&mut self, request: u64, node: NodeKey, how: Departing) -> Option<Answer> {
         if self.handover.waiting.contains_key(&node) {
             let name = self.shown(&node);
-            return Some(Err(Refusal::new(RefusalCode::Conflict, format!("`{name}` is already being removed"))));
+            let refusal = Refusal::new(RefusalCode::Conflict, format!("`{name}` is already being removed"));
+            return Some(Err(refusal.hint(format!("`narun node uncordon {name}` cancels that"))));
         }
-        self.handover.waiting.insert(node, Departure { request, since: self.now.mono });
-        self.handover.due = self.now.mono;
+        let (earlier, announced) = ([node].into(), self.departing());
+        let copies =
+            self.last_copies(&Absentees { node, earlier: &earlier, announced: &announced }, &Survey::default());
+        if let Some(refusal) = self.refusal_for_loss(&node, &copies) {
+            return Some(Err(refusal));
+        }
+        let now = self.now.mono;
+        let departure = Departure {
+            request,
+            id: self.rng.random(),
+            how,
+            since: now,
+            is_cancelled: false,
+            survey: None,
+            order: Order::Unknown,
+            missing: (usize::MAX, now),
+            waits_for_work: false,
+        };
+        self.handover.waiting.insert(node, departure);
+        self.handover.due = now;
+        self.dirty.cluster = true;
         None
     }
 
@@ -153,112 +224,196 @@ impl Engine {
         others.copied().chain(self.handover.announced()).collect()
     }
 
-    pub(crate) fn settle_handover(&mut self, out: &mut Out) {
-        let now = self.now.mono;
-        let before = self.handover.announced();
-        self.handover.announced.retain(|_, until| *until > now);
-        let waiting: Vec<(NodeKey, Departure)> = self.handover.waiting.iter().map(|(key, one)| (*key, *one)).collect();
-        for (node, departure) in waiting {
-            match self.judge(&node, departure.since) {
-                Verdict::Wait => {}
-                Verdict::Announce => {
-                    self.handover.announced.insert(node, now + WITHIN + ANNOUNCED_FOR);
-                }
-                Verdict::Go => {
-                    self.handover.waiting.remove(&node);
-                    let answer = match self.name_of(&node).cloned() {
-                        Some(_) if node == self.me => self.leave(departure.request, out),
-                        Some(name) => Some(self.remove(&name, out)),
-                        // Another node has removed it in the meantime.
-                        None => Some(Ok(crate::effect::Response::Removed { existed: false })),
-                    };
-                    if let Some(answer) = answer {
-                        if answer.is_err() {
-                            self.handover.announced.remove(&node);
-                        }
-                        out.reply(departure.request, answer);
-                    }
-                }
-                Verdict::Refuse(refusal) => {
-                    self.handover.waiting.remove(&node);
-                    self.handover.announced.remove(&node);
-                    out.reply(departure.request, Err(refusal));
-                }
-            }
-        }
-        if self.handover.announced() != before {
-            self.say(Subject::facts(), Some(&self.facts()), out);
-            self.leases.members_changed = true;
-        }
-        if !self.handover.waiting.is_empty() && self.handover.asked.is_none() && self.handover.due <= now {
-            self.handover.asked = Some(now);
-            out.act(Effect::AskLedger { id: QUESTION, question: Question::Status });
+    /// Handles the root of a member's catalog. A leaving node needs a member that has all its changes.
+    pub(crate) fn compare_for_departure(&mut self, from: NodeKey, catalog: [u8; 32], out: &mut Out) {
+        if self.handover.is_departing(&self.me) {
+            self.handover.catalogs.insert(from, catalog);
+        } else if self.known.facts(&from).is_some_and(|facts| facts.departing.contains(&from))
+            && catalog == self.catalog.tree().root()
+        {
+            out.send_when_durable(from, &sync::roots(&self.catalog, &self.roster));
         }
     }
 
-    fn judge(&self, node: &NodeKey, since: Mono) -> Verdict {
-        let waited = self.now.mono.since(since);
-        let standing = match &self.handover.heard {
-            Some((asked, standing)) if *asked >= since => standing,
-            _ => return Verdict::Wait,
-        };
-        let name = self.shown(node);
-        let refuse = |text: String, hint: &str| {
-            let hint = format!("{hint}; `--force` removes it anyway");
-            Verdict::Refuse(Refusal::new(RefusalCode::Unavailable, text).hint(hint))
-        };
-        let Some(standing) = standing else {
-            let text = format!(
-                "cannot remove `{name}`: no ledger voter responds, and `{name}` may be a voter; without its vote the ledger may be lost \
-                 permanently, and cron schedules would stop firing"
-            );
-            return refuse(text, "bring the voters back first: `narun status` lists them if they are known");
-        };
-        let voters = &standing.voters;
-        if !voters.contains(node) && (!standing.learners.contains(node) || waited >= PATIENCE) {
-            return Verdict::Go;
-        }
-        let is_up = |voter: &&NodeKey| matches!(self.cluster.status(voter).0, NodeStatus::Alive | NodeStatus::Suspect);
-        let (total, up) = (voters.len(), voters.iter().filter(is_up).count());
-        let rest = voters.iter().filter(|voter| *voter != node).filter(is_up).count();
-        let Some(leader) = standing.leader.filter(|_| up > total / 2) else {
-            if waited < PATIENCE {
-                return Verdict::Wait;
+    /// Advances the departures. Returns true if this node's facts have changed.
+    pub(crate) fn settle_handover(&mut self, out: &mut Out) -> bool {
+        let now = self.now.mono;
+        let facts = |engine: &Self| (engine.handover.announced(), engine.handover.waits_for_work(&engine.me));
+        let before = facts(self);
+        self.handover.removed.retain(|_, until| *until > now);
+        if std::mem::take(&mut self.handover.has_news) {
+            for node in self.handover.waiting.keys().copied().collect::<Vec<_>>() {
+                self.advance_departure(node, out);
             }
-            let text = format!(
-                "cannot remove `{name}`: it is one of {total} ledger voters, of which {up} are reachable, and {} are needed to hand over its \
-                 vote; without it the ledger may be lost permanently, and cron schedules would stop firing",
-                total / 2 + 1
-            );
-            return refuse(text, "bring the other voters back first, or see `narun ledger recover --help`");
-        };
-        let heeds =
-            |node: &NodeKey| self.known.facts(node).is_some_and(|facts| Feature::VoteHandover.is_in(&facts.version));
-        // A leader of an earlier version drops a voter only after its removal from the cluster.
-        if !heeds(&leader) && rest > total / 2 {
-            return Verdict::Go;
+        }
+        if !self.handover.waiting.is_empty() && !self.handover.is_asking && self.handover.due <= now {
+            self.ask_for_departures(out);
+        }
+        let is_changed = facts(self) != before;
+        self.dirty.cluster |= is_changed;
+        is_changed && !self.is_over()
+    }
+
+    fn ask_for_departures(&mut self, out: &mut Out) {
+        let now = self.now.mono;
+        self.handover.is_asking = true;
+        self.call(Call::Voters(now), Question::Status, out);
+        for node in self.handover.waiting.keys().copied().collect::<Vec<_>>() {
+            if self.may_survey() {
+                let scope = SurveyScope { node: Some(node), with_unstarted: false };
+                self.call(Call::Departure(node, now), Question::Survey(scope), out);
+            }
         }
         let departing = self.departing();
-        let is_heir = |member: &&NodeKey| {
-            *member != node && is_up(member) && !departing.contains(*member) && self.can_vote(member)
-        };
-        let has_heir = self.cluster.members().keys().any(|member| is_heir(&member));
-        if waited >= WITHIN && rest > total / 2 {
-            return Verdict::Go;
+        let peer = self.cluster.connected().iter().find(|peer| !departing.contains(peer));
+        if let Some(peer) = peer.filter(|_| self.handover.is_departing(&self.me) && !self.is_catalog_handed_over()) {
+            out.send(*peer, &sync::roots(&self.catalog, &self.roster));
         }
-        if waited >= WITHIN || (waited >= PATIENCE && !has_heir) {
-            let text = format!(
-                "cannot remove `{name}`: the ledger needs its vote, and no other member could take it over within {} s; without it the ledger \
-                 would be lost permanently, and cron schedules would stop firing",
-                waited.as_secs()
-            );
-            let hint = "see `narun node list`: a member that runs services must be up, reachable and on this version";
-            return refuse(text, hint);
-        }
-        Verdict::Announce
     }
 
-    fn shown(&self, node: &NodeKey) -> String {
-        self.name_of(node).map_or_else(|| node.short(), ToString::to_string)
+    /// Whether a member that stays has had this node's current catalog, or cannot say so.
+    fn is_catalog_handed_over(&self) -> bool {
+        let (root, departing) = (self.catalog.tree().root(), self.departing());
+        !self.all_support(Feature::CatalogHandover)
+            || self.handover.catalogs.iter().any(|(node, theirs)| *theirs == root && !departing.contains(node))
     }
+
+    fn advance_departure(&mut self, node: NodeKey, out: &mut Out) {
+        let verdict = self.judge_departure(node, out);
+        let Some(Departure { request, id, order, .. }) =
+            (!matches!(verdict, Verdict::Wait)).then(|| self.handover.waiting.remove(&node)).flatten()
+        else {
+            return;
+        };
+        let answer = match (verdict, self.name_of(&node).cloned()) {
+            (Verdict::Refuse(refusal), _) => Some(Err(refusal)),
+            (_, Some(_)) if node == self.me => self.leave(request, out),
+            (_, Some(name)) => Some(self.remove(&name, out)),
+            // Another node has removed it in the meantime.
+            (_, None) => Some(Ok(Response::Removed { existed: false })),
+        };
+        if !answer.as_ref().is_some_and(Result::is_err) {
+            self.handover.removed.insert(node, self.now.mono + ANNOUNCED_FOR);
+        } else if !matches!(order, Order::Unknown) {
+            self.call(Call::Ignored, Question::Propose(Command::Stay(command::Departure { node, id })), out);
+        }
+        if node == self.me {
+            self.handover.catalogs.clear();
+        }
+        if let Some(answer) = answer {
+            out.reply(request, answer);
+        }
+    }
+
+    fn judge_departure(&mut self, node: NodeKey, out: &mut Out) -> Verdict {
+        let (now, name, departure) = (self.now.mono, self.shown(&node), &self.handover.waiting[&node]);
+        let (waited, how, id) = (now.since(departure.since), departure.how, departure.id);
+        if !self.cluster.is_member(&node) {
+            return Verdict::Go;
+        }
+        if departure.is_cancelled {
+            return Verdict::Refuse(Refusal::new(
+                RefusalCode::Conflict,
+                format!("`{name}` was uncordoned and stays a member"),
+            ));
+        }
+        let Some((_, standing)) = self.handover.heard.as_ref().filter(|(asked, _)| *asked >= departure.since) else {
+            return Verdict::Wait;
+        };
+        let vote = match self.judge_vote(&node, standing.as_ref(), waited) {
+            refused @ Verdict::Refuse(_) => return refused,
+            vote => vote,
+        };
+        // Without a leader, concurrent departures are known only from their announcements.
+        let is_leaderless = standing.as_ref().is_none_or(|standing| standing.leader.is_none());
+        let is_ordered = (self.runs.runner().is_upgraded() || self.all_support(Feature::UpgradedLedger))
+            && !(is_leaderless && waited >= PATIENCE);
+        let mut pending = match self.pending_for(node, is_ordered) {
+            Ok(pending) => pending,
+            Err(refusal) => return Verdict::Refuse(refusal),
+        };
+        if matches!(vote, Verdict::Wait) {
+            pending.push("the ledger's leader has not moved its vote".to_owned());
+        }
+        let Some(departure) = self.handover.waiting.get_mut(&node) else { return Verdict::Wait };
+        match departure.order {
+            Order::Entered { .. } if pending.is_empty() => return Verdict::Go,
+            Order::Unknown if pending.is_empty() && !is_ordered => return Verdict::Go,
+            Order::Unknown if pending.is_empty() => {
+                departure.order = Order::Asked;
+                let command = Command::Depart(command::Departure { node, id });
+                self.call(Call::Depart(node, id), Question::Propose(command), out);
+            }
+            Order::Unknown | Order::Asked | Order::Entered { .. } => {}
+        }
+        if waited < how.within.max(PATIENCE) {
+            return Verdict::Wait;
+        }
+        pending.extend(pending.is_empty().then(|| "the ledger has not responded".to_owned()));
+        let text = format!("`{name}` stays a member: after {} s, {}", waited.as_secs(), listed(&pending));
+        let hint = "try again with a longer `--timeout`; `--now` does not wait for jobs, and `--force` for nothing";
+        Verdict::Refuse(Refusal::new(RefusalCode::Unavailable, text).hint(hint))
+    }
+
+    /// What a departure still waits for, apart from the vote. Fails if something would be lost.
+    fn pending_for(&mut self, node: NodeKey, is_ordered: bool) -> Result<Vec<String>, Refusal> {
+        let (now, departure, announced) = (self.now.mono, &self.handover.waiting[&node], self.departing());
+        let (earlier, known_from, asked_from) = match &departure.order {
+            Order::Entered { index, at, earlier } if !bug!(DeparturesNotOrdered) => (earlier.clone(), *index, *at),
+            _ if is_ordered => ([node].into(), 0, departure.since),
+            _ => (announced.clone(), 0, departure.since),
+        };
+        let announced = if bug!(DeparturesNotOrdered) { BTreeSet::new() } else { announced };
+        let absentees = Absentees { node, earlier: &earlier, announced: &announced };
+        if self.cluster.members().keys().all(|member| earlier.contains(member)) {
+            let text = format!("cannot remove `{}`: all other members are leaving", self.shown(&node));
+            return Err(Refusal::new(RefusalCode::Conflict, text));
+        }
+        let (none, survey) = (Survey::default(), departure.survey.as_ref().filter(|(asked, _)| *asked >= asked_from));
+        let copies = self.last_copies(&absentees, survey.map_or(&none, |(_, survey)| survey));
+        if let Some(refusal) = self.refusal_for_loss(&node, &copies) {
+            return Err(refusal);
+        }
+        let mut pending: Vec<String> =
+            copies.iter().map(|one| format!("`{}` has no other copy", one.subject)).collect();
+        // The blobs of jobs are known from the renewals.
+        let is_informed = survey.is_some() && self.runs.runner().known() >= known_from && self.demand.knows_jobs();
+        if !self.caught_up || !self.copies.is_known() || (is_ordered && !is_informed) {
+            pending.push("this node does not know yet what depends on it".to_owned());
+        }
+        if node == self.me && !self.is_catalog_handed_over() {
+            pending.push("no other member has confirmed its changes to the catalog".to_owned());
+        }
+        let mut work: Vec<String> = survey.iter().flat_map(|(_, it)| &it.on_node).map(ToString::to_string).collect();
+        if work.is_empty() && node == self.me && self.attempted().next().is_some() {
+            work.push("a job".to_owned());
+        }
+        let waits_for_work = departure.how.waits_for_work && !work.is_empty();
+        pending.extend(work.iter().filter(|_| waits_for_work).map(|work| format!("{work} has not finished")));
+        let missing = if self.is_up(&node) && !bug!(BlobsNotHandedOver) { self.missing_copies(&absentees) } else { 0 };
+        let Some(departure) = self.handover.waiting.get_mut(&node) else { return Ok(pending) };
+        departure.waits_for_work |= waits_for_work;
+        if missing < departure.missing.0 {
+            departure.missing = (missing, now);
+        }
+        let has_time = now.since(departure.since) + PATIENCE < departure.how.within;
+        if missing > 0 && has_time && now.since(departure.missing.1) < COPIED_WITHIN {
+            pending.push(format!("{missing} copies of its blobs are missing"));
+        }
+        Ok(pending)
+    }
+
+    fn refusal_for_loss(&self, node: &NodeKey, consequences: &[Consequence]) -> Option<Refusal> {
+        let lost = consequences.iter().filter(|one| one.fate == Fate::Lost);
+        let lost: Vec<String> = lost.map(|one| one.message.clone()).collect();
+        let text = format!("cannot remove `{}`: {}", self.shown(node), listed(&lost));
+        let hint = "bring back or add a node that can take it over (for a secret, see `narun secret set --nodes`), or \
+                    use `--force` to discard it";
+        (!lost.is_empty()).then(|| Refusal::new(RefusalCode::Conflict, text).hint(hint))
+    }
+}
+
+fn listed(items: &[String]) -> String {
+    let more = (items.len() > NAMED_MAX).then(|| format!("and {} more", items.len() - NAMED_MAX));
+    items.iter().take(NAMED_MAX).cloned().chain(more).collect::<Vec<_>>().join("; ")
 }

@@ -14,6 +14,7 @@ pub(crate) mod reports;
 pub(crate) mod shutdown_drain;
 pub(crate) mod tickets;
 pub(crate) mod trust;
+mod votes;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -124,6 +124,7 @@ impl Engine {
                 if roster == self.roster.tree().root() {
                     self.catch_up();
                 }
+                self.compare_for_departure(from, catalog, out);
                 if !self.cluster.connected().contains(&from) {
                     // The peer's link is up but this node's is not yet, so a response would be lost.
                     self.rounds.answer_later(from, Roots { catalog, roster });

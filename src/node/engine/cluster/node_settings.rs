@@ -60,6 +60,16 @@ impl Settings {
         self.of.get(node).map_or(&[], |settings| &settings.discarded)
     }
 
+    /// The volumes whose data a node must not keep after their deletion.
+    pub(crate) fn purged(&self, node: &NodeKey) -> &[HeldVolume] {
+        self.of.get(node).map_or(&[], |settings| &settings.purged)
+    }
+
+    /// The deleted volumes that a node must restore.
+    pub(crate) fn undeleted(&self, node: &NodeKey) -> &[HeldVolume] {
+        self.of.get(node).map_or(&[], |settings| &settings.undeleted)
+    }
+
     /// `labels` with the users' additions and removals applied.
     pub(crate) fn over(&self, node: &NodeKey, labels: &BTreeMap<String, String>) -> BTreeMap<String, String> {
         self.of.get(node).map_or_else(|| labels.clone(), |settings| settings.over(labels))
@@ -140,6 +150,7 @@ impl Engine {
     pub(crate) fn uncordon_node(&mut self, name: &NodeName, out: &mut Out) -> Answer {
         let node = self.member(name)?.key;
         let mut settings = self.settings_of(&node);
+        self.handover.cancel(&node);
         let changed = settings.drained.take().is_some();
         if changed {
             self.write_settings(&node, settings, out);
@@ -156,7 +167,7 @@ impl Engine {
         })
     }
 
-    fn settings_of(&self, node: &NodeKey) -> NodeSettings {
+    pub(crate) fn settings_of(&self, node: &NodeKey) -> NodeSettings {
         self.settings.of.get(node).cloned().unwrap_or_else(|| NodeSettings {
             number: 0,
             labels: BTreeMap::new(),
@@ -165,31 +176,12 @@ impl Engine {
             at: self.now.wall,
             addresses: Vec::new(),
             discarded: Vec::new(),
+            purged: Vec::new(),
+            undeleted: Vec::new(),
         })
     }
 
-    /// Asks a node to delete some of its volumes.
-    pub(crate) fn discard(
-        &mut self,
-        node: &NodeKey,
-        volumes: Vec<HeldVolume>,
-        most: usize,
-        out: &mut Out,
-    ) -> Result<(), Refusal> {
-        let mut settings = self.settings_of(node);
-        // Volumes that the node no longer reports have been deleted.
-        settings.discarded.retain(|held| self.known.volumes_on(node).contains(held));
-        settings.discarded.extend(volumes);
-        if settings.discarded.len() > most {
-            let name = self.name_of(node).map(ToString::to_string).unwrap_or_default();
-            let text = format!("`{name}` already has {most} volumes pending deletion");
-            return Err(Refusal::new(RefusalCode::Limit, text));
-        }
-        self.write_settings(node, settings, out);
-        Ok(())
-    }
-
-    fn write_settings(&mut self, node: &NodeKey, settings: NodeSettings, out: &mut Out) {
+    pub(crate) fn write_settings(&mut self, node: &NodeKey, settings: NodeSettings, out: &mut Out) {
         let key = DocKey::node(node);
         let settings = NodeSettings { author: self.me, at: self.now.wall, ..settings };
         let (_, delta) =
@@ -201,7 +193,11 @@ impl Engine {
     /// Applies a change of a node's document.
     pub(crate) fn node_settings_changed(&mut self, node: NodeKey) {
         let entry = self.catalog.get(&DocKey::node(&node));
+        let was_drained = self.settings.drained(&node).is_some();
         self.settings.update(node, entry.map(|entry| entry.content()));
+        if was_drained && self.settings.drained(&node).is_none() {
+            self.handover.cancel(&node);
+        }
         self.dirty.cluster = true;
     }
 

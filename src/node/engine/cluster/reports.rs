@@ -22,6 +22,7 @@ pub(crate) struct Reports {
     catalogs: BTreeMap<NodeKey, CatalogReport>,
     links: BTreeMap<NodeKey, Links>,
     volumes: BTreeMap<NodeKey, Vec<HeldVolume>>,
+    deleted_volumes: BTreeMap<NodeKey, Vec<HeldVolume>>,
     audit_entries: BTreeMap<NodeKey, Vec<AuditEntry>>,
     /// The nodes with volumes of each service.
     volume_nodes: BTreeMap<ServiceName, BTreeSet<NodeKey>>,
@@ -73,7 +74,8 @@ impl Reports {
             set(&mut self.links, node, decode::<Links>(record));
             About::Links
         } else if record.subject == Subject::volumes() {
-            let volumes = decode::<Volumes>(record).unwrap_or_default().volumes;
+            let Volumes { volumes, deleted } = decode::<Volumes>(record).unwrap_or_default();
+            set(&mut self.deleted_volumes, node, Some(deleted).filter(|deleted| !deleted.is_empty()));
             let services = self.take_volumes(node, volumes);
             About::Volumes(services)
         } else if record.subject == Subject::audit_entries() {
@@ -109,6 +111,7 @@ impl Reports {
         self.catalogs.remove(node);
         self.links.remove(node);
         self.take_volumes(*node, Vec::new());
+        self.deleted_volumes.remove(node);
         self.audit_entries.remove(node);
         self.boots.remove(node);
         self.services_of.remove(node);
@@ -179,6 +182,16 @@ impl Reports {
     /// The latest audit entries of all nodes.
     pub(crate) fn audit_entries(&self) -> &BTreeMap<NodeKey, Vec<AuditEntry>> {
         &self.audit_entries
+    }
+
+    /// The deleted volumes that a node still keeps.
+    pub(crate) fn deleted_volumes_on(&self, node: &NodeKey) -> &[HeldVolume] {
+        self.deleted_volumes.get(node).map_or(&[], Vec::as_slice)
+    }
+
+    /// The deleted volumes that any node still keeps.
+    pub(crate) fn deleted_volumes(&self) -> impl Iterator<Item = (&NodeKey, &HeldVolume)> {
+        self.deleted_volumes.iter().flat_map(|(node, volumes)| volumes.iter().map(move |held| (node, held)))
     }
 
     /// The volumes of all nodes.

@@ -33,7 +33,7 @@ impl Engine {
     /// Whether a member is about to stop.
     pub(crate) fn is_stopping(&self, node: &NodeKey) -> bool {
         if *node == self.me {
-            return self.shutdown_drain != ShutdownDrain::No;
+            return self.shutdown_drain != ShutdownDrain::No || self.handover.waits_for_work(node);
         }
         self.known.stopping().contains(node) && self.cluster.status(node).0 != NodeStatus::Down
     }

@@ -173,6 +173,11 @@ impl Engine {
         self.trust_state.early.extract_if(.., is_due).map(|(_, signed)| signed).collect()
     }
 
+    /// The names of former members.
+    pub(crate) fn former_members(&self) -> BTreeMap<NodeKey, NodeName> {
+        self.trust_state.gone.iter().map(|(key, gone)| (*key, gone.name.clone())).collect()
+    }
+
     /// Whether a key belongs to a former member.
     pub(crate) fn is_gone(&self, key: &NodeKey) -> bool {
         self.trust_state.gone.contains_key(key)

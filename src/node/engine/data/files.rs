@@ -119,11 +119,11 @@ impl Engine {
     }
 
     pub(crate) fn delete_file(&mut self, name: &FileName, force: bool, out: &mut Out) -> Answer {
-        let users: Vec<String> = self.users_of(name).map(|service| format!("`{}`", service.name)).collect();
+        let users: Vec<String> = self.file_users(name).iter().map(ToString::to_string).collect();
         if self.files.get(name).is_some() && !users.is_empty() && !force {
             let text = format!("`{name}` is mounted by {}", users.join(", "));
             let hint =
-                "deploy those services without it first, or use `--force` to delete it; they then keep its content";
+                "deploy them without it first, or use `--force`: services then keep its content, and workflows fail";
             return Err(Refusal::new(RefusalCode::Conflict, text).hint(hint));
         }
         // Pin the newest content for services that follow the file. Otherwise they would revert to the content they
@@ -149,7 +149,7 @@ impl Engine {
     /// Deletes a service's files that no service mounts. Retained revisions still have their content.
     pub(crate) fn forget_unused_files(&mut self, service: &ServiceName, out: &mut Out) {
         let is_unused = |(name, file): &(&FileName, &SharedFile)| {
-            file.service.as_ref() == Some(service) && self.users_of(name).next().is_none()
+            file.service.as_ref() == Some(service) && self.file_users(name).is_empty()
         };
         let unused: Vec<FileName> = self.files.iter().filter(is_unused).map(|(name, _)| name.clone()).collect();
         for name in unused {
@@ -220,7 +220,7 @@ impl Engine {
     }
 
     /// Services whose current revision mounts a file.
-    fn users_of(&self, name: &FileName) -> impl Iterator<Item = &Service> {
+    pub(crate) fn users_of(&self, name: &FileName) -> impl Iterator<Item = &Service> {
         self.services.iter().filter(move |service| service.current.spec.files().any(|file| file == name))
     }
 

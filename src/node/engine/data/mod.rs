@@ -3,4 +3,5 @@
 pub(crate) mod files;
 pub(crate) mod leftovers;
 pub(crate) mod secrets;
+mod volume_deletion;
 pub(crate) mod volumes;

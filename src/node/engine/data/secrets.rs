@@ -13,6 +13,7 @@ use narun_core::refusal::{Refusal, RefusalCode};
 use narun_crdt::catalog::DocKey;
 use narun_crdt::document::Content as Document;
 use narun_crdt::secret::{Reader, Sealing, Secret};
+use narun_ledger::survey::Survey;
 use narun_spec::{OnChange, ServiceSpec};
 
 use crate::Engine;
@@ -47,6 +48,8 @@ struct Audience {
     able: BTreeMap<NodeKey, (Reader, String)>,
     /// For each secret, the nodes that run or are about to run a service that uses it.
     users: BTreeMap<SecretName, BTreeSet<NodeKey>>,
+    /// Members that are about to be removed.
+    departing: BTreeSet<NodeKey>,
 }
 
 impl Secrets {
@@ -60,6 +63,11 @@ impl Secrets {
             Some(secret) => drop(self.of.insert(name.clone(), secret)),
             None => drop(self.of.remove(name)),
         }
+    }
+
+    /// All secrets, by name.
+    pub(crate) fn all(&self) -> &BTreeMap<SecretName, Secret> {
+        &self.of
     }
 
     /// Why this node cannot start a service for lack of its secrets, if so.
@@ -148,7 +156,11 @@ impl Engine {
     fn check_users(&self, new: &NewSecret) -> Result<(), Refusal> {
         let Some(services) = new.services.as_ref().filter(|services| !services.is_empty()) else { return Ok(()) };
         let users = self.users_of_secret(&new.name).filter(|service| !services.contains(&service.name));
-        let users: Vec<String> = users.map(|service| format!("`{}`", service.name)).collect();
+        let workflows = self
+            .outlines()
+            .filter(|(_, outline)| outline.secrets.get(&new.name).is_some_and(|names| !names.is_subset(services)));
+        let workflows = workflows.map(|(name, _)| format!("the workflow `{name}`"));
+        let users: Vec<String> = users.map(|service| format!("`{}`", service.name)).chain(workflows).collect();
         if users.is_empty() {
             return Ok(());
         }
@@ -177,15 +189,6 @@ impl Engine {
         let changed = Secret { sealings_asked: secret.sealings_asked + u32::from(narrows), ..changed };
         self.write_secret(&new.name, changed, out);
         Ok(Response::SecretStored { version })
-    }
-
-    /// Secrets that only this member can decrypt.
-    pub(crate) fn secrets_lost_with(&self, node: &NodeKey) -> Vec<&SecretName> {
-        let is_lost = |secret: &Secret| {
-            let mut members = secret.readers.iter().filter(|reader| self.cluster.is_member(&reader.node)).peekable();
-            members.peek().is_some() && members.all(|reader| reader.node == *node)
-        };
-        self.secrets.of.iter().filter(|(_, secret)| is_lost(secret)).map(|(name, _)| name).collect()
     }
 
     pub(crate) fn put_secret(&mut self, sealed: SealedSecret, out: &mut Out) -> Answer {
@@ -256,11 +259,12 @@ impl Engine {
         Ok(Response::SecretStored { version })
     }
 
-    pub(crate) fn delete_secret(&mut self, name: &SecretName, force: bool, out: &mut Out) -> Answer {
-        let users: Vec<String> = self.users_of_secret(name).map(|service| format!("`{}`", service.name)).collect();
+    pub(crate) fn delete_secret(&mut self, name: &SecretName, force: bool, survey: &Survey, out: &mut Out) -> Answer {
+        let users: Vec<String> = self.secret_users(name, survey).iter().map(ToString::to_string).collect();
         if self.secrets.of.contains_key(name) && !users.is_empty() && !force {
             let text = format!("`{name}` is used by {}", users.join(", "));
-            let hint = "deploy those services without it first, or use `--force` to delete it; they then cannot start";
+            let hint =
+                "deploy them without it or cancel them first, or use `--force` to delete it; they then cannot start";
             return Err(Refusal::new(RefusalCode::Conflict, text).hint(hint));
         }
         let key = DocKey::secret(name);
@@ -321,7 +325,7 @@ impl Engine {
     }
 
     /// Services whose current revision uses the secret.
-    fn users_of_secret(&self, name: &SecretName) -> impl Iterator<Item = &Service> {
+    pub(crate) fn users_of_secret(&self, name: &SecretName) -> impl Iterator<Item = &Service> {
         self.services.iter().filter(move |service| service.current.spec.secrets().contains(name))
     }
 
@@ -362,7 +366,7 @@ impl Engine {
                 users.entry(name.clone()).or_default().extend(&nodes);
             }
         }
-        Audience { able, users }
+        Audience { able, users, departing: self.departing() }
     }
 
     /// The nodes that should be able to decrypt a secret, with their keys. Nodes without a known key are left out.
@@ -384,7 +388,14 @@ impl Engine {
         // The author first, then current readers, so that a joining node does not displace one.
         let keeper = |(node, (reader, _)): (&NodeKey, &(Reader, String))| {
             let is_gone = self.cluster.availability(now, node) == Availability::Gone;
-            (node != author, is_gone, !before.contains(reader), score(name, node), *node)
+            (
+                audience.departing.contains(node),
+                node != author,
+                is_gone,
+                !before.contains(reader),
+                score(name, node),
+                *node,
+            )
         };
         let mut replica_nodes: Vec<_> = audience.able.iter().map(keeper).collect();
         replica_nodes.sort_unstable();
@@ -615,7 +626,12 @@ mod tests {
         b.wait(Duration::from_secs(3));
         assert_eq!((versions(&a.obey()), versions(&b.obey())), (vec![], vec![1, 1]));
         // Lift the restriction without setting a new value.
-        let refusal = a.request(Request::RemoveNode { node: NodeName::new("n2").unwrap(), force: false }).unwrap_err();
+        let refusal = a
+            .request(Request::RemoveNode {
+                node: NodeName::new("n2").unwrap(),
+                how: crate::input::Departing::forced(false),
+            })
+            .unwrap_err();
         assert!(refusal.message.contains("only `n2` can decrypt these secrets"), "{refusal}");
         a.request(Request::ChangeSecret(Box::new(NewSecret { nodes: Some([].into()), ..new("db") }))).unwrap();
         exchange(&mut a, &mut b);

@@ -2,9 +2,10 @@
 //!
 //! A node reports the volumes that it finds on its disk. An instance stays with its volumes, even if their node is
 //! down, until a user deletes them. The deletion is recorded in the node's settings, so it can be requested while that
-//! node is down.
+//! node is down. The node sets the data aside and deletes it a day later; `volume_deletion` has the requests.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use narun_core::ids::{InstanceId, NodeKey, ServiceName, VolumeId};
 use narun_core::refusal::{Refusal, RefusalCode};
@@ -13,27 +14,26 @@ use narun_spec::{CronScope, NamedPlace, Place, Placement, RunMode, ServiceSpec};
 
 use crate::Engine;
 use crate::compat::Feature;
-use crate::effect::{Effect, Response};
-use crate::input::WhichVolumes;
+use crate::effect::{Effect, VolumeChange};
 use crate::out::Out;
-use crate::requests::Answer;
 use crate::services::eligibility::Obstacle;
 use crate::services::placement::Incumbent;
 use crate::services::{Rev, Service};
 use crate::view::{InstanceView, NodeStatus, VolumeState, VolumeView};
 
-/// The maximum number of volumes pending deletion on one node.
-const DISCARDED_MAX: usize = 1_000;
+/// How long a node keeps the data of a deleted volume, counted from when it learns of the deletion.
+pub(crate) const DELETED_KEPT: Duration = Duration::from_secs(24 * 3_600);
 
 /// This node's volumes.
 #[derive(Debug, Default)]
 pub(crate) struct Volumes {
-    /// The volumes on the disk, or `None` before the first scan.
-    here: Option<BTreeSet<VolumeId>>,
+    /// False before the first scan.
+    is_known: bool,
     /// Whether a scan is due.
     is_due: bool,
+    /// A scan or a change is in progress. There is one at a time, so that no listing is out of date.
     is_asked: bool,
-    /// Volumes that are being removed. Their instances are not started in the meantime.
+    /// Volumes that are being changed. Their instances are not started in the meantime.
     removing: BTreeSet<VolumeId>,
 }
 
@@ -51,59 +51,68 @@ impl Volumes {
 
 impl Engine {
     pub(crate) fn settle_volumes(&mut self, out: &mut Out) {
-        let volumes = &mut self.volumes;
-        if (volumes.here.is_none() || volumes.is_due) && !volumes.is_asked {
-            (volumes.is_asked, volumes.is_due) = (true, false);
-            out.act(Effect::ListVolumes);
-        }
-        if volumes.here.is_none() || !self.instances.is_known() {
+        if self.volumes.is_asked {
             return;
         }
-        let here = self.known.volumes_on(&self.me);
-        let discarded = self.settings.discarded(&self.me).iter().filter(|held| here.contains(held));
+        if !self.volumes.is_known || self.volumes.is_due {
+            (self.volumes.is_asked, self.volumes.is_due) = (true, false);
+            return out.act(Effect::ListVolumes);
+        }
+        // A user may have undone a deletion while this node was down.
+        let changes = if self.instances.is_known() && self.caught_up { self.volume_changes() } else { Vec::new() };
+        if !changes.is_empty() {
+            self.volumes.is_asked = true;
+            let moved = changes.iter().filter(|(_, change)| !matches!(change, VolumeChange::Purge(_)));
+            self.volumes.removing = moved.map(|(id, _)| id.clone()).collect();
+            out.act(Effect::ChangeVolumes(changes));
+        }
+    }
+
+    /// The changes to this node's volumes that are due.
+    fn volume_changes(&self) -> Vec<(VolumeId, VolumeChange)> {
+        let (me, settings, here) = (&self.me, &self.settings, self.known.volumes_on(&self.me));
         let is_used = |id: &VolumeId| {
             let InstanceId { service, index } = &id.instance;
             self.instances.is_active(service, *index) || self.runs.has_attempts(service)
         };
-        let due = discarded.filter(|held| !is_used(&held.id) && !self.volumes.removing.contains(&held.id));
-        let due: Vec<VolumeId> = due.map(|held| held.id.clone()).collect();
-        for id in due {
-            self.volumes.removing.insert(id.clone());
-            out.act(Effect::RemoveVolume(id));
-        }
+        let discarded = settings.discarded(me).iter().filter(|held| here.contains(held) && !is_used(&held.id));
+        let deletions = discarded.map(|held| match settings.purged(me).contains(held) || bug!(DeletedVolumeWiped) {
+            true => (held.id.clone(), VolumeChange::Remove),
+            false => (held.id.clone(), VolumeChange::SetAside(self.now.wall)),
+        });
+        let of_deleted = self.known.deleted_volumes_on(me).iter().filter_map(|held| {
+            let is_free = || here.iter().all(|present| present.id != held.id) && !is_used(&held.id);
+            let change = if settings.undeleted(me).contains(held) && is_free() {
+                VolumeChange::Restore(held.since)
+            } else if settings.purged(me).contains(held) || self.now.wall.since(held.since) >= DELETED_KEPT {
+                VolumeChange::Purge(held.since)
+            } else {
+                return None;
+            };
+            Some((held.id.clone(), change))
+        });
+        deletions.chain(of_deleted).collect()
     }
 
-    /// Handles the result of a scan.
-    pub(crate) fn found_volumes(&mut self, found: BTreeSet<VolumeId>, out: &mut Out) {
-        self.volumes.is_asked = false;
-        // Failed removals are retried.
-        self.volumes.removing.clear();
-        self.volumes.here = Some(found);
-        self.report_volumes(out);
-    }
-
-    pub(crate) fn removed_volume(&mut self, id: VolumeId, out: &mut Out) {
-        self.volumes.removing.remove(&id);
-        if let Some(here) = &mut self.volumes.here {
-            here.remove(&id);
-        }
-        self.dirty.services.insert(id.instance.service);
-        self.report_volumes(out);
-    }
-
-    fn report_volumes(&mut self, out: &mut Out) {
+    /// Handles the result of a scan. Changes that have failed are due again afterwards.
+    pub(crate) fn found_volumes(&mut self, present: &BTreeSet<VolumeId>, deleted: BTreeSet<HeldVolume>, out: &mut Out) {
+        (self.volumes.is_asked, self.volumes.is_known) = (false, true);
+        let changed = std::mem::take(&mut self.volumes.removing);
+        self.dirty.services.extend(changed.into_iter().map(|id| id.instance.service));
         let before = self.known.volumes_on(&self.me);
         let held = |id: &VolumeId| {
             let known = before.iter().find(|held| held.id == *id);
             known.cloned().unwrap_or_else(|| HeldVolume { id: id.clone(), since: self.now.wall })
         };
-        let volumes: Vec<HeldVolume> = self.volumes.here.iter().flatten().map(held).collect();
-        let report = (!volumes.is_empty()).then_some(Report { volumes });
-        self.say(Subject::volumes(), report.as_ref(), out);
+        let report = Report { volumes: present.iter().map(held).collect(), deleted: deleted.into_iter().collect() };
+        self.say(Subject::volumes(), Some(&report).filter(|report| **report != Report::default()), out);
     }
 
     /// A service's current volumes with their nodes, except those pending deletion.
-    fn volumes_of<'a>(&'a self, service: &'a Service) -> impl Iterator<Item = (&'a NodeKey, &'a HeldVolume)> {
+    pub(crate) fn volumes_of<'a>(
+        &'a self,
+        service: &'a Service,
+    ) -> impl Iterator<Item = (&'a NodeKey, &'a HeldVolume)> {
         let spec = &service.current.spec;
         let volumes = self.known.volumes_of(&service.name).filter(|_| spec.has_volumes());
         volumes.filter(move |(node, held)| {
@@ -178,44 +187,8 @@ impl Engine {
         )))
     }
 
-    /// Marks volumes for deletion by their nodes.
-    pub(crate) fn delete_volumes(&mut self, which: &WhichVolumes, out: &mut Out) -> Answer {
-        let node = which.node.as_ref().map(|name| self.member(name).map(|member| member.key)).transpose()?;
-        let is_unwanted = |one: &VolumeView| matches!(one.state, VolumeState::Unused | VolumeState::Orphaned);
-        let unwanted: Vec<VolumeView> = self.volume_views().into_iter().filter(is_unwanted).collect();
-        let is_meant = |(at, held): &(&NodeKey, &HeldVolume)| {
-            let VolumeId { instance, name, .. } = &held.id;
-            node.is_none_or(|node| node == **at)
-                && which.index.is_none_or(|index| index == instance.index)
-                && which.name.as_ref().is_none_or(|wanted| wanted == name)
-                && (!which.unused || unwanted.iter().any(|one| one.node_key == **at && one.id == held.id))
-                && !self.settings.discarded(at).contains(held)
-        };
-        let meant = self.known.volumes_of(&which.service).filter(is_meant);
-        let meant: Vec<(NodeKey, HeldVolume)> = meant.map(|(node, held)| (*node, held.clone())).collect();
-        if let Some((node, held)) = meant.iter().find(|(node, held)| self.is_volume_used(node, &held.id)) {
-            let node = self.name_of(node).map(ToString::to_string).unwrap_or_default();
-            let text = format!("`{}` on `{node}` uses the volume `{}`", held.id.instance, held.id.name);
-            let others = meant.iter().any(|(node, held)| !self.is_volume_used(node, &held.id));
-            let hint = match others {
-                true => "`--unused` deletes only the unused volumes".to_owned(),
-                false => format!("`narun service stop {}` stops it", which.service),
-            };
-            return Err(Refusal::new(RefusalCode::Conflict, text).hint(hint));
-        }
-        let mut by_node: BTreeMap<NodeKey, Vec<HeldVolume>> = BTreeMap::new();
-        for (node, held) in &meant {
-            by_node.entry(*node).or_default().push(held.clone());
-        }
-        for (node, volumes) in by_node {
-            self.discard(&node, volumes, DISCARDED_MAX, out)?;
-        }
-        let named = |(node, held): (NodeKey, HeldVolume)| Some((self.name_of(&node)?.clone(), held.id));
-        Ok(Response::VolumesDeleted(meant.into_iter().filter_map(named).collect()))
-    }
-
     /// Whether a running instance uses a volume, as far as is known.
-    fn is_volume_used(&self, node: &NodeKey, id: &VolumeId) -> bool {
+    pub(crate) fn is_volume_used(&self, node: &NodeKey, id: &VolumeId) -> bool {
         let has_it = |one: &InstanceReport| {
             let Some(service) = self.services.get(&id.instance.service) else { return true };
             let Rev { revision, spec, launch_hash, .. } = &service.current;
@@ -242,7 +215,7 @@ impl Engine {
             let InstanceView { service, index, node, .. } = one;
             let text = format!("its volumes are on `{node}`, which is down");
             let hint = format!(
-                "it runs again when the node returns; `narun volume delete {service}-{index} --node {node}` discards the data so that another node can run it"
+                "it runs again when the node returns; `narun volume delete {service}-{index} --node {node}` lets another node run it with empty volumes"
             );
             (format!("{service}-{index}"), text, hint)
         };
@@ -279,7 +252,16 @@ impl Engine {
                 state,
             })
         };
+        let deleted = |(node, held): (&NodeKey, &HeldVolume)| {
+            let state = match self.settings.purged(node).contains(held) {
+                true => VolumeState::Deleting,
+                false => VolumeState::Deleted,
+            };
+            let (id, since) = (held.id.clone(), held.since);
+            Some(VolumeView { id, node: self.name_of(node)?.clone(), node_key: *node, since, state })
+        };
         let mut views: Vec<VolumeView> = self.known.volumes().filter_map(view).collect();
+        views.extend(self.known.deleted_volumes().filter_map(deleted));
         views.sort_by(|one, other| (&one.id, &one.node).cmp(&(&other.id, &other.node)));
         views
     }
@@ -294,7 +276,10 @@ mod tests {
     use narun_gossip::event::NetworkEvent;
 
     use super::*;
+    use crate::effect::Response;
+    use crate::input::WhichVolumes;
     use crate::input::{FilesEvent, Input, Request};
+    use crate::requests::Answer;
     use crate::tests::{BINARY, Node, exchange, two_nodes};
 
     const DB: &str = "{name: db, tag: v1, volumes: [{name: data, path: data}]}";
@@ -307,33 +292,27 @@ mod tests {
     fn obey(node: &mut Node, disk: &mut BTreeSet<VolumeId>) -> usize {
         let mut started = 0;
         loop {
-            let plans = node.obey_keeping(|effect| matches!(effect, Effect::ListVolumes | Effect::RemoveVolume(_)));
+            let plans = node.obey_keeping(|effect| matches!(effect, Effect::ListVolumes | Effect::ChangeVolumes(_)));
             started += plans.len();
             disk.extend(plans.iter().flat_map(|plan| &plan.volumes).map(|volume| volume.id.clone()));
             let asked = node.take(|effect| match effect {
-                Effect::ListVolumes => Some(None),
-                Effect::RemoveVolume(id) => Some(Some(id.clone())),
+                Effect::ListVolumes => Some(Vec::new()),
+                Effect::ChangeVolumes(changes) => Some(changes.clone()),
                 _ => None,
             });
             if asked.is_empty() {
                 return started;
             }
-            for removed in asked {
-                let event = match removed {
-                    None => FilesEvent::Volumes(disk.clone()),
-                    Some(id) => {
-                        disk.remove(&id);
-                        FilesEvent::VolumeRemoved(id)
-                    }
-                };
-                node.input(Input::Files(event));
+            for changes in asked {
+                disk.retain(|id| changes.iter().all(|(deleted, _)| deleted != id));
+                node.input(Input::Files(FilesEvent::Volumes { present: disk.clone(), deleted: BTreeSet::new() }));
             }
         }
     }
 
     fn delete(node: &mut Node) -> Answer {
         let which = WhichVolumes { service: db(), index: None, name: None, node: None, unused: false };
-        node.request(Request::DeleteVolumes(which))
+        node.request(Request::DeleteVolumes { which, now: true })
     }
 
     fn states(node: &Node) -> Vec<VolumeState> {
@@ -355,11 +334,11 @@ mod tests {
         node.request(Request::Stop { service: db() }).unwrap();
         obey(&mut node, &mut disk);
         assert_eq!(states(&node), [VolumeState::Idle]);
-        let Ok(Response::VolumesDeleted(volumes)) = delete(&mut node) else { panic!("it is not used") };
+        let Ok(Response::VolumesChanged(volumes)) = delete(&mut node) else { panic!("it is not used") };
         assert_eq!(volumes.len(), 1);
         obey(&mut node, &mut disk);
         assert!(disk.is_empty() && states(&node).is_empty());
-        assert_eq!(delete(&mut node), Ok(Response::VolumesDeleted(vec![])));
+        assert_eq!(delete(&mut node), Ok(Response::VolumesChanged(vec![])));
         // A new volume of the same name is a different volume.
         node.wait(Duration::from_secs(1));
         node.request(Request::Start { service: db() }).unwrap();
@@ -445,7 +424,7 @@ mod tests {
         assert_eq!(eligible(&a).len(), 2);
         let instance = InstanceId { service: db(), index: 0 };
         disk.insert(VolumeId { instance, origin: 0, name: VolumeName::new("data").unwrap() });
-        a.input(Input::Files(FilesEvent::Volumes(disk)));
+        a.input(Input::Files(FilesEvent::Volumes { present: disk, deleted: BTreeSet::new() }));
         assert_eq!(eligible(&a), [me]);
         let service = a.engine.services.get(&db()).unwrap();
         assert_eq!(a.engine.lacks_volumes(service, &other), Some(Obstacle::Volumes(NodeName::new("n1").unwrap())));

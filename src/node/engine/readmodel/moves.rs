@@ -146,7 +146,7 @@ impl Engine {
 
     /// Whether a service that runs on every member with its host program is still waiting for a member's report. Until
     /// then its rollout is incomplete.
-    pub(super) fn awaits_word_on_program(&self, service: &Service) -> bool {
+    pub(crate) fn awaits_word_on_program(&self, service: &Service) -> bool {
         let is_for_all = matches!(service.current.spec.placement, Placement::EachNode { .. });
         let may_say = |node: &NodeKey| matches!(self.cluster.status(node).0, NodeStatus::Alive | NodeStatus::Suspect);
         is_for_all

@@ -22,8 +22,8 @@ use crate::instances::launch::{LocalResources, Program, Start, program_for};
 use crate::out::Out;
 use crate::services::Rev;
 
-/// How long an attempt may wait for its binary before it counts as failed to start. Even a large binary over a slow
-/// link takes less.
+/// How long an attempt may wait for its binary, files and secrets before it counts as failed to start. Time during which
+/// a transfer is in progress does not count; the blob store ends a transfer that stalls.
 const WAIT_MAX: Duration = Duration::from_secs(60);
 
 /// This node's attempts, by the keeper's run ID.
@@ -48,6 +48,8 @@ struct Attempt {
     given: Option<Given>,
     /// The working directory, once the attempt is handed to the keeper.
     work_dir: PathBuf,
+    /// The last check, if a transfer that the attempt waits for was in progress then.
+    fetching_at: Option<Mono>,
 }
 
 #[derive(Debug)]
@@ -96,8 +98,8 @@ impl Attempts {
     ) {
         self.has_new = true;
         let (revision, phase) = (Some(run.revision), Phase::Waiting(run, now + WAIT_MAX));
-        self.all
-            .insert(name, Attempt { id, revision, stop: Stop::default(), phase, job, given, work_dir: PathBuf::new() });
+        let (stop, work_dir) = (Stop::default(), PathBuf::new());
+        self.all.insert(name, Attempt { id, revision, stop, phase, job, given, work_dir, fetching_at: None });
     }
 
     /// The revisions of the jobs whose attempts are waiting.
@@ -189,7 +191,16 @@ impl Attempts {
                     let (id, stop, work_dir) = (plan.instance.clone(), plan.stop, plan.work_dir.clone());
                     self.all.insert(
                         plan.run,
-                        Attempt { revision: None, id, stop, phase, job: None, given: None, work_dir },
+                        Attempt {
+                            revision: None,
+                            id,
+                            stop,
+                            phase,
+                            job: None,
+                            given: None,
+                            work_dir,
+                            fetching_at: None,
+                        },
                     );
                 }
             }
@@ -285,6 +296,7 @@ impl Engine {
     /// Launches waiting attempts that have their binary and may still start, and fails those that waited too long.
     /// Returns true if there is something to report to the ledger.
     pub(super) fn launch_waiting(&mut self, out: &mut Out) -> bool {
+        self.extend_waits();
         let decided: Vec<(RunId, Verdict)> = self
             .runs
             .attempts
@@ -314,6 +326,23 @@ impl Engine {
             }
         }
         has_failed
+    }
+
+    /// Postpones the deadlines of waiting attempts by the time that their transfers have been in progress.
+    fn extend_waits(&mut self) {
+        let is_fetching = |(name, id, run, _): (RunId, &InstanceId, &Run, Mono)| {
+            let mut blobs = self.revision_of(&name, id, run).into_iter().flat_map(Rev::blobs);
+            (name, blobs.any(|hash| self.copies.is_fetching(&hash)))
+        };
+        let waiting: Vec<(RunId, bool)> = self.runs.attempts.waiting().map(is_fetching).collect();
+        let now = self.now.mono;
+        for (name, is_fetching) in waiting {
+            let Some(attempt) = self.runs.attempts.all.get_mut(&name) else { continue };
+            let before = std::mem::replace(&mut attempt.fetching_at, is_fetching.then_some(now));
+            if let (Phase::Waiting(_, until), Some(before)) = (&mut attempt.phase, before) {
+                *until = *until + now.since(before);
+            }
+        }
     }
 
     fn look_at_waiting(&self, name: RunId, id: &InstanceId, run: &Run, until: Mono) -> Verdict {

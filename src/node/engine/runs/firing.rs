@@ -35,6 +35,10 @@ impl Firing {
         std::mem::replace(&mut self.is_silent, is_silent) != is_silent
     }
 
+    pub(super) fn is_silent(&self) -> bool {
+        self.is_silent
+    }
+
     pub(super) fn next_deadline(&self) -> Option<Mono> {
         (!self.is_silent).then_some(self.heard + SILENCE_MAX)
     }

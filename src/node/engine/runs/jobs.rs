@@ -38,6 +38,8 @@ pub(super) struct Jobs {
 struct Class {
     /// One job of the class, represented as a service.
     sample: Option<Service>,
+    /// The jobs are steps that need a workspace.
+    is_pinned: bool,
     asked: Mono,
 }
 
@@ -50,8 +52,8 @@ impl Engine {
 
     /// Processes the ledger's updates on jobs, and offers this node's capacity.
     pub(super) fn offer_slots(&mut self) {
-        for ClassSample { class, body } in self.runs.runner.take_unjudged() {
-            self.judge_class(class, &body);
+        for sample in self.runs.runner.take_unjudged() {
+            self.judge_class(&sample);
         }
         if let Some(blobs) = self.runs.runner.take_job_blobs() {
             self.want_blobs(&blobs);
@@ -64,11 +66,13 @@ impl Engine {
         self.runs.jobs.has_offered = true;
         let now = self.now.mono;
         self.forget_classes(now);
-        let is_ready = self.caught_up && !self.is_ending && self.drain_of(&self.me) == Drain::No;
+        let is_ready = self.caught_up && !self.is_ending && !self.host.is_disk_full;
+        // A drained node finishes the workflow runs whose workspaces it has.
+        let is_drained = self.drain_of(&self.me) != Drain::No;
         let slots = if is_ready { self.config.slots } else { 0 };
         let mut offer = Offer { slots, ..Offer::default() };
         for (class, known) in &self.runs.jobs.classes {
-            match known.sample.as_ref().map(|sample| self.can_run(sample)) {
+            match known.sample.as_ref().filter(|_| known.is_pinned || !is_drained).map(|sample| self.can_run(sample)) {
                 Some(Some(true)) => offer.able.push(*class),
                 Some(None) => {}
                 Some(Some(false)) | None => offer.unable.push(*class),
@@ -103,6 +107,7 @@ impl Engine {
         let can = |node: &NodeKey| {
             let is_here = matches!(self.cluster.status(node).0, NodeStatus::Alive | NodeStatus::Suspect);
             is_here
+                && !self.known.facts(node).is_some_and(|facts| facts.is_disk_full)
                 && self
                     .cluster
                     .members()
@@ -110,10 +115,15 @@ impl Engine {
                     .is_some_and(|member| self.ineligible(&sample, node, member).is_none())
         };
         let can_some = self.cluster.members().keys().any(can);
-        (!can_some).then(|| self.obstacles(&sample, None))
+        let is_full = |node: &&NodeKey| self.known.facts(node).is_some_and(|facts| facts.is_disk_full);
+        let full = self.eligible(&sample).iter().filter(is_full).count();
+        (!can_some).then(|| match full {
+            0 => self.obstacles(&sample, None),
+            _ => "the disks of the nodes that can run it are full".to_owned(),
+        })
     }
 
-    fn judge_class(&mut self, class: JobClass, body: &JobBody) {
+    fn judge_class(&mut self, &ClassSample { class, ref body, is_pinned }: &ClassSample) {
         let asked = self.now.mono;
         if let Some(known) = self.runs.jobs.classes.get_mut(&class) {
             known.asked = asked;
@@ -129,7 +139,7 @@ impl Engine {
             let program = programs::of_host(&sample.current.spec, &sample.current.revision.images);
             self.programs.set(&sample.name, program);
         }
-        self.runs.jobs.classes.insert(class, Class { sample, asked });
+        self.runs.jobs.classes.insert(class, Class { sample, is_pinned, asked });
     }
 
     fn forget_classes(&mut self, now: Mono) {

@@ -43,6 +43,8 @@ pub(crate) struct Leases {
     /// The version of the last update sent, or 0 if none was.
     version: u64,
     is_changed: bool,
+    /// See [`Wants::may_upgrade`].
+    may_upgrade: bool,
     /// The earliest time for the next update.
     pause: Mono,
     candidates: Vec<Known>,
@@ -69,6 +71,7 @@ impl Default for Leases {
             wanted: BTreeMap::new(),
             version: 0,
             is_changed: false,
+            may_upgrade: false,
             pause: Mono(0),
             candidates: Vec::new(),
             members_changed: true,
@@ -85,9 +88,9 @@ impl Leases {
 
     /// All leases of a service and its cron jobs.
     fn of<'a>(&'a self, name: &'a ServiceName) -> impl Iterator<Item = (&'a LeaseKey, &'a Wanted)> {
-        let first = LeaseKey::Cron(CronKey { name: name.clone(), node: None });
+        let first = LeaseKey::Cron(CronKey { is_workflow: false, name: name.clone(), node: None });
         let runs = self.wanted.range(first..).take_while(move |(key, _)| match key {
-            LeaseKey::Cron(cron_job) => cron_job.name == *name,
+            LeaseKey::Cron(cron_job) => cron_job.name == *name && !cron_job.is_workflow,
             LeaseKey::Singleton(_) => false,
         });
         runs.chain(self.wanted.get_key_value(&LeaseKey::Singleton(name.clone())))
@@ -103,6 +106,11 @@ impl Leases {
         }
         self.wanted.extend(wanted);
         self.is_changed = true;
+    }
+
+    /// The candidates for all leases of a service.
+    pub(crate) fn candidates<'a>(&'a self, name: &'a ServiceName) -> impl Iterator<Item = &'a NodeKey> {
+        self.of(name).flat_map(|(_, wanted)| &wanted.nodes)
     }
 
     /// Whether a node is a candidate for a lease.
@@ -123,7 +131,7 @@ impl Engine {
             Some(service) => self.leases_of(service),
             // This version cannot read the service, but it exists, so the ledger must keep its state.
             None if self.services.unreadable().contains(name) => {
-                let cron_job = CronKey { name: name.clone(), node: None };
+                let cron_job = CronKey { is_workflow: false, name: name.clone(), node: None };
                 [(LeaseKey::Cron(cron_job), Wanted::default())].into()
             }
             None => BTreeMap::new(),
@@ -141,7 +149,7 @@ impl Engine {
         let RunMode::Cron(cron) = &service.current.spec.mode else {
             let spec = &service.current.spec;
             let singleton = spec.singleton.then(|| LeaseKey::Singleton(service.name.clone()));
-            let pre_deploy = CronKey { name: service.name.clone(), node: None };
+            let pre_deploy = CronKey { is_workflow: false, name: service.name.clone(), node: None };
             let pre_deploy = (!spec.pre_deploy.is_empty()).then_some(LeaseKey::Cron(pre_deploy));
             let leases: Vec<LeaseKey> =
                 singleton.into_iter().chain(pre_deploy).filter(|_| service.wants_instances()).collect();
@@ -152,7 +160,7 @@ impl Engine {
             return leases.into_iter().map(|lease| (lease, Wanted { nodes: nodes.clone(), begin })).collect();
         };
         let eligible = self.eligible(service);
-        let cron_job = |node| LeaseKey::Cron(CronKey { name: service.name.clone(), node });
+        let cron_job = |node| LeaseKey::Cron(CronKey { is_workflow: false, name: service.name.clone(), node });
         match cron.scope {
             CronScope::Cluster => {
                 let nodes = eligible.into_iter().take(NODES_MAX).collect();
@@ -166,15 +174,64 @@ impl Engine {
 
     /// The members that can run a service and accept work, the preferred lease holder first.
     pub(crate) fn eligible(&self, service: &Service) -> Vec<NodeKey> {
-        let seed = first_eight(blake3::hash(service.name.as_str().as_bytes()).as_bytes());
         let members = self.cluster.members().iter();
         let members = members.filter(|(key, member)| self.ineligible(service, key, member).is_none());
-        let now = self.now.mono;
-        let mut ranked: Vec<(bool, u64, NodeKey)> = members
-            .map(|(key, _)| (self.cluster.availability(now, key) != Availability::Good, score(seed, key), *key))
-            .collect();
+        // A singleton stays where it is: a move would stop it.
+        let avoids_full = matches!(service.current.spec.mode, RunMode::Cron(_));
+        let is_avoided = |key: &NodeKey| avoids_full && self.known.facts(key).is_some_and(|facts| facts.is_disk_full);
+        self.ranked(&service.name, members.map(|(key, _)| (*key, is_avoided(key))))
+    }
+
+    /// Orders candidates for a lease. Those that are down come last, after those that are marked as avoided.
+    fn ranked(&self, name: &ServiceName, nodes: impl Iterator<Item = (NodeKey, bool)>) -> Vec<NodeKey> {
+        let seed = first_eight(blake3::hash(name.as_str().as_bytes()).as_bytes());
+        let is_down = |key: &NodeKey| self.cluster.availability(self.now.mono, key) != Availability::Good;
+        let mut ranked: Vec<_> = nodes.map(|(key, avoided)| (is_down(&key), avoided, score(seed, &key), key)).collect();
         ranked.sort_unstable();
         ranked.into_iter().map(|(.., key)| key).collect()
+    }
+
+    /// Recomputes the lease of a workflow's schedule. Its holder only starts the runs, so any member will do.
+    pub(crate) fn settle_workflow_lease(&mut self, name: &ServiceName) {
+        let lease = LeaseKey::Cron(CronKey::of_workflow(name));
+        let wanted = self.workflows.get(name).and_then(|workflow| {
+            let begin = Slot::at(workflow.scheduled_since());
+            // This version cannot read the workflow, but it exists, so the ledger must keep its state.
+            let Some(outline) = &workflow.outline else { return Some(Wanted { nodes: Vec::new(), begin }) };
+            outline.triggers.cron.as_ref()?;
+            let members = self
+                .cluster
+                .members()
+                .iter()
+                .filter(|(key, member)| member.role.carries_work() && self.supports(key, Feature::UpgradedLedger));
+            let nodes = self.ranked(name, members.map(|(key, _)| (*key, false)));
+            Some(Wanted { nodes: nodes.into_iter().take(NODES_MAX).collect(), begin })
+        });
+        let before = match &wanted {
+            Some(wanted) => self.leases.wanted.insert(lease, wanted.clone()),
+            None => self.leases.wanted.remove(&lease),
+        };
+        self.leases.is_changed |= before != wanted;
+    }
+
+    /// Whether a member has reported a version with the feature.
+    pub(crate) fn supports(&self, node: &NodeKey, feature: Feature) -> bool {
+        self.known.facts(node).is_some_and(|facts| feature.is_in(&facts.version))
+    }
+
+    /// Whether every member has reported a version with the feature.
+    pub(crate) fn all_support(&self, feature: Feature) -> bool {
+        self.cluster.members().keys().all(|node| self.supports(node, feature))
+    }
+
+    /// Recomputes what the ledger's leader needs to know about the members, after they have changed.
+    pub(crate) fn settle_member_leases(&mut self) {
+        self.leases.members_changed = true;
+        let may_upgrade = self.all_support(Feature::UpgradedLedger);
+        self.leases.is_changed |= std::mem::replace(&mut self.leases.may_upgrade, may_upgrade) != may_upgrade;
+        for name in self.workflows.keys().cloned().collect::<Vec<_>>() {
+            self.settle_workflow_lease(&name);
+        }
     }
 
     /// Sends the ledger what has changed since the last update.
@@ -189,7 +246,8 @@ impl Engine {
         self.leases.version += 1;
         self.leases.is_changed = false;
         self.leases.pause = now + TELL_EVERY;
-        out.act(Effect::Wants(Arc::new(Wants { version: self.leases.version, leases: self.leases.wanted.clone() })));
+        let Leases { version, may_upgrade, .. } = self.leases;
+        out.act(Effect::Wants(Arc::new(Wants { version, leases: self.leases.wanted.clone(), may_upgrade })));
     }
 
     fn tell_candidates(&mut self, out: &mut Out) {
@@ -221,9 +279,10 @@ impl Engine {
         self.leases.candidates = candidates;
     }
 
-    /// Whether a member can vote: it runs workloads, so it is expected to stay up, and its version has a ledger.
+    /// Whether a member can vote: it runs workloads, so it is expected to stay up, and it can read the ledger's log.
     pub(crate) fn can_vote(&self, node: &NodeKey) -> bool {
-        let has_ledger = self.known.facts(node).is_some_and(|facts| Feature::Ledger.is_in(&facts.version));
+        let is_upgraded = self.runs.runner().is_upgraded();
+        let has_ledger = self.supports(node, if is_upgraded { Feature::UpgradedLedger } else { Feature::Ledger });
         let carries_work = self.cluster.members().get(node).is_some_and(|member| member.role.carries_work());
         has_ledger && carries_work
     }

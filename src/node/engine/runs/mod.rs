@@ -23,7 +23,7 @@ use std::collections::BTreeMap;
 
 use narun_core::ids::{InstanceId, NodeKey, RunId, ServiceName};
 use narun_core::time::{Mono, Now, Wall};
-use narun_ledger::command::LeaseKey;
+use narun_ledger::command::{CronKey, LeaseKey};
 use narun_ledger::question::LedgerStatus;
 use narun_ledger::runner::{Act, CronPlan, Runner, Specs};
 use narun_ledger::time::Slot;
@@ -68,13 +68,22 @@ pub(crate) struct Runs {
     offset: Option<i128>,
 }
 
-/// The execution plans of cron specs, by name.
+/// The execution plans of cron specs and of scheduled workflows, by name.
 #[derive(Debug, Default)]
-struct Table(BTreeMap<ServiceName, CronPlan>);
+struct Table {
+    services: BTreeMap<ServiceName, CronPlan>,
+    workflows: BTreeMap<ServiceName, CronPlan>,
+}
+
+impl Table {
+    fn has_schedules(&self) -> bool {
+        !self.workflows.is_empty() || self.services.values().any(|spec| !spec.is_on_demand)
+    }
+}
 
 impl Specs for Table {
-    fn cron_job(&self, name: &ServiceName) -> Option<&CronPlan> {
-        self.0.get(name)
+    fn cron_job(&self, key: &CronKey) -> Option<&CronPlan> {
+        if key.is_workflow { self.workflows.get(&key.name) } else { self.services.get(&key.name) }
     }
 }
 
@@ -124,16 +133,44 @@ impl Runs {
     /// Updates the plan of a spec. `service` is `None` if it was deleted.
     pub(crate) fn set_spec(&mut self, now: Wall, name: &ServiceName, service: Option<&Service>) {
         match service.and_then(|service| spec_of(service, now)) {
-            Some(spec) => drop(self.specs.0.insert(name.clone(), spec)),
-            None if self.specs.0.remove(name).is_none() => return,
+            Some(spec) => drop(self.specs.services.insert(name.clone(), spec)),
+            None if self.specs.services.remove(name).is_none() => return,
             None => {}
         }
         self.runner.spec_changed(name);
     }
 
+    /// Updates the plan of a workflow. `None` if it was deleted or has no schedule.
+    pub(crate) fn set_workflow(&mut self, name: &ServiceName, plan: Option<CronPlan>) {
+        match plan {
+            Some(plan) => drop(self.specs.workflows.insert(name.clone(), plan)),
+            None if self.specs.workflows.remove(name).is_none() => return,
+            None => {}
+        }
+        self.runner.workflow_changed(name);
+    }
+
+    /// Records whether the workflow run of a slot was started.
+    pub(crate) fn workflow_started(&mut self, now: Now, attempt: RunId, started: Result<(), String>) {
+        match started {
+            Ok(()) => self.runner.delegated(attempt),
+            Err(error) => self.runner.failed_to_start(now, attempt, error),
+        }
+    }
+
+    /// Whether the ledger has not responded for some seconds.
+    pub(crate) fn is_ledger_silent(&self) -> bool {
+        self.firing.is_silent()
+    }
+
+    /// The ledger's voters, as last reported.
+    pub(crate) fn voters(&self) -> &[NodeKey] {
+        &self.standing.voters
+    }
+
     /// Sets whether a spec's slots are recorded as suspended instead of fired.
     pub(crate) fn suspend(&mut self, name: &ServiceName, suspend: bool) {
-        let Some(spec) = self.specs.0.get_mut(name) else { return };
+        let Some(spec) = self.specs.services.get_mut(name) else { return };
         if std::mem::replace(&mut spec.policy.suspend, suspend) != suspend {
             self.runner.spec_changed(name);
         }
@@ -159,7 +196,7 @@ impl Runs {
         if self.offset.replace(offset).is_some() {
             self.runner.clock_stepped();
             self.silence.look(now.mono);
-            for spec in self.specs.0.values_mut() {
+            for spec in self.specs.services.values_mut().chain(self.specs.workflows.values_mut()) {
                 spec.suspended_until = spec.suspended_until.min(Slot::at(now.wall));
             }
         }
@@ -196,15 +233,18 @@ fn pre_deploy_of(service: &Service) -> Option<CronPlan> {
 impl Engine {
     pub(crate) fn apply_ledger(&mut self, event: LedgerEvent, out: &mut Out) {
         match event {
-            LedgerEvent::Answered { id, answer } if self.handover.answered(self.now.mono, id, &answer) => {}
+            LedgerEvent::Answered { id, answer } if let Some(call) = self.calls.take(id) => {
+                self.call_answered(call, answer, out);
+            }
             LedgerEvent::Answered { id, answer } if PreDeploys::asks(id) => {
                 self.dirty.services.extend(self.pre_deploys.answered(self.now.mono, id, &answer));
             }
             LedgerEvent::Answered { id: JOBS_QUESTION, answer } => self.jobs_answered(&answer, out),
             LedgerEvent::Answered { id, answer } => {
                 self.runs.firing.heard(self.now, &answer);
-                let before = self.runs.clock_ahead();
+                let (before, was_upgraded) = (self.runs.clock_ahead(), self.runs.runner.is_upgraded());
                 self.runs.runner.answered(self.now, id, answer);
+                self.dirty.cluster |= self.runs.runner.is_upgraded() != was_upgraded;
                 // The clock skew is one of the facts that this node reports.
                 self.dirty.cluster |= self.runs.clock_ahead() != before;
             }
@@ -270,6 +310,9 @@ impl Engine {
     fn carry_out(&mut self, act: Act, out: &mut Out) {
         match act {
             Act::Ask { id, question } => out.act(Effect::AskLedger { id, question }),
+            Act::Launch { cron_job, attempt, run } if cron_job.is_workflow => {
+                self.start_slot(&cron_job.name, attempt, &run, out);
+            }
             Act::Launch { cron_job, attempt, run } => {
                 self.runs.own.begun(cron_job.name.clone(), attempt, &run);
                 self.runs.attempts.begin(self.now.mono, cron_job.name, attempt, run);
@@ -306,11 +349,7 @@ impl Engine {
 
     /// Why no slot fires from this node and since when, with a hint. `None` if the node has no schedule to fire.
     pub(crate) fn why_nothing_fires(&self) -> Option<(String, &'static str)> {
-        let since: Wall = self
-            .runs
-            .firing
-            .silent_since(self.now)
-            .filter(|_| self.runs.specs.0.values().any(|spec| !spec.is_on_demand))?;
+        let since: Wall = self.runs.firing.silent_since(self.now).filter(|_| self.runs.specs.has_schedules())?;
         let voters = &self.runs.standing.voters;
         let is_away = |node: &&NodeKey| **node != self.me && !self.cluster.connected().contains(*node);
         let name = |node: &NodeKey| self.name_of(node).map_or_else(|| node.short(), ToString::to_string);

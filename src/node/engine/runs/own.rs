@@ -176,5 +176,6 @@ fn run_of(me: NodeKey, plan: &LaunchPlan, started: Wall) -> Option<Run> {
         end: None,
         last_failure: None,
         reruns: 0,
+        workflow_run: None,
     })
 }

@@ -21,6 +21,15 @@ use crate::services::programs;
 impl Engine {
     /// Validates a job and returns what the ledger needs to know about it.
     pub(crate) fn submission(&mut self, submission: Submission) -> Answer {
+        if self.handover.is_final(&self.me) && !(submission.images.is_empty() && submission.files.is_empty()) {
+            let text = "this node is leaving the cluster and cannot store the job's files";
+            return Err(Refusal::new(RefusalCode::Unavailable, text).hint("submit the job to another node"));
+        }
+        self.prepare_job(submission, false).map(|job| Response::JobPrepared(Box::new(job)))
+    }
+
+    /// Validates a job. `is_stored` says that the cluster keeps its programs already, so this node need not have them.
+    pub(crate) fn prepare_job(&mut self, submission: Submission, is_stored: bool) -> Result<NewJob, Refusal> {
         let Submission { mut spec, images, files: new } = submission;
         self.all_know("jobs", Feature::Jobs)?;
         let RunMode::Job(job) = spec.mode.clone() else {
@@ -32,7 +41,7 @@ impl Engine {
             let text = "jobs cannot have volumes: each job runs in a new directory, which is removed when it finishes";
             return Err(Refusal::new(RefusalCode::Invalid, text).hint("write to a host path or to a server instead"));
         }
-        let files = self.check_deploy(&mut spec, &images, &new, 1, false)?;
+        let files = self.check_deploy(&mut spec, &images, &new, 1, is_stored)?;
         let blobs = blobs(&images, &files, self.me);
         let class = class_of(&spec, &images);
         let revision = self.revision(&spec, Draft::of_job(images, files), None);
@@ -46,7 +55,7 @@ impl Engine {
             return limit(format!("the job has {} files; the limit is {BLOBS_MAX}", blobs.len()));
         }
         let id = RunId(self.rng.random());
-        Ok(Response::JobPrepared(Box::new(NewJob {
+        Ok(NewJob {
             id,
             request: id.0,
             queue: job.queue,
@@ -66,7 +75,8 @@ impl Engine {
             owner: String::new(),
             metadata: Default::default(),
             step: None,
-        })))
+            base: None,
+        })
     }
 }
 

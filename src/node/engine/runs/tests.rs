@@ -175,7 +175,7 @@ fn leases_go_to_those_who_can_run_a_spec() {
         .unwrap();
     solo.wait(Duration::from_secs(1));
     let me = solo.node.engine.me;
-    let key = |text: &str, node| LeaseKey::Cron(CronKey { name: name(text), node });
+    let key = |text: &str, node| LeaseKey::Cron(CronKey { is_workflow: false, name: name(text), node });
     let wanted = |solo: &SoloCluster, key| {
         solo.wants.leases.get(&key).map(|wanted| wanted.nodes.iter().copied().collect::<BTreeSet<_>>())
     };
@@ -202,7 +202,7 @@ fn a_voter_hands_the_ledger_on_before_it_leaves() {
     let (me, other) = (solo.node.engine.me, b.engine.me);
     solo.wait(Duration::from_secs(1));
     let leaves = |solo: &SoloCluster| solo.members.iter().find(|one| one.node == me).unwrap().is_leaving;
-    solo.node.input(Input::Request { id: 100, request: Request::Leave { force: false } });
+    solo.node.input(Input::Request { id: 100, request: Request::Leave(crate::input::Departing::forced(false)) });
     solo.wait(Duration::from_secs(1));
     assert!(leaves(&solo) && solo.answers_to(100).is_empty(), "it waits");
     // No other node takes over the vote, so the node stays.
@@ -211,7 +211,7 @@ fn a_voter_hands_the_ledger_on_before_it_leaves() {
     assert_eq!(refusal.code, RefusalCode::Unavailable);
     assert!(refusal.message.contains("the ledger needs its vote") && refusal.hint.unwrap().contains("--force"));
     assert!(!leaves(&solo));
-    solo.node.input(Input::Request { id: 101, request: Request::Leave { force: false } });
+    solo.node.input(Input::Request { id: 101, request: Request::Leave(crate::input::Departing::forced(false)) });
     solo.standing = LedgerStatus { voters: vec![other], leader: Some(other), ..LedgerStatus::default() };
     solo.wait(Duration::from_secs(1));
     assert_eq!(solo.machine.session_of(&me), None, "its leases are free");
@@ -226,7 +226,7 @@ fn a_member_is_removed_once_the_ledger_can_do_without_it() {
     let (me, other) = (solo.node.engine.me, b.engine.me);
     let name = narun_core::ids::NodeName::new("n2").unwrap();
     let remove = |solo: &mut SoloCluster, id, force| {
-        let request = Request::RemoveNode { node: name.clone(), force };
+        let request = Request::RemoveNode { node: name.clone(), how: crate::input::Departing::forced(force) };
         solo.node.input(Input::Request { id, request });
         solo.wait(Duration::from_secs(1));
     };
@@ -287,8 +287,10 @@ fn while_slots_have_run_already_that_is_told_and_runs_can_be_asked_for() {
     solo.node.now.wall = Wall(solo.node.now.wall.0 - 30_000);
     assert_eq!(live(&mut solo, 12), 0);
     assert!(solo.problems().iter().any(|text| text.contains("the clock was set back")), "{:?}", solo.problems());
-    let (cron_job, at) =
-        (CronKey { name: name("tick"), node: None }, solo.node.now.wall.plus(Duration::from_millis(1)));
+    let (cron_job, at) = (
+        CronKey { is_workflow: false, name: name("tick"), node: None },
+        solo.node.now.wall.plus(Duration::from_millis(1)),
+    );
     solo.apply(Command::RequestRun { cron_job, request: [9; 16], at });
     assert_eq!(live(&mut solo, 2), 1);
     assert!(live(&mut solo, 26) >= 6);
@@ -321,7 +323,7 @@ fn what_was_suspended_is_known_by_its_revisions() {
     let before = solo.node.now.wall;
     solo.node.request(Request::Start { service: name("tick") }).unwrap();
     solo.wait(Duration::from_secs(3));
-    let spec = &solo.node.engine.runs.specs.0[&name("tick")];
+    let spec = &solo.node.engine.runs.specs.services[&name("tick")];
     assert!(!spec.policy.suspend && spec.suspended_until >= Slot::at(before));
     let run = solo.launched[0].run;
     solo.end(run, 0);

@@ -208,7 +208,7 @@ impl Engine {
         if known.due.is_some_and(|due| due > now) {
             return;
         }
-        let cron_job = CronKey { name: name.clone(), node: None };
+        let cron_job = CronKey { is_workflow: false, name: name.clone(), node: None };
         let question = match std::mem::take(&mut known.is_missing) {
             true => Question::Propose(Command::RequestRun { cron_job, request, at: self.now.wall }),
             false => Question::History { cron_job },

@@ -3,6 +3,7 @@
 use narun_engine::input::Request;
 
 use super::*;
+use narun_engine::input::Departing;
 
 #[test]
 fn voters_grow_with_the_cluster_and_a_dead_one_is_replaced_after_a_minute() {
@@ -42,7 +43,7 @@ fn the_only_voter_leaves_and_hands_the_ledger_on() {
         let spec = deployed_cron(&mut world, 1, 1, each_second("tick")).await;
         world.run_for(Duration::from_secs(6)).await;
         assert_eq!(leader(&world), Some(0), "the founder");
-        let left = world.ask(0, Request::Leave { force: false }).await;
+        let left = world.ask(0, Request::Leave(Departing::forced(false))).await;
         assert!(matches!(left, Some(Ok(Response::Left))), "{left:?}");
         world.journal.strike(world.hosts[0].key);
         let from = world.stamps.now() + Duration::from_secs(5);
@@ -57,7 +58,11 @@ fn the_only_voter_leaves_and_hands_the_ledger_on() {
 /// Takes a node out of the cluster: it leaves if `by` is the same host, and is removed otherwise.
 async fn depart(world: &mut World, host: usize, by: usize) {
     let node = world.hosts[host].name.clone();
-    let request = if host == by { Request::Leave { force: false } } else { Request::RemoveNode { node, force: false } };
+    let request = if host == by {
+        Request::Leave(Departing::forced(false))
+    } else {
+        Request::RemoveNode { node, how: Departing::forced(false) }
+    };
     let answer = world.ask(by, request).await;
     assert!(matches!(answer, Some(Ok(Response::Left | Response::Removed { existed: true }))), "{answer:?}");
     world.journal.strike(world.hosts[host].key);
@@ -115,7 +120,7 @@ fn a_vote_that_nobody_can_take_over_keeps_its_node_in_the_cluster() {
         world.kill(2).await;
         world.run_for(Duration::from_secs(8)).await;
         let node = world.hosts[1].name.clone();
-        let answer = world.ask(0, Request::RemoveNode { node, force: false }).await;
+        let answer = world.ask(0, Request::RemoveNode { node, how: Departing::forced(false) }).await;
         let refusal = answer.expect("it answers").expect_err("the ledger would be lost");
         assert!(refusal.message.contains("1 are reachable, and 2 are needed"), "{refusal:?}");
         world.heal(&[]).await;

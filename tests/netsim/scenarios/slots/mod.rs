@@ -90,7 +90,7 @@ fn leader(world: &World) -> Option<usize> {
 
 /// The ledger's history of a cron job.
 async fn told(world: &mut World, name: &str) -> Account {
-    let job = CronKey { name: service_name(name), node: None };
+    let job = CronKey { is_workflow: false, name: service_name(name), node: None };
     let host = *world.up().first().expect("somebody runs");
     account(world, host, job).await.expect("the ledger knows it")
 }

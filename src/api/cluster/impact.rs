@@ -1,0 +1,46 @@
+//! The route that describes what an operation would move, stop or lose. Wiring; the engine has the rules.
+
+use axum::Json;
+use axum::extract::State;
+
+use narun_client::wire::impact::{Consequence, Impact, ImpactWanted};
+use narun_client::wire::states::Operation as Wanted;
+use narun_core::ids::{FileName, SecretName};
+use narun_engine::effect::Response;
+use narun_engine::impact::{self, Operation};
+use narun_engine::input::Request;
+
+use super::nodes::member;
+use crate::ApiState;
+use crate::data::volumes::which;
+use crate::server::error::{ApiError, Params, invalid};
+use crate::services::{service_name, unexpected};
+
+/// `GET /v1/impact`
+pub(crate) async fn show(
+    State(state): State<ApiState>,
+    Params(wanted): Params<ImpactWanted>,
+) -> Result<Json<Impact>, ApiError> {
+    let ImpactWanted { operation, name, index, volume, node, unused, now } = wanted;
+    let operation = match operation {
+        Wanted::Drain => Operation::Drain(member(&state, &name)?),
+        Wanted::Leave if !now => Operation::Leave(member(&state, &name)?),
+        Wanted::Leave | Wanted::Remove => Operation::Remove(member(&state, &name)?),
+        Wanted::DeleteService => Operation::DeleteService(service_name(&name)?),
+        Wanted::DeleteWorkflow => Operation::DeleteWorkflow(service_name(&name)?),
+        Wanted::DeleteSecret => Operation::DeleteSecret(SecretName::new(&name).map_err(invalid)?),
+        Wanted::DeleteFile => Operation::DeleteFile(FileName::new(&name).map_err(invalid)?),
+        Wanted::DeleteVolumes => Operation::DeleteVolumes { which: which(&name, index, (volume, node), unused)?, now },
+        Wanted::Other(word) => return Err(invalid(format!("unknown operation `{word}`")).into()),
+    };
+    match state.node.request(Request::Impact(operation)).await? {
+        Response::Impact(all) => Ok(Json(Impact { consequences: all.into_iter().map(consequence_of).collect() })),
+        other => Err(unexpected(&other).into()),
+    }
+}
+
+fn consequence_of(
+    impact::Consequence { fate, kind, subject, message, needs_force }: impact::Consequence,
+) -> Consequence {
+    Consequence { fate: fate.word().into(), kind: kind.word().into(), subject, message, needs_force }
+}

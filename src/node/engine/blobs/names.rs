@@ -1,0 +1,92 @@
+//! Resolves the names by which jobs and workflow steps refer to stored programs. Pure.
+
+use std::collections::BTreeMap;
+
+use narun_core::ids::{BlobHash, ServiceName};
+use narun_core::image::Image;
+
+use crate::Engine;
+
+/// The hint for a name that matches nothing.
+pub const NOT_STORED: &str =
+    "`narun list-images` lists the stored programs; programs installed on hosts are not stored";
+
+/// The prefix of a digest.
+pub const DIGEST: &str = "blake3:";
+
+/// Minimum number of digits in a digest prefix. Shorter strings are often names.
+pub const DIGITS_MIN: usize = 6;
+
+/// A program that a retained revision runs.
+#[derive(Clone, Debug)]
+pub struct StoredProgram {
+    pub image: Image,
+    /// Its name in `narun list-images`.
+    pub object_name: String,
+    /// The services that have such a revision.
+    pub used_by: Vec<String>,
+    /// When the earliest of those revisions was deployed, as a timestamp.
+    pub modified: String,
+}
+
+/// Resolves a name to a program's images for all platforms. The name is a service (its newest program), or an image
+/// name or digest from `narun list-images`, with or without the platform.
+pub fn named(programs: &[StoredProgram], name: &str) -> Result<Vec<Image>, String> {
+    let wanted = name.trim();
+    let (tagged, digits) = (wanted.replacen(':', "-", 1), wanted.strip_prefix(DIGEST).unwrap_or(wanted).to_lowercase());
+    let means: [&dyn Fn(&StoredProgram) -> bool; 3] = [
+        &|program| program.object_name == wanted,
+        &|program| program.used_by.iter().any(|service| service == wanted),
+        &|StoredProgram { image, object_name, .. }| {
+            object_name.strip_suffix(&format!("-{}-{}", image.platform.os, image.platform.arch)) == Some(&tagged)
+                || digits.len() >= DIGITS_MIN && image.hash.to_string().starts_with(&digits)
+        },
+    ];
+    let Some(means) = means.into_iter().find(|means| programs.iter().any(means)) else {
+        return Err(format!("no stored program is named `{name}`"));
+    };
+    let mut newest = BTreeMap::new();
+    for program in programs.iter().filter(|program| means(program)) {
+        let known = newest.entry(&program.image.platform).or_insert(program);
+        if known.modified < program.modified {
+            *known = program;
+        }
+    }
+    let image_of = |program: &StoredProgram| {
+        let file_name = program.used_by.first().unwrap_or(&program.object_name).clone();
+        Image { file_name, ..program.image.clone() }
+    };
+    Ok(newest.into_values().map(image_of).collect())
+}
+
+impl Engine {
+    /// The programs of all revisions that are not released, sorted by name.
+    pub(crate) fn stored_programs(&self) -> Vec<StoredProgram> {
+        let mut programs: BTreeMap<(String, BlobHash), StoredProgram> = BTreeMap::new();
+        for service in self.services.iter() {
+            for rev in service.history.iter().rev().filter(|rev| !rev.is_released) {
+                for image in &rev.revision.images {
+                    let object_name = image.object_name(&service.name, &rev.spec.tag);
+                    programs.entry((object_name.clone(), image.hash)).or_insert_with(|| StoredProgram {
+                        image: image.clone(),
+                        object_name,
+                        used_by: vec![service.name.to_string()],
+                        modified: rev.revision.at.to_string(),
+                    });
+                }
+            }
+        }
+        programs.into_values().collect()
+    }
+
+    /// The stored programs that steps name, each with the step's workflow.
+    pub(crate) fn images_of_workflows(&self) -> Vec<(&ServiceName, Image)> {
+        let names = self.outlines().flat_map(|(workflow, it)| it.images.iter().map(move |name| (workflow, name)));
+        let names: Vec<_> = names.collect();
+        let programs = if names.is_empty() { Vec::new() } else { self.stored_programs() };
+        let images = names.into_iter().flat_map(|(workflow, name)| {
+            named(&programs, name).into_iter().flatten().map(move |image| (workflow, image))
+        });
+        images.collect()
+    }
+}

@@ -1,0 +1,69 @@
+//! Deliberate bugs that the invariants in `tests/netsim/` must find. Pure.
+//!
+//! Without the feature `testing`, `bug!` is `false` and none of this is compiled. With it, a bug is enabled for one
+//! thread, and thus for one simulated world, while its `Switch` exists. To add a bug, add a variant of `Bug` and put
+//! `bug!(Variant)` where the engine would go wrong.
+
+/// Whether this bug is enabled.
+#[cfg(feature = "testing")]
+macro_rules! bug {
+    ($bug:ident) => {
+        $crate::bugs::is_on($crate::bugs::Bug::$bug)
+    };
+}
+
+/// Always false outside tests.
+#[cfg(not(feature = "testing"))]
+macro_rules! bug {
+    ($bug:ident) => {
+        false
+    };
+}
+
+#[cfg(feature = "testing")]
+pub(crate) use switch::is_on;
+#[cfg(feature = "testing")]
+pub use switch::{Bug, Switch};
+
+#[cfg(feature = "testing")]
+mod switch {
+    use std::cell::Cell;
+
+    thread_local! {
+        static ON: Cell<Option<Bug>> = const { Cell::new(None) };
+    }
+
+    /// A deliberate bug.
+    #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+    pub enum Bug {
+        /// A member departs without waiting for copies of its blobs.
+        BlobsNotHandedOver,
+        /// A departure relies on members that are departing too.
+        DeparturesNotOrdered,
+        /// A waiting plan is not encrypted for members that join later.
+        PlansNotResealed,
+        /// The data of a deleted volume is removed immediately.
+        DeletedVolumeWiped,
+    }
+
+    pub(crate) fn is_on(bug: Bug) -> bool {
+        ON.get() == Some(bug)
+    }
+
+    /// Enables a bug in this thread until dropped.
+    #[must_use]
+    pub struct Switch(());
+
+    impl Switch {
+        pub fn on(bug: Bug) -> Self {
+            assert_eq!(ON.replace(Some(bug)), None, "one bug at a time");
+            Self(())
+        }
+    }
+
+    impl Drop for Switch {
+        fn drop(&mut self) {
+            ON.set(None);
+        }
+    }
+}

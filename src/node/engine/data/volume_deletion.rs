@@ -1,0 +1,137 @@
+//! Requests to delete and restore volumes. Pure.
+//!
+//! Both are recorded in the settings of the volume's node, which carries them out as soon as it learns of them.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use narun_core::ids::{NodeKey, VolumeId};
+use narun_core::refusal::{Refusal, RefusalCode};
+use narun_crdt::node_settings::NodeSettings;
+use narun_crdt::roster::HeldVolume;
+
+use crate::Engine;
+use crate::compat::Feature;
+use crate::effect::Response;
+use crate::input::WhichVolumes;
+use crate::out::Out;
+use crate::requests::Answer;
+use crate::view::{VolumeState, VolumeView};
+
+/// The maximum number of volumes with a pending change on one node.
+const PENDING_MAX: usize = 1_000;
+
+/// Volumes with their nodes.
+pub(crate) type Selected = Vec<(NodeKey, HeldVolume)>;
+
+impl Engine {
+    /// The volumes that a request names, among those in a state that `is_state` accepts.
+    fn select(&self, which: &WhichVolumes, is_state: impl Fn(VolumeState) -> bool) -> Result<Selected, Refusal> {
+        let node = which.node.as_ref().map(|name| self.member(name).map(|member| member.key)).transpose()?;
+        let is_meant = |one: &VolumeView| {
+            let VolumeId { instance, name, .. } = &one.id;
+            instance.service == which.service
+                && node.is_none_or(|node| node == one.node_key)
+                && which.index.is_none_or(|index| index == instance.index)
+                && which.name.as_ref().is_none_or(|wanted| wanted == name)
+                && is_state(one.state)
+        };
+        let meant = self.volume_views().into_iter().filter(is_meant);
+        Ok(meant.map(|one| (one.node_key, HeldVolume { id: one.id, since: one.since })).collect())
+    }
+
+    /// The volumes that a deletion affects. Fails if one of them is in use.
+    pub(crate) fn volumes_to_delete(&self, which: &WhichVolumes, now: bool) -> Result<Selected, Refusal> {
+        let meant = self.select(which, |state| match state {
+            VolumeState::Deleting | VolumeState::Deleted => now,
+            VolumeState::Unused | VolumeState::Orphaned => true,
+            VolumeState::Used | VolumeState::Idle => !which.unused,
+        })?;
+        let is_used = |(node, held): &&(NodeKey, HeldVolume)| {
+            self.known.volumes_on(node).contains(held) && self.is_volume_used(node, &held.id)
+        };
+        let Some((node, held)) = meant.iter().find(is_used) else { return Ok(meant) };
+        let text = format!("`{}` on `{}` uses the volume `{}`", held.id.instance, self.shown(node), held.id.name);
+        let hint = match meant.iter().all(|one| is_used(&one)) {
+            true => format!("`narun service stop {}` stops it", which.service),
+            false => "`--unused` deletes only the unused volumes".to_owned(),
+        };
+        Err(Refusal::new(RefusalCode::Conflict, text).hint(hint))
+    }
+
+    pub(crate) fn delete_volumes(&mut self, which: &WhichVolumes, now: bool, out: &mut Out) -> Answer {
+        let meant = self.volumes_to_delete(which, now)?;
+        self.request_changes(meant, out, |settings, held, is_present| {
+            settings.undeleted.retain(|other| other != held);
+            if is_present && !settings.discarded.contains(held) {
+                settings.discarded.push(held.clone());
+            }
+            if now && !settings.purged.contains(held) {
+                settings.purged.push(held.clone());
+            }
+        })
+    }
+
+    /// Restores the most recently deleted version of each volume, or withdraws a deletion that is still pending.
+    pub(crate) fn undelete_volumes(&mut self, which: &WhichVolumes, out: &mut Out) -> Answer {
+        let found = self.select(which, |state| matches!(state, VolumeState::Deleting | VolumeState::Deleted))?;
+        let mut newest: BTreeMap<(NodeKey, VolumeId), (bool, HeldVolume)> = BTreeMap::new();
+        for (node, held) in found.into_iter().filter(|(node, held)| !self.settings.purged(node).contains(held)) {
+            let is_pending = self.known.volumes_on(&node).contains(&held);
+            let known = newest.entry((node, held.id.clone())).or_insert_with(|| (is_pending, held.clone()));
+            *known = known.clone().max((is_pending, held));
+        }
+        if newest.is_empty() {
+            let text = format!("`{}` has no such deleted volume", which.service);
+            let hint = "deleted volumes are kept for a day; `narun volume list --deleted` lists them";
+            return Err(Refusal::new(RefusalCode::NotFound, text).hint(hint));
+        }
+        self.all_know("`volume undelete`", Feature::VolumeUndelete)?;
+        for ((node, id), (is_pending, _)) in &newest {
+            let (instance, name, shown) = (&id.instance, &id.name, self.shown(node));
+            if !is_pending && self.known.volumes_on(node).iter().any(|present| present.id == *id) {
+                let text = format!("`{instance}` has a new volume `{name}` on `{shown}`");
+                let folder = "`narun volume list --deleted` shows the folder of the deleted one";
+                let hint = format!("delete the new one with `narun volume delete {instance}/{name} --now`; {folder}");
+                return Err(Refusal::new(RefusalCode::Conflict, text).hint(hint));
+            }
+        }
+        let meant = newest.into_iter().map(|((node, _), (_, held))| (node, held)).collect();
+        self.request_changes(meant, out, |settings, held, is_present| {
+            settings.discarded.retain(|other| other != held);
+            if !is_present && !settings.undeleted.contains(held) {
+                settings.undeleted.push(held.clone());
+            }
+        })
+    }
+
+    /// Writes the settings of the volumes' nodes. `change` also learns whether the volume has not been set aside.
+    fn request_changes(
+        &mut self,
+        volumes: Selected,
+        out: &mut Out,
+        change: impl Fn(&mut NodeSettings, &HeldVolume, bool),
+    ) -> Answer {
+        let mut changed = Vec::new();
+        for node in volumes.iter().map(|(node, _)| *node).collect::<BTreeSet<_>>() {
+            let (present, deleted) = (self.known.volumes_on(&node), self.known.deleted_volumes_on(&node));
+            let mut settings = self.settings_of(&node);
+            // Requests about volumes that the node no longer reports have been carried out.
+            for list in [&mut settings.discarded, &mut settings.purged, &mut settings.undeleted] {
+                list.retain(|held| present.contains(held) || deleted.contains(held));
+            }
+            for (_, held) in volumes.iter().filter(|(at, _)| *at == node) {
+                change(&mut settings, held, present.contains(held));
+            }
+            if settings.discarded.len().max(settings.purged.len()).max(settings.undeleted.len()) > PENDING_MAX {
+                let text = format!("`{}` already has {PENDING_MAX} volumes with pending changes", self.shown(&node));
+                return Err(Refusal::new(RefusalCode::Limit, text));
+            }
+            changed.push((node, settings));
+        }
+        for (node, settings) in changed {
+            self.write_settings(&node, settings, out);
+        }
+        let named = |(node, held): (NodeKey, HeldVolume)| Some((self.name_of(&node)?.clone(), held.id));
+        Ok(Response::VolumesChanged(volumes.into_iter().filter_map(named).collect()))
+    }
+}

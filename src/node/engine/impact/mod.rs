@@ -1,0 +1,142 @@
+//! Answers the question "what moves, stops or is lost if this goes away?". Pure.
+//!
+//! Departures, drains and deletions decide by these functions, and clients show their results before they ask for
+//! confirmation. `nodes` covers members, and `objects` everything that users delete.
+
+pub(crate) mod nodes;
+mod objects;
+
+use narun_core::ids::{FileName, NodeName, SecretName, ServiceName};
+use narun_core::refusal::Refusal;
+use narun_ledger::survey::{Survey, Work};
+
+use crate::Engine;
+use crate::input::WhichVolumes;
+use nodes::NodeOperation;
+
+/// A planned operation.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Operation {
+    Drain(NodeName),
+    /// The node leaves by itself, after its work has finished.
+    Leave(NodeName),
+    /// Another node removes the node, or it leaves without waiting for its work.
+    Remove(NodeName),
+    DeleteService(ServiceName),
+    DeleteWorkflow(ServiceName),
+    DeleteSecret(SecretName),
+    DeleteFile(FileName),
+    DeleteVolumes {
+        which: WhichVolumes,
+        now: bool,
+    },
+}
+
+/// One effect of an operation.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct Consequence {
+    pub fate: Fate,
+    pub kind: Kind,
+    /// The name or ID of the affected object.
+    pub subject: String,
+    /// A sentence that includes the subject.
+    pub message: String,
+    /// Whether the operation is refused because of this, unless it is forced.
+    pub needs_force: bool,
+}
+
+/// What happens to an object, worst first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Fate {
+    Lost,
+    /// It stops running, or cannot start any more.
+    Stops,
+    /// It is deleted, but can be restored.
+    Kept,
+    /// It runs until it has finished.
+    Finishes,
+    /// Another node takes it over.
+    Moves,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Kind {
+    Volume,
+    Secret,
+    Blob,
+    Plan,
+    Service,
+    Instance,
+    Schedule,
+    Workflow,
+    Job,
+    Vote,
+    Logs,
+    Audit,
+}
+
+impl Fate {
+    /// The word in JSON.
+    pub fn word(self) -> &'static str {
+        match self {
+            Self::Lost => "lost",
+            Self::Stops => "stops",
+            Self::Kept => "kept",
+            Self::Finishes => "finishes",
+            Self::Moves => "moves",
+        }
+    }
+}
+
+impl Kind {
+    /// The word in JSON.
+    pub fn word(self) -> &'static str {
+        match self {
+            Self::Volume => "volume",
+            Self::Secret => "secret",
+            Self::Blob => "blob",
+            Self::Plan => "plan",
+            Self::Service => "service",
+            Self::Instance => "instance",
+            Self::Schedule => "schedule",
+            Self::Workflow => "workflow",
+            Self::Job => "job",
+            Self::Vote => "vote",
+            Self::Logs => "logs",
+            Self::Audit => "audit",
+        }
+    }
+}
+
+impl Consequence {
+    fn new(fate: Fate, kind: Kind, subject: impl ToString, message: String) -> Self {
+        Self { fate, kind, subject: subject.to_string(), message, needs_force: false }
+    }
+
+    /// A consequence for a job, a run or a workflow run. `what` continues the sentence.
+    fn of_work(fate: Fate, work: &Work, what: &str) -> Self {
+        let id = match work {
+            Work::Job(id) | Work::Run(_, id) => id.to_string(),
+            Work::WorkflowRun(_, id) => id.to_string(),
+        };
+        Self::new(fate, Kind::Job, id, format!("{work} {what}"))
+    }
+}
+
+impl Engine {
+    /// The consequences of an operation, worst first.
+    pub(crate) fn impact(&self, operation: &Operation, survey: &Survey) -> Result<Vec<Consequence>, Refusal> {
+        let mut consequences = match operation {
+            Operation::Drain(name) => self.impact_on_node(self.member(name)?, NodeOperation::Drain, survey),
+            Operation::Leave(name) => self.impact_on_node(self.member(name)?, NodeOperation::Leave, survey),
+            Operation::Remove(name) => self.impact_on_node(self.member(name)?, NodeOperation::Remove, survey),
+            Operation::DeleteService(name) => self.impact_of_service(name),
+            Operation::DeleteWorkflow(name) => self.impact_of_workflow(name),
+            Operation::DeleteSecret(name) => self.impact_of_secret(name, survey),
+            Operation::DeleteFile(name) => self.impact_of_file(name),
+            Operation::DeleteVolumes { which, now } => self.impact_of_volumes(which, *now)?,
+        };
+        consequences.sort();
+        Ok(consequences)
+    }
+}

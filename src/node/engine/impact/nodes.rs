@@ -1,0 +1,205 @@
+//! What runs on a member, and what only that member holds. Pure.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use narun_blobs::plan::replica_nodes;
+use narun_core::ids::NodeKey;
+use narun_crdt::admission::Admission;
+use narun_crdt::roster::State;
+use narun_ledger::survey::Survey;
+use narun_spec::RunMode;
+
+use super::{Consequence, Fate, Kind};
+use crate::Engine;
+use crate::services::Service;
+
+/// What happens to a member.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum NodeOperation {
+    Drain,
+    Leave,
+    Remove,
+}
+
+/// The members that cannot be relied on when a member departs.
+pub(crate) struct Absentees<'a> {
+    pub(crate) node: NodeKey,
+    /// The members that go no later than `node`, including `node`. Their copies do not count.
+    pub(crate) earlier: &'a BTreeSet<NodeKey>,
+    /// The members that may go later. They get no copies, and their copies count only if nothing better is possible.
+    pub(crate) announced: &'a BTreeSet<NodeKey>,
+}
+
+impl Absentees<'_> {
+    fn stays(&self, node: &NodeKey) -> bool {
+        !self.earlier.contains(node) && !self.announced.contains(node)
+    }
+}
+
+impl Engine {
+    pub(super) fn impact_on_node(&self, member: &Admission, how: NodeOperation, survey: &Survey) -> Vec<Consequence> {
+        let node = member.key;
+        let mut consequences = self.instances_on(&node, how);
+        consequences.extend(self.schedules_only_on(&node));
+        let (fate, what) = match how {
+            NodeOperation::Drain => (Fate::Finishes, "keeps running there until it has finished"),
+            NodeOperation::Leave => (Fate::Finishes, "finishes before the node leaves"),
+            NodeOperation::Remove => (Fate::Stops, "is stopped, and recorded as lost unless it may be rerun"),
+        };
+        consequences.extend(survey.on_node.iter().map(|work| Consequence::of_work(fate, work, what)));
+        let (earlier, announced) = ([node].into(), self.departing());
+        let copies = self.last_copies(&Absentees { node, earlier: &earlier, announced: &announced }, survey);
+        if how == NodeOperation::Drain {
+            // A drained node keeps everything, but other nodes copy its blobs so that it can be turned off.
+            consequences.extend(copies.into_iter().filter(|one| one.kind == Kind::Blob && one.fate == Fate::Moves));
+            return consequences;
+        }
+        consequences.extend(copies);
+        let volumes = self.known.volumes_on(&node).iter().filter(|held| !self.settings.discarded(&node).contains(held));
+        let left = "stays on that disk and is lost to the cluster; its service starts elsewhere with an empty volume";
+        consequences.extend(volumes.map(|held| self.of_volume(Fate::Lost, (&node, held), left)));
+        let deleted = self.known.deleted_volumes_on(&node).iter();
+        consequences
+            .extend(deleted.map(|held| self.of_volume(Fate::Lost, (&node, held), "cannot be undeleted any more")));
+        consequences.extend(self.records_on(member));
+        if self.runs.voters().contains(&node) {
+            let text = format!("the ledger vote of `{}` is handed over or given up", member.name);
+            consequences.push(Consequence::new(Fate::Moves, Kind::Vote, &member.name, text));
+        }
+        consequences
+    }
+
+    /// Whether a member other than `node` can run a service now.
+    fn has_other_node(&self, service: &Service, node: &NodeKey) -> bool {
+        self.eligible(service).iter().any(|other| other != node && self.is_up(other))
+    }
+
+    fn instances_on(&self, node: &NodeKey, how: NodeOperation) -> Vec<Consequence> {
+        let mut consequences = Vec::new();
+        for service in self.known.services_of(node).filter_map(|name| self.services.get(name)) {
+            let (fate, what) = match (service.is_movable(), self.has_other_node(service, node), how) {
+                (true, true, _) => (Fate::Moves, "moves to another node"),
+                (true, false, NodeOperation::Remove) => (Fate::Stops, "stops: no other node can run it"),
+                (true, false, _) => (Fate::Moves, "must move, but no other node can run it"),
+                (false, _, NodeOperation::Drain) => {
+                    (Fate::Stops, "is bound to the node and stops until it is uncordoned")
+                }
+                (false, ..) => (Fate::Stops, "is bound to the node and stops"),
+            };
+            let here = self.known.report(&service.name, node).into_iter().flat_map(|report| &report.instances);
+            for one in here.filter(|one| one.state() != State::Finished) {
+                let instance = format!("{}-{}", service.name, one.index);
+                consequences.push(Consequence::new(fate, Kind::Instance, &instance, format!("`{instance}` {what}")));
+            }
+        }
+        consequences
+    }
+
+    fn schedules_only_on(&self, node: &NodeKey) -> impl Iterator<Item = Consequence> {
+        let is_bound = move |service: &&Service| {
+            matches!(service.current.spec.mode, RunMode::Cron(_))
+                && !service.current.is_suspended()
+                && self.leases.candidates(&service.name).eq([node])
+        };
+        self.services.iter().filter(is_bound).map(|Service { name, .. }| {
+            let text = format!("the schedule `{name}` stops: no other node can run it");
+            Consequence::new(Fate::Stops, Kind::Schedule, name, text)
+        })
+    }
+
+    /// The logs and audit entries that only a member has.
+    fn records_on(&self, member: &Admission) -> Vec<Consequence> {
+        let name = &member.name;
+        let mut consequences = Vec::new();
+        if self.known.services_of(&member.key).next().is_some() {
+            let text = format!("the logs on `{name}` cannot be read any more; `narun logs --node {name}` prints them");
+            consequences.push(Consequence::new(Fate::Lost, Kind::Logs, name, text));
+        }
+        // A member keeps the entries that it has heard of, and nodes report only their latest ones.
+        let others = self.cluster.members().values().filter(|other| other.key != member.key);
+        let is_cut = self.known.audit_entries().values().any(|entries| entries.first().is_some_and(|it| it.number > 1));
+        let has_own = !self.known.audit_entries_on(&member.key).is_empty();
+        if let Some(since) = others.map(|other| other.at).min().filter(|since| member.at < *since)
+            && (is_cut || has_own || !self.former_members().is_empty())
+        {
+            let text =
+                format!("only `{name}` has all of the audit log before {since}; run `narun audit` there to save it");
+            consequences.push(Consequence::new(Fate::Lost, Kind::Audit, name, text));
+        }
+        consequences
+    }
+
+    /// The blobs, secrets and plans that no member that stays has. Each either [moves](Fate::Moves) or would be lost.
+    pub(crate) fn last_copies(&self, departing: &Absentees<'_>, survey: &Survey) -> Vec<Consequence> {
+        let heirs = self.heirs(departing);
+        let shown = self.shown(&departing.node);
+        let lost = |kind, subject: &dyn ToString, what: String| {
+            let text = format!("only `{shown}` has {what}, which would be lost");
+            Consequence { needs_force: true, ..Consequence::new(Fate::Lost, kind, subject.to_string(), text) }
+        };
+        let consequence = |fate, kind, subject: &dyn ToString, what: String| match fate {
+            Fate::Lost => lost(kind, subject, what),
+            _ => Consequence::new(fate, kind, subject.to_string(), format!("{what} is copied to other nodes")),
+        };
+        let mut consequences = Vec::new();
+        let blobs = self.needs().into_keys().filter_map(|hash| {
+            let own = self.copies.holds(&hash).then_some(self.me);
+            let holders = self.known.holders(&hash).copied().chain(own).collect();
+            Some((hash, self.fate(&holders, departing, !heirs.is_empty())?))
+        });
+        let blobs: Vec<_> = blobs.filter(|_| !bug!(BlobsNotHandedOver)).collect();
+        let references = if blobs.is_empty() { BTreeMap::new() } else { self.references() };
+        for (hash, fate) in blobs {
+            let Some((referred, why)) = references.get(&hash).and_then(|it| Some((it, it.references.first()?))) else {
+                continue;
+            };
+            let name = referred.name(&hash);
+            consequences.push(consequence(fate, Kind::Blob, &name, format!("the data of {why} (`{name}`)")));
+        }
+        for (name, secret) in self.secrets.all() {
+            let readers = secret.readers.iter().map(|reader| reader.node).collect();
+            let has_heir = heirs.iter().any(|heir| secret.nodes.is_empty() || secret.nodes.contains(heir));
+            let fate = self.fate(&readers, departing, has_heir);
+            consequences.extend(fate.map(|fate| consequence(fate, Kind::Secret, name, format!("the secret `{name}`"))));
+        }
+        for plan in survey.plans.iter().filter(|_| !bug!(PlansNotResealed)) {
+            let what = format!("the plan of run `{}` of `{}`", plan.run, plan.workflow);
+            let fate = self.fate(&self.readers_of_plan(plan), departing, !heirs.is_empty());
+            consequences.extend(fate.map(|fate| consequence(fate, Kind::Plan, &plan.run, what)));
+        }
+        consequences
+    }
+
+    /// The members that can take something over.
+    fn heirs(&self, departing: &Absentees<'_>) -> Vec<NodeKey> {
+        let members = self.cluster.members().values().filter(|member| member.role.carries_work());
+        members.map(|member| member.key).filter(|node| departing.stays(node) && self.is_up(node)).collect()
+    }
+
+    /// What a departure does to something that these nodes hold. `None` if the departure does not endanger it.
+    fn fate(&self, holders: &BTreeSet<NodeKey>, departing: &Absentees<'_>, has_heir: bool) -> Option<Fate> {
+        let members = || holders.iter().filter(|node| self.cluster.is_member(node));
+        if !holders.contains(&departing.node) || members().any(|node| departing.stays(node) && self.is_up(node)) {
+            None
+        } else if has_heir && members().any(|node| self.is_up(node)) {
+            Some(Fate::Moves)
+        } else {
+            members().all(|node| departing.earlier.contains(node)).then_some(Fate::Lost)
+        }
+    }
+
+    /// How many copies of a member's blobs the members that stay have yet to fetch.
+    pub(crate) fn missing_copies(&self, departing: &Absentees<'_>) -> usize {
+        let nodes = self.blob_holders();
+        let held = self.needs().into_keys().filter(|hash| self.known.holders(hash).any(|it| *it == departing.node));
+        let missing = held.map(|hash| {
+            let lacks = |node: &&NodeKey| self.known.holders(&hash).all(|holder| holder != *node);
+            replica_nodes(&hash, &nodes)
+                .iter()
+                .filter(|node| departing.stays(node) && self.is_up(node))
+                .filter(lacks)
+                .count()
+        });
+        missing.sum()
+    }
+}

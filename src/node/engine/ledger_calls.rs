@@ -1,0 +1,82 @@
+//! Requests to the ledger other than the runner's, and the dispatch of their responses. Pure.
+
+use std::collections::BTreeMap;
+
+use narun_core::ids::{NodeKey, WorkflowRunId};
+use narun_core::time::Mono;
+use narun_ledger::question::{Answer, Question};
+use narun_ledger::survey::Survey;
+
+use crate::Engine;
+use crate::effect::Effect;
+use crate::input::Request;
+use crate::out::Out;
+
+/// The first request ID. The runner's IDs count up from 0, and those of `preDeploy` from 2^63.
+const FIRST: u64 = 1 << 62;
+
+/// The purpose of a request.
+#[derive(Debug)]
+pub(crate) enum Call {
+    /// A survey that a client's request needs.
+    ForRequest(u64, Box<Request>),
+    /// The periodic survey.
+    Checkup,
+    /// A command of the workflow start with this number.
+    Start(u64),
+    /// The run of a waiting plan, with the index of the plan's step.
+    Plan(WorkflowRunId, u32),
+    /// The voters, requested at this time.
+    Voters(Mono),
+    /// A survey for the departure of a member, requested at this time.
+    Departure(NodeKey, Mono),
+    /// The command that orders a departure, with the departure's ID.
+    Depart(NodeKey, u64),
+    /// The response does not matter.
+    Ignored,
+}
+
+/// The outstanding requests. The ledger responds to each within seconds, if only that it is unavailable.
+#[derive(Debug, Default)]
+pub(crate) struct Calls {
+    open: BTreeMap<u64, Call>,
+    count: u64,
+}
+
+impl Calls {
+    pub(crate) fn take(&mut self, id: u64) -> Option<Call> {
+        self.open.remove(&id)
+    }
+}
+
+impl Engine {
+    pub(crate) fn call(&mut self, call: Call, question: Question, out: &mut Out) {
+        let id = FIRST + self.calls.count;
+        self.calls.count += 1;
+        self.calls.open.insert(id, call);
+        out.act(Effect::AskLedger { id, question });
+    }
+
+    /// Whether the ledger knows surveys and has responded recently.
+    pub(crate) fn may_survey(&self) -> bool {
+        self.runs.runner().is_upgraded() && !self.runs.is_ledger_silent()
+    }
+
+    pub(crate) fn call_answered(&mut self, call: Call, answer: Answer, out: &mut Out) {
+        self.checkup.note(&answer);
+        if let Answer::Survey(survey) = &answer {
+            self.reseal_plans(&survey.plans, out);
+        }
+        match (call, answer) {
+            (Call::ForRequest(id, request), Answer::Survey(survey)) => self.execute(id, *request, &survey, out),
+            (Call::ForRequest(id, request), _) => self.execute(id, *request, &Survey::default(), out),
+            (Call::Checkup, _) => self.search_problems(),
+            (Call::Start(number), answer) => self.start_answered(number, answer, out),
+            (Call::Plan(run, step), answer) => self.plan_found((run, step), answer, out),
+            (Call::Voters(asked), answer) => self.handover.voters_answered(self.now.mono, asked, answer),
+            (Call::Departure(node, asked), answer) => self.handover.survey_answered(&node, asked, answer),
+            (Call::Depart(node, id), answer) => self.handover.depart_answered(self.now.mono, (&node, id), answer),
+            (Call::Ignored, _) => {}
+        }
+    }
+}

@@ -1,0 +1,368 @@
+//! Starts workflow runs, for clients, triggers and slots alike. Pure.
+//!
+//! A start turns each step into a job, a few per turn, and then sends the run to the ledger. The ledger shows the run
+//! only once it has all steps, and the engine completes a start even if its client has gone. A run therefore starts
+//! whole or not at all.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+use rand::RngExt;
+
+use narun_core::ids::{RunId, ServiceName, WorkflowRunId};
+use narun_core::image::Image;
+use narun_core::refusal::{Refusal, RefusalCode};
+use narun_core::time::Mono;
+use narun_crdt::workflow_file::WorkflowFile;
+use narun_ledger::command::{Command, CommandError, Reply};
+use narun_ledger::question::{Answer, Question};
+use narun_ledger::run::Run;
+use narun_ledger::runner::Permit;
+use narun_ledger::workflow_run::retry::{check_retry, retry_of, reusable_steps};
+use narun_ledger::workflow_run::{NewWorkflowRun, WorkflowRun, WorkflowRunStep, assembly};
+use narun_spec::workflow::flat::{Flat, flat};
+use narun_spec::workflow::recipe::Archive;
+use narun_spec::workflow::{Step, Work, Workflow};
+
+use crate::Engine;
+use crate::blobs::names::{NOT_STORED, named};
+use crate::effect::Response;
+use crate::input::{Cause, StartWorkflow, Starter, Submission};
+use crate::ledger_calls::Call;
+use crate::out::Out;
+
+/// Maximum starts in progress for clients: as many as the ledger has open runs.
+const STARTS_MAX: usize = 1_000;
+
+/// Maximum steps that become jobs in one turn, so that a large matrix does not delay the node's other work.
+const STEPS_PER_TURN: usize = 32;
+
+/// Maximum attempts of a client's command whose outcome is unknown. The ledger applies it only once.
+const TRIES_MAX: u32 = 3;
+
+/// The delay before the command of a slot is sent again.
+const SEND_AGAIN: Duration = Duration::from_millis(500);
+
+/// The starts in progress, numbered in the order of their arrival.
+#[derive(Debug, Default)]
+pub(crate) struct Starts {
+    /// Only the first of these is being prepared, which limits the memory that starts take.
+    queued: VecDeque<(Start, Option<Preparation>)>,
+    sending: BTreeMap<u64, Sending>,
+    count: u64,
+}
+
+#[derive(Debug)]
+struct Start {
+    /// The inputs are not validated before the preparation.
+    new: NewWorkflowRun,
+    /// The run that this one retries.
+    before: Option<Box<WorkflowRun>>,
+    client: Client,
+}
+
+/// Who learns the outcome of a start.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Client {
+    /// A request for a run.
+    Request(u64),
+    /// A request for the preparation alone.
+    Check(u64),
+    /// A trigger's request. No user sees the response, so a run that cannot start is recorded as a failed run.
+    Trigger(u64),
+    /// The runner's attempt of a slot. Failures are recorded as for a trigger.
+    Slot(RunId),
+}
+
+#[derive(Debug)]
+struct Preparation {
+    /// The remaining steps, each with its scope and whether it takes over the result of the earlier run.
+    rest: VecDeque<(Step, u32, bool)>,
+    steps: Vec<WorkflowRunStep>,
+    /// The stored programs that steps have named so far.
+    images: BTreeMap<String, Vec<Image>>,
+}
+
+#[derive(Debug)]
+struct Sending {
+    id: WorkflowRunId,
+    client: Client,
+    commands: VecDeque<Command>,
+    /// How often the first command was sent.
+    tries: u32,
+    /// When to send the first command, or `None` while its response is outstanding.
+    due: Option<Mono>,
+}
+
+impl Starts {
+    pub(crate) fn next_deadline(&self, now: Mono) -> Option<Mono> {
+        let next_turn = (!self.queued.is_empty()).then(|| now + Duration::from_millis(1));
+        self.sending.values().filter_map(|sending| sending.due).chain(next_turn).min()
+    }
+}
+
+fn invalid(text: impl ToString) -> Refusal {
+    Refusal::new(RefusalCode::Invalid, text.to_string())
+}
+
+impl Engine {
+    pub(crate) fn start_workflow(&mut self, request: u64, start: StartWorkflow, out: &mut Out) {
+        let StartWorkflow { name, inputs, key, by, cause } = start;
+        let id = WorkflowRunId(self.rng.random());
+        let mut new = match self.new_run(id, &name, by) {
+            Ok(new) => new,
+            Err(refusal) => return out.answer(request, Err(refusal)),
+        };
+        new.request = key.map_or(new.request, |key| assembly::request_id(name.as_str(), &key));
+        new.is_unattended = cause != Cause::User;
+        let client = match cause {
+            Cause::User | Cause::Webhook => Client::Request(request),
+            Cause::Event(causes) => {
+                new.causes = causes;
+                Client::Trigger(request)
+            }
+            Cause::Slot(slot, overlap) => {
+                (new.slot, new.overlap) = (Some(slot), overlap);
+                Client::Trigger(request)
+            }
+        };
+        match inputs {
+            Ok(inputs) => self.queue_start(Start { new: NewWorkflowRun { inputs, ..new }, before: None, client }, out),
+            Err(error) => self.cannot_start(Start { new, before: None, client }, invalid(error), out),
+        }
+    }
+
+    pub(crate) fn retry_workflow(&mut self, request: u64, before: Box<WorkflowRun>, by: Starter, out: &mut Out) {
+        if let Err(refusal) = check_retry(&before) {
+            return out.answer(request, Err(refusal));
+        }
+        let new = retry_of(&before.new, WorkflowRunId(self.rng.random()), by.owner, self.now.wall);
+        let new = NewWorkflowRun { person: by.person, ..new };
+        self.queue_start(Start { new, before: Some(before), client: Client::Request(request) }, out);
+    }
+
+    pub(crate) fn check_workflow(&mut self, request: u64, text: String, out: &mut Out) {
+        let (at, by, name) = (self.now.wall, String::new(), ServiceName::new("check").expect("it is a name"));
+        let file = WorkflowFile { number: 0, text, at, by, is_paused: false, scheduled_since: None };
+        let new = assembly::new_run(WorkflowRunId([0; 16]), &name, &file, String::new(), at);
+        self.queue_start(Start { new, before: None, client: Client::Check(request) }, out);
+    }
+
+    /// Starts the workflow run of a slot that this node has claimed.
+    pub(crate) fn start_slot(&mut self, name: &ServiceName, attempt: RunId, run: &Run, out: &mut Out) {
+        let client = Client::Slot(attempt);
+        match self.new_run(WorkflowRunId(attempt.0), name, Starter::trigger("schedule")) {
+            Ok(new) => {
+                let new = NewWorkflowRun { claim: Some((run.id, run.fence)), is_unattended: true, ..new };
+                self.starts.queued.push_back((Start { new, before: None, client }, None));
+            }
+            Err(refusal) => self.end_start(client, Err(refusal), out),
+        }
+    }
+
+    fn new_run(&self, id: WorkflowRunId, name: &ServiceName, by: Starter) -> Result<NewWorkflowRun, Refusal> {
+        let missing = || Refusal::new(RefusalCode::NotFound, format!("no workflow `{name}`"));
+        let file = &self.workflows.get(name).ok_or_else(missing)?.file;
+        Ok(NewWorkflowRun { person: by.person, ..assembly::new_run(id, name, file, by.owner, self.now.wall) })
+    }
+
+    fn queue_start(&mut self, start: Start, out: &mut Out) {
+        if self.starts.queued.len() + self.starts.sending.len() >= STARTS_MAX {
+            let text = format!("this node is already starting {STARTS_MAX} workflow runs");
+            return self.end_start(start.client, Err(Refusal::new(RefusalCode::Limit, text).hint("try again")), out);
+        }
+        self.starts.queued.push_back((start, None));
+    }
+
+    pub(crate) fn settle_starts(&mut self, out: &mut Out) {
+        let mut budget = STEPS_PER_TURN;
+        while budget > 0
+            && let Some((mut start, preparation)) = self.starts.queued.pop_front()
+        {
+            let preparation = preparation.map_or_else(|| self.begin_preparation(&mut start), Ok);
+            budget -= 1;
+            match preparation.and_then(|preparation| self.prepare_steps(&start, preparation, &mut budget)) {
+                Ok(preparation) if !preparation.rest.is_empty() => {
+                    self.starts.queued.push_front((start, Some(preparation)));
+                }
+                Ok(_) if let Client::Check(request) = start.client => {
+                    out.answer(request, Ok(Response::WorkflowChecked))
+                }
+                Ok(preparation) => self.send_run(start, preparation.steps),
+                Err(refusal) => self.cannot_start(start, refusal, out),
+            }
+        }
+        let now = self.now.mono;
+        let due = self.starts.sending.iter_mut().filter_map(|(number, sending)| {
+            sending.due.take_if(|due| *due <= now)?;
+            sending.tries += 1;
+            Some((*number, sending.commands.front()?.clone()))
+        });
+        for (number, command) in due.collect::<Vec<_>>() {
+            self.call(Call::Start(number), Question::Propose(command), out);
+        }
+    }
+
+    /// Parses the workflow, validates the inputs and includes the workflows that it uses.
+    fn begin_preparation(&self, start: &mut Start) -> Result<Preparation, Refusal> {
+        let workflow = Workflow::parse(&start.new.text).map_err(|mistakes| {
+            invalid(format!("this version of narun cannot run the workflow:\n{mistakes}")).hint("deploy it again")
+        })?;
+        if start.before.is_none() && !matches!(start.client, Client::Check(_)) {
+            start.new.inputs = workflow.inputs_of(&std::mem::take(&mut start.new.inputs)).map_err(invalid)?;
+        }
+        let known = |name: &str| {
+            let known = self.workflows.values().find(|known| known.name.as_str() == name);
+            let known = known.ok_or_else(|| format!("there is no workflow `{name}`"))?;
+            Workflow::parse(&known.file.text).map_err(|mistakes| format!("`{name}`: {mistakes}"))
+        };
+        let Flat { steps, scopes } = flat(&workflow, &known).map_err(invalid)?;
+        start.new.scopes = scopes;
+        let is_stored = |archive: Archive| self.known.holders(&archive.hash).any(|node| self.is_up(node));
+        let reused = start.before.as_ref().map(|before| reusable_steps(&steps, before, &is_stored)).unwrap_or_default();
+        let reused = reused.into_iter().chain(std::iter::repeat(false));
+        let rest = steps.into_iter().zip(reused).map(|((step, scope), is_reused)| (step, scope, is_reused)).collect();
+        Ok(Preparation { rest, steps: Vec::new(), images: BTreeMap::new() })
+    }
+
+    /// Prepares at least one step, and more until `budget` is used up.
+    fn prepare_steps(
+        &mut self,
+        start: &Start,
+        mut so_far: Preparation,
+        budget: &mut usize,
+    ) -> Result<Preparation, Refusal> {
+        let is_upgraded = self.runs.runner().is_upgraded();
+        while let Some((step, scope, is_reused)) = so_far.rest.pop_front() {
+            let reused = start.before.as_ref().and_then(|before| before.steps.get(so_far.steps.len()));
+            let mut prepared = assembly::new_step(&step, scope, reused.filter(|_| is_reused), None);
+            let in_step =
+                |refusal: Refusal| Refusal { message: format!("step `{}`: {}", step.name, refusal.message), ..refusal };
+            match &step.work {
+                Work::Job { spec, recipe } if !is_reused => {
+                    let images = self.images_named(&recipe.image, &mut so_far.images).map_err(in_step)?;
+                    let submission = Submission { spec: (**spec).clone(), images, files: Vec::new() };
+                    let job = self.prepare_job(submission, true).map_err(in_step)?;
+                    prepared = assembly::new_step(&step, scope, None, Some(job));
+                    let is_included_apply = is_upgraded && scope > 0 && step.applies.is_some();
+                    prepared.defined_in = ServiceName::new(&recipe.workflow).ok().filter(|_| is_included_apply);
+                }
+                Work::Job { .. } | Work::Approval(_) => {}
+                Work::Uses { workflow, .. } => {
+                    return Err(invalid(format!("the steps of `{workflow}` were not expanded")));
+                }
+            }
+            so_far.steps.push(prepared);
+            if is_upgraded {
+                assembly::share_body(&mut so_far.steps);
+            }
+            let Some(rest) = budget.checked_sub(1) else { break };
+            *budget = rest;
+        }
+        Ok(so_far)
+    }
+
+    /// The images of a step's stored program, for all platforms; empty if the step has none.
+    fn images_named(&self, name: &str, known: &mut BTreeMap<String, Vec<Image>>) -> Result<Vec<Image>, Refusal> {
+        if !name.is_empty() && !known.contains_key(name) {
+            let images = named(&self.stored_programs(), name).map_err(|error| invalid(error).hint(NOT_STORED))?;
+            known.insert(name.to_owned(), images);
+        }
+        Ok(known.get(name).cloned().unwrap_or_default())
+    }
+
+    fn cannot_start(&mut self, start: Start, refusal: Refusal, out: &mut Out) {
+        match start.client {
+            Client::Request(_) | Client::Check(_) => self.end_start(start.client, Err(refusal), out),
+            Client::Trigger(_) | Client::Slot(_) => {
+                let step = assembly::failed_start(refusal.message, self.now.wall);
+                self.send_run(start, vec![step]);
+            }
+        }
+    }
+
+    fn send_run(&mut self, Start { mut new, client, .. }: Start, mut steps: Vec<WorkflowRunStep>) {
+        let is_upgraded = self.runs.runner().is_upgraded();
+        if !is_upgraded {
+            (new.original, new.is_unattended) = (None, false);
+        }
+        assembly::link_jobs(&new, &mut steps);
+        let (id, commands) = (new.id, assembly::commands(new, steps, is_upgraded).into());
+        self.starts.count += 1;
+        self.starts
+            .sending
+            .insert(self.starts.count, Sending { id, client, commands, tries: 0, due: Some(self.now.mono) });
+    }
+
+    pub(crate) fn start_answered(&mut self, number: u64, answer: Answer, out: &mut Out) {
+        let Some(mut sending) = self.starts.sending.remove(&number) else { return };
+        let now = self.now.mono;
+        let outcome = match answer {
+            // The request was made before, or an earlier slot is still running.
+            Answer::Applied { reply: Reply::Submitted(ids), .. } if ids != [RunId(sending.id.0)] => {
+                Some(Ok(ids.first().map_or(sending.id, |id| WorkflowRunId(id.0))))
+            }
+            Answer::Applied { reply: Reply::Skipped(open), .. } => Some(Ok(WorkflowRunId(open.0))),
+            Answer::Applied { reply: Reply::Refused(error), .. } => Some(Err(refused(&error))),
+            Answer::Applied { .. } => {
+                sending.commands.pop_front();
+                (sending.tries, sending.due) = (0, Some(now));
+                sending.commands.is_empty().then_some(Ok(sending.id))
+            }
+            _ if let Client::Slot(attempt) = sending.client => {
+                sending.due = Some(now + SEND_AGAIN);
+                let is_over = self.runs.runner().permit(now, &attempt) == Permit::Gone;
+                is_over.then(|| Err(refused(&CommandError::PassedOver)))
+            }
+            Answer::Unknown if sending.tries < TRIES_MAX => {
+                sending.due = Some(now);
+                None
+            }
+            answer => {
+                let is_in_doubt = sending.commands.len() == 1 && (answer == Answer::Unknown || sending.tries > 1);
+                Some(Err(unavailable(is_in_doubt.then_some(sending.id))))
+            }
+        };
+        match outcome {
+            Some(outcome) => self.end_start(sending.client, outcome, out),
+            None => drop(self.starts.sending.insert(number, sending)),
+        }
+    }
+
+    fn end_start(&mut self, client: Client, outcome: Result<WorkflowRunId, Refusal>, out: &mut Out) {
+        match client {
+            Client::Request(id) | Client::Check(id) | Client::Trigger(id) => {
+                out.answer(id, outcome.map(Response::WorkflowStarted));
+            }
+            Client::Slot(attempt) => {
+                self.runs.workflow_started(self.now, attempt, outcome.map(drop).map_err(|refusal| refusal.message));
+            }
+        }
+    }
+}
+
+fn refused(error: &CommandError) -> Refusal {
+    let refusal = |code, why: &dyn std::fmt::Display| Refusal::new(code, format!("cannot start the workflow: {why}"));
+    match error {
+        CommandError::Full => {
+            refusal(RefusalCode::Limit, &"the ledger has reached its limit of unfinished workflow runs")
+                .hint("`narun workflow runs --state running,waiting` lists them; cancel those that are not needed")
+        }
+        CommandError::Retried(id) => {
+            refusal(RefusalCode::Conflict, error).hint(format!("see `narun workflow info {id}`"))
+        }
+        CommandError::NoJob => {
+            refusal(RefusalCode::Conflict, &"another node has received the same request").hint("repeat the request")
+        }
+        error => refusal(RefusalCode::Conflict, error),
+    }
+}
+
+/// The refusal if the ledger does not respond. `in_doubt` is the run if the ledger may have accepted it.
+fn unavailable(in_doubt: Option<WorkflowRunId>) -> Refusal {
+    let text = match in_doubt {
+        Some(id) => format!("the ledger has not confirmed the run `{id}`, which may have started"),
+        None => "cannot start the workflow: a majority of the ledger's voters does not respond".to_owned(),
+    };
+    Refusal::new(RefusalCode::Unavailable, text).hint("`narun status` shows the voters and which of them are down")
+}

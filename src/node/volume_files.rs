@@ -1,0 +1,123 @@
+//! Lists, deletes and restores the folders of volumes. Shell.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::io;
+use std::path::Path;
+use std::time::Duration;
+
+use narun_core::ids::{VolumeId, VolumeName};
+use narun_core::layout::{Layout, owner_of};
+use narun_core::time::Wall;
+use narun_crdt::roster::HeldVolume;
+use narun_engine::effect::VolumeChange;
+use narun_engine::input::FilesEvent;
+use narun_folders::quota;
+
+use crate::host_files::{names, put_one_aside, remove_gone};
+
+/// The delay after a failed change, which the engine repeats as soon as it sees the listing.
+const AFTER_FAILURE: Duration = Duration::from_secs(2);
+
+/// All volumes on the disk.
+pub(crate) fn list(layout: &Layout) -> FilesEvent {
+    let deleted = names(&layout.deleted_volumes()).filter_map(|folder| {
+        let (rest, at) = folder.rsplit_once('@')?;
+        let (owner, name) = rest.rsplit_once('@')?;
+        let (instance, origin) = owner_of(owner)?;
+        let id = VolumeId { instance, origin, name: VolumeName::new(name).ok()? };
+        Some(HeldVolume { id, since: Wall(at.parse().ok()?) })
+    });
+    FilesEvent::Volumes { present: volumes(layout), deleted: deleted.collect() }
+}
+
+/// Carries out the changes, and lists the volumes afterwards.
+pub(crate) fn change(layout: &Layout, changes: &[(VolumeId, VolumeChange)]) -> FilesEvent {
+    let mut has_failed = false;
+    for (id, change) in changes {
+        let (present, deleted) = (layout.volume(id), |at: &Wall| layout.deleted_volume(id, *at));
+        let done = match change {
+            VolumeChange::Remove => put_one_aside(&present, &layout.volumes()),
+            VolumeChange::Purge(at) => put_one_aside(&deleted(at), &layout.volumes()),
+            VolumeChange::SetAside(at) => move_volume(&present, &deleted(at)),
+            VolumeChange::Restore(at) => move_volume(&deleted(at), &present),
+        };
+        match done {
+            Ok(()) => tracing::info!(volume = %id, ?change, "changed a volume"),
+            Err(error) => {
+                tracing::warn!(volume = %id, ?change, %error, "cannot change a volume");
+                has_failed = true;
+            }
+        }
+    }
+    // Delete in the background, because there may be many files.
+    let owned = layout.clone();
+    std::thread::spawn(move || remove_gone(&owned));
+    if has_failed {
+        std::thread::sleep(AFTER_FAILURE);
+    }
+    list(layout)
+}
+
+/// Renames a volume's folder. Fails if the target has any content.
+fn move_volume(from: &Path, to: &Path) -> io::Result<()> {
+    let has_quota = quota::of(from).is_some();
+    to.parent().map_or(Ok(()), fs::create_dir_all)?;
+    fs::rename(from, to)?;
+    // A quota belongs to a path. The moved files must not count for a new volume at the old one.
+    if has_quota { quota::limit(to, Some(0)) } else { Ok(()) }
+}
+
+fn volumes(layout: &Layout) -> BTreeSet<VolumeId> {
+    let of_instance = |folder: String| {
+        let owner = owner_of(&folder).into_iter();
+        let folder = layout.volumes().join(folder);
+        owner.flat_map(move |(instance, origin)| {
+            let is_folder = |name: &String| folder.join(name).symlink_metadata().is_ok_and(|found| found.is_dir());
+            let found: Vec<String> = names(&folder).filter(is_folder).collect();
+            found.into_iter().filter_map(move |name| {
+                Some(VolumeId { instance: instance.clone(), origin, name: VolumeName::new(&name).ok()? })
+            })
+        })
+    };
+    names(&layout.volumes()).flat_map(of_instance).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use narun_core::ids::{InstanceId, ServiceName};
+
+    use super::*;
+
+    fn id(origin: u32, name: &str) -> VolumeId {
+        let instance = InstanceId { service: ServiceName::new("db").unwrap(), index: 0 };
+        VolumeId { instance, origin, name: VolumeName::new(name).unwrap() }
+    }
+
+    fn found(present: &[VolumeId], deleted: &[(VolumeId, u64)]) -> FilesEvent {
+        let deleted = deleted.iter().map(|(id, at)| HeldVolume { id: id.clone(), since: Wall(*at) });
+        FilesEvent::Volumes { present: present.iter().cloned().collect(), deleted: deleted.collect() }
+    }
+
+    #[test]
+    fn volumes_are_found_set_aside_restored_and_removed() {
+        let root = tempfile::tempdir().unwrap();
+        let layout = Layout::new(root.path());
+        let all = [id(0, "data"), id(4, "data"), id(4, "wal")];
+        all.iter().for_each(|id| fs::create_dir_all(layout.volume(id)).unwrap());
+        fs::create_dir_all(layout.volumes().join("lost+found")).unwrap();
+        fs::write(layout.volumes().join("db-0/note"), "").unwrap();
+        let [old, data, wal] = all.clone();
+        fs::write(layout.volume(&data).join("orders"), "one").unwrap();
+        assert_eq!(list(&layout), found(&all, &[]));
+
+        let changes = [(data.clone(), VolumeChange::SetAside(Wall(7))), (old, VolumeChange::Remove)];
+        assert_eq!(change(&layout, &changes), found(std::slice::from_ref(&wal), &[(data.clone(), 7)]));
+
+        let changes = [(data.clone(), VolumeChange::Restore(Wall(7))), (wal.clone(), VolumeChange::SetAside(Wall(8)))];
+        assert_eq!(change(&layout, &changes), found(std::slice::from_ref(&data), &[(wal.clone(), 8)]));
+        assert_eq!(fs::read_to_string(layout.volume(&data).join("orders")).unwrap(), "one");
+
+        assert_eq!(change(&layout, &[(wal, VolumeChange::Purge(Wall(8)))]), found(&[data], &[]));
+    }
+}

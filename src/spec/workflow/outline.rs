@@ -1,0 +1,51 @@
+//! A workflow without the definitions of its steps, which a matrix can make large. Pure.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use narun_core::ids::{FileName, SecretName, ServiceName};
+
+use super::triggers::Triggers;
+use super::{Input, Work, Workflow};
+
+/// What starts a workflow, and what its steps need.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Outline {
+    pub description: String,
+    pub inputs: Vec<Input>,
+    pub triggers: Triggers,
+    /// The names of the steps. A matrix counts once.
+    pub steps: Vec<String>,
+    /// Each secret with the names under which steps use it, which `--for` of the secret must allow.
+    pub secrets: BTreeMap<SecretName, BTreeSet<ServiceName>>,
+    /// The shared files that steps mount.
+    pub files: BTreeSet<FileName>,
+    /// The names of the stored programs that steps run.
+    pub images: BTreeSet<String>,
+    /// The workflows that steps include.
+    pub uses: BTreeSet<String>,
+}
+
+impl Outline {
+    pub fn of(workflow: &Workflow) -> Self {
+        let Workflow { name: _, description, inputs, triggers, steps } = workflow;
+        let (description, inputs, triggers) = (description.clone(), inputs.clone(), triggers.clone());
+        let mut outline = Self { description, inputs, triggers, ..Self::default() };
+        for step in steps {
+            if outline.steps.last() != Some(&step.name) {
+                outline.steps.push(step.name.clone());
+            }
+            match &step.work {
+                Work::Job { spec, recipe } => {
+                    for secret in spec.secrets() {
+                        outline.secrets.entry(secret.clone()).or_default().insert(spec.name.clone());
+                    }
+                    outline.files.extend(spec.files().cloned());
+                    outline.images.extend(Some(recipe.image.clone()).filter(|image| !image.is_empty()));
+                }
+                Work::Uses { workflow, .. } => drop(outline.uses.insert(workflow.clone())),
+                Work::Approval(_) => {}
+            }
+        }
+        outline
+    }
+}
