@@ -4,12 +4,14 @@
 //! and in its sandbox, and the crate writes nothing outside the directory.
 
 use std::collections::BTreeMap;
-use std::fs::{self, File};
+use std::fs::{self, File, Metadata};
 use std::io::{self, BufReader, BufWriter, Write};
 use std::path::{Component, Path, PathBuf};
 
 use glob::{MatchOptions, Pattern};
 use tar::{Archive, Builder};
+
+use crate::conflicts;
 
 /// Returns the paths in the current directory that match the patterns, and the patterns without a match.
 pub(crate) fn find(patterns: &[String]) -> Result<(Vec<PathBuf>, Vec<&str>), String> {
@@ -43,8 +45,7 @@ pub(crate) fn pack(paths: &[PathBuf], archive: &Path) -> Result<(), String> {
 
 /// The files and directories that match a pattern.
 fn matching(pattern: &str) -> io::Result<Vec<PathBuf>> {
-    let parts = Path::new(pattern).components().filter(|part| *part != Component::CurDir);
-    let path: PathBuf = parts.clone().collect();
+    let path: PathBuf = Path::new(pattern).components().filter(|part| *part != Component::CurDir).collect();
     if path.as_os_str().is_empty() {
         return fs::read_dir(".")?.map(|entry| entry.map(|entry| entry.file_name().into())).collect();
     }
@@ -53,10 +54,28 @@ fn matching(pattern: &str) -> io::Result<Vec<PathBuf>> {
         return Ok(vec![path]);
     }
     let pattern = Pattern::new(&path.to_string_lossy()).map_err(io::Error::other)?;
-    let is_plain = |part: &Component<'_>| !part.as_os_str().to_string_lossy().contains(['*', '?', '[']);
     let mut found = Vec::new();
-    look(&parts.take_while(is_plain).collect::<PathBuf>(), &pattern, &mut found);
+    look(&literal_prefix(&path), &pattern, &mut found);
     Ok(found)
+}
+
+/// The components of a pattern before the first component with a wildcard.
+pub(crate) fn literal_prefix(pattern: &Path) -> PathBuf {
+    let is_literal = |part: &Component<'_>| !part.as_os_str().to_string_lossy().contains(['*', '?', '[']);
+    pattern.components().take_while(is_literal).collect()
+}
+
+/// The metadata of the paths and of everything below them. Skips unreadable entries and follows no symbolic links.
+pub(crate) fn walk(mut paths: Vec<PathBuf>) -> BTreeMap<PathBuf, Metadata> {
+    let mut found = BTreeMap::new();
+    while let Some(path) = paths.pop() {
+        let Ok(metadata) = fs::symlink_metadata(&path) else { continue };
+        if metadata.is_dir() {
+            paths.extend(fs::read_dir(&path).into_iter().flatten().flatten().map(|entry| entry.path()));
+        }
+        found.insert(path, metadata);
+    }
+    found
 }
 
 /// Adds the matches in a directory tree. Symbolic links are not followed, because they may loop or lead outside the
@@ -84,13 +103,8 @@ pub(crate) fn unpack_all(archives: &Path) -> Result<(), String> {
     let list = || fs::read_dir(archives)?.map(|entry| entry.map(|entry| entry.path())).collect::<io::Result<Vec<_>>>();
     let mut all = list().map_err(|error| failed(&error))?;
     all.sort_unstable();
-    if all.len() > 1
-        && let Some(path) = in_several(&all).map_err(|error| failed(&error))?
-    {
-        return Err(format!(
-            "several steps in `artifacts-from` produced different versions of `{}`: use a distinct name in each, for example with `$NARUN_MATRIX_...`",
-            path.display()
-        ));
+    if all.len() > 1 {
+        conflicts::check(&conflicts::listings(&all).map_err(|error| failed(&error))?)?;
     }
     let unpack = |archive: PathBuf| {
         Archive::new(BufReader::new(File::open(&archive)?)).unpack(".")?;
@@ -98,27 +112,6 @@ pub(crate) fn unpack_all(archives: &Path) -> Result<(), String> {
         fs::remove_file(archive)
     };
     all.into_iter().try_for_each(unpack).map_err(|error| failed(&error))
-}
-
-/// Finds a file whose content differs between archives.
-fn in_several(archives: &[PathBuf]) -> io::Result<Option<PathBuf>> {
-    let mut known: BTreeMap<PathBuf, blake3::Hash> = BTreeMap::new();
-    for archive in archives {
-        let mut archive = Archive::new(BufReader::new(File::open(archive)?));
-        for entry in archive.entries()? {
-            let entry = entry?;
-            if !entry.header().entry_type().is_file() {
-                continue;
-            }
-            let path = entry.path()?.into_owned();
-            let hash = blake3::Hasher::new().update_reader(entry)?.finalize();
-            if known.get(&path).is_some_and(|known| *known != hash) {
-                return Ok(Some(path));
-            }
-            known.insert(path, hash);
-        }
-    }
-    Ok(None)
 }
 
 #[cfg(test)]

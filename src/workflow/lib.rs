@@ -9,6 +9,7 @@
 
 mod archive;
 mod checkout;
+pub mod conflicts;
 mod program;
 pub mod setting;
 

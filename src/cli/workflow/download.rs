@@ -64,9 +64,10 @@ impl Download {
             });
         }
         let (mut names, has_several) = (Vec::new(), steps.len() > 1);
-        for step in steps {
+        let titles: Vec<String> = steps.iter().copied().map(title).collect();
+        for (step, directory) in steps.into_iter().zip(directory_names(&titles)) {
             let (name, size) = (title(step), step.artifacts_size.unwrap_or_default());
-            let to = if has_several { self.to.join(name.replace('/', "-")) } else { self.to.clone() };
+            let to = if has_several { self.to.join(directory) } else { self.to.clone() };
             std::fs::create_dir_all(&to)
                 .map_err(|error| Failure::failed(format!("cannot create the directory `{}`: {error}", to.display())))?;
             let mut part = tempfile::tempfile_in(&to).map_err(|error| self.failed(&error))?;
@@ -79,13 +80,13 @@ impl Download {
                 progress.sent(piece.len());
             }
             progress.done();
-            if let Some(path) = in_the_way(&mut part, &to).map_err(|error| self.failed(&error))?.filter(|_| !self.force)
-            {
-                return Err(Failure::failed(format!(
-                    "`{}` already exists; no artifacts of `{name}` were written",
-                    path.display()
-                ))
-                .hint("use --force to overwrite existing files"));
+            if let Some(obstacle) = obstacle(&mut part, &to, self.force).map_err(|error| self.failed(&error))? {
+                let (path, hint) = match obstacle {
+                    Obstacle::File(path) => (path, "use --force to overwrite existing files"),
+                    Obstacle::OtherType(path) => (path, "a file and a directory cannot replace each other; remove it"),
+                };
+                let text = format!("`{}` already exists; no artifacts of `{name}` were written", path.display());
+                return Err(Failure::failed(text).hint(hint));
             }
             unpack(part, &to).map_err(|error| self.failed(&error))?;
             note(format!("{name}: {}", words::size(size)));
@@ -101,15 +102,49 @@ impl Download {
     }
 }
 
-/// The first existing file that unpacking would overwrite, if any.
-fn in_the_way(archive: &mut File, to: &Path) -> io::Result<Option<PathBuf>> {
+/// A distinct directory name for each step, although titles such as `a/b` and `a-b` map to the same name.
+fn directory_names(titles: &[String]) -> Vec<String> {
+    let plain: Vec<String> = titles.iter().map(|title| title.replace('/', "-")).collect();
+    let mut names: Vec<String> = Vec::new();
+    for base in &plain {
+        let (mut name, mut number) = (base.clone(), 1);
+        while names.contains(&name) || (number > 1 && plain.contains(&name)) {
+            number += 1;
+            name = format!("{base}-{number}");
+        }
+        names.push(name);
+    }
+    names
+}
+
+/// An existing path that prevents unpacking.
+#[derive(PartialEq, Eq, Debug)]
+enum Obstacle {
+    /// A file or link that would be overwritten.
+    File(PathBuf),
+    /// A directory where the archive has a file or link, or the reverse.
+    OtherType(PathBuf),
+}
+
+/// The first obstacle to unpacking an archive into `to`.
+fn obstacle(archive: &mut File, to: &Path, may_overwrite: bool) -> io::Result<Option<Obstacle>> {
     archive.rewind()?;
     let mut archive = Archive::new(BufReader::new(archive));
     for entry in archive.entries_with_seek()? {
         let entry = entry?;
-        let path = to.join(entry.path()?);
-        if !entry.header().entry_type().is_dir() && path.symlink_metadata().is_ok() {
-            return Ok(Some(path));
+        let relative = entry.path()?;
+        // An archive need not have entries for the parent directories. Unpacking follows a link in their place.
+        let mut parents = relative.ancestors().skip(1).map(|parent| to.join(parent));
+        if let Some(parent) = parents.find(|parent| parent.symlink_metadata().is_ok() && !parent.is_dir()) {
+            return Ok(Some(Obstacle::OtherType(parent)));
+        }
+        // Drop a trailing slash, which would make the lookup follow a link and fail for a file.
+        let path: PathBuf = to.join(&relative).components().collect();
+        let Ok(existing) = path.symlink_metadata() else { continue };
+        match (existing.is_dir(), entry.header().entry_type().is_dir()) {
+            (true, false) | (false, true) => return Ok(Some(Obstacle::OtherType(path))),
+            (false, false) if !may_overwrite => return Ok(Some(Obstacle::File(path))),
+            _ => {}
         }
     }
     Ok(None)
@@ -119,4 +154,42 @@ fn in_the_way(archive: &mut File, to: &Path) -> io::Result<Option<PathBuf>> {
 fn unpack(mut archive: File, to: &Path) -> io::Result<()> {
     archive.rewind()?;
     Archive::new(BufReader::new(archive)).unpack(to)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+
+    #[test]
+    fn steps_never_share_a_directory() {
+        let titles = ["a/b", "a-b", "a-b-2", "c"].map(str::to_owned);
+        assert_eq!(directory_names(&titles), ["a-b", "a-b-3", "a-b-2", "c"]);
+    }
+
+    #[test]
+    fn a_file_and_a_directory_of_one_name_are_found_before_unpacking() {
+        let dir = tempfile::tempdir().unwrap();
+        let at = |name: &str| dir.path().join(name);
+        fs::write(at("file"), "").unwrap();
+        fs::create_dir(at("directory")).unwrap();
+        std::os::unix::fs::symlink("directory", at("link")).unwrap();
+        // Checks an archive whose only entry is a copy of `source`, named `name`.
+        let found = |source: &str, name: &str, may_overwrite: bool| {
+            let mut builder = tar::Builder::new(tempfile::tempfile().unwrap());
+            builder.append_path_with_name(at(source), name).unwrap();
+            obstacle(&mut builder.into_inner().unwrap(), dir.path(), may_overwrite).unwrap()
+        };
+        for may_overwrite in [false, true] {
+            assert_eq!(found("directory", "file/", may_overwrite), Some(Obstacle::OtherType(at("file"))));
+            assert_eq!(found("directory", "link/", may_overwrite), Some(Obstacle::OtherType(at("link"))));
+            assert_eq!(found("file", "file/a/b", may_overwrite), Some(Obstacle::OtherType(at("file"))));
+            assert_eq!(found("file", "directory", may_overwrite), Some(Obstacle::OtherType(at("directory"))));
+            assert_eq!(found("directory", "directory", may_overwrite), None);
+            assert_eq!(found("file", "link/new", may_overwrite), None);
+        }
+        assert_eq!(found("file", "link", false), Some(Obstacle::File(at("link"))));
+        assert_eq!(found("file", "link", true), None);
+    }
 }

@@ -2,7 +2,7 @@
 //!
 //! The same code orders the steps and the same program runs them as in a cluster.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io::{BufRead, BufReader, Read, Write};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -19,10 +19,12 @@ use narun_client::wire::workflows::{WorkflowPhase, WorkflowPlan, WorkflowRun, Wo
 use narun_core::plan::REPORT_FILE;
 use narun_daemon::SLOTS_MIN;
 use narun_secrets::redact::{Redactor, Values};
+use narun_spec::workflow::expression::filled;
 use narun_spec::workflow::graph::{Link, Now, Outcome, next, steps_before};
-use narun_spec::workflow::recipe::{Context, LOCAL_RUN, Recipe, Report, Seen};
+use narun_spec::workflow::recipe::{Context, LOCAL_RUN, Names, Recipe, Report, Seen};
 use narun_spec::workflow::{self, STEP_COMMAND, STEP_VARIABLES, Step, Work, title};
 use narun_spec::{RunMode, ServiceSpec};
+use narun_workflow::conflicts::{self, Baseline, Listing};
 
 use super::text::drawing;
 use super::{of_file, pair};
@@ -73,6 +75,8 @@ struct Done {
     ended: Option<chrono::DateTime<Utc>>,
     code: Option<i32>,
     report: Report,
+    /// The artifacts that the step wrote, if they are compared with those of other steps.
+    artifacts: Listing,
 }
 
 /// Whether the run is cancelled, and the process IDs of the running steps, by step number.
@@ -107,7 +111,8 @@ impl DryRunOptions {
         let scratch =
             tempfile::tempdir().map_err(|error| Failure::failed(format!("cannot create a directory: {error}")))?;
         let (told, ended) = mpsc::channel();
-        let (mut queue, mut busy) = (VecDeque::new(), 0);
+        let (mut queue, mut busy) = (VecDeque::<u32>::new(), BTreeSet::<u32>::new());
+        let mut patterns: Vec<Vec<String>> = vec![Vec::new(); parsed.steps.len()];
         let places = std::thread::available_parallelism().map_or(1, usize::from).max(SLOTS_MIN as usize);
         let outcome = loop {
             let now = done.iter().zip(&open).map(|(done, is_open)| match done.outcome {
@@ -125,12 +130,17 @@ impl DryRunOptions {
             for number in &moves.starts {
                 open[*number as usize] = true;
                 queue.push_back(*number);
+                let context = || context_of(&parsed.steps, &links, &done, &inputs, *number);
+                patterns[*number as usize] = compared_artifacts(&parsed.steps, *number, context);
             }
             if let Some(outcome) = moves.end {
                 break outcome;
             }
-            while busy < places
-                && let Some(number) = queue.pop_front()
+            // Steps that may write the same artifact run one at a time, so that each file is attributed to one step.
+            let overlap = |a: u32, b: u32| conflicts::may_overlap(&patterns[a as usize], &patterns[b as usize]);
+            while busy.len() < places
+                && let Some(at) = queue.iter().position(|queued| busy.iter().all(|other| !overlap(*queued, *other)))
+                && let Some(number) = queue.remove(at)
             {
                 let step = &parsed.steps[number as usize];
                 match &step.work {
@@ -160,22 +170,31 @@ impl DryRunOptions {
                         return Err(Failure::failed(text).hint("use `--dry-run` to check the other steps"));
                     }
                     Work::Job { spec, recipe } => {
+                        let received = conflicts::check(step.takes.iter().map(|from| &done[*from as usize].artifacts));
+                        if let Err(error) = received {
+                            note(format!("{}: failed: {error}", step.title()));
+                            done[number as usize] = failed(Some(Utc::now()), error);
+                            continue;
+                        }
                         let context = context_of(&parsed.steps, &links, &done, &inputs, number);
                         let root = scratch.path().join(number.to_string());
                         let job = Job::new(step, spec, recipe, &context, root)?;
                         let (told, running) = (told.clone(), running.clone());
-                        busy += 1;
+                        let patterns = patterns[number as usize].clone();
+                        busy.insert(number);
                         std::thread::spawn(move || {
+                            let baseline = Baseline::record(&patterns);
+                            let result = job.run(number, &running);
                             // The send fails only if `run` has already returned.
-                            drop(told.send((number, job.run(number, &running))));
+                            drop(told.send((number, Done { artifacts: baseline.changes(), ..result })));
                         });
                     }
                 }
             }
-            if busy > 0
+            if !busy.is_empty()
                 && let Ok((number, result)) = ended.recv()
             {
-                busy -= 1;
+                busy.remove(&number);
                 let title = parsed.steps[number as usize].title();
                 note(format!("{title}: {}", result.outcome.map_or("lost", Outcome::word)));
                 done[number as usize] = result;
@@ -292,6 +311,26 @@ fn context_of(steps: &[Step], links: &[&Link], done: &[Done], inputs: &BTreeMap<
     Context { run: LOCAL_RUN.to_owned(), inputs: inputs.clone(), steps: seen, ..Context::default() }
 }
 
+/// A step's artifact patterns, if a later step receives these artifacts together with those of another step.
+fn compared_artifacts(steps: &[Step], number: u32, context: impl FnOnce() -> Context) -> Vec<String> {
+    let is_compared = steps.iter().any(|step| step.takes.len() > 1 && step.takes.contains(&number));
+    match &steps[number as usize].work {
+        Work::Job { recipe, .. } if is_compared => {
+            let context = context();
+            let names = Names { context: &context, matrix: &recipe.matrix };
+            // The step itself reports an invalid expression.
+            recipe.artifacts.iter().filter_map(|pattern| filled(pattern, &names).ok()).collect()
+        }
+        _ => Vec::new(),
+    }
+}
+
+/// The result of a step that failed before its program started.
+fn failed(started: Option<chrono::DateTime<Utc>>, error: String) -> Done {
+    let report = Report { error: Some(error), ..Report::default() };
+    Done { outcome: Some(Outcome::Failed), started, ended: Some(Utc::now()), report, ..Done::default() }
+}
+
 /// Prompts for approval on the terminal.
 fn approved(title: &str, question: &str) -> Result<Done, Failure> {
     let question = format!("{title}: {question} Type `yes` to continue: ");
@@ -392,12 +431,8 @@ impl Job {
 
     fn attempt(&self, number: u32, running: &Running) -> Done {
         let started = Some(Utc::now());
-        let failed = |error: String| {
-            let report = Report { error: Some(error), ..Report::default() };
-            Done { outcome: Some(Outcome::Failed), started, ended: Some(Utc::now()), report, code: None }
-        };
         if let Err(error) = std::fs::create_dir_all(&self.root) {
-            return failed(format!("cannot create a directory: {error}"));
+            return failed(started, format!("cannot create a directory: {error}"));
         }
         let mut command = Command::new("/proc/self/exe");
         command.args([STEP_COMMAND, &self.recipe]).envs(self.env.iter().cloned());
@@ -414,7 +449,7 @@ impl Job {
         }
         let mut child = match command.spawn() {
             Ok(child) => child,
-            Err(error) => return failed(format!("cannot start narun for the step: {error}")),
+            Err(error) => return failed(started, format!("cannot start narun for the step: {error}")),
         };
         let pid = i32::try_from(child.id()).unwrap_or_default();
         known.1.insert(number, pid);
@@ -432,7 +467,7 @@ impl Job {
         let is_cancelled = running.lock().unwrap_or_else(PoisonError::into_inner).0;
         let outcome =
             report.own_outcome(code).unwrap_or(if is_cancelled { Outcome::Cancelled } else { Outcome::Failed });
-        Done { outcome: Some(outcome), started, ended: Some(Utc::now()), code, report }
+        Done { outcome: Some(outcome), started, ended: Some(Utc::now()), code, report, ..Done::default() }
     }
 
     /// Prints the step's output, with the step's title before each line.

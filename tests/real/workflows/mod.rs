@@ -546,6 +546,28 @@ steps:
 }
 
 #[test]
+fn a_local_run_fails_on_conflicting_artifacts_like_a_cluster() {
+    let cluster = Cluster::empty();
+    let run = |script: &str| {
+        let text = format!(
+            "name: w\nsteps:\n  - {{name: a, matrix: {{n: [1, 2]}}, run: '{script}', artifacts: [out]}}\n  \
+             - {{name: b, run: ls, artifacts-from: a}}\n"
+        );
+        let file = cluster.file("local.yaml", &text);
+        let mut command = Command::new(env!("CARGO_BIN_EXE_narun"));
+        command.args(["workflow", "run-local", &file]).current_dir(Path::new(&file).parent().unwrap());
+        let done = command.stdin(Stdio::null()).output().unwrap();
+        (done.status.code(), String::from_utf8(done.stderr).unwrap())
+    };
+    for script in ["echo $NARUN_MATRIX_N >out", "ln -sf $NARUN_MATRIX_N out"] {
+        let (code, stderr) = run(script);
+        assert!(code == Some(1) && stderr.contains("different versions of `out`"), "{stderr}");
+    }
+    let (code, stderr) = run("test -d out || rm out; mkdir -p out; echo x >out/$NARUN_MATRIX_N");
+    assert_eq!(code, Some(0), "{stderr}");
+}
+
+#[test]
 fn the_plan_that_was_approved_is_applied_unless_another_one_was_since() {
     let cluster = Cluster::start(3);
     let applied = cluster.file("applied", "");
