@@ -10,13 +10,15 @@ use tokio::task::JoinHandle;
 
 use narun_core::ids::{BlobHash, NodeKey, RunId};
 use narun_folders::open_left;
-use narun_spec::workflow::recipe::places;
+use narun_spec::workflow::recipe::{ARCHIVE_LEN_MAX, places};
 
 use crate::event::BlobEvent;
 use crate::exchange::Exchange;
 use crate::limits::BLOB_LEN_MAX;
 use crate::plan::{Sweep, Urgency};
 use crate::store::{BlobError, locked};
+
+const _: () = assert!(ARCHIVE_LEN_MAX == BLOB_LEN_MAX);
 
 /// Maximum number of executables created concurrently. Each hashes and copies at full disk speed.
 pub const EXECUTABLES_MAX: usize = 2;
@@ -108,6 +110,9 @@ impl Blobs for BlobShell {
         self.spawn(move |Self { exchange, making, .. }| async move {
             let _turn = making.acquire().await;
             let stored = match open_left(&work_dir, places::ARCHIVE) {
+                Ok(archive) if archive.metadata().is_ok_and(|found| found.len() > BLOB_LEN_MAX) => {
+                    Err(BlobError::TooLong(BLOB_LEN_MAX).to_string())
+                }
                 Ok(archive) => {
                     let stored = exchange.store.import_reader(tokio::fs::File::from_std(archive), BLOB_LEN_MAX).await;
                     stored.map_err(|error| error.to_string())

@@ -22,13 +22,22 @@ const DEPTH_MAX: usize = 100;
 
 /// Writes a directory's archive to `sink`. An error names the path that could not be stored.
 pub fn pack(root: &Path, sink: impl Write) -> io::Result<()> {
-    let mut packer = Packer { builder: Builder::new(sink), count: 0, above: Vec::new() };
+    let mut packer = Packer { builder: Some(Builder::new(sink)), content_len: 0, count: 0, above: Vec::new() };
     packer.folder(root, Path::new(""))?;
-    packer.builder.into_inner()?.flush()
+    packer.builder.map_or(Ok(()), |builder| builder.into_inner()?.flush())
+}
+
+/// The total size of the files that [`pack`] would store, in bytes. Reads no file.
+pub fn content_len(root: &Path) -> io::Result<u64> {
+    let mut packer = Packer::<io::Sink> { builder: None, content_len: 0, count: 0, above: Vec::new() };
+    packer.folder(root, Path::new(""))?;
+    Ok(packer.content_len)
 }
 
 struct Packer<W: Write> {
-    builder: Builder<W>,
+    /// `None` if the directory is only measured.
+    builder: Option<Builder<W>>,
+    content_len: u64,
     count: usize,
     /// The device and inode of each ancestor directory, to detect symbolic link loops.
     above: Vec<(u64, u64)>,
@@ -68,17 +77,21 @@ impl<W: Write> Packer<W> {
             header.set_entry_type(EntryType::Directory);
             header.set_mode(0o755);
             header.set_size(0);
-            self.builder.append_data(&mut header, to, io::empty())?;
+            if let Some(builder) = &mut self.builder {
+                builder.append_data(&mut header, to, io::empty())?;
+            }
             return self.folder(from, to);
         }
         if !metadata.is_file() {
             return Err(wrong(from, "is neither a file nor a directory"));
         }
+        self.content_len = self.content_len.saturating_add(metadata.len());
+        let Some(builder) = &mut self.builder else { return Ok(()) };
         let file = File::open(from).map_err(|error| told(from, &error))?;
         header.set_mode(if metadata.mode() & 0o111 == 0 { 0o644 } else { 0o755 });
         header.set_size(metadata.len());
         let mut content = file.take(metadata.len());
-        self.builder.append_data(&mut header, to, &mut content)?;
+        builder.append_data(&mut header, to, &mut content)?;
         // The entry would be shorter than its header states.
         if content.limit() > 0 { Err(wrong(from, "was truncated while it was being read")) } else { Ok(()) }
     }

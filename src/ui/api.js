@@ -21,6 +21,9 @@ const PAUSES = [250, 500, 1_000, 2_000, 5_000];
 /** How long a stream may be silent: nodes give a sign of life every 15 seconds, which browsers answer by themselves. */
 const OPEN_WITHIN = 10_000;
 
+/** The size limit of a blob, in bytes. Browsers do not report a refusal that arrives during an upload. */
+const UPLOAD_MAX = 8 * 2 ** 30;
+
 /** Why the node has refused something, or could not be reached. */
 export class Refused extends Error {
   /** @param {string} message @param {string} code @param {string | null} hint @param {number} status */
@@ -137,6 +140,10 @@ export async function ask(method, path, body, signal) {
  */
 export function upload(file, progress) {
   return new Promise((resolve, reject) => {
+    if (file.size > UPLOAD_MAX) {
+      reject(new Refused("the file is too large: the limit is 8 GiB", "limit", null, 0));
+      return;
+    }
     // `fetch` tells nothing of what it has sent.
     const request = new XMLHttpRequest();
     request.open("POST", new URL("v1/blobs", base));

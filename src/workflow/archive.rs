@@ -6,10 +6,13 @@
 use std::collections::BTreeMap;
 use std::fs::{self, File, Metadata};
 use std::io::{self, BufReader, BufWriter, Write};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Component, Path, PathBuf};
 
 use glob::{MatchOptions, Pattern};
 use tar::{Archive, Builder};
+
+use narun_spec::workflow::recipe::ARCHIVE_LEN_MAX;
 
 use crate::conflicts;
 
@@ -31,6 +34,7 @@ pub(crate) fn find(patterns: &[String]) -> Result<(Vec<PathBuf>, Vec<&str>), Str
 /// Packs files and directories, given relative to the current directory.
 pub(crate) fn pack(paths: &[PathBuf], archive: &Path) -> Result<(), String> {
     let write = || -> io::Result<()> {
+        check_size(paths, ARCHIVE_LEN_MAX)?;
         let mut builder = Builder::new(BufWriter::new(File::create(archive)?));
         builder.follow_symlinks(false);
         for path in paths {
@@ -41,6 +45,15 @@ pub(crate) fn pack(paths: &[PathBuf], archive: &Path) -> Result<(), String> {
         builder.into_inner()?.flush()
     };
     write().map_err(|error| format!("cannot store its `artifacts`: {error}"))
+}
+
+/// Fails if the files contain more than `len_max` bytes. Holes do not count, because the archive omits them.
+fn check_size(paths: &[PathBuf], len_max: u64) -> io::Result<()> {
+    let files = walk(paths.to_vec()).into_values().filter(Metadata::is_file);
+    match files.map(|file| file.len().min(file.blocks() * 512)).sum::<u64>() {
+        len if len > len_max => Err(io::Error::other(format!("they contain {len} bytes; the limit is {len_max}"))),
+        _ => Ok(()),
+    }
 }
 
 /// The files and directories that match a pattern.
@@ -143,5 +156,18 @@ mod tests {
         assert_eq!(found("a/.cov.*"), ["a/.cov.1", "a/.cov.2"]);
         assert_eq!(found("a/.*"), ["a/.cov.1", "a/.cov.2", "a/.hidden"]);
         assert_eq!(found("a/[u]*"), ["a/up"]);
+    }
+
+    #[test]
+    fn the_size_of_artifacts_is_checked_without_their_holes() {
+        let dir = tempfile::tempdir().unwrap();
+        File::create(dir.path().join("sparse")).unwrap().set_len(1 << 30).unwrap();
+        // Random bytes, because some file systems compress.
+        let mut content = vec![0; 64 << 10];
+        blake3::Hasher::new().finalize_xof().fill(&mut content);
+        let mut file = File::create(dir.path().join("plain")).unwrap();
+        file.write_all(&content).and_then(|()| file.sync_all()).unwrap();
+        let paths = [dir.path().to_owned()];
+        assert!(check_size(&paths, 1 << 20).is_ok() && check_size(&paths, 1 << 10).is_err());
     }
 }

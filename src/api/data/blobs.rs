@@ -3,7 +3,7 @@
 use std::io;
 
 use axum::Json;
-use axum::body::Body;
+use axum::body::{Body, HttpBody};
 use axum::extract::{Path, State};
 use axum::http::header::{CONTENT_LENGTH, CONTENT_TYPE};
 use axum::response::{IntoResponse, Response};
@@ -27,6 +27,9 @@ const PIECES_MAX: usize = 8;
 /// `POST /v1/blobs`: stores the request body and responds once it is durable. An interrupted upload leaves nothing
 /// behind
 pub(crate) async fn upload(State(state): State<ApiState>, body: Body) -> Result<Json<Blob>, ApiError> {
+    if HttpBody::size_hint(&body).lower() > BLOB_LEN_MAX {
+        return Err(too_large().into());
+    }
     let (pieces, content) = mpsc::channel(PIECES_MAX);
     let mut head = Vec::with_capacity(HEAD_LEN);
     let (stored, broken) = tokio::join!(state.blobs.import(content.boxed()), feed(body, pieces, &mut head));
@@ -40,6 +43,10 @@ pub(crate) async fn upload(State(state): State<ApiState>, body: Body) -> Result<
         Err(why) => (Vec::new(), Some(why.to_string())),
     };
     Ok(Json(Blob { hash: hash.to_string(), size, platforms, no_program }))
+}
+
+fn too_large() -> Refusal {
+    Refusal::new(RefusalCode::Limit, format!("the upload is too large: the limit is {BLOB_LEN_MAX} bytes"))
 }
 
 /// Streams the body to the store, and returns the error if the body was incomplete. If the store fails, the rest of the
@@ -57,7 +64,7 @@ async fn feed(body: Body, mut pieces: mpsc::Sender<io::Result<Bytes>>, head: &mu
                     let _ = pieces.send(Ok(piece)).await;
                     continue;
                 }
-                Refusal::new(RefusalCode::Limit, format!("the upload is too large: the limit is {BLOB_LEN_MAX} bytes"))
+                too_large()
             }
             Err(error) => invalid(format!("the upload was interrupted after {size} bytes: {error}")),
         };
@@ -102,4 +109,18 @@ pub(crate) async fn give(
     let content = state.blobs.read(hash, size, from).await?;
     let headers = [(CONTENT_TYPE, "application/octet-stream".to_owned()), (CONTENT_LENGTH, size.to_string())];
     Ok((headers, Body::from_stream(content)).into_response())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::BLOB_LEN_MAX;
+    use crate::testing::{Api, revised, view};
+
+    #[tokio::test]
+    async fn an_oversized_upload_is_refused_by_its_declared_length() {
+        let api = Api::start(view(), revised).await;
+        let head = format!("POST /v1/blobs HTTP/1.0\r\nhost: n\r\ncontent-length: {}\r\n\r\n", BLOB_LEN_MAX + 1);
+        let (status, answer) = api.raw(&head).await;
+        assert_eq!(status, 429, "{answer}");
+    }
 }

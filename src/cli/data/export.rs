@@ -1,7 +1,7 @@
 //! `narun export`. Wiring.
 
 use std::collections::BTreeMap;
-use std::io::{self, IsTerminal, Write};
+use std::io::{self, IsTerminal, Read, Write};
 use std::path::{Path, PathBuf};
 
 use clap::Args;
@@ -152,11 +152,24 @@ async fn workflows(client: &Client) -> Result<Vec<ExportedWorkflow>, Failure> {
     Ok(workflows)
 }
 
+/// Reads a file that contains a passphrase or age keys.
+pub(crate) fn key_file(path: &Path) -> Result<Zeroizing<String>, Failure> {
+    /// Enough for thousands of keys. A larger file is the wrong file.
+    const LEN_MAX: usize = 1 << 20;
+    let failed = |reason: String| Failure::failed(format!("cannot read `{}`: {reason}", path.display()));
+    // Allocate the full size up front: a growing string leaves copies of the key in memory.
+    let mut text = Zeroizing::new(String::with_capacity(LEN_MAX + 64));
+    let read = std::fs::File::open(path).and_then(|file| file.take(LEN_MAX as u64 + 1).read_to_string(&mut text));
+    match read.map_err(|error| failed(error.to_string()))? > LEN_MAX {
+        true => Err(failed(format!("it has more than {LEN_MAX} bytes and is probably the wrong file"))),
+        false => Ok(text),
+    }
+}
+
 /// Reads the passphrase from a file or the terminal. A new passphrase must be typed twice.
 pub(crate) fn passphrase(file: Option<&Path>, is_new: bool) -> Result<Zeroizing<String>, Failure> {
     if let Some(path) = file {
-        let text = std::fs::read_to_string(path).map(Zeroizing::new);
-        let text = text.map_err(|error| Failure::failed(format!("cannot read `{}`: {error}", path.display())))?;
+        let text = key_file(path)?;
         let line = text.trim_start_matches('\u{feff}').lines().next().unwrap_or_default();
         return match line.is_empty() {
             true => Err(Failure::failed(format!("`{}` contains no passphrase", path.display()))),

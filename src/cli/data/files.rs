@@ -1,6 +1,7 @@
 //! `narun files`. Wiring, plus pure table formatting.
 
-use std::io::{self, Write};
+use std::io::{self, Seek, Write};
+use std::os::fd::AsFd;
 use std::os::unix::fs::FileTypeExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
@@ -24,6 +25,7 @@ use crate::console::output::{Output, note};
 use crate::console::progress::Progress;
 use crate::console::table::table;
 use crate::console::words;
+use crate::deploy::send::check_size;
 use crate::deploy::upload::{Content, pieces};
 use crate::local::output_file::Target;
 use narun_client::wire::impact::ImpactWanted;
@@ -129,7 +131,11 @@ impl Add {
         let new = if is_pipe || self.path.as_os_str() == "-" {
             let uploaded = match is_pipe {
                 true => client.upload(pieces(tokio::fs::File::open(&self.path).await.map_err(unreadable)?)).await?,
-                false => client.upload(pieces(tokio::io::stdin())).await?,
+                false => {
+                    let checked = remaining_len(io::stdin()).map_or(Ok(()), check_size);
+                    checked.map_err(|reason| Failure::failed(format!("cannot upload standard input: {reason}")))?;
+                    client.upload(pieces(tokio::io::stdin())).await?
+                }
             };
             NewFile {
                 name: self.name,
@@ -159,6 +165,13 @@ impl Add {
             false => format!("file `{}` is unchanged\n", stored.name),
         })
     }
+}
+
+/// The number of unread bytes, if the input is redirected from a regular file.
+fn remaining_len(input: impl AsFd) -> Option<u64> {
+    let mut file = std::fs::File::from(input.as_fd().try_clone_to_owned().ok()?);
+    let len = file.metadata().ok().filter(std::fs::Metadata::is_file)?.len();
+    Some(len.saturating_sub(file.stream_position().ok()?))
 }
 
 fn unreadable(error: io::Error) -> Failure {
@@ -358,5 +371,14 @@ site  2.0 KiB  2026-11-21T10:30:00Z  public/            blake3:ababababab  web,a
         assert_eq!(place("../../etc/passwd", None), Path::new("passwd"));
         assert_eq!(place("app.yaml", Some(dir.path())), dir.path().join("app.yaml"));
         assert_eq!(place("app.yaml", Some(Path::new("/no/such"))), Path::new("/no/such"));
+    }
+
+    #[test]
+    fn the_size_of_redirected_input_is_known_without_reading() {
+        let mut file = tempfile::tempfile().unwrap();
+        file.set_len(9 << 30).unwrap();
+        file.seek(io::SeekFrom::Start(1 << 30)).unwrap();
+        assert_eq!(remaining_len(&file), Some(8 << 30));
+        assert_eq!(remaining_len(io::pipe().unwrap().0), None);
     }
 }

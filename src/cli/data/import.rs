@@ -8,7 +8,6 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use clap::Args;
 use serde::Serialize;
-use zeroize::Zeroizing;
 
 use narun_client::Client;
 use narun_client::wire::export::PlainSecret;
@@ -18,7 +17,7 @@ use narun_core::ids::{BlobHash, NodeName};
 use narun_secrets::export::{Key, unlock, wants_passphrase};
 use narun_spec::ServiceSpec;
 
-use super::export::passphrase;
+use super::export::{key_file, passphrase};
 use super::export_format::{
     BLOBS, CATALOG, CATALOG_LEN_MAX, Catalog, DIGEST, ExportedFile, ExportedSecret, ExportedService, ExportedWorkflow,
     FORMAT, SECRETS,
@@ -28,6 +27,7 @@ use crate::console::confirm::confirmed;
 use crate::console::failure::Failure;
 use crate::console::output::{Output, note};
 use crate::console::table::table;
+use crate::console::words;
 use crate::deploy::send::{Sending, Source};
 use crate::deploy::upload::copy;
 
@@ -198,10 +198,7 @@ impl Import {
                 .hint("import the rest with --no-secrets, and store the secrets with `narun secret set`"));
         };
         let key = match &self.identity {
-            Some(path) => {
-                let text = std::fs::read_to_string(path).map(Zeroizing::new);
-                Key::Identities(text.map_err(|e| Failure::failed(format!("cannot read `{}`: {e}", path.display())))?)
-            }
+            Some(path) => Key::Identities(key_file(path)?),
             None => Key::Passphrase(passphrase(self.passphrase_file.as_deref(), false)?),
         };
         let plain = unlock(sealed, &key);
@@ -406,8 +403,13 @@ impl Package {
             }
             let mut whole = Vec::new();
             match name {
+                CATALOG | SECRETS | DIGEST if entry.size() > CATALOG_LEN_MAX => {
+                    let (size, limit) = (words::size(entry.size()), words::size(CATALOG_LEN_MAX));
+                    let text = format!("`{name}` in `{}` has a size of {size}; the limit is {limit}", path.display());
+                    return Err(Failure::failed(text));
+                }
                 CATALOG | SECRETS | DIGEST => {
-                    (&mut entry).take(CATALOG_LEN_MAX).read_to_end(&mut whole).map_err(failed)?;
+                    entry.read_to_end(&mut whole).map_err(failed)?;
                     *match name {
                         CATALOG => &mut catalog,
                         SECRETS => &mut secrets,
@@ -496,4 +498,22 @@ fn text(changes: &[Change]) -> String {
         [what.to_owned(), change.kind.to_owned(), change.name.clone(), change.note.clone().unwrap_or_default()]
     };
     table(["CHANGE", "KIND", "NAME", "NOTE"], changes.iter().map(row))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn oversized_catalogs_and_key_files_are_refused_without_being_read() {
+        let mut file = tempfile::NamedTempFile::new().unwrap();
+        let mut header = tar::Header::new_gnu();
+        header.set_path(CATALOG).unwrap();
+        header.set_size(CATALOG_LEN_MAX + 1);
+        header.set_cksum();
+        io::Write::write_all(&mut file, header.as_bytes()).unwrap();
+        file.as_file().set_len(2 * CATALOG_LEN_MAX).unwrap();
+        assert!(Package::open(file.path()).err().unwrap().message().contains("the limit is 512"));
+        assert!(key_file(Path::new("/dev/zero")).err().unwrap().message().contains("probably the wrong file"));
+    }
 }

@@ -223,11 +223,14 @@ fn unreadable(path: &Path, error: &io::Error) -> Failure {
     Failure::failed(format!("cannot read `{}`: {error}", path.display()))
 }
 
+/// How many bytes of a value are read: the limit, plus a byte order mark and line endings that [`cleaned`] strips.
+const READ_LEN_MAX: usize = VALUE_LEN_MAX + 32;
+
 /// Reads slightly more than the limit, so that an oversized value can be detected.
 fn limited(from: impl Read) -> io::Result<Zeroizing<Vec<u8>>> {
     // Allocate the full size up front: a growing vector leaves copies of the secret in memory.
     let mut value = Zeroizing::new(Vec::with_capacity(VALUE_LEN_MAX + 64));
-    from.take(VALUE_LEN_MAX as u64 + 3).read_to_end(&mut value)?;
+    from.take(READ_LEN_MAX as u64).read_to_end(&mut value)?;
     Ok(value)
 }
 
@@ -235,6 +238,10 @@ fn limited(from: impl Read) -> io::Result<Zeroizing<Vec<u8>>> {
 /// as a key, loses only its final newline, and only if it came from standard input (`came_in`). Binary values are
 /// unchanged.
 fn cleaned(value: Zeroizing<Vec<u8>>, came_in: bool) -> Zeroizing<Vec<u8>> {
+    // The value may be truncated, and stripping could shorten it to an acceptable length.
+    if value.len() >= READ_LEN_MAX {
+        return value;
+    }
     let is_line_end = |c: char| matches!(c, '\n' | '\r');
     let is_odd = |c: char| c.is_control() && c != '\t' && !is_line_end(c);
     let Some(text) = std::str::from_utf8(&value).ok().filter(|text| !text.contains(is_odd)) else { return value };
@@ -388,5 +395,14 @@ db-password  of the shop  2026-11-21T10:30:00Z  2026-12-21T10:30:00Z  3        w
             assert_eq!((read(text, true), read(text, false)), (from_stdin.into(), from_file.into()), "{text:?}");
         }
         assert_eq!(cleaned(vec![0xff, b'\n'].into(), true).to_vec(), [0xff, b'\n'], "a key that ends so by chance");
+    }
+
+    #[test]
+    fn an_oversized_value_is_never_truncated_to_the_limit() {
+        let len = |text: String| cleaned(limited(text.as_bytes()).unwrap(), false).len();
+        let longest = "x".repeat(VALUE_LEN_MAX);
+        assert_eq!(len(format!("\u{feff}{longest}\r\n")), VALUE_LEN_MAX);
+        assert!(len(format!("\u{feff}{longest}more")) > VALUE_LEN_MAX);
+        assert!(len(format!("{longest}{}more", "\n".repeat(100))) > VALUE_LEN_MAX);
     }
 }

@@ -8,6 +8,7 @@ use narun_core::ids::BlobHash;
 use narun_core::platform::Platform;
 use narun_spec::platform::{HEAD_LEN, PlatformError, detect};
 
+use super::send::check_size;
 use super::upload::Content;
 use crate::console::failure::Failure;
 
@@ -81,6 +82,7 @@ fn look(path: &Path, has_interpreter: bool) -> Result<Binary, String> {
     if !found.is_file() {
         return Err("it is not a regular file".to_owned());
     }
+    check_size(found.len())?;
     let mut file = File::open(path).map_err(told)?;
     let mut head = Vec::with_capacity(HEAD_LEN);
     (&mut file).take(HEAD_LEN as u64).read_to_end(&mut head).map_err(told)?;
@@ -161,5 +163,13 @@ mod tests {
         let text = told(&[first.clone(), second]);
         assert!(text.contains("/first and ") && text.contains("/second are both for darwin/amd64"), "{text}");
         assert_eq!(look_at(&[first, arm], false).unwrap().len(), 2);
+    }
+
+    #[test]
+    fn an_oversized_binary_is_refused_without_being_read() {
+        let dir = tempfile::tempdir().unwrap();
+        let huge = file(dir.path(), "huge", b"#!/bin/sh\n");
+        File::options().write(true).open(&huge).unwrap().set_len(9 << 30).unwrap();
+        assert!(told(&[huge]).contains("/huge: its size is 9"));
     }
 }

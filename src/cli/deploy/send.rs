@@ -37,6 +37,14 @@ const NOTED_LEN_MIN: u64 = 1 << 20;
 /// Writes the content from the start. May be called several times.
 pub(crate) type Source = Arc<dyn Fn(&mut dyn Write) -> io::Result<()> + Send + Sync>;
 
+/// Fails if content of this size cannot be stored. Call it before reading the content, which can take hours.
+pub(crate) fn check_size(size: u64) -> Result<(), String> {
+    match size > BLOB_LEN_MAX {
+        true => Err(format!("its size is {}; the limit is {}", words::size(size), words::size(BLOB_LEN_MAX))),
+        false => Ok(()),
+    }
+}
+
 /// A blob to upload.
 pub(crate) struct Sending<'a> {
     /// The name shown to the user.
@@ -49,10 +57,7 @@ pub(crate) struct Sending<'a> {
 impl Sending<'_> {
     /// Uploads the blob. Returns false if the source does not match the hash.
     pub(crate) async fn send(&self, client: &Client) -> Result<bool, Failure> {
-        if self.size > BLOB_LEN_MAX {
-            let (size, most) = (words::size(self.size), words::size(BLOB_LEN_MAX));
-            return Err(Failure::failed(format!("its size is {size}; the limit is {most}")));
-        }
+        check_size(self.size).map_err(Failure::failed)?;
         let manifest = self.manifest().await.map_err(Failure::failed)?;
         if manifest.hash() != self.hash {
             return Ok(false);

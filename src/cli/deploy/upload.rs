@@ -14,7 +14,7 @@ use narun_client::Client;
 use narun_core::ids::BlobHash;
 use narun_folders::archive;
 
-use super::send::{Sending, Source};
+use super::send::{Sending, Source, check_size};
 use crate::console::failure::Failure;
 
 /// The size of one read from a file.
@@ -34,17 +34,19 @@ pub(crate) struct Content {
 }
 
 impl Content {
-    /// Reads and hashes all the content, so that read errors are found before anything is sent.
+    /// Checks the size, then reads and hashes all the content, so that read errors are found before anything is sent.
     pub(crate) fn look_at(path: &Path) -> Result<Self, Failure> {
         let failed = |error: io::Error| match error.kind() {
             io::ErrorKind::NotFound => Failure::failed(format!("`{}` does not exist", path.display())),
             _ => Failure::failed(format!("cannot read `{}`: {error}", path.display())),
         };
         let found = std::fs::metadata(path).map_err(failed)?;
+        let not_archived = |error: io::Error| Failure::failed(format!("cannot archive the directory: {error}"));
+        let size = if found.is_dir() { archive::content_len(path).map_err(not_archived)? } else { found.len() };
+        check_size(size).map_err(|reason| Failure::failed(format!("cannot upload {}: {reason}", path.display())))?;
         let mut hasher = blake3::Hasher::new();
         if found.is_dir() {
-            archive::pack(path, &mut hasher)
-                .map_err(|error| Failure::failed(format!("cannot archive the directory: {error}")))?;
+            archive::pack(path, &mut hasher).map_err(not_archived)?;
         } else if found.is_file() {
             hasher.update_reader(std::fs::File::open(path).map_err(failed)?).map_err(failed)?;
         } else {
@@ -97,4 +99,26 @@ pub(crate) fn pieces(reader: impl AsyncRead + Send + Unpin + 'static) -> BoxStre
         Ok(if len == 0 { None } else { Some((piece.freeze(), reader)) })
     })
     .boxed()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs::{self, File};
+
+    use super::*;
+
+    #[test]
+    fn oversized_files_and_directories_are_refused_without_being_read() {
+        let dir = tempfile::tempdir().unwrap();
+        let at = |name: &str| dir.path().join(name);
+        File::create(at("huge")).unwrap().set_len(9 << 30).unwrap();
+        // Each file is below the limit, and the archive stores the link as a second copy.
+        fs::create_dir_all(at("site/inner")).unwrap();
+        File::create(at("site/inner/half")).unwrap().set_len(9 << 29).unwrap();
+        std::os::unix::fs::symlink("inner/half", at("site/link")).unwrap();
+        for name in ["huge", "site"] {
+            let message = Content::look_at(&at(name)).unwrap_err().message();
+            assert!(message.contains(&format!("/{name}: its size is 9")), "{message}");
+        }
+    }
 }

@@ -131,6 +131,9 @@ pub mod places {
     }
 }
 
+/// Maximum size of a step's archive in bytes. The archive is stored as one blob.
+pub const ARCHIVE_LEN_MAX: u64 = 8 << 30;
+
 /// An archive that a step produces for later steps.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, minicbor::Encode, minicbor::Decode)]
 #[cbor(map)]
