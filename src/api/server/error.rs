@@ -1,7 +1,7 @@
 //! Converts refusals to HTTP responses, and malformed requests to refusals. Wiring.
 
 use axum::Json;
-use axum::extract::{FromRequest, FromRequestParts, Query, Request};
+use axum::extract::{FromRequest, FromRequestParts, MatchedPath, Query, Request};
 use axum::http::StatusCode;
 use axum::http::request::Parts;
 use axum::response::{IntoResponse, Response};
@@ -10,6 +10,8 @@ use serde::de::DeserializeOwned;
 
 use narun_client::wire::{ErrorBody, ErrorWords};
 use narun_core::refusal::{Refusal, RefusalCode};
+
+use super::lenient::without_unknown_keys;
 
 /// Maximum size of a JSON request body. A specification may be 1 MiB, and JSON escaping may double that.
 pub(crate) const REQUEST_LEN_MAX: usize = 2 * 1024 * 1024 + 64 * 1024;
@@ -97,9 +99,10 @@ pub(crate) struct Params<T>(pub(crate) T);
 impl<T: DeserializeOwned, S: Send + Sync> FromRequestParts<S> for Params<T> {
     type Rejection = ApiError;
 
-    async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, ApiError> {
-        let Query(value) = Query::from_request_parts(parts, state)
-            .await
+    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, ApiError> {
+        let route = parts.extensions.get::<MatchedPath>().map_or("", MatchedPath::as_str);
+        let filtered = without_unknown_keys::<T>(&parts.method, route, &parts.uri);
+        let Query(value) = Query::try_from_uri(filtered.as_ref().unwrap_or(&parts.uri))
             .map_err(|rejection| invalid(format!("invalid query string: {}", rejection.body_text())))?;
         Ok(Self(value))
     }
