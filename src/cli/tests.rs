@@ -95,6 +95,17 @@ fn every_command_has_help_with_an_example() {
     walk(&command, "narun");
 }
 
+#[tokio::test]
+async fn logs_fail_for_a_mistyped_service_but_not_for_a_deleted_one() {
+    let failure = against(view(), revised, "logs wbe").await.0.unwrap_err();
+    assert_eq!(failure.code(), 1);
+    assert!(failure.text().contains("did you mean `web`?"), "{}", failure.text());
+    // The fake has output for every other name, and none for the run `cd`.
+    for line in ["logs deleted", "logs deleted --run cd", "logs web --run cd", "logs --run cd"] {
+        against(view(), revised, line).await.0.expect(line);
+    }
+}
+
 #[test]
 fn options_stand_anywhere() {
     for line in [

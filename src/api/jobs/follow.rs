@@ -45,6 +45,8 @@ pub(crate) enum Heard {
     Event(u32, LogEvent),
     /// A notice for the user.
     Notice(String),
+    /// A notice that output cannot be read.
+    OutputMissing(String),
     /// The following events are live.
     Live,
     /// The job's state; the last update.
@@ -282,14 +284,15 @@ impl Follower {
             }
         }
         let Some((first, mut answers)) = it else {
-            return match silent.is_empty() {
-                true => Ok(()),
-                false => {
-                    let text =
-                        format!("the output of attempt {attempt} is missing; no response from {}", silent.join(", "));
-                    self.tell(Heard::Notice(text)).await
-                }
+            // The log of a program that ran has at least its start, which a filter may exclude.
+            let run = &self.job.run;
+            let had_events = run.end.is_some() && run.attempt == attempt && run.is_started && from == From::default();
+            let why = match silent.is_empty() {
+                false => format!("no response from {}", silent.join(", ")),
+                true if had_events => "its log is no longer stored".to_owned(),
+                true => return Ok(()),
             };
+            return self.tell(Heard::OutputMissing(format!("the output of attempt {attempt} is missing; {why}"))).await;
         };
         let mut next = Some(first);
         while let Some(event) = next {
@@ -297,10 +300,11 @@ impl Follower {
             next = match answers.next().await {
                 Some(Ok(Answer::Event(event))) => Some(event),
                 Some(Ok(Answer::End)) | None => None,
-                Some(Ok(Answer::Refused(why, _))) => return self.tell(Heard::Notice(why)).await,
+                Some(Ok(Answer::Refused(why, _))) => return self.tell(Heard::OutputMissing(why)).await,
                 Some(Ok(Answer::Alive)) => None,
                 Some(Err(error)) => {
-                    return self.tell(Heard::Notice(format!("the rest of the job's output is missing: {error}"))).await;
+                    let text = format!("the rest of the job's output is missing: {error}");
+                    return self.tell(Heard::OutputMissing(text)).await;
                 }
             };
         }
@@ -317,6 +321,7 @@ async fn first_answer(backend: &dyn SessionBackend, node: NodeKey, question: &As
     Ok(match answers.next().await {
         // Keep the input half open: the node would treat its closing as a disconnect.
         Some(Ok(Answer::Event(first))) => Some((first, answers.map(move |answer| (&keys, answer).1).boxed())),
+        Some(Ok(Answer::Refused(why, _))) => return Err(why),
         Some(Err(error)) => return Err(error.to_string()),
         _ => None,
     })

@@ -158,7 +158,7 @@ pub(crate) async fn logs(
                     What::Output(_, bytes) => text_of(&mut rest, &bytes),
                     _ => continue,
                 },
-                Some(Heard::Notice(_) | Heard::Live) => continue,
+                Some(Heard::Notice(_) | Heard::OutputMissing(_) | Heard::Live) => continue,
                 Some(Heard::Over(_)) | None => break,
             };
             if !text.is_empty() && out.send(Message::Text(text.into())).await.is_err() {

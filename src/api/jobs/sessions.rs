@@ -416,7 +416,8 @@ fn message_of_event(attempt: u32, event: LogEvent) -> Message {
 fn event_of(state: &ApiState, heard: Heard) -> JobEvent {
     match heard {
         Heard::Event(attempt, event) => json_of(attempt, event),
-        Heard::Notice(message) => JobEvent::Notice { message },
+        Heard::Notice(message) => JobEvent::Notice { message, output_missing: false },
+        Heard::OutputMissing(message) => JobEvent::Notice { message, output_missing: true },
         Heard::Live => JobEvent::Live,
         Heard::Over(job) => JobEvent::Job { job: Box::new(job_of(&state.node.view(), &job)) },
     }

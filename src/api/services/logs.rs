@@ -42,7 +42,7 @@ pub(crate) async fn query(
         unknown.filter(|name| state.node.view().service(name.as_str()).is_none() && job_digits(name).is_none());
     // Logs outlive their service, so an unknown service gets a notice and not an error.
     let notice = unknown.map(|name| LogEvent::Notice {
-        message: format!("no service `{name}` in the catalog; showing its retained output"),
+        message: format!("no service `{name}` in the catalog; showing its retained output, if any"),
     });
     // Following a run ends with the run.
     let followed = Some(query.clone()).filter(|query| query.follow && query.run.is_some());

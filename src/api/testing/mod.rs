@@ -285,7 +285,8 @@ struct Lines {
 impl LogBackend for Lines {
     fn query(&self, query: LogQuery, over: CancellationToken) -> Result<BoxStream<'static, LogItem>, Refusal> {
         let follow = query.follow;
-        let is_kept = query.run.as_deref().is_none_or(|digits| "abab".starts_with(digits));
+        let is_kept =
+            query.run.as_deref().is_none_or(|digits| "abab".starts_with(digits)) && query.service != Some(name("wbe"));
         self.queries.lock().unwrap().push(query);
         let instance = InstanceId { service: name("web"), index: 0 };
         let line = |seq, bytes: &[u8]| {

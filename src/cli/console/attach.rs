@@ -16,6 +16,7 @@ use super::failure::Failure;
 use super::output::{note, plain};
 use super::own_terminal::{self, Leaving, Raw};
 use super::screen_state::ScreenState;
+use super::words;
 use crate::job::run::EXIT_NARUN_FAILED;
 
 /// A shell reports a command that was killed by a signal as this value plus the signal number.
@@ -42,6 +43,15 @@ pub(crate) struct AttachOptions {
     pub(crate) begins_old: bool,
     /// Wait for the program to exit even if the local output has no reader.
     pub(crate) awaits_end: bool,
+    /// Fail at the end if some of the output could not be read.
+    pub(crate) requires_output: bool,
+}
+
+impl AttachOptions {
+    /// The options for printing a job's stored output.
+    pub(crate) fn for_logs() -> Self {
+        Self { begins_old: true, requires_output: true, ..Self::default() }
+    }
 }
 
 /// Why the session ended.
@@ -114,7 +124,7 @@ async fn show(
     };
     let has_screen = attach_options.has_terminal || io::stdout().is_terminal();
     let mut is_old = attach_options.begins_old;
-    let (mut has_reader, mut has_gap) = ([true; 2], false);
+    let (mut has_reader, mut has_gap, mut is_missing) = ([true; 2], false, false);
     let mut last = None;
     loop {
         let come = match from.next().await {
@@ -155,6 +165,10 @@ async fn show(
                         ),
                     });
                 }
+                JobEvent::Job { job } if is_missing && attach_options.requires_output => {
+                    let id = words::short(&job.job_id);
+                    return Err(Failure::failed(format!("cannot read all output of job {id}")));
+                }
                 JobEvent::Job { job } => return Ok(End::Job(job)),
                 JobEvent::Live => {
                     is_old = false;
@@ -167,7 +181,10 @@ async fn show(
                         }
                     }
                 }
-                JobEvent::Notice { message } => say(message),
+                JobEvent::Notice { message, output_missing } => {
+                    is_missing |= output_missing;
+                    say(message);
+                }
                 JobEvent::Missed { events, .. } => {
                     has_gap = true;
                     say(format!("some output was lost ({events} events): the log was full"));

@@ -217,7 +217,7 @@ fn show(event: &JobEvent, started: &mut Option<String>, screen: &mut Option<Scre
             note(format!("{}  attempt {} ended: {how}{took}", words::seconds(&at.timestamp), at.attempt));
         }
         JobEvent::Missed { events, .. } => note(format!("narun: {events} events were lost: the log was full")),
-        JobEvent::Notice { message } | JobEvent::Refused { message, .. } => note(format!("narun: {message}")),
+        JobEvent::Notice { message, .. } | JobEvent::Refused { message, .. } => note(format!("narun: {message}")),
         // Screen snapshots are sent only on request.
         JobEvent::Live | JobEvent::Screen { .. } => {}
         JobEvent::Job { job } => note(format!("job {} {}", words::short(&job.job_id), outcome(job))),

@@ -45,7 +45,7 @@ pub(crate) struct Run {
 /// Show the output of a job
 ///
 /// Prints the standard output and standard error of all attempts, unchanged. With -f, follows the output until the job
-/// finishes.
+/// finishes. Exits with 1 if output is unavailable, for example because its node is down.
 #[derive(Args, Debug)]
 #[command(after_long_help = "Examples:\n  narun job logs 3fa9c1\n  narun job logs 3fa9c1 -f")]
 pub(crate) struct Logs {
@@ -84,6 +84,7 @@ impl Run {
             all_to_stderr: output.json,
             begins_old: false,
             awaits_end: true,
+            requires_output: false,
         };
         let wanted = JobEvents { follow: true, ..JobEvents::default() };
         let line = client.attach(&job_id, &wanted).await.map_err(|error| left(&job_id, &error.to_string()))?;
@@ -157,7 +158,12 @@ impl Logs {
         output.flush()?;
         let wanted = JobEvents { follow: self.follow, attempt: self.attempt, ..JobEvents::default() };
         let line = client.attach(&self.job, &wanted).await?;
-        attach::stay_attached(line, AttachOptions { begins_old: true, ..AttachOptions::default() }).await.map(drop)
+        match (attach::stay_attached(line, AttachOptions::for_logs()).await?, self.attempt) {
+            (End::Job(job), Some(attempt)) if attempt > job.attempt => {
+                Err(Failure::failed(format!("job {} has no attempt {attempt}", words::short(&job.job_id))))
+            }
+            _ => Ok(()),
+        }
     }
 }
 

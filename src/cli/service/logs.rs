@@ -8,8 +8,10 @@ use clap::Args;
 use data_encoding::BASE64;
 use futures::{FutureExt, StreamExt};
 
+use narun_client::Client;
 use narun_client::wire::{self, LogEvent, LogLine};
-use narun_node::logs::TAIL_MAX;
+use narun_core::ids::{ServiceName, job_digits};
+use narun_node::logs::{TAIL_MAX, parse_instance};
 
 use crate::connection::Connection;
 use crate::console::failure::Failure;
@@ -25,6 +27,9 @@ const PAUSE_MAX: Duration = Duration::from_secs(1);
 /// is `[time] [instance] [stdout|stderr] message`. With --raw or -o json, each line is a JSON object with the keys
 /// timestamp, app_name, instance_id, node_id, run_id, stream, seq and message. Where they apply, it also has
 /// message_base64 (the bytes, if they are not UTF-8) and cut (the line was too long and continues in the next one).
+///
+/// The output of a deleted service remains readable while it is stored. Without -f, the command exits with 1 if the
+/// service does not exist and has no stored output.
 #[derive(Args, Debug)]
 #[command(after_long_help = "\
 Examples:
@@ -79,8 +84,9 @@ impl Logs {
             (false, true) => Form::Terminal,
             (false, false) => Form::Plain,
         };
-        let mut events = connection.client()?.logs(&query).await?;
-        let mut open = OpenLines::default();
+        let client = connection.client()?;
+        let mut events = client.logs(&query).await?;
+        let (mut open, mut has_lines) = (OpenLines::default(), false);
         // Lines are sorted by time, so the first line requires a response from every node.
         let mut owes_history = true;
         loop {
@@ -102,6 +108,7 @@ impl Logs {
                     }
                 }
             };
+            has_lines |= matches!(next, Some(Ok(LogEvent::Line(_))));
             match next {
                 Some(Ok(LogEvent::Line(line))) if form != Form::Raw && open.is_only_end(&line) => {}
                 Some(Ok(LogEvent::Line(line))) => output.bytes(form.line(&line)?)?,
@@ -111,7 +118,8 @@ impl Logs {
                 }
                 Some(Ok(LogEvent::Notice { message })) => note(format!("narun: {message}")),
                 Some(Ok(LogEvent::Live)) => owes_history = false,
-                Some(Ok(LogEvent::End)) | None => return Ok(()),
+                Some(Ok(LogEvent::End)) | None if has_lines || query.follow => return Ok(()),
+                Some(Ok(LogEvent::End)) | None => return check_service(&client, &query).await,
                 Some(Err(error)) => return Err(error.into()),
             }
         }
@@ -137,6 +145,26 @@ impl Logs {
             follow: self.follow,
         })
     }
+}
+
+/// Fails if the query names a service that does not exist and has no stored output, so the name is probably mistyped.
+async fn check_service(client: &Client, query: &wire::Logs) -> Result<(), Failure> {
+    let service = query.app.as_deref().and_then(|name| ServiceName::new(name).ok());
+    let service = service.or_else(|| Some(parse_instance(query.instance.as_deref()?)?.service));
+    let Some(service) = service.filter(|service| job_digits(service).is_none()) else { return Ok(()) };
+    let unknown = match client.service(service.as_str()).await {
+        Err(error) if error.is_not_found() => error,
+        _ => return Ok(()),
+    };
+    // The filters may have excluded all output of a deleted service.
+    let unfiltered = wire::Logs { app: Some(service.to_string()), tail: Some(1), ..wire::Logs::default() };
+    let mut events = client.logs(&unfiltered).await?;
+    while let Some(event) = events.next().await {
+        if let LogEvent::Line(_) = event? {
+            return Ok(());
+        }
+    }
+    Err(unknown.into())
 }
 
 /// Partially printed lines, by instance, node, run and stream.

@@ -4,7 +4,7 @@ pub(crate) mod download;
 pub(crate) mod run_local;
 pub(crate) mod text;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
@@ -157,6 +157,7 @@ pub(crate) struct Info {
 /// Show the output of a run's steps, one step at a time
 ///
 /// To select one combination of a matrix step, include its values as `narun workflow info` shows them: 'test (debian)'.
+/// Exits with 1 if the output of a step is unavailable, after showing the other steps.
 #[derive(Args, Debug)]
 #[command(after_long_help = "Examples:\n  narun workflow logs 3fa9c1\n  narun workflow logs 3fa9c1 build -f")]
 pub(crate) struct Logs {
@@ -528,7 +529,7 @@ impl Logs {
             let text = format!("the run has no step `{name}`");
             return Err(Failure::failed(text).hint(format!("its steps are `{}`", names.join("`, `"))));
         }
-        let mut shown = 0;
+        let (mut shown, mut unavailable) = (BTreeSet::new(), Vec::new());
         loop {
             let is_wanted = |step: &&WorkflowStep| self.step.as_deref().is_none_or(|name| is_called(step, name));
             let jobs: Vec<(String, String)> = run
@@ -537,19 +538,23 @@ impl Logs {
                 .filter(is_wanted)
                 .filter_map(|step| Some((text::title(step), step.job_id.clone()?)))
                 .collect();
-            for (title, job) in jobs.iter().skip(shown) {
+            // Steps do not start in the order of the file.
+            for (title, job) in jobs.into_iter().filter(|(_, job)| shown.insert(job.clone())) {
                 if self.step.is_none() {
                     note(format!("==> {title}"));
                 }
                 let wanted = JobEvents { follow: self.follow, ..JobEvents::default() };
-                let line = client.attach(job, &wanted).await?;
-                attach::stay_attached(line, AttachOptions { begins_old: true, ..AttachOptions::default() }).await?;
+                let line = client.attach(&job, &wanted).await?;
+                match attach::stay_attached(line, AttachOptions::for_logs()).await {
+                    Ok(_) => {}
+                    Err(Failure::Said { code: 1, message, .. }) => unavailable.push(format!("`{title}`: {message}")),
+                    Err(other) => return Err(other),
+                }
             }
-            shown = jobs.len().max(shown);
             let is_over =
                 run.ended_at.is_some() || run.steps.iter().filter(is_wanted).all(|step| step.ended_at.is_some());
             if !self.follow || is_over {
-                return Ok(());
+                return if unavailable.is_empty() { Ok(()) } else { Err(Failure::failed(unavailable.join("\n"))) };
             }
             let wanted = WorkflowWait { since: run.changed, timeout_ms: HELD_MS };
             run = client.wait_for_workflow_run(&run.run_id, &wanted).await?;

@@ -65,7 +65,12 @@ pub enum JobEvent {
         events: u64,
     },
     /// A notice for the user.
-    Notice { message: String },
+    Notice {
+        message: String,
+        /// Whether the notice reports output that cannot be read. Omitted if false.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        output_missing: bool,
+    },
     /// The request failed.
     Refused {
         /// The reason.

@@ -352,6 +352,23 @@ steps:
 }
 
 #[test]
+fn logs_of_jobs_and_steps_fail_if_output_is_unavailable() {
+    let cluster = Cluster::start(1);
+    let node = &cluster[0];
+    deployed(&cluster, "name: w\nsteps: [{name: a, run: echo first}, {name: b, run: echo second}]");
+    let id = begun(node, &[]);
+    let run = run_is(node, &id, "succeeded");
+    let job = run["steps"][0]["job_id"].as_str().unwrap();
+    assert_eq!(node.ok(&["job", "logs", job]), "first\n");
+    node.run(&["job", "logs", job, "--attempt", "2"]).refused(1, &["has no attempt 2"]);
+
+    fs::remove_dir_all(node.layout.logs().join(format!("job-{}-0", &job[..16]))).unwrap();
+    node.run(&["job", "logs", job]).refused(1, &["no longer stored"]);
+    let all = node.run(&["workflow", "logs", &id]);
+    assert_eq!((all.code, all.stdout.as_str()), (1, "second\n"), "{all:?}");
+}
+
+#[test]
 fn no_file_of_several_steps_hides_another() {
     let cluster = Cluster::start(1);
     deployed(
