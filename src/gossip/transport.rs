@@ -39,6 +39,7 @@ mod slots;
 mod stream;
 mod tcp;
 mod tls;
+mod trespass;
 mod window;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -48,7 +48,8 @@ counters! {
     strangers_crowded,
     /// Non-members disconnected because their time limit expired.
     strangers_overdue,
-    /// Streams of member-only protocols that non-members opened, dropped unread.
+    /// Streams of member-only protocols that non-members opened, dropped unread. Excludes peers that became members
+    /// within seconds.
     strangers_trespassing,
     /// Additional join streams that non-members opened, dropped unread.
     strangers_insisting,

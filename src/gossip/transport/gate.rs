@@ -30,6 +30,7 @@ use super::incoming::Acceptors;
 use super::origin::{Excess, Origin, Origins};
 use super::slots::STREAMS_PER_CONNECTION_MAX;
 use super::tcp::Tcp;
+use super::trespass::Trespasses;
 use super::{Protocol, Stream, TransportError};
 
 /// Maximum number of connected non-members. A join takes well under a second, so the half that one address may use lets
@@ -95,6 +96,7 @@ pub(super) struct Gate {
     came_from: BTreeMap<ConnectionId, Origin>,
     origins: Origins,
     bans: Bans,
+    trespasses: Trespasses,
     outgoing: VecDeque<ToSwarm<Arrival, OpenRequest>>,
     acceptors: Arc<Acceptors>,
     tally: Arc<Tally>,
@@ -115,6 +117,7 @@ pub(super) fn swarm(
         came_from: BTreeMap::new(),
         origins: Origins::new(),
         bans: Bans::default(),
+        trespasses: Trespasses::default(),
         outgoing: VecDeque::new(),
         acceptors,
         tally,
@@ -147,6 +150,7 @@ impl Gate {
     pub(super) fn set_members(&mut self, members: BTreeSet<PeerId>) -> Vec<(ConnectionId, PeerId)> {
         self.members = members;
         let members = &self.members;
+        self.trespasses.excuse(members);
         let promoted = self.non_members.extract_if(.., |_, non_member| members.contains(&non_member.peer));
         let promoted: Vec<_> = promoted.collect();
         promoted.iter().filter_map(|(_, non_member)| non_member.origin).for_each(|origin| self.origins.leave(origin));
@@ -166,13 +170,14 @@ impl Gate {
         self.outgoing.push_back(ToSwarm::NotifyHandler { peer_id: peer, handler, event: request });
     }
 
-    /// When the next non-member's time limit expires.
+    /// When the next non-member's time limit or grace period expires.
     pub(super) fn deadline(&self) -> Option<Instant> {
-        self.non_members.values().map(|non_member| non_member.until).min()
+        self.non_members.values().map(|non_member| non_member.until).chain(self.trespasses.deadline()).min()
     }
 
     /// Returns the connections of non-members whose time limit has expired. The caller must close them.
     pub(super) fn overdue(&mut self, now: Instant) -> Vec<ConnectionId> {
+        (0..self.trespasses.take_due(now)).for_each(|_| count(&self.tally.strangers_trespassing));
         let overdue: Vec<_> = self.non_members.extract_if(.., |_, non_member| non_member.until <= now).collect();
         for (_, non_member) in &overdue {
             count(&self.tally.strangers_overdue);
@@ -228,7 +233,11 @@ impl Gate {
             }
             Some(_) if protocol == Protocol::Join => count(&self.tally.strangers_insisting),
             // No entry means a member that was just removed, whose connection is being closed.
-            Some(_) | None => count(&self.tally.strangers_trespassing),
+            Some(_) | None => {
+                if !self.trespasses.defer(*peer, Instant::now()) {
+                    count(&self.tally.strangers_trespassing);
+                }
+            }
         }
         false
     }

@@ -178,11 +178,11 @@ async fn a_non_member_gets_nothing_but_the_join_server() {
     let mut server = one.transport.server();
     let non_member = Identity::generate();
 
-    for (tries, protocol) in [(1, Protocol::Gossip), (2, Protocol::Blobs)] {
+    for protocol in [Protocol::Gossip, Protocol::Blobs] {
         let caller = caller(&non_member, &one).await;
         assert!(gets_nothing(&caller, &one, protocol).await);
-        one.until_counted("a trespasser", |counters| counters.strangers_trespassing == tries).await;
     }
+    one.until_counted("both streams", |counters| counters.strangers_trespassing == 2).await;
     // A protocol without an acceptor is not offered.
     let caller = caller(&non_member, &one).await;
     let error = caller.open(one.key(), Protocol::Logs).await.unwrap_err();
@@ -290,12 +290,18 @@ async fn a_removed_member_is_cut_at_once() {
 async fn who_has_become_a_member_is_connected_although_it_dialled_too_early() {
     let (mut one, mut two) = (Node::start().await, Node::start().await);
     two.transport.set_members(vec![one.peer(), two.peer()]);
-    one.until_counted("the first try", |counters| counters.strangers_trespassing >= 1).await;
-    assert!(two.is_only_shut_out(), "an established connection is no admission");
+    loop {
+        match two.event().await {
+            NetworkEvent::ShutOut(_) => break,
+            NetworkEvent::Reached { .. } => {}
+            other => panic!("an established connection is no admission: {other:?}"),
+        }
+    }
     // No address of `two` is known, so `two` has to dial.
     one.transport.set_members(vec![Peer { key: two.key(), addresses: Vec::new() }]);
     two.connected(&[one.key()]).await;
     one.connected(&[two.key()]).await;
+    assert_eq!(one.transport.counters().strangers_trespassing, 0, "an ordinary join counts nothing");
 }
 
 #[tokio::test]
