@@ -28,7 +28,8 @@ pub(crate) const LEDGER_HINT: &str = "`narun status` shows the ledger's voters a
 /// Proposes an idempotent command that has no result. `failed` starts the message of a refusal.
 pub(crate) async fn propose(state: &ApiState, command: Command, failed: &str) -> Result<(), Refusal> {
     match propose_until_known(&*state.ledger, command).await {
-        Answer::Applied { reply: Reply::Done, .. } => Ok(()),
+        // The last steps of a scheduled run are skipped if a former leader completed an overlapping run meanwhile.
+        Answer::Applied { reply: Reply::Done | Reply::Skipped(_), .. } => Ok(()),
         answer => Err(refused(state, &answer, failed).await),
     }
 }
@@ -92,6 +93,9 @@ pub(crate) async fn unanswered(state: &ApiState, answer: &Answer) -> String {
             let why = ledger(state).await.why;
             why.unwrap_or_else(|| "the ledger's voters do not respond to this node".to_owned())
         }
+        // A new leader rejects every slot until it has compared the voters' clocks.
+        Answer::Early { .. } => "the ledger's leader has not confirmed yet that the slot is due".to_owned(),
+        Answer::Applied { reply: Reply::Refused(error), .. } => error.to_string(),
         other => {
             tracing::error!(?other, "unexpected response from the ledger");
             "unexpected response from the ledger; see this node's log".to_owned()
@@ -105,4 +109,44 @@ pub(crate) fn random(what: &str) -> Result<[u8; 16], Refusal> {
     getrandom::fill(&mut bytes)
         .map_err(|error| Refusal::new(RefusalCode::Unavailable, format!("cannot generate a random {what}: {error}")))?;
     Ok(bytes)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use futures::future::BoxFuture;
+
+    use narun_core::ids::RunId;
+    use narun_core::time::Wall;
+    use narun_ledger::question::LedgerStatus;
+
+    use super::*;
+    use crate::testing::{Api, revised, view};
+
+    /// A ledger that gives the same response to every request.
+    struct Fixed(Answer);
+
+    impl LedgerBackend for Fixed {
+        fn ask(&self, _: Question) -> BoxFuture<'_, Answer> {
+            Box::pin(std::future::ready(self.0.clone()))
+        }
+
+        fn standing(&self) -> LedgerStatus {
+            LedgerStatus::default()
+        }
+    }
+
+    #[tokio::test]
+    async fn responses_during_a_leader_change_are_expected() {
+        let proposed = async |answer: Answer| {
+            let api = Api::start_with(view(), revised, Arc::new(Fixed(answer))).await;
+            propose(&api.state, Command::Tick, "failed").await
+        };
+        let early = proposed(Answer::Early { wall: Wall(1) }).await.unwrap_err();
+        // With any other code, the slot would be recorded as a failed run instead of being retried.
+        assert_eq!(early.code, RefusalCode::Unavailable);
+        assert!(early.message.contains("that the slot is due"), "{early}");
+        assert!(proposed(Answer::Applied { index: 1, reply: Reply::Skipped(RunId([1; 16])) }).await.is_ok());
+    }
 }
