@@ -358,7 +358,9 @@ impl JobRunner {
                     if let Some(report) = self.reports.get(&name).filter(|_| job.new.step.is_some()) {
                         end.status = status_of_step(&end, report);
                     }
-                    reports.push(report(end.started, Some(end)));
+                    let (name, report) = report(end.started, Some(end));
+                    len += report.report.as_ref().map_or(0, len_of);
+                    reports.push((name, report));
                 }
                 Phase::Running { since, at } if !attempt.is_start_told => {
                     let from = *since + STARTED_TOLD_AFTER;
@@ -370,7 +372,6 @@ impl JobRunner {
                 }
                 _ => {}
             }
-            len += reports.last().and_then(|(_, last)| last.report.as_ref()).map_or(0, len_of);
             if reports.len() == REPORTS_MAX || len > REPORTS_LEN_MAX {
                 break;
             }
@@ -449,5 +450,63 @@ impl Runner {
                 attempt.is_start_told = true;
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use narun_core::ids::{ServiceName, WorkflowRunId};
+
+    use super::*;
+    use crate::command::Stamped;
+    use crate::job::{JobBody, JobClass, JobQuery, NewJob};
+    use crate::machine::Machine;
+    use crate::run::OnNodeLoss;
+    use crate::time::LedgerTime;
+    use crate::workflow_run::StepOf;
+
+    fn step(number: u8) -> Job {
+        let new = NewJob {
+            id: RunId([number; 16]),
+            request: [number; 16],
+            queue: ServiceName::new("default").unwrap(),
+            priority: 0,
+            body: JobBody::default(),
+            class: JobClass::default(),
+            attempts_max: 1,
+            backoff_seconds: 0,
+            timeout_seconds: 0,
+            on_node_loss: OnNodeLoss::Fail,
+            blobs: Vec::new(),
+            at: Wall(0),
+            like: None,
+            owner: String::new(),
+            metadata: BTreeMap::new(),
+            step: None,
+        };
+        let mut machine = Machine::default();
+        machine.apply(1, &Stamped { at: LedgerTime(0), wall: Wall(0), command: Command::Submit { jobs: vec![new] } });
+        let mut job = machine.jobs(&JobQuery::default()).jobs.remove(0);
+        job.new.step = Some(StepOf { workflow_run: WorkflowRunId([1; 16]), step: number.into() });
+        job
+    }
+
+    #[test]
+    fn jobs_without_a_report_do_not_fill_a_batch() {
+        let mut runner = JobRunner::default();
+        let ended = [1, 9].map(|number| name_of(&step(number)));
+        for job in (1..=9).map(step) {
+            runner.attempts.insert(name_of(&job), Attempt::new(Phase::Launching));
+            runner.open.insert(job.run.id, job);
+        }
+        for name in ended {
+            let outputs = BTreeMap::from([("text".to_owned(), "x".repeat(REPORTS_LEN_MAX / 4))]);
+            runner.reported(name, Report { outputs, ..Report::default() });
+            runner.failed_to_start(Now::default(), &name, "no such program");
+        }
+        let start = Mono::default();
+        assert!(runner.reports(start).0.is_empty(), "the ends wait for the launching attempts");
+        let (reports, _) = runner.reports(start + REPORTED_TOGETHER);
+        assert_eq!(reports.into_iter().map(|(name, _)| name).collect::<Vec<_>>(), ended);
     }
 }

@@ -20,10 +20,11 @@ pub(crate) const TTL_MAX: Duration = Duration::from_secs(30 * 24 * 3600);
 /// The maximum number of members that one ticket admits.
 pub(crate) const USES_MAX: u32 = 1_000;
 
-/// The maximum number of tickets. No operator can keep track of more.
+/// The maximum number of valid tickets. No operator can keep track of more.
 const TICKETS_MAX: usize = 1_000;
 
-/// How long an expired or used-up ticket is remembered, so that its bearer gets a specific error.
+/// How long an expired or used-up ticket is remembered, so that its bearer gets a specific error. At the limit, it is
+/// forgotten earlier.
 const REMEMBER: Duration = Duration::from_secs(7 * 24 * 3600);
 
 /// What a ticket grants.
@@ -46,6 +47,12 @@ struct Held {
     #[n(2)]
     #[cbor(default)]
     role: Role,
+}
+
+impl Held {
+    fn is_valid(&self, now: Wall) -> bool {
+        self.expires > now && self.uses_left > 0
+    }
 }
 
 /// Tickets by their public ID. Secrets are not stored; the ID is derived from the secret's hash.
@@ -122,7 +129,7 @@ impl Tickets {
 
     /// The tickets that are still valid.
     pub(crate) fn view(&self, now: Wall) -> Vec<TicketView> {
-        let good = self.held.iter().filter(|(_, held)| held.expires > now && held.uses_left > 0);
+        let good = self.held.iter().filter(|(_, held)| held.is_valid(now));
         let view = |(id, held): (&String, &Held)| TicketView {
             id: id.clone(),
             expires: held.expires,
@@ -139,7 +146,11 @@ impl Tickets {
 
     fn drop_old(&mut self, now: Wall, out: &mut Out) {
         let old = |held: &Held| held.expires.plus(REMEMBER) <= now;
-        let ids: Vec<String> = self.held.iter().filter(|(_, held)| old(held)).map(|(id, _)| id.clone()).collect();
+        let mut ids: Vec<String> = self.held.iter().filter(|(_, held)| old(held)).map(|(id, _)| id.clone()).collect();
+        if ids.is_empty() && self.held.len() >= TICKETS_MAX {
+            let invalid = self.held.iter().filter(|(_, held)| !held.is_valid(now));
+            ids.extend(invalid.min_by_key(|(_, held)| held.expires).map(|(id, _)| id.clone()));
+        }
         for id in ids {
             self.held.remove(&id);
             out.remove(Table::Tickets, id.as_bytes());
@@ -171,6 +182,23 @@ mod tests {
         assert!(refusal.message.contains("expired at 1970-01-01T01:00:00"));
         assert!(tickets.redeem(Wall(1), &[3; 32], &mut out).is_err());
         assert!(tickets.view(Wall(3_600_000)).is_empty());
+    }
+
+    #[test]
+    fn only_valid_tickets_count_toward_the_limit() {
+        let (mut tickets, mut out) = (Tickets::default(), Out::default());
+        let secret = |number: usize| *blake3::hash(&number.to_be_bytes()).as_bytes();
+        tickets.create(Wall(0), &secret(0), grant(HOUR, 1), &mut out).unwrap();
+        for number in 1..TICKETS_MAX {
+            tickets.create(Wall(0), &secret(number), grant(TTL_MAX, 1), &mut out).unwrap();
+        }
+        assert!(tickets.create(Wall(1), &[1; 32], grant(HOUR, 1), &mut out).is_err());
+        let later = Wall(0).plus(HOUR);
+        tickets.create(later, &[1; 32], grant(HOUR, 1), &mut out).expect("a ticket has expired");
+        assert!(tickets.create(later, &[2; 32], grant(HOUR, 1), &mut out).is_err());
+        tickets.redeem(later, &secret(1), &mut out).unwrap();
+        tickets.create(later, &[2; 32], grant(HOUR, 1), &mut out).expect("a ticket is used up");
+        assert_eq!((tickets.view(later).len(), tickets.held.len()), (TICKETS_MAX, TICKETS_MAX));
     }
 
     #[test]
