@@ -283,14 +283,17 @@ function entry(wish, { name, type, default: usual, options, description }, autof
   if (known.length === 0) {
     const isLong = String(wish[name]).includes("\n");
     const props =
-      type === "number" ? { type, step: "any", required: true, autofocus } : { required: usual === null, autofocus };
+      type === "number"
+        ? { type, step: "any", required: usual !== "", autofocus }
+        : { required: usual === null, autofocus };
     return field(name, (isLong ? lines : line)(wish, name, props), description);
   }
   const view = choice(wish, name, [
     ...(usual === null ? [/** @type {[string, string]} */ (["", "Choose"])] : []),
+    ...(usual === "" && !known.includes("") ? [/** @type {[string, string]} */ (["", "None"])] : []),
     ...known.map((one) => /** @type {[string, string]} */ ([one, one])),
   ]);
-  Object.assign(view.props, { required: true, autofocus });
+  Object.assign(view.props, { required: usual !== "", autofocus });
   return field(name, view, description);
 }
 

@@ -56,6 +56,8 @@ pub struct Input {
     pub kind: Kind,
     /// Without a default, the input is required.
     pub default: Option<String>,
+    /// Whether the input has `required: false` and no `default`. Such an input may be empty, whatever its type.
+    pub is_optional: bool,
     /// The allowed values. Empty allows any value.
     pub options: Vec<String>,
     pub description: String,
@@ -179,6 +181,9 @@ impl Workflow {
 impl Input {
     /// Validates a value, and normalises it to the form that steps receive.
     fn read(&self, value: &str) -> Result<String, String> {
+        if self.is_optional && value.is_empty() {
+            return Ok(if self.kind == Kind::Flag { "false" } else { "" }.to_owned());
+        }
         let value = match self.kind {
             Kind::Text => value.to_owned(),
             Kind::Number => match value.trim().parse::<f64>() {

@@ -297,3 +297,26 @@ proptest::proptest! {
         proptest::prop_assert!(end.is_some(), "{:?}", now);
     }
 }
+
+#[test]
+fn an_input_that_is_not_required_may_be_omitted() {
+    let workflow = parsed(
+        "name: w
+on: {cron: '@daily'}
+inputs:
+  text: {required: false}
+  number: {type: number, required: false}
+  flag: {type: flag, required: false}
+  choice: {options: [a, b], required: false}
+  usual: {default: x, required: false}
+steps: [{run: a}]",
+    );
+    let inputs = workflow.inputs_of(&BTreeMap::new()).unwrap();
+    let values: Vec<(&str, &str)> = inputs.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect();
+    assert_eq!(values, [("choice", ""), ("flag", "false"), ("number", ""), ("text", ""), ("usual", "x")]);
+    assert_eq!(workflow.inputs_given(&BTreeMap::new()), Ok(inputs));
+    for name in ["number", "flag", "choice"] {
+        assert!(workflow.inputs_of(&BTreeMap::from([(name.to_owned(), "c".to_owned())])).is_err(), "{name}");
+    }
+    assert!(parsed("name: w\ninputs: {a: {required: true}}\nsteps: [{run: a}]").inputs_of(&BTreeMap::new()).is_err());
+}

@@ -31,6 +31,7 @@ impl Reader {
                 name: name.clone(),
                 kind: Kind::Text,
                 default: None,
+                is_optional: false,
                 options: Vec::new(),
                 description: String::new(),
             };
@@ -51,7 +52,7 @@ impl Reader {
                             *node = Node::Text((*ours).to_owned());
                         }
                     }
-                    // `required` is redundant: an input is required exactly if it has no default.
+                    let may_be_omitted = matches!(tree::field(&fields, "required"), Some(Node::Flag(false, _)));
                     fields.retain(|(name, node)| !(name == "required" && matches!(node, Node::Flag(..))));
                     check::fields(INPUT, &fields, &path, &mut self.mistakes);
                     let text = |name: &str| tree::field(&fields, name).and_then(Node::text).map(str::to_owned);
@@ -60,7 +61,8 @@ impl Reader {
                         Some("flag") => Kind::Flag,
                         _ => Kind::Text,
                     };
-                    input.default = text("default");
+                    input.is_optional = may_be_omitted && text("default").is_none();
+                    input.default = text("default").or_else(|| may_be_omitted.then(String::new));
                     input.description = text("description").unwrap_or_default();
                     input.options = texts(tree::field(&fields, "options"));
                 }
