@@ -27,7 +27,7 @@ pub(crate) struct Edit {
     #[arg(value_name = "JOB")]
     job: String,
     #[command(flatten)]
-    options: Options,
+    pub(super) options: Options,
 }
 
 impl Edit {

@@ -140,6 +140,13 @@ pub(crate) struct Delete {
 impl Job {
     pub(crate) async fn run(self, connection: &Connection, output: &mut Output) -> Result<(), Failure> {
         let client = connection.client()?;
+        let options = match &self {
+            Self::Run(run) => Some(&run.options),
+            Self::Submit(submit) => Some(&submit.options),
+            Self::Edit(edit) => Some(&edit.options),
+            _ => None,
+        };
+        options.and_then(|options| options.timeout_note(connection.timeout())).into_iter().for_each(note);
         match self {
             Self::Run(run) => run.run(&client, output).await,
             Self::Submit(submit) => {

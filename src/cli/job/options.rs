@@ -3,6 +3,7 @@
 
 use std::io::Read;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use bytes::Bytes;
 use clap::{ArgAction, Args};
@@ -90,7 +91,7 @@ pub(crate) struct Options {
     /// Run only on nodes with this label; can be repeated
     #[arg(long, value_name = "KEY=VALUE", action = ArgAction::Append)]
     label: Vec<String>,
-    /// Stop an attempt after this many seconds; 0 means no timeout
+    /// Stop an attempt after this many seconds; 0 means no timeout. `--timeout` does not limit the job
     #[arg(long, value_name = "N")]
     timeout_seconds: Option<u64>,
     /// Number of retries after a failure
@@ -146,6 +147,15 @@ impl Options {
 
     pub(crate) fn named(self, name: Option<String>) -> Self {
         Self { name, ..self }
+    }
+
+    /// A note for a user who gave the common option `--timeout` and probably meant `--timeout-seconds`.
+    pub(super) fn timeout_note(&self, request_timeout: Option<Duration>) -> Option<String> {
+        let seconds = request_timeout.filter(|_| self.timeout_seconds.is_none())?.as_secs().max(1);
+        Some(format!(
+            "note: `--timeout` limits the wait for a response, not the job; to stop the job after that time, use \
+             `--timeout-seconds {seconds}`"
+        ))
     }
 
     pub(crate) async fn submit(self, client: &Client) -> Result<Submitted, Failure> {
@@ -477,5 +487,13 @@ mod tests {
         for wrong in ["env: 5", "env: [A]", "metadata: yes", "environment: {A: [1]}"] {
             assert!(described(wrong).unwrap_err().message().contains("env") || wrong.starts_with("meta"), "{wrong}");
         }
+    }
+
+    #[test]
+    fn the_request_timeout_is_not_silently_mistaken_for_the_jobs() {
+        let given = Some(Duration::from_secs(120));
+        assert!(Options::default().timeout_note(given).unwrap().contains("`--timeout-seconds 120`"));
+        assert_eq!(Options::default().timeout_note(None), None);
+        assert_eq!(Options { timeout_seconds: Some(5), ..Options::default() }.timeout_note(given), None);
     }
 }

@@ -39,7 +39,7 @@ Examples:
   echo 'df -h | sort' | narun job run --script -")]
 pub(crate) struct Run {
     #[command(flatten)]
-    options: Options,
+    pub(super) options: Options,
 }
 
 /// Show the output of a job
