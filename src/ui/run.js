@@ -236,11 +236,12 @@ function questions(run) {
   const asking = run.steps.filter((step) => step.state === "waiting");
   if (asking.length === 0) return null;
   // What is approved is what is seen here.
-  const plan = run.steps.findLast((step) => step.plan)?.plan;
   const answer =
-    (/** @type {string} */ verb, /** @type {Step} */ { step }) =>
+    (/** @type {string} */ verb, /** @type {Step} */ { step, covered_plans: plans }) =>
     () =>
-      call("POST", `v1/workflow-runs/${run.run_id}/${verb}`, { step, plan: plan?.hash ?? null });
+      call("POST", `v1/workflow-runs/${run.run_id}/${verb}`, { step, plan: plans?.join(",") ?? null });
+  const covered = (/** @type {Step} */ { covered_plans: plans }) =>
+    plans && ` (${plans.length > 1 ? "plans" : "plan"} ${plans.map((hash) => short(hash)).join(", ")})`;
   return h(
     "ul.panel",
     { "aria-label": "Pending approvals" },
@@ -249,7 +250,7 @@ function questions(run) {
         "li",
         { key: title(step) },
         mark("warn", "needs approval"),
-        h("span", null, h("b", null, `${title(step)}: `), step.question, plan && ` (plan ${short(plan.hash)})`),
+        h("span", null, h("b", null, `${title(step)}: `), step.question, covered(step)),
         may("approve") &&
           h(
             "span.buttons",

@@ -280,6 +280,7 @@ export interface WorkflowStep {
   outputs?: Record<string, string>;
   phases?: { phase: string; state: string; took_ms: number }[];
   plan?: { hash: string; text: string };
+  covered_plans?: string[];
   waits_for?: string;
   artifacts_size?: number;
 }

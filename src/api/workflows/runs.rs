@@ -345,13 +345,23 @@ fn run_of(view: &View, workflow_run: &WorkflowRun) -> wire::WorkflowRun {
         begun_at: workflow_run.new.at.to_string(),
         ended_at: workflow_run.end.map(|end| end.at.to_string()),
         retry_of: workflow_run.new.like.map(|like| like.to_string()),
-        steps: workflow_run.steps.iter().map(|step| step_of(view, step)).collect(),
+        steps: (0..).zip(&workflow_run.steps).map(|(number, step)| step_of(view, workflow_run, number, step)).collect(),
         number: workflow_run.number,
         changed: workflow_run.changed,
     }
 }
 
-fn step_of(view: &View, step: &WorkflowRunStep) -> WorkflowStep {
+/// The hashes of the plans that a step's pending approval covers.
+fn covered_plans(workflow_run: &WorkflowRun, number: u32, step: &WorkflowRunStep) -> Vec<String> {
+    let has_plan = |step: &WorkflowRunStep| step.end.as_ref().is_some_and(|end| end.report.plan.is_some());
+    // The search is quadratic in the number of steps.
+    if !step.awaits_approval() || !workflow_run.steps.iter().any(has_plan) {
+        return Vec::new();
+    }
+    workflow_run.plans_asked_about(number).into_iter().map(|(_, plan)| plan.hash.clone()).collect()
+}
+
+fn step_of(view: &View, workflow_run: &WorkflowRun, number: u32, step: &WorkflowRunStep) -> WorkflowStep {
     let end = step.end.as_ref();
     let state = match end {
         Some(end) => end.outcome.word(),
@@ -382,6 +392,7 @@ fn step_of(view: &View, step: &WorkflowRunStep) -> WorkflowStep {
         outputs: end.map(|end| end.report.outputs.clone()).unwrap_or_default(),
         phases: end.map(|end| end.report.phases.iter().map(phase).collect()).unwrap_or_default(),
         artifacts_size: end.and_then(|end| end.report.archive).map(|archive| archive.size),
+        covered_plans: covered_plans(workflow_run, number, step),
         plan: end
             .and_then(|end| end.report.plan.as_ref())
             .map(|plan| WorkflowPlan { hash: plan.hash.clone(), text: plan.text.clone() }),

@@ -279,6 +279,7 @@ fn shown(
             })
             .collect(),
         artifacts_size: None,
+        covered_plans: Vec::new(),
         plan: done.report.plan.as_ref().map(|plan| WorkflowPlan { hash: plan.hash.clone(), text: plan.text.clone() }),
     };
     WorkflowRun {

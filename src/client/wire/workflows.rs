@@ -192,6 +192,9 @@ pub struct WorkflowStep {
     /// The plan that the step produced for a later step.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub plan: Option<WorkflowPlan>,
+    /// The hashes of the plans that a `waiting` step's approval covers.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub covered_plans: Vec<String>,
     /// The size of the step's artifacts, in bytes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub artifacts_size: Option<u64>,

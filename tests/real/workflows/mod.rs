@@ -585,6 +585,29 @@ fn a_local_run_fails_on_conflicting_artifacts_like_a_cluster() {
 }
 
 #[test]
+fn a_waiting_step_lists_exactly_the_plans_that_its_approval_covers() {
+    let cluster = Cluster::start(1);
+    deployed(
+        &cluster,
+        r#"
+name: w
+steps:
+  - {name: a, run: echo a >p, plan: {file: p}}
+  - {name: b, run: echo b >p, plan: {file: p}}
+  - {name: unused, run: echo c >p, plan: {file: p}}
+  - {name: sure, approve: Apply both?}
+  - {name: apply-a, run: cat p, apply: a}
+  - {name: apply-b, run: cat p, apply: b}
+"#,
+    );
+    let id = begun(&cluster[0], &[]);
+    let run = run_is(&cluster[0], &id, "waiting");
+    let hashes = [0, 1].map(|step| run["steps"][step]["plan"]["hash"].as_str().unwrap());
+    assert_eq!(run["steps"][3]["covered_plans"], serde_json::json!(hashes));
+    cluster[0].ok(&["workflow", "approve", &id, "--plan", &hashes.join(",")]);
+}
+
+#[test]
 fn the_plan_that_was_approved_is_applied_unless_another_one_was_since() {
     let cluster = Cluster::start(3);
     let applied = cluster.file("applied", "");
