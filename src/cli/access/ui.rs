@@ -56,24 +56,25 @@ impl Ui {
     pub(crate) async fn run(self, connection: &Connection, output: &mut Output) -> Result<(), Failure> {
         let client = connection.client()?;
         let no_open = self.no_open || connection.wants_json();
-        let link = client.create_link(&self.token(&client).await?).await?;
-        let url = client.page().or_else(|| link.url.as_ref().map(ToString::to_string)).ok_or_else(|| {
-            Failure::failed("the web UI is unavailable: this node has no HTTP listener")
-                .hint("enable it with `narun start --http 127.0.0.1:7471`; choose another port if that one is in use")
-        })?;
-        let url = format!("{url}#code={}", link.code);
-        output.answer(&json!({ "url": url, "good_for_seconds": link.good_for_seconds }), || format!("{url}\n"))?;
+        let (new, created) = self.token(&client).await?;
+        let printed = print_link(&client, &new, output).await;
+        if let (Err(_), Some(id)) = (&printed, created)
+            && let Err(error) = client.revoke_token(&id).await
+        {
+            note(format!("warning: cannot revoke the unused token `{id}`: {error}"));
+        }
+        let url = printed?;
         if !no_open && let Some(why) = open(&url) {
             note(why);
         }
         Ok(())
     }
 
-    /// The token for the browser: the caller's token, or a new one for this session only.
-    async fn token(self, client: &Client) -> Result<NewLink, Failure> {
+    /// The token for the browser: the caller's token, or a new one for this session only, with its ID.
+    async fn token(self, client: &Client) -> Result<(NewLink, Option<String>), Failure> {
         let is_plain = self.role.is_none() && self.run_as.is_empty() && self.ttl.is_none();
         if let Some(token) = client.token().filter(|_| is_plain) {
-            return Ok(NewLink { token: Hidden::new(token), temporary: false });
+            return Ok((NewLink { token: Hidden::new(token), temporary: false }, None));
         }
         let user =
             User::from_uid(Uid::effective()).ok().flatten().map_or_else(|| "unknown".to_owned(), |user| user.name);
@@ -83,8 +84,22 @@ impl Ui {
             run_as: self.run_as,
             ttl_seconds: self.ttl.unwrap_or(TTL_DEFAULT).as_secs().max(1),
         };
-        Ok(NewLink { token: Hidden::new(client.create_token(&new).await?.token), temporary: true })
+        let made = client.create_token(&new).await?;
+        Ok((NewLink { token: Hidden::new(made.token), temporary: true }, Some(made.id)))
     }
+}
+
+/// Creates and prints a sign-in link, and returns its URL.
+async fn print_link(client: &Client, new: &NewLink, output: &mut Output) -> Result<String, Failure> {
+    let link = client.create_link(new).await?;
+    let url = client.page().or_else(|| link.url.as_ref().map(ToString::to_string)).ok_or_else(|| {
+        Failure::failed("the web UI is unavailable: this node has no HTTP listener")
+            .hint("enable it with `narun start --http 127.0.0.1:7471`; choose another port if that one is in use")
+    })?;
+    let url = format!("{url}#code={}", link.code);
+    output.answer(&json!({ "url": url, "good_for_seconds": link.good_for_seconds }), || format!("{url}\n"))?;
+    output.flush()?;
+    Ok(url)
 }
 
 /// Opens a browser if there is a desktop session. Returns a message if that fails.
@@ -109,4 +124,25 @@ fn open(url: &str) -> Option<String> {
     let opened =
         Command::new("xdg-open").arg(&path).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).spawn();
     opened.err().map(|error| format!("cannot open a browser: `xdg-open`: {error}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use narun_api::testing::{Api, view};
+    use narun_core::time::Wall;
+    use narun_engine::effect::Response;
+    use narun_engine::input::Request;
+
+    #[tokio::test]
+    async fn a_failed_link_leaves_no_token() {
+        let api = Api::start(view(), |request| match request {
+            Request::CreateToken(_) => Ok(Response::TokenMade { expires: Wall(1) }),
+            _ => Ok(Response::Revoked),
+        })
+        .await;
+        let line = format!("--api unix:{} ui --no-open", api.client.socket().unwrap().display());
+        assert_eq!(crate::tests::run(&line).await.0.unwrap_err().code(), 1);
+        let asked = api.asked();
+        assert!(matches!(&asked[..], [Request::CreateToken(_), Request::RevokeToken { .. }]), "{}", asked.len());
+    }
 }
