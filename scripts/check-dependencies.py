@@ -137,7 +137,7 @@ def main():
     if faults:
         return 1
     print(f"check-dependencies: {len(packages)} packages, licences, bans and sources are in order")
-    print("check-dependencies: advisories were not checked: their database cannot be reached from CI")
+    print("check-dependencies: security advisories are not checked here; run `cargo deny check advisories`")
     return 0
 
 

@@ -79,7 +79,7 @@ pub async fn join(options: JoinOptions) -> Result<(), RunError> {
     let JoinOptions { start: options, ticket } = options;
     let mut prepared = Prepared::prepare(&options).await?;
     if prepared.gone()?.is_some() {
-        prepared = prepared.anew(&options).await?;
+        prepared = prepared.with_new_key(&options).await?;
     }
     if prepared.cluster()?.is_some() {
         return Err(RunError::AlreadyMember(prepared.layout.root().to_owned()));

@@ -66,7 +66,7 @@ impl Prepared {
     }
 
     /// Moves the former membership's files aside and prepares the same data directory with a new key.
-    pub(crate) async fn anew(self, options: &StartOptions) -> Result<Self, RunError> {
+    pub(crate) async fn with_new_key(self, options: &StartOptions) -> Result<Self, RunError> {
         let Self { layout, lock, store, transport, .. } = self;
         transport.stop().await;
         drop(store);

@@ -37,7 +37,7 @@ pub const ALL: [(&str, Decoder); 19] = [
     ("news", news),
     ("record", record),
     ("welcome", welcome),
-    ("knock", join::understands),
+    ("join", join::understands),
     ("greeting", transport::understands_greeting),
     ("ticket", ticket),
     ("token", token),

@@ -158,7 +158,7 @@ fn samples() -> Vec<(&'static str, &'static str, Vec<u8>)> {
     samples.extend(ledger_samples());
     samples.extend(raft::wire::samples().into_iter().map(|(word, bytes)| ("raft", word, bytes)));
     samples.extend(swim_samples().into_iter().map(|bytes| ("swim", "announce", bytes)));
-    samples.extend(join::samples(&welcome).into_iter().map(|(word, bytes)| ("knock", word, bytes)));
+    samples.extend(join::samples(&welcome).into_iter().map(|(word, bytes)| ("join", word, bytes)));
     samples.extend(transport::greeting_samples().into_iter().map(|(word, bytes)| ("greeting", word, bytes)));
     samples.extend(narun_exec::keeper::samples().into_iter().map(|(word, bytes)| ("keeper", word, bytes)));
     samples

@@ -127,7 +127,7 @@ async fn join_as(name: &str, ticket: &Ticket) -> Result<Welcome, JoinError> {
     let addresses = ["10.0.0.9:7000".to_owned()];
     let (identity, name) = (Identity::generate(), NodeName::new(name).unwrap());
     let joining = super::request_join(&identity, ticket, &name, &addresses);
-    let (welcome, worked) = timeout(PATIENCE, joining).await.expect("a knock has a deadline of its own")?;
+    let (welcome, worked) = timeout(PATIENCE, joining).await.expect("a join request has its own deadline")?;
     assert!(ticket.addresses.contains(&worked[0]), "{worked:?}");
     Ok(welcome)
 }

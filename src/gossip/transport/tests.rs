@@ -190,17 +190,17 @@ async fn a_non_member_gets_nothing_but_the_join_server() {
 
     // Only one join stream is allowed.
     let mut stream = caller.open(one.key(), Protocol::Join).await.unwrap();
-    stream.write_all(b"knock").await.unwrap();
+    stream.write_all(b"hello").await.unwrap();
     let (from, mut inside) = timeout(PATIENCE, server.next()).await.unwrap().unwrap();
     assert_eq!(from, non_member.key());
-    let mut request_join = [0; 5];
-    inside.read_exact(&mut request_join).await.unwrap();
-    assert_eq!(&request_join, b"knock");
+    let mut received = [0; 5];
+    inside.read_exact(&mut received).await.unwrap();
+    assert_eq!(&received, b"hello");
     assert!(gets_nothing(&caller, &one, Protocol::Join).await);
-    one.until_counted("a second knock", |counters| counters.strangers_insisting == 1).await;
+    one.until_counted("a second join stream", |counters| counters.strangers_insisting == 1).await;
 
-    assert!(one.inputs.try_recv().is_err(), "the engine hears nothing of strangers");
-    assert!(timeout(Duration::from_millis(50), blobs.next()).await.is_err(), "no stranger's stream appears");
+    assert!(one.inputs.try_recv().is_err(), "the engine hears nothing of non-members");
+    assert!(timeout(Duration::from_millis(50), blobs.next()).await.is_err(), "no non-member's stream appears");
 }
 
 #[tokio::test]

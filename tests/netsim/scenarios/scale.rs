@@ -105,9 +105,9 @@ fn all_join_at_once_and_everybody_knows_everybody() {
             let server = world.handle(0);
             tokio::spawn(async move { server.request(Request::Admit(admit)).await })
         };
-        let knocks: Vec<_> = world.hosts[1..].iter().map(request_join).collect();
-        for (joiner, request_join) in (1..).zip(knocks) {
-            match world.answer(request_join).await {
+        let requests: Vec<_> = world.hosts[1..].iter().map(request_join).collect();
+        for (joiner, request) in (1..).zip(requests) {
+            match world.answer(request).await {
                 Ok(Response::Admitted(welcome)) => world.hosts[joiner].belong(&welcome.founding, Some(&welcome)),
                 other => panic!("n{joiner} was not admitted: {other:?}"),
             }

@@ -118,11 +118,11 @@ fn a_ticket_for_one_admits_one_of_two_that_come_at_once() {
         let ticket = victim.ticket(1);
         let (one, two) = (Identity::generate(), Identity::generate());
         let names = ["n2", "n3"].map(|name| NodeName::new(name).unwrap());
-        let knocks = tokio::join!(
+        let requests = tokio::join!(
             join::request_join(&one, &ticket, &names[0], &[]),
             join::request_join(&two, &ticket, &names[1], &[])
         );
-        let (lucky, loser, error) = match knocks {
+        let (lucky, loser, error) = match requests {
             (Ok(_), Err(error)) => ((&one, &names[0]), &two, error),
             (Err(error), Ok(_)) => ((&two, &names[1]), &one, error),
             other => panic!("not exactly one: {other:?}"),
@@ -148,11 +148,11 @@ fn a_flood_of_join_requests_is_slowed_and_joins_work_afterwards() {
         let deadline = Instant::now() + WAIT_MAX;
         while victim.counted("door_pestered") < 5 {
             assert!(Instant::now() < deadline, "the join server never throttled");
-            let knocks = (0..12).map(|_| async {
+            let requests = (0..12).map(|_| async {
                 let name = NodeName::new("n9").unwrap();
                 join::request_join(&Identity::generate(), &forged, &name, &[]).await.expect_err("the secret is wrong");
             });
-            futures::future::join_all(knocks).await;
+            futures::future::join_all(requests).await;
         }
         victim.is_well();
         let (mine, name) = (Identity::generate(), NodeName::new("n2").unwrap());

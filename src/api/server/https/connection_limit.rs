@@ -15,9 +15,8 @@ pub(super) struct ConnectionLimit(Mutex<Inside>);
 #[derive(Debug, Default)]
 struct Inside {
     next: u64,
-    /// Unauthenticated connections.
-    strangers: BTreeMap<u64, CancellationToken>,
-    known: usize,
+    unauthenticated: BTreeMap<u64, CancellationToken>,
+    authenticated: usize,
 }
 
 /// A connection's permit, released on drop.
@@ -36,13 +35,13 @@ impl ConnectionLimit {
     /// Admits a connection. Returns `None` if authenticated connections hold all permits.
     pub(super) fn enter(self: &Arc<Self>) -> Option<Place> {
         let mut inside = self.inside();
-        if inside.strangers.len() + inside.known >= PLACES_MAX {
-            let (_, oldest) = inside.strangers.pop_first()?;
+        if inside.unauthenticated.len() + inside.authenticated >= PLACES_MAX {
+            let (_, oldest) = inside.unauthenticated.pop_first()?;
             oldest.cancel();
         }
         let (number, turned_out) = (inside.next, CancellationToken::new());
         inside.next += 1;
-        inside.strangers.insert(number, turned_out.clone());
+        inside.unauthenticated.insert(number, turned_out.clone());
         drop(inside);
         Some(Place { connection_limit: self.clone(), number, turned_out })
     }
@@ -57,15 +56,16 @@ impl Place {
     /// Marks the connection as authenticated.
     pub(super) fn prove(&self) {
         let mut inside = self.connection_limit.inside();
-        inside.known += usize::from(inside.strangers.remove(&self.number).is_some());
+        inside.authenticated += usize::from(inside.unauthenticated.remove(&self.number).is_some());
     }
 }
 
 impl Drop for Place {
     fn drop(&mut self) {
         let mut inside = self.connection_limit.inside();
-        let was_unauthenticated = inside.strangers.remove(&self.number).is_some() || self.turned_out.is_cancelled();
-        inside.known -= usize::from(!was_unauthenticated);
+        let was_unauthenticated =
+            inside.unauthenticated.remove(&self.number).is_some() || self.turned_out.is_cancelled();
+        inside.authenticated -= usize::from(!was_unauthenticated);
     }
 }
 
@@ -74,7 +74,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn non_members_are_evicted_and_others_stay() {
+    fn unauthenticated_connections_are_evicted_and_others_stay() {
         let connection_limit = Arc::new(ConnectionLimit::default());
         let mut places: Vec<Place> = (0..PLACES_MAX).map(|_| connection_limit.enter().unwrap()).collect();
         places[0].prove();
@@ -87,6 +87,6 @@ mod tests {
         assert!(connection_limit.enter().is_some());
         drop((places, late));
         let inside = connection_limit.inside();
-        assert_eq!((inside.strangers.len(), inside.known), (0, 0));
+        assert_eq!((inside.unauthenticated.len(), inside.authenticated), (0, 0));
     }
 }
