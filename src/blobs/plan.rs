@@ -26,7 +26,7 @@ pub enum Sweep {
 }
 
 /// The nodes that can hold blobs.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Holders {
     /// Preferred nodes.
     pub open: BTreeSet<NodeKey>,

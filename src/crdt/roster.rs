@@ -6,6 +6,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::ops::RangeInclusive;
 
 use narun_core::capacity::Capacity;
 use narun_core::confinement::Enforced;
@@ -38,6 +39,17 @@ impl Subject {
     /// A node's [`Holdings`].
     pub fn holdings() -> Self {
         Self("holdings".into())
+    }
+
+    /// The [`Holdings`] of a node within one part of the hash space. Releases before 0.13 ignore these.
+    pub fn holdings_part(part: HashPart) -> Self {
+        Self(format!("holdings/{:x}", part.0))
+    }
+
+    /// The part, if this is the subject of a part of a node's holdings.
+    pub fn as_holdings_part(&self) -> Option<HashPart> {
+        let part = u8::from_str_radix(self.0.strip_prefix("holdings/")?, 16).ok()?;
+        HashPart::all().find(|known| known.0 == part)
     }
 
     /// A node's [`CatalogReport`].
@@ -173,7 +185,29 @@ pub struct HostProblem {
     pub hint: String,
 }
 
-/// The blobs that a node stores completely.
+/// One sixteenth of all blob hashes: those with the same first hexadecimal digit.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct HashPart(u8);
+
+impl HashPart {
+    pub fn all() -> impl Iterator<Item = Self> {
+        (0..16).map(Self)
+    }
+
+    pub fn of(hash: &BlobHash) -> Self {
+        Self(hash.0[0] >> 4)
+    }
+
+    /// The hashes of this part.
+    pub fn range(self) -> RangeInclusive<BlobHash> {
+        let (mut first, mut last) = ([0; 32], [u8::MAX; 32]);
+        (first[0], last[0]) = (self.0 << 4, self.0 << 4 | 0xf);
+        BlobHash(first)..=BlobHash(last)
+    }
+}
+
+/// The blobs that a node stores completely. A node with many blobs reports them in parts, so that one more blob does not
+/// republish them all. It holds what any of its records lists.
 #[derive(Clone, PartialEq, Eq, Debug, Default, minicbor::Encode, minicbor::Decode)]
 #[cbor(map)]
 pub struct Holdings {

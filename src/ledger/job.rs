@@ -366,6 +366,15 @@ impl QueueUpdate {
     }
 }
 
+/// Changes to the set of blobs that jobs and steps need.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct BlobChanges {
+    /// Whether blobs that are not listed are no longer needed.
+    pub is_whole: bool,
+    /// `None` stands for a blob that is no longer needed.
+    pub blobs: BTreeMap<BlobHash, Option<JobBlob>>,
+}
+
 /// What a node is ready to run.
 #[derive(Clone, PartialEq, Eq, Debug, Default, minicbor::Encode, minicbor::Decode)]
 #[cbor(map)]
@@ -379,6 +388,9 @@ pub struct Offer {
     /// The classes that the node cannot run.
     #[n(2)]
     pub unable: Vec<JobClass>,
+    /// Whether the node understands [`crate::question::JobUpdate::blob_changes`]. Releases before 0.13 do not.
+    #[cbor(n(3), skip_if = "crate::is_default")]
+    pub takes_blob_changes: bool,
 }
 
 /// A class with the body of one of its jobs, so that a node can determine whether it can run the class.

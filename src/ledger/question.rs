@@ -3,7 +3,7 @@
 //! Any voter accepts a request. A voter that is not the leader forwards the request to the leader, once, or responds
 //! that it knows no leader.
 
-use narun_core::ids::{NodeKey, RunId, ServiceName, WorkflowRunId};
+use narun_core::ids::{BlobHash, NodeKey, RunId, ServiceName, WorkflowRunId};
 use narun_core::time::Wall;
 
 use crate::command::{Command, CronKey, LeaseKey, Reply, SessionId};
@@ -279,9 +279,12 @@ pub struct JobUpdate {
     /// Classes of queued jobs for which the node has not reported whether it can run them.
     #[n(3)]
     pub unjudged: Vec<ClassSample>,
-    /// The blobs that all jobs need, if the set changed.
+    /// The blobs that all jobs need, if the set changed and the changes cannot be listed.
     #[n(4)]
     pub blobs: Option<Vec<JobBlob>>,
+    /// The blobs that jobs have started to need, or with `None` have stopped needing.
+    #[cbor(n(5), skip_if = "Vec::is_empty")]
+    pub blob_changes: Vec<(BlobHash, Option<JobBlob>)>,
 }
 
 /// What a node needs to know about one cron job.

@@ -9,6 +9,7 @@ mod copies;
 mod crashes;
 mod cron;
 mod cron_surface;
+mod departures;
 mod deploy;
 mod escapes;
 mod exchange;

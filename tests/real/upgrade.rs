@@ -171,6 +171,12 @@ fn rolling_upgrade(release: &str) {
         eventually(what, || (read().lines().count() >= before + 3).then_some(()));
     };
     more_runs("runs before the upgrade");
+    if release == V0_12_1 {
+        let workflow = dir.path().join("tick.yaml");
+        std::fs::write(&workflow, "name: tick\non: {cron: '* * * * * *'}\nsteps: [{run: 'true'}]\n").expect("a file");
+        nodes[2].ok(&["workflow", "deploy", "--config", workflow.to_str().expect("a path that is text")]);
+        eventually("a run of the workflow", || column(&nodes[2], "workflow runs tick", "run_id").pop());
+    }
 
     for turn in 0..nodes.len() {
         let pids = |node: &Node| node.running("web", 3).iter().map(|instance| instance.pid()).collect::<Vec<_>>();
@@ -218,6 +224,12 @@ fn rolling_upgrade(release: &str) {
         }
     }
 
+    if release == V0_12_1 {
+        eventually("the cron scheduler to take over the workflow", || {
+            let history = nodes[0].json(&["workflow", "history", "tick"]);
+            history["rows"].as_array()?.iter().any(|row| row["status"] == "success").then_some(())
+        });
+    }
     let mut slots = BTreeMap::new();
     for line in read().lines() {
         *slots.entry(line.split(' ').next().unwrap_or_default().to_owned()).or_insert(0) += 1;

@@ -117,7 +117,7 @@ async fn known(state: &ApiState) -> Result<BTreeMap<BlobHash, Referred>, Refusal
         Response::References(known) => known,
         other => return Err(unexpected(&other)),
     };
-    for hash in state.node.view().copies.holders.keys() {
+    for hash in state.node.view().copies.blobs() {
         known.entry(*hash).or_default();
     }
     Ok(known)

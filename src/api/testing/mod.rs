@@ -442,7 +442,14 @@ pub fn view() -> View {
             InstanceView { error: Some("exit code 1".into()), ..instance(1, "n1", InstanceState::Backoff) },
             stray,
         ]),
-        copies: Arc::new(CopiesView { wanted: 2, holders: [(image().hash, vec![node_name("n1")])].into() }),
+        copies: Arc::new(CopiesView {
+            wanted: 2,
+            holders: [(
+                narun_crdt::roster::HashPart::of(&image().hash),
+                Arc::new([(image().hash, vec![node_name("n1")])].into()),
+            )]
+            .into(),
+        }),
         tickets: Arc::new(vec![TicketView {
             role: narun_crdt::admission::Role::MEMBER,
             id: "abcdef012345".into(),

@@ -192,7 +192,7 @@ mod tests {
             problems: vec![wire::Problem {
                 subject: "node n2".into(),
                 kind: "node".into(),
-                code: "down".into(),
+                code: "node-down".into(),
                 message: "is down since 2026-11-21T10:00:00Z".into(),
                 hint: "start it again there with `narun start`".into(),
             }],

@@ -497,7 +497,7 @@ fn jobs_go_out_by_priority_to_nodes_that_can_run_them() {
     let mut cluster = Cluster::of(2);
     let [first, second] = [1, 2].map(|number| cluster.machine.session_of(&node(number)).unwrap());
     let offer =
-        |slots, able: &[u64]| Offer { slots, able: able.iter().copied().map(JobClass).collect(), unable: vec![] };
+        |slots, able: &[u64]| Offer { slots, able: able.iter().copied().map(JobClass).collect(), ..Offer::default() };
     cluster.leader.take_offer(first, Some(&offer(2, &[7])));
     cluster.leader.take_offer(second, Some(&offer(1, &[7, 8])));
     let jobs = vec![job(1, 0, 7), job(2, 5, 7), job(3, 0, 7), job(4, 0, 8), job(5, 9, 9)];

@@ -86,6 +86,8 @@ impl Index {
             watch.forget_before(state.applied);
         }
         state.workflow_runs.all.values().for_each(|workflow_run| index.workflow_runs.add(workflow_run));
+        index.jobs.blob_changes.forget_before(state.applied);
+        index.workflow_runs.archive_changes.forget_before(state.applied);
         index
     }
 

@@ -3,13 +3,14 @@
 use std::collections::BTreeSet;
 use std::ops::Bound::{Excluded, Unbounded};
 
-use narun_core::ids::{NodeKey, RunId, ServiceName, WorkflowRunId};
+use narun_core::ids::{BlobHash, NodeKey, RunId, ServiceName, WorkflowRunId};
 
 use super::job_index::Place;
 use super::workflow_answers::Told;
 use super::{Machine, ORPHAN_GRACE};
 use crate::job::{
-    ClassSample, Job, JobBody, JobClass, JobPage, JobQuery, JobState, NewJob, Offer, PAGE_MAX, QueueCounts, Watched,
+    ClassSample, Job, JobBlob, JobBody, JobClass, JobPage, JobQuery, JobState, NewJob, Offer, PAGE_MAX, QueueCounts,
+    Watched,
 };
 use crate::question::{JobStart, JobUpdate};
 use crate::time::LedgerTime;
@@ -66,10 +67,7 @@ impl Machine {
             return JobUpdate::default();
         }
         let unjudged = self.unjudged(offer);
-        let of_workflow_runs = &self.index.workflow_runs;
-        let has_changed = index.blobs_changed.max(of_workflow_runs.archives_changed) > since || since == 0;
-        let blobs = has_changed
-            .then(|| index.blobs.values().map(|(blob, _)| *blob).chain(of_workflow_runs.archives()).collect());
+        let (blobs, blob_changes) = self.blobs_since(since, offer);
         let watch = index.watches.get(node);
         let known = watch.filter(|watch| since > 0 && watch.reaches(since));
         let mut len = 0;
@@ -89,13 +87,27 @@ impl Machine {
                 gone: watch.gone(since).copied().collect(),
                 unjudged,
                 blobs,
+                blob_changes,
             },
             None => {
                 let all = index.on.get(node);
                 let changed = jobs(&mut all.into_iter().flatten());
-                JobUpdate { is_whole: true, changed, gone: Vec::new(), unjudged, blobs }
+                JobUpdate { is_whole: true, changed, gone: Vec::new(), unjudged, blobs, blob_changes }
             }
         }
+    }
+
+    /// How the blobs that jobs and steps need have changed after log index `since`: all of them, or only the changes.
+    fn blobs_since(&self, since: u64, offer: &Offer) -> (Option<Vec<JobBlob>>, Vec<(BlobHash, Option<JobBlob>)>) {
+        let (jobs, runs) = (&self.index.jobs, &self.index.workflow_runs);
+        let blob = |hash: &BlobHash| jobs.blobs.get(hash).map(|(blob, _)| *blob).or_else(|| runs.archive(hash));
+        let watches = [&jobs.blob_changes, &runs.archive_changes];
+        let mut changed = watches.iter().flat_map(|watch| watch.changed(since).chain(watch.gone(since))).peekable();
+        let is_known = since > 0 && watches.iter().all(|watch| watch.reaches(since));
+        if is_known && (offer.takes_blob_changes || changed.peek().is_none()) {
+            return (None, changed.map(|hash| (*hash, blob(hash))).collect());
+        }
+        (Some(jobs.blobs.keys().chain(runs.archives.keys()).filter_map(blob).collect()), Vec::new())
     }
 
     /// Copies a job for a response.

@@ -40,9 +40,10 @@ pub(super) struct JobIndex {
     pub(super) held: BTreeMap<ServiceName, BTreeSet<RunId>>,
     /// The changes for each node.
     pub(super) watches: BTreeMap<NodeKey, Watch<RunId>>,
-    /// The log index of the last change to any job, to the blobs, and to each node's jobs.
+    /// When each blob entered or left `blobs`.
+    pub(super) blob_changes: Watch<BlobHash>,
+    /// The log index of the last change to any job, and to each node's jobs.
     pub(super) changed: u64,
-    pub(super) blobs_changed: u64,
     pub(super) told: BTreeMap<NodeKey, u64>,
     /// Recently seen job classes, and the log index at which the last new one appeared.
     classes: BTreeSet<JobClass>,
@@ -110,7 +111,7 @@ impl JobIndex {
         self.bodies_len += job.new.body.0.len();
         for blob in &job.new.blobs {
             let (_, count) = self.blobs.entry(blob.hash).or_insert_with(|| {
-                self.blobs_changed = at;
+                self.blob_changes.note(at, &blob.hash, true);
                 (*blob, 0)
             });
             *count += 1;
@@ -130,7 +131,7 @@ impl JobIndex {
                 *count -= 1;
                 if *count == 0 {
                     self.blobs.remove(&blob.hash);
-                    self.blobs_changed = at;
+                    self.blob_changes.note(at, &blob.hash, false);
                 }
             }
         }

@@ -28,6 +28,12 @@ struct Mark {
     is_concern: bool,
 }
 
+impl<K: Ord + Clone> Default for Watch<K> {
+    fn default() -> Self {
+        Self::since(0)
+    }
+}
+
 impl<K: Ord + Clone> Watch<K> {
     /// Nothing concerned the node up to `floor`.
     pub(super) fn since(floor: u64) -> Self {

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use narun_core::ids::{BlobHash, ServiceName, WorkflowRunId};
 use narun_spec::workflow::recipe::Archive;
 
+use super::watch::Watch;
 use crate::job::JobBlob;
 use crate::time::LedgerTime;
 use crate::workflow_run::{WorkflowRun, WorkflowRunStep};
@@ -29,8 +30,8 @@ pub(super) struct WorkflowRunIndex {
     pub(super) changed: u64,
     /// The archives of all steps, each with the number of steps that produced it.
     pub(super) archives: BTreeMap<BlobHash, (Archive, usize)>,
-    /// The log index of the last change to `archives`.
-    pub(super) archives_changed: u64,
+    /// When each blob entered or left `archives`.
+    pub(super) archive_changes: Watch<BlobHash>,
     /// Finished runs with archives, in the order in which they finished.
     pub(super) archived: BTreeSet<(u64, WorkflowRunId)>,
 }
@@ -79,26 +80,27 @@ impl WorkflowRunIndex {
             return;
         }
         for archive in after {
-            self.archives.entry(archive.hash).or_insert((*archive, 0)).1 += 1;
+            let (_, count) = self.archives.entry(archive.hash).or_insert_with(|| {
+                self.archive_changes.note(at, &archive.hash, true);
+                (*archive, 0)
+            });
+            *count += 1;
         }
         for archive in before {
             if let Some((_, count)) = self.archives.get_mut(&archive.hash) {
                 *count -= 1;
                 if *count == 0 {
                     self.archives.remove(&archive.hash);
+                    self.archive_changes.note(at, &archive.hash, false);
                 }
             }
         }
-        self.archives_changed = at;
     }
 
-    /// The blobs of all archives.
-    pub(super) fn archives(&self) -> impl Iterator<Item = JobBlob> {
-        self.archives.values().map(|(Archive { hash, size, author }, _)| JobBlob {
-            hash: *hash,
-            size: *size,
-            author: *author,
-        })
+    /// The blob of an archive that some step has produced.
+    pub(super) fn archive(&self, hash: &BlobHash) -> Option<JobBlob> {
+        let (Archive { hash, size, author }, _) = *self.archives.get(hash)?;
+        Some(JobBlob { hash, size, author })
     }
 
     pub(super) fn enter(&mut self, workflow_run: &WorkflowRun) {

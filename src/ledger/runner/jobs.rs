@@ -17,7 +17,7 @@ use super::runs::{HeldAttempt, Permit, START_WITHIN, end_of, judged, vanished};
 use super::session::ASK_AGAIN;
 use super::{Act, Runner, Topic, attempt_of, earlier};
 use crate::command::{Command, SessionId};
-use crate::job::{ClassSample, Job, JobBlob, JobReport, Offer};
+use crate::job::{BlobChanges, ClassSample, Job, JobReport, Offer};
 use crate::question::{Answer, JobUpdate, Question};
 use crate::run::{Fence, RunEnd, RunStatus};
 use crate::workflow_run::texts_len;
@@ -46,8 +46,8 @@ pub(super) struct JobRunner {
     offer: Option<Offer>,
     /// Classes that this node must evaluate.
     unjudged: Vec<ClassSample>,
-    /// The blobs that jobs need, if they have changed since they were last taken.
-    blobs: Option<Vec<JobBlob>>,
+    /// How the blobs that jobs need have changed since the changes were last taken.
+    blobs: BlobChanges,
     /// This node's jobs, as the ledger last described them.
     open: BTreeMap<RunId, Job>,
     /// By the keeper's attempt ID.
@@ -160,7 +160,11 @@ impl JobRunner {
             self.open.insert(job.run.id, job);
         }
         self.unjudged = update.unjudged;
-        self.blobs = update.blobs.or(self.blobs.take());
+        if let Some(all) = update.blobs {
+            self.blobs =
+                BlobChanges { is_whole: true, blobs: all.iter().map(|blob| (blob.hash, Some(*blob))).collect() };
+        }
+        self.blobs.blobs.extend(update.blob_changes);
         self.attempts.retain(|_, attempt| !matches!(attempt.phase, Phase::Recorded(at) if at <= upto));
     }
 
@@ -395,9 +399,9 @@ impl Runner {
         std::mem::take(&mut self.jobs.unjudged)
     }
 
-    /// The blobs that jobs need, if they have changed since the last call.
-    pub fn take_job_blobs(&mut self) -> Option<Vec<JobBlob>> {
-        self.jobs.blobs.take()
+    /// How the blobs that jobs need have changed since the last call.
+    pub fn take_blob_changes(&mut self) -> Option<BlobChanges> {
+        Some(std::mem::take(&mut self.jobs.blobs)).filter(|changes| changes.is_whole || !changes.blobs.is_empty())
     }
 
     /// Notifies the runner that the ledger has changes for this node.
@@ -467,6 +471,7 @@ mod tests {
 
     fn step(number: u8) -> Job {
         let new = NewJob {
+            base: None,
             id: RunId([number; 16]),
             request: [number; 16],
             queue: ServiceName::new("default").unwrap(),

@@ -76,5 +76,5 @@ pub(super) fn behaviour(job: &NewJob) -> Behaviour {
 /// A host's offer after it has evaluated these classes.
 pub(super) fn offer(known: &mut BTreeSet<JobClass>, asked: Vec<ClassSample>) -> Offer {
     known.extend(asked.into_iter().map(|sample| sample.class));
-    Offer { slots: SLOTS, able: known.iter().copied().collect(), unable: Vec::new() }
+    Offer { slots: SLOTS, able: known.iter().copied().collect(), unable: Vec::new(), takes_blob_changes: true }
 }

@@ -41,6 +41,8 @@ pub enum Feature {
     ReleasedRevisions,
     /// The ledger's rules and commands after `Command::Upgrade`.
     UpgradedLedger,
+    /// A node with many blobs lists them in several records.
+    HoldingsInParts,
     /// A node keeps deleted volumes for a day.
     VolumeUndelete,
     /// A node confirms that it has the catalog of a member that is leaving.
@@ -65,7 +67,7 @@ impl Feature {
             Self::Jobs => (0, 8),
             Self::Workflows => (0, 11),
             Self::ReleasedRevisions => (0, 12),
-            Self::UpgradedLedger | Self::VolumeUndelete | Self::CatalogHandover => (0, 13),
+            Self::UpgradedLedger | Self::HoldingsInParts | Self::VolumeUndelete | Self::CatalogHandover => (0, 13),
             Self::SpecField(since) => since,
         }
     }

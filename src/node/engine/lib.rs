@@ -61,13 +61,13 @@ use std::time::Duration;
 use rand_chacha::ChaCha8Rng;
 
 use narun_core::capacity::Capacity;
-use narun_core::ids::{NodeKey, NodeName, ServiceName};
+use narun_core::ids::{BlobHash, NodeKey, NodeName, ServiceName};
 use narun_core::platform::Platform;
 use narun_core::time::{Mono, Now, Wall};
 use narun_crdt::admission::{Founding, Peer, Signatures, Welcome};
 use narun_crdt::catalog::Catalog;
 use narun_crdt::document::Actor;
-use narun_crdt::roster::Roster;
+use narun_crdt::roster::{HashPart, Roster};
 use narun_gossip::dissemination::Dissemination;
 use narun_gossip::membership::Membership;
 use narun_gossip::sync::Rounds;
@@ -164,12 +164,14 @@ struct Dirty {
     cluster: bool,
     /// Which blobs are referenced, or which nodes hold them.
     copies: bool,
+    /// Like `copies`, but only for these blobs and those that are being fetched or run.
+    blobs: Option<BTreeSet<BlobHash>>,
     /// The view of the members.
     nodes: bool,
     /// The view of the instances.
     instances: bool,
     /// Which node holds which blob.
-    holders: bool,
+    holders: BTreeSet<HashPart>,
     /// The view of shared files and secrets.
     files: bool,
     /// Which nodes must be able to decrypt which secret.
@@ -182,6 +184,16 @@ struct Dirty {
     problems: bool,
     /// The whole view.
     view: bool,
+}
+
+impl Dirty {
+    fn mark_blobs(&mut self, blobs: impl IntoIterator<Item = BlobHash>) {
+        self.blobs.get_or_insert_default().extend(blobs);
+    }
+
+    fn has_blobs(&self) -> bool {
+        self.copies || self.blobs.is_some()
+    }
 }
 
 /// The wake-up interval of a removed node whose disk never confirms the removal. The value is arbitrary.
@@ -240,6 +252,8 @@ pub struct Engine {
     copies: Copies,
     overfull: Option<retention::Overfull>,
     reports_overfull: bool,
+    /// Whether this node lists its blobs in several records.
+    holdings_in_parts: bool,
     programs: Programs,
     leftovers: Leftovers,
     volumes: Volumes,

@@ -11,6 +11,7 @@ use narun_core::confinement::Enforced;
 use narun_core::ids::{BlobHash, NodeKey, NodeName, ServiceName};
 use narun_core::reason::{InstanceSubject, Reason};
 use narun_crdt::admission::Admission;
+use narun_crdt::roster::HashPart;
 use narun_crdt::roster::{Facts, InstanceReport, PendingRevision, State};
 
 use crate::Engine;
@@ -122,7 +123,9 @@ impl Engine {
         let some_instances = std::mem::take(&mut dirty.instances) || all || !rows.is_empty();
         // Nodes show how many instances they run.
         let some_nodes = std::mem::take(&mut dirty.nodes) || some_instances;
-        let some_holders = std::mem::take(&mut dirty.holders) || all;
+        let mut parts = std::mem::take(&mut dirty.holders);
+        parts.extend(HashPart::all().filter(|_| all));
+        let some_holders = !parts.is_empty();
         let some_files = std::mem::take(&mut dirty.files) || all;
         let some_tickets = std::mem::take(&mut dirty.tickets) || all;
         let some_audit_entries = std::mem::take(&mut dirty.audit_entries) || all;
@@ -147,7 +150,7 @@ impl Engine {
             view.volumes = Arc::new(self.volume_views());
         }
         if some_holders {
-            view.copies = Arc::new(self.copies_view());
+            view.copies = Arc::new(self.copies_view(&view.copies, &parts));
         }
         if all {
             view.former = Arc::new(self.former_members());
@@ -349,7 +352,7 @@ impl Engine {
         }
     }
 
-    fn copies_view(&self) -> CopiesView {
+    fn copies_view(&self, old: &CopiesView, changed: &BTreeSet<HashPart>) -> CopiesView {
         // A node that is down cannot take a replica, and a client should not wait for its repair.
         let counts = |key: &NodeKey, member: &Admission| {
             member.role.carries_work() && self.cluster.status(key).0 != NodeStatus::Down
@@ -360,10 +363,9 @@ impl Engine {
             names.sort();
             (*hash, names)
         };
-        CopiesView {
-            wanted: u32::try_from(members.min(COPIES)).unwrap_or(u32::MAX),
-            holders: self.known.all_holders().map(named).collect(),
-        }
+        let mut holders = old.holders.clone();
+        holders.extend(changed.iter().map(|part| (*part, Arc::new(self.known.holders_in(*part).map(named).collect()))));
+        CopiesView { wanted: u32::try_from(members.min(COPIES)).unwrap_or(u32::MAX), holders }
     }
 
     pub(crate) fn problems(

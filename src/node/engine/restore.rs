@@ -192,6 +192,7 @@ impl Engine {
             copies: Copies::default(),
             overfull: None,
             reports_overfull: false,
+            holdings_in_parts: false,
             programs: Programs::default(),
             leftovers: Leftovers::default(),
             volumes: Volumes::default(),

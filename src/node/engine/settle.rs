@@ -4,18 +4,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use narun_blobs::event::BlobEvent;
-use narun_blobs::plan::{Holders, replica_nodes};
-use narun_core::ids::{BlobHash, NodeKey, ServiceName};
+use narun_core::ids::{NodeKey, ServiceName};
 use narun_core::image::Image;
 use narun_core::plan::ProcessEvent;
 use narun_crdt::catalog::DocKey;
-use narun_crdt::roster::{Facts, Holdings, Report, Subject};
+use narun_crdt::roster::{Facts, HashPart, Report, Subject};
 use narun_crdt::shared_file::{Content, Pinned};
 use narun_gossip::sync;
 use narun_spec::Placement;
 use narun_spec::schedule::Zone;
 
-use crate::blobs::copies::Need;
 use crate::blobs::demand::Use;
 use crate::cluster::Availability;
 use crate::instances::launch::{LocalResources, Program};
@@ -43,7 +41,7 @@ impl Engine {
         self.look_at_singletons();
         self.settle_services(out);
         self.settle_runs(out);
-        if self.dirty.copies {
+        if self.dirty.has_blobs() {
             // Attempts may wait for binaries that nothing else here needs.
             self.settle_services(out);
         }
@@ -129,7 +127,7 @@ impl Engine {
             // A suspicion is visible in the view but does not affect placement.
             self.dirty.nodes = true;
             self.dirty.instances = true;
-            self.dirty.holders = true;
+            self.dirty.holders.extend(HashPart::all());
             self.links.look();
         }
         self.settle_links(out);
@@ -179,13 +177,15 @@ impl Engine {
         let due = self.deadlines.extract_if(.., |_, due| *due <= now).map(|(name, _)| name);
         self.dirty.services.extend(due);
         self.dirty.services.extend(self.pre_deploys.due(now).cloned());
-        self.dirty.copies |= self.copies.take_due(now);
+        if self.copies.take_due(now) {
+            self.dirty.mark_blobs([]);
+        }
     }
 
     pub(crate) fn settle_services(&mut self, out: &mut Out) {
         let mut rounds: BTreeMap<ServiceName, usize> = BTreeMap::new();
         self.settle_drains();
-        while !self.dirty.services.is_empty() || self.dirty.copies {
+        while !self.dirty.services.is_empty() || self.dirty.has_blobs() {
             let dirty = std::mem::take(&mut self.dirty.services);
             for name in &dirty {
                 let round = rounds.entry(name.clone()).or_default();
@@ -197,7 +197,7 @@ impl Engine {
                 // Other nodes may now have to run the service and read its secrets.
                 self.dirty.secrets |= self.services.get(name).is_some_and(|service| service.current.spec.has_secrets());
             }
-            if std::mem::take(&mut self.dirty.copies) {
+            if self.dirty.has_blobs() {
                 self.settle_copies(out);
             }
             if self.instances.is_known() {
@@ -280,70 +280,10 @@ impl Engine {
             service.history.iter().filter(|rev| !rev.is_released || runs(rev)).flat_map(of_rev).collect()
         };
         let uses = self.services.get(name).map_or_else(|| self.uses_of_deleted(name), uses);
-        self.demand.set(name, uses);
-    }
-
-    /// The members that can hold replicas.
-    pub(crate) fn blob_holders(&self) -> Holders {
-        let availability = |key: &NodeKey| self.cluster.availability(self.now.mono, key) > Availability::Gone;
-        let members = self.cluster.members().iter().filter(|(_, member)| member.role.carries_work());
-        let departing = self.departing();
-        let is_spared = |node: &NodeKey| self.drain_of(node) != Drain::No || departing.contains(node);
-        let (spared, open) = members.map(|(key, _)| *key).filter(availability).partition(is_spared);
-        Holders { open, spared }
-    }
-
-    /// The other members whose blobs are copied at full speed, because a user has drained them or is removing them.
-    fn handing_over(&self) -> BTreeSet<NodeKey> {
-        let drained = self.drains.keys().filter(|node| self.settings.drained(node).is_some());
-        drained.copied().chain(self.departing()).filter(|node| *node != self.me).collect()
-    }
-
-    fn settle_copies(&mut self, out: &mut Out) {
-        let (now, needs, nodes) = (self.now.mono, self.needs(), self.blob_holders());
-        let is_keeper = |hash: &BlobHash| replica_nodes(hash, &nodes).contains(&self.me);
-        self.copies.set_handing_over(self.handing_over());
-        out.act_all(self.copies.settle(now, &needs, is_keeper, self.caught_up));
-        if self.knows_references() {
-            out.act_all(self.copies.sweep_unused(now));
+        let changed = self.demand.set(name, uses);
+        if !changed.is_empty() {
+            self.dirty.mark_blobs(changed);
         }
-        self.settle_store_limit(out);
-        if self.copies.is_known() && self.cluster.is_member(&self.me) {
-            let holdings = Holdings { blobs: self.copies.held().collect() };
-            // Publishing the holdings marks the blobs dirty, but needs no further round on this node.
-            self.say(Subject::holdings(), Some(&holdings), out);
-            self.dirty.copies = false;
-        }
-    }
-
-    /// All blobs that retained revisions, waiting attempts and shared files refer to.
-    pub(crate) fn needs(&self) -> BTreeMap<BlobHash, Need> {
-        let mut needs: BTreeMap<BlobHash, Need> = BTreeMap::new();
-        for (hash, uses) in self.demand.blobs() {
-            let holders = uses.authors().copied().collect();
-            needs.insert(*hash, Need { size: uses.size(), to_run: uses.is_to_run(), holders });
-        }
-        for (_, rev) in self.awaited() {
-            for image in rev.revision.images.iter().filter(|image| image.platform.runs_on(&self.config.platform)) {
-                let need = needs.entry(image.hash).or_default();
-                (need.size, need.to_run) = (image.size, true);
-            }
-            for file in &rev.files {
-                let need = needs.entry(file.content.hash).or_default();
-                // A step's archive may not be known from any other source.
-                (need.size, need.to_run) = (file.content.size, true);
-            }
-        }
-        for (_, file) in self.files.iter() {
-            let need = needs.entry(file.content.hash).or_default();
-            need.size = file.content.size;
-            need.holders.insert(file.author);
-        }
-        for (hash, need) in &mut needs {
-            need.holders.extend(self.known.holders(hash));
-            need.holders.retain(|node| self.cluster.connected().contains(node));
-        }
-        needs
     }
 
     fn settle_instances(&mut self, name: &ServiceName, out: &mut Out) {
@@ -493,8 +433,10 @@ impl Engine {
             | BlobEvent::Executable(hash)
             | BlobEvent::ExecutableFailed(hash, _) => Some(*hash),
         };
+        let is_listing = matches!(event, BlobEvent::Holding(_));
         self.copies.apply(self.now.mono, event, &mut self.rng);
-        self.dirty.copies = true;
+        self.dirty.copies |= is_listing;
+        self.dirty.mark_blobs(hash);
         let concerned = self.services.iter().filter(|service| match hash {
             Some(hash) => Self::is_needed_by(service, &hash),
             None => true,

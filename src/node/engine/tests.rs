@@ -568,7 +568,7 @@ fn a_blob_is_swept_once_nothing_has_named_it_for_a_while() {
     node.jump(60 * minute);
     assert!(!swept(&node), "a job may need it, and the ledger has not said yet");
     node.deploy("{name: web, tag: v1}").unwrap();
-    node.engine.demand.set_jobs(Vec::new());
+    node.engine.demand.change_jobs(narun_ledger::job::BlobChanges { is_whole: true, ..Default::default() });
     node.jump(60 * minute);
     assert!(!swept(&node), "a kept revision names it");
     node.request(Request::Delete { service: ServiceName::new("web").unwrap(), keep_data: false }).unwrap();
@@ -580,6 +580,32 @@ fn a_blob_is_swept_once_nothing_has_named_it_for_a_while() {
     assert!(!swept(&node), "it may be deployed again");
     node.jump(2 * minute);
     assert!(swept(&node));
+}
+
+#[test]
+fn one_more_blob_republishes_one_part_of_many_holdings_unless_a_member_is_older() {
+    let (mut a, mut b) = two_nodes();
+    let blob = |number: u32| BlobHash::of(&number.to_be_bytes());
+    let store = |a: &mut Node, b: &mut Node, number| {
+        a.input(Input::Blob(BlobEvent::Stored(blob(number), 1)));
+        let from = a.engine.me;
+        let messages = take_messages(a, b.engine.me);
+        let len: usize = messages.iter().map(Vec::len).sum();
+        messages.into_iter().for_each(|bytes| b.input(Input::Network(NetworkEvent::Message { from, bytes })));
+        exchange(a, b);
+        len
+    };
+    let is_known = |b: &Node, number| b.engine.view().copies.of(&blob(number)).len() == 1;
+    let lens: Vec<usize> = (0..800).map(|number| store(&mut a, &mut b, number)).collect();
+    assert!(lens[799] < lens[200], "{} bytes for the last blob", lens[799]);
+    a.input(Input::Blob(BlobEvent::Lost(blob(0))));
+    exchange(&mut a, &mut b);
+    assert!(!is_known(&b, 0) && (1..800).all(|number| is_known(&b, number)));
+
+    hear_version(&mut a, &b, "0.12.1");
+    exchange(&mut a, &mut b);
+    assert!(store(&mut a, &mut b, 800) > 800 * 32, "one record lists them all");
+    assert!(!is_known(&b, 0) && (1..=800).all(|number| is_known(&b, number)));
 }
 
 #[test]

@@ -14,7 +14,7 @@ use narun_core::reason::Reason;
 use narun_core::time::Wall;
 use narun_crdt::access::Token;
 use narun_crdt::admission::Role;
-use narun_crdt::roster::{AuditEntry, PendingRevision};
+use narun_crdt::roster::{AuditEntry, HashPart, PendingRevision};
 use narun_crdt::shared_file::Content;
 use narun_crdt::workflow_file::WorkflowFile;
 use narun_ledger::run::Run;
@@ -429,14 +429,19 @@ impl VolumeState {
 pub struct CopiesView {
     /// The desired number of replicas of each blob.
     pub wanted: u32,
-    /// The names of the nodes that hold a complete copy of each blob.
-    pub holders: BTreeMap<BlobHash, Vec<NodeName>>,
+    /// The names of the nodes that hold a complete copy of each blob. Views share the parts that have not changed.
+    pub holders: BTreeMap<HashPart, Arc<BTreeMap<BlobHash, Vec<NodeName>>>>,
 }
 
 impl CopiesView {
     /// The names of the nodes that hold a complete copy of a blob.
     pub fn of(&self, blob: &BlobHash) -> &[NodeName] {
-        self.holders.get(blob).map_or(&[], Vec::as_slice)
+        self.holders.get(&HashPart::of(blob)).and_then(|part| part.get(blob)).map_or(&[], Vec::as_slice)
+    }
+
+    /// The blobs of which some node holds a complete copy.
+    pub fn blobs(&self) -> impl Iterator<Item = &BlobHash> {
+        self.holders.values().flat_map(|part| part.keys())
     }
 }
 

@@ -180,7 +180,10 @@ impl Log {
 
 /// Checks that the index equals one rebuilt from the state.
 fn check_index(machine: &Machine) {
-    let comparable =
-        |index: &Index| Index { watches: BTreeMap::new(), sessions_changed: 0, leases_changed: 0, ..index.clone() };
+    let comparable = |index: &Index| {
+        let mut index = Index { watches: BTreeMap::new(), sessions_changed: 0, leases_changed: 0, ..index.clone() };
+        (index.jobs.blob_changes, index.workflow_runs.archive_changes) = Default::default();
+        index
+    };
     assert_eq!(comparable(&machine.index), comparable(&Index::build(&machine.state)));
 }

@@ -8,10 +8,11 @@ use rand_chacha::ChaCha8Rng;
 
 use narun_blobs::event::BlobEvent;
 use narun_blobs::inventory::{Item, Reason};
-use narun_blobs::plan::{Sweep, Urgency};
+use narun_blobs::plan::{Holders, Sweep, Urgency};
 use narun_core::backoff::Backoff;
 use narun_core::ids::{BlobHash, NodeKey};
 use narun_core::time::Mono;
+use narun_crdt::roster::HashPart;
 
 use crate::effect::Effect;
 
@@ -83,8 +84,23 @@ pub(crate) struct Copies {
     referred: Option<BTreeSet<BlobHash>>,
     fetches: BTreeMap<BlobHash, Fetch>,
     executables: BTreeMap<BlobHash, Executable>,
+    /// The blobs that programs on this node needed at the last settle.
+    to_run: BTreeSet<BlobHash>,
+    /// The stored blobs without a reference, by the time since which they have had none.
+    unreferenced: BTreeSet<(Mono, BlobHash)>,
+    /// The parts of the hash space in which `held` has changed since it was last published.
+    changed: BTreeSet<HashPart>,
+    peers: Peers,
+}
+
+/// What the decisions about all blobs depend on.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct Peers {
+    pub(crate) holders: Holders,
+    pub(crate) connected: BTreeSet<NodeKey>,
     /// The members whose blobs are fetched at full speed, because a user waits for that.
-    handing_over: BTreeSet<NodeKey>,
+    pub(crate) handing_over: BTreeSet<NodeKey>,
+    pub(crate) is_caught_up: bool,
 }
 
 impl Copies {
@@ -102,7 +118,7 @@ impl Copies {
                 self.hold(hash, size, is_for_user.then_some(now));
             }
             BlobEvent::Lost(hash) => {
-                self.held.remove(&hash);
+                self.release(hash);
                 self.executables.remove(&hash);
             }
             BlobEvent::FetchFailed(hash, error) => {
@@ -125,8 +141,16 @@ impl Copies {
     }
 
     fn hold(&mut self, hash: BlobHash, size: u64, uploaded_at: Option<Mono>) {
+        self.release(hash);
         self.uses += 1;
         self.held.insert(hash, Held { size, last_use: self.uses, unreferenced_since: None, uploaded_at });
+    }
+
+    fn release(&mut self, hash: BlobHash) {
+        self.changed.insert(HashPart::of(&hash));
+        if let Some(since) = self.held.remove(&hash).and_then(|held| held.unreferenced_since) {
+            self.unreferenced.remove(&(since, hash));
+        }
     }
 
     /// Called when a program failed to start. Its executable is checked again, and recreated if it is missing.
@@ -136,8 +160,19 @@ impl Copies {
         }
     }
 
-    pub(crate) fn set_handing_over(&mut self, members: BTreeSet<NodeKey>) {
-        self.handing_over = members;
+    /// Returns whether anything changed, in which case all blobs have to be settled.
+    pub(crate) fn set_peers(&mut self, peers: Peers) -> bool {
+        std::mem::replace(&mut self.peers, peers) != self.peers
+    }
+
+    /// The blobs that every settle has to look at, because they are being fetched or run.
+    pub(crate) fn active(&self) -> impl Iterator<Item = BlobHash> {
+        self.fetches.keys().chain(&self.to_run).copied()
+    }
+
+    /// The parts of the hash space in which blobs were stored or removed since the last call.
+    pub(crate) fn take_changed(&mut self) -> BTreeSet<HashPart> {
+        std::mem::take(&mut self.changed)
     }
 
     /// Whether a transfer of the blob is in progress.
@@ -151,8 +186,13 @@ impl Copies {
     }
 
     /// All completely stored blobs, in hash order.
-    pub(crate) fn held(&self) -> impl Iterator<Item = BlobHash> {
+    pub(crate) fn held(&self) -> impl ExactSizeIterator<Item = BlobHash> {
         self.held.keys().copied()
+    }
+
+    /// The completely stored blobs of one part, in hash order.
+    pub(crate) fn held_in(&self, part: HashPart) -> impl Iterator<Item = BlobHash> {
+        self.held.range(part.range()).map(|(hash, _)| *hash)
     }
 
     /// All stored blobs with the reason for keeping each, least recently used first.
@@ -201,14 +241,15 @@ impl Copies {
         }
     }
 
-    /// Starts the fetches and creates the executables that are due. `needs` holds all referenced blobs; `is_keeper`
-    /// selects those of which this node should hold a replica.
+    /// Starts the fetches and creates the executables that are due. `needs` holds the referenced blobs among `scope`,
+    /// or all of them without one. A scope includes the [`Copies::active`] blobs. `is_keeper` selects those of which this
+    /// node should hold a replica.
     pub(crate) fn settle(
         &mut self,
         now: Mono,
+        scope: Option<&BTreeSet<BlobHash>>,
         needs: &BTreeMap<BlobHash, Need>,
-        is_keeper: impl Fn(&BlobHash) -> bool,
-        is_caught_up: bool,
+        is_keeper: impl Fn(&BlobHash, &Holders) -> bool,
     ) -> Vec<Effect> {
         if !self.known {
             return Vec::new();
@@ -223,11 +264,12 @@ impl Copies {
                 held.last_use = if need.to_run { self.uses } else { held.last_use };
                 held.uploaded_at.take_if(|_| is_new);
                 effects.extend(self.settle_executable(now, hash, need));
-            } else if need.to_run || is_keeper(hash) {
+            } else if need.to_run || is_keeper(hash, &self.peers.holders) {
                 wanted.insert(*hash);
                 let fetch = self.fetches.entry(*hash).or_insert_with(|| Fetch::new(now));
-                let is_handed_over =
-                    handovers > 0 && fetch.urgency == Urgency::Repair && !need.holders.is_disjoint(&self.handing_over);
+                let is_handed_over = handovers > 0
+                    && fetch.urgency == Urgency::Repair
+                    && !need.holders.is_disjoint(&self.peers.handing_over);
                 handovers -= usize::from(is_handed_over);
                 effects.extend(fetch.settle(now, hash, need, need.to_run || is_new || is_handed_over));
             }
@@ -236,11 +278,31 @@ impl Copies {
         let unneeded = self.fetches.extract_if(.., |hash, _| !needs.contains_key(hash));
         effects.extend(unneeded.map(|(hash, _)| Effect::CancelFetch(hash)));
         effects.extend(self.next_repair(now, needs));
-        for (hash, held) in &mut self.held {
-            held.unreferenced_since = held.unreferenced_since.or(Some(now)).filter(|_| !needs.contains_key(hash));
+        self.to_run = needs.iter().filter(|(_, need)| need.to_run).map(|(hash, _)| *hash).collect();
+        match scope {
+            Some(scope) => scope.iter().for_each(|hash| self.set_referred(now, *hash, needs.contains_key(hash))),
+            None => {
+                self.referred = self.peers.is_caught_up.then(|| needs.keys().copied().collect());
+                for hash in self.held().collect::<Vec<_>>() {
+                    self.set_referred(now, hash, needs.contains_key(&hash));
+                }
+            }
         }
-        self.referred = is_caught_up.then(|| needs.keys().copied().collect());
         effects
+    }
+
+    fn set_referred(&mut self, now: Mono, hash: BlobHash, is_referred: bool) {
+        match &mut self.referred {
+            Some(referred) if is_referred => drop(referred.insert(hash)),
+            Some(referred) => drop(referred.remove(&hash)),
+            None => {}
+        }
+        let Some(held) = self.held.get_mut(&hash) else { return };
+        if !is_referred {
+            self.unreferenced.insert((*held.unreferenced_since.get_or_insert(now), hash));
+        } else if let Some(since) = held.unreferenced_since.take() {
+            self.unreferenced.remove(&(since, hash));
+        }
     }
 
     fn settle_executable(&mut self, now: Mono, hash: &BlobHash, need: &Need) -> Option<Effect> {
@@ -271,8 +333,8 @@ impl Copies {
 
     /// Removes the blobs that have been unreferenced for [`SWEEP_AFTER`].
     pub(crate) fn sweep_unused(&mut self, now: Mono) -> Vec<Effect> {
-        let is_due = |held: &Held| held.unreferenced_since.is_some_and(|since| now.since(since) >= SWEEP_AFTER);
-        let due: Vec<BlobHash> = self.held.iter().filter(|(_, held)| is_due(held)).map(|(hash, _)| *hash).collect();
+        let due = self.unreferenced.iter().take_while(|(since, _)| now.since(*since) >= SWEEP_AFTER);
+        let due: Vec<BlobHash> = due.map(|(_, hash)| *hash).collect();
         due.into_iter().map(|hash| self.sweep(hash, Sweep::Blob)).collect()
     }
 
@@ -280,7 +342,7 @@ impl Copies {
     pub(crate) fn sweep(&mut self, hash: BlobHash, what: Sweep) -> Effect {
         self.executables.remove(&hash);
         if what == Sweep::Blob {
-            self.held.remove(&hash);
+            self.release(hash);
         }
         Effect::Sweep(hash, what)
     }
@@ -295,11 +357,11 @@ impl Copies {
     /// When [`Copies::settle`] next has work without any input.
     pub(crate) fn next_deadline(&self, now: Mono) -> Option<Mono> {
         let fetches = self.fetches.values().filter(|fetch| fetch.asked.is_empty()).map(|fetch| fetch.not_before);
-        let executables = self.executables.values().filter_map(|executable| match executable {
+        let executables = self.to_run.iter().filter_map(|hash| match self.executables.get(hash)? {
             Executable::Failed { again_at, .. } => Some(*again_at),
             Executable::Asked | Executable::Ready => None,
         });
-        let sweeps = self.held.values().filter_map(|held| Some(held.unreferenced_since? + SWEEP_AFTER));
+        let sweeps = self.unreferenced.iter().map(|(since, _)| *since + SWEEP_AFTER).find(|due| *due > now);
         fetches.chain(executables).chain(sweeps).filter(|due| *due > now).min()
     }
 }
@@ -354,6 +416,7 @@ mod tests {
     #[test]
     fn repairs_go_one_at_a_time_and_hold_up_nothing_that_is_awaited() {
         let (mut copies, mut rng, now) = (Copies::default(), ChaCha8Rng::seed_from_u64(1), Mono(0));
+        copies.set_peers(Peers { is_caught_up: true, ..Peers::default() });
         let blob = |number| BlobHash([number; 32]);
         let need = |holders| Need { size: 1, to_run: false, holders: (0..holders).map(|n| NodeKey([n; 32])).collect() };
         let mut fetched = |event: Option<BlobEvent>, needs: &BTreeMap<BlobHash, Need>, is_keeper| -> Vec<_> {
@@ -361,7 +424,7 @@ mod tests {
             let fetch = |effect| {
                 if let Effect::Fetch { hash, urgency, .. } = effect { Some((hash.0[0], urgency)) } else { None }
             };
-            copies.settle(now, needs, |_| is_keeper, true).into_iter().filter_map(fetch).collect()
+            copies.settle(now, None, needs, |_, _| is_keeper).into_iter().filter_map(fetch).collect()
         };
         let mut needs = BTreeMap::from([(blob(1), need(2)), (blob(2), need(1)), (blob(3), need(2))]);
         assert_eq!(fetched(Some(BlobEvent::Holding(Vec::new())), &needs, false), []);

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 
 use narun_core::ids::{BlobHash, NodeKey, ServiceName};
+use narun_ledger::job::{BlobChanges, JobBlob};
 
 /// A reference to a blob from one retained revision of a service.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -29,22 +30,45 @@ pub(crate) struct Uses {
 /// The blob references of all services and jobs.
 #[derive(Debug, Default)]
 pub(crate) struct Demand {
-    /// References by service. The key `None` holds those of all jobs.
-    services: BTreeMap<Option<ServiceName>, Vec<Use>>,
+    services: BTreeMap<ServiceName, Vec<Use>>,
+    jobs: BTreeMap<BlobHash, Use>,
     blobs: BTreeMap<BlobHash, Uses>,
     knows_jobs: bool,
 }
 
 impl Demand {
-    /// Replaces a service's references.
-    pub(crate) fn set(&mut self, name: &ServiceName, uses: Vec<Use>) {
-        self.replace(Some(name.clone()), uses);
+    /// Replaces a service's references. Returns the blobs whose references may have changed.
+    pub(crate) fn set(&mut self, name: &ServiceName, uses: Vec<Use>) -> Vec<BlobHash> {
+        if self.services.get(name).map_or(&[][..], Vec::as_slice) == uses {
+            return Vec::new();
+        }
+        let before = self.services.remove(name).unwrap_or_default();
+        before.iter().for_each(|gone| self.remove(gone));
+        uses.iter().for_each(|new| self.blobs.entry(new.hash).or_default().add(new));
+        let changed = before.iter().chain(&uses).map(|one| one.hash).collect();
+        if !uses.is_empty() {
+            self.services.insert(name.clone(), uses);
+        }
+        changed
     }
 
-    /// Replaces the references of all jobs.
-    pub(crate) fn set_jobs(&mut self, uses: Vec<Use>) {
-        self.knows_jobs = true;
-        self.replace(None, uses);
+    /// Changes the references of jobs. Returns the blobs whose references may have changed.
+    pub(crate) fn change_jobs(&mut self, BlobChanges { is_whole, mut blobs }: BlobChanges) -> Vec<BlobHash> {
+        self.knows_jobs |= is_whole;
+        for hash in self.jobs.keys().take_while(|_| is_whole) {
+            blobs.entry(*hash).or_default();
+        }
+        for (hash, blob) in &blobs {
+            if let Some(gone) = self.jobs.remove(hash) {
+                self.remove(&gone);
+            }
+            if let Some(JobBlob { hash, size, author }) = *blob {
+                let new = Use { hash, size, author, to_run: false };
+                self.blobs.entry(hash).or_default().add(&new);
+                self.jobs.insert(hash, new);
+            }
+        }
+        blobs.into_keys().collect()
     }
 
     /// Whether the ledger has reported the blobs that jobs refer to.
@@ -53,24 +77,13 @@ impl Demand {
     }
 
     /// The references of all jobs.
-    pub(crate) fn of_jobs(&self) -> &[Use] {
-        self.services.get(&None).map_or(&[], Vec::as_slice)
+    pub(crate) fn of_jobs(&self) -> impl Iterator<Item = &Use> {
+        self.jobs.values()
     }
 
-    fn replace(&mut self, name: Option<ServiceName>, uses: Vec<Use>) {
-        let before = self.services.get(&name).map_or(&[][..], Vec::as_slice);
-        if before == uses {
-            return;
-        }
-        for gone in self.services.remove(&name).into_iter().flatten() {
-            self.remove(&gone);
-        }
-        for new in &uses {
-            self.blobs.entry(new.hash).or_default().add(new);
-        }
-        if !uses.is_empty() {
-            self.services.insert(name, uses);
-        }
+    /// The references to one blob.
+    pub(crate) fn uses(&self, hash: &BlobHash) -> Option<&Uses> {
+        self.blobs.get(hash)
     }
 
     /// All referenced blobs.
@@ -147,5 +160,21 @@ mod tests {
         assert_eq!(shown(&demand), [(1, false, vec![7])]);
         demand.set(&name("b"), vec![]);
         assert_eq!((shown(&demand).len(), demand.services.len()), (0, 0));
+    }
+
+    #[test]
+    fn a_whole_list_of_job_blobs_replaces_earlier_changes() {
+        let changes = |is_whole, blobs: &[(u8, bool)]| {
+            let blob = |hash| JobBlob { hash, size: 1, author: NodeKey([7; 32]) };
+            let entry = |(n, is_needed): &(u8, bool)| (BlobHash([*n; 32]), is_needed.then(|| blob(BlobHash([*n; 32]))));
+            BlobChanges { is_whole, blobs: blobs.iter().map(entry).collect() }
+        };
+        let numbers = |demand: &Demand| demand.blobs().map(|(hash, _)| hash.0[0]).collect::<Vec<_>>();
+        let mut demand = Demand::default();
+        demand.change_jobs(changes(true, &[(1, true), (2, true)]));
+        assert_eq!(demand.change_jobs(changes(false, &[(1, false), (3, true)])).len(), 2);
+        assert_eq!(numbers(&demand), [2, 3]);
+        demand.change_jobs(changes(true, &[(3, true), (4, true)]));
+        assert_eq!(numbers(&demand), [3, 4]);
     }
 }

@@ -4,4 +4,5 @@ pub(crate) mod copies;
 pub(crate) mod demand;
 pub mod names;
 pub mod references;
+mod replicas;
 pub(crate) mod retention;

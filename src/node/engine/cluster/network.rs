@@ -6,7 +6,7 @@ use std::sync::Arc;
 use narun_core::ids::{NodeKey, NodeName, ServiceName};
 use narun_crdt::admission::{Peer, Signed};
 use narun_crdt::catalog::{DocDelta, DocKey, DocState, Entry, Forgotten, Merged};
-use narun_crdt::roster::{Subject, Taken, record_key};
+use narun_crdt::roster::{HashPart, Subject, Taken, record_key};
 use narun_gossip::event::NetworkEvent;
 use narun_gossip::message::{Message, Stretch, Tombstone, Update, is_of_later_version};
 use narun_gossip::sync::{self, Offer, Roots};
@@ -333,9 +333,9 @@ impl Engine {
     fn record_known(&mut self, record: &narun_crdt::roster::Record) {
         match self.known.take(record) {
             About::Facts => self.dirty.cluster = true,
-            About::Holdings => {
-                self.dirty.copies = true;
-                self.dirty.holders = true;
+            About::Holdings(changed) => {
+                self.dirty.holders.extend(changed.iter().map(HashPart::of));
+                self.dirty.mark_blobs(changed);
             }
             About::Service(name) => {
                 self.dirty.services.insert(name);

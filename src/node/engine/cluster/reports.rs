@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use narun_core::ids::{BlobHash, NodeKey, ServiceName};
 use narun_crdt::roster::{
-    AuditEntries, AuditEntry, CatalogReport, Facts, HeldVolume, Holdings, InstanceReport, Links, Record, Report, State,
-    Subject, Volumes,
+    AuditEntries, AuditEntry, CatalogReport, Facts, HashPart, HeldVolume, Holdings, InstanceReport, Links, Record,
+    Report, State, Subject, Volumes,
 };
 
 use crate::services::placement::Incumbent;
@@ -16,7 +16,8 @@ pub(crate) struct Reports {
     facts: BTreeMap<NodeKey, Facts>,
     /// The nodes that report that they are about to stop.
     stopping: BTreeSet<NodeKey>,
-    holdings: BTreeMap<NodeKey, BTreeSet<BlobHash>>,
+    /// By node and record: all of the node's blobs, or one part.
+    holdings: BTreeMap<(NodeKey, Option<HashPart>), BTreeSet<BlobHash>>,
     /// The inverse of `holdings`.
     holders: BTreeMap<BlobHash, BTreeSet<NodeKey>>,
     catalogs: BTreeMap<NodeKey, CatalogReport>,
@@ -38,7 +39,8 @@ pub(crate) struct Reports {
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum About {
     Facts,
-    Holdings,
+    /// Whether the node holds these blobs.
+    Holdings(Vec<BlobHash>),
     Catalog,
     Links,
     /// The volumes of these services.
@@ -63,10 +65,9 @@ impl Reports {
             };
             set(&mut self.facts, node, facts);
             About::Facts
-        } else if record.subject == Subject::holdings() {
+        } else if record.subject == Subject::holdings() || record.subject.as_holdings_part().is_some() {
             let blobs = decode::<Holdings>(record).map(|holdings| holdings.blobs.into_iter().collect());
-            self.take_holdings(node, blobs.unwrap_or_default());
-            About::Holdings
+            About::Holdings(self.take_holdings(node, record.subject.as_holdings_part(), blobs.unwrap_or_default()))
         } else if record.subject == Subject::catalog() {
             set(&mut self.catalogs, node, decode::<CatalogReport>(record));
             About::Catalog
@@ -107,7 +108,9 @@ impl Reports {
     pub(crate) fn forget(&mut self, node: &NodeKey) {
         self.facts.remove(node);
         self.stopping.remove(node);
-        self.take_holdings(*node, BTreeSet::new());
+        for part in HashPart::all().map(Some).chain([None]) {
+            self.take_holdings(*node, part, BTreeSet::new());
+        }
         self.catalogs.remove(node);
         self.links.remove(node);
         self.take_volumes(*node, Vec::new());
@@ -121,22 +124,25 @@ impl Reports {
         });
     }
 
-    fn take_holdings(&mut self, node: NodeKey, blobs: BTreeSet<BlobHash>) {
-        let before = self.holdings.remove(&node).unwrap_or_default();
-        for gone in before.difference(&blobs) {
-            if let Some(holders) = self.holders.get_mut(gone) {
-                holders.remove(&node);
-                if holders.is_empty() {
-                    self.holders.remove(gone);
-                }
+    /// Returns the blobs that the record adds or removes.
+    fn take_holdings(&mut self, node: NodeKey, part: Option<HashPart>, blobs: BTreeSet<BlobHash>) -> Vec<BlobHash> {
+        let before = self.holdings.remove(&(node, part)).unwrap_or_default();
+        let changed: Vec<BlobHash> = before.symmetric_difference(&blobs).copied().collect();
+        if !blobs.is_empty() {
+            self.holdings.insert((node, part), blobs);
+        }
+        for hash in &changed {
+            let lists = |part| self.holdings.get(&(node, part)).is_some_and(|blobs| blobs.contains(hash));
+            let holders = self.holders.entry(*hash).or_default();
+            match lists(None) || lists(Some(HashPart::of(hash))) {
+                true => holders.insert(node),
+                false => holders.remove(&node),
+            };
+            if holders.is_empty() {
+                self.holders.remove(hash);
             }
         }
-        for new in blobs.difference(&before) {
-            self.holders.entry(*new).or_default().insert(node);
-        }
-        if !blobs.is_empty() {
-            self.holdings.insert(node, blobs);
-        }
+        changed
     }
 
     /// A node's facts.
@@ -154,9 +160,9 @@ impl Reports {
         self.holders.get(hash).into_iter().flatten()
     }
 
-    /// All blobs of which some node holds a complete copy, with their holders.
-    pub(crate) fn all_holders(&self) -> impl Iterator<Item = (&BlobHash, &BTreeSet<NodeKey>)> {
-        self.holders.iter()
+    /// The blobs in `part` of which some node holds a complete copy, with their holders.
+    pub(crate) fn holders_in(&self, part: HashPart) -> impl Iterator<Item = (&BlobHash, &BTreeSet<NodeKey>)> {
+        self.holders.range(part.range())
     }
 
     /// A node's catalog report.

@@ -267,7 +267,7 @@ impl Engine {
                 runs.own.ended(&run, &runs.runner);
                 let blobs: Vec<_> = self.run_by(&self.runs.attempts.all[&run]).flat_map(Rev::blobs).collect();
                 blobs.iter().for_each(|hash| self.copies.doubt(hash));
-                self.dirty.copies |= !blobs.is_empty();
+                self.dirty.mark_blobs(blobs);
             }
             ProcessEvent::Reported { run, text } => {
                 if let Some(report) = Report::read(&text) {

@@ -11,11 +11,10 @@ use narun_core::ids::{InstanceId, NodeKey, RunId, ServiceName, job_service};
 use narun_core::time::Mono;
 use narun_crdt::document::RevisionId;
 use narun_crdt::revision::Revision;
-use narun_ledger::job::{ClassSample, Job, JobBlob, JobBody, JobClass, Offer};
+use narun_ledger::job::{ClassSample, Job, JobBody, JobClass, Offer};
 
 use super::steps::Told;
 use crate::Engine;
-use crate::blobs::demand::Use;
 use crate::compat::Feature;
 use crate::out::Out;
 use crate::services::eligibility::{Ineligible, Obstacle};
@@ -55,8 +54,8 @@ impl Engine {
         for sample in self.runs.runner.take_unjudged() {
             self.judge_class(&sample);
         }
-        if let Some(blobs) = self.runs.runner.take_job_blobs() {
-            self.want_blobs(&blobs);
+        if let Some(changes) = self.runs.runner.take_blob_changes() {
+            self.dirty.mark_blobs(self.demand.change_jobs(changes));
         }
         // Voters of earlier versions cannot read the commands that an offer causes. After the first offer, jobs may
         // exist, so keep offering.
@@ -70,7 +69,7 @@ impl Engine {
         // A drained node finishes the workflow runs whose workspaces it has.
         let is_drained = self.drain_of(&self.me) != Drain::No;
         let slots = if is_ready { self.config.slots } else { 0 };
-        let mut offer = Offer { slots, ..Offer::default() };
+        let mut offer = Offer { slots, takes_blob_changes: true, ..Offer::default() };
         for (class, known) in &self.runs.jobs.classes {
             match known.sample.as_ref().filter(|_| known.is_pinned || !is_drained).map(|sample| self.can_run(sample)) {
                 Some(Some(true)) => offer.able.push(*class),
@@ -148,14 +147,6 @@ impl Engine {
         for class in gone {
             self.programs.set(&name_of(class), None);
         }
-    }
-
-    /// Sets the blobs that all jobs need, so that some nodes keep replicas.
-    fn want_blobs(&mut self, blobs: &[JobBlob]) {
-        let of_job =
-            |JobBlob { hash, size, author }: &JobBlob| Use { hash: *hash, size: *size, author: *author, to_run: false };
-        self.demand.set_jobs(blobs.iter().map(of_job).collect());
-        self.dirty.copies = true;
     }
 
     /// Adds an attempt of a job. It is launched once its inputs are available.

@@ -287,7 +287,7 @@ impl Engine {
             }
         }
         if self.runs.attempts.take_new_waiting() {
-            self.dirty.copies = true;
+            self.dirty.mark_blobs([]);
         }
         self.ask_for_secrets(out);
         self.runs.attempts.kill_overdue(self.now.mono, out);

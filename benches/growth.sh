@@ -1,0 +1,19 @@
+#!/usr/bin/env bash
+# Measures how the cost of an operation grows with what a node already keeps. Prints one JSON object per line, and takes
+# about three minutes.
+#
+#   benches/growth.sh [scripts] [artifacts] [secrets] [matrix]
+#
+# NARUN names the binary to measure; without it, the release build is made first.
+
+set -euo pipefail
+cd "$(dirname "$0")/.."
+
+narun=${NARUN-}
+if [[ -z $narun ]]; then
+    cargo build --profile dist --locked >&2
+    narun=${CARGO_TARGET_DIR:-target}/dist/narun
+fi
+folder=$(mktemp -d -t narun-growth-XXXXXX)
+trap 'rm -rf "$folder"' EXIT
+python3 -B benches/jobs/growth.py "$(readlink -f "$narun")" "$folder" "$@"

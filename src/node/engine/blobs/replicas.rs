@@ -1,0 +1,127 @@
+//! Matches this node's blobs to what the cluster refers to, and publishes them. A change to one blob costs the same
+//! however many there are. Pure.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use narun_blobs::plan::{Holders, replica_nodes};
+use narun_core::ids::{BlobHash, NodeKey};
+use narun_crdt::roster::{HashPart, Holdings, Subject};
+
+use super::copies::{Need, Peers};
+use super::demand::Uses;
+use crate::Engine;
+use crate::cluster::Availability;
+use crate::compat::Feature;
+use crate::out::Out;
+use crate::services::placement::Drain;
+
+/// The number of blobs above which a node publishes its holdings in parts.
+const IN_ONE_RECORD_MAX: usize = 256;
+
+impl Engine {
+    /// The members that can hold replicas.
+    pub(crate) fn blob_holders(&self) -> Holders {
+        let availability = |key: &NodeKey| self.cluster.availability(self.now.mono, key) > Availability::Gone;
+        let members = self.cluster.members().iter().filter(|(_, member)| member.role.carries_work());
+        let departing = self.departing();
+        let is_spared = |node: &NodeKey| self.drain_of(node) != Drain::No || departing.contains(node);
+        let (spared, open) = members.map(|(key, _)| *key).filter(availability).partition(is_spared);
+        Holders { open, spared }
+    }
+
+    /// The other members whose blobs are copied at full speed, because a user has drained them or is removing them.
+    fn handing_over(&self) -> BTreeSet<NodeKey> {
+        let drained = self.drains.keys().filter(|node| self.settings.drained(node).is_some());
+        drained.copied().chain(self.departing()).filter(|node| *node != self.me).collect()
+    }
+
+    pub(crate) fn settle_copies(&mut self, out: &mut Out) {
+        let (now, me) = (self.now.mono, self.me);
+        let peers = Peers {
+            holders: self.blob_holders(),
+            connected: self.cluster.connected().clone(),
+            handing_over: self.handing_over(),
+            is_caught_up: self.caught_up,
+        };
+        let is_all = self.copies.set_peers(peers) || self.dirty.copies;
+        let mut scope = self.dirty.blobs.take().filter(|_| !is_all);
+        if let Some(scope) = &mut scope {
+            scope.extend(self.copies.active().chain(self.awaited().flat_map(|(_, rev)| rev.blobs())));
+        }
+        let needs = self.needs_among(scope.as_ref());
+        out.act_all(
+            self.copies.settle(now, scope.as_ref(), &needs, |hash, nodes| replica_nodes(hash, nodes).contains(&me)),
+        );
+        if self.knows_references() {
+            out.act_all(self.copies.sweep_unused(now));
+        }
+        self.settle_store_limit(out);
+        if self.copies.is_known() && self.cluster.is_member(&me) {
+            self.publish_holdings(is_all, out);
+        }
+        // Publishing the holdings marks the blobs dirty, but needs no further round on this node.
+        (self.dirty.copies, self.dirty.blobs) = (false, None);
+    }
+
+    /// Records that gain blobs are written before those that lose them.
+    fn publish_holdings(&mut self, is_all: bool, out: &mut Out) {
+        let mut changed = self.copies.take_changed();
+        if changed.is_empty() && !is_all {
+            return;
+        }
+        let is_large = self.holdings_in_parts || self.copies.held().len() > IN_ONE_RECORD_MAX;
+        let in_parts = is_large && self.all_know("holdings in parts", Feature::HoldingsInParts).is_ok();
+        if std::mem::replace(&mut self.holdings_in_parts, in_parts) != in_parts || is_all {
+            changed.extend(HashPart::all());
+        }
+        if !in_parts {
+            self.say(Subject::holdings(), Some(&Holdings { blobs: self.copies.held().collect() }), out);
+        }
+        for part in changed {
+            let holdings = in_parts.then(|| Holdings { blobs: self.copies.held_in(part).collect() });
+            self.say(Subject::holdings_part(part), holdings.as_ref(), out);
+        }
+        if in_parts {
+            self.say::<Holdings>(Subject::holdings(), None, out);
+        }
+    }
+
+    /// All blobs that retained revisions, jobs, waiting attempts and shared files refer to.
+    pub(crate) fn needs(&self) -> BTreeMap<BlobHash, Need> {
+        self.needs_among(None)
+    }
+
+    /// Like [`Engine::needs`], but only for the blobs of `scope`, which has to include those of waiting attempts.
+    fn needs_among(&self, scope: Option<&BTreeSet<BlobHash>>) -> BTreeMap<BlobHash, Need> {
+        let need = |(hash, uses): (&BlobHash, &Uses)| {
+            (*hash, Need { size: uses.size(), to_run: uses.is_to_run(), holders: uses.authors().copied().collect() })
+        };
+        let mut needs: BTreeMap<BlobHash, Need> = match scope {
+            Some(scope) => scope.iter().filter_map(|hash| Some((hash, self.demand.uses(hash)?))).map(need).collect(),
+            None => self.demand.blobs().map(need).collect(),
+        };
+        for (_, rev) in self.awaited() {
+            for image in rev.revision.images.iter().filter(|image| image.platform.runs_on(&self.config.platform)) {
+                let need = needs.entry(image.hash).or_default();
+                (need.size, need.to_run) = (image.size, true);
+            }
+            for file in &rev.files {
+                let need = needs.entry(file.content.hash).or_default();
+                // A step's archive may not be known from any other source.
+                (need.size, need.to_run) = (file.content.size, true);
+            }
+        }
+        for (_, file) in
+            self.files.iter().filter(|(_, file)| scope.is_none_or(|scope| scope.contains(&file.content.hash)))
+        {
+            let need = needs.entry(file.content.hash).or_default();
+            need.size = file.content.size;
+            need.holders.insert(file.author);
+        }
+        for (hash, need) in &mut needs {
+            need.holders.extend(self.known.holders(hash));
+            need.holders.retain(|node| self.cluster.connected().contains(node));
+        }
+        needs
+    }
+}
