@@ -44,7 +44,7 @@ async fn run_words(words: &[&str]) -> (Result<(), Failure>, String) {
     let done = match parse(words) {
         Ok(cli) => {
             output.json = cli.connection.wants_json();
-            cli.ask(&mut output).await
+            Box::pin(cli.ask(&mut output)).await
         }
         Err(failure) => Err(failure),
     };
@@ -423,7 +423,8 @@ mod deploying {
         let (done, text, asked) = deploy(view(), revised, &words).await;
         done.unwrap();
         assert!(text.contains("nothing was changed"), "{text}");
-        assert!(matches!(asked.as_slice(), [Request::Deploy(deploy)] if deploy.dry_run));
+        let changes: Vec<_> = asked.iter().filter(|request| !matches!(request, Request::Problems)).collect();
+        assert!(matches!(changes[..], [Request::Deploy(deploy)] if deploy.dry_run), "{asked:?}");
     }
 
     #[tokio::test]

@@ -154,6 +154,11 @@ impl Api {
         let seen = asked.clone();
         tokio::spawn(async move {
             while let Some(command) = inbox.recv().await {
+                // Only the engine can tell an impact. Clients treat this like a node of an earlier release.
+                if matches!(command.request, Request::Impact(_)) {
+                    let _ = command.reply.send(Err(Refusal::new(RefusalCode::NotFound, "no impact")));
+                    continue;
+                }
                 let response = answer(&command.request);
                 seen.lock().unwrap().push(command.request);
                 let _ = command.reply.send(response);

@@ -130,9 +130,8 @@ impl Story {
     }
 }
 
-fn live(seed: u64) -> Totals {
-    let is_alone = seed % 2 == 1;
-    let (founders, hosts) = if is_alone { (1, 1) } else { (3, 10) };
+/// Founds a cluster with spare hosts, and lets `tell` operate it.
+fn story(seed: u64, founders: usize, hosts: usize, tell: impl AsyncFnOnce(&mut Story)) -> Totals {
     let replay = format!("{SEED_VARIABLE}={seed} scripts/test.sh --test netsim random_operators -- --nocapture");
     let mut totals = Totals::new();
     let plan = Plan { seed, hosts, mode: Mode::Streams, skew_minutes: 0, has_ledger: true };
@@ -141,6 +140,18 @@ fn live(seed: u64) -> Totals {
         let (stream, slots) = (random::stream(seed, "operators"), SlotRuns::new());
         let mut story = Story { world, stream, spare: founders, serial: 0, slots, totals: Totals::new() };
         story.settle().await;
+        tell(&mut story).await;
+        story.check();
+        story.check_problems().await;
+        totals = story.totals;
+    });
+    totals
+}
+
+fn live(seed: u64) -> Totals {
+    let is_alone = seed % 2 == 1;
+    let (founders, hosts) = if is_alone { (1, 1) } else { (3, 10) };
+    story(seed, founders, hosts, async |story| {
         story.deploy_workflows().await;
         if is_alone {
             for _ in 0..2 {
@@ -159,11 +170,18 @@ fn live(seed: u64) -> Totals {
         story.delete_and_undelete_volume().await;
         story.race().await;
         story.finish_work().await;
-        story.check();
-        story.check_problems().await;
-        totals = story.totals;
-    });
-    totals
+    })
+}
+
+fn two_members_without_a_vote_leave(seed: u64) -> Totals {
+    story(seed, 6, 7, async |story| story.two_leave_at_once().await)
+}
+
+#[test]
+fn one_of_two_members_without_a_vote_stays_for_their_secret() {
+    for seed in seeds(2) {
+        assert_eq!(two_members_without_a_vote_leave(seed)["departures"], 1);
+    }
 }
 
 #[test]
@@ -180,6 +198,10 @@ fn nothing_is_lost_and_nothing_runs_twice() {
 
 /// Asserts that one of a few worlds of the same shape as `seed` fails with a message that contains `complaint`.
 fn catches(seed: u64, complaint: &str) {
+    catches_in(live, seed, complaint);
+}
+
+fn catches_in(live: fn(u64) -> Totals, seed: u64, complaint: &str) {
     let failure = (seed..).step_by(2).take(4).find_map(|seed| catch_unwind(AssertUnwindSafe(|| live(seed))).err());
     let failure = failure.expect("the deliberate bug was not found");
     let message = failure.downcast_ref::<String>().cloned().or(failure.downcast_ref::<&str>().map(ToString::to_string));
@@ -195,7 +217,7 @@ fn a_departure_before_the_blobs_are_copied_is_caught() {
 #[test]
 fn departures_that_rely_on_each_other_are_caught() {
     let _bug = engine_bugs::Switch::on(engine_bugs::Bug::DeparturesNotOrdered);
-    catches(0, "the last reader of the secret");
+    catches_in(two_members_without_a_vote_leave, 0, "the last reader of the secret");
 }
 
 #[test]

@@ -90,7 +90,12 @@ impl Story {
     pub(super) async fn two_leave_at_once(&mut self) {
         self.join_one().await;
         self.settle().await;
-        let hosts = [self.members()[0], self.members()[1]];
+        // Voters give up their votes one after the other, but nothing else separates two members without a vote.
+        let mut members = self.members();
+        if members.len() > 5 {
+            members.reverse();
+        }
+        let hosts = [members[0], members[1]];
         let nodes: BTreeSet<_> = hosts.iter().map(|host| self.world.hosts[*host].name.clone()).collect();
         let set = move |at: Operator| {
             let nodes = nodes.clone();

@@ -632,7 +632,7 @@ mod tests {
                 how: crate::input::Departing::forced(false),
             })
             .unwrap_err();
-        assert!(refusal.message.contains("only `n2` can decrypt these secrets"), "{refusal}");
+        assert!(refusal.message.contains("only `n2` has the secret `db`"), "{refusal}");
         a.request(Request::ChangeSecret(Box::new(NewSecret { nodes: Some([].into()), ..new("db") }))).unwrap();
         exchange(&mut a, &mut b);
         assert_eq!(seal(&mut b), [[1, 2]]);

@@ -197,7 +197,7 @@ fn leases_go_to_those_who_can_run_a_spec() {
 
 #[test]
 fn a_voter_hands_the_ledger_on_before_it_leaves() {
-    let (a, b) = two_nodes();
+    let (a, mut b) = two_nodes();
     let mut solo = SoloCluster::new(a);
     let (me, other) = (solo.node.engine.me, b.engine.me);
     solo.wait(Duration::from_secs(1));
@@ -214,6 +214,11 @@ fn a_voter_hands_the_ledger_on_before_it_leaves() {
     solo.node.input(Input::Request { id: 101, request: Request::Leave(crate::input::Departing::forced(false)) });
     solo.standing = LedgerStatus { voters: vec![other], leader: Some(other), ..LedgerStatus::default() };
     solo.wait(Duration::from_secs(1));
+    assert!(solo.machine.session_of(&me).is_some(), "no member has confirmed that it has the catalog");
+    for _ in 0..4 {
+        crate::tests::exchange(&mut solo.node, &mut b);
+        solo.wait(Duration::from_millis(500));
+    }
     assert_eq!(solo.machine.session_of(&me), None, "its leases are free");
     solo.wait(Duration::from_secs(60));
     assert_eq!(solo.node.take(|effect| matches!(effect, Effect::End(_)).then_some(())).len(), 1, "and it ends");
