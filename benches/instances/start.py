@@ -65,7 +65,7 @@ class Keeper:
             assert time.monotonic() < deadline, "the keeper does not listen"
             time.sleep(0.01)
         self.socket.settimeout(WAIT_S)
-        self.say(0, {0: 1, 1: 2})
+        self.say(0, {0: 3, 1: 3})
         while self.hear()[0] != 2:
             pass
         self.runs = 0

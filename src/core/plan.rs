@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use crate::confinement::{Confinement, Enforced, Protocol};
-use crate::ids::{BlobHash, InstanceId, RunId, SecretName, VolumeId};
+use crate::ids::{BlobHash, InstanceId, RunId, SecretName, ServiceName, VolumeId};
 use crate::ports::GivenPort;
 use crate::secret_value::SecretValue;
 use crate::terminal::Size;
@@ -350,6 +350,11 @@ impl LaunchPlan {
         self.check.as_ref()?.probe.as_ref()
     }
 
+    /// The run in which this plan updates files or runs a command.
+    pub fn alongside(&self) -> Option<RunId> {
+        self.probe().map(|probe| probe.run).or_else(|| Some(self.refresh()?.run))
+    }
+
     /// Whether this is a command whose input and output are passed to the node.
     pub fn is_handed(&self) -> bool {
         self.probe().is_some_and(|probe| probe.is_handed)
@@ -558,8 +563,21 @@ pub enum ProcessEvent {
         /// Why the start would fail, as in [`LaunchFailed`](Self::LaunchFailed), or `None` if it would succeed.
         error: Option<String>,
     },
-    /// The keeper and all its instances are gone. A new keeper is being started.
+    /// A run was killed because its keeper died. The runs of the node's other keepers are not affected.
+    Lost { run: RunId },
+    /// The only keeper and all its instances are gone. A new keeper is being started.
     KeeperLost,
+}
+
+/// What a service may lack because a keeper of another version holds one of its instances.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Limitation {
+    /// The instance was started by a 0.4.0 keeper, which ignores a plan's `directory`, `open_files` and `disk_max`.
+    FieldsIgnored { service: ServiceName, launch_hash: BlobHash },
+    /// A 0.4.0 keeper was asked to reload the instance, which it cannot do.
+    NotReloaded { service: ServiceName },
+    /// The node could not take over the service's listening sockets.
+    SocketsNotTaken { service: ServiceName },
 }
 
 /// Encodes paths as bytes, because a path need not be UTF-8.

@@ -174,7 +174,7 @@ pub(crate) async fn parts(
     let exe = std::env::current_exe().map_err(RunError::OwnProgram)?;
     let (keeper, keeper_task) =
         KeeperClient::connect_or_start(cx.layout, exe, vault.clone(), cx.inputs.clone()).await?;
-    let socket = SocketListener::new(socket::bind(api_socket)?, keeper.keeper());
+    let socket = SocketListener::new(socket::bind(api_socket)?, keeper.keepers());
     let parts = Parts { own_socket: OwnFile::at(api_socket), keeper_task, keeper, ledger, agreement };
     Ok(Opened { socket, backup, blobs, streams, parts })
 }
@@ -218,7 +218,7 @@ pub(crate) async fn start_engine(
     let (show, view) = watch::channel(Arc::new(View::default()));
     let node = NodeHandle::new(commands, view);
     let (writer, writer_thread) = store.run();
-    let host = HostWatch::new(cx.layout, [writer.space(), parts.agreement.space()], log);
+    let host = HostWatch::new(cx.layout, [writer.space(), parts.agreement.space()], log, parts.keeper.limitations());
     let exchange = Exchange::new(cx.transport.clone(), blobs, cx.kept.limits, cx.inputs.clone());
     let shell = BlobShell::new(exchange.clone());
     let mut tasks = JoinSet::new();

@@ -2,7 +2,7 @@
 //!
 //! The sockets' modes keep out other users, but an instance may run as narun's own user. A process belongs to an
 //! instance if it is in an instance's cgroup (cgroups(7)), is in another PID namespace (pid_namespaces(7)), or descends
-//! from the keeper. The last test also catches a process that has left its cgroup: the keeper is a subreaper
+//! from a keeper. The last test also catches a process that has left its cgroup: a keeper is a subreaper
 //! (PR_SET_CHILD_SUBREAPER, prctl(2)), so it adopts all orphaned descendants. A process that cannot be classified is
 //! refused.
 //!
@@ -40,8 +40,8 @@ pub enum PeerError {
     Restless(i32),
 }
 
-/// Checks whether process `pid` may use narun's sockets. `keeper` is the keeper's PID, if known.
-pub fn check(pid: i32, keeper: Option<i32>) -> Result<(), PeerError> {
+/// Checks whether process `pid` may use narun's sockets. `keepers` lists the PIDs of the node's keepers.
+pub fn check(pid: i32, keepers: &[i32]) -> Result<(), PeerError> {
     if pid <= 0 {
         return Err(PeerError::Unseen);
     }
@@ -55,10 +55,7 @@ pub fn check(pid: i32, keeper: Option<i32>) -> Result<(), PeerError> {
     if depth(&read("self", "status")?) != depth(&read(&them, "status")?) {
         return Err(PeerError::Namespace(pid));
     }
-    match keeper {
-        Some(keeper) => descends_not(pid, keeper),
-        None => Ok(()),
-    }
+    if keepers.is_empty() { Ok(()) } else { descends_not(pid, keepers) }
 }
 
 /// Whether a process is in an instance's cgroup, given the content of `/proc/<pid>/cgroup` for it (`theirs`) and for
@@ -76,9 +73,9 @@ fn depth(status: &str) -> usize {
     numbers.map_or(0, |numbers| numbers.split_whitespace().count())
 }
 
-fn descends_not(pid: i32, keeper: i32) -> Result<(), PeerError> {
+fn descends_not(pid: i32, keepers: &[i32]) -> Result<(), PeerError> {
     for _ in 0..CLIMBS_MAX {
-        match climb(pid, keeper) {
+        match climb(pid, keepers) {
             Ok(true) => return Err(PeerError::Descendant(pid)),
             Ok(false) => return Ok(()),
             // Either the process has exited, which the next attempt sees again, or an ancestor exited during the walk.
@@ -92,12 +89,12 @@ fn descends_not(pid: i32, keeper: i32) -> Result<(), PeerError> {
 /// The ancestry changed during the walk.
 struct Changed;
 
-/// Whether `pid` is `keeper` or one of its descendants.
-fn climb(pid: i32, keeper: i32) -> Result<bool, Changed> {
+/// Whether `pid` is one of `keepers` or of their descendants.
+fn climb(pid: i32, keepers: &[i32]) -> Result<bool, Changed> {
     let mut at = pid;
     let mut link = Link::of(at).map_err(|_| Changed)?;
     for _ in 0..ANCESTORS_MAX {
-        if at == keeper {
+        if keepers.contains(&at) {
             return Ok(true);
         }
         // PID 1 has no parent, and a parent in another namespace has no PID here.
@@ -198,8 +195,8 @@ mod tests {
         let (elsewhere, _) = Elsewhere::start(&["unshare", "--pid", "--fork", "sh", "-c", "echo there; read end"]);
         let outside = elsewhere.pid();
         let inside = fs::read_to_string(format!("/proc/{outside}/task/{outside}/children")).unwrap();
-        assert!(matches!(check(inside.trim().parse().unwrap(), None), Err(PeerError::Namespace(_))));
-        check(outside, None).unwrap();
+        assert!(matches!(check(inside.trim().parse().unwrap(), &[]), Err(PeerError::Namespace(_))));
+        check(outside, &[]).unwrap();
     }
 
     #[test]
@@ -217,7 +214,7 @@ mod tests {
         };
         let script = format!("echo $$ > {base}/web-0/cgroup.procs; echo there; read end");
         let (elsewhere, _) = Elsewhere::start(&["sh", "-c", &script]);
-        let checked = check(elsewhere.pid(), None);
+        let checked = check(elsewhere.pid(), &[]);
         drop(elsewhere);
         fs::remove_dir(format!("{base}/web-0")).and_then(|()| fs::remove_dir(&base)).unwrap();
         assert!(matches!(checked, Err(PeerError::Group(_))), "{checked:?}");
@@ -230,21 +227,21 @@ mod tests {
         let grandchild = grandchild.parse().unwrap();
         assert_ne!(grandchild, elsewhere.pid());
         for pid in [grandchild, elsewhere.pid(), own()] {
-            assert!(matches!(check(pid, Some(own())), Err(PeerError::Descendant(of)) if of == pid));
+            assert!(matches!(check(pid, &[i32::MAX, own()]), Err(PeerError::Descendant(of)) if of == pid));
         }
         // An ancestor of the keeper, and an unrelated process.
-        check(own(), Some(elsewhere.pid())).unwrap();
-        check(grandchild, Some(i32::MAX)).unwrap();
+        check(own(), &[elsewhere.pid()]).unwrap();
+        check(grandchild, &[i32::MAX]).unwrap();
     }
 
     #[test]
     fn this_process_is_allowed_and_one_that_is_gone_is_not() {
-        check(own(), None).unwrap();
+        check(own(), &[]).unwrap();
         let mut gone = Command::new("true").spawn().unwrap();
         gone.wait().unwrap();
         let pid = gone.id().try_into().unwrap();
-        assert!(matches!(check(pid, None), Err(PeerError::Look { .. })));
-        assert!(matches!(descends_not(pid, own()), Err(PeerError::Look { .. })));
-        assert!(matches!(check(0, None), Err(PeerError::Unseen)));
+        assert!(matches!(check(pid, &[]), Err(PeerError::Look { .. })));
+        assert!(matches!(descends_not(pid, &[own()]), Err(PeerError::Look { .. })));
+        assert!(matches!(check(0, &[]), Err(PeerError::Unseen)));
     }
 }

@@ -3,7 +3,7 @@
 
 use std::fs::{self, Permissions};
 use std::io::{self, IoSlice};
-use std::os::fd::{AsRawFd, IntoRawFd, RawFd};
+use std::os::fd::{AsRawFd, BorrowedFd, IntoRawFd, OwnedFd, RawFd};
 use std::os::unix::fs::PermissionsExt;
 use std::os::unix::net::UnixDatagram;
 use std::path::{Path, PathBuf};
@@ -46,6 +46,15 @@ pub(crate) fn reserve_descriptors() -> nix::Result<()> {
     // `null` holds the first reserved number.
     let _ = null.into_raw_fd();
     Ok(())
+}
+
+/// Copies of the listening sockets that this process was started with.
+pub(crate) fn inherited_sockets() -> io::Result<Vec<OwnedFd>> {
+    let count = std::env::var("LISTEN_FDS").ok().and_then(|count| count.parse::<usize>().ok());
+    let count =
+        count.filter(|count| *count <= SOCKETS_MAX).ok_or_else(|| io::Error::other("no sockets were passed"))?;
+    // SAFETY: nothing in this process closes the passed file descriptors, and each is borrowed only to be duplicated.
+    (FIRST..).take(count).map(|number| unsafe { BorrowedFd::borrow_raw(number) }.try_clone_to_owned()).collect()
 }
 
 /// The path of an instance's notification socket.

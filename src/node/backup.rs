@@ -163,7 +163,7 @@ pub fn restore(backup: &Path, data_dir: &Path) -> Result<(), BackupError> {
     let _lock = DataDirLock::take_over(&layout)?;
     // A keeper's instances belong to the previous node.
     let living = [layout.identity(), layout.database(), layout.ledger(), layout.keeper_socket()];
-    if living.iter().any(|file| file.exists()) {
+    if living.iter().any(|file| file.exists()) || narun_exec::keeper::lives(data_dir) {
         return Err(BackupError::Living(data_dir.to_owned()));
     }
     let scratch = data_dir.join(".restoring");

@@ -1,13 +1,15 @@
 //! Detects host problems, which `narun status` shows on every node: a full disk, or an unwritable log. Shell.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use nix::sys::statvfs::{FsFlags, statvfs};
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 
 use narun_blobs::store::{BlobError, DISK_RESERVE, check_free_space};
 use narun_core::layout::Layout;
+use narun_core::plan::Limitation;
 use narun_crdt::roster::HostProblem;
 use narun_database::FreeSpace;
 use narun_engine::input::{HostState, Input};
@@ -23,12 +25,18 @@ pub struct HostWatch {
     data_dir: PathBuf,
     databases: [FreeSpace; 2],
     log: OwnLog,
+    limitations: watch::Receiver<BTreeSet<Limitation>>,
 }
 
 impl HostWatch {
-    /// Monitors a data directory, its two databases and the node's own log.
-    pub fn new(layout: &Layout, databases: [FreeSpace; 2], log: OwnLog) -> Self {
-        Self { data_dir: layout.root().to_owned(), databases, log }
+    /// Monitors a data directory, its two databases, the node's own log and the limitations of older keepers.
+    pub fn new(
+        layout: &Layout,
+        databases: [FreeSpace; 2],
+        log: OwnLog,
+        limitations: watch::Receiver<BTreeSet<Limitation>>,
+    ) -> Self {
+        Self { data_dir: layout.root().to_owned(), databases, log, limitations }
     }
 
     /// Reports every change to the engine until the engine stops.
@@ -63,7 +71,8 @@ impl HostWatch {
                 hint: "log lines are being dropped; check where the node's standard error goes".to_owned(),
             });
         }
-        HostState { host_problems, unwritable, is_disk_full: lack.is_some() }
+        let limitations = self.limitations.borrow().clone();
+        HostState { host_problems, unwritable, is_disk_full: lack.is_some(), limitations }
     }
 }
 

@@ -19,7 +19,7 @@ use tempfile::TempDir;
 use narun_core::layout::Layout;
 use narun_exec::keeper;
 
-use crate::host::{exe, is_root, lives};
+use crate::host::{exe, is_root, keepers_of, kill, lives};
 use crate::netns::Namespace;
 
 /// Timeout for every wait. It is generous because the machine may be busy.
@@ -140,6 +140,8 @@ pub(crate) struct Node {
     pub(crate) layout: Layout,
     /// Extra options for founding or joining a cluster.
     pub(crate) options: Vec<&'static str>,
+    /// Extra environment variables of the node.
+    pub(crate) env: Vec<(&'static str, PathBuf)>,
     process: Option<Child>,
     /// The initial listen address.
     listen: String,
@@ -158,6 +160,7 @@ impl Node {
         Self {
             name: name.to_owned(),
             options: Vec::new(),
+            env: Vec::new(),
             layout: Layout::new(data),
             process: None,
             listen,
@@ -222,7 +225,7 @@ impl Node {
         let mut command = bare_of(&self.program);
         command.args(words).arg("--data-dir").arg(self.data_dir());
         // This variable must never reach an instance.
-        command.env("ONLY_THE_NODE_KNOWS", "this");
+        command.env("ONLY_THE_NODE_KNOWS", "this").envs(self.env.iter().cloned());
         // A separate process group shields the node from signals to the tests, such as Ctrl-C. Each test stops its own
         // nodes.
         command.process_group(0).stdin(Stdio::null()).stdout(file("out")).stderr(file("log"));
@@ -314,7 +317,7 @@ impl Node {
     /// Simulates a host failure: kills the node, the keeper and the instances.
     pub(crate) fn die(&mut self) {
         self.crash();
-        self.kill_keeper();
+        keepers_of(self.data_dir()).into_iter().for_each(kill);
         let swept = within(WAIT_MAX, || keeper::sweep_leftovers(self.data_dir()).ok());
         assert!(swept.is_some() || std::thread::panicking(), "cannot clean up {}", self.data_dir().display());
     }
@@ -330,23 +333,9 @@ impl Node {
         self.process.as_ref().expect("a node that was started").id().cast_signed()
     }
 
-    /// Returns the keeper's PID, if a keeper is running.
+    /// Returns the first keeper's PID, if a keeper is running.
     pub(crate) fn keeper_pid(&self) -> Option<i32> {
-        let text = fs::read_to_string(self.data_dir().join(keeper::LOCK_NAME)).ok()?;
-        let pid = text.trim().parse().ok()?;
-        // The PID may have been reused, so check that it is the keeper of this directory.
-        let command = fs::read_to_string(format!("/proc/{pid}/cmdline")).ok()?;
-        let root = self.data_dir().to_str().expect("a path that is text");
-        let is_keeper =
-            command.split('\0').any(|word| word == "keeper") && command.split('\0').any(|word| word == root);
-        (is_keeper && lives(pid)).then_some(pid)
-    }
-
-    fn kill_keeper(&self) {
-        if let Some(pid) = self.keeper_pid() {
-            // SAFETY: the keeper was started by this test's node.
-            unsafe { libc::kill(pid, libc::SIGKILL) };
-        }
+        keepers_of(self.data_dir()).first().copied()
     }
 
     /// Returns a command that targets this node.

@@ -14,7 +14,7 @@ use crate::skip::skip;
 
 /// A typical systemd-style server: it inherits its socket, reports readiness, and finishes its requests before it
 /// exits.
-const SERVER: &str = r#"
+pub(crate) const SERVER: &str = r#"
 import http.server, os, signal, socket, sys, threading, time
 assert os.environ["LISTEN_PID"] == str(os.getpid()) and os.environ["LISTEN_FDNAMES"] == "http", os.environ
 
@@ -49,7 +49,7 @@ fn free_port() -> u16 {
     TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port()
 }
 
-fn get(port: u16) -> std::io::Result<String> {
+pub(crate) fn get(port: u16) -> std::io::Result<String> {
     let mut stream = TcpStream::connect(("127.0.0.1", port))?;
     stream.set_read_timeout(Some(Duration::from_secs(30)))?;
     stream.write_all(b"GET / HTTP/1.0\r\n\r\n")?;
@@ -62,14 +62,14 @@ fn get(port: u16) -> std::io::Result<String> {
 }
 
 /// Clients that send requests continuously.
-struct Load {
+pub(crate) struct Load {
     is_over: Arc<AtomicBool>,
     answered: Arc<AtomicU32>,
     clients: Vec<JoinHandle<Vec<String>>>,
 }
 
 impl Load {
-    fn on(port: u16) -> Self {
+    pub(crate) fn on(port: u16) -> Self {
         let (is_over, answered) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU32::new(0)));
         let client = |_| {
             let (is_over, answered) = (is_over.clone(), answered.clone());
@@ -89,7 +89,7 @@ impl Load {
     }
 
     /// Stops the clients and returns the number of responses. Panics if any request failed.
-    fn end(self) -> u32 {
+    pub(crate) fn end(self) -> u32 {
         self.is_over.store(true, Ordering::Relaxed);
         let failed: Vec<String> = self.clients.into_iter().flat_map(|client| client.join().unwrap()).collect();
         assert!(failed.is_empty(), "{} failed requests: {:?}", failed.len(), &failed[..failed.len().min(3)]);

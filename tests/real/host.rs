@@ -250,16 +250,9 @@ impl Host {
         eventually("the keeper to listen", || self.connect().ok()).await;
     }
 
-    /// Kills the keeper, if it is running.
+    /// Kills all keepers that are running.
     pub(crate) fn kill_keeper(&self) {
-        let Some(pid) = self.keeper_pid() else { return };
-        // The PID may have been reused, so check that it is the keeper of this directory.
-        let command = fs::read_to_string(format!("/proc/{pid}/cmdline")).unwrap_or_default();
-        let root = self.layout.root().to_str().expect("a path that is text");
-        if command.split('\0').any(|word| word == "keeper") && command.split('\0').any(|word| word == root) {
-            // SAFETY: this test started it.
-            unsafe { libc::kill(pid, libc::SIGKILL) };
-        }
+        keepers_of(self.layout.root()).into_iter().for_each(kill);
     }
 
     /// Waits until the keeper's lock is free and its leftovers are removed. A process forked by another test may hold
@@ -402,6 +395,23 @@ pub(crate) async fn eventually<T>(what: &str, mut condition: impl FnMut() -> Opt
         assert!(Instant::now() < deadline, "timed out waiting for: {what}");
         tokio::time::sleep(LOOK_INTERVAL).await;
     }
+}
+
+/// The PIDs of a data directory's running keepers, in the order of their numbers.
+pub(crate) fn keepers_of(data_dir: &Path) -> Vec<i32> {
+    let root = data_dir.to_str().expect("a path that is text");
+    // A PID may have been reused, so check that it is a keeper of this directory.
+    let is_keeper = |pid: &i32| {
+        let command = fs::read_to_string(format!("/proc/{pid}/cmdline")).unwrap_or_default();
+        ["keeper", root].iter().all(|wanted| command.split('\0').any(|word| word == *wanted)) && lives(*pid)
+    };
+    keeper::KeeperDir::all(data_dir).iter().filter_map(|dir| dir.pid().ok()).filter(is_keeper).collect()
+}
+
+/// Sends SIGKILL to a process that the test has started, directly or through a node.
+pub(crate) fn kill(pid: i32) {
+    // SAFETY: takes no pointers.
+    unsafe { libc::kill(pid, libc::SIGKILL) };
 }
 
 /// Whether a process is running. A zombie is not.

@@ -14,8 +14,10 @@ use tempfile::TempDir;
 use narun_sys::testing::skip_even_in_ci;
 
 use crate::blobs::{MIB, program_of};
-use crate::cluster::{Node, eventually, text};
-use crate::host::exe;
+use crate::cluster::{Cluster, Node, eventually, free_port, text};
+use crate::handover::{Load, SERVER, get};
+use crate::host::{exe, keepers_of, kill, lives};
+use crate::skip::skip;
 
 const RELEASES_VARIABLE: &str = "NARUN_TEST_RELEASES";
 
@@ -130,6 +132,140 @@ fn data_of_0_12_1_opens_whole() {
     assert!(node.ok(&["workflow", "logs", "67e5abc6dd"]).contains("v=1"));
 }
 
+/// Founds a single-node cluster with a released version.
+fn node_of(hosts: &Cluster, release: &str) -> Option<Node> {
+    let mut node = Node::new(hosts.dir(), "n1");
+    node.install(released_program(hosts.dir(), release)?);
+    node.found();
+    Some(node)
+}
+
+/// Like a package upgrade: replaces the binary and restarts the node.
+fn upgrade(node: &mut Node, program: PathBuf) {
+    node.signal(libc::SIGTERM);
+    node.ends();
+    node.install(program);
+    node.launch(&["start", "--http", "off"]);
+}
+
+#[test]
+fn new_features_work_beside_the_keeper_of_0_4_0() {
+    let hosts = Cluster::empty();
+    let Some(mut node) = node_of(&hosts, V0_4_0) else { return };
+    let web = hosts.script("web", "trap 'echo stopped; exit' TERM; echo started; sleep 1000 & wait");
+    node.ok(&["deploy", "--name", "web", "--tag", "v1", &web, "--wait"]);
+    let (old_keeper, before) = (node.keeper_pid().expect("a keeper"), node.running("web", 1)[0].pid());
+    upgrade(&mut node, exe());
+
+    let limit = hosts.file("limit.yaml", "name: limit\ntag: v1\nopenFilesMax: 77\n");
+    node.ok(&["deploy", "--config", &limit, &hosts.script("limit", "ulimit -n; exec sleep 1000"), "--wait"]);
+    assert_eq!(node.messages(&["--app", "limit"]), ["77"]);
+    assert_eq!(node.ok(&["job", "run", "--", "/bin/echo", "ran"]), "ran\n");
+    node.ok(&["status", "--check"]);
+
+    // The death of the new keeper ends its job, and does not affect the old keeper's instance.
+    let mark = hosts.dir().join("job started");
+    std::thread::scope(|scope| {
+        let script = format!("touch '{}'; sleep 1000", mark.display());
+        let node = &node;
+        let job = scope.spawn(move || node.run(&["job", "run", "--", "/bin/sh", "-c", &script]));
+        eventually("the job to start", || mark.exists().then_some(()));
+        kill(keepers_of(node.data_dir())[1]);
+        let lost = job.join().expect("no panic");
+        assert!(lost.stderr.contains("its keeper process was lost"), "{lost:?}");
+    });
+    node.running("limit", 1);
+
+    let remedy = "run `narun service restart web`";
+    let refused = node.run(&["exec", "web-0", "--", "/bin/true"]);
+    assert!(refused.code != 0 && refused.stderr.contains(remedy), "{refused:?}");
+    let live = hosts.file("web.yaml", "name: web\ntag: v1\nonChange: signal:HUP\n");
+    node.ok(&["deploy", "--config", &live, &web, "--wait"]);
+    assert!(node.run(&["service", "reload", "web"]).stderr.contains(remedy));
+    assert_eq!(node.running("web", 1)[0].pid(), before);
+
+    node.ok(&["service", "restart", "web", "--wait"]);
+    eventually("the old keeper to exit", || (!lives(old_keeper)).then_some(()));
+    node.ok(&["exec", "web-0", "--", "/bin/true"]);
+    assert_eq!(node.messages(&["--app", "web", "--stream", "stdout"]), ["started", "stopped", "started"]);
+    node.ok(&["stop"]);
+    assert_eq!(keepers_of(node.data_dir()), [0; 0]);
+}
+
+#[test]
+fn a_field_that_the_keeper_of_0_4_0_ignored_is_a_problem() {
+    let hosts = Cluster::empty();
+    let Some(mut node) = node_of(&hosts, V0_4_0) else { return };
+    let sleeper = hosts.sleeper();
+    node.ok(&["deploy", "--name", "plain", "--tag", "v1", &sleeper, "--wait"]);
+    upgrade(&mut node, released_program(hosts.dir(), V0_12_1).expect("both releases"));
+    node.ok(&[
+        "deploy",
+        "--config",
+        &hosts.file("web.yaml", "name: web\ntag: v1\nopenFilesMax: 77\n"),
+        &sleeper,
+        "--wait",
+    ]);
+    upgrade(&mut node, exe());
+
+    let status = || node.run(&["status"]).stdout;
+    let problem = eventually("the problem", || Some(status()).filter(|text| text.contains("ignores `openFilesMax`")));
+    assert!(problem.contains("narun service restart web") && !problem.contains("`plain`"), "{problem}");
+    node.ok(&["service", "restart", "web", "--wait"]);
+    eventually("no problems", || status().contains("No problems").then_some(()));
+
+    // Without a node, `narun stop` stops the instances of both keepers.
+    let pids = ["plain", "web"].map(|name| node.running(name, 1)[0].pid());
+    node.crash();
+    assert_eq!(keepers_of(node.data_dir()).len(), 2);
+    node.ok(&["stop"]);
+    assert!(!pids.into_iter().any(lives));
+}
+
+#[test]
+fn an_update_from_the_keeper_of_0_12_1_loses_no_request_and_no_output() {
+    if !Path::new("/usr/bin/python3").exists() {
+        return skip("an_update_from_the_keeper_of_0_12_1_loses_no_request_and_no_output", "it needs Python");
+    }
+    let hosts = Cluster::empty();
+    let Some(mut node) = node_of(&hosts, V0_12_1) else { return };
+    let port = free_port();
+    let program =
+        format!("import sys\nprint(sys.argv[1], 'starts', flush=True)\n{SERVER}print(sys.argv[1], 'stops')\n");
+    let server = hosts.file("server.py", program);
+    let spec = |tag: &str, more: &str| {
+        let text = format!(
+            "name: web\ntag: {tag}\ncommand: python3\nargs: [{tag}]\norder: start-first\n{more}\n\
+             sockets: [{{name: http, address: '127.0.0.1:{port}'}}]\nhealth: {{notify: {{}}, intervalSeconds: 1}}\n"
+        );
+        hosts.file("web.yaml", text)
+    };
+    node.ok(&["deploy", "--config", &spec("v1", ""), &server, "--wait"]);
+    let old_keeper = node.keeper_pid().expect("a keeper");
+    let load = Load::on(port);
+    upgrade(&mut node, exe());
+    node.crash();
+    node.start();
+    assert_eq!(node.ok(&["exec", "web-0", "--", "/bin/echo", "inside"]), "inside\n");
+    node.ok(&["status", "--check"]);
+
+    // The old instance outlives a failed update, whose output is readable nevertheless.
+    let failing = spec("v2", "preDeploy: [sh, -c, 'echo v2 fails; exit 3']");
+    assert_ne!(node.run(&["deploy", "--config", &failing, &server, "--wait"]).code, 0);
+    let output = || node.messages(&["--app", "web", "--stream", "stdout"]);
+    assert_eq!(output(), ["v1 starts", "v2 fails"]);
+
+    node.ok(&["deploy", "--config", &spec("v3", ""), &server, "--wait"]);
+    eventually("the old keeper to exit", || (!lives(old_keeper)).then_some(()));
+    assert!(load.end() > 0);
+    assert_eq!(get(port).expect("a response"), "v3");
+    node.ok(&["service", "stop", "web", "--wait"]);
+    let mut all = output();
+    all.sort();
+    assert_eq!(all, ["v1 starts", "v1 stops", "v2 fails", "v3 starts", "v3 stops"]);
+    eventually("the socket to be closed", || std::net::TcpStream::connect(("127.0.0.1", port)).err());
+}
+
 #[test]
 fn a_cluster_of_0_4_0_works_through_a_rolling_upgrade() {
     rolling_upgrade(V0_4_0);
@@ -181,11 +317,7 @@ fn rolling_upgrade(release: &str) {
     for turn in 0..nodes.len() {
         let pids = |node: &Node| node.running("web", 3).iter().map(|instance| instance.pid()).collect::<Vec<_>>();
         let before = pids(&nodes[turn]);
-        // Like a package upgrade: replace the binary and restart the node.
-        nodes[turn].signal(libc::SIGTERM);
-        nodes[turn].ends();
-        nodes[turn].install(exe());
-        nodes[turn].launch(&["start", "--http", "off"]);
+        upgrade(&mut nodes[turn], exe());
         for node in &nodes {
             node.sees(&names);
         }

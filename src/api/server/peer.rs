@@ -13,16 +13,16 @@ use narun_exec::peer;
 
 use super::https::Connection;
 
-/// The local socket, with the keeper's process ID for recognizing instances.
+/// The local socket, with the keepers' process IDs for recognizing instances.
 pub struct SocketListener {
     listener: UnixListener,
-    keeper: watch::Receiver<Option<i32>>,
+    keepers: watch::Receiver<Vec<i32>>,
 }
 
 impl SocketListener {
-    /// `keeper` holds the keeper's process ID while a keeper is running.
-    pub fn new(listener: UnixListener, keeper: watch::Receiver<Option<i32>>) -> Self {
-        Self { listener, keeper }
+    /// `keepers` holds the process IDs of the running keepers.
+    pub fn new(listener: UnixListener, keepers: watch::Receiver<Vec<i32>>) -> Self {
+        Self { listener, keepers }
     }
 }
 
@@ -34,7 +34,7 @@ impl Listener for SocketListener {
         let (stream, _) = Listener::accept(&mut self.listener).await;
         let peer = stream.peer_cred().ok();
         let verdict = match peer.and_then(|peer| peer.pid()) {
-            Some(pid) => peer::check(pid, *self.keeper.borrow()).map_err(|error| not_allowed(&error.to_string())),
+            Some(pid) => peer::check(pid, &self.keepers.borrow()).map_err(|error| not_allowed(&error.to_string())),
             None => Err(not_allowed("cannot identify the calling process")),
         };
         let origin = Origin::Host(peer.map(|peer| user_of(peer.uid())).unwrap_or_default());

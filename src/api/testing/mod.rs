@@ -190,7 +190,7 @@ impl Api {
         let (shutdown, over) = oneshot::channel::<()>();
         let listener = socket::bind(&path).unwrap();
         let serving =
-            tokio::spawn(serve(SocketListener::new(listener, watch::channel(None).1), state.clone(), over.map(drop)));
+            tokio::spawn(serve(SocketListener::new(listener, watch::channel(vec![]).1), state.clone(), over.map(drop)));
         let client = Client::new(path, Duration::from_secs(20));
         Self { client, view, asked, queries, stopped, shutdown: Some(shutdown), serving, state, dir }
     }

@@ -4,8 +4,7 @@ use std::time::Duration;
 
 use clap::Args;
 
-use narun_core::layout::Layout;
-use narun_exec::keeper::{self, KeeperLog, Options};
+use narun_exec::keeper::{self, KeeperDir, KeeperLog, Options};
 
 use crate::connection::Connection;
 use crate::console::failure::Failure;
@@ -16,6 +15,12 @@ pub(crate) struct Keeper {
     /// How long instances that other nodes can take over keep running without their node
     #[arg(long, value_name = "MILLISECONDS")]
     orphan_grace_ms: Option<u64>,
+    /// The keeper's number among the keepers of the data directory
+    #[arg(long, default_value_t = 0, hide = true)]
+    number: u32,
+    /// Only send the inherited listening sockets to the node
+    #[arg(long, hide = true)]
+    send_sockets: bool,
     /// Limit the keeper protocol to this version
     #[arg(long, value_name = "VERSION", hide = true)]
     speak_at_most: Option<u32>,
@@ -28,7 +33,10 @@ impl Keeper {
     /// Runs until the node stops the keeper. Must be called before any thread or runtime exists, because the keeper
     /// forks.
     pub(crate) fn run(self, connection: &Connection) -> Result<(), Failure> {
-        let mut options = Options::default();
+        if self.send_sockets {
+            return keeper::client::send_sockets().map_err(Failure::failed);
+        }
+        let mut options = Options { number: self.number, ..Options::default() };
         if let Some(millis) = self.orphan_grace_ms {
             options.orphan_grace = Duration::from_millis(millis);
         }
@@ -36,7 +44,7 @@ impl Keeper {
             options.speak_at_most = version;
         }
         let data_dir = connection.data_dir()?;
-        let log = KeeperLog::new(&Layout::new(&data_dir).keeper_log());
+        let log = KeeperLog::new(&KeeperDir::new(&data_dir, self.number).log());
         // No other subscriber is installed in this process.
         let _ = tracing_subscriber::fmt().with_max_level(self.log).with_writer(log).with_ansi(false).try_init();
         keeper::run(&data_dir, options).map_err(Failure::failed)

@@ -4,45 +4,32 @@
 //! connection negotiates the version, unknown fields of known messages are skipped, and variant numbers are never
 //! reused.
 //!
-//! | version | adds |
-//! |---|---|
-//! | 1 | the basic messages |
-//! | 2 | a plan's `confinement`, `identity` and `stop`; `enforced` is reported; `Shutdown` uses each plan's `stop` |
-//! | 3 | a plan's `lease_until`; `Extend` |
-//! | 4 | `Check` and `Checked`; host programs; tolerance of a full disk |
-//! | 4 | processes that outlive the first one get the stop signal, and are reported if no stop was requested |
-//! | 5 | a plan's `files` and `secrets` |
-//! | 6 | a plan's `volumes`, `before`, `sockets` and `notify` |
-//! | 6 | a `Check` with `refresh` updates a running instance's files; with `probe` it runs a command alongside it |
-//! | 7 | a plan's `terminal`; `Terminal`, `Resize` and `Handed`; the logs of jobs record their start and exit |
-//! | 8 | a job's report in `Exited` and `Kept` |
+//! | version | release | adds |
+//! |---|---|---|
+//! | 3 | 0.4.0 | `Hello` to `Extend`; the fields of a plan up to `lease_until`, except `open_files` and `disk_max` |
+//! | 8 | 0.12.1 | `Check` to `Resize`; the other fields of a plan; a job's report |
+//! | 9 | 0.13.0 | `release` in `Welcome`; `ForeignRuns`, `ForeignRunEnded` and `AdoptSockets` |
+//!
+//! Only a keeper of the node's own version gets launches and start checks, so a new field of a plan needs no version
+//! test unless it matters to a command or a refresh in a running instance (`client/retiring.rs`).
 
 use minicbor::{Decode, Encode};
 
 use narun_core::confinement::Enforced;
 use narun_core::ids::{InstanceId, RunId, ServiceName};
-use narun_core::plan::{Ended, Kept, LaunchPlan};
+use narun_core::plan::{Ended, GivenSocket, Kept, LaunchPlan};
 use narun_core::terminal::Size;
 use narun_core::time::{Mono, Wall};
 
 /// The oldest supported protocol version.
-pub(super) const VERSION_OLDEST: u32 = 1;
+pub(super) const VERSION_OLDEST: u32 = 3;
+/// The version of narun 0.12.1, the first with checks, commands in instances and held sockets.
+pub(super) const VERSION_0_12: u32 = 8;
 /// The newest supported protocol version.
-pub(super) const VERSION_NEWEST: u32 = 8;
-/// The first version that applies a plan's confinement.
-pub(super) const VERSION_CONFINES: u32 = 2;
-/// The first version that kills a run when its lease expires.
-pub(super) const VERSION_LEASES: u32 = 3;
-/// The first version with start checks.
-pub(super) const VERSION_CHECKS: u32 = 4;
-/// The first version that provides files to programs.
-pub(super) const VERSION_FILES: u32 = 5;
-/// The first version with volumes.
-pub(super) const VERSION_VOLUMES: u32 = 6;
-/// The first version with terminals.
-pub(super) const VERSION_TERMINALS: u32 = 7;
-/// The first version with job reports.
-pub(super) const VERSION_REPORTS: u32 = 8;
+pub(super) const VERSION_NEWEST: u32 = 9;
+
+/// This program's version of narun.
+pub(super) const RELEASE: &str = env!("CARGO_PKG_VERSION");
 
 /// A request from a node to its keeper.
 #[derive(Clone, PartialEq, Eq, Debug, Encode, Decode)]
@@ -95,8 +82,7 @@ pub(super) enum Request {
     /// Stops every instance and then the keeper. The connection closes when all have exited.
     #[n(6)]
     Shutdown {
-        /// Caps each plan's grace period, in milliseconds. In version 1, this is the grace period after SIGTERM for all
-        /// instances.
+        /// Caps each plan's grace period, in milliseconds.
         #[n(0)]
         grace_ms: u64,
     },
@@ -137,6 +123,40 @@ pub(super) enum Request {
         #[n(1)]
         size: Size,
     },
+    /// Lists the unfinished runs of the node's other keepers, replacing any earlier list.
+    #[n(12)]
+    ForeignRuns {
+        #[n(0)]
+        runs: Vec<ForeignRun>,
+    },
+    /// Removes a run from that list. Its keeper has closed its log.
+    #[n(13)]
+    ForeignRunEnded {
+        #[n(0)]
+        run: RunId,
+    },
+    /// Carries the file descriptors of a service's listening sockets. Ignored if the service already has sockets.
+    #[n(14)]
+    AdoptSockets {
+        #[n(0)]
+        service: ServiceName,
+        /// In the order of the file descriptors.
+        #[n(1)]
+        sockets: Vec<GivenSocket>,
+    },
+}
+
+/// A run under another keeper of the same node.
+#[derive(Clone, PartialEq, Eq, Debug, Encode, Decode)]
+#[cbor(map)]
+pub(super) struct ForeignRun {
+    #[n(0)]
+    pub(super) run: RunId,
+    #[n(1)]
+    pub(super) instance: InstanceId,
+    /// The PID of the first process.
+    #[n(2)]
+    pub(super) pid: u32,
 }
 
 /// What a keeper reports to its node.
@@ -149,6 +169,9 @@ pub(super) enum Event {
         /// The newest version that both sides support.
         #[n(0)]
         version: u32,
+        /// The keeper's version of narun.
+        #[n(1)]
+        release: Option<String>,
     },
     /// The connection will be closed.
     #[n(1)]
@@ -266,8 +289,8 @@ mod tests {
     #[test]
     fn the_newest_common_version_is_spoken() {
         assert_eq!(agree(VERSION_OLDEST, VERSION_NEWEST, VERSION_NEWEST), Some(VERSION_NEWEST));
-        assert_eq!(agree(1, 9, VERSION_NEWEST), Some(VERSION_NEWEST));
-        assert_eq!(agree(1, VERSION_NEWEST, 1), Some(1));
+        assert_eq!(agree(1, VERSION_NEWEST + 1, VERSION_NEWEST), Some(VERSION_NEWEST));
+        assert_eq!(agree(1, VERSION_NEWEST, VERSION_OLDEST), Some(VERSION_OLDEST));
         assert_eq!(agree(VERSION_NEWEST + 1, VERSION_NEWEST + 2, VERSION_NEWEST), None);
         assert_eq!(agree(0, VERSION_OLDEST - 1, VERSION_NEWEST), None);
     }

@@ -8,10 +8,11 @@
 //! requests are answered from it. Instances die with the keeper: first processes have a parent-death signal, and the
 //! remaining processes are killed by [`sweep_leftovers`] or by the next keeper at startup.
 //!
-//! A keeper outlives upgrades of its node, so the two negotiate a protocol version (`message`). A newer node keeps
-//! using an older keeper while it holds instances. The node launches only what that version supports, and refuses other
-//! starts with a reason. Once the older keeper is empty, the node replaces it with the current version (`client`).
+//! A keeper outlives upgrades of its node, so the two negotiate a protocol version (`message`). The upgraded node
+//! starts a keeper of its own version beside the older one, in another directory (`dir`), and stops the older keeper
+//! once its instances have exited (`client`).
 
+mod dir;
 mod message;
 mod socket;
 mod sockets;
@@ -22,20 +23,17 @@ mod spawn;
 mod told;
 
 mod escape;
+mod foreign;
 mod instance;
 mod node;
 mod serve;
 
 mod log;
-mod place;
-mod ports;
-mod sessions;
 
 pub mod client;
 
-use std::fs::{self, File, TryLockError};
+use std::fs;
 use std::io::{self, Write};
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -46,6 +44,7 @@ use nix::sys::signalfd::{SfdFlags, SignalFd};
 use nix::sys::stat::{Mode, umask};
 use nix::unistd::Pid;
 
+pub use dir::KeeperDir;
 pub use log::KeeperLog;
 pub use log::lost_lines;
 #[cfg(any(test, feature = "testing"))]
@@ -54,9 +53,9 @@ pub use message::understands;
 
 use narun_sys::cause::why;
 
-use crate::cgroup::{self, GroupError};
+use crate::cgroup::GroupError;
 use crate::ignored::Ignored;
-use crate::namespace::{self, SweepError};
+use crate::namespace::SweepError;
 use crate::own_file::is_replaced;
 use crate::sandbox::cgroupfs::Closed;
 use crate::sandbox::seccomp::LastFilter;
@@ -72,12 +71,14 @@ pub const SHUTDOWN_GRACE_MAX: Duration = Duration::from_secs(3600);
 /// down within 10 s and take over 10 s later, so the instances start elsewhere by this time, and not much earlier.
 pub const ORPHAN_GRACE: Duration = Duration::from_secs(20);
 
-/// The lock file of the running keeper, which contains its PID.
+/// The lock file in a keeper's directory, which contains its PID.
 pub const LOCK_NAME: &str = "keeper.pid";
 
 /// The keeper's options.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Options {
+    /// Selects the keeper's [directory](KeeperDir).
+    pub number: u32,
     /// How long the node may be away before replaceable instances are stopped.
     pub orphan_grace: Duration,
     /// The newest protocol version to use. Tests lower it to simulate an older keeper.
@@ -86,7 +87,7 @@ pub struct Options {
 
 impl Default for Options {
     fn default() -> Self {
-        Self { orphan_grace: ORPHAN_GRACE, speak_at_most: message::VERSION_NEWEST }
+        Self { number: 0, orphan_grace: ORPHAN_GRACE, speak_at_most: message::VERSION_NEWEST }
     }
 }
 
@@ -122,18 +123,20 @@ fn setup(step: &'static str) -> impl FnOnce(Errno) -> KeeperError {
     move |cause| KeeperError::Setup { step, cause }
 }
 
-/// Runs the keeper of `data_dir` until its node or SIGTERM stops it. All instances have exited when this returns. The
+/// Runs a keeper of `data_dir` until its node or SIGTERM stops it. All instances have exited when this returns. The
 /// calling process must be single-threaded; its signal handling, limits and umask are changed.
 pub fn run(data_dir: &Path, options: Options) -> Result<(), KeeperError> {
     systemd::reserve_descriptors().map_err(setup("reserve file descriptors"))?;
     let data_dir =
         fs::canonicalize(data_dir).map_err(|cause| KeeperError::DataDir { path: data_dir.to_owned(), cause })?;
-    let mut lock = lock(&data_dir)?;
+    let dir = KeeperDir::new(&data_dir, options.number);
+    dir.create()?;
+    let mut lock = dir.lock()?;
     // The PID is for users and scripts; only the lock is authoritative. Overwriting the old PID needs no free disk
     // space.
     let number = std::process::id().to_string();
     let _ = lock.write_all(number.as_bytes()).and_then(|()| lock.set_len(number.len() as u64));
-    let swept = sweep(&data_dir)?;
+    let swept = dir.sweep_locked()?;
     if swept > 0 {
         tracing::warn!(swept, "killed instances left by an earlier keeper");
     }
@@ -147,13 +150,13 @@ pub fn run(data_dir: &Path, options: Options) -> Result<(), KeeperError> {
     // At five file descriptors per instance, the default limit is soon reached.
     let open_files = open_files::raise().map_err(setup("raise the open file limit"))?;
     let signals = take_over_signals().map_err(setup("set up signal handling"))?;
-    let grouping = Grouping::find(&data_dir);
+    let grouping = Grouping::find(dir.path());
     match &grouping {
         Grouping::Groups { by_birth, .. } => tracing::info!(by_birth, "tracking instances with cgroups"),
         Grouping::Namespaces { why, .. } => tracing::info!(%why, "tracking instances with PID namespaces"),
     }
-    let listener = socket::listen(&data_dir)
-        .map_err(|cause| KeeperError::Listen { path: data_dir.join(socket::SOCKET_NAME), cause })?;
+    let listener = socket::listen(dir.path())
+        .map_err(|cause| KeeperError::Listen { path: dir.path().join(socket::SOCKET_NAME), cause })?;
 
     let context = SpawnContext {
         grouping,
@@ -161,20 +164,20 @@ pub fn run(data_dir: &Path, options: Options) -> Result<(), KeeperError> {
         ignored: Ignored::read(),
         closed_groups: Closed::prepared(),
         last_filter: LastFilter::default(),
-        data_dir: data_dir.clone(),
+        data_dir,
         sockets: Sockets::default(),
     };
     let mut keeper = serve::Keeper::new(serve::Setup { listener, signals, context, options })?;
     let outcome = keeper.serve();
-    if is_replaced(&lock, &data_dir.join(LOCK_NAME)) {
+    if is_replaced(&lock, &dir.lock_path()) {
         // The data directory was restored from a copy, so the socket and cgroups with its name belong to another
         // keeper.
         return outcome;
     }
     // A new keeper may start as soon as the lock is released.
-    let _ = fs::remove_file(data_dir.join(socket::SOCKET_NAME));
+    let _ = fs::remove_file(dir.path().join(socket::SOCKET_NAME));
     if let Grouping::Groups { base, .. } = keeper.grouping()
-        && let Err(error) = base.remove(&data_dir)
+        && let Err(error) = base.remove(dir.path())
     {
         tracing::warn!(%error, "cannot remove a cgroup");
     }
@@ -182,42 +185,32 @@ pub fn run(data_dir: &Path, options: Options) -> Result<(), KeeperError> {
     outcome
 }
 
-/// Kills all processes left by a dead keeper of `data_dir`, and waits for them to exit. Returns the number of instances
-/// found. Fails with [`KeeperError::Running`] if the keeper is running.
+/// Kills all processes left by the dead keepers of `data_dir`, and waits for them to exit. Returns the number of
+/// instances found. Fails with [`KeeperError::Running`] if a keeper is running.
 pub fn sweep_leftovers(data_dir: &Path) -> Result<usize, KeeperError> {
-    let _lock = lock(data_dir)?;
-    sweep(data_dir)
+    KeeperDir::all(data_dir).iter().map(KeeperDir::sweep).sum()
 }
 
-/// Whether a keeper is running for `data_dir`.
+/// Whether any keeper is running for `data_dir`.
 pub fn lives(data_dir: &Path) -> bool {
-    let lock = File::options().write(true).open(data_dir.join(LOCK_NAME));
-    lock.is_ok_and(|file| matches!(file.try_lock(), Err(TryLockError::WouldBlock)))
+    KeeperDir::all(data_dir).iter().any(KeeperDir::lives)
 }
 
-/// Asks the keeper of `data_dir` to stop its instances gracefully and exit. Call this only while the keeper [is
-/// running](lives).
+/// The PIDs of the running keepers of `data_dir`.
+pub fn pids(data_dir: &Path) -> Vec<i32> {
+    KeeperDir::all(data_dir).iter().filter(|dir| dir.lives()).filter_map(|dir| dir.pid().ok()).collect()
+}
+
+/// Asks all keepers of `data_dir` to stop their instances gracefully and exit.
 pub fn end(data_dir: &Path) -> io::Result<()> {
-    let number = fs::read_to_string(data_dir.join(LOCK_NAME))?;
-    let number = number.trim().parse().map_err(io::Error::other)?;
-    Ok(nix::sys::signal::kill(Pid::from_raw(number), Signal::SIGTERM)?)
-}
-
-/// Cleans up both cgroups and namespaces, because the previous keeper may have used either.
-fn sweep(data_dir: &Path) -> Result<usize, KeeperError> {
-    Ok(cgroup::sweep(data_dir)? + namespace::sweep(data_dir)?)
-}
-
-/// Takes the keeper's lock. It is released when the file is closed, even if the holder crashes.
-fn lock(data_dir: &Path) -> Result<File, KeeperError> {
-    let path = data_dir.join(LOCK_NAME);
-    let open = File::options().create(true).truncate(false).write(true).mode(0o600).open(&path);
-    let file = open.map_err(|cause| KeeperError::Lock { path: path.clone(), cause })?;
-    match file.try_lock() {
-        Ok(()) => Ok(file),
-        Err(TryLockError::WouldBlock) => Err(KeeperError::Running(data_dir.to_owned())),
-        Err(TryLockError::Error(cause)) => Err(KeeperError::Lock { path, cause }),
+    for dir in KeeperDir::all(data_dir).iter().filter(|dir| dir.lives()) {
+        match nix::sys::signal::kill(Pid::from_raw(dir.pid()?), Signal::SIGTERM) {
+            // The keeper has exited in the meantime.
+            Ok(()) | Err(Errno::ESRCH) => {}
+            Err(errno) => return Err(errno.into()),
+        }
     }
+    Ok(())
 }
 
 /// Receives SIGCHLD and termination signals through a signalfd. Ignores SIGHUP, and ignores SIGXFSZ so that reaching

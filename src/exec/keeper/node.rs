@@ -47,9 +47,9 @@ impl Node {
         Ok(!self.queue.is_empty())
     }
 
-    /// The next request, if one has arrived. Fails if the connection is broken or closed.
-    pub(super) fn receive(&self) -> io::Result<Option<Request>> {
-        match self.socket.receive() {
+    /// The next request with its file descriptors, if one has arrived. Fails if the connection is broken or closed.
+    pub(super) fn receive(&self) -> io::Result<Option<(Request, Vec<OwnedFd>)>> {
+        match self.socket.receive_with() {
             Ok(Some(request)) => Ok(Some(request)),
             Ok(None) => Err(io::ErrorKind::UnexpectedEof.into()),
             Err(e) if e.kind() == io::ErrorKind::WouldBlock => Ok(None),

@@ -1,6 +1,7 @@
 //! Authorizes the keeper's clients: only processes of the same user that are not instances. Shell.
 
 use std::os::fd::AsFd;
+use std::path::Path;
 
 use nix::sys::socket::{getsockopt, sockopt::PeerCredentials};
 use nix::unistd;
@@ -16,12 +17,15 @@ pub(super) enum PeerError {
     Foreign(#[from] crate::peer::PeerError),
 }
 
-/// Checks the peer of a connection. Must be called in the keeper.
-pub(super) fn check(socket: impl AsFd) -> Result<(), PeerError> {
+/// Checks the peer of a connection. Must be called in a keeper of `data_dir`.
+pub(super) fn check(socket: impl AsFd, data_dir: &Path) -> Result<(), PeerError> {
     let peer = getsockopt(&socket, PeerCredentials).map_err(PeerError::Unknown)?;
     let ours = unistd::geteuid().as_raw();
     if peer.uid() != ours {
         return Err(PeerError::User { ours, theirs: peer.uid() });
     }
-    Ok(crate::peer::check(peer.pid(), Some(unistd::getpid().as_raw()))?)
+    let mut keepers = super::pids(data_dir);
+    // On a full disk, this keeper's PID may not be recorded.
+    keepers.push(unistd::getpid().as_raw());
+    Ok(crate::peer::check(peer.pid(), &keepers)?)
 }

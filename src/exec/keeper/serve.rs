@@ -17,6 +17,7 @@ use narun_core::plan::Kept;
 use narun_core::time::Mono;
 
 use super::escape::Escapees;
+use super::foreign::ForeignRuns;
 use super::instance::{Instance, Part};
 use super::message::{self, Event, Request};
 use super::node::Node;
@@ -85,6 +86,7 @@ pub(super) struct Keeper {
     lingering: BTreeMap<u64, Forward>,
     /// Open logs by directory, with the number of runs that write to each.
     logs: BTreeMap<PathBuf, (LogWriter, usize)>,
+    foreign: ForeignRuns,
     /// When to release terminal output that was held back as a possible secret.
     echoes: BTreeMap<RunId, Instant>,
     /// When to retry logs that have lost output and could not record the loss.
@@ -147,6 +149,7 @@ impl Keeper {
             escapees: Escapees::default(),
             lingering: BTreeMap::new(),
             logs: BTreeMap::new(),
+            foreign: ForeignRuns::default(),
             echoes: BTreeMap::new(),
             retell_at: None,
             alone_since: Some(Instant::now()),
@@ -301,7 +304,7 @@ impl Keeper {
                     return;
                 }
             };
-            if let Err(error) = peer::check(&socket) {
+            if let Err(error) = peer::check(&socket, &self.setup.context.data_dir) {
                 tracing::warn!(%error, "refused a connection");
                 continue;
             }
@@ -336,7 +339,7 @@ impl Keeper {
         for _ in 0..REQUESTS_MAX {
             let Some(node) = &self.node else { return };
             match node.receive() {
-                Ok(Some(request)) => self.obey(request),
+                Ok(Some((request, given))) => self.obey(request, given),
                 Ok(None) => return,
                 Err(error) => return self.drop_node(&error.to_string()),
             }
@@ -367,7 +370,7 @@ impl Keeper {
         }
     }
 
-    fn obey(&mut self, request: Request) {
+    fn obey(&mut self, request: Request, given: Vec<OwnedFd>) {
         match request {
             Request::Hello { oldest, newest } => self.greet(oldest, newest),
             _ if !self.node.as_ref().is_some_and(|node| node.is_greeted) => self.drop_node("request before handshake"),
@@ -405,6 +408,17 @@ impl Keeper {
                 self.tell_with(Event::Terminal { instance }, terminal.map(OwnedFd::from).into_iter().collect());
             }
             Request::Resize { instance, size } => self.resize(&instance, size),
+            Request::ForeignRuns { runs } => {
+                for instance in self.foreign.replace(runs) {
+                    self.take_over_log(&instance);
+                }
+            }
+            Request::ForeignRunEnded { run } => {
+                if let Some(instance) = self.foreign.remove(&run) {
+                    self.take_over_log(&instance);
+                }
+            }
+            Request::AdoptSockets { service, sockets } => self.setup.context.sockets.adopt(service, sockets, given),
             Request::List => self.list(),
             Request::Shutdown { grace_ms } => self.shut_down(Duration::from_millis(grace_ms)),
         }
@@ -422,7 +436,7 @@ impl Keeper {
             return;
         };
         node.is_greeted = true;
-        node.tell(Event::Welcome { version }, Vec::new());
+        node.tell(Event::Welcome { version, release: Some(message::RELEASE.to_owned()) }, Vec::new());
         self.alone_since = None;
         self.list();
     }

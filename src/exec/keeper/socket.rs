@@ -20,6 +20,8 @@ use nix::sys::socket::{
 };
 use zeroize::Zeroizing;
 
+use crate::systemd::SOCKETS_MAX;
+
 /// The socket's file name. Must match `Layout::keeper_socket`.
 pub(super) const SOCKET_NAME: &str = "keeper.sock";
 
@@ -32,8 +34,8 @@ const FORM_FILE: u8 = 1;
 /// The message follows in the packet, and has file descriptors attached.
 const FORM_GIVEN: u8 = 2;
 
-/// The maximum number of file descriptors per message: a program's standard input, output and error.
-const GIVEN_MAX: usize = 3;
+/// The maximum number of file descriptors per message: the listening sockets of one service.
+const GIVEN_MAX: usize = SOCKETS_MAX;
 
 /// The maximum packet length: far below any kernel's default send buffer, so that dozens fit before a sender must wait.
 const PACKET_LEN_MAX: usize = 16 * 1024;

@@ -93,6 +93,11 @@ impl Sockets {
         plan.sockets.iter().filter_map(find).collect()
     }
 
+    /// Takes over sockets that another keeper opened. Sockets that the service already has here are newer, and stay.
+    pub(super) fn adopt(&mut self, service: ServiceName, sockets: Vec<GivenSocket>, descriptors: Vec<OwnedFd>) {
+        self.0.entry(service).or_insert_with(|| sockets.into_iter().zip(descriptors).collect());
+    }
+
     /// Closes the sockets of all other services.
     pub(super) fn keep(&mut self, services: &[ServiceName]) {
         let services: BTreeSet<&ServiceName> = services.iter().collect();

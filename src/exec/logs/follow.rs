@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant, SystemTime};
 
 use futures::Stream as FuturesStream;
@@ -14,9 +14,9 @@ use futures::stream;
 
 use narun_core::ids::RunId;
 
-use super::LogLine;
 use super::frame::Stream;
 use super::reader::{Entry, LogReader};
+use super::{LogLine, deferred};
 
 /// A follower's polling interval: a barely noticeable delay, at ten cheap polls per second.
 const FOLLOW_INTERVAL: Duration = Duration::from_millis(100);
@@ -56,11 +56,14 @@ pub struct LogQuery {
     pub run: Option<RunId>,
     /// Lines of this stream only.
     pub stream: Option<Stream>,
+    /// Whether to continue with output that waits for another keeper to release the log. Its line numbers are
+    /// provisional, so this cannot be combined with `follow` or [`Start::After`].
+    pub with_deferred: bool,
 }
 
 impl Default for LogQuery {
     fn default() -> Self {
-        Self { from: Start::Beginning, follow: false, until_ns: None, run: None, stream: None }
+        Self { from: Start::Beginning, follow: false, until_ns: None, run: None, stream: None, with_deferred: false }
     }
 }
 
@@ -87,7 +90,8 @@ pub fn lines(dir: &Path, query: LogQuery) -> impl FuturesStream<Item = io::Resul
         Start::Beginning | Start::Tail(_) | Start::Since(_) => LogReader::open(dir),
     };
     let (batch, told) = (VecDeque::new(), BTreeMap::new());
-    let cursor = Cursor { reader, query, is_started: false, batch, is_at_end: false, told };
+    let deferred = Deferred { of: query.with_deferred.then(|| dir.to_owned()), ..Deferred::default() };
+    let cursor = Cursor { reader, query, is_started: false, batch, is_at_end: false, told, deferred };
     stream::unfold(Some(cursor), |cursor| async {
         let (item, cursor) = next(cursor?).await?;
         Some((item, cursor))
@@ -104,6 +108,21 @@ struct Cursor {
     is_at_end: bool,
     /// The reporting state of unfinished lines.
     told: BTreeMap<(RunId, Stream), Told>,
+    deferred: Deferred,
+}
+
+/// The deferred logs that a query reads after the log itself.
+#[derive(Default)]
+struct Deferred {
+    /// The log whose deferred logs have yet to be listed.
+    of: Option<PathBuf>,
+    dirs: VecDeque<PathBuf>,
+    /// The unfinished lines of the logs that were read before the current one.
+    unfinished: Vec<LogLine>,
+    /// The number of the last line of those logs.
+    offset: u64,
+    /// The number of the last line that was read.
+    last: u64,
 }
 
 /// How much of an unfinished line was reported.
@@ -142,8 +161,9 @@ impl Cursor {
         }
         self.is_started = true;
         if self.is_at_end && !self.query.follow {
-            let unfinished: Vec<LogLine> = self.reader.unfinished().filter(|line| self.query.wants(line)).collect();
-            self.batch.extend(unfinished.into_iter().map(Entry::Line));
+            self.keep_unfinished();
+            let unfinished = self.deferred.unfinished.drain(..).filter(|line| self.query.wants(line));
+            self.batch.extend(unfinished.map(Entry::Line));
             if let Start::Tail(count) = self.query.from {
                 let surplus = self.batch.len().saturating_sub(count);
                 self.batch.drain(..surplus);
@@ -207,8 +227,13 @@ impl Cursor {
 
     fn next_wanted(&mut self) -> io::Result<Option<Entry>> {
         loop {
-            let entry = self.reader.next_entry()?;
-            if let Some(Entry::Line(line)) = &entry {
+            let mut entry = self.reader.next_entry()?;
+            if entry.is_none() && self.open_deferred() {
+                continue;
+            }
+            if let Some(Entry::Line(line)) = &mut entry {
+                line.seq += self.deferred.offset;
+                self.deferred.last = line.seq;
                 // The next text on this stream starts a new line.
                 self.told.remove(&(line.run, line.stream));
                 if !self.query.wants(line) {
@@ -217,6 +242,21 @@ impl Cursor {
             }
             return Ok(entry);
         }
+    }
+
+    /// Continues with the next deferred log. Returns false if there is none.
+    fn open_deferred(&mut self) -> bool {
+        self.deferred.dirs.extend(self.deferred.of.take().into_iter().flat_map(|log| deferred::dirs(&log)));
+        let Some(dir) = self.deferred.dirs.pop_front() else { return false };
+        self.keep_unfinished();
+        (self.reader, self.deferred.offset) = (LogReader::open(&dir), self.deferred.last);
+        true
+    }
+
+    /// Saves the unfinished lines at the end of the current log.
+    fn keep_unfinished(&mut self) {
+        let Deferred { unfinished, offset, .. } = &mut self.deferred;
+        unfinished.extend(self.reader.unfinished().map(|line| LogLine { seq: line.seq + *offset, ..line }));
     }
 }
 

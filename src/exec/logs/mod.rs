@@ -3,7 +3,8 @@
 //! Without I/O: `frame` is the disk format, `lines` splits chunks into lines, and `happened` defines the events
 //! recorded besides output. Shells: `writer` appends (only in the keeper, so each instance has one writer), `segments`
 //! reads frames, `reader` returns lines, and `follow` waits for more. `events` streams a run chunk by chunk, woken
-//! immediately by `growth`. The writer and the readers share only the files.
+//! immediately by `growth`. The writer and the readers share only the files. `deferred` keeps two keepers from
+//! writing to one log.
 //!
 //! A log is a directory of segments named `<number of the first line, 20 digits>.seg`. Each starts with
 //! [`frame::SEGMENT_HEADER`], followed by frames. A frame holds a raw chunk from a pipe, the number of lines that ended
@@ -15,6 +16,7 @@ pub mod frame;
 pub mod happened;
 pub mod lines;
 
+pub(crate) mod deferred;
 pub mod writer;
 
 pub mod reader;

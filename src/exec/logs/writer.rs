@@ -108,6 +108,25 @@ impl LogWriter {
         }
     }
 
+    /// Appends a frame of another log, with its original time.
+    pub(super) fn copy(&mut self, frame: &Frame<'_>) {
+        if let Err(e) = self.write_at(frame.at_ns, &[(frame.run, frame.kind, frame.bytes)])
+            && matches!(frame.kind, Kind::Chunk(_))
+        {
+            self.lose(frame.run, frame.bytes.len(), &e);
+        }
+    }
+
+    /// Continues in the log in `dir`, unless this writer is already there. Returns whether that log is open.
+    pub(super) fn move_to(&mut self, dir: &Path) -> bool {
+        if self.dir != dir {
+            (self.dir, self.end) = (dir.to_owned(), None);
+            // Retried at the next write.
+            let _ = self.open_end();
+        }
+        self.end.is_some()
+    }
+
     /// Records an event of `run`. On a full disk the event is dropped.
     pub fn note(&mut self, run: RunId, happened: &Happened) {
         // The node, not the log, is the authoritative source of these events.
@@ -178,6 +197,10 @@ impl LogWriter {
     }
 
     fn write(&mut self, frames: &[(RunId, Kind, &[u8])]) -> io::Result<()> {
+        self.write_at(now_ns(), frames)
+    }
+
+    fn write_at(&mut self, at_ns: u64, frames: &[(RunId, Kind, &[u8])]) -> io::Result<()> {
         if self.end.is_none() {
             self.open_end()?;
         }
@@ -190,18 +213,18 @@ impl LogWriter {
             // example, loses no output.
             return Err(e);
         }
-        end.write(frames, &mut self.buffer)
+        end.write(at_ns, frames, &mut self.buffer)
     }
 }
 
 impl LogEnd {
-    fn write(&mut self, frames: &[(RunId, Kind, &[u8])], buffer: &mut Vec<u8>) -> io::Result<()> {
+    fn write(&mut self, at_ns: u64, frames: &[(RunId, Kind, &[u8])], buffer: &mut Vec<u8>) -> io::Result<()> {
         let (mut next, mut events) = (self.next, self.events);
         let mut changed: BTreeMap<RunId, Open> = BTreeMap::new();
         buffer.clear();
         for (run, kind, bytes) in frames {
             let open = changed.get(run).or_else(|| self.open.get(run)).copied().unwrap_or_default();
-            let frame = Frame { at_ns: now_ns(), line: next, open, kind: *kind, run: *run, bytes };
+            let frame = Frame { at_ns, line: next, open, kind: *kind, run: *run, bytes };
             let (lines, after) = lines::count(&frame);
             next += lines;
             events = events_after(events, &frame);

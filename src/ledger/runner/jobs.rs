@@ -184,9 +184,9 @@ impl JobRunner {
         }
     }
 
-    pub(super) fn keeper_lost(&mut self, now: Now) {
+    pub(super) fn attempts_lost(&mut self, now: Now, is_lost: impl Fn(&RunId) -> bool) {
         self.is_dirty = true;
-        for attempt in self.attempts.values_mut().filter(|attempt| !attempt.has_ended()) {
+        for (_, attempt) in self.attempts.iter_mut().filter(|(name, attempt)| is_lost(name) && !attempt.has_ended()) {
             let error = Some("its keeper process was lost".to_owned());
             let started = attempt.started_at();
             let (status, at) = (RunStatus::Lost, now.wall);

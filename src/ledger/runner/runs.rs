@@ -182,9 +182,15 @@ impl Runner {
 
     /// The keeper was lost, and all attempts with it.
     pub fn keeper_lost(&mut self, now: Now) {
-        self.jobs.keeper_lost(now);
+        self.attempts_lost(now, |_| true);
+    }
+
+    /// The selected attempts were lost with their keeper.
+    pub fn attempts_lost(&mut self, now: Now, is_lost: impl Fn(&RunId) -> bool) {
+        self.jobs.attempts_lost(now, &is_lost);
+        let lost = self.attempts.iter_mut().filter(|(name, _)| is_lost(name)).map(|(_, attempt)| attempt);
         let has_program = |attempt: &Attempt| attempt.cron_job.as_ref().is_none_or(|key| !key.is_workflow);
-        for attempt in self.attempts.values_mut().filter(|attempt| has_program(attempt) && !attempt.is_over()) {
+        for attempt in lost.filter(|attempt| has_program(attempt) && !attempt.is_over()) {
             attempt.phase = Phase::Ended(RunEnd {
                 status: RunStatus::Lost,
                 at: now.wall,

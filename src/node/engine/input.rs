@@ -11,7 +11,7 @@ use narun_core::ids::{
     BlobHash, FileName, InstanceId, NodeKey, NodeName, SecretName, ServiceName, VolumeId, VolumeName,
 };
 use narun_core::image::Image;
-use narun_core::plan::ProcessEvent;
+use narun_core::plan::{Limitation, ProcessEvent};
 use narun_core::terminal::Size;
 use narun_crdt::access::Right;
 use narun_crdt::admission::{Role, Signed};
@@ -125,6 +125,7 @@ pub struct HostState {
     pub unwritable: Option<String>,
     /// Whether the disk of the data directory has no space for programs and their output.
     pub is_disk_full: bool,
+    pub limitations: BTreeSet<Limitation>,
 }
 
 /// What the ledger reports.

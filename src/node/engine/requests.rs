@@ -476,6 +476,7 @@ impl Engine {
             )));
         }
         self.all_know("`service reload`", Feature::Reload)?;
+        self.keeper_can_reload(name)?;
         let reloads = reloads(service) + 1;
         let (spec, draft) = (service.current.spec.clone(), Draft { reloads, ..Draft::like(service, "reload") });
         Ok(self.revise(&spec, draft, false, out).0)

@@ -154,7 +154,14 @@ impl Engine {
             zones: Some(Zone::database_release().to_owned()),
             departing: self.handover.announced(),
             clock_ahead_ms: self.runs.clock_ahead(),
-            host_problems: self.host.host_problems.iter().cloned().chain(self.store_problem()).collect(),
+            host_problems: self
+                .host
+                .host_problems
+                .iter()
+                .cloned()
+                .chain(self.store_problem())
+                .chain(self.keeper_problems())
+                .collect(),
             programs: self.programs.told().clone(),
             recipient: Some(self.config.recipient.clone()),
             stopping: self.is_stopping(&self.me),

@@ -45,10 +45,10 @@ impl LocalLogs for DiskLogs {
     fn lines(&self, instance: &InstanceId, start: Start, follow: bool) -> BoxStream<'static, LocalItem> {
         let dir = self.layout.log_dir(instance);
         if !follow {
-            return read(dir, start, false);
+            return read(dir, kept::LogQuery { with_deferred: !matches!(start, Start::After(_)), ..query(start) });
         }
         // Read the history first, so that its end can be signalled, then follow from its last complete line.
-        let history = Some(read(dir.clone(), with_space(start), false));
+        let history = Some(read(dir.clone(), query(with_space(start))));
         let last = match start {
             Start::After(seq) => seq,
             Start::Beginning | Start::Tail(_) | Start::Since(_) => 0,
@@ -94,19 +94,23 @@ impl Following {
                 }
             }
         }
-        let live = self.live.get_or_insert_with(|| read(self.dir.clone(), Start::After(self.last), true));
+        let rest = kept::LogQuery { follow: true, ..query(Start::After(self.last)) };
+        let live = self.live.get_or_insert_with(|| read(self.dir.clone(), rest));
         live.next().await
     }
 }
 
-fn read(dir: PathBuf, start: Start, follow: bool) -> BoxStream<'static, LocalItem> {
+fn query(start: Start) -> kept::LogQuery {
     let from = match start {
         Start::Beginning => kept::Start::Beginning,
         Start::Tail(lines) => kept::Start::Tail(usize::try_from(lines).unwrap_or(usize::MAX)),
         Start::Since(at_ns) => kept::Start::Since(at_ns),
         Start::After(seq) => kept::Start::After(seq),
     };
-    let query = kept::LogQuery { from, follow, ..kept::LogQuery::default() };
+    kept::LogQuery { from, ..kept::LogQuery::default() }
+}
+
+fn read(dir: PathBuf, query: kept::LogQuery) -> BoxStream<'static, LocalItem> {
     let item = |entry| match entry {
         Ok(kept::Entry::Line(line)) => LocalItem::Line(line_of(line)),
         Ok(kept::Entry::Missed(lines)) => LocalItem::Missed(lines),

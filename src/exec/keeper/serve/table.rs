@@ -5,15 +5,16 @@ use std::time::{Duration, Instant};
 
 use nix::sys::epoll::{Epoll, EpollEvent};
 
-use narun_core::confinement::Confinement;
 use narun_core::ids::{InstanceId, RunId};
-use narun_core::plan::{LaunchPlan, Stop};
+use narun_core::layout::Layout;
+use narun_core::plan::LaunchPlan;
 use narun_core::terminal::Size;
 
 use super::{ECHO_HELD, HANDED_GRACE, INSTANCES_MAX, Keeper, RETELL_EVERY, Token};
 use crate::keeper::instance::{Instance, Part, StateChange};
-use crate::keeper::message::{Event, VERSION_CONFINES};
+use crate::keeper::message::Event;
 use crate::keeper::spawn::Grouping;
+use crate::logs::deferred;
 use crate::logs::frame::Stream;
 use crate::logs::happened::Happened;
 use crate::logs::writer::{LaterVersion, LogWriter};
@@ -27,10 +28,6 @@ fn not_started(run: RunId, is_check: bool, error: String) -> Event {
 impl Keeper {
     pub(super) fn launch(&mut self, mut plan: LaunchPlan) {
         let run = plan.run;
-        if self.setup.options.speak_at_most < VERSION_CONFINES {
-            // Simulate an older keeper, which ignores unknown fields.
-            plan = LaunchPlan { confinement: Confinement::default(), identity: None, stop: Stop::default(), ..plan };
-        }
         let is_check = plan.check.is_some();
         if is_check && self.instances.contains_key(&run) {
             // A duplicate request. The response is sent when the check finishes.
@@ -96,7 +93,7 @@ impl Keeper {
         if plan.lease_until.is_some_and(|until| until <= super::boot_clock()) {
             return Err("its lease expired before it could start".to_owned());
         }
-        self.open_log(&log_dir).map_err(|e| e.to_string())?;
+        self.open_log(&plan.instance, &log_dir).map_err(|e| e.to_string())?;
         self.next_number += 1;
         let number = self.next_number;
         let own = match plan.sockets.is_empty() {
@@ -104,7 +101,8 @@ impl Keeper {
             false => {
                 let of_service =
                     self.instances.values().filter(|one| one.plan().instance.service == plan.instance.service);
-                of_service.filter(|one| one.is_alive()).flat_map(Instance::processes).collect()
+                let here = of_service.filter(|one| one.is_alive()).flat_map(Instance::processes);
+                here.chain(self.foreign.processes(&plan.instance.service)).collect()
             }
         };
         let mut instance = match Instance::start(plan, number, &own, &mut self.setup.context) {
@@ -139,13 +137,36 @@ impl Keeper {
         }
     }
 
-    fn open_log(&mut self, dir: &PathBuf) -> Result<(), LaterVersion> {
+    fn open_log(&mut self, instance: &InstanceId, dir: &PathBuf) -> Result<(), LaterVersion> {
         if let Some((_, users)) = self.logs.get_mut(dir) {
             *users += 1;
             return Ok(());
         }
-        self.logs.insert(dir.clone(), (LogWriter::open(dir)?, 1));
+        let is_own = checks::is_temporary(dir) || !self.foreign.has(instance);
+        let mut log =
+            LogWriter::open(&if is_own { dir.clone() } else { deferred::dir(dir, self.setup.options.number) })?;
+        if is_own {
+            // A keeper may have exited with output still deferred.
+            deferred::merge(&mut log, dir);
+        }
+        self.logs.insert(dir.clone(), (log, 1));
         Ok(())
+    }
+
+    /// Moves an instance's deferred output to its log, now that no other keeper writes to it.
+    pub(super) fn take_over_log(&mut self, instance: &InstanceId) {
+        // Plans may name the data directory by another path.
+        let dir = Layout::new(&self.setup.context.data_dir).log_dir(instance);
+        match self.logs.iter_mut().find(|(open, _)| open.file_name() == dir.file_name()) {
+            Some((open, (log, _))) => deferred::merge(log, open),
+            None if deferred::dirs(&dir).is_empty() => return,
+            None => match self.open_log(instance, &dir) {
+                Ok(()) => self.close_log(&dir),
+                Err(error) => tracing::warn!(%instance, %error, "cannot append deferred output"),
+            },
+        }
+        // The disk may have been full.
+        self.retell_at.get_or_insert_with(|| Instant::now() + RETELL_EVERY);
     }
 
     fn close_log(&mut self, dir: &PathBuf) {

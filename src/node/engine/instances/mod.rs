@@ -2,6 +2,7 @@
 
 pub(crate) mod exec;
 pub(crate) mod launch;
+mod older_keepers;
 pub(crate) mod refreshes;
 pub(crate) mod successors;
 #[cfg(test)]
@@ -249,6 +250,12 @@ impl Instances {
             }
             // Only jobs have reports.
             ProcessEvent::Reported { .. } => Concerns::Nobody,
+            ProcessEvent::Lost { run } => {
+                self.refreshes.ended(&run);
+                let Some((service, one)) = self.of_run(run) else { return Concerns::Nobody };
+                one.keeper_lost(now);
+                Concerns::One(service)
+            }
             ProcessEvent::KeeperLost => {
                 self.successors.forget_all();
                 self.refreshes.forget_all();

@@ -257,6 +257,10 @@ impl Engine {
                 runs.own.all_ended(&runs.runner);
                 return Some(ProcessEvent::KeeperLost);
             }
+            ProcessEvent::Lost { run } if runs.attempts.set(run, Phase::Ended) => {
+                runs.runner.attempts_lost(now, |attempt| *attempt == run);
+                runs.own.ended(&run, &runs.runner);
+            }
             ProcessEvent::Launched { run, at, .. } if runs.attempts.all.contains_key(&run) => {
                 runs.runner.started(now, run, at);
                 runs.own.started(&run, at);
@@ -284,7 +288,10 @@ impl Engine {
                 }
             }
             other => {
-                if let ProcessEvent::Exited { run, .. } | ProcessEvent::LaunchFailed { run, .. } = &other {
+                if let ProcessEvent::Exited { run, .. }
+                | ProcessEvent::LaunchFailed { run, .. }
+                | ProcessEvent::Lost { run } = &other
+                {
                     self.singletons.ended(run);
                 }
                 return Some(other);
