@@ -5,6 +5,8 @@ set -euo pipefail
 folder=$1
 # How long anything may take on an emulated machine.
 readonly PATIENCE=120
+# Stands in for systemd's default stop timeout of 90 s.
+readonly STOP_TIMEOUT=8
 
 step() {
     echo "--> $*"
@@ -29,9 +31,11 @@ until_true() {
 
 # The process of the service `web`, which is a `sleep` with an odd number.
 instance() {
-    local process
+    local process words
     for process in /proc/[0-9]*; do
-        [[ $(tr '\0' ' ' 2>/dev/null <"$process/cmdline") == "sleep 8642 " ]] && echo "${process#/proc/}" && return
+        # Builtins only: an emulated machine forks slowly.
+        mapfile -d '' words 2>/dev/null <"$process/cmdline" || continue
+        [[ ${words[*]} == "sleep 8642" ]] && echo "${process#/proc/}" && return
     done
     return 1
 }
@@ -76,6 +80,64 @@ same_instance() {
     [[ $(<"$group/memory.max") == $((64 << 20)) ]] || fail "the instance lost its limit after $1"
 }
 
+has_event() {
+    grep -qx "$1" /root/events
+}
+
+has_started_twice() {
+    [[ $(grep -cx started /root/events) == 2 ]]
+}
+
+has_shut_down() {
+    systemctl is-active --quiet reboot.target
+}
+
+# The machine lives in memory and cannot boot twice. Its reboot therefore stops all units as usual, but omits the last
+# step, and this script survives it. A stand-in for the network records when it is stopped.
+prepare_reboot() {
+    local units=/run/systemd/system
+    mkdir -p $units/{program,narun}.service.d
+    printf '[Unit]\nDefaultDependencies=no\n' >$units/program.service.d/survive.conf
+    printf '[Service]\nTimeoutStopSec=%s\n' $STOP_TIMEOUT >$units/narun.service.d/timeout.conf
+    cat >$units/systemd-reboot.service <<'END'
+[Unit]
+DefaultDependencies=no
+Requires=shutdown.target umount.target final.target
+After=shutdown.target umount.target final.target
+[Service]
+Type=oneshot
+ExecStart=/bin/true
+END
+    cat >$units/network-stand-in.service <<'END'
+[Unit]
+Wants=network.target
+Before=network.target
+[Service]
+RemainAfterExit=yes
+ExecStart=/bin/true
+ExecStop=/bin/sh -c 'echo network down >>/root/events'
+END
+    systemctl daemon-reload
+    systemctl start network-stand-in.service
+}
+
+# A database that stops on SIGINT. Its first stop takes longer than the unit's stop timeout.
+deploy_database() {
+    cat >db <<END
+#!/bin/bash
+trap 'echo SIGTERM >>/root/events' TERM
+[[ -s /root/events ]] || saving=$((STOP_TIMEOUT + 2))
+trap 'echo SIGINT >>/root/events; sleep \${saving-0}; echo saved >>/root/events; kill \$!; exit' INT
+echo started >>/root/events
+sleep 1000 &
+wait
+END
+    printf 'name: db\ntag: v1\nstopSignal: SIGINT\nstopGraceSeconds: 300\n' >db.yaml
+    touch /root/events
+    narun deploy --config db.yaml ./db
+    until_true "the database does not start" has_event started
+}
+
 systemctl --version | head -1
 step "the .deb: install"
 dpkg -i "$folder"/*.deb
@@ -113,6 +175,21 @@ is_gone || fail "an instance runs after \`narun stop\`"
 until_true "systemd starts a stopped node again" is_inactive
 systemctl start narun.service
 until_true "the service is not started again" runs
+
+step "reboot"
+began=$SECONDS
+prepare_reboot
+deploy_database
+systemctl start --no-block --job-mode=replace-irreversibly reboot.target
+until_true "the host does not shut down" has_shut_down
+[[ $(</root/events) == $'started\nSIGINT\nsaved\nnetwork down' ]] ||
+    fail "the instance was not stopped with its own signal and grace before the network: $(</root/events)"
+is_gone || fail "an instance runs after the shutdown"
+rm -r /run/systemd/system/narun.service.d
+systemctl start --no-block multi-user.target
+until_true "the database is not started after the boot" has_started_twice
+until_true "the service is not started after the boot" runs
+echo "the reboot took $((SECONDS - began)) s"
 
 step "remove"
 dpkg -r narun

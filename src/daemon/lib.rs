@@ -27,6 +27,7 @@ mod options;
 mod prepare;
 mod run;
 mod serve;
+pub mod service_manager;
 mod signals;
 mod triggers;
 mod wind_down;

@@ -1,22 +1,26 @@
 //! The signals and requests that stop a node. Shell.
 
-use std::process::Stdio;
-use std::time::Duration;
-
-use tokio::process::Command;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::mpsc;
+
+use crate::service_manager;
 
 /// What to stop.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Ending {
     /// Only the node. Its instances stay with the keeper (SIGTERM, for a restart or an upgrade).
     NodeOnly,
-    /// Instances, keeper and node (Ctrl-C, `narun stop`).
+    /// Instances, keepers and node (Ctrl-C, `narun stop`, SIGTERM while the host shuts down).
     Everything,
 }
 
 impl Ending {
+    /// Stops the instances too if the host is shutting down. systemd would otherwise send them SIGTERM only after the
+    /// network and the file systems are gone, and kill them regardless of their grace periods.
+    pub(crate) async fn on_this_host(self) -> Self {
+        if self == Self::NodeOnly && service_manager::host_is_stopping().await { Self::Everything } else { self }
+    }
+
     /// The description for the log.
     pub(crate) fn word(self) -> &'static str {
         match self {
@@ -45,19 +49,6 @@ impl Signals {
             _ = self.interrupt.recv() => Ending::Everything,
             Some(()) = self.stop_asked.recv() => Ending::Everything,
         }
-    }
-}
-
-/// The timeout for `systemctl is-system-running`.
-const ANSWERS_WITHIN: Duration = Duration::from_secs(2);
-
-/// Whether the host is shutting down, according to systemd.
-pub(crate) async fn host_is_stopping() -> bool {
-    let asked = Command::new("systemctl").arg("is-system-running").stdin(Stdio::null()).kill_on_drop(true).output();
-    match tokio::time::timeout(ANSWERS_WITHIN, asked).await {
-        Ok(Ok(answer)) => answer.stdout.trim_ascii() == b"stopping",
-        // The host may have a different service manager, or none.
-        _ => false,
     }
 }
 

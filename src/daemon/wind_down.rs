@@ -12,8 +12,8 @@ use narun_node::shells::DiskError;
 
 use crate::open::{Parts, Running};
 use crate::serve::Api;
-use crate::signals::{self, Ending, Signals};
-use crate::{RunError, former, marker_file};
+use crate::signals::{Ending, Signals};
+use crate::{RunError, former, marker_file, service_manager};
 
 /// How long pending responses and the database get to finish when the node stops.
 pub(crate) const WIND_DOWN: Duration = Duration::from_secs(5);
@@ -21,6 +21,9 @@ pub(crate) const WIND_DOWN: Duration = Duration::from_secs(5);
 /// How long a stopping node waits for other nodes to take over its instances. A start takes a second if the binary is
 /// already present.
 const TAKEN_OVER_WITHIN: Duration = Duration::from_secs(10);
+
+/// The longest time that stopping everything takes: the longest grace period, and a margin for all other steps.
+const EVERYTHING_STOPS_WITHIN: Duration = SHUTDOWN_GRACE_MAX.saturating_add(Duration::from_secs(60));
 
 /// Why a node stops.
 pub(crate) enum Stop {
@@ -70,7 +73,7 @@ pub(crate) async fn wait(
 ) -> Result<Stop, RunError> {
     tokio::select! {
         ended = &mut running.engine_loop => loop_ended(ended).map(Stop::Gone),
-        ending = signals.wait() => Ok(Stop::Requested(ending)),
+        ending = signals.wait() => Ok(Stop::Requested(ending.on_this_host().await)),
         displaced = transport.displaced() => Ok(Stop::Duplicate(displaced)),
         stopped = parts.agreement.ended() => Err(stopped.into()),
     }
@@ -99,13 +102,12 @@ pub(crate) async fn wind_down(
     let Parts { agreement, ledger, keeper, keeper_task, own_socket } = parts;
     let Running { node, writer_thread, mut tasks, engine_loop } = running;
     let Api { ends: api_ends, task: api } = api;
-    let ending = stop.ending();
-    let may_be_taken_over = matches!(stop, Stop::Requested(_));
-    if may_be_taken_over && (ending == Ending::Everything || signals::host_is_stopping().await) {
-        // Instances that have not been taken over by then are briefly unavailable.
-        let _ = tokio::time::timeout(TAKEN_OVER_WITHIN, node.request(Request::DrainForShutdown)).await;
-    }
-    if ending == Ending::Everything {
+    if stop.ending() == Ending::Everything {
+        service_manager::extend_timeout(EVERYTHING_STOPS_WITHIN);
+        if matches!(stop, Stop::Requested(_)) {
+            // Instances that have not been taken over by then are briefly unavailable.
+            let _ = tokio::time::timeout(TAKEN_OVER_WITHIN, node.request(Request::DrainForShutdown)).await;
+        }
         // This fails if the engine has already stopped.
         let _ = node.request(Request::End).await;
         keeper.shutdown(SHUTDOWN_GRACE_MAX).await;

@@ -36,6 +36,7 @@ mod programs;
 mod restores;
 mod sandbox;
 mod secrets;
+mod shutdown;
 mod skip;
 mod snapshots;
 mod sockets;

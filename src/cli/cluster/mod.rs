@@ -6,7 +6,6 @@ pub(crate) mod ledger;
 pub(crate) mod node;
 pub(crate) mod node_text;
 pub(crate) mod remove;
-pub(crate) mod service_manager;
 pub(crate) mod start;
 pub(crate) mod stop;
 pub(crate) mod ticket;

@@ -16,13 +16,12 @@ use narun_blobs::limits::{Limit, Limits};
 use narun_core::ids::{NAME_LEN_MAX, NodeName};
 use narun_crdt::node_settings::is_address;
 use narun_crdt::ticket::Ticket;
-use narun_daemon::RunError;
+use narun_daemon::{RunError, service_manager};
 use narun_node::config::{Dns, Http, JoinOptions, Origin, Ready, StartOptions};
 use narun_node::host;
 use narun_node::own_log::OwnLog;
 use narun_spec::{NodeFile, SLOTS_MAX, check_label};
 
-use super::service_manager;
 use crate::connection::Connection;
 use crate::console::confirm::ask;
 use crate::console::failure::Failure;

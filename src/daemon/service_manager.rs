@@ -1,19 +1,50 @@
-//! Notifies the service manager that the node is ready, for systemd's `Type=notify` (sd_notify(3)). Shell.
+//! Talks to systemd: sends notifications for `Type=notify` (sd_notify(3)), and detects a host shutdown. Shell.
 
 use std::ffi::OsString;
 use std::io;
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
+use std::process::Stdio;
+use std::time::Duration;
+
+use tokio::process::Command;
 
 /// The variable that names the socket: a path, or `@` followed by an abstract name.
 const SOCKET_VARIABLE: &str = "NOTIFY_SOCKET";
 
+/// The timeout for `systemctl is-system-running`. A host that stops all its services at once can be slow, and without
+/// a response the instances are left running.
+const RESPONDS_WITHIN: Duration = Duration::from_secs(15);
+
 /// Sends `READY=1` if a service manager is listening.
-pub(crate) fn tell_ready() {
+pub fn tell_ready() {
+    notify("READY=1");
+}
+
+/// Asks the service manager to wait this long for the node to exit, even if the unit's `TimeoutStopSec=` is shorter.
+pub(crate) fn extend_timeout(to: Duration) {
+    notify(&format!("EXTEND_TIMEOUT_USEC={}", to.as_micros()));
+}
+
+/// Whether the host is shutting down. systemd sends the same SIGTERM for that as for a restart of the unit.
+pub(crate) async fn host_is_stopping() -> bool {
+    let query = Command::new("systemctl").arg("is-system-running").stdin(Stdio::null()).kill_on_drop(true).output();
+    match tokio::time::timeout(RESPONDS_WITHIN, query).await {
+        Ok(Ok(response)) => response.stdout.trim_ascii() == b"stopping",
+        // The host may have a different service manager, or none.
+        Ok(Err(_)) => false,
+        Err(_) => {
+            tracing::warn!("`systemctl is-system-running` timed out; assuming that the host is not shutting down");
+            false
+        }
+    }
+}
+
+fn notify(message: &str) {
     let Some(name) = std::env::var_os(SOCKET_VARIABLE) else { return };
-    if let Err(error) = send(&name, b"READY=1") {
-        tracing::warn!(%error, socket = %name.display(), "cannot notify the service manager of readiness");
+    if let Err(error) = send(&name, message.as_bytes()) {
+        tracing::warn!(%error, socket = %name.display(), state = message, "cannot notify the service manager");
     }
 }
 

@@ -1,0 +1,48 @@
+//! SIGTERM under a stand-in for systemd. `tests/packages.sh` tests a shutdown under the real one.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+use std::os::unix::net::UnixDatagram;
+
+use crate::cluster::{Cluster, Node, eventually};
+use crate::host::lives;
+
+#[test]
+fn sigterm_stops_the_instances_only_while_the_host_shuts_down() {
+    let hosts = Cluster::empty();
+    let (systemctl, notify) = (hosts.dir().join("systemctl"), hosts.dir().join("notify"));
+    let set_state = |state: &str| {
+        fs::write(&systemctl, format!("#!/bin/sh\necho {state}\n")).unwrap();
+        fs::set_permissions(&systemctl, fs::Permissions::from_mode(0o755)).unwrap();
+    };
+    let manager = UnixDatagram::bind(&notify).unwrap();
+    manager.set_nonblocking(true).unwrap();
+    let notifications = || {
+        let mut buffer = [0; 64];
+        let next = || manager.recv(&mut buffer).ok().map(|len| String::from_utf8_lossy(&buffer[..len]).into_owned());
+        std::iter::from_fn(next).collect::<Vec<_>>()
+    };
+    let mut node = Node::new(hosts.dir(), "n1");
+    node.env = vec![("PATH", hosts.dir().to_owned()), ("NOTIFY_SOCKET", notify)];
+    set_state("running");
+    node.found();
+    let db = hosts.script("db", "trap 'echo saved; exit' USR1; echo started; sleep 1000 & wait");
+    node.ok(&["deploy", "--config", &hosts.file("db.yaml", "name: db\ntag: v1\nstopSignal: SIGUSR1\n"), &db, "--wait"]);
+    let pid = node.running("db", 1)[0].pid();
+
+    node.signal(libc::SIGTERM);
+    node.ends();
+    assert!(lives(pid));
+    assert_eq!(notifications(), ["READY=1"]);
+
+    set_state("stopping");
+    node.start();
+    node.signal(libc::SIGTERM);
+    node.ends();
+    assert!(!lives(pid));
+    assert_eq!(notifications(), ["READY=1", "EXTEND_TIMEOUT_USEC=3660000000"]);
+
+    node.start();
+    let output = || node.messages(&["--app", "db", "--stream", "stdout"]);
+    eventually("the instance to start again", || (output() == ["started", "saved", "started"]).then_some(()));
+}
