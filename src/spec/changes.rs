@@ -1,8 +1,8 @@
 //! Field-by-field differences between two specifications. Pure.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::ServiceSpec;
 
@@ -18,12 +18,24 @@ pub struct Change {
 impl ServiceSpec {
     /// The differences from an earlier specification.
     pub fn changes_since(&self, before: &Self) -> Vec<Change> {
-        let (mut old, mut new) = (BTreeMap::new(), BTreeMap::new());
-        flatten(String::new(), Value::Object(before.to_written()), &mut old);
-        flatten(String::new(), Value::Object(self.to_written()), &mut new);
-        let fields: std::collections::BTreeSet<String> = old.keys().chain(new.keys()).cloned().collect();
-        let change = |field: String| Change { before: old.remove(&field), after: new.remove(&field), field };
-        fields.into_iter().map(change).filter(|change| change.before != change.after).collect()
+        let (old, new) = (Flat::of(before), Flat::of(self));
+        let fields: BTreeSet<&String> = old.leaves.keys().chain(new.leaves.keys()).collect();
+        let change = |field: &String| Change {
+            field: field.clone(),
+            before: old.leaf(field, &new).cloned(),
+            after: new.leaf(field, &old).cloned(),
+        };
+        let reordered = old.lists.iter().filter_map(|(field, before)| {
+            let after = new.lists.get(field)?;
+            let (kept, moved) =
+                (before.iter().filter(|it| after.contains(it)), after.iter().filter(|it| before.contains(it)));
+            kept.ne(moved).then(|| Change {
+                field: field.clone(),
+                before: Some(json!(before)),
+                after: Some(json!(after)),
+            })
+        });
+        fields.into_iter().map(change).filter(|change| change.before != change.after).chain(reordered).collect()
     }
 
     /// Whether deploying this specification replaces the running instances of `before`.
@@ -32,27 +44,66 @@ impl ServiceSpec {
     }
 }
 
-/// Collects all leaf values by path. List entries are keyed by name if they have one, so that inserting an entry does
-/// not change the others.
-fn flatten(path: String, value: Value, found: &mut BTreeMap<String, Value>) {
-    match value {
-        Value::Object(fields) => {
-            for (name, value) in fields {
-                let path = if path.is_empty() { name } else { format!("{path}.{name}") };
-                flatten(path, value, found);
-            }
-        }
-        Value::Array(entries) => {
-            for (at, mut entry) in entries.into_iter().enumerate() {
-                let name = entry.as_object_mut().and_then(|fields| {
-                    let key = ["name", "path"].into_iter().find(|key| fields.contains_key(*key))?;
-                    fields.remove(key)?.as_str().map(str::to_owned)
-                });
-                flatten(format!("{path}[{}]", name.unwrap_or_else(|| at.to_string())), entry, found);
-            }
-        }
-        value => drop(found.insert(path, value)),
+/// A specification as values by path.
+#[derive(Default)]
+struct Flat {
+    leaves: BTreeMap<String, Value>,
+    /// The paths of all objects, including list entries.
+    objects: BTreeSet<String>,
+    /// The keys of each list's entries, in order.
+    lists: BTreeMap<String, Vec<String>>,
+}
+
+impl Flat {
+    fn of(spec: &ServiceSpec) -> Self {
+        let mut flat = Self::default();
+        flat.add(String::new(), Value::Object(spec.to_written()));
+        flat
     }
+
+    /// The value at a path. An object without fields has no value if `other` has the object too, because the changes
+    /// of its fields describe the difference.
+    fn leaf(&self, path: &str, other: &Self) -> Option<&Value> {
+        self.leaves.get(path).filter(|_| !(self.objects.contains(path) && other.objects.contains(path)))
+    }
+
+    /// List entries are keyed by name if they have one, so that inserting an entry does not change the others.
+    fn add(&mut self, path: String, value: Value) {
+        match value {
+            Value::Object(fields) => {
+                self.objects.insert(path.clone());
+                if fields.is_empty() {
+                    self.leaves.entry(path.clone()).or_insert(json!({}));
+                }
+                for (name, value) in fields {
+                    self.add(if path.is_empty() { name } else { format!("{path}.{name}") }, value);
+                }
+            }
+            Value::Array(entries) if !entries.is_empty() => {
+                let mut keys = Vec::new();
+                for (at, mut entry) in entries.into_iter().enumerate() {
+                    let name = take_name(&mut entry, &keys);
+                    let key = name.clone().unwrap_or_else(|| at.to_string());
+                    if name.is_some() && entry == json!({}) {
+                        self.leaves.insert(format!("{path}[{key}]"), json!(name));
+                    }
+                    self.add(format!("{path}[{key}]"), entry);
+                    keys.push(key);
+                }
+                self.lists.insert(path, keys);
+            }
+            value => drop(self.leaves.insert(path, value)),
+        }
+    }
+}
+
+/// Removes and returns the name of a list entry, unless an earlier entry has the same name.
+fn take_name(entry: &mut Value, taken: &[String]) -> Option<String> {
+    let fields = entry.as_object_mut()?;
+    let key = ["name", "path"].into_iter().find(|key| fields.contains_key(*key))?;
+    let name = fields[key].as_str().filter(|name| !taken.iter().any(|other| other == name))?.to_owned();
+    fields.remove(key);
+    Some(name)
 }
 
 #[cfg(test)]
@@ -80,5 +131,18 @@ mod tests {
             changes("replicas: 2", "nodes: [{name: n1}]\nhealth: {tcp: {port: 80}}"),
             ["health.tcp.port: - 80", "nodes[n1].replicas: - 1", "replicas: 2 -"]
         );
+    }
+
+    #[test]
+    fn entries_without_values_and_their_order_are_changes() {
+        let (http, both) = ("ports: [{name: http}]", "ports: [{name: http}, {name: admin}]");
+        assert_eq!(changes(both, http), ["ports[admin]: \"admin\" -"]);
+        assert_eq!(changes("", http), ["ports[http]: - \"http\""]);
+        assert_eq!(changes(http, "ports: [{name: http, port: 80}]"), ["ports[http].port: - 80"]);
+        assert_eq!(
+            changes(both, "ports: [{name: admin}, {name: http}]"),
+            [r#"ports: ["http","admin"] ["admin","http"]"#]
+        );
+        assert_eq!(changes("health: {notify: {}}", ""), ["health.notify: {} -"]);
     }
 }
