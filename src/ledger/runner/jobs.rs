@@ -13,7 +13,7 @@ use narun_core::time::{Mono, Now, Wall};
 use narun_spec::workflow::graph::Outcome;
 use narun_spec::workflow::recipe::{Archive, Report};
 
-use super::runs::{HeldAttempt, Permit, START_WITHIN, end_of, judged, vanished};
+use super::runs::{HeldAttempt, Permit, START_WITHIN, end_of, judged, stopped_for, vanished};
 use super::session::ASK_AGAIN;
 use super::{Act, Runner, Topic, attempt_of, earlier};
 use crate::command::{Command, SessionId};
@@ -81,6 +81,8 @@ struct Attempt {
     is_start_told: bool,
     /// Why this node is stopping the attempt.
     stopping: Option<RunStatus>,
+    /// When this node asked the attempt to stop.
+    stopped_at: Wall,
 }
 
 #[derive(Debug)]
@@ -98,7 +100,7 @@ enum Phase {
 
 impl Attempt {
     fn new(phase: Phase) -> Self {
-        Self { phase, is_start_told: false, stopping: None }
+        Self { phase, is_start_told: false, stopping: None, stopped_at: Wall(0) }
     }
 
     fn started_at(&self) -> Option<Wall> {
@@ -236,7 +238,8 @@ impl JobRunner {
 
     pub(super) fn ended(&mut self, attempt: &RunId, ended: &Ended) {
         if let Some(known) = self.attempts.get_mut(attempt) {
-            known.phase = Phase::Ended(end_of(ended, known.started_at(), known.stopping));
+            known.phase =
+                Phase::Ended(end_of(ended, known.started_at(), stopped_for(known.stopping, known.stopped_at, ended)));
             self.is_dirty = true;
         }
     }
@@ -285,7 +288,7 @@ impl JobRunner {
     }
 
     /// Stops attempts that must end, and forgets those that the ledger has dropped. Returns when to check again.
-    fn stop(&mut self, now: Mono, acts: &mut Vec<Act>) -> Option<Mono> {
+    fn stop(&mut self, now: Now, acts: &mut Vec<Act>) -> Option<Mono> {
         let open: BTreeMap<RunId, &Job> = self.open.values().map(|job| (name_of(job), job)).collect();
         let mut due = None;
         // Until the first renewal, it is unknown which jobs the ledger has dropped.
@@ -311,11 +314,11 @@ impl JobRunner {
             let status = match ends {
                 _ if is_given_up => Some(RunStatus::Aborted),
                 _ if job.is_some_and(|job| job.is_cancelled) && !bug!(JobCancelIgnored) => Some(RunStatus::Cancelled),
-                Some(at) if at <= now => Some(RunStatus::Timeout),
+                Some(at) if at <= now.mono => Some(RunStatus::Timeout),
                 _ => None,
             };
             if status.is_some() {
-                attempt.stopping = status;
+                (attempt.stopping, attempt.stopped_at) = (status, now.wall);
                 acts.push(Act::Stop { attempt: *name });
             } else {
                 due = earlier(due, ends);
@@ -419,7 +422,7 @@ impl Runner {
         if self.jobs.launch(now, acts) {
             self.session.hurry();
         }
-        let mut due = self.jobs.stop(now.mono, acts);
+        let mut due = self.jobs.stop(now, acts);
         if self.jobs.is_reporting {
             self.jobs.due = due;
             return;

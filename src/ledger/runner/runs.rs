@@ -48,6 +48,8 @@ pub(super) struct Attempt {
     is_reported: bool,
     /// Why this node is stopping the attempt.
     stopping: Option<RunStatus>,
+    /// When this node asked the attempt to stop.
+    stopped_at: Wall,
 }
 
 #[derive(Debug)]
@@ -169,6 +171,7 @@ impl Runner {
                 phase,
                 is_reported: false,
                 stopping: None,
+                stopped_at: Wall(0),
             });
         }
         self.is_to_sweep = true;
@@ -231,11 +234,21 @@ impl Runner {
         }
     }
 
+    /// An attempt was deliberately not started. Its run is recorded as aborted, without a start time.
+    pub fn skipped(&mut self, now: Now, attempt: RunId, why: &str) {
+        if let Some(known) = self.attempts.get_mut(&attempt) {
+            let (status, error) = (RunStatus::Aborted, Some(why.to_owned()));
+            known.phase = Phase::Ended(RunEnd { status, at: now.wall, code: None, signal: None, error, started: None });
+            self.mark(&attempt);
+        }
+    }
+
     /// An attempt has ended.
     pub fn ended(&mut self, attempt: RunId, ended: &Ended) {
         self.jobs.ended(&attempt, ended);
         if let Some(known) = self.attempts.get_mut(&attempt) {
-            known.phase = Phase::Ended(end_of(ended, known.started_at(), known.stopping));
+            known.phase =
+                Phase::Ended(end_of(ended, known.started_at(), stopped_for(known.stopping, known.stopped_at, ended)));
             self.mark(&attempt);
         }
     }
@@ -405,6 +418,7 @@ impl Runner {
                             phase: Phase::Launching,
                             is_reported: false,
                             stopping: None,
+                            stopped_at: Wall(0),
                         },
                     );
                     acts.push(Act::Launch { cron_job: key.clone(), attempt: id, run: Box::new(run.clone()) });
@@ -414,8 +428,16 @@ impl Runner {
                     let (status, error) = (RunStatus::Lost, Some(vanished(run)));
                     let end = RunEnd { status, at: now.wall, code: None, signal: None, error, started: None };
                     let phase = Phase::Ended(end);
-                    self.attempts
-                        .insert(id, Attempt { cron_job: Some(key.clone()), phase, is_reported: true, stopping: None });
+                    self.attempts.insert(
+                        id,
+                        Attempt {
+                            cron_job: Some(key.clone()),
+                            phase,
+                            is_reported: true,
+                            stopping: None,
+                            stopped_at: Wall(0),
+                        },
+                    );
                     return Some(now.mono);
                 }
                 None => {}
@@ -436,7 +458,7 @@ impl Runner {
                     _ => None,
                 };
                 if let Some(status) = status.filter(|_| attempt.stopping.is_none()) {
-                    attempt.stopping = Some(status);
+                    (attempt.stopping, attempt.stopped_at) = (Some(status), now.wall);
                     acts.push(Act::Stop { attempt: id });
                 }
                 if !attempt.is_reported && may_ask {
@@ -512,6 +534,13 @@ pub(super) fn judged(end: &RunEnd, timeout_seconds: u64) -> RunEnd {
     let is_over = timeout_seconds > 0 && end.started.is_some_and(|started| end.at.since(started) >= limit);
     let status = if is_over && end.status == RunStatus::Failure { RunStatus::Timeout } else { end.status };
     RunEnd { status, ..end.clone() }
+}
+
+/// Why this node stopped an attempt. A stalled node can notice a timeout before it learns that the program has exited
+/// by itself in the meantime, and that is no timeout.
+pub(super) fn stopped_for(stopping: Option<RunStatus>, stopped_at: Wall, ended: &Ended) -> Option<RunStatus> {
+    let had_exited = ended.code.is_some() && ended.at < stopped_at;
+    stopping.filter(|status| *status != RunStatus::Timeout || !had_exited)
 }
 
 /// The end of an attempt as the ledger records it.
