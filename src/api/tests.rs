@@ -250,6 +250,8 @@ fn deploy_of(spec: &str, images: Vec<wire::ImageRef>) -> wire::Deploy {
         first_lines: [].into(),
         files: vec![],
         stopped: false,
+        create: false,
+        given: None,
     }
 }
 
@@ -287,6 +289,7 @@ async fn an_upload_and_a_deploy_reach_the_engine() {
     let [Request::Deploy(deploy)] = asked.as_slice() else { panic!("{asked:?}") };
     assert_eq!(deploy.spec.name.as_str(), "web");
     assert_eq!(deploy.images[0].hash, BlobHash::of(b"web"));
+    assert_eq!(deploy.rules.given, Some(narun_spec::inherit::Given::in_file(WEB)));
 
     let wrong_size = wire::ImageRef { size: 4, ..image.clone() };
     let words = refused(api.client.deploy(&deploy_of(WEB, vec![wrong_size])).await.unwrap_err());
@@ -389,7 +392,7 @@ async fn a_ticket_is_made_with_a_fresh_secret_each_time() {
 #[tokio::test]
 async fn waiting_ends_when_all_is_in_place() {
     let api = Api::start(view(), revised).await;
-    let soon = wire::WaitFor { revision: 2, timeout_ms: 10 };
+    let soon = wire::WaitFor { revision: 2, id: None, timeout_ms: 10 };
     let waited = api.client.wait("web", &soon).await.unwrap();
     assert_eq!((waited.outcome.as_str(), waited.desired, waited.ready), ("waiting", 3, 1));
     let reasons = waited.reasons.join("\n");
@@ -405,7 +408,7 @@ async fn waiting_ends_when_all_is_in_place() {
     assert_eq!((waited.outcome.as_str(), waited.ready), ("waiting", 2));
     assert_eq!(waited.reasons, ["instance `web-2` on node `n1` has not exited"]);
 
-    let long = wire::WaitFor { revision: 2, timeout_ms: 20_000 };
+    let long = wire::WaitFor { revision: 2, id: None, timeout_ms: 20_000 };
     let (waited, ()) = tokio::join!(api.client.wait("web", &long), async {
         tokio::task::yield_now().await;
         api.view.send_replace(Arc::new(settled()));
@@ -420,7 +423,7 @@ async fn waiting_fails_at_once_with_the_instances_own_error() {
     let hopeless = InstanceView { error: Some("exit code 7".into()), ..instance(1, "n1", InstanceState::CrashLoop) };
     Arc::make_mut(&mut view.instances)[1] = hopeless;
     let api = Api::start(view, revised).await;
-    let waited = api.client.wait("web", &wire::WaitFor { revision: 2, timeout_ms: 20_000 }).await.unwrap();
+    let waited = api.client.wait("web", &wire::WaitFor { revision: 2, id: None, timeout_ms: 20_000 }).await.unwrap();
     assert_eq!(waited.outcome, WaitOutcome::Failed);
     assert_eq!(waited.reasons, ["instance `web-1` on node `n1` is crash-loop: exit code 7"]);
 
@@ -428,17 +431,17 @@ async fn waiting_fails_at_once_with_the_instances_own_error() {
     let finished = |ready| InstanceView { ready, ..instance(1, "n1", InstanceState::Finished) };
     Arc::make_mut(&mut view.instances)[1] = finished(true);
     api.view.send_replace(Arc::new(view.clone()));
-    let waited = api.client.wait("web", &wire::WaitFor { revision: 2, timeout_ms: 20_000 }).await.unwrap();
+    let waited = api.client.wait("web", &wire::WaitFor { revision: 2, id: None, timeout_ms: 20_000 }).await.unwrap();
     assert_eq!((waited.outcome.as_str(), waited.ready), ("done", 2), "what has ended well is as good as what is up");
     Arc::make_mut(&mut view.instances)[1] =
         InstanceView { error: Some("exited with code 3".into()), ..finished(false) };
     api.view.send_replace(Arc::new(view));
-    let waited = api.client.wait("web", &wire::WaitFor { revision: 2, timeout_ms: 20_000 }).await.unwrap();
+    let waited = api.client.wait("web", &wire::WaitFor { revision: 2, id: None, timeout_ms: 20_000 }).await.unwrap();
     assert_eq!(waited.reasons, ["instance `web-1` on node `n1` is finished: exited with code 3"]);
 
-    let waited = api.client.wait("web", &wire::WaitFor { revision: 1, timeout_ms: 20_000 }).await.unwrap();
+    let waited = api.client.wait("web", &wire::WaitFor { revision: 1, id: None, timeout_ms: 20_000 }).await.unwrap();
     assert_eq!(waited.outcome, WaitOutcome::Failed, "another revision took its place");
-    let waited = api.client.wait("gone", &wire::WaitFor { revision: 1, timeout_ms: 20_000 }).await.unwrap();
+    let waited = api.client.wait("gone", &wire::WaitFor { revision: 1, id: None, timeout_ms: 20_000 }).await.unwrap();
     assert_eq!((waited.outcome.as_str(), waited.reasons[0].as_str()), ("failed", "service `gone` was deleted"));
 }
 
@@ -455,10 +458,10 @@ async fn what_runs_once_is_waited_for_to_its_end() {
         view
     };
     let api = Api::start(once(InstanceState::Running, true), revised).await;
-    let waited = api.client.wait("web", &wire::WaitFor { revision: 2, timeout_ms: 10 }).await.unwrap();
+    let waited = api.client.wait("web", &wire::WaitFor { revision: 2, id: None, timeout_ms: 10 }).await.unwrap();
     assert_eq!((waited.outcome.as_str(), waited.ready, waited.running), ("waiting", 1, Some(1)));
     assert_eq!(waited.reasons, ["instance `web-1` on node `n1` is running"]);
-    let long = wire::WaitFor { revision: 2, timeout_ms: 20_000 };
+    let long = wire::WaitFor { revision: 2, id: None, timeout_ms: 20_000 };
     api.view.send_replace(Arc::new(once(InstanceState::Finished, false)));
     let waited = api.client.wait("web", &long).await.unwrap();
     assert_eq!((waited.outcome.as_str(), waited.running), ("failed", Some(0)));

@@ -40,7 +40,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::io::{AsyncRead, AsyncWrite};
 
-use narun_core::ids::BlobHash;
+use narun_core::ids::{BlobHash, SecretName};
 
 pub use jobs::Page;
 pub use remote::Remote;
@@ -338,8 +338,10 @@ impl Client {
 
     /// Waits until a revision has rolled out or failed, or the timeout expires.
     pub async fn wait(&self, name: &str, wanted: &WaitFor) -> Result<Waited, ClientError> {
-        let query =
-            query_text(&[("revision", &wanted.revision.to_string()), ("timeout_ms", &wanted.timeout_ms.to_string())]);
+        let (revision, timeout_ms) = (wanted.revision.to_string(), wanted.timeout_ms.to_string());
+        let mut query = vec![("revision", &revision), ("timeout_ms", &timeout_ms)];
+        query.extend(wanted.id.as_ref().map(|id| ("id", id)));
+        let query = query_text(&query);
         self.holding(wanted.timeout_ms).get(&format!("{}?{query}", service_path(name, "/wait"))).await
     }
 
@@ -388,6 +390,17 @@ impl Client {
     /// All secrets, without their values.
     pub async fn secrets(&self) -> Result<Vec<Secret>, ClientError> {
         self.get("/v1/secrets").await
+    }
+
+    /// Whether a secret exists. Reads one entry of the list instead of all.
+    pub async fn has_secret(&self, name: &SecretName) -> Result<bool, ClientError> {
+        // The page starts after a string that sorts directly before the name.
+        let mut before = name.to_string();
+        let last = before.pop().and_then(|last| char::from_u32(u32::from(last).saturating_sub(1)));
+        before.extend(last.into_iter().chain([char::MAX]));
+        let query = query_text(&[("after", &before), ("limit", &1.to_string())]);
+        let page: Vec<Secret> = self.get(&format!("/v1/secrets?{query}")).await?;
+        Ok(page.iter().any(|secret| secret.name == name.as_str()))
     }
 
     /// Stores the value of a secret.

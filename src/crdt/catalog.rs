@@ -768,6 +768,7 @@ mod tests {
             reason: None,
             like: None,
             reloads: 0,
+            observed: None,
         };
         revision.encode()
     }

@@ -71,6 +71,42 @@ pub struct Revision {
     #[n(15)]
     #[cbor(default)]
     pub reloads: u32,
+    /// What the author knew of earlier revisions. `None` from older versions, and for the first revision.
+    #[n(16)]
+    pub observed: Option<Observed>,
+}
+
+/// What nodes had reported when a revision was written. Reports describe only the present, so the next revision
+/// preserves what must be known later.
+#[derive(Clone, PartialEq, Eq, Debug, Default, minicbor::Encode, minicbor::Decode)]
+#[cbor(map)]
+pub struct Observed {
+    /// The outcome of the parent, and of other revisions that were found to be healthy since they were replaced.
+    #[n(0)]
+    pub outcomes: Vec<Outcome>,
+    /// The content hashes for which `preDeploy` must not run again.
+    #[n(1)]
+    pub pre_deployed: Vec<BlobHash>,
+    /// Whether this revision has a replica count that `service scale` set.
+    #[n(2)]
+    pub is_scaled: bool,
+}
+
+/// How a revision's rollout went. Of several outcomes of one revision, each flag counts if any outcome has it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, minicbor::Encode, minicbor::Decode)]
+#[cbor(map)]
+pub struct Outcome {
+    #[n(0)]
+    pub revision: RevisionId,
+    /// At least one instance has been ready.
+    #[n(1)]
+    pub was_healthy: bool,
+    /// All desired instances were ready.
+    #[n(2)]
+    pub was_complete: bool,
+    /// The revision could not start, or its instances kept failing.
+    #[n(3)]
+    pub has_failed: bool,
 }
 
 impl Revision {
@@ -88,8 +124,17 @@ impl Revision {
     /// this revision. Replica counts and placement are excluded, so that scaling replaces no instance. `files` are the
     /// instance's files, and `secrets` the secret versions that it must start with.
     pub fn launch_hash(&self, spec: &ServiceSpec, files: &[Pinned], secrets: &[u32]) -> BlobHash {
+        self.hash(self.generation, spec, files, secrets)
+    }
+
+    /// The launch hash without restarts and secrets. It identifies the program, the specification and the files.
+    pub fn content_hash(&self, spec: &ServiceSpec, files: &[Pinned]) -> BlobHash {
+        self.hash(0, spec, files, &[])
+    }
+
+    fn hash(&self, generation: u32, spec: &ServiceSpec, files: &[Pinned], secrets: &[u32]) -> BlobHash {
         let mut hasher = blake3::Hasher::new();
-        hasher.update(&self.generation.to_be_bytes());
+        hasher.update(&generation.to_be_bytes());
         for image in &self.images {
             hasher.update(&image.hash.0);
             hasher.update(image.platform.to_string().as_bytes());

@@ -420,6 +420,13 @@ pub struct InstanceReport {
     #[n(19)]
     #[cbor(default)]
     pub ports: Vec<GivenPort>,
+    /// The revision number that belongs to `ran_before`. `None` from older versions.
+    #[n(20)]
+    pub revision_before: Option<u32>,
+    /// Whether the instance has repeatedly failed soon after it became ready, and has never stayed up.
+    #[n(21)]
+    #[cbor(default)]
+    pub is_unstable: bool,
 }
 
 /// A revision that will replace an instance. The instance keeps running until the revision can start.
@@ -701,6 +708,8 @@ mod tests {
             ran_before: None,
             unwell: None,
             ports: Vec::new(),
+            revision_before: None,
+            is_unstable: false,
         }
     }
 

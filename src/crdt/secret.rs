@@ -4,6 +4,9 @@
 //! Re-encrypting the value for other nodes is a revision with the same version. Both can happen concurrently on
 //! different nodes, so the newest *version* wins, not the newest revision. Otherwise a re-encryption could undo a new
 //! value.
+//!
+//! Two nodes can also store different values under the same version. Instances know their value only by its version, so
+//! the winner of such a conflict is stored again under the next version.
 
 use std::collections::BTreeSet;
 
@@ -82,6 +85,11 @@ pub struct Secret {
     #[n(14)]
     #[cbor(default)]
     pub asked_by: BTreeSet<NodeKey>,
+    /// Whether a conflict with this value is resolved by a new version. False for values that older versions of narun
+    /// stored: their conflicts may be long past, and an upgrade must not restart services.
+    #[n(15)]
+    #[cbor(default)]
+    pub resolves_conflicts: bool,
 }
 
 impl Secret {
@@ -100,6 +108,19 @@ impl Secret {
         let Self { description, services, nodes, settings_at, .. } =
             all().max_by_key(|secret| (secret.settings_at, secret.number))?;
         Some(Self { sealings_asked, known_to, description, services, nodes, settings_at, ..newest })
+    }
+
+    /// Identifies the value, across re-encryptions and new versions.
+    pub fn value_id(&self) -> (Wall, NodeKey) {
+        (self.updated, self.author)
+    }
+
+    /// Whether the document has another value with this version, so that this value needs a new version.
+    pub fn has_conflict(&self, document: &Content) -> bool {
+        let all = document.revisions.values().filter_map(|body| minicbor::decode::<Self>(body).ok());
+        let of_version: Vec<Self> = all.filter(|secret| secret.version == self.version).collect();
+        of_version.iter().any(|secret| secret.value_id() != self.value_id())
+            && of_version.iter().any(|secret| secret.resolves_conflicts)
     }
 
     /// The highest version in a document, even if the secret is deleted. A new value must have a higher version.
@@ -124,8 +145,12 @@ impl Secret {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Sealing {
     pub name: SecretName,
-    /// Version of the value.
+    /// Identifies the request in its result.
+    pub id: u64,
+    /// The version in the current ciphertext.
     pub version: u32,
+    /// The version for the new ciphertext.
+    pub new_version: u32,
     /// The current ciphertext.
     pub sealed: Vec<u8>,
     /// The readers with their public keys.
@@ -155,6 +180,7 @@ mod tests {
             known_to: (0..readers).map(|n| NodeKey([n; 32])).collect(),
             settings_at: Wall(1),
             asked_by: BTreeSet::new(),
+            resolves_conflicts: true,
         }
     }
 
@@ -178,5 +204,21 @@ mod tests {
         assert_eq!(read(&b).map(|secret| (secret.readers.len(), secret.sealing)), Some((3, 1)));
         a.delete(&key, actor(1), Wall(5));
         assert_eq!((read(&a), Secret::last_version(a.get(&key).unwrap().content())), (None, 2));
+    }
+
+    #[test]
+    fn a_conflict_between_values_of_older_versions_is_left_alone() {
+        let key = DocKey::secret(&SecretName::new("db").unwrap());
+        for (flags, has_conflict) in [([false, false], false), ([true, false], true), ([false, true], true)] {
+            let mut catalog = Catalog::default();
+            for (n, resolves_conflicts) in (1..).zip(flags) {
+                let (author, updated) = (NodeKey([n; 32]), Wall(n.into()));
+                let value = Secret { author, updated, resolves_conflicts, ..secret(2, 1, 0) };
+                catalog
+                    .put_revision(&key, Actor { key: author, boot: 1 }, |number| Secret { number, ..value }.encode());
+            }
+            let document = catalog.get(&key).unwrap().content();
+            assert_eq!(Secret::of(document).unwrap().has_conflict(document), has_conflict, "{flags:?}");
+        }
     }
 }

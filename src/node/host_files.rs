@@ -116,13 +116,13 @@ impl Files for HostFiles {
 }
 
 fn reseal(vault: &Vault, sealing: Sealing) -> SecretEvent {
-    let Sealing { name, version, sealed, readers } = sealing;
+    let Sealing { name, id, version, new_version, sealed, readers } = sealing;
     let value = vault.open(name.as_str(), version, &sealed).map_err(|error| error.to_string());
     let keys = readers.iter().map(|(_, key)| key.as_str());
-    match value.and_then(|value| vault::seal(name.as_str(), version, &value, keys)) {
+    match value.and_then(|value| vault::seal(name.as_str(), new_version, &value, keys)) {
         Ok(sealed) => {
             let readers = readers.into_iter().map(|(reader, _)| reader).collect();
-            SecretEvent::Sealed { name, version, readers, sealed }
+            SecretEvent::Sealed { name, id, version: new_version, readers, sealed }
         }
         Err(error) => {
             tracing::error!(secret = %name, version, error, "cannot re-encrypt a secret for other nodes");

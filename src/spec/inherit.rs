@@ -2,6 +2,7 @@
 //! deploy's options such as `--node`. Pure.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use crate::{Placement, RunMode, ServiceSpec};
 
@@ -10,10 +11,10 @@ use crate::{Placement, RunMode, ServiceSpec};
 pub struct Revision {
     pub number: u32,
     /// `None` if this version cannot parse the specification.
-    pub spec: Option<ServiceSpec>,
+    pub spec: Option<Arc<ServiceSpec>>,
     pub is_current: bool,
     pub is_stopped: bool,
-    /// Whether `service scale` created the revision.
+    /// Whether `service scale` created the revision, or set the count that the revision kept.
     pub is_scale: bool,
 }
 
@@ -31,11 +32,29 @@ pub struct Given {
     pub by_file: bool,
 }
 
+impl Given {
+    /// The settings that the text of a specification file specifies.
+    pub fn in_file(text: &str) -> Self {
+        let place = ServiceSpec::mentions(text, "nodes");
+        Self { place, replicas: place || ServiceSpec::mentions(text, "replicas"), mode: true, by_file: true }
+    }
+}
+
+/// Whether a new revision with this specification still has the count that `service scale` set. The revision records
+/// this, because the history is limited.
+pub fn stays_scaled(spec: &ServiceSpec, history: &[Revision]) -> bool {
+    let has_count = |current: &&Revision| {
+        current.spec.as_ref().is_some_and(|before| count(&before.placement) == count(&spec.placement))
+    };
+    let current = history.iter().find(|revision| revision.is_current);
+    current.filter(has_count).is_some_and(|current| was_scaled(current, history))
+}
+
 /// Fills in the settings that `spec` inherits from the current revision. Returns notes on inherited or overridden
 /// settings that the user might not expect.
 pub fn inherit(spec: &mut ServiceSpec, given: Given, history: &[Revision]) -> Vec<String> {
     let Some(current) = history.iter().find(|revision| revision.is_current) else { return Vec::new() };
-    let Some(before) = current.spec.clone() else { return Vec::new() };
+    let Some(before) = current.spec.as_deref().cloned() else { return Vec::new() };
     let mut notes = Vec::new();
     if !given.by_file {
         notes.extend(keep_schedule(spec, given, &before));
@@ -151,7 +170,7 @@ mod tests {
     use super::*;
 
     fn revision(number: u32, cause: &str, spec: &str) -> Revision {
-        let spec = ServiceSpec::from_yaml(spec).ok();
+        let spec = ServiceSpec::from_yaml(spec).ok().map(Arc::new);
         Revision { number, spec, is_current: false, is_stopped: false, is_scale: cause == "scale" }
     }
 

@@ -30,13 +30,13 @@ pub(crate) struct SimFiles {
 
 impl Files for SimFiles {
     fn seal(&mut self, sealing: Sealing) {
-        let Sealing { name, version, readers, sealed } = sealing;
+        let Sealing { name, id, new_version: version, readers, sealed, .. } = sealing;
         if !is_sealed_for(&sealed, self.keeper.host()) {
             return self.outbox.put(Input::Secret(SecretEvent::Failed { name }));
         }
         let sealed = sealed_for(&readers);
         let readers = readers.into_iter().map(|(reader, _)| reader).collect();
-        self.outbox.put(Input::Secret(SecretEvent::Sealed { name, version, readers, sealed }));
+        self.outbox.put(Input::Secret(SecretEvent::Sealed { name, id, version, readers, sealed }));
     }
 
     fn look_for(&mut self, programs: BTreeSet<String>) {

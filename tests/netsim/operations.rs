@@ -63,6 +63,8 @@ pub(crate) struct Deployment {
     pub(crate) max_unavailable: u32,
     /// Whether a new instance starts before the old one stops.
     pub(crate) start_first: bool,
+    /// The program that the `preDeploy` command runs.
+    pub(crate) pre_deploy: Option<Program>,
 }
 
 impl Deployment {
@@ -84,6 +86,7 @@ impl Deployment {
             health: None,
             max_unavailable: 1,
             start_first: false,
+            pre_deploy: None,
         }
     }
 
@@ -192,7 +195,7 @@ impl Deployment {
             shows_secrets: false,
             ports: Vec::new(),
             sockets: Vec::new(),
-            pre_deploy: Vec::new(),
+            pre_deploy: self.pre_deploy.map_or_else(Vec::new, |program| program.args(&self.mark)),
             pre_start: Vec::new(),
             reload: Vec::new(),
             directory: None,
@@ -272,6 +275,7 @@ impl Operation {
                 first_lines: BTreeMap::new(),
                 files: vec![],
                 stopped: false,
+                rules: Default::default(),
             })),
             Self::Scale { service, node, replicas } => Request::Scale { service, node, replicas },
             Self::Delete(service) => Request::Delete { service, keep_data: false },

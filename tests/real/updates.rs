@@ -97,3 +97,22 @@ fn whatever_a_host_cannot_give_is_found_before_an_instance_is_stopped() {
     cluster[0].start();
     runs_again(&cluster[0], before);
 }
+
+#[test]
+fn the_node_decides_what_a_deploy_keeps_and_whether_a_name_is_free() {
+    let cluster = Cluster::start(1);
+    let (node, sleeper) = (&cluster[0], cluster.sleeper());
+    let spec = |tag: &str| cluster.file("web.yaml", format!("name: web\ntag: {tag}\n"));
+    node.ok(&["deploy", "--config", &spec("v1"), &sleeper]);
+    node.ok(&["service", "scale", "web", "2"]);
+    let planned = node.json(&["deploy", "--config", &spec("v2"), &sleeper, "--diff"]);
+    assert_eq!(planned["changes"], serde_json::json!([{ "field": "tag", "before": "v1", "after": "v2" }]));
+    let deployed = node.run(&["deploy", "--config", &spec("v2"), &sleeper]);
+    assert!(deployed.code == 0 && deployed.stderr.contains("keeps 2 instances"), "{deployed:?}");
+    node.running("web", 2);
+
+    let create = |name| node.run(&["job", "create", "periodic", "-r", "3600", "-i", name, "--", "/bin/true"]);
+    create("web").refused(1, &["`web` already exists"]);
+    assert!(create("tick").stdout.contains("`narun service info tick`"));
+    create("tick").refused(1, &["`tick` already exists"]);
+}

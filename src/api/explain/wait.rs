@@ -1,19 +1,24 @@
 //! Rollout progress of a revision, which `--wait` waits for. Pure.
 //!
 //! A revision is done when all its instances are ready at that revision and its binaries have enough copies. It has
-//! failed when an instance cannot start or is in a crash loop, or when another revision replaced it; narun keeps
-//! retrying regardless. With `restart: never`, it is done when all instances have exited with code 0.
+//! failed when an instance cannot start or is in a crash loop, or when another revision replaced it or won against
+//! it; narun keeps retrying regardless. With `restart: never`, it is done when all instances have exited with code 0.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use narun_core::ids::{NodeName, ServiceName};
 use narun_core::reason::{Awaited, Reason};
+use narun_core::time::Wall;
 use narun_crdt::roster::PendingRevision;
 use narun_engine::services::rollbacks::ROLLBACK;
-use narun_engine::view::{InstanceState, InstanceView, RevisionView, ServiceView, View};
+use narun_engine::view::{InstanceState, InstanceView, RevisionStatus, RevisionView, ServiceView, View};
 use narun_spec::{Restart, RunMode};
 
 use super::words;
+
+/// For how long a wait without an ID refers to the revision that this node wrote: the default timeout of `--wait`.
+const OWN_FOR: Duration = Duration::from_secs(60);
 
 /// The state of a rollout.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -54,12 +59,40 @@ impl Progress {
     }
 }
 
-/// The progress of revision `revision` of `name` in `view`.
-pub fn progress(view: &View, name: &ServiceName, revision: u32) -> Progress {
+/// The revision with this number that the responding node wrote. A node never uses a number twice.
+fn own<'a>(view: &'a View, name: &ServiceName, number: u32) -> Option<&'a RevisionView> {
+    let (service, me) = (view.service(name.as_str())?, view.me.name.as_ref()?);
+    service.history.iter().find(|revision| revision.number == number && revision.author == me.as_str())
+}
+
+/// The ID of the revision whose number the engine has just returned. `changed` means that this node wrote it.
+pub(crate) fn id_of(view: &View, name: &ServiceName, number: u32, changed: bool) -> Option<String> {
+    let mut history = view.service(name.as_str())?.history.iter();
+    let found = match changed {
+        true => own(view, name, number),
+        false => history.find(|revision| revision.number == number && revision.status != RevisionStatus::Superseded),
+    };
+    found.map(|revision| revision.id.clone())
+}
+
+/// The ID of the revision that a client probably means if it gives only a number: one that this node has just written.
+pub(crate) fn recent_id(view: &View, name: &ServiceName, number: u32, now: Wall) -> Option<String> {
+    own(view, name, number).filter(|own| now.since(own.at) < OWN_FOR).map(|own| own.id.clone())
+}
+
+/// The progress of revision `revision` of `name` in `view`. `id` distinguishes concurrent revisions with that number.
+pub fn progress(view: &View, name: &ServiceName, revision: u32, id: Option<&str>) -> Progress {
     let Some(service) = view.service(name.as_str()) else {
         return Progress::failed(format!("service `{name}` was deleted"));
     };
     let current = &service.current;
+    let has_lost = |one: &&RevisionView| Some(one.id.as_str()) == id && one.status == RevisionStatus::Superseded;
+    let revision = match service.history.iter().find(has_lost) {
+        // Both users asked for the same thing.
+        Some(lost) if is_same(lost, current) => current.number,
+        Some(lost) => return Progress::failed(lost_to(name, lost, current)),
+        None => revision,
+    };
     if current.number > revision
         && let Some(reason) = undone(service, revision)
     {
@@ -108,6 +141,19 @@ pub fn progress(view: &View, name: &ServiceName, revision: u32) -> Progress {
     reasons.extend(short(view, service, &ready));
     let desired = service.wanted.iter().map(|wanted| wanted.desired).sum();
     Progress { running: is_once.then_some(running), ..finish(desired, ready.values().sum(), reasons, failed) }
+}
+
+fn is_same(one: &RevisionView, other: &RevisionView) -> bool {
+    (one.launch_hash, &one.spec, one.stopped) == (other.launch_hash, &other.spec, other.stopped)
+}
+
+/// The failure message for a revision that lost against a concurrent one.
+fn lost_to(name: &ServiceName, lost: &RevisionView, winner: &RevisionView) -> String {
+    let RevisionView { number, cause, author, spec, .. } = winner;
+    format!(
+        "revision {} of `{name}` (tag `{}`) lost to a concurrent change: revision {number} (tag `{}`, {cause} via `{author}`) is current",
+        lost.number, lost.spec.tag, spec.tag
+    )
 }
 
 fn finish(desired: u32, ready: u32, missing: Vec<String>, failed: Vec<String>) -> Progress {
@@ -228,4 +274,40 @@ fn describe(instance: &InstanceView) -> String {
 /// What an instance is waiting for, from the reason that its node reports.
 pub(crate) fn awaited(reason: Option<&str>) -> Awaited {
     reason.map(|reason| Reason::parse(reason).awaited()).unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+    use crate::testing::{WEB, revision, settled};
+
+    /// A rolled-out service, and a revision of this node that lost to it.
+    fn conflict(number: u32, spec: &str) -> View {
+        let mut view = settled();
+        let service = Arc::make_mut(&mut Arc::make_mut(&mut view.services)[0]);
+        service.current.author = "n2".into();
+        service.history[0] = service.current.clone();
+        let lost = RevisionView { id: "lost".into(), status: RevisionStatus::Superseded, ..revision(number, spec) };
+        service.history.insert(0, lost);
+        view
+    }
+
+    #[test]
+    fn a_revision_that_lost_fails_and_names_the_winner() {
+        let web = ServiceName::new("web").unwrap();
+        for number in [2, 3] {
+            let view = conflict(number, "{name: web, tag: mine}");
+            let id = id_of(&view, &web, number, true);
+            let Progress { verdict, reasons, .. } = progress(&view, &web, number, id.as_deref());
+            assert_eq!(verdict, Verdict::Failed);
+            assert!(reasons[0].ends_with("revision 2 (tag `v1`, deploy via `n2`) is current"), "{reasons:?}");
+            assert_eq!(recent_id(&view, &web, number, Wall(3_000)), id);
+            assert_eq!(recent_id(&view, &web, number, Wall(3_000).plus(OWN_FOR)), None);
+            let winner = id_of(&view, &web, 2, false);
+            assert_eq!(progress(&view, &web, 2, winner.as_deref()).verdict, Verdict::Done);
+        }
+        assert_eq!(progress(&conflict(2, WEB), &web, 2, Some("lost")).verdict, Verdict::Done, "it is the same");
+    }
 }

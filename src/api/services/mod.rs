@@ -23,7 +23,12 @@ use narun_core::platform::Platform;
 use narun_core::refusal::{Refusal, RefusalCode};
 use narun_engine::effect::{Obstacle, Response};
 use narun_engine::input::{self, Request};
-use narun_engine::view::{InstanceState, InstanceView, RevisionStatus, RevisionView, ServiceView, View};
+use narun_engine::view::{
+    InstanceState, InstanceView, RevisionHealth, RevisionStatus, RevisionView, ServiceView, View,
+};
+use narun_node::clock::SystemClock;
+use narun_node::shells::Clock;
+use narun_spec::inherit::Given;
 use narun_spec::{RunMode, ServiceSpec};
 
 use crate::ApiState;
@@ -121,10 +126,18 @@ pub(crate) async fn deploy(
             .filter_map(|(hash, line)| Some((hash.parse().ok()?, line.clone())))
             .collect(),
         stopped: asked.stopped,
+        rules: input::DeployRules {
+            given: Some(asked.given.map_or_else(|| Given::in_file(&asked.spec), given_of)),
+            must_be_new: asked.create,
+        },
         files,
     }));
     let subject = Extension(Subject((!asked.dry_run).then(|| service.to_string())));
     Ok((subject, revise(&state, service, request).await?))
+}
+
+fn given_of(given: wire::Given) -> Given {
+    Given { place: given.nodes, replicas: given.replicas, mode: given.mode, by_file: given.complete }
 }
 
 /// A file that is stored for one service.
@@ -211,7 +224,8 @@ pub(crate) async fn wait(
     Params(asked): Params<wire::WaitFor>,
 ) -> Result<Json<Waited>, ApiError> {
     let service = service_name(&name)?;
-    let look = |view: &View| wait::progress(view, &service, asked.revision);
+    let id = asked.id.or_else(|| wait::recent_id(&state.node.view(), &service, asked.revision, SystemClock.now().wall));
+    let look = |view: &View| wait::progress(view, &service, asked.revision, id.as_deref());
     let settled = state.node.when(|view| Some(look(view)).filter(|found| found.verdict != wait::Verdict::Waiting));
     let timeout = Duration::from_millis(asked.timeout_ms).min(WAIT_MAX);
     let progress = match tokio::time::timeout(timeout, settled).await {
@@ -228,14 +242,24 @@ pub(crate) async fn revise(
     service: ServiceName,
     request: Request,
 ) -> Result<Json<Revised>, ApiError> {
+    let revised = |revision, changed| Revised {
+        service: service.to_string(),
+        revision,
+        id: None,
+        changed,
+        obstacles: Vec::new(),
+        spec: None,
+        notes: Vec::new(),
+    };
     match state.node.request(request).await? {
         Response::Revised { revision, changed } => {
-            Ok(Json(Revised { service: service.to_string(), revision, changed, obstacles: Vec::new() }))
+            let id = wait::id_of(&state.node.view(), &service, revision, changed);
+            Ok(Json(Revised { id, ..revised(revision, changed) }))
         }
-        Response::Checked { revision, changed, obstacles } => {
+        Response::Checked { revision, changed, obstacles, spec, notes } => {
             let obstacle = |Obstacle { node, reason }| wire::Obstacle { node, reason };
             let obstacles = obstacles.into_iter().map(obstacle).collect();
-            Ok(Json(Revised { service: service.to_string(), revision, changed, obstacles }))
+            Ok(Json(Revised { obstacles, spec: Some(spec.to_yaml()), notes, ..revised(revision, changed) }))
         }
         other => Err(unexpected(&other).into()),
     }
@@ -383,6 +407,12 @@ fn revision_of(revision: &RevisionView) -> Revision {
         suspended: crate::explain::cron::is_suspended(revision),
         reason: revision.reason.clone(),
         like: revision.like,
+        health: revision.health.map(|health| match health {
+            RevisionHealth::Pending => states::RevisionHealth::Pending,
+            RevisionHealth::Healthy => states::RevisionHealth::Healthy,
+            RevisionHealth::NeverHealthy => states::RevisionHealth::NeverHealthy,
+            RevisionHealth::Failed => states::RevisionHealth::Failed,
+        }),
     }
 }
 

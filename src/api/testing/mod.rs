@@ -382,6 +382,9 @@ pub fn revision(number: u32, text: &str) -> RevisionView {
         like: None,
         origin: 0,
         status: RevisionStatus::Current,
+        launch_hash: BlobHash::of(text.as_bytes()),
+        health: None,
+        was_complete: false,
     }
 }
 

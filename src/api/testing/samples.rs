@@ -128,6 +128,7 @@ pub fn web() -> Service {
             released: false,
             reason: None,
             like: None,
+            health: Some("healthy".into()),
         },
         placements: vec![
             placement(Some("n1"), Some("alive"), 2, &["web-0"]),

@@ -259,6 +259,8 @@ impl Import {
                             .iter()
                             .find(|there| there.service == service.name)
                             .map_or(service.stopped || self.stopped, |there| there.revision.stopped),
+                        create: false,
+                        given: None,
                     };
                     deploy_all(client, package, &deploy).await
                 }

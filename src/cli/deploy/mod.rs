@@ -17,10 +17,11 @@ use clap::{ArgAction, Args};
 use serde_json::json;
 
 use narun_api::explain::cron::slots::{self, Slot};
-use narun_client::ClientError;
 use narun_client::wire::states::RevisionStatus;
 use narun_client::wire::{self, ImageRef};
+use narun_client::{Client, ClientError};
 use narun_core::ids::{FileName, NodeName};
+use narun_engine::compat::Feature;
 use narun_engine::services::programs::of_host;
 use narun_spec::inherit::{self, Given};
 use narun_spec::{Flags, RunMode, ServiceSpec};
@@ -134,9 +135,12 @@ impl Deploy {
             Err(ClientError::Refused(_)) => Vec::new(),
             Err(error) => return Err(error.into()),
         };
-        let revisions: Vec<inherit::Revision> = history.iter().map(parsed_revision).collect();
-        let notes = inherit::inherit(&mut spec, self.given(text.as_deref()), &revisions);
-        notes.into_iter().for_each(|text| note(format!("note: {text}")));
+        let specified = self.given(text.as_deref());
+        let has_rules = has_deploy_rules(&client).await?;
+        if !has_rules {
+            let revisions: Vec<inherit::Revision> = history.iter().map(parsed_revision).collect();
+            print_notes(&inherit::inherit(&mut spec, specified, &revisions));
+        }
         if self.binaries.is_empty() && of_host(&spec, &[]).is_none() {
             let text = format!("no binary was given for `{}`", spec.name);
             let hint = match spec.command.as_deref().is_some_and(|command| command.contains(' ')) {
@@ -161,8 +165,17 @@ impl Deploy {
                 .collect(),
             stopped: false,
             files: given.iter().map(|(name, content)| files::named(name.to_string(), content)).collect(),
+            create: false,
+            given: has_rules.then_some(wire::Given {
+                nodes: specified.place,
+                replicas: specified.replicas,
+                mode: specified.mode,
+                complete: specified.by_file,
+            }),
         };
         let checked = client.deploy(&request).await?;
+        print_notes(&checked.notes);
+        let spec = checked.spec.as_deref().and_then(|text| ServiceSpec::from_yaml(text).ok()).unwrap_or(spec);
         if let RunMode::Cron(cron) = &spec.mode {
             cron::note_firing(&client, spec.name.as_str(), cron.policy.suspend).await?;
         }
@@ -213,7 +226,7 @@ impl Deploy {
                 revised.service
             ));
         }
-        let arrived = self.wait.arrived(connection, &client, &revised.service, revised.revision).await?;
+        let arrived = self.wait.arrived(connection, &client, &revised).await?;
         output.answer(&answer(&revised, &request, arrived.as_ref(), &next), || {
             let (service, revision) = (&revised.service, revised.revision);
             let done = match revised.changed {
@@ -235,8 +248,7 @@ impl Deploy {
             let mode = self.run_mode.is_some() || self.cron_schedule.is_some();
             return Given { place: self.node.is_some(), replicas: self.replicas.is_some(), mode, by_file: false };
         };
-        let place = ServiceSpec::mentions(text, "nodes");
-        Given { place, replicas: place || ServiceSpec::mentions(text, "replicas"), mode: true, by_file: true }
+        Given::in_file(text)
     }
 
     /// Rejects program arguments that were passed as binaries, for example after `--`.
@@ -272,10 +284,19 @@ impl Deploy {
     }
 }
 
+/// Whether the node applies `given` and `create` of a deploy. For an older node, the CLI applies these rules itself.
+pub(crate) async fn has_deploy_rules(client: &Client) -> Result<bool, ClientError> {
+    Ok(Feature::DeployRules.is_in(&client.version().await?.version))
+}
+
+fn print_notes(notes: &[String]) {
+    notes.iter().for_each(|text| note(format!("note: {text}")));
+}
+
 fn parsed_revision(revision: &wire::Revision) -> inherit::Revision {
     inherit::Revision {
         number: revision.revision,
-        spec: ServiceSpec::from_yaml(&revision.spec).ok(),
+        spec: ServiceSpec::from_yaml(&revision.spec).ok().map(Into::into),
         is_current: revision.status == RevisionStatus::Current,
         is_stopped: revision.stopped,
         is_scale: revision.cause == "scale",

@@ -96,6 +96,8 @@ mod tests {
                 first_lines: [].into(),
                 files: Vec::new(),
                 stopped: false,
+                create: false,
+                given: None,
             };
             Plan::of(&ServiceSpec::parse(spec).unwrap(), &deploy, std::slice::from_ref(&current), changed).text()
         };

@@ -8,7 +8,7 @@ use tokio::time::Instant;
 
 use narun_client::Client;
 use narun_client::wire::states::WaitOutcome;
-use narun_client::wire::{WaitFor, Waited};
+use narun_client::wire::{Revised, WaitFor, Waited};
 
 use crate::connection::Connection;
 use crate::console::failure::Failure;
@@ -39,24 +39,24 @@ pub(crate) struct Arrived {
 }
 
 impl WaitArgs {
-    /// Waits for `revision` if `--wait` was given. The error describes what is missing or what failed.
+    /// Waits for the revision if `--wait` was given. The error describes what is missing or what failed.
     pub(crate) async fn arrived(
         self,
         connection: &Connection,
         client: &Client,
-        service: &str,
-        revision: u32,
+        revised: &Revised,
     ) -> Result<Option<Arrived>, Failure> {
         if !self.wait {
             return Ok(None);
         }
+        let (service, revision) = (revised.service.as_str(), revised.revision);
         let within = connection.timeout().unwrap_or(WAIT_DEFAULT);
         let mut deadline = Instant::now() + within;
         let mut said = Vec::new();
         loop {
             let left = deadline.saturating_duration_since(Instant::now());
             let timeout_ms = u64::try_from(left.min(ASK_FOR).as_millis()).unwrap_or(u64::MAX);
-            let waited = client.wait(service, &WaitFor { revision, timeout_ms }).await?;
+            let waited = client.wait(service, &WaitFor { revision, id: revised.id.clone(), timeout_ms }).await?;
             // Without --timeout, a program that runs once may take as long as it needs.
             let may_go_on = connection.timeout().is_none() && waited.running.is_some_and(|running| running > 0);
             match &waited.outcome {

@@ -5,15 +5,18 @@ use serde_json::{Map, json};
 
 use narun_client::wire::jobs::NewJob;
 use narun_client::{Client, wire};
+use narun_spec::ServiceSpec;
 
 use super::options::Options;
 use crate::console::failure::Failure;
 use crate::console::output::{Output, note};
+use crate::deploy::has_deploy_rules;
 
 /// Create a one-time, periodic or continuous job
 ///
 /// A one-time job is an ordinary job, and its ID is printed. A periodic job becomes a schedule, and a continuous job
-/// becomes a service that can run on any node; manage them with `narun cron` and `narun service`.
+/// becomes a service that can run on any node; manage them with `narun cron` and `narun service`. Fails if a
+/// service or schedule with the same name exists.
 #[derive(Args, Debug)]
 #[command(after_long_help = "\
 Examples:
@@ -97,6 +100,10 @@ impl Create {
         }
         fields.insert("nodes".to_owned(), json!([{ "name": "any" }]));
         let new = options.draft(client, fields, NewJob::default()).await?;
+        let has_rules = has_deploy_rules(client).await?;
+        if !has_rules {
+            refuse_taken_name(client, &new.spec).await?;
+        }
         let deploy = wire::Deploy {
             spec: new.spec,
             images: new.images,
@@ -106,11 +113,24 @@ impl Create {
             first_lines: Default::default(),
             stopped: false,
             files: new.files,
+            create: has_rules,
+            given: None,
         };
         let revised = client.deploy(&deploy).await?;
         output.answer(&revised, || {
-            let (noun, service) = (if self.kind == Kind::Periodic { "cron" } else { "service" }, &revised.service);
-            format!("`{service}` is deployed; see `narun {noun} info {service}`\n")
+            let service = &revised.service;
+            format!("`{service}` is deployed; see `narun service info {service}`\n")
         })
+    }
+}
+
+/// Looks up the name first, for a node that is too old to refuse it.
+async fn refuse_taken_name(client: &Client, spec: &str) -> Result<(), Failure> {
+    let name = ServiceSpec::parse(spec).map_err(Failure::failed)?.name;
+    match client.service(name.as_str()).await {
+        Ok(_) => Err(Failure::failed(format!("a service or schedule named `{name}` already exists"))
+            .hint(format!("choose another name, or delete it first with `narun service delete {name}`"))),
+        Err(error) if error.is_not_found() => Ok(()),
+        Err(error) => Err(error.into()),
     }
 }

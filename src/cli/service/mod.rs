@@ -70,9 +70,10 @@ pub(crate) struct Info {
 
 /// List the revisions of a service, newest first
 ///
-/// Columns and JSON keys: REVISION STATUS CAUSE TAG AT AUTHOR IMAGES. `superseded` means that a concurrent revision
-/// from the other side of a network partition won. JSON also has the specification, and for a rollback `like` (the
-/// revision that it restores) and `reason`.
+/// Columns and JSON keys: REVISION STATUS CAUSE TAG AT AUTHOR IMAGES HEALTH. `superseded` means that a concurrent
+/// revision from another node won. HEALTH is `healthy` (an instance has been ready), `failed`, `never-healthy`
+/// (replaced before an instance was ready) or `pending`, and `-` if it is unknown. JSON also has the specification, and
+/// for a rollback `like` (the revision that it restores) and `reason`.
 #[derive(Args, Debug)]
 #[command(after_long_help = "Example:\n  narun service history web")]
 pub(crate) struct History {
@@ -138,8 +139,8 @@ pub(crate) struct Restore {
 pub(crate) struct RollBack {
     /// Name of the service
     service: String,
-    /// Revision to roll back to, from `narun service history` [default: the newest earlier one that differs, preferring
-    /// one that has run]
+    /// Revision to roll back to, from `narun service history` [default: the newest earlier one that differs and has
+    /// been healthy]
     revision: Option<u32>,
     #[command(flatten)]
     wait: WaitArgs,
@@ -340,7 +341,7 @@ async fn finish(
     wait: WaitArgs,
     done: &str,
 ) -> Result<(), Failure> {
-    let arrived = wait.arrived(connection, client, &revised.service, revised.revision).await?;
+    let arrived = wait.arrived(connection, client, revised).await?;
     let Revised { service, revision, changed, .. } = revised;
     let value = json!({
         "service": service,

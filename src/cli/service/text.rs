@@ -271,9 +271,11 @@ pub(crate) fn history(revisions: &[Revision]) -> String {
             words::seconds(&revision.at),
             revision.author.clone(),
             if revision.released { "discarded".to_owned() } else { images.collect::<Vec<_>>().join(",") },
+            revision.health.as_ref().map(ToString::to_string).unwrap_or_default(),
         ]
     };
-    let table = table(["REVISION", "STATUS", "CAUSE", "TAG", "AT", "AUTHOR", "IMAGES"], revisions.iter().map(row));
+    let table =
+        table(["REVISION", "STATUS", "CAUSE", "TAG", "AT", "AUTHOR", "IMAGES", "HEALTH"], revisions.iter().map(row));
     revisions.iter().filter_map(rollback).fold(table, |text, line| text + &line + "\n")
 }
 
@@ -415,12 +417,13 @@ Orphaned Instances
         let mut lost = web().revision;
         lost.revision = 1;
         lost.status = "superseded".into();
+        lost.health = Some("never-healthy".into());
         assert_eq!(
             history(&[web().revision, lost]),
             "\
-REVISION  STATUS      CAUSE   TAG  AT                    AUTHOR  IMAGES
-2         current     deploy  v1   2026-11-21T10:30:00Z  n1      linux/amd64
-1         superseded  deploy  v1   2026-11-21T10:30:00Z  n1      linux/amd64
+REVISION  STATUS      CAUSE   TAG  AT                    AUTHOR  IMAGES       HEALTH
+2         current     deploy  v1   2026-11-21T10:30:00Z  n1      linux/amd64  healthy
+1         superseded  deploy  v1   2026-11-21T10:30:00Z  n1      linux/amd64  never-healthy
 "
         );
     }

@@ -22,7 +22,7 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
-use states::{DrainState, InstanceState, NodeStatus, RevisionStatus, ServiceMode, WaitOutcome};
+use states::{DrainState, InstanceState, NodeStatus, RevisionHealth, RevisionStatus, ServiceMode, WaitOutcome};
 
 /// The API version, as it appears in paths.
 pub const API_VERSION: u32 = 1;
@@ -140,7 +140,8 @@ pub struct ServiceCount {
     pub desired: u32,
     /// Number of desired instances that are running.
     pub running: u32,
-    /// Number of desired instances that are ready at the current revision.
+    /// Number of desired instances that are ready. During an update, this includes instances of earlier revisions,
+    /// which serve until they are replaced.
     pub ready: u32,
 }
 
@@ -411,6 +412,10 @@ pub struct Revision {
     /// For a rollback, the number of the revision that it restores.
     #[serde(default)]
     pub like: Option<u32>,
+    /// `healthy` (an instance has been ready), `failed`, `never-healthy` (replaced before an instance was ready) or
+    /// `pending` (current, and not ready yet). Null for a schedule, and if it is unknown.
+    #[serde(default)]
+    pub health: Option<RevisionHealth>,
 }
 
 /// A reference from a revision to a binary.
@@ -671,6 +676,29 @@ pub struct Deploy {
     /// Store the revision, but start nothing until `POST /v1/services/{name}/start`.
     #[serde(default)]
     pub stopped: bool,
+    /// Refuse the deploy if a service or schedule with this name exists.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub create: bool,
+    /// Which settings the user specified, if `spec` was generated and contains defaults. Without this key, the fields
+    /// in `spec` count as specified.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub given: Option<Given>,
+}
+
+/// The settings that a deploy specifies. An existing service may keep the others.
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Serialize, Deserialize, Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[serde(default, deny_unknown_fields)]
+pub struct Given {
+    /// The nodes.
+    pub nodes: bool,
+    /// The number of instances.
+    pub replicas: bool,
+    /// Whether it is a service or a schedule.
+    pub mode: bool,
+    /// The specification is complete, like a file: only a scaled service keeps its count and nodes. Otherwise every
+    /// service keeps the settings that are not specified.
+    pub complete: bool,
 }
 
 fn one() -> u32 {
@@ -688,11 +716,20 @@ pub struct Revised {
     pub service: String,
     /// The number of the current revision.
     pub revision: u32,
+    /// The revision's ID, `<n>-<hash8>`. Concurrent revisions can have the same number. Absent for a dry run.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub id: Option<String>,
     /// False if nothing changed.
     pub changed: bool,
     /// For a dry run, why the target nodes could not start the service.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub obstacles: Vec<Obstacle>,
+    /// For a dry run, the specification that would be stored, in YAML, including inherited settings.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub spec: Option<String>,
+    /// For a dry run, inherited or overridden settings that the user might not expect.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub notes: Vec<String>,
 }
 
 /// Why a node could not start a specification.
@@ -761,6 +798,8 @@ pub struct Scale {
 pub struct WaitFor {
     /// The revision number that the deploy returned.
     pub revision: u32,
+    /// The ID that the deploy returned. It distinguishes concurrent revisions with the same number.
+    pub id: Option<String>,
     /// How long to wait, in milliseconds.
     pub timeout_ms: u64,
 }

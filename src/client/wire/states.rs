@@ -114,6 +114,19 @@ words! {
 }
 
 words! {
+    RevisionHealth {
+        /// Current, and no instance has been ready yet.
+        Pending = "pending",
+        /// At least one instance has been ready.
+        Healthy = "healthy",
+        /// Replaced before any instance was ready.
+        NeverHealthy = "never-healthy",
+        /// Rolled back automatically, could not start, or kept failing.
+        Failed = "failed",
+    }
+}
+
+words! {
     InstanceState {
         Pending = "pending",
         Fetching = "fetching",

@@ -44,6 +44,12 @@ mod switch {
         PlansNotResealed,
         /// The data of a deleted volume is removed immediately.
         DeletedVolumeWiped,
+        /// The lease holder runs the `preDeploy` command of its current revision for every request.
+        PreDeployForAnyRequest,
+        /// Under `start-first`, a ready instance is stopped first if its predecessor has not exited yet.
+        HandoverNotAwaited,
+        /// A rollback treats every revision as healthy.
+        RollbackIgnoresHealth,
     }
 
     pub(crate) fn is_on(bug: Bug) -> bool {

@@ -47,6 +47,10 @@ pub enum Feature {
     VolumeUndelete,
     /// A node confirms that it has the catalog of a member that is leaving.
     CatalogHandover,
+    /// A node stores the winner of two concurrent values of a secret under a new version.
+    SecretConflicts,
+    /// The keys `given` and `create` of a deploy request.
+    DeployRules,
     /// A specification field, with the version that the field table gives for it.
     SpecField(Version),
 }
@@ -67,7 +71,8 @@ impl Feature {
             Self::Jobs => (0, 8),
             Self::Workflows => (0, 11),
             Self::ReleasedRevisions => (0, 12),
-            Self::UpgradedLedger | Self::HoldingsInParts | Self::VolumeUndelete | Self::CatalogHandover => (0, 13),
+            Self::UpgradedLedger | Self::HoldingsInParts | Self::VolumeUndelete | Self::CatalogHandover
+            | Self::SecretConflicts | Self::DeployRules => (0, 13),
             Self::SpecField(since) => since,
         }
     }

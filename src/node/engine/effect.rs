@@ -19,6 +19,7 @@ use narun_ledger::job::NewJob;
 use narun_ledger::leader::Wants;
 use narun_ledger::question::Question;
 use narun_ledger::voters::Candidate;
+use narun_spec::ServiceSpec;
 
 use crate::blobs::references::{Reference, Referred};
 use crate::impact::Consequence;
@@ -159,6 +160,10 @@ pub enum Response {
         changed: bool,
         /// Why the nodes that would run the revision could not start it.
         obstacles: Vec<Obstacle>,
+        /// The specification that would be stored, including inherited settings.
+        spec: Box<ServiceSpec>,
+        /// Inherited or overridden settings that the user might not expect.
+        notes: Vec<String>,
     },
     /// The job is valid. Holds what to submit to the ledger.
     JobPrepared(Box<NewJob>),

@@ -24,6 +24,7 @@ use narun_ledger::run::Overlap;
 use narun_ledger::time::Slot;
 use narun_ledger::workflow_run::WorkflowRun;
 use narun_spec::ServiceSpec;
+use narun_spec::inherit::Given;
 
 use crate::blobs::references::Release;
 use crate::impact::Operation;
@@ -106,6 +107,8 @@ pub enum SecretEvent {
     /// The secret is encrypted.
     Sealed {
         name: SecretName,
+        /// The ID of the request.
+        id: u64,
         /// Version of the value.
         version: u32,
         /// The nodes that can decrypt it.
@@ -200,7 +203,7 @@ pub enum Request {
     /// Roll a service back to an earlier revision.
     RollBack {
         service: ServiceName,
-        /// The revision to roll back to. Defaults to the newest one that ran something different.
+        /// The revision to roll back to. Defaults to the newest healthy one that ran something different.
         revision: Option<u32>,
     },
     /// Delete volumes. Their nodes keep the data for a day.
@@ -440,6 +443,16 @@ pub struct Deploy {
     pub files: Vec<NewFile>,
     /// Start nothing.
     pub stopped: bool,
+    pub rules: DeployRules,
+}
+
+/// How a deploy treats an existing service of the same name. By default, the specification replaces it as written.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct DeployRules {
+    /// The settings that the user specified. The others may be inherited from the existing service.
+    pub given: Option<Given>,
+    /// Refuse the deploy if the name is taken.
+    pub must_be_new: bool,
 }
 
 /// Selects all or some of a service's volumes.

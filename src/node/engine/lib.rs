@@ -61,7 +61,7 @@ use std::time::Duration;
 use rand_chacha::ChaCha8Rng;
 
 use narun_core::capacity::Capacity;
-use narun_core::ids::{BlobHash, NodeKey, NodeName, ServiceName};
+use narun_core::ids::{BlobHash, NodeKey, NodeName, SecretName, ServiceName};
 use narun_core::platform::Platform;
 use narun_core::time::{Mono, Now, Wall};
 use narun_crdt::admission::{Founding, Peer, Signatures, Welcome};
@@ -172,10 +172,14 @@ struct Dirty {
     instances: bool,
     /// Which node holds which blob.
     holders: BTreeSet<HashPart>,
-    /// The view of shared files and secrets.
+    /// The view of shared files.
     files: bool,
     /// Which nodes must be able to decrypt which secret.
     secrets: bool,
+    /// Which nodes must be able to decrypt these secrets.
+    secret_readers: BTreeSet<SecretName>,
+    /// The view's rows for these secrets.
+    secret_rows: BTreeSet<SecretName>,
     /// The view of tickets and tokens.
     tickets: bool,
     /// The audit log.
@@ -345,6 +349,7 @@ impl Engine {
             self.runs.next_deadline().filter(|_| self.may_ask_ledger()),
             self.singletons_deadline(),
             self.pre_deploys.next_deadline(),
+            self.pre_deploys.permits.next_deadline(now).filter(|_| self.may_ask_ledger()),
             self.handover.next_deadline(),
             self.starts.next_deadline(now),
             Some(self.checkup.next_deadline()),

@@ -16,6 +16,7 @@ use narun_crdt::roster::{Facts, InstanceReport, PendingRevision, State};
 
 use crate::Engine;
 use crate::compat::Feature;
+use crate::services::outcomes::Outcomes;
 use crate::services::placement::Assignment;
 use crate::services::{Rev, Service};
 use crate::view::{
@@ -129,7 +130,8 @@ impl Engine {
         let some_files = std::mem::take(&mut dirty.files) || all;
         let some_tickets = std::mem::take(&mut dirty.tickets) || all;
         let some_audit_entries = std::mem::take(&mut dirty.audit_entries) || all;
-        let some_problems = std::mem::take(&mut dirty.problems);
+        let secret_rows = std::mem::take(&mut dirty.secret_rows);
+        let some_problems = std::mem::take(&mut dirty.problems) || !secret_rows.is_empty();
         if !(some_nodes || some_holders || some_files || some_tickets || some_audit_entries || some_problems) {
             return false;
         }
@@ -143,8 +145,12 @@ impl Engine {
         }
         if some_files {
             view.files = Arc::new(self.files.views());
-            view.secrets = Arc::new(self.secret_views());
             view.workflows = Arc::new(self.workflow_views());
+        }
+        if all {
+            view.secrets = Arc::new(self.secret_views());
+        } else {
+            self.renew_secret_views(&mut view.secrets, &secret_rows);
         }
         if some_files || some_instances {
             view.volumes = Arc::new(self.volume_views());
@@ -278,10 +284,11 @@ impl Engine {
             let why = node.is_none().then(|| self.obstacles(service, None));
             WantedView { node, desired, why }
         };
+        let outcomes = self.outcomes(service);
         ServiceView {
             name: service.name.clone(),
-            current: revision_view(&service.current),
-            history: service.history.iter().map(revision_view).collect(),
+            current: revision_view(&service.current, &outcomes),
+            history: service.history.iter().map(|rev| revision_view(rev, &outcomes)).collect(),
             wanted: desired.into_iter().map(wanted).collect(),
         }
     }
@@ -561,7 +568,7 @@ fn zones_told(nodes: &[Arc<NodeView>], host: Option<&str>) -> Vec<(NodeName, Str
     told.collect()
 }
 
-fn revision_view(rev: &Rev) -> RevisionView {
+fn revision_view(rev: &Rev, outcomes: &Outcomes<'_>) -> RevisionView {
     RevisionView {
         number: rev.revision.number,
         id: rev.id.to_string(),
@@ -576,6 +583,9 @@ fn revision_view(rev: &Rev) -> RevisionView {
         like: rev.revision.like,
         origin: rev.revision.origin,
         status: rev.status,
+        launch_hash: rev.launch_hash,
+        health: outcomes.health(rev),
+        was_complete: outcomes.was_complete(rev),
     }
 }
 

@@ -9,13 +9,12 @@ use narun_core::time::Mono;
 use narun_crdt::admission::ADDRESSES_MAX;
 use narun_crdt::catalog::{DocKey, Entry};
 use narun_crdt::document::RevisionId;
-use narun_crdt::revision::{DESIRED_LEN_MAX, Revision};
-use narun_crdt::roster::{InstanceReport, State};
+use narun_crdt::revision::{DESIRED_LEN_MAX, Observed, Revision};
 use narun_crdt::shared_file::Pinned;
 use narun_crdt::ticket::Ticket;
 use narun_ledger::question::Question;
 use narun_ledger::survey::{Survey, SurveyScope};
-use narun_spec::{NamedPlace, Place, Placement, REPLICAS_MAX, RunMode, ServiceSpec};
+use narun_spec::{NamedPlace, Place, Placement, REPLICAS_MAX, RunMode, ServiceSpec, inherit};
 
 use crate::Engine;
 use crate::cluster::addresses::to_dial;
@@ -28,22 +27,15 @@ use crate::input::{Deploy, NewFile, Request};
 use crate::ledger_calls::Call;
 use crate::out::Out;
 use crate::services::Service;
+use crate::services::dry_runs::Preview;
 use crate::services::eligibility::held_against;
+use crate::services::outcomes::is_given_up;
 use crate::services::programs::{self, PATH_LEN_MAX, PROGRAMS_MAX};
 
 /// The maximum number of services in a cluster.
 pub(crate) const SERVICES_MAX: usize = 10_000;
 
 pub(crate) type Answer = Result<Response, Refusal>;
-
-/// Whether an instance is in a crash loop, or has failed and its policy allows no retry.
-fn is_given_up(one: &InstanceReport) -> bool {
-    match one.state() {
-        State::CrashLoop => true,
-        State::Finished => !one.ready,
-        _ => false,
-    }
-}
 
 impl Engine {
     pub(crate) fn apply_request(&mut self, id: u64, request: Request, out: &mut Out) {
@@ -161,11 +153,19 @@ impl Engine {
 
     /// Returns `None` if the response is deferred until enough nodes have the revision.
     fn deploy(&mut self, id: u64, deploy: Deploy, out: &mut Out) -> Option<Answer> {
-        let Deploy { mut spec, images, acks, acks_timeout, dry_run, first_lines, files: new, stopped } = deploy;
+        let Deploy { mut spec, images, acks, acks_timeout, dry_run, first_lines, files: new, stopped, rules } = deploy;
         if matches!(spec.mode, RunMode::Job(_)) {
             let text = format!("`{}` is a job: jobs are submitted, not deployed", spec.name);
             return Some(Err(Refusal::new(RefusalCode::Invalid, text).hint("use `narun job submit --config FILE`")));
         }
+        let is_taken = self.services.get(&spec.name).is_some() || self.services.unreadable().contains(&spec.name);
+        if rules.must_be_new && is_taken {
+            return Some(Err(name_is_taken(&spec.name)));
+        }
+        let notes = match (rules.given, self.services.get(&spec.name)) {
+            (Some(given), Some(service)) => inherit::inherit(&mut spec, given, &service.inheritable()),
+            _ => Vec::new(),
+        };
         let files = match self.check_deploy(&mut spec, &images, &new, acks, dry_run) {
             Ok(files) => files,
             Err(refusal) => return Some(Err(refusal)),
@@ -195,7 +195,7 @@ impl Engine {
         if dry_run {
             let number = known.map_or(0, |known| known.current.revision.number) + u32::from(same.is_none());
             let (revision, changed) = (Revision { number, ..self.revision(&spec, draft, None) }, same.is_none());
-            self.try_out(id, revision, changed, first_lines, out);
+            self.try_out(id, revision, Preview { changed, spec: Box::new(spec), notes }, first_lines, out);
             return None;
         }
         // Users redeploy an unchanged service after fixing the cause of its failure.
@@ -527,7 +527,13 @@ impl Engine {
         let key = DocKey::service(&spec.name);
         // A service that is recreated after a deletion has no parent revision, so its slots count from now.
         let alive = self.catalog.get(&key).filter(|entry| entry.content().deleted_at.is_none());
-        let revision = self.revision(spec, draft, alive.and_then(|entry| entry.content().current));
+        let parent = alive.and_then(|entry| entry.content().current);
+        let observed = self.services.get(&spec.name).map(|service| Observed {
+            outcomes: self.new_outcomes(service),
+            pre_deployed: self.newly_pre_deployed(service, draft.like),
+            is_scaled: inherit::stays_scaled(spec, &service.inheritable()),
+        });
+        let revision = Revision { observed, ..self.revision(spec, draft, parent) };
         let (id, delta) =
             self.catalog.put_revision(&key, self.actor(), |number| Revision { number, ..revision }.encode());
         self.document_changed(&key, out);
@@ -554,6 +560,7 @@ impl Engine {
             like: draft.like,
             reloads: draft.reloads,
             origin: draft.origin.unwrap_or_else(|| self.origin_of(&spec.name)),
+            observed: None,
         }
     }
 
@@ -642,6 +649,11 @@ fn same_images(one: &[Image], other: &[Image]) -> bool {
 
 pub(crate) fn unchanged(service: &Service) -> Response {
     Response::Revised { revision: service.current.revision.number, changed: false }
+}
+
+fn name_is_taken(name: &ServiceName) -> Refusal {
+    Refusal::new(RefusalCode::Conflict, format!("a service or schedule named `{name}` already exists"))
+        .hint(format!("choose another name, or delete it first with `narun service delete {name}`"))
 }
 
 fn no_such_service(name: &ServiceName) -> Refusal {

@@ -202,7 +202,8 @@ impl Engine {
                 self.settle_assignments(name);
                 self.settle_demand(name);
                 // Other nodes may now have to run the service and read its secrets.
-                self.dirty.secrets |= self.services.get(name).is_some_and(|service| service.current.spec.has_secrets());
+                let secrets = self.services.get(name).into_iter().flat_map(|service| service.current.spec.secrets());
+                self.dirty.secret_readers.extend(secrets.cloned());
             }
             if self.dirty.has_blobs() {
                 self.settle_copies(out);
@@ -336,7 +337,7 @@ impl Engine {
         let empty = Vec::new();
         let (cluster, secrets, pre_deploys) = (&self.cluster, &self.secrets, &self.pre_deploys);
         let resources = LocalResources { copies: &self.copies, programs: &self.programs, secrets };
-        let lingering = self.lingering(name);
+        let lingering = &self.lingering(name) | &self.last_ready(name);
         let around = SettleContext {
             now: self.now,
             me: self.me,

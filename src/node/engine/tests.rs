@@ -155,6 +155,7 @@ impl Node {
             first_lines: BTreeMap::new(),
             files: vec![],
             stopped: false,
+            rules: Default::default(),
         })))
     }
 
@@ -299,6 +300,7 @@ fn bad_deploys_change_nothing() {
             first_lines: BTreeMap::new(),
             files: vec![],
             stopped: false,
+            rules: Default::default(),
         }))
     };
     for (images, acks, word) in [
@@ -475,6 +477,7 @@ fn acknowledgements_are_counted_and_missing_ones_are_told() {
             first_lines: BTreeMap::new(),
             files: vec![],
             stopped: false,
+            rules: Default::default(),
         }))
     };
     let reply = |node: &Node, id| {

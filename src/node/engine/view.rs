@@ -34,7 +34,7 @@ pub struct View {
     /// All shared files, by name.
     pub files: Arc<Vec<FileView>>,
     /// All secrets, by name.
-    pub secrets: Arc<Vec<SecretView>>,
+    pub secrets: Arc<Vec<Arc<SecretView>>>,
     /// All volumes, by instance, name and node.
     pub volumes: Arc<Vec<VolumeView>>,
     /// Where the blobs of images and shared files are stored.
@@ -228,6 +228,19 @@ pub enum RevisionStatus {
     Superseded,
 }
 
+/// Whether a revision of a service has worked.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum RevisionHealth {
+    /// The revision is current, and no instance has been ready yet.
+    Pending,
+    /// At least one instance has been ready.
+    Healthy,
+    /// The revision was replaced before any instance was ready.
+    NeverHealthy,
+    /// The revision was rolled back automatically, could not start, or kept failing.
+    Failed,
+}
+
 /// One revision of a service.
 #[derive(Clone, PartialEq, Debug)]
 pub struct RevisionView {
@@ -254,6 +267,12 @@ pub struct RevisionView {
     /// The revision that recreated the service after a deletion, or 0.
     pub origin: u32,
     pub status: RevisionStatus,
+    /// Equal for revisions that the same instances satisfy.
+    pub launch_hash: BlobHash,
+    /// `None` for a schedule, and if nothing is known.
+    pub health: Option<RevisionHealth>,
+    /// Whether all desired instances were ready when the revision was replaced.
+    pub was_complete: bool,
 }
 
 /// The states of an instance.
@@ -359,7 +378,7 @@ pub struct FileView {
 }
 
 /// A secret without its value.
-#[derive(Clone, PartialEq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub struct SecretView {
     pub name: SecretName,
     /// Version of the value, from 1.

@@ -34,6 +34,7 @@ fn deploy(len: usize, acks: u32) -> Request {
         first_lines,
         files: vec![],
         stopped: false,
+        rules: Default::default(),
     }))
 }
 

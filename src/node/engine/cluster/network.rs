@@ -338,8 +338,9 @@ impl Engine {
                 self.dirty.mark_blobs(changed);
             }
             About::Service(name) => {
+                // The row shows the health of the revisions.
+                self.dirty.rows.insert(name.clone());
                 self.dirty.services.insert(name);
-                self.dirty.instances = true;
             }
             About::Volumes(services) => {
                 self.dirty.services.extend(services);

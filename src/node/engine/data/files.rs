@@ -456,4 +456,19 @@ mod tests {
         assert_eq!(fetched, [1]);
         assert_eq!(b.engine.view().files.len(), 1);
     }
+
+    #[test]
+    fn instances_converge_on_the_winner_of_two_contents() {
+        let (mut a, mut b) = two_nodes();
+        add(&mut a, "conf", 1).unwrap();
+        a.deploy(&FOLLOWING.replace("tag: v1", "tag: v1, nodes: [{name: n1}]")).unwrap();
+        crate::tests::exchange(&mut a, &mut b);
+        add(&mut a, "conf", 2).unwrap();
+        assert_eq!(given(&mut a).last().unwrap(), "02");
+        add(&mut b, "conf", 3).unwrap();
+        crate::tests::exchange(&mut a, &mut b);
+        assert_eq!(a.engine.view().files[0].content.hash, BlobHash([3; 32]));
+        a.input(Input::Blob(BlobEvent::Stored(BlobHash([3; 32]), 10)));
+        assert_eq!(given(&mut a), ["03"]);
+    }
 }

@@ -2,14 +2,20 @@
 //!
 //! The node that receives a secret and two others store it, so that it is not lost before a service uses it. The nodes
 //! that run such a service can read it too. Every node computes this set of readers. If a reader cannot decrypt the
-//! secret yet, the first node that can re-encrypts it for all of them.
+//! secret yet, the first node that can re-encrypts it for all of them. That node also gives the winner of two
+//! concurrent values a new version, so that instances with the other value see a change.
+
+#[cfg(test)]
+mod conflict_tests;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use narun_core::ids::{NodeKey, SecretName, ServiceName};
 use narun_core::plan::GivenSecret;
 use narun_core::reason::Reason;
 use narun_core::refusal::{Refusal, RefusalCode};
+use narun_core::time::Wall;
 use narun_crdt::catalog::DocKey;
 use narun_crdt::document::Content as Document;
 use narun_crdt::secret::{Reader, Sealing, Secret};
@@ -38,8 +44,22 @@ pub(crate) struct Secrets {
     /// This node and its current key.
     me: Reader,
     of: BTreeMap<SecretName, Secret>,
-    /// Encryptions in progress: version, sealing and readers.
-    sealing: BTreeMap<SecretName, (u32, u32, Vec<Reader>)>,
+    /// The secrets whose current value shares its version with another value.
+    conflicts: BTreeSet<SecretName>,
+    /// Encryptions in progress, with their IDs.
+    sealing: BTreeMap<SecretName, (u64, SealingJob)>,
+    /// The number of encryptions requested so far.
+    sealings: u64,
+}
+
+/// What an encryption reads and produces.
+#[derive(PartialEq, Eq, Debug)]
+struct SealingJob {
+    version: u32,
+    value_id: (Wall, NodeKey),
+    new_version: u32,
+    sealing: u32,
+    readers: Vec<Reader>,
 }
 
 /// The nodes that could be readers of secrets.
@@ -54,15 +74,25 @@ struct Audience {
 
 impl Secrets {
     pub(crate) fn new(me: Reader) -> Self {
-        Self { me, of: BTreeMap::new(), sealing: BTreeMap::new() }
+        Self { me, of: BTreeMap::new(), conflicts: BTreeSet::new(), sealing: BTreeMap::new(), sealings: 0 }
     }
 
-    /// Updates a secret from its document.
-    fn update(&mut self, name: &SecretName, document: Option<&Document>) {
-        match document.and_then(Secret::of) {
+    /// Updates a secret from its document. Returns false if the change cannot affect services, like a re-encryption.
+    fn update(&mut self, name: &SecretName, document: Option<&Document>) -> bool {
+        let new = document.and_then(Secret::of);
+        match new.as_ref().zip(document).is_some_and(|(secret, document)| secret.has_conflict(document)) {
+            true => self.conflicts.insert(name.clone()),
+            false => self.conflicts.remove(name),
+        };
+        let relevant = |secret: &Secret| {
+            (secret.version, secret.readers.contains(&self.me), secret.services.clone(), secret.nodes.clone())
+        };
+        let affects_services = self.of.get(name).map(relevant) != new.as_ref().map(relevant);
+        match new {
             Some(secret) => drop(self.of.insert(name.clone(), secret)),
             None => drop(self.of.remove(name)),
         }
+        affects_services
     }
 
     /// All secrets, by name.
@@ -132,7 +162,8 @@ impl Engine {
         self.check_users(new)?;
         let before = self.secrets.of.get(&new.name);
         let present = before.map_or(&[][..], |secret| &secret.readers);
-        let readers = self.readers(&self.audience(), &new.name, (&self.me, &BTreeSet::new()), &nodes, present);
+        let audience = self.audience(|name| *name == new.name);
+        let readers = self.readers(&audience, &new.name, (&self.me, &BTreeSet::new()), &nodes, present);
         if readers.is_empty() {
             let refusal = |text| Err(Refusal::new(RefusalCode::Unavailable, text));
             return match nodes.iter().any(|node| self.cluster.is_member(node)) {
@@ -219,6 +250,7 @@ impl Engine {
             known_to,
             settings_at: self.now.wall,
             asked_by: BTreeSet::new(),
+            resolves_conflicts: true,
         };
         self.write_secret(&new.name, secret, out);
         Ok(Response::SecretStored { version })
@@ -284,8 +316,10 @@ impl Engine {
     }
 
     fn next_version(&self, name: &SecretName) -> u32 {
-        let document = self.catalog.get(&DocKey::secret(name));
-        document.map_or(0, |entry| Secret::last_version(entry.content())) + 1
+        let key = DocKey::secret(name);
+        let last = self.catalog.get(&key).map(|entry| Secret::last_version(entry.content()));
+        // An instance may still run with a value of a purged secret. No version exceeds its revision's number.
+        last.or_else(|| self.catalog.last_forgotten(&key)).unwrap_or(0) + 1
     }
 
     /// The nodes that the secret is limited to: those of the request, else the previous ones.
@@ -332,17 +366,19 @@ impl Engine {
     /// Handles a change of a secret's document.
     pub(crate) fn secret_changed(&mut self, name: &SecretName) {
         let entry = self.catalog.get(&DocKey::secret(name));
-        self.secrets.update(name, entry.map(|entry| entry.content()));
-        // These services may be waiting for the secret, or restart when it changes.
-        let users: Vec<ServiceName> = self.users_of_secret(name).map(|service| service.name.clone()).collect();
-        for user in users {
-            self.service_changed(&user);
+        if self.secrets.update(name, entry.map(|entry| entry.content())) {
+            // These services may be waiting for the secret, or restart when it changes.
+            let users: Vec<ServiceName> = self.users_of_secret(name).map(|service| service.name.clone()).collect();
+            for user in users {
+                self.service_changed(&user);
+            }
         }
-        self.dirty.secrets = true;
-        self.dirty.files = true;
+        self.dirty.secret_readers.insert(name.clone());
+        self.dirty.secret_rows.insert(name.clone());
     }
 
-    fn audience(&self) -> Audience {
+    /// The possible readers of the secrets that `is_relevant` selects.
+    fn audience(&self, is_relevant: impl Fn(&SecretName) -> bool) -> Audience {
         let reader = |node: &NodeKey| {
             let recipient = self.known.facts(node)?.recipient.clone()?;
             Some((Reader::new(*node, &recipient), recipient))
@@ -351,7 +387,8 @@ impl Engine {
         let able: BTreeMap<_, _> = members.filter_map(|(node, _)| Some((*node, reader(node)?))).collect();
         let mut users: BTreeMap<SecretName, BTreeSet<NodeKey>> = BTreeMap::new();
         for service in self.services.iter() {
-            let names = service.current.spec.secrets();
+            let mut names = service.current.spec.secrets();
+            names.retain(|name| is_relevant(name));
             if names.is_empty() {
                 continue;
             }
@@ -408,17 +445,25 @@ impl Engine {
 
     /// Starts new encryptions for secrets that some reader cannot decrypt yet, if this node is the one to do it.
     pub(crate) fn settle_secrets(&mut self, out: &mut Out) {
-        if !self.caught_up || !std::mem::take(&mut self.dirty.secrets) {
+        if !self.caught_up {
             return;
         }
-        let audience = self.audience();
+        let mut names = std::mem::take(&mut self.dirty.secret_readers);
+        if std::mem::take(&mut self.dirty.secrets) {
+            names.extend(self.secrets.of.keys().cloned());
+        }
+        if names.is_empty() {
+            return;
+        }
+        let audience = self.audience(|name| names.contains(name));
         let mut to_seal = Vec::new();
-        for (name, secret) in &self.secrets.of {
+        for (name, secret) in names.iter().filter_map(|name| self.secrets.of.get_key_value(name)) {
             let mut wanted =
                 self.readers(&audience, name, (&secret.author, &secret.asked_by), &secret.nodes, &secret.readers);
             let is_old = secret.sealing < secret.sealings_asked;
             let is_missing = wanted.iter().any(|(reader, _)| !secret.readers.contains(reader));
-            if !is_old && !is_missing {
+            let resolver = self.resolver_of(name, secret);
+            if !is_old && !is_missing && resolver.is_none() {
                 continue;
             }
             if !is_old && secret.nodes.is_empty() {
@@ -433,22 +478,38 @@ impl Engine {
                 wanted.extend(still);
                 wanted.sort_unstable();
             }
-            if self.sealer_of(name, secret) == Some(self.me) && !wanted.is_empty() {
-                to_seal.push((name.clone(), secret.version, secret.sealings_asked, wanted));
+            let sealer = resolver.or_else(|| self.sealer_of(name, secret, |_| true));
+            if sealer == Some(self.me) && !wanted.is_empty() {
+                let job = SealingJob {
+                    version: secret.version,
+                    value_id: secret.value_id(),
+                    new_version: secret.version.saturating_add(u32::from(resolver.is_some())),
+                    sealing: secret.sealings_asked,
+                    readers: wanted.iter().map(|(reader, _)| *reader).collect(),
+                };
+                to_seal.push((name.clone(), job, wanted));
             }
         }
-        for (name, version, sealing, readers) in to_seal {
-            let job = (version, sealing, readers.iter().map(|(reader, _)| *reader).collect());
-            if self.secrets.sealing.get(&name) != Some(&job) {
+        for (name, job, readers) in to_seal {
+            if self.secrets.sealing.get(&name).is_none_or(|(_, open)| *open != job) {
+                self.secrets.sealings += 1;
+                let (id, version, new_version) = (self.secrets.sealings, job.version, job.new_version);
                 let sealed = self.secrets.of[&name].sealed.clone();
-                self.secrets.sealing.insert(name.clone(), job);
-                out.act(Effect::Seal(Box::new(Sealing { name, version, sealed, readers })));
+                self.secrets.sealing.insert(name.clone(), (id, job));
+                out.act(Effect::Seal(Box::new(Sealing { name, id, version, new_version, sealed, readers })));
             }
         }
     }
 
-    /// The node that re-encrypts a secret: the first live node that can decrypt it.
-    fn sealer_of(&self, name: &SecretName, secret: &Secret) -> Option<NodeKey> {
+    /// The node that stores a secret's value under a new version, if the value is in a conflict.
+    fn resolver_of(&self, name: &SecretName, secret: &Secret) -> Option<NodeKey> {
+        let is_able =
+            |node: &NodeKey| self.known.facts(node).is_some_and(|facts| Feature::SecretConflicts.is_in(&facts.version));
+        self.secrets.conflicts.contains(name).then(|| self.sealer_of(name, secret, is_able))?
+    }
+
+    /// The node that re-encrypts a secret: the first live node that can decrypt it, among those that `is_able` selects.
+    fn sealer_of(&self, name: &SecretName, secret: &Secret, is_able: impl Fn(&NodeKey) -> bool) -> Option<NodeKey> {
         let now = self.now.mono;
         let has_key = |reader: &&Reader| match reader.node == self.me {
             true => **reader == self.secrets.me,
@@ -460,23 +521,23 @@ impl Engine {
                     && self.cluster.availability(now, &reader.node) == Availability::Good
             }
         };
-        let able = secret.readers.iter().filter(has_key);
+        let able = secret.readers.iter().filter(has_key).filter(|reader| is_able(&reader.node));
         able.min_by_key(|reader| score(name, &reader.node)).map(|reader| reader.node)
     }
 
     pub(crate) fn apply_secret(&mut self, event: SecretEvent, out: &mut Out) {
         match event {
-            SecretEvent::Sealed { name, version, readers, sealed } => {
+            SecretEvent::Sealed { name, id, version, readers, sealed } => {
                 // Ignored if a newer encryption has been started since.
-                let job = self.secrets.sealing.get(&name).filter(|job| job.0 == version && job.2 == readers);
-                let Some((_, sealing, _)) = job.cloned() else { return };
-                self.secrets.sealing.remove(&name);
-                let Some(secret) = self.secrets.of.get(&name).filter(|secret| secret.version == version) else {
+                if self.secrets.sealing.get(&name).is_none_or(|(open, _)| *open != id) {
                     return;
-                };
+                }
+                let Some((_, job)) = self.secrets.sealing.remove(&name) else { return };
+                let is_same = |secret: &&Secret| (secret.version, secret.value_id()) == (job.version, job.value_id);
+                let Some(secret) = self.secrets.of.get(&name).filter(is_same) else { return };
                 let known_to =
                     secret.known_to.iter().copied().chain(readers.iter().map(|reader| reader.node)).collect();
-                let secret = Secret { sealed, readers, sealing, known_to, ..secret.clone() };
+                let secret = Secret { version, sealed, readers, sealing: job.sealing, known_to, ..secret.clone() };
                 self.write_secret(&name, secret, out);
             }
             // Logged by the shell; retried when readers or value change.
@@ -484,13 +545,30 @@ impl Engine {
         }
     }
 
-    pub(crate) fn secret_views(&self) -> Vec<SecretView> {
+    pub(crate) fn secret_views(&self) -> Vec<Arc<SecretView>> {
+        self.secrets.of.iter().map(|(name, secret)| Arc::new(self.secret_view(name, secret))).collect()
+    }
+
+    /// Rebuilds only the named rows. A request changes one of up to ten thousand.
+    pub(crate) fn renew_secret_views(&self, rows: &mut Arc<Vec<Arc<SecretView>>>, names: &BTreeSet<SecretName>) {
+        for name in names {
+            let new = self.secrets.of.get(name).map(|secret| Arc::new(self.secret_view(name, secret)));
+            match (rows.binary_search_by(|row| row.name.cmp(name)), new) {
+                (Ok(place), Some(new)) => Arc::make_mut(rows)[place] = new,
+                (Ok(place), None) => drop(Arc::make_mut(rows).remove(place)),
+                (Err(place), Some(new)) => Arc::make_mut(rows).insert(place, new),
+                (Err(_), None) => {}
+            }
+        }
+    }
+
+    fn secret_view(&self, name: &SecretName, secret: &Secret) -> SecretView {
         let names = |nodes: &mut dyn Iterator<Item = &NodeKey>| {
             let mut names: Vec<_> = nodes.filter_map(|node| self.name_of(node).cloned()).collect();
             names.sort_unstable();
             names
         };
-        let view = |(name, secret): (&SecretName, &Secret)| SecretView {
+        SecretView {
             name: name.clone(),
             version: secret.version,
             description: secret.description.clone(),
@@ -501,8 +579,7 @@ impl Engine {
             readers: names(&mut secret.readers.iter().map(|reader| &reader.node)),
             known_to: names(&mut secret.known_to.iter()),
             sealing: secret.sealing,
-        };
-        self.secrets.of.iter().map(view).collect()
+        }
     }
 }
 
@@ -547,9 +624,9 @@ mod tests {
         });
         let readers =
             asked.iter().map(|one| one.readers.iter().map(|(reader, _)| reader.node.0[0]).collect()).collect();
-        for Sealing { name, version, sealed, readers } in asked {
+        for Sealing { name, id, new_version: version, sealed, readers, .. } in asked {
             let readers = readers.into_iter().map(|(reader, _)| reader).collect();
-            node.input(Input::Secret(SecretEvent::Sealed { name, version, readers, sealed }));
+            node.input(Input::Secret(SecretEvent::Sealed { name, id, version, readers, sealed }));
         }
         readers
     }

@@ -4,6 +4,9 @@ pub(crate) mod exec;
 pub(crate) mod launch;
 mod older_keepers;
 pub(crate) mod refreshes;
+#[cfg(test)]
+mod stall_tests;
+mod start_first;
 pub(crate) mod successors;
 #[cfg(test)]
 mod supervision_tests;
@@ -33,7 +36,7 @@ use crate::services::{Rev, Service};
 use launch::{Program, Start, program_for, stop_of};
 use refreshes::{Given, Refreshes};
 use successors::{Successors, Verdict};
-use supervisor::{Act, Desired, READY_AFTER, Supervisor, Target};
+use supervisor::{Act, Desired, Predecessor, READY_AFTER, Supervisor, Target};
 
 /// An instance whose successor is ready, or about to be.
 #[derive(Clone, Copy, Debug)]
@@ -333,7 +336,7 @@ impl Instances {
             if one.run() != Some(run) {
                 match kept.ended {
                     // An outgoing instance that keeps running until its successor is ready.
-                    None if reported.is_some_and(|one| one.run == Some(run) && one.ready) => {
+                    None if start_first::is_outgoing(&kept, one, reported) => {
                         let mut outgoing = Supervisor::adopt(&kept, now.mono, reported);
                         outgoing.has_ports(kept.plan.ports);
                         self.outgoing.entry(kept.plan.instance.service).or_default().insert(index, outgoing);
@@ -420,6 +423,9 @@ impl Instances {
         let mut assignments: BTreeMap<u32, usize> = mine.map(|(at, assignment)| (assignment.index, at)).collect();
         let mut here = self.here.remove(name).unwrap_or_default();
         let mut outgoing = self.outgoing.remove(name).unwrap_or_default();
+        for (_, exited) in outgoing.extract_if(.., |_, one| one.is_idle()) {
+            exited.run().map(|run| self.runs.remove(&run));
+        }
         let asked = service.map(|service| Asked::of(service, &here, around));
         match &asked {
             Some(asked) => {
@@ -434,18 +440,22 @@ impl Instances {
         for index in surplus.into_iter().rev().chain(seated) {
             let one = here.get_mut(&index).expect("settled instances are in the table");
             if let Some(asked) = &asked {
-                take_back(asked, one, outgoing.get_mut(&index));
+                start_first::take_back(asked, one, outgoing.get_mut(&index));
             }
             let id = InstanceId { service: name.clone(), index };
             if let Some(rev) = asked.as_ref().and_then(|asked| asked.satisfied_by(one.target().launch_hash)) {
                 one.stop_by(stop_of(rev));
+                one.expect_probes(rev.spec.health.is_some());
             }
             let choice = match (&asked, assignments.get(&index)) {
-                (Some(asked), Some(assignment)) => Some(self.choose(asked, &id, one, *assignment, around, rng, out)),
+                (Some(asked), Some(assignment)) => {
+                    let waits = start_first::must_wait(asked, one, outgoing.contains_key(&index));
+                    Some(self.choose(asked, &id, one, *assignment <= asked.replaceable && !waits, around, rng, out))
+                }
                 _ => None,
             };
             if let (Some(asked), Some(choice)) = (&asked, &choice)
-                && goes_on(asked, one, &choice.desired)
+                && start_first::goes_on(asked, one, &choice.desired)
                 && !outgoing.contains_key(&index)
             {
                 let successor = one.successor(choice.desired.target);
@@ -616,14 +626,15 @@ impl Instances {
 
     /// Chooses the revision that an instance should run. That is the current revision, unless it would replace a
     /// running or previously healthy instance with one that cannot start. In that case the old revision keeps running,
-    /// or is restarted, until the current one is available and has passed its check.
+    /// or is restarted, until the current one is available and has passed its check. A running instance is replaced
+    /// only if it `has_turn`.
     #[expect(clippy::too_many_arguments, reason = "all that is known, to one decision")]
     fn choose<'a>(
         &mut self,
         asked: &Asked<'a>,
         id: &InstanceId,
         one: &Supervisor,
-        assignment: usize,
+        has_turn: bool,
         around: &SettleContext<'_>,
         rng: &mut ChaCha8Rng,
         out: &mut Out,
@@ -654,7 +665,7 @@ impl Instances {
             hold(&mut self.successors, current.program.is_none() || around.has_failed, current.trouble.clone());
             return keep();
         }
-        if runs && assignment > asked.replaceable {
+        if runs && !has_turn {
             self.successors.forget(service, index);
             return keep();
         }
@@ -811,23 +822,6 @@ fn probe(
     }
 }
 
-/// Whether an instance should keep running until its replacement is ready.
-fn goes_on(asked: &Asked<'_>, one: &Supervisor, desired: &Desired) -> bool {
-    let is_replaced = desired.may_replace && desired.target.launch_hash != one.target().launch_hash;
-    asked.current.rev.spec.updates.start_first && is_replaced && one.is_ready()
-}
-
-/// After a rollback, the desired revision may still be running as the outgoing instance. If so, keeps it and retires
-/// its replacement.
-fn take_back(asked: &Asked<'_>, one: &mut Supervisor, outgoing: Option<&mut Supervisor>) {
-    let wanted = asked.current.rev.launch_hash;
-    if let Some(outgoing) = outgoing.filter(|outgoing| outgoing.is_ready() && outgoing.target().launch_hash == wanted)
-        && one.target().launch_hash != wanted
-    {
-        std::mem::swap(one, outgoing);
-    }
-}
-
 /// The desired state that leaves a running instance alone and never restarts it.
 fn as_it_is(one: &Supervisor) -> Desired {
     Desired {
@@ -889,8 +883,8 @@ fn by_index(report: Option<&Report>) -> BTreeMap<u32, &InstanceReport> {
 pub(crate) struct Late {
     pub(crate) index: u32,
     pub(crate) why: String,
-    /// The launch hash of the instance that it replaced.
-    pub(crate) ran_before: Option<BlobHash>,
+    /// The instance that it replaced.
+    pub(crate) ran_before: Option<Predecessor>,
 }
 
 /// The services that an event affects.

@@ -17,6 +17,9 @@
 //! A program with a health check becomes ready once it passes the check. If it later becomes unhealthy, or is not
 //! healthy in time, it is stopped, which counts as a failure.
 //!
+//! A deadline alone decides nothing, because the node may have been stalled while the program ran well. Every verdict
+//! needs evidence from after its deadline: a failed probe, an exit, or a launch that still does not complete.
+//!
 //! [`settle`]: Supervisor::settle
 
 mod checkup;
@@ -47,6 +50,19 @@ const FORGIVEN_AFTER: Duration = Duration::from_secs(15);
 /// failure.
 const FAILURE_KNOWN_FOR: Duration = Duration::from_secs(5);
 
+/// How late a wake-up must be to count as a stall of the node.
+const STALLED_AFTER: Duration = Duration::from_millis(250);
+
+/// How long the keeper's events may take to arrive after a stall. Until then, the program may have exited unnoticed.
+const CAUGHT_UP_AFTER: Duration = Duration::from_millis(200);
+
+/// How long a launch that is in progress at the update's deadline may still take. A launch takes milliseconds.
+const LAUNCHED_WITHIN: Duration = Duration::from_secs(2);
+
+/// How many starts must fail between becoming ready and [`FORGIVEN_AFTER`] to make an instance unstable. One failure
+/// can have an outside cause.
+const SHORT_RUNS_MAX: u32 = 2;
+
 /// SIGKILL; see signal(7).
 const SIGKILL: i32 = 9;
 
@@ -57,6 +73,27 @@ pub struct Target {
     pub launch_hash: BlobHash,
     /// The revision number, for display.
     pub revision: u32,
+}
+
+/// A start that has worked on this node before the current one.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct Predecessor {
+    pub launch_hash: BlobHash,
+    /// The revision number. `None` if an older version reported the start.
+    pub revision: Option<u32>,
+}
+
+impl Predecessor {
+    /// The start that a report describes, if it has worked and has not become unstable.
+    pub(crate) fn of(report: &InstanceReport) -> Option<Self> {
+        let this = Self { launch_hash: report.launch_hash, revision: Some(report.revision) };
+        (report.has_worked() && !report.is_unstable).then_some(this)
+    }
+
+    /// The start that has worked before the one that a report describes.
+    pub(crate) fn before(report: &InstanceReport) -> Option<Self> {
+        report.ran_before.map(|launch_hash| Self { launch_hash, revision: report.revision_before })
+    }
 }
 
 /// The desired state of an instance that should run on this node.
@@ -121,6 +158,14 @@ enum Phase {
     Finished,
 }
 
+/// The deadline to become ready for the first time.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+struct ReadyBy {
+    at: Mono,
+    /// When the node noticed that the deadline has passed.
+    noticed: Option<Mono>,
+}
+
 /// One instance on its node.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Supervisor {
@@ -154,10 +199,18 @@ pub struct Supervisor {
     /// If the program was stopped for being unhealthy, how long it had been healthy.
     unwell_after: Option<Duration>,
     /// The deadline to become ready for the first time, if the update is rolled back otherwise.
-    ready_by: Option<Mono>,
+    ready_by: Option<ReadyBy>,
     is_late: bool,
     /// The last target before this one that was ready on this node.
-    ran_before: Option<BlobHash>,
+    ran_before: Option<Predecessor>,
+    /// Whether this target has a health check. It then never becomes ready without probes.
+    needs_probes: bool,
+    /// Whether the running program was started before this node process.
+    is_adopted: bool,
+    /// After a stall, the time before which this start does not become ready.
+    caught_up_at: Option<Mono>,
+    /// How many starts of this target failed soon after they became ready. `None` once a start has stayed up.
+    short_runs: Option<u32>,
 }
 
 impl Supervisor {
@@ -187,6 +240,10 @@ impl Supervisor {
             ready_by: None,
             is_late: false,
             ran_before: None,
+            needs_probes: false,
+            is_adopted: false,
+            caught_up_at: None,
+            short_runs: Some(0),
         }
     }
 
@@ -199,12 +256,16 @@ impl Supervisor {
         let Some(before) = before else { return self };
         self.restarts = before.restarts;
         self.exit = before.exit;
-        self.ran_before = before.ran_before;
+        self.ran_before = Predecessor::before(before);
         if before.launch_hash != self.target.launch_hash {
-            self.ran_before = if before.has_worked() { Some(before.launch_hash) } else { before.ran_before };
+            self.ran_before = Predecessor::of(before).or(self.ran_before);
             return self;
         }
         self.was_ready = before.has_worked();
+        self.short_runs = match before.is_unstable {
+            true => Some(SHORT_RUNS_MAX),
+            false => (!self.was_ready).then_some(0),
+        };
         self.phase = match before.state() {
             State::Finished => Phase::Finished,
             // Due immediately.
@@ -226,14 +287,15 @@ impl Supervisor {
 
     /// An instance that ran successfully with this target on a node that is gone.
     pub fn taking_over(target: Target) -> Self {
-        Self { was_ready: true, ..Self::new(target) }
+        Self { was_ready: true, short_runs: None, ..Self::new(target) }
     }
 
     /// The instance that will replace this one, which keeps running until then.
     #[must_use]
     pub fn successor(&self, target: Target) -> Self {
-        let has_worked = self.was_ready || self.is_ready();
-        let ran_before = if has_worked { Some(self.target.launch_hash) } else { self.ran_before };
+        let has_worked = (self.was_ready || self.is_ready()) && !self.is_unstable();
+        let this = Predecessor { launch_hash: self.target.launch_hash, revision: Some(self.target.revision) };
+        let ran_before = if has_worked { Some(this) } else { self.ran_before };
         Self { exit: self.exit, started_at: self.started_at, stop: self.stop, ran_before, ..Self::new(target) }
     }
 
@@ -248,6 +310,7 @@ impl Supervisor {
         adopted.run = Some(kept.plan.run);
         adopted.started_at = Some(kept.started_at);
         adopted.error = None;
+        adopted.is_adopted = true;
         adopted.ended_by_itself = false;
         adopted.stop = kept.plan.stop;
         adopted.enforced = kept.enforced.clone();
@@ -286,12 +349,27 @@ impl Supervisor {
         self.was_ready
     }
 
+    /// Whether the program was adopted and is not known to be ready or unhealthy yet. It may have been serving for
+    /// long, because the node can stop before its report is on disk.
+    pub fn may_be_ready(&self) -> bool {
+        self.is_adopted && self.is_running() && !self.is_ready() && self.checkup.wrong().is_none()
+    }
+
+    fn is_unstable(&self) -> bool {
+        self.short_runs.is_some_and(|count| count >= SHORT_RUNS_MAX)
+    }
+
+    /// Records whether the target has a health check.
+    pub fn expect_probes(&mut self, has_check: bool) {
+        self.needs_probes = has_check;
+    }
+
     pub fn target(&self) -> Target {
         self.target
     }
 
-    /// If the instance missed its deadline to become ready: the reason, and the launch hash that ran here before.
-    pub fn is_late(&self) -> Option<(String, Option<BlobHash>)> {
+    /// If the instance missed its deadline to become ready: the reason, and what ran here before.
+    pub fn is_late(&self) -> Option<(String, Option<Predecessor>)> {
         // A recorded failure is more informative than the current probe result.
         let why = || self.last_failure.as_deref().or(self.wrong()).unwrap_or("it is not running").to_owned();
         self.is_late.then(|| (why(), self.ran_before))
@@ -315,9 +393,10 @@ impl Supervisor {
     /// next deadline.
     pub fn probed(&mut self, now: Mono, name: RunId, wrong: Option<String>) -> Option<Mono> {
         let Phase::Running { since, .. } = self.phase else { return None };
-        let start = self.health.map_or(Duration::ZERO, |timing| Duration::from_secs(timing.start_seconds));
+        let Timing { start_seconds, timeout_seconds, .. } = self.health.unwrap_or_default();
+        let counts = now.since(since) >= Duration::from_secs(start_seconds);
         let was_well = self.checkup.is_well() && self.is_ready();
-        self.checkup.answered(now, name, wrong, now.since(since) >= start);
+        self.checkup.answered(now, name, wrong, counts, Duration::from_secs(timeout_seconds));
         self.next_deadline().filter(|_| was_well && self.checkup.is_well())
     }
 
@@ -343,19 +422,27 @@ impl Supervisor {
             desired.and_then(|desired| desired.up_within).filter(|_| self.phase != Phase::Fetching || self.is_late);
         match up_within {
             Some(up_within) if !is_proven => {
-                let by = *self.ready_by.get_or_insert(now + up_within);
+                let by = self.ready_by.get_or_insert(ReadyBy { at: now + up_within, noticed: None });
+                by.noticed = by.noticed.or((by.at <= now).then_some(now));
+                let by = *by;
                 // An instance that is not restarted cannot become ready.
-                self.is_late |= has_ended || (by <= now && !self.is_ready() && self.has_had_its_time(now));
+                self.is_late |= has_ended || self.has_missed(by, now);
             }
             _ => (self.ready_by, self.is_late) = (None, false),
         }
     }
 
-    /// Whether the health information is current. An expired deadline means nothing if the program had no chance to
-    /// run.
-    fn has_had_its_time(&self, now: Mono) -> bool {
-        let timing = self.health.filter(|_| self.is_running());
-        timing.is_none_or(|timing| self.checkup.is_fresh(now, timing))
+    /// Whether there is evidence from after the deadline that the program is not ready.
+    fn has_missed(&self, by: ReadyBy, now: Mono) -> bool {
+        let Some(noticed) = by.noticed else { return false };
+        match self.phase {
+            Phase::Starting => now.since(noticed) >= LAUNCHED_WITHIN,
+            Phase::Running { ready: true, .. } => false,
+            // A start that a stall delayed beyond the deadline has its own time to become healthy. A program without a
+            // health check is about to become ready or to exit.
+            Phase::Running { since, .. } => since <= by.at && self.checkup.has_failed_since(by.at),
+            _ => true,
+        }
     }
 
     fn settle_phase(&mut self, now: Now, desired: Option<&Desired>, rng: &mut impl Rng) -> Option<Act> {
@@ -373,13 +460,16 @@ impl Supervisor {
     }
 
     fn settle_running(&mut self, now: Mono, desired: Option<&Desired>, rng: &mut impl Rng) -> Option<Act> {
+        self.notice_stall(now);
         self.health = desired.and_then(|desired| desired.health);
+        self.needs_probes |= self.health.is_some();
         self.ready_after = desired.map_or(READY_AFTER, |desired| desired.ready_after);
         self.proven_after = desired.map_or(READY_AFTER, |desired| desired.proven_after);
         self.watchdog_seconds = desired.map_or(0, |desired| desired.watchdog_seconds);
         if let Phase::Running { pid, since, ready: false } = self.phase
             && now.since(since) >= self.ready_after
-            && (self.health.is_none() || self.checkup.is_sure())
+            && self.caught_up_at.is_none_or(|at| at <= now)
+            && (!self.needs_probes || (self.checkup.is_sure() && !self.checkup.is_open()))
         {
             self.phase = Phase::Running { pid, since, ready: true };
         }
@@ -388,7 +478,7 @@ impl Supervisor {
             self.last_failure = None;
         }
         if matches!(self.phase, Phase::Running { since, ready: true, .. } if now.since(since) >= FORGIVEN_AFTER) {
-            self.error = None;
+            (self.error, self.short_runs) = (None, None);
         }
         let outdated = match desired {
             Some(desired) if desired.target.launch_hash == self.target.launch_hash => {
@@ -405,10 +495,27 @@ impl Supervisor {
         }
         if let Some((error, well_for)) = self.unwell(now) {
             self.fails_soon();
+            self.count_short_run(now);
             (self.error, self.unwell_after) = (Some(error), Some(well_for));
             return self.ask_to_stop(now);
         }
         self.probe(now, rng)
+    }
+
+    /// Delays readiness if the node woke up late. This happens once per start, so that a slow host makes progress.
+    fn notice_stall(&mut self, now: Mono) {
+        let Phase::Running { since, ready: false, .. } = self.phase else { return };
+        if self.phase_deadline().is_some_and(|due| now.since(due.max(since)) > STALLED_AFTER) {
+            self.caught_up_at.get_or_insert(now + CAUGHT_UP_AFTER);
+        }
+    }
+
+    /// Counts the failure of a program that was ready.
+    fn count_short_run(&mut self, now: Mono) {
+        if let Phase::Running { since, ready: true, .. } = self.phase {
+            let is_short = now.since(since) < FORGIVEN_AFTER;
+            self.short_runs = self.short_runs.filter(|_| is_short).map(|count| count.saturating_add(1));
+        }
     }
 
     /// Whether the program has been up long enough to count as working. Some programs exit right after becoming ready.
@@ -428,7 +535,7 @@ impl Supervisor {
         let up = now.since(since);
         match ready {
             true => self.checkup.has_failed(timing).then(|| (format!("its health check failed: {wrong}"), up)),
-            false if up < timing.up_within() || !self.has_had_its_time(now) => None,
+            false if !self.checkup.has_failed_since(since + timing.up_within()) => None,
             false => {
                 let reason =
                     Reason::NotHealthy { within_seconds: timing.up_within().as_secs(), cause: wrong.to_owned() };
@@ -492,7 +599,7 @@ impl Supervisor {
         self.run = Some(run);
         self.phase = Phase::Starting;
         self.ended_by_itself = false;
-        self.unwell_after = None;
+        (self.unwell_after, self.caught_up_at, self.is_adopted) = (None, None, false);
         (self.health, self.checkup) = (desired.health, Checkup::default());
         Some(Act::Launch(run))
     }
@@ -589,6 +696,9 @@ impl Supervisor {
         if matches!(self.phase, Phase::Starting | Phase::Running { .. }) {
             self.was_ready |= self.is_proven(now);
             self.fails_soon();
+            if exit.code != Some(0) {
+                self.count_short_run(now);
+            }
             self.error = Some(Reason::of_exit(&exit).to_string());
             self.last_failure.clone_from(&self.error);
             self.ended_by_itself = true;
@@ -667,9 +777,13 @@ impl Supervisor {
 
     /// When [`Supervisor::settle`] must next be called if no event occurs.
     pub fn next_deadline(&self) -> Option<Mono> {
-        let ready_by = self.ready_by.filter(|_| !self.is_late && !self.checkup.is_open());
+        let ready_by = self.ready_by.filter(|_| !self.is_late).and_then(|by| match by.noticed {
+            None => Some(by.at),
+            Some(noticed) => (self.phase == Phase::Starting).then(|| noticed + LAUNCHED_WITHIN),
+        });
         let worked = match self.phase {
             Phase::Running { since, ready: true, .. } if !self.was_ready => Some(since + self.proven_after),
+            Phase::Running { since, ready: true, .. } if self.is_unstable() => Some(since + FORGIVEN_AFTER),
             _ => None,
         };
         self.phase_deadline().into_iter().chain(ready_by).chain(worked).min()
@@ -677,11 +791,10 @@ impl Supervisor {
 
     fn phase_deadline(&self) -> Option<Mono> {
         match self.phase {
-            Phase::Running { since, ready, .. } if let Some(timing) = self.timing() => {
-                let probe = self.checkup.next(timing, ready);
-                Some(if ready || self.checkup.is_open() { probe } else { probe.min(since + timing.up_within()) })
-            }
-            Phase::Running { since, ready: false, .. } => Some(since + self.ready_after),
+            Phase::Running { ready, .. } if let Some(timing) = self.timing() => Some(self.checkup.next(timing, ready)),
+            // The program is no longer probed, so it cannot become ready.
+            Phase::Running { ready: false, .. } if self.needs_probes => None,
+            Phase::Running { since, ready: false, .. } => Some(since + self.ready_after).max(self.caught_up_at),
             Phase::Running { since, .. } if self.error.is_some() => Some(since + FORGIVEN_AFTER),
             Phase::Stopping { kill_at, killed: false, .. } => Some(kill_at),
             Phase::Over { at, .. } => Some(at),
@@ -729,7 +842,9 @@ impl Supervisor {
             pending: None,
             given: None,
             was_ready: self.was_ready || ready,
-            ran_before: self.ran_before,
+            ran_before: self.ran_before.map(|before| before.launch_hash),
+            revision_before: self.ran_before.and_then(|before| before.revision),
+            is_unstable: self.is_unstable(),
             ports: self.ports().to_vec(),
             unwell: self.checkup.wrong().filter(|_| self.is_running()).map(str::to_owned),
         }

@@ -21,6 +21,7 @@ use crate::effect::Effect;
 use crate::instances::launch::{LocalResources, Program, Start, program_for};
 use crate::out::Out;
 use crate::services::Rev;
+use crate::services::pre_deploy::permits;
 
 /// How long an attempt may wait for its binary, files and secrets before it counts as failed to start. Time during which
 /// a transfer is in progress does not count; the blob store ends a transfer that stalls.
@@ -67,6 +68,8 @@ enum Verdict {
     Launch(Box<LaunchPlan>),
     Wait,
     Fail(String),
+    /// A `preDeploy` run that is not needed.
+    Skip(&'static str),
 }
 
 impl Attempts {
@@ -304,6 +307,9 @@ impl Engine {
     /// Returns true if there is something to report to the ledger.
     pub(super) fn launch_waiting(&mut self, out: &mut Out) -> bool {
         self.extend_waits();
+        let pre_deploys = self.runs.attempts.waiting().filter(|(name, id, run, _)| self.is_pre_deploy(name, id, run));
+        let pre_deploys = pre_deploys.map(|(_, id, run, _)| (id.service.clone(), run.id, run.trigger)).collect();
+        self.settle_permits(pre_deploys, out);
         let decided: Vec<(RunId, Verdict)> = self
             .runs
             .attempts
@@ -327,6 +333,12 @@ impl Engine {
                 Verdict::Fail(error) => {
                     self.runs.attempts.set(name, Phase::Ended);
                     self.runs.runner.failed_to_start(self.now, name, error);
+                    self.runs.own.ended(&name, &self.runs.runner);
+                    has_failed = true;
+                }
+                Verdict::Skip(why) => {
+                    self.runs.attempts.set(name, Phase::Ended);
+                    self.runs.runner.skipped(self.now, name, why);
                     self.runs.own.ended(&name, &self.runs.runner);
                     has_failed = true;
                 }
@@ -359,6 +371,13 @@ impl Engine {
                 run.revision.number, id.service
             ));
         };
+        if self.is_pre_deploy(&name, id, run) {
+            match self.pre_deploy_permit(&id.service, run, until) {
+                permits::Permit::Run => {}
+                permits::Permit::Wait => return Verdict::Wait,
+                permits::Permit::Skip(why) => return Verdict::Skip(why),
+            }
+        }
         if self.leftovers.is_removing(&id.service) || self.volumes.is_removing(&id.service) {
             return Verdict::Wait;
         }
@@ -407,8 +426,17 @@ impl Engine {
     fn revision_of(&self, name: &RunId, id: &InstanceId, run: &Run) -> Option<&Rev> {
         match self.runs.attempts.all.get(name).and_then(|attempt| attempt.job.as_deref()) {
             Some(rev) => Some(rev),
-            None => self.services.get(&id.service)?.history.iter().find(|rev| rev.id == run.revision),
+            None => {
+                // A `preDeploy` run may have been claimed before its revision reached this node.
+                let service = self.services.get(&id.service)?;
+                permits::requested(service, run).or_else(|| service.history.iter().find(|rev| rev.id == run.revision))
+            }
         }
+    }
+
+    fn is_pre_deploy(&self, name: &RunId, id: &InstanceId, run: &Run) -> bool {
+        let is_of_service = |rev: &Rev| rev.spec.mode == RunMode::Service;
+        job_digits(&id.service).is_none() && self.revision_of(name, id, run).is_some_and(is_of_service)
     }
 
     /// The revisions that this node's attempts run.

@@ -43,10 +43,18 @@ pub(crate) struct DryRuns {
     here: BTreeMap<RunId, Asker>,
 }
 
+/// What a deploy would do, apart from starting instances.
+#[derive(Debug)]
+pub(crate) struct Preview {
+    pub(crate) changed: bool,
+    pub(crate) spec: Box<ServiceSpec>,
+    pub(crate) notes: Vec<String>,
+}
+
 #[derive(Debug)]
 struct DryRun {
     revision: u32,
-    changed: bool,
+    preview: Preview,
     waits_for: BTreeSet<NodeKey>,
     obstacles: Vec<Obstacle>,
     /// If any one of several nodes may run the service, their number. Obstacles are reported only if all of them have
@@ -81,18 +89,18 @@ impl DryRuns {
 
 impl Engine {
     /// Asks the nodes that would run a revision whether it could start. The response is sent once they have answered,
-    /// and includes `changed`.
+    /// and includes the preview.
     pub(crate) fn try_out(
         &mut self,
         request: u64,
         revision: Revision,
-        changed: bool,
+        preview: Preview,
         first_lines: BTreeMap<BlobHash, String>,
         out: &mut Out,
     ) {
         let mut dry_run = DryRun {
             revision: revision.number,
-            changed,
+            preview,
             waits_for: BTreeSet::new(),
             obstacles: Vec::new(),
             any_of: None,
@@ -216,12 +224,12 @@ impl Engine {
         let now = self.now.mono;
         let is_over = |_: &u64, asked: &mut DryRun| asked.waits_for.is_empty() || asked.deadline <= now;
         for (request, asked) in self.dry_runs.pending.extract_if(.., is_over) {
-            let DryRun { revision, changed, mut obstacles, any_of, .. } = asked;
+            let DryRun { revision, preview: Preview { changed, spec, notes }, mut obstacles, any_of, .. } = asked;
             if any_of.is_some_and(|nodes| obstacles.len() < nodes) {
                 obstacles.clear();
             }
             obstacles.sort();
-            out.answer(request, Ok(Response::Checked { revision, changed, obstacles }));
+            out.answer(request, Ok(Response::Checked { revision, changed, obstacles, spec, notes }));
         }
     }
 }
@@ -233,6 +241,7 @@ fn service_of(revision: &Revision) -> Option<Service> {
         is_released: false,
         id: RevisionId { number: revision.number, hash: [0; 4] },
         launch_hash: revision.launch_hash(&spec, &revision.files, &[]),
+        content_hash: revision.content_hash(&spec, &revision.files),
         files: revision.files.clone(),
         revision: revision.clone(),
         spec: spec.into(),
@@ -262,6 +271,7 @@ mod tests {
             first_lines: [(BINARY, "#!/opt/python".to_owned())].into(),
             files: vec![],
             stopped: false,
+            rules: Default::default(),
         };
         node.input(Input::Request { id, request: Request::Deploy(Box::new(deploy)) });
     }

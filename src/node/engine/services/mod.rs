@@ -1,7 +1,10 @@
 //! Services, parsed and validated from the catalog's documents. Pure.
 
+#[cfg(test)]
+mod deploy_tests;
 pub(crate) mod dry_runs;
 pub mod eligibility;
+pub(crate) mod outcomes;
 pub mod placement;
 pub(crate) mod pre_deploy;
 pub mod programs;
@@ -15,9 +18,9 @@ use std::sync::Arc;
 use narun_core::ids::{BlobHash, ServiceName};
 use narun_core::time::Wall;
 use narun_crdt::document::{Content, Outlived, RevisionId};
-use narun_crdt::revision::Revision;
+use narun_crdt::revision::{Observed, Revision};
 use narun_crdt::shared_file::Pinned;
-use narun_spec::{RunMode, ServiceSpec};
+use narun_spec::{RunMode, ServiceSpec, inherit};
 
 use crate::data::files::Files;
 use crate::data::secrets::Secrets;
@@ -35,6 +38,8 @@ pub struct Rev {
     pub files: Vec<Pinned>,
     /// The hash under which an instance must have been started to satisfy this revision.
     pub launch_hash: BlobHash,
+    /// The hash of what the revision runs. Unlike the launch hash, it ignores restarts and secrets.
+    pub content_hash: BlobHash,
     pub status: RevisionStatus,
     /// Whether a user has released the revision's blobs.
     pub is_released: bool,
@@ -50,6 +55,7 @@ impl Rev {
         let launch_hash = revision.launch_hash(&spec, hashed, &secrets.followed(&spec));
         Some(Self {
             id,
+            content_hash: revision.content_hash(&spec, &files),
             revision,
             spec: Arc::new(spec),
             files,
@@ -93,6 +99,23 @@ impl Service {
     /// The revisions whose blobs are kept, newest first.
     pub(crate) fn kept(&self) -> impl Iterator<Item = &Rev> {
         self.history.iter().filter(|rev| !rev.is_released)
+    }
+
+    /// What the authors of the retained revisions observed.
+    pub(crate) fn observed(&self) -> impl Iterator<Item = &Observed> {
+        self.history.iter().filter_map(|rev| rev.revision.observed.as_ref())
+    }
+
+    /// The revisions from which a deploy may inherit settings.
+    pub(crate) fn inheritable(&self) -> Vec<inherit::Revision> {
+        let of = |rev: &Rev| inherit::Revision {
+            number: rev.id.number,
+            spec: Some(rev.spec.clone()),
+            is_current: rev.id == self.current.id,
+            is_stopped: rev.revision.stopped,
+            is_scale: rev.revision.cause == "scale" || rev.revision.observed.as_ref().is_some_and(|it| it.is_scaled),
+        };
+        self.line().map(of).collect()
     }
 
     /// The current revision and its retained ancestors, newest first.

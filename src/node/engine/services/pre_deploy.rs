@@ -5,15 +5,22 @@
 //! accepts each request ID once, from whichever node.
 //!
 //! The request ID combines a hash of the content with the service's restart count. A restart needs no second run, but
-//! redeploying after a failure gets one.
+//! redeploying after a failure gets one. The lease holder skips a request that is not for its current revision
+//! (`permits`). A node that still needs the run then requests it again, with the number of skips mixed into the ID.
+//!
+//! The ledger's history is limited, so each revision also records that the command of its parent has succeeded.
+
+pub(crate) mod permits;
+#[cfg(test)]
+mod tests;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use narun_core::ids::ServiceName;
+use narun_core::ids::{BlobHash, ServiceName};
 use narun_core::reason::Reason;
 use narun_core::time::Mono;
-use narun_crdt::revision::Revision;
+use narun_crdt::roster::InstanceReport;
 use narun_ledger::command::{Command, CronKey};
 use narun_ledger::question::{Account, Answer, Question};
 use narun_ledger::run::{Run, RunStatus, Trigger};
@@ -22,6 +29,8 @@ use super::{Rev, Service};
 use crate::Engine;
 use crate::effect::Effect;
 use crate::out::Out;
+use crate::view::RevisionHealth;
+use permits::Permits;
 
 /// The polling interval while the command runs. An update is waiting for it.
 const LOOK_EVERY: Duration = Duration::from_millis(300);
@@ -40,10 +49,15 @@ type Request = [u8; 16];
 /// How many bytes of a request ID identify the content.
 const CONTENT_LEN: usize = 12;
 
+/// How many skipped runs count as a failure. The lease holder waits twice as long before each skip, so it has about a
+/// minute to learn of a revision.
+const SKIPS_MAX: u8 = 8;
+
 /// The state of `preDeploy` for each service whose current revision has one.
 #[derive(Debug, Default)]
 pub(crate) struct PreDeploys {
     known: BTreeMap<ServiceName, Known>,
+    pub(crate) permits: Permits,
     asked: u64,
 }
 
@@ -51,8 +65,8 @@ pub(crate) struct PreDeploys {
 struct Known {
     request: Request,
     state: State,
-    /// The ledger has no such run.
-    is_missing: bool,
+    /// The request that the ledger lacks.
+    missing: Option<Request>,
     /// The ID of the request in flight.
     question: Option<u64>,
     /// When to poll again, or `None` if that is up to another node.
@@ -65,6 +79,13 @@ enum State {
     /// Why instances have to wait.
     Waits(Reason),
     Failed(Reason),
+}
+
+/// What the ledger knows of the command.
+enum Found {
+    State(State),
+    /// The run must be requested with this ID.
+    Missing(Request),
 }
 
 impl PreDeploys {
@@ -98,40 +119,61 @@ impl PreDeploys {
 
     /// Handles the response to one of this module's requests. Returns the affected service.
     pub(crate) fn answered(&mut self, now: Mono, id: u64, answer: &Answer) -> Option<ServiceName> {
+        self.permits.answered(now, id, answer);
         let (name, known) = self.known.iter_mut().find(|(_, known)| known.question == Some(id))?;
         known.question = None;
         match answer {
-            Answer::History(account) => {
-                let state = found(account.as_ref(), &known.request);
-                // A new cron job exists as soon as a node holds its lease.
-                known.is_missing = state.is_none() && account.is_some();
-                known.state = state.unwrap_or(State::Waits(Reason::PreDeployPending));
+            Answer::History(Some(account)) => {
+                (known.state, known.missing) = match found(account, &known.request) {
+                    Found::State(state) => (state, None),
+                    Found::Missing(request) => (State::Waits(Reason::PreDeployPending), Some(request)),
+                };
             }
+            // A new cron job exists as soon as a node holds its lease.
+            Answer::History(None) => known.state = State::Waits(Reason::PreDeployPending),
             // The run was requested.
             Answer::Applied { .. } => {}
             _ => known.state = State::Waits(Reason::PreDeployUnknown),
         }
         known.due = match &known.state {
             State::Done => None,
-            State::Waits(_) if known.is_missing => Some(now),
+            State::Waits(_) if known.missing.is_some() => Some(now),
             State::Waits(_) => Some(now + LOOK_EVERY),
             State::Failed(_) => Some(now + FAILED_EVERY),
         };
         Some(name.clone())
     }
+
+    /// Sends a request to the ledger and returns its ID.
+    fn ask(asked: &mut u64, question: Question, out: &mut Out) -> u64 {
+        let id = QUESTIONS + *asked;
+        *asked += 1;
+        out.act(Effect::AskLedger { id, question });
+        id
+    }
 }
 
-/// The state of the command, or `None` if no node has run it.
-fn found(account: Option<&Account>, request: &Request) -> Option<State> {
-    let runs = || account.into_iter().flat_map(|account| &account.runs);
-    let is_same =
-        |run: &&Run, len: usize| matches!(run.trigger, Trigger::Asked(asked) if asked[..len] == request[..len]);
-    let has_worked = |run: &Run| run.end.as_ref().is_some_and(|end| end.status == RunStatus::Success);
-    if runs().filter(|run| is_same(run, CONTENT_LEN)).any(has_worked) {
-        return Some(State::Done);
+fn found(account: &Account, request: &Request) -> Found {
+    if has_succeeded(account, request) {
+        return Found::State(State::Done);
     }
-    let run = runs().find(|run| is_same(run, request.len()))?;
-    let Some(end) = &run.end else { return Some(State::Waits(Reason::PreDeployRunning)) };
+    if runs_of_content(account, request).any(|run| run.end.is_none()) {
+        return Found::State(State::Waits(Reason::PreDeployRunning));
+    }
+    let ended = account.runs.iter().filter_map(|run| Some((skips_before(run, request)?, run, run.end.as_ref()?)));
+    let missing = |skips: u8| {
+        let mut request = *request;
+        request[CONTENT_LEN] ^= skips;
+        match account.asked.iter().any(|asked| asked.request == request) {
+            true => Found::State(State::Waits(Reason::PreDeployPending)),
+            false => Found::Missing(request),
+        }
+    };
+    let Some((skips, run, end)) = ended.max_by_key(|(skips, ..)| *skips) else { return missing(0) };
+    let was_skipped = end.status == RunStatus::Aborted && run.started.is_none();
+    if was_skipped && skips + 1 < SKIPS_MAX {
+        return missing(skips + 1);
+    }
     let how = match (end.status, end.code, end.signal, &end.error) {
         (RunStatus::Lost, ..) => "its node was lost".to_owned(),
         (.., Some(error)) => error.clone(),
@@ -139,32 +181,72 @@ fn found(account: Option<&Account>, request: &Request) -> Option<State> {
         (_, _, Some(signal), _) => format!("ended by signal {signal}"),
         _ => "it was stopped".to_owned(),
     };
-    Some(State::Failed(Reason::PreDeployFailed { how }))
+    Found::State(State::Failed(Reason::PreDeployFailed { how }))
 }
 
+/// The runs for the same content as a request, whatever their restart count.
+fn runs_of_content<'a>(account: &'a Account, request: &'a Request) -> impl Iterator<Item = &'a Run> {
+    let is_same =
+        |run: &&Run| matches!(run.trigger, Trigger::Asked(asked) if asked[..CONTENT_LEN] == request[..CONTENT_LEN]);
+    account.runs.iter().filter(is_same)
+}
+
+fn has_succeeded(account: &Account, request: &Request) -> bool {
+    runs_of_content(account, request).any(|run| run.end.as_ref().is_some_and(|end| end.status == RunStatus::Success))
+}
+
+/// If a run is for this request or one of its repetitions, the number of skips that preceded the run.
+fn skips_before(run: &Run, request: &Request) -> Option<u8> {
+    let Trigger::Asked(mut asked) = run.trigger else { return None };
+    let skips = asked[CONTENT_LEN] ^ request[CONTENT_LEN];
+    asked[CONTENT_LEN] = request[CONTENT_LEN];
+    (asked == *request && skips < SKIPS_MAX).then_some(skips)
+}
+
+/// The ID of a revision's first request. Older versions use the same ID.
 fn request(rev: &Rev) -> Request {
-    let revision = Revision { generation: 0, ..rev.revision.clone() };
-    let content = revision.launch_hash(&rev.spec, &rev.files, &[]);
     let mut request = [0; 16];
-    request[..CONTENT_LEN].copy_from_slice(&content.0[..CONTENT_LEN]);
+    request[..CONTENT_LEN].copy_from_slice(&rev.content_hash.0[..CONTENT_LEN]);
     request[CONTENT_LEN..].copy_from_slice(&rev.revision.generation.to_be_bytes());
     request
+}
+
+/// Whether an instance's report shows that `preDeploy` of a revision has failed.
+pub(super) fn shows_failure(one: &InstanceReport, rev: &Rev) -> bool {
+    let reason = match &one.pending {
+        Some(pending) => pending.reason.as_deref().filter(|_| pending.revision == rev.id.number),
+        None => one.error.as_deref().filter(|_| one.launch_hash == rev.launch_hash),
+    };
+    reason.is_some_and(|reason| matches!(Reason::parse(reason), Reason::PreDeployFailed { .. }))
 }
 
 impl Engine {
     /// Whether `preDeploy` of the current revision has failed. Only nodes with an instance poll the ledger, each at its
     /// own time, so their reports count as well.
     pub(crate) fn has_pre_deploy_failed(&self, service: &Service) -> bool {
-        let current = service.current.id.number;
-        let mut reasons =
-            self.known.reports(&service.name).flat_map(|(_, report)| &report.instances).filter_map(|one| {
-                match &one.pending {
-                    Some(pending) => pending.reason.as_deref().filter(|_| pending.revision == current),
-                    None => one.error.as_deref().filter(|_| one.launch_hash == service.current.launch_hash),
-                }
-            });
-        self.pre_deploys.has_failed(&service.name)
-            || reasons.any(|reason| matches!(Reason::parse(reason), Reason::PreDeployFailed { .. }))
+        let mut reported = self.known.reports(&service.name).flat_map(|(_, report)| &report.instances);
+        self.pre_deploys.has_failed(&service.name) || reported.any(|one| shows_failure(one, &service.current))
+    }
+
+    /// Whether `preDeploy` of the current revision is known to have succeeded, without a request to the ledger.
+    fn is_pre_deployed(&self, service: &Service) -> bool {
+        let rev = &service.current;
+        let known = self.pre_deploys.known.get(&service.name);
+        let mut reported = self.known.reports(&service.name).flat_map(|(_, report)| &report.instances);
+        known.is_some_and(|known| known.request == request(rev) && known.state == State::Done)
+            || service.observed().any(|observed| observed.pre_deployed.contains(&rev.content_hash))
+            || reported.any(|one| one.launch_hash == rev.launch_hash && one.run.is_some())
+    }
+
+    /// The content hashes that a new revision records as needing no `preDeploy`: that of the current revision if its
+    /// command has succeeded, and that of the healthy revision that a rollback returns to.
+    pub(crate) fn newly_pre_deployed(&self, service: &Service, rollback_to: Option<u32>) -> Vec<BlobHash> {
+        let is_target = |rev: &&Rev| {
+            Some(rev.id.number) == rollback_to && self.outcomes(service).health(rev) == Some(RevisionHealth::Healthy)
+        };
+        let current = Some(&service.current).filter(|_| self.is_pre_deployed(service));
+        let done = current.into_iter().chain(service.history.iter().filter(is_target));
+        done.filter(|rev| !rev.spec.pre_deploy.is_empty()).map(|rev| rev.content_hash).collect()
     }
 
     /// Checks whether the current revision of a service may start.
@@ -174,13 +256,13 @@ impl Engine {
             self.pre_deploys.known.remove(name);
             return;
         };
-        let rev = &service.current;
-        let request = request(rev);
+        let request = request(&service.current);
+        let is_done = self.is_pre_deployed(service);
         let now = self.now.mono;
         let new = || Known {
             request,
             state: State::Waits(Reason::PreDeployPending),
-            is_missing: false,
+            missing: None,
             question: None,
             due: None,
         };
@@ -188,13 +270,9 @@ impl Engine {
         if known.request != request {
             *known = new();
         }
-        if known.state == State::Done {
-            return;
-        }
-        // A revision that has started on any node may start here, even if the ledger is unreachable.
-        let reported = self.known.reports(name).flat_map(|(_, report)| &report.instances);
-        if reported.into_iter().any(|one| one.launch_hash == rev.launch_hash && one.run.is_some()) {
-            (known.state, known.due) = (State::Done, None);
+        if is_done {
+            // Forget the request in flight, whose response may be older.
+            (known.state, known.due, known.question) = (State::Done, None, None);
             return;
         }
         let is_mine = self
@@ -209,80 +287,11 @@ impl Engine {
             return;
         }
         let cron_job = CronKey { is_workflow: false, name: name.clone(), node: None };
-        let question = match std::mem::take(&mut known.is_missing) {
-            true => Question::Propose(Command::RequestRun { cron_job, request, at: self.now.wall }),
-            false => Question::History { cron_job },
+        let question = match known.missing.take() {
+            Some(request) => Question::Propose(Command::RequestRun { cron_job, request, at: self.now.wall }),
+            None => Question::History { cron_job },
         };
-        let id = QUESTIONS + self.pre_deploys.asked;
-        self.pre_deploys.asked += 1;
+        let id = PreDeploys::ask(&mut self.pre_deploys.asked, question, out);
         (known.question, known.due) = (Some(id), Some(now + ANSWERED_WITHIN));
-        out.act(Effect::AskLedger { id, question });
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::solo_cluster::SoloCluster;
-
-    const WEB: &str = "{name: web, tag: v1, args: [a], preDeploy: [./app, migrate]}";
-
-    /// The commands and programs started since the last call.
-    fn started(cluster: &mut SoloCluster) -> Vec<(Vec<String>, narun_core::ids::RunId)> {
-        cluster.launched.drain(..).map(|plan| (plan.instead, plan.run)).collect()
-    }
-
-    #[test]
-    fn a_command_runs_once_before_anything_of_its_revision() {
-        let mut cluster = SoloCluster::with(WEB);
-        cluster.wait(Duration::from_secs(3));
-        let first = started(&mut cluster);
-        let [(command, run)] = &first[..] else { panic!("{first:?}") };
-        assert_eq!(command[..], ["./app", "migrate"]);
-        cluster.end(*run, 0);
-        cluster.wait(Duration::from_secs(3));
-        let next = started(&mut cluster);
-        assert!(matches!(&next[..], [(instead, _)] if instead.is_empty()), "{next:?}");
-
-        // A restart replaces the instance and runs no command.
-        let service = ServiceName::new("web").unwrap();
-        cluster.node.request(crate::input::Request::Restart { service }).unwrap();
-        cluster.wait(Duration::from_secs(3));
-        assert!(started(&mut cluster).iter().all(|(instead, _)| instead.is_empty()));
-
-        // A failed command is reported, replaces nothing, and runs again with the next deploy.
-        let second = WEB.replace("[a]", "[b]");
-        for _ in 0..2 {
-            cluster.node.deploy(&second).unwrap();
-            cluster.wait(Duration::from_secs(3));
-            let again = started(&mut cluster);
-            let [(command, run)] = &again[..] else { panic!("{again:?}") };
-            assert_eq!(command.len(), 2);
-            cluster.end(*run, 3);
-            cluster.wait(Duration::from_secs(10));
-            assert!(started(&mut cluster).is_empty());
-            let pending = cluster.node.engine.view().instances[0].pending.clone().unwrap();
-            assert!(pending.cannot_start && pending.reason.unwrap().contains("exited with code 3"));
-        }
-    }
-
-    #[test]
-    fn a_failure_is_known_from_reports_alone() {
-        let has_failed = |cluster: &mut SoloCluster| {
-            // A node without an instance of the service never polls the ledger.
-            let engine = &mut cluster.node.engine;
-            let polled = std::mem::take(&mut engine.pre_deploys);
-            let has_failed =
-                engine.has_pre_deploy_failed(engine.services.get(&ServiceName::new("web").unwrap()).unwrap());
-            engine.pre_deploys = polled;
-            has_failed
-        };
-        let mut cluster = SoloCluster::with(WEB);
-        cluster.wait(Duration::from_secs(3));
-        assert!(!has_failed(&mut cluster));
-        let run = started(&mut cluster)[0].1;
-        cluster.end(run, 3);
-        cluster.wait(Duration::from_secs(3));
-        assert!(has_failed(&mut cluster));
     }
 }

@@ -151,6 +151,7 @@ mod tests {
             first_lines: BTreeMap::new(),
             files: vec![],
             stopped: false,
+            rules: Default::default(),
         })))
     }
 
@@ -233,6 +234,7 @@ mod tests {
             first_lines: BTreeMap::new(),
             files: vec![],
             stopped: false,
+            rules: Default::default(),
         };
         let refusal = node.request(Request::Deploy(Box::new(deploy))).unwrap_err();
         assert!(refusal.message.contains("`db` has no binary"), "{refusal:?}");

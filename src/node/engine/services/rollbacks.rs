@@ -1,20 +1,22 @@
 //! Rolls a service back to an earlier revision, on request or after a failed update. Pure.
 //!
 //! An update has failed when an instance does not become ready in time at the new revision. The node that runs the
-//! instance then writes a copy of the newest revision that worked. Several nodes may do so at once; they write the same
-//! content, and one of their revisions wins.
+//! instance then writes a copy of the newest revision that has been healthy. Several nodes may do so at once; they
+//! write the same content, and one of their revisions wins.
 
 use std::collections::BTreeSet;
 
-use narun_core::ids::{BlobHash, ServiceName};
+use narun_core::ids::ServiceName;
 use narun_core::refusal::{Refusal, RefusalCode};
+use narun_spec::RunMode;
 
 use super::{Rev, Service};
 use crate::Engine;
 use crate::blobs::references::released;
+use crate::instances::supervisor::Predecessor;
 use crate::out::Out;
 use crate::requests::{Answer, Draft, reloads, unchanged};
-use crate::view::RevisionStatus;
+use crate::view::{RevisionHealth, RevisionStatus};
 
 /// The cause recorded in the revision of a rollback.
 pub const ROLLBACK: &str = "rollback";
@@ -23,7 +25,7 @@ pub const ROLLBACK: &str = "rollback";
 const REASON_LEN_MAX: usize = 512;
 
 impl Engine {
-    /// Rolls a service back to an earlier revision, by default the newest one that ran something different.
+    /// Rolls a service back to an earlier revision, by default the newest healthy one that ran something different.
     pub(crate) fn roll_back(&mut self, name: &ServiceName, number: Option<u32>, out: &mut Out) -> Answer {
         let service = self.existing(name)?;
         let current = &service.current;
@@ -42,9 +44,12 @@ impl Engine {
             None => match self.last_that_worked(service) {
                 Some(earlier) => earlier,
                 None => {
-                    return refuse(format!(
-                        "`{name}` has no earlier retained revision that differs from the current one"
-                    ));
+                    let text = format!(
+                        "`{name}` has no earlier retained revision that was healthy and differs from the current one"
+                    );
+                    let hint =
+                        format!("`narun service history {name}` lists the revisions; name one to roll back to it");
+                    return Err(Refusal::new(RefusalCode::NotFound, text).hint(hint));
                 }
             },
         };
@@ -59,19 +64,18 @@ impl Engine {
         Ok(self.revise_like(&earlier, None, out))
     }
 
-    /// The newest earlier revision that ran something different, preferring one that is known to have run. Revisions
-    /// that were rolled back automatically are excluded.
+    /// The newest earlier revision that ran something different and has been healthy. If there is none, the newest one
+    /// whose health is unknown.
     fn last_that_worked<'a>(&self, service: &'a Service) -> Option<&'a Rev> {
-        let was_undone = |rev: &&Rev| {
-            let mut all = service.history.iter();
-            all.any(|later| later.revision.reason.is_some() && later.revision.parent == Some(rev.id))
+        let outcomes = self.outcomes(service);
+        let others = || before(service).filter(|rev| !rev.is_released && !runs_the_same(rev, &service.current));
+        let has_worked = |rev: &&Rev| {
+            // A schedule has no instances that could be healthy.
+            let is_schedule = rev.spec.mode != RunMode::Service;
+            outcomes.health(rev) == Some(RevisionHealth::Healthy) || is_schedule || bug!(RollbackIgnoresHealth)
         };
-        let reported = self.known.reports(&service.name).flat_map(|(_, report)| &report.instances);
-        let worked: BTreeSet<BlobHash> = reported.flat_map(|one| one.ran_before).collect();
-        let others = || {
-            before(service).filter(|rev| !rev.is_released && !runs_the_same(rev, &service.current) && !was_undone(rev))
-        };
-        others().find(|rev| worked.contains(&rev.launch_hash)).or_else(|| others().next())
+        let is_unknown = |rev: &&Rev| outcomes.health(rev).is_none() && service.line().any(|ours| ours.id == rev.id);
+        others().find(has_worked).or_else(|| others().find(is_unknown))
     }
 
     /// Rolls back the current revision if one of its instances on this node did not become ready in time.
@@ -81,9 +85,7 @@ impl Engine {
         let service = service.filter(|one| one.current.spec.rolls_back() && one.current.revision.cause != ROLLBACK);
         let Some(service) = service else { return };
         let Some(late) = self.instances.late(service) else { return };
-        let worked = self.worked(service, late.ran_before);
-        let earlier = before(service).find(|rev| !rev.is_released && worked.contains(&rev.launch_hash));
-        let Some(earlier) = earlier.filter(|rev| !runs_the_same(rev, &service.current)).cloned() else { return };
+        let Some(earlier) = self.fallback(service, late.ran_before).cloned() else { return };
         if self.check_secrets(&earlier.spec).is_err() {
             return;
         }
@@ -126,14 +128,27 @@ impl Engine {
         response
     }
 
-    /// The launch hashes that a rollback may return to: the one that the instance replaced, and those running where the
-    /// update has not arrived yet. Once an update is complete, a single failing instance is not blamed on the revision.
-    fn worked(&self, service: &Service, ran_before: Option<BlobHash>) -> BTreeSet<BlobHash> {
+    /// The revision to which a failed update returns: the newest healthy one that the update is replacing, or else the
+    /// newest healthy one before it. `None` if the update replaces nothing. Once an update is complete, a single
+    /// failing instance is not blamed on the revision.
+    fn fallback<'a>(&self, service: &'a Service, ran_before: Option<Predecessor>) -> Option<&'a Rev> {
+        let current = &service.current;
         let reported = self.known.reports(&service.name).flat_map(|(_, report)| &report.instances);
-        let ready = reported.filter(|one| one.ready).map(|one| one.launch_hash);
-        let mut worked: BTreeSet<BlobHash> = ready.chain(ran_before).collect();
-        worked.remove(&service.current.launch_hash);
-        worked
+        let ready = reported.filter(|one| one.ready).filter_map(Predecessor::of);
+        let starts: BTreeSet<Predecessor> =
+            ready.chain(ran_before).filter(|start| start.launch_hash != current.launch_hash).collect();
+        // These include a revision that ran before it lost against a concurrent one.
+        let replaced = starts.into_iter().filter_map(|start| service.revision_of(start));
+        let mut replaced: Vec<&Rev> = replaced.filter(|rev| rev.revision.origin == current.revision.origin).collect();
+        replaced.sort_by_key(|rev| std::cmp::Reverse(rev.id));
+        // A restart or a new secret has failed, not the revision.
+        if runs_the_same(replaced.first()?, current) {
+            return None;
+        }
+        let outcomes = self.outcomes(service);
+        replaced.into_iter().chain(before(service)).find(|rev| {
+            !rev.is_released && !runs_the_same(rev, current) && outcomes.health(rev) == Some(RevisionHealth::Healthy)
+        })
     }
 }
 
@@ -149,11 +164,7 @@ fn before(service: &Service) -> impl Iterator<Item = &Rev> {
 
 /// Whether two revisions run the same thing, ignoring restarts.
 fn runs_the_same(one: &Rev, other: &Rev) -> bool {
-    let runs = |rev: &Rev| {
-        let revision = narun_crdt::revision::Revision { generation: 0, ..rev.revision.clone() };
-        revision.launch_hash(&rev.spec, &rev.files, &[])
-    };
-    one.spec.launch_hash_input() == other.spec.launch_hash_input() && runs(one) == runs(other)
+    one.content_hash == other.content_hash
 }
 
 #[cfg(test)]
@@ -199,11 +210,13 @@ mod tests {
         let mut node = Node::founder();
         node.deploy("{name: web, tag: v1, args: [a]}").unwrap();
         assert_eq!(args(&mut node), [["a"]]);
+        node.wait(Duration::from_secs(2));
         assert_eq!(roll_back(&mut node, None).unwrap_err().code, RefusalCode::NotFound);
         node.request(Request::Restart { service: web() }).unwrap();
         node.obey();
         node.deploy("{name: web, tag: v2, args: [b]}").unwrap();
         assert_eq!(args(&mut node), [["b"]]);
+        node.wait(Duration::from_secs(2));
         assert_eq!(roll_back(&mut node, None), Ok(Response::Revised { revision: 4, changed: true }));
         assert_eq!(args(&mut node), [["a"]]);
         assert_eq!(roll_back(&mut node, Some(3)), Ok(Response::Revised { revision: 5, changed: true }));

@@ -15,8 +15,8 @@ const MOMENTS: u64 = 8;
 /// The number of consecutive successes that make a program ready. Some programs crash on their first request.
 const SURE_AFTER: u32 = 2;
 
-/// How long a result stays current, in addition to the probe's timeout.
-const FRESH_FOR: Duration = Duration::from_secs(1);
+/// How long after the probe's timeout a result may arrive. A later result was delayed by a stall of the node.
+const OVERDUE_AFTER: Duration = Duration::from_millis(250);
 
 /// How long after its timeout a probe counts as lost.
 const LOST_AFTER: Duration = Duration::from_secs(10);
@@ -27,6 +27,10 @@ pub(super) struct Checkup {
     /// The probe in progress, and when it started.
     open: Option<(RunId, Mono)>,
     answered_at: Option<Mono>,
+    /// When the probe with the last result started.
+    asked_at: Mono,
+    /// Whether the last result was overdue.
+    was_overdue: bool,
     /// The number of consecutive failures.
     failed: u32,
     /// The number of consecutive successes.
@@ -50,10 +54,10 @@ impl Checkup {
         self.wrong.as_deref()
     }
 
-    /// Whether the last result is current. It is stale after the host was suspended or the node was stopped.
-    pub(super) fn is_fresh(&self, now: Mono, timing: Timing) -> bool {
-        let span = Duration::from_secs(timing.timeout_seconds) + FRESH_FOR;
-        self.answered_at.is_some_and(|at| now.since(at) <= span)
+    /// Whether the last probe started at or after `deadline` and failed. An earlier probe proves nothing, because the
+    /// node may have been stalled since.
+    pub(super) fn has_failed_since(&self, deadline: Mono) -> bool {
+        self.wrong.is_some() && self.asked_at >= deadline
     }
 
     /// Whether a probe is in progress.
@@ -86,12 +90,18 @@ impl Checkup {
     }
 
     /// Records a probe's result. A failure counts towards the limit only if `counts` is set.
-    pub(super) fn answered(&mut self, now: Mono, name: RunId, wrong: Option<String>, counts: bool) {
-        if self.open.is_none_or(|(open, _)| open != name) {
+    ///
+    /// An overdue result is discarded and the probe is repeated immediately: the stall may have caused a timeout, and a
+    /// success is outdated. Further overdue results count, so that a slow host still detects failures.
+    pub(super) fn answered(&mut self, now: Mono, name: RunId, wrong: Option<String>, counts: bool, timeout: Duration) {
+        let Some((_, asked_at)) = self.open.take_if(|(open, _)| *open == name) else { return };
+        let is_overdue = now.since(asked_at) > timeout + OVERDUE_AFTER;
+        let was_overdue = std::mem::replace(&mut self.was_overdue, is_overdue);
+        if is_overdue && !was_overdue {
+            (self.answered_at, self.good) = (None, 0);
             return;
         }
-        self.open = None;
-        self.answered_at = Some(now);
+        (self.asked_at, self.answered_at) = (asked_at, Some(now));
         self.failed = if wrong.is_some() && counts { self.failed.saturating_add(1) } else { 0 };
         self.good = if wrong.is_none() { self.good.saturating_add(1) } else { 0 };
         self.wrong = wrong;

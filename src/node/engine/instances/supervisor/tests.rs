@@ -407,14 +407,17 @@ fn a_start_that_is_never_well_is_late_and_says_what_ran_before() {
     one.launched(Mono(21_000), 102, Wall(0), Enforced::default());
     probe(&mut one, Mono(26_900), Some("refused"), &mut rng);
     assert_eq!((one.is_late(), one.next_deadline()), (None, Some(Mono(27_000))));
+    probe(&mut one, Mono(27_000), Some("refused"), &mut rng);
     one.settle(at(Mono(27_000)), Some(&checked(1)), &mut rng);
-    assert_eq!(one.is_late(), Some(("refused".into(), Some(target(2).launch_hash))));
+    let before = Predecessor { launch_hash: target(2).launch_hash, revision: Some(2) };
+    assert_eq!(one.is_late(), Some(("refused".into(), Some(before))));
     // The program is stopped when its own deadline passes. If the host was suspended until then, it is probed again
     // first.
     probe(&mut one, Mono(45_900), Some("refused"), &mut rng);
     let mut slept = one.clone();
     assert!(matches!(slept.settle(at(Mono(900_000)), Some(&checked(1)), &mut rng), Some(Act::Probe(_))));
     assert!(slept.next_deadline().is_some_and(|due| due > Mono(900_000)));
+    probe(&mut one, Mono(46_000), Some("refused"), &mut rng);
     let act = one.settle(at(Mono(46_000)), Some(&checked(1)), &mut rng);
     assert!(matches!(act, Some(Act::Signal(_, 15, Some(_)))));
     assert!(one.report(0).error.unwrap().starts_with("not healthy within 25 s: "));

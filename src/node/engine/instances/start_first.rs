@@ -1,0 +1,197 @@
+//! The rules of `order: start-first`, under which a rollout never stops the only ready instance. Pure.
+//!
+//! An index has at most two runs on a node: the one in `here`, and the `outgoing` one that it replaces.
+
+use std::collections::BTreeSet;
+
+use narun_core::ids::{NodeKey, ServiceName};
+use narun_core::plan::Kept;
+use narun_crdt::roster::InstanceReport;
+
+use super::Asked;
+use super::supervisor::{Desired, Supervisor};
+use crate::Engine;
+use crate::cluster::Availability;
+use crate::services::Service;
+use crate::services::eligibility::Fit;
+use crate::services::placement::{Assignment, Drain};
+
+/// Whether an instance should keep running until its replacement is ready.
+pub(super) fn goes_on(asked: &Asked<'_>, one: &Supervisor, desired: &Desired) -> bool {
+    let is_replaced = desired.may_replace && desired.target.launch_hash != one.target().launch_hash;
+    asked.current.rev.spec.updates.start_first && is_replaced && one.is_ready()
+}
+
+/// Whether the replacement of an instance must wait. A ready instance cannot become the outgoing one before its own
+/// predecessor has exited, and an adopted instance must first be found ready or unhealthy.
+pub(super) fn must_wait(asked: &Asked<'_>, one: &Supervisor, has_outgoing: bool) -> bool {
+    let is_handing_over = one.is_ready() && has_outgoing && !bug!(HandoverNotAwaited);
+    // Without its revision, an instance cannot be probed.
+    let is_undecided = one.may_be_ready() && asked.satisfied_by(one.target().launch_hash).is_some();
+    asked.current.rev.spec.updates.start_first && (is_handing_over || is_undecided)
+}
+
+/// After a rollback, the desired revision may still be running as the outgoing instance. If so, keeps it and retires
+/// its replacement.
+pub(super) fn take_back(asked: &Asked<'_>, one: &mut Supervisor, outgoing: Option<&mut Supervisor>) {
+    let wanted = asked.current.rev.launch_hash;
+    if let Some(outgoing) = outgoing.filter(|outgoing| outgoing.is_ready() && outgoing.target().launch_hash == wanted)
+        && one.target().launch_hash != wanted
+    {
+        std::mem::swap(one, outgoing);
+    }
+}
+
+/// Whether a run that the keeper holds beside `latest` is its outgoing predecessor. The stored report may be older than
+/// both runs.
+pub(super) fn is_outgoing(kept: &Kept, latest: &Supervisor, reported: Option<&InstanceReport>) -> bool {
+    let is_reported = reported.is_some_and(|one| one.run == Some(kept.plan.run) && one.ready);
+    let is_replaced = kept.plan.launch_hash != latest.target().launch_hash && !kept.is_starting;
+    is_reported || (is_replaced && !latest.is_ready())
+}
+
+impl Engine {
+    /// The indices of this node's ready instances, while none of the service's desired instances is ready. They keep
+    /// running even if the current revision places no instance here.
+    pub(crate) fn last_ready(&self, name: &ServiceName) -> BTreeSet<u32> {
+        let starts_first = |service: &&Service| service.wants_instances() && service.current.spec.updates.start_first;
+        let Some(service) = self.services.get(name).filter(starts_first) else { return BTreeSet::new() };
+        let boot_of = |key: &NodeKey| if *key == self.me { self.boot } else { self.cluster.boot(key) };
+        let is_ready = |assignment: &Assignment| {
+            let Some(node) = assignment.node.filter(|_| assignment.withheld.is_none()) else { return false };
+            let is_up = node == self.me || self.cluster.availability(self.now.mono, &node) == Availability::Good;
+            let mut reported = self.known.report(name, &node).into_iter().flat_map(|report| &report.instances);
+            let one = reported.find(|one| one.index == assignment.index).filter(|_| is_up);
+            one.is_some_and(|one| self.known.is_ready(name, &node, one.index, one.launch_hash, boot_of))
+        };
+        // Drains and constraints have their own rules.
+        let must_leave = self.drain_of(&self.me) != Drain::No || matches!(self.fit(service, &self.me), Fit::Unfit(_));
+        if must_leave || self.assignments.get(name).into_iter().flatten().any(is_ready) {
+            return BTreeSet::new();
+        }
+        let here = self.known.report(name, &self.me).into_iter().flat_map(|report| &report.instances);
+        here.filter(|one| one.ready).map(|one| one.index).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use narun_blobs::event::BlobEvent;
+    use narun_core::confinement::Enforced;
+    use narun_core::ids::{NodeName, RunId};
+    use narun_core::plan::{Ended, LaunchPlan, ProcessEvent};
+    use narun_core::time::Wall;
+
+    use super::*;
+    use crate::effect::Effect;
+    use crate::input::{Input, Request};
+    use crate::tests::{BINARY, Node, exchange, two_nodes};
+
+    const READY: Duration = Duration::from_secs(2);
+
+    fn spec(tag: &str, more: &str) -> String {
+        format!("{{name: web, tag: {tag}, order: start-first, {more}}}")
+    }
+
+    /// Carries out everything except stops, and returns the launches.
+    fn launched(node: &mut Node) -> Vec<LaunchPlan> {
+        node.obey_keeping(|effect| matches!(effect, Effect::Signal { .. } | Effect::Kill { .. }))
+    }
+
+    fn stopped(node: &mut Node) -> Vec<RunId> {
+        node.take(|effect| match effect {
+            Effect::Signal { run, .. } | Effect::Kill { run } => Some(*run),
+            _ => None,
+        })
+    }
+
+    fn exits(node: &mut Node, run: RunId) {
+        node.input(Input::Process(ProcessEvent::Exited { run, ended: Ended::default() }));
+    }
+
+    fn deployed(node: &mut Node, tag: &str) -> LaunchPlan {
+        node.deploy(&spec(tag, "")).unwrap();
+        launched(node).remove(0)
+    }
+
+    #[test]
+    fn a_deploy_waits_until_the_previous_handover_has_finished() {
+        let mut node = Node::founder();
+        let first = deployed(&mut node, "v1");
+        node.wait(READY);
+        let second = deployed(&mut node, "v2");
+        node.wait(READY);
+        assert_eq!(stopped(&mut node), [first.run]);
+
+        node.deploy(&spec("v3", "")).unwrap();
+        assert_eq!((launched(&mut node), stopped(&mut node)), (vec![], vec![]));
+        exits(&mut node, first.run);
+        assert_eq!((launched(&mut node).len(), stopped(&mut node)), (1, vec![]));
+        node.wait(READY);
+        assert_eq!(stopped(&mut node), [second.run]);
+    }
+
+    #[test]
+    fn a_restarted_node_keeps_an_instance_whose_readiness_it_had_not_stored() {
+        let mut node = Node::founder();
+        let first = deployed(&mut node, "v1");
+        let second = {
+            node.wait(READY);
+            deployed(&mut node, "v2")
+        };
+        // The disk still says that the first run serves, although the second has replaced it.
+        let stored = node.stored.clone();
+        node.wait(READY);
+        exits(&mut node, first.run);
+        let third = deployed(&mut node, "v3");
+        let kept = |plan: &LaunchPlan, pid: u32| Kept {
+            plan: plan.clone(),
+            pid,
+            started_at: Wall(pid.into()),
+            ended: None,
+            enforced: Enforced::default(),
+            report: None,
+            is_starting: false,
+        };
+        for held in [vec![kept(&second, 2)], vec![kept(&second, 2), kept(&third, 3)]] {
+            let mut node = Node::start_with(1, None, stored.clone(), 100_000, held);
+            node.deploy(&spec("v4", "")).unwrap();
+            launched(&mut node);
+            assert!(!stopped(&mut node).contains(&second.run));
+        }
+    }
+
+    #[test]
+    fn an_instance_that_a_deploy_moves_runs_until_its_replacement_is_ready() {
+        let (mut a, mut b) = two_nodes();
+        b.input(Input::Blob(BlobEvent::Stored(BINARY, 100)));
+        a.deploy(&spec("v1", "nodes: [{name: n1}]")).unwrap();
+        let first = launched(&mut a).remove(0);
+        a.wait(READY);
+        a.deploy(&spec("v2", "nodes: [{name: n2}]")).unwrap();
+        exchange(&mut a, &mut b);
+        assert_eq!(launched(&mut b).len(), 1);
+        exchange(&mut a, &mut b);
+        assert_eq!(stopped(&mut a), []);
+        b.wait(READY);
+        exchange(&mut a, &mut b);
+        assert_eq!(stopped(&mut a), [first.run]);
+    }
+
+    #[test]
+    fn a_drain_does_not_make_an_unhealthy_successor_ready() {
+        let (mut a, mut b) = two_nodes();
+        a.request(Request::DrainNode { node: NodeName::new("n2").unwrap() }).unwrap();
+        let first = deployed(&mut a, "v1");
+        a.wait(READY);
+        a.deploy(&spec("v2", "health: {tcp: {port: 80}}")).unwrap();
+        assert_eq!(launched(&mut a).len(), 1);
+        a.request(Request::UncordonNode { node: NodeName::new("n2").unwrap() }).unwrap();
+        a.request(Request::DrainNode { node: NodeName::new("n1").unwrap() }).unwrap();
+        exchange(&mut a, &mut b);
+        a.wait(READY);
+        assert!(!stopped(&mut a).contains(&first.run));
+    }
+}

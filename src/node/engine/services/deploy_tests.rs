@@ -1,0 +1,62 @@
+//! Tests of how a deploy treats an existing service.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use narun_core::ids::ServiceName;
+use narun_core::refusal::RefusalCode;
+use narun_crdt::document::REVISIONS_MAX;
+use narun_spec::inherit::Given;
+use narun_spec::{Placement, ServiceSpec};
+
+use crate::input::{Deploy, DeployRules, Request};
+use crate::requests::Answer;
+use crate::tests::Node;
+
+fn deploy(node: &mut Node, fields: &str, must_be_new: bool) -> Answer {
+    let text = format!("{{name: web, command: /bin/true, {fields}}}");
+    node.request(Request::Deploy(Box::new(Deploy {
+        spec: ServiceSpec::parse(&text).unwrap(),
+        images: Vec::new(),
+        acks: 1,
+        acks_timeout: Duration::ZERO,
+        dry_run: false,
+        first_lines: BTreeMap::new(),
+        files: Vec::new(),
+        stopped: false,
+        rules: DeployRules { given: Some(Given::in_file(&text)), must_be_new },
+    })))
+}
+
+fn web() -> ServiceName {
+    ServiceName::new("web").unwrap()
+}
+
+#[test]
+fn a_scaled_count_is_kept_until_a_deploy_specifies_another() {
+    let mut node = Node::founder();
+    let placement = |node: &Node| node.engine.view().services[0].current.spec.placement.clone();
+    deploy(&mut node, "tag: v0", false).unwrap();
+    node.request(Request::Scale { service: web(), node: None, replicas: 3 }).unwrap();
+    // The count outlives the revision that set it.
+    for number in 1..=REVISIONS_MAX + 2 {
+        deploy(&mut node, &format!("tag: v{number}"), false).unwrap();
+        assert_eq!(placement(&node), Placement::Cluster { replicas: 3 }, "{number}");
+    }
+    deploy(&mut node, "tag: a, replicas: 2", false).unwrap();
+    assert_eq!(placement(&node), Placement::Cluster { replicas: 2 });
+    deploy(&mut node, "tag: b", false).unwrap();
+    assert_eq!(placement(&node), Placement::Cluster { replicas: 1 });
+}
+
+#[test]
+fn a_creation_is_refused_while_the_name_is_taken() {
+    let mut node = Node::founder();
+    deploy(&mut node, "tag: v1", true).unwrap();
+    for fields in ["tag: v1", "tag: v2, cronSchedule: '@daily'"] {
+        assert_eq!(deploy(&mut node, fields, true).unwrap_err().code, RefusalCode::Conflict);
+    }
+    assert_eq!(node.engine.view().services[0].history.len(), 1);
+    node.request(Request::Delete { service: web(), keep_data: false }).unwrap();
+    deploy(&mut node, "tag: v2", true).unwrap();
+}
