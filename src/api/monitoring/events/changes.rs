@@ -3,13 +3,22 @@
 //! Every node sees the whole cluster and derives the events itself, so no other node needs to be queried or available.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
 
 use narun_client::wire::events::Event;
 use narun_core::ids::ServiceName;
-use narun_engine::view::{InstanceState, InstanceView, NodeStatus, NodeView, RevisionView, ServiceView, View};
+use narun_engine::view::{
+    InstanceState, InstanceView, NodeStatus, NodeView, RevisionHealth, RevisionStatus, RevisionView, SecretView,
+    ServiceView, View,
+};
 use narun_spec::RunMode;
 
 use crate::explain::wait::{counts, has_process};
+
+/// The revisions of a new service that count as new: those written this long before the current one. Views are compared
+/// several times a second. Older revisions mean that this node has only now learned of the service.
+const FIRST_REVISIONS_WITHIN: Duration = Duration::from_secs(1);
 
 /// The stage of a revision's rollout.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -51,17 +60,16 @@ impl Changes {
         let mut touched = self.of_services(before, after, &mut events);
         of_instances(&before.instances, &after.instances, &mut touched, &mut events);
         for name in &touched {
-            events.extend(
-                after.service(name.as_str()).and_then(|service| self.advance(service, after.instances_of(name))),
-            );
+            if let Some(service) = after.service(name.as_str()) {
+                events.extend(self.advance(service, &service.current, stage(service, after.instances_of(name))));
+            }
         }
         let named = |noun: &str, before: BTreeMap<String, String>, after: BTreeMap<String, String>| {
             of_names(noun, &before, &after)
         };
-        let secrets = |view: &View| {
-            view.secrets.iter().map(|one| (one.name.to_string(), format!("version {}", one.version))).collect()
-        };
-        events.extend(named("secret", secrets(before), secrets(after)));
+        if !Arc::ptr_eq(&before.secrets, &after.secrets) {
+            events.extend(named("secret", changed_secrets(before, after), changed_secrets(after, before)));
+        }
         let files = |view: &View| {
             view.files
                 .iter()
@@ -86,7 +94,7 @@ impl Changes {
     /// Adds events for new revisions and deleted services, and returns the services that changed.
     fn of_services(&mut self, before: &View, after: &View, events: &mut Vec<Event>) -> BTreeSet<ServiceName> {
         let mut touched = BTreeSet::new();
-        if std::sync::Arc::ptr_eq(&before.services, &after.services) {
+        if Arc::ptr_eq(&before.services, &after.services) {
             return touched;
         }
         let mut old = before.services.iter().peekable();
@@ -95,21 +103,23 @@ impl Changes {
                 events.push(self.deleted(gone));
             }
             let known = old.next_if(|one| one.name == service.name);
-            if known.is_some_and(|known| std::sync::Arc::ptr_eq(known, service)) {
+            if known.is_some_and(|known| Arc::ptr_eq(known, service)) {
                 continue;
             }
             touched.insert(service.name.clone());
-            let Some(known) = known else {
-                events.push(accepted(service, &service.current));
+            if known.is_some_and(|known| known.current.id == service.current.id) {
                 continue;
-            };
-            // Several revisions may have been added between two views.
-            let new = service.history.iter().filter(|one| one.number > known.current.number);
-            let new = new.filter(|one| one.number < service.current.number);
-            let is_new = known.current.id != service.current.id;
-            let mut new: Vec<_> = new.chain(is_new.then_some(&service.current)).collect();
-            new.sort_by_key(|one| one.number);
-            events.extend(new.into_iter().map(|revision| accepted(service, revision)));
+            }
+            // A revision can reach its last stages and be replaced between two views.
+            let was_current = |one: &&RevisionView| known.is_some_and(|known| known.current.id == one.id);
+            if let Some(replaced) = service.history.iter().find(was_current) {
+                events.extend(self.advance(service, replaced, last_stage(replaced)));
+            }
+            for missed in missed(known.map(Arc::as_ref), service) {
+                events.push(accepted(service, missed));
+                events.extend(self.advance(service, missed, last_stage(missed)));
+            }
+            events.push(accepted(service, &service.current));
         }
         for gone in old {
             events.push(self.deleted(gone));
@@ -123,28 +133,58 @@ impl Changes {
         Event { service: Some(service.name.to_string()), ..event("service-deleted", &service.name, message) }
     }
 
-    /// Returns an event if the revision has reached a new stage.
-    fn advance(&mut self, service: &ServiceView, instances: &[InstanceView]) -> Option<Event> {
-        let (now, RevisionView { id, number, .. }) = (stage(service, instances), &service.current);
-        let known = self.stages.entry(service.name.clone()).or_insert_with(|| (id.clone(), Stage::Accepted));
-        if known.0 != *id {
-            *known = (id.clone(), Stage::Accepted);
-        }
-        if now <= known.1 {
-            return None;
-        }
-        known.1 = now;
-        let (kind, what) = match now {
-            Stage::Accepted => return None,
-            Stage::Rolling => ("revision-rolling", "is rolling out"),
-            Stage::Healthy => ("revision-healthy", "is healthy"),
-        };
-        Some(of_revision(
-            service,
-            service.current.number,
-            event(kind, &service.name, format!("revision {number} of `{}` {what}", service.name)),
-        ))
+    /// Returns an event for each stage up to `reached` that the revision had not reached before.
+    fn advance(&mut self, service: &ServiceView, revision: &RevisionView, reached: Stage) -> Vec<Event> {
+        let (name, RevisionView { id, number, .. }) = (&service.name, revision);
+        let known = self.stages.get(name).filter(|(known, _)| known == id).map_or(Stage::Accepted, |(_, stage)| *stage);
+        self.stages.insert(name.clone(), (id.clone(), known.max(reached)));
+        let stages = [
+            (Stage::Rolling, "revision-rolling", "is rolling out"),
+            (Stage::Healthy, "revision-healthy", "is healthy"),
+        ];
+        let new = stages.into_iter().filter(|(stage, ..)| known < *stage && *stage <= reached);
+        let event = |(_, kind, what)| event(kind, name, format!("revision {number} of `{name}` {what}"));
+        new.map(event).map(|event| of_revision(service, *number, event)).collect()
     }
+}
+
+/// The revisions that were added and replaced between two views, oldest first.
+fn missed<'a>(known: Option<&ServiceView>, service: &'a ServiceView) -> Vec<&'a RevisionView> {
+    let current = &service.current;
+    let earlier = service.history.iter().filter(|one| one.number < current.number);
+    let mut missed: Vec<&RevisionView> = match known {
+        Some(known) => earlier.filter(|one| one.number > known.current.number).collect(),
+        None if current.cause == "restore" => Vec::new(),
+        None => {
+            let is_first = |one: &&RevisionView| {
+                one.origin == current.origin
+                    && one.cause != "delete"
+                    && current.at.since(one.at) < FIRST_REVISIONS_WITHIN
+            };
+            earlier.filter(|one| one.status == RevisionStatus::Past).take_while(is_first).collect()
+        }
+    };
+    missed.reverse();
+    missed
+}
+
+/// The stage that a replaced revision is known to have reached.
+fn last_stage(revision: &RevisionView) -> Stage {
+    match revision.health {
+        _ if revision.was_complete => Stage::Healthy,
+        Some(RevisionHealth::Healthy) if !revision.stopped => Stage::Rolling,
+        _ => Stage::Accepted,
+    }
+}
+
+/// The versions of the secrets in `view` whose rows `other` does not share.
+fn changed_secrets(view: &View, other: &View) -> BTreeMap<String, String> {
+    let is_shared = |one: &Arc<SecretView>| {
+        let place = other.secrets.binary_search_by(|row| row.name.cmp(&one.name));
+        place.is_ok_and(|place| Arc::ptr_eq(&other.secrets[place], one))
+    };
+    let changed = view.secrets.iter().filter(|one| !is_shared(one));
+    changed.map(|one| (one.name.to_string(), format!("version {}", one.version))).collect()
 }
 
 fn of_revision(service: &ServiceView, number: u32, event: Event) -> Event {
@@ -169,14 +209,19 @@ fn stage(service: &ServiceView, instances: &[InstanceView]) -> Stage {
         return Stage::Accepted;
     }
     let current = || instances.iter().filter(|one| one.wanted && one.current);
+    // Under `start-first`, a node reports the old instance until the new one is ready.
+    let is_starting = |one: &InstanceView| {
+        let pending = one.pending.as_ref().filter(|pending| pending.revision == service.current.number);
+        service.current.spec.updates.start_first && pending.is_some_and(|it| !it.cannot_start && it.reason.is_none())
+    };
     match current().filter(|one| counts(one)).count() {
         ready if ready as u64 >= u64::from(desired) => Stage::Healthy,
-        _ if current().any(|one| has_process(one.state)) => Stage::Rolling,
+        _ if current().any(|one| has_process(one.state)) || instances.iter().any(is_starting) => Stage::Rolling,
         _ => Stage::Accepted,
     }
 }
 
-fn of_nodes(before: &[std::sync::Arc<NodeView>], after: &[std::sync::Arc<NodeView>]) -> Vec<Event> {
+fn of_nodes(before: &[Arc<NodeView>], after: &[Arc<NodeView>]) -> Vec<Event> {
     let mut old: BTreeMap<_, _> = before.iter().map(|node| (node.key, node)).collect();
     let mut events = Vec::new();
     let mut tell = |kind: &str, node: &NodeView, what: &str| {
@@ -292,13 +337,11 @@ fn of_names(noun: &str, before: &BTreeMap<String, String>, after: &BTreeMap<Stri
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
     use narun_core::plan::Ended;
     use narun_core::time::Wall;
 
     use super::*;
-    use crate::testing::{node, revision, settled, view};
+    use crate::testing::{WEB, node, revision, settled, view};
 
     fn kinds(events: &[Event]) -> Vec<(&str, &str)> {
         events.iter().map(|event| (event.kind.as_str(), event.subject.as_str())).collect()
@@ -326,6 +369,37 @@ mod tests {
             kinds(&changes.between(&whole, &gone)),
             [("service-deleted", "web"), ("instance-exited", "web-0"), ("instance-exited", "web-1")]
         );
+    }
+
+    #[test]
+    fn deploys_between_two_views_have_all_their_events() {
+        let mut before = settled();
+        Arc::make_mut(&mut before.instances).iter_mut().for_each(|one| one.current = false);
+        let mut after = settled();
+        let service = Arc::make_mut(&mut Arc::make_mut(&mut after.services)[0]);
+        let past = |number, health, was_complete| RevisionView {
+            status: RevisionStatus::Past,
+            health: Some(health),
+            was_complete,
+            ..revision(number, WEB)
+        };
+        service.current = revision(5, WEB);
+        service.history = vec![
+            service.current.clone(),
+            past(4, RevisionHealth::NeverHealthy, false),
+            past(3, RevisionHealth::Healthy, true),
+            past(2, RevisionHealth::Healthy, true),
+        ];
+        let told = |before: &View| {
+            let events = Changes::since(before).between(before, &after).into_iter();
+            let events =
+                events.filter_map(|one| Some(format!("{} {}", one.kind.strip_prefix("revision-")?, one.revision?)));
+            events.collect::<Vec<_>>().join(", ")
+        };
+        let all =
+            "rolling 2, healthy 2, accepted 3, rolling 3, healthy 3, accepted 4, accepted 5, rolling 5, healthy 5";
+        assert_eq!(told(&before), all);
+        assert_eq!(told(&View { services: Arc::default(), ..before }), format!("accepted 2, {all}"));
     }
 
     #[test]
