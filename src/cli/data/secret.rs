@@ -1,5 +1,6 @@
 //! `narun secret`. Wiring, plus pure table formatting.
 
+use std::collections::BTreeMap;
 use std::io::{self, IsTerminal, Read};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -12,6 +13,7 @@ use zeroize::Zeroizing;
 
 use narun_client::Client;
 use narun_client::wire::{self, Hidden, NewSecret};
+use narun_core::ids::SecretName;
 use narun_core::secret_value::VALUE_LEN_MAX;
 
 use crate::connection::Connection;
@@ -139,18 +141,16 @@ impl Set {
         if self.master_key.is_some() {
             note("note: `--master-key` is ignored: each node has its own key");
         }
-        if let Some(value) = &self.value {
-            let known = client.secrets().await?;
-            let is_known = |name: &String| known.iter().any(|secret| secret.name == *name);
-            if is_known(value) && !is_known(&self.name) {
-                return Err(Failure::usage(format!("`{value}` is the name of a secret, but was given as the value"))
-                    .hint("the name comes first; omit the value to be prompted for it"));
-            }
+        if let Some(value) = &self.value
+            && !exists(client, &self.name).await?
+            && is_a_name(client, value).await?
+        {
+            return Err(Failure::usage(format!("`{value}` is the name of a secret, but was given as the value"))
+                .hint("the name comes first; omit the value to be prompted for it"));
         }
         let has_settings = self.description.is_some() || self.services.is_some() || self.nodes.is_some();
         let names_value = self.value.is_some() || self.from_file.is_some();
-        let may_stay =
-            has_settings && !names_value && client.secrets().await?.iter().any(|secret| secret.name == self.name);
+        let may_stay = has_settings && !names_value && exists(client, &self.name).await?;
         let value = self.read(may_stay)?;
         let has_value = value.is_some();
         let text = value.as_ref().and_then(|value| std::str::from_utf8(value).ok());
@@ -212,6 +212,16 @@ impl Set {
             _ => Ok(Some(value)),
         }
     }
+}
+
+async fn exists(client: &Client, name: &str) -> Result<bool, Failure> {
+    let Ok(name) = SecretName::new(name) else { return Ok(false) };
+    Ok(client.has_secret(&name).await?)
+}
+
+/// Whether a value is the name of a secret. It is compared here, because a value must not appear in a URL.
+async fn is_a_name(client: &Client, value: &str) -> Result<bool, Failure> {
+    Ok(SecretName::new(value).is_ok() && client.secrets().await?.iter().any(|secret| secret.name == value))
 }
 
 /// Trims the names and drops empty ones, such as the one from `--for ''`.
@@ -289,7 +299,7 @@ impl Delete {
         if self.dry_run {
             return impact::dry_run(client, &wanted, output).await;
         }
-        let is_there = client.secrets().await?.iter().any(|secret| secret.name == *name);
+        let is_there = exists(client, name).await?;
         // Without --force, the node refuses the deletion if anything would stop.
         if is_there && self.force {
             impact::announce_stops(client, &wanted).await?;
@@ -321,10 +331,9 @@ impl Rotate {
         }
         let until = Instant::now() + SEALED_WITHIN;
         loop {
-            let now = client.secrets().await?;
-            let is_done = |one: &&wire::SecretRenewed| {
-                now.iter().find(|secret| secret.name == one.name).is_none_or(|secret| secret.sealing >= one.sealing)
-            };
+            let secrets = client.secrets().await?.into_iter();
+            let now: BTreeMap<String, u32> = secrets.map(|secret| (secret.name, secret.sealing)).collect();
+            let is_done = |one: &&wire::SecretRenewed| now.get(&one.name).is_none_or(|sealing| *sealing >= one.sealing);
             let Some(open) = asked.iter().find(|one| !is_done(one)) else { break };
             if Instant::now() >= until {
                 let text = format!("`{}` is not re-encrypted yet: no node that can decrypt it is reachable", open.name);
