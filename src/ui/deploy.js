@@ -72,7 +72,8 @@ export function deploy({ service: given, files = [], isCron = false } = {}) {
   const wish = {
     name: "",
     tag: "v1",
-    replicas: "1",
+    /** Empty: one instance, or the count that an existing service was scaled to. */
+    replicas: "",
     args: "",
     env: "",
     node: "",
@@ -87,7 +88,7 @@ export function deploy({ service: given, files = [], isCron = false } = {}) {
   const sent = [];
 
   const specification = () => {
-    const replicas = Number(wish.replicas);
+    const replicas = wish.replicas ? Number(wish.replicas) : undefined;
     const spec = {
       name: wish.name.trim(),
       tag: wish.tag.trim(),
@@ -121,6 +122,7 @@ export function deploy({ service: given, files = [], isCron = false } = {}) {
       call("POST", "v1/services", {
         spec: wish.text || specification(),
         images: images.length > 0 ? images : (service?.revision.images ?? []),
+        ...(!wish.text && { given: { nodes: !!wish.node, replicas: !!wish.replicas, mode: true, complete: true } }),
       }),
     );
     if (!revised) return;
@@ -235,7 +237,7 @@ export function deploy({ service: given, files = [], isCron = false } = {}) {
       null,
       wish.isCron
         ? field("Schedule", line(wish, "schedule", { required: true }), "`minute hour day month weekday`, in UTC")
-        : field("Instances", line(wish, "replicas", { type: "number", min: 0, max: 10_000, required: true })),
+        : field("Instances", line(wish, "replicas", { type: "number", min: 0, max: 10_000, placeholder: "1" })),
       ...place(wish),
     ),
     check(wish, "isCron", "Run on a schedule"),

@@ -184,6 +184,19 @@ const whole = ({ spec, images }) =>
     .map((image) => `\nprogram: ${image.file_name}, ${image.os}/${image.arch}, ${image.hash.slice(0, 10)}`)
     .join("");
 
+/** What went wrong with a revision, by its `health`. @type {Record<string, string | undefined>} */
+const FLAWS = { failed: "failed", "never-healthy": "never became healthy" };
+
+/** @param {import("./types").Revision} one @returns {string | undefined} */
+const flaw = (one) => FLAWS[one.health ?? ""];
+
+/** @param {import("./types").Revision} one */
+function revisionMark(one) {
+  const word = flaw(one);
+  if (word) return mark(one.health === "failed" ? "bad" : "warn", `${one.status}, ${word}`);
+  return mark(one.status === "current" ? "good" : "off", one.status);
+}
+
 /** @param {string} name */
 function revisions(name) {
   const live = look(`v1/services/${named(name)}/history`, { when: /^revision-/, of: name });
@@ -202,13 +215,8 @@ function revisions(name) {
           h(
             "tr",
             { key: `${one.revision} ${one.at}` },
-            h(
-              "th",
-              { scope: "row" },
-              mark(one.status === "current" ? "good" : "off", one.status),
-              String(one.revision),
-            ),
-            h("td", null, one.tag),
+            h("th", { scope: "row" }, revisionMark(one), String(one.revision)),
+            h("td", null, one.tag, flaw(one) && h("small", null, flaw(one))),
             h(
               "td",
               { title: one.reason ?? "" },
@@ -230,8 +238,9 @@ function revisions(name) {
                     "Compare",
                   ),
                   may("operate") &&
-                    button("Roll back", back(one.revision), {
-                      label: `Roll back to revision ${one.revision}`,
+                    button(flaw(one) ? "Roll back anyway" : "Roll back", back(one.revision), {
+                      label: `Roll back ${flaw(one) ? "anyway " : ""}to revision ${one.revision}`,
+                      ask: flaw(one) && `Revision ${one.revision} ${flaw(one)}. Roll back to it anyway?`,
                       done: `\`${name}\` is rolling back to revision ${one.revision}`,
                     }),
                 ),

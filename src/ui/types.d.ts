@@ -109,6 +109,7 @@ export interface Revision {
   spec: string;
   reason: string | null;
   like: number | null;
+  health: string | null;
 }
 export interface Exit {
   code: number | null;
