@@ -49,6 +49,7 @@ mod invariants;
 mod journal;
 
 mod random_operators;
+mod random_rollouts;
 mod random_seeds;
 mod random_slots;
 mod scenarios;

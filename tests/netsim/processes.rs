@@ -17,6 +17,7 @@ use narun_node::shells::Processes;
 
 use crate::blobs::Shelf;
 use crate::clock::SimClock;
+use crate::invariants::rollouts::Evidence;
 use crate::invariants::{one_run, verified};
 use crate::node_process::NodeProcess;
 use crate::outbox::Outbox;
@@ -59,6 +60,7 @@ struct State {
     node: Option<Outbox>,
     /// Counts node attachments and detachments.
     visits: u64,
+    evidence: Evidence,
 }
 
 struct Run {
@@ -86,6 +88,7 @@ impl Keeper {
             generation: 0,
             node: None,
             visits: 0,
+            evidence: Evidence::default(),
         };
         Self(Arc::new(Inner { host: host.to_owned(), clock, shelf, stamps, trace, state: Mutex::new(state) }))
     }
@@ -93,6 +96,11 @@ impl Keeper {
     /// The live runs on this host.
     pub(crate) fn living(&self) -> Vec<Kept> {
         self.lock().runs.values().filter(|run| run.lives()).map(|run| run.kept.clone()).collect()
+    }
+
+    /// Calls `look` with what this host's keepers have done for rollouts.
+    pub(crate) fn with_evidence<T>(&self, look: impl FnOnce(&mut Evidence) -> T) -> T {
+        look(&mut self.lock().evidence)
     }
 
     /// The volumes on the host's disk.
@@ -213,13 +221,15 @@ impl Keeper {
             return self.0.trace.violated("runs are named once", &format!("{run} on {}", self.0.host));
         }
         let living = state.runs.values().filter(|run| run.lives()).map(|run| &run.kept);
-        if let Err(text) = one_run::check(&plan, living) {
+        if let Err(text) = one_run::check(&plan, living.filter(|kept| !state.evidence.is_retiring(&kept.plan.run))) {
             self.0.trace.violated("one run an instance", &format!("on {}: {text}", self.0.host));
         }
         if let Err(text) = verified::check(&plan, &self.0.shelf) {
             self.0.trace.violated("verified bytes only", &format!("on {}: {text}", self.0.host));
         }
-        let Some(program) = steps::program(&plan, &self.0.host).or_else(|| Program::of_args(&plan.args)) else {
+        state.evidence.launched(&plan);
+        let words = if plan.instead.is_empty() { &plan.args } else { &plan.instead };
+        let Some(program) = steps::program(&plan, &self.0.host).or_else(|| Program::of_args(words)) else {
             return self.0.trace.violated("plans carry arguments", &format!("{}: {:?}", plan.instance, plan.args));
         };
         state.next_pid += 1;
@@ -300,7 +310,8 @@ impl Keeper {
         held.program = Some(program);
         held.kept.is_starting = false;
         let volumes: Vec<VolumeId> = held.kept.plan.volumes.iter().map(|volume| volume.id.clone()).collect();
-        held.stamp = held.kept.plan.is_ledger_run.then(|| self.0.stamps.begin(&self.0.host, &held.kept.plan));
+        let is_stamped = held.kept.plan.is_ledger_run && held.kept.plan.instead.is_empty();
+        held.stamp = is_stamped.then(|| self.0.stamps.begin(&self.0.host, &held.kept.plan));
         let event = ProcessEvent::Launched {
             run,
             pid: held.kept.pid,
@@ -343,9 +354,11 @@ impl Keeper {
     }
 
     fn signal(&self, run: RunId, signal: i32) {
-        let deaf = match self.lock().runs.get(&run) {
-            Some(held) => held.program == Some(Program::Stubborn),
-            None => return,
+        let deaf = {
+            let State { runs, evidence, .. } = &mut *self.lock();
+            let Some(held) = runs.get(&run) else { return };
+            evidence.signalled(&held.kept, runs.values().map(|run| &run.kept));
+            held.program == Some(Program::Stubborn)
         };
         match signal {
             SIGKILL => self.end(run, None, SIGKILL, 1, 20),

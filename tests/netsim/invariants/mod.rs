@@ -8,6 +8,7 @@ pub(crate) mod last_copies;
 pub(crate) mod membership;
 pub(crate) mod one_run;
 pub(crate) mod replicas;
+pub(crate) mod rollouts;
 pub(crate) mod slots;
 pub(crate) mod verified;
 pub(crate) mod work;
