@@ -46,6 +46,9 @@ pub struct Survey {
     /// One example of each class of jobs and steps that may still have to start, with its body.
     #[n(7)]
     pub unstarted: Vec<(Work, JobBody)>,
+    /// The runs of a restored backup that wait for an approval.
+    #[n(8)]
+    pub restored: Vec<(ServiceName, WorkflowRunId)>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, minicbor::Encode, minicbor::Decode)]

@@ -34,7 +34,9 @@ fn replacing_every_node_keeps_files_secrets_and_running_jobs() {
     std::fs::write(&gate, "").unwrap();
     cluster[0].ok(&["leave", "-y"]);
     cluster.nodes.remove(0).ends();
-    cluster.admit(cluster.host("n3"));
+    let mut third = cluster.host("n3");
+    third.join(cluster[0].ok(&["ticket", "create"]).trim());
+    cluster.nodes.push(third);
     cluster[0].ok(&["leave", "-y"]);
     cluster.nodes.remove(0).ends();
 
@@ -94,7 +96,7 @@ fn a_failing_scheduled_workflow_is_a_problem_with_a_history_and_a_metric() {
     let line = metrics.lines().find(|line| line.starts_with("narun_problem{")).expect("a metric");
     assert!(line.contains("workflow-failed") && line.contains("nightly"), "{line}");
 
-    let slots: Vec<Value> = node.json(&["workflow", "history", "nightly"])["rows"].as_array().unwrap().clone();
+    let slots: Vec<Value> = node.json(&["workflow", "history", "nightly"]).as_array().unwrap().clone();
     let failed = slots.iter().find(|slot| slot["status"] == "failed").expect("a failed slot");
     let run = node.json(&["workflow", "info", &text(&failed["run_id"])]);
     assert_eq!(run["state"], "failed");

@@ -127,6 +127,8 @@ fn data_of_0_12_1_opens_whole() {
 
     // The waiting run still has its encrypted plan and the outputs of its first step.
     assert_eq!(column(&node, "workflow runs", "state"), ["waiting", "succeeded"]);
+    // An unpacked directory may be a backup, so the user is warned that the run may have continued since.
+    eventually("a warning", || node.ok(&["status"]).contains("67e5abc6dd").then_some(()));
     node.ok(&["workflow", "approve", "67e5abc6dd", "--plan", "a7a649cd77"]);
     succeeds("workflow", "67e5abc6dd");
     assert!(node.ok(&["workflow", "logs", "67e5abc6dd"]).contains("v=1"));
@@ -359,7 +361,7 @@ fn rolling_upgrade(release: &str) {
     if release == V0_12_1 {
         eventually("the cron scheduler to take over the workflow", || {
             let history = nodes[0].json(&["workflow", "history", "tick"]);
-            history["rows"].as_array()?.iter().any(|row| row["status"] == "success").then_some(())
+            history.as_array()?.iter().any(|row| row["status"] == "success").then_some(())
         });
     }
     let mut slots = BTreeMap::new();

@@ -11,14 +11,15 @@ use super::{Entry, Machine};
 use crate::command::{Command, CronKey, Stamped};
 use crate::run::{Gap, GapReason, OnNodeLoss, RunStatus};
 use crate::time::Slot;
-use crate::workflow_run::StepEnd;
+use crate::workflow_run::{StepEnd, WorkflowRunStep};
 
 /// The error of work whose outcome the restored state does not have.
 const RESTORED: &str = "the ledger was restored from a backup that was made before this ended: it may have run";
 
 impl Machine {
     /// Continues at `index` without the decisions made after the rolled-back state. Slots up to `now` may already have
-    /// run, so they are skipped. Queued jobs are held, and all other unfinished work counts as lost.
+    /// run, so they are skipped. Queued jobs are held, and runs that only wait for an approval keep waiting. All other
+    /// unfinished work counts as lost.
     ///
     /// # Panics
     ///
@@ -41,16 +42,14 @@ impl Machine {
             self.hold_or_lose(entry, &id);
         }
         for id in self.open_runs().map(|run| run.new.id).collect::<Vec<WorkflowRunId>>() {
-            self.lose_workflow_run(entry, &id);
+            self.hold_or_lose_run(entry, &id);
         }
     }
 
     fn hold_or_lose(&mut self, entry: Entry, id: &RunId) {
-        // Voters of 0.12.1 would not see that a job is held.
-        let can_hold = self.state.is_upgraded;
         let has_ended = self.change_job(entry, id, |job| {
             let may_rerun = job.run.on_node_loss == OnNodeLoss::Rerun && !job.is_cancelled;
-            job.is_held = can_hold && job.new.step.is_none() && (job.run.node.is_none() || may_rerun);
+            job.is_held = job.new.step.is_none() && (job.run.node.is_none() || may_rerun);
             if !job.is_held {
                 job.give_up(entry, RunStatus::Lost, Some(RESTORED.to_owned()));
             } else if job.run.node.is_some() {
@@ -64,10 +63,18 @@ impl Machine {
         }
     }
 
-    /// Ends a run without its remaining steps. A user can retry it, which plans and asks for approvals again.
-    fn lose_workflow_run(&mut self, entry: Entry, id: &WorkflowRunId) {
+    /// A run that only waits for approvals is marked, because it continues only if a user decides so. Any other run ends
+    /// without its remaining steps. A user can retry it, which plans and asks for approvals again.
+    fn hold_or_lose_run(&mut self, entry: Entry, id: &WorkflowRunId) {
         let is_upgraded = self.state.is_upgraded;
+        let is_due = self.workflow_run(id).is_some_and(|run| run.moves().is_some());
         self.change_workflow_run(entry, id, |run| {
+            let is_idle = run.steps.iter().all(|step| step.awaits_approval() || !step.is_open());
+            // Steps that the leader has not started yet do not wait for the approval.
+            if is_idle && run.steps.iter().any(WorkflowRunStep::awaits_approval) && !is_due {
+                run.is_restored = true;
+                return;
+            }
             let lost = StepEnd { error: Some(RESTORED.to_owned()), ..StepEnd::new(Outcome::Lost, entry.wall) };
             for step in run.steps.iter_mut().filter(|step| step.end.is_none()) {
                 (step.job, step.end) = (None, Some(lost.clone()));

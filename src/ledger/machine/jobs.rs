@@ -87,7 +87,9 @@ impl Machine {
     pub(super) fn give_out(&mut self, entry: Entry, grants: &[JobGrant]) -> Reply {
         for JobGrant { job, session } in grants {
             let Some(node) = self.session(*session) else { continue };
-            let is_waiting = self.job(job).is_some_and(|job| job.waits() || bug!(JobGivenTwice));
+            // A leader of 0.12.1 does not see that a job is held, and every voter must come to the same result.
+            let is_unseen = |job: &Job| job.is_held && !self.state.is_upgraded;
+            let is_waiting = self.job(job).is_some_and(|job| job.waits() || is_unseen(job) || bug!(JobGivenTwice));
             if !is_waiting {
                 continue;
             }
@@ -96,7 +98,7 @@ impl Machine {
                 (run.node, run.fence, run.claimed) = (Some(node), Fence(entry.index), entry.time);
                 (run.is_started, run.last_failure, run.orphaned) = (false, None, None);
                 run.attempt += 1;
-                job.session = Some(*session);
+                (job.session, job.is_held) = (Some(*session), false);
             });
             self.note_workspace(entry, job, node);
         }
@@ -159,6 +161,10 @@ impl Machine {
         if self.state.is_upgraded && before.kept_seconds != settings.kept_seconds {
             self.move_expiries(entry, queue, before.kept_seconds);
         }
+        // Until the upgrade, this command is the only way to resume a queue.
+        if !self.state.is_upgraded && !settings.is_paused {
+            self.release_held(entry, queue);
+        }
         self.keep_to_count(entry, queue);
         self.index.jobs.changed = entry.index;
         Ok(Reply::Done)
@@ -171,11 +177,16 @@ impl Machine {
         update: QueueUpdate,
     ) -> Result<Reply, CommandError> {
         let reply = self.set_queue(entry, queue, update.applied_to(Some(self.queue_settings(queue))))?;
-        let held = self.index.jobs.held.get(queue).filter(|_| update.is_paused == Some(false));
-        for id in held.cloned().unwrap_or_default() {
-            self.change_job(entry, &id, |job| job.is_held = false);
+        if update.is_paused == Some(false) {
+            self.release_held(entry, queue);
         }
         Ok(reply)
+    }
+
+    fn release_held(&mut self, entry: Entry, queue: &ServiceName) {
+        for id in self.index.jobs.held.get(queue).cloned().unwrap_or_default() {
+            self.change_job(entry, &id, |job| job.is_held = false);
+        }
     }
 
     /// Applies a queue's new retention time to its finished jobs, which were to be kept for `before` seconds.

@@ -37,7 +37,9 @@ impl Machine {
     pub fn survey(&self, scope: SurveyScope, time: LedgerTime) -> Survey {
         let workflows = self.index.workflow_runs.of_workflows.keys();
         let usage = self.job_usage().into_iter().chain(self.workflow_usage());
+        let restored = self.open_runs().filter(|run| run.is_restored && run.brief().question.is_some());
         Survey {
+            restored: restored.map(|run| (run.new.workflow.clone(), run.new.id)).collect(),
             failed: self.failed(),
             failed_workflows: workflows.filter_map(|name| self.failed_workflow(name)).take(FAILED_MAX).collect(),
             waiting: self.waiting_jobs(time),

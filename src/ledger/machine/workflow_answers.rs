@@ -92,7 +92,7 @@ impl Machine {
     fn told(&self, workflow_run: &WorkflowRun, is_whole: bool) -> WorkflowRun {
         if !is_whole {
             let new = NewWorkflowRun { text: String::new(), ..workflow_run.new.clone() };
-            let WorkflowRun { number, is_whole, is_cancelled, end, expires, changed, .. } = *workflow_run;
+            let WorkflowRun { number, is_whole, is_cancelled, end, expires, changed, is_restored, .. } = *workflow_run;
             let (steps, brief) = (Vec::new(), Some(workflow_run.brief()));
             let (workspaces, archives_until) = (BTreeMap::new(), None);
             return WorkflowRun {
@@ -107,6 +107,7 @@ impl Machine {
                 brief,
                 workspaces,
                 archives_until,
+                is_restored,
             };
         }
         let mut workflow_run = workflow_run.clone();

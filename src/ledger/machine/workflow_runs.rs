@@ -82,6 +82,7 @@ impl Machine {
             brief: None,
             workspaces: BTreeMap::new(),
             archives_until: None,
+            is_restored: false,
         };
         self.index.workflow_runs.add(&workflow_run);
         self.state.workflow_runs.all.insert(new.id, Arc::new(workflow_run));
@@ -466,7 +467,7 @@ impl WorkflowRun {
     }
 
     /// The next moves, or `None` if there is nothing to do.
-    fn moves(&self) -> Option<WorkflowRunMoves> {
+    pub(super) fn moves(&self) -> Option<WorkflowRunMoves> {
         if !self.is_whole || self.end.is_some() {
             return None;
         }

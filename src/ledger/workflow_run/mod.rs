@@ -253,6 +253,9 @@ pub struct WorkflowRun {
     /// When the steps' archives expire. Set when the run finishes.
     #[n(10)]
     pub archives_until: Option<LedgerTime>,
+    /// Whether the run was waiting for an approval in a restored backup. It may have continued after the backup.
+    #[cbor(n(11), skip_if = "crate::is_default")]
+    pub is_restored: bool,
 }
 
 /// A summary of the steps of a workflow run.

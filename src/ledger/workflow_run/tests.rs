@@ -37,6 +37,7 @@ pub(crate) fn run(steps: Vec<WorkflowRunStep>) -> WorkflowRun {
         brief: None,
         workspaces: BTreeMap::new(),
         archives_until: None,
+        is_restored: false,
     }
 }
 

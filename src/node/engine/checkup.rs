@@ -192,7 +192,12 @@ impl Engine {
             let text = format!("this workflow cannot start: there is no {}", self.missing_for(outline)?);
             Some(problem(name, ProblemCode::WorkflowCannotStart, text, "create it, or deploy the workflow without it"))
         });
-        blocked.chain(failed).collect()
+        let restored = self.checkup.survey.restored.iter().map(|(workflow, run)| {
+            let text = format!("run `{run}` was restored from a backup, and may have been approved and finished since");
+            let hint = format!("`narun workflow cancel {run}` ends it; approve it only if its steps may run again");
+            problem(workflow, ProblemCode::RunRestored, text, &hint)
+        });
+        blocked.chain(failed).chain(restored).collect()
     }
 
     /// The first thing that a workflow's steps need and that does not exist.

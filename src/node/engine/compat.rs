@@ -71,8 +71,12 @@ impl Feature {
             Self::Jobs => (0, 8),
             Self::Workflows => (0, 11),
             Self::ReleasedRevisions => (0, 12),
-            Self::UpgradedLedger | Self::HoldingsInParts | Self::VolumeUndelete | Self::CatalogHandover
-            | Self::SecretConflicts | Self::DeployRules => (0, 13),
+            Self::UpgradedLedger
+            | Self::HoldingsInParts
+            | Self::VolumeUndelete
+            | Self::CatalogHandover
+            | Self::SecretConflicts
+            | Self::DeployRules => (0, 13),
             Self::SpecField(since) => since,
         }
     }

@@ -551,6 +551,7 @@ pub enum ProblemCode {
     JobsCannotRun,
     /// Jobs are held after a restore.
     JobsHeld,
+    RunRestored,
     /// No member can decrypt a secret.
     SecretUnreadable,
     /// No member has a current binary or a shared file.
@@ -591,6 +592,7 @@ impl ProblemCode {
             Self::WorkflowCannotStart => ("workflow-cannot-start", "workflow"),
             Self::WorkflowFailed => ("workflow-failed", "workflow"),
             Self::JobsCannotRun => ("jobs-cannot-run", "job"),
+            Self::RunRestored => ("run-restored", "workflow"),
             Self::JobsHeld => ("jobs-held", "job"),
             Self::SecretUnreadable => ("secret-unreadable", "secret"),
             Self::BlobLost => ("blob-lost", "blob"),

@@ -187,6 +187,14 @@ impl Story {
             page.jobs.iter().all(|job| !job.is_held).then_some(())
         };
         self.insist("the held jobs are cancelled", cancel).await;
+        let cancel = async |at: Operator| {
+            let waiting = at.workflow_runs(super::work::in_states(None, &["waiting"])).await?;
+            for run in waiting.iter().filter(|run| run.is_restored) {
+                at.ask(Question::Propose(Command::CancelWorkflowRun { workflow_run: run.new.id })).await;
+            }
+            waiting.iter().all(|run| !run.is_restored).then_some(())
+        };
+        self.insist("the restored runs are cancelled", cancel).await;
     }
 
     /// Deletes the volume of a stopped service while its node is down, and restores it after the node is back.

@@ -48,7 +48,7 @@ const PLAN_AND_APPLY: &str = "steps:
 /// How long operators work, and faults last, in one round.
 const ROUND_SECONDS: u64 = 24;
 
-fn in_states(workflow: Option<&str>, states: &[&str]) -> WorkflowRunQuery {
+pub(super) fn in_states(workflow: Option<&str>, states: &[&str]) -> WorkflowRunQuery {
     let (workflow, states) = (workflow.map(service_name), states.iter().map(ToString::to_string).collect());
     WorkflowRunQuery { workflow, states, limit: 200, ..WorkflowRunQuery::default() }
 }

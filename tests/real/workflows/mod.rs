@@ -580,7 +580,7 @@ fn a_local_run_fails_on_conflicting_artifacts_like_a_cluster() {
         let (code, stderr) = run(script);
         assert!(code == Some(1) && stderr.contains("different versions of `out`"), "{stderr}");
     }
-    let (code, stderr) = run("test -d out || rm out; mkdir -p out; echo x >out/$NARUN_MATRIX_N");
+    let (code, stderr) = run("test -d out || rm -f out; mkdir -p out; echo x >out/$NARUN_MATRIX_N");
     assert_eq!(code, Some(0), "{stderr}");
 }
 
@@ -683,13 +683,22 @@ steps:
     let before = count("nobody");
     eventually("the next due times", || (count("nobody") >= before + 3).then_some(()));
     cluster.named(&leader).start();
-    let runs = cluster[1].json(&["workflow", "runs", "w", "--limit", "200"]);
-    let runs = runs.as_array().unwrap();
-    let mut begun: Vec<&str> =
-        runs.iter().filter(|run| run["owner"] == "schedule").map(|run| run["begun_at"].as_str().unwrap()).collect();
-    let all = begun.len();
-    begun.dedup_by_key(|at| &at[..19]);
-    assert_eq!(begun.len(), all, "two runs for one second: {begun:?}");
+    cluster[1].ok(&["workflow", "pause", "w"]);
+    // A slot that starts late can share a second with the next one, so runs are matched with slots by their IDs.
+    eventually("each run to belong to a slot of its own", || {
+        let runs = cluster[1].json(&["workflow", "runs", "w", "--limit", "200"]);
+        let history = cluster[1].json(&["workflow", "history", "w", "-n", "200"]);
+        let slot_of = |run: &Value| {
+            let row = history.as_array()?.iter().find(|row| row["run_id"] == run["run_id"])?;
+            row["scheduled_at"].as_str()
+        };
+        let scheduled = runs.as_array()?.iter().filter(|run| run["owner"] == "schedule");
+        let mut slots: Vec<&str> = scheduled.map(slot_of).collect::<Option<_>>()?;
+        let all = slots.len();
+        slots.dedup();
+        assert!(slots.len() == all && all >= 6, "two runs for one slot: {history}");
+        Some(())
+    });
 }
 
 #[test]
@@ -853,7 +862,8 @@ fn a_due_run_that_cannot_begin_is_told_of_once() {
     let file = cluster.file("workflow.yaml", "name: w\non: {cron: '* * * * * *'}\nsteps: [{uses: missing}]\n");
     let done = cluster[0].run(&["workflow", "deploy", &file]);
     assert!(done.code == 0 && done.stderr.contains("no workflow `missing`"), "{}", done.stderr);
-    let run = eventually("a due run", || cluster[0].json(&["workflow", "runs", "w"]).get(0).cloned());
+    let newest = || cluster[0].json(&["workflow", "runs", "w"]).get(0).cloned();
+    let run = eventually("a due run to end", || newest().filter(|run| !run["ended_at"].is_null()));
     assert_eq!((&run["state"], &run["owner"]), (&json!("failed"), &json!("schedule")));
     let run = cluster[0].json(&["workflow", "info", run["run_id"].as_str().unwrap()]);
     assert!(run["steps"][0]["error"].as_str().unwrap().contains("no workflow `missing`"), "{run}");

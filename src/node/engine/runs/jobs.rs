@@ -12,6 +12,7 @@ use narun_core::time::Mono;
 use narun_crdt::document::RevisionId;
 use narun_crdt::revision::Revision;
 use narun_ledger::job::{ClassSample, Job, JobBody, JobClass, Offer};
+use narun_spec::Placement;
 
 use super::steps::Told;
 use crate::Engine;
@@ -42,6 +43,11 @@ struct Class {
     asked: Mono,
 }
 
+/// Whether a job names a single node. It runs there even if the disk is full: its purpose may be to free space.
+fn is_for_one_node(sample: &Service) -> bool {
+    matches!(&sample.current.spec.placement, Placement::Named(places) if places.len() == 1)
+}
+
 impl Engine {
     /// Decodes a job's revision.
     pub(crate) fn rev_of_job(&self, body: &JobBody) -> Option<Rev> {
@@ -65,13 +71,15 @@ impl Engine {
         self.runs.jobs.has_offered = true;
         let now = self.now.mono;
         self.forget_classes(now);
-        let is_ready = self.caught_up && !self.is_ending && !self.host.is_disk_full;
+        let is_ready = self.caught_up && !self.is_ending;
         // A drained node finishes the workflow runs whose workspaces it has.
         let is_drained = self.drain_of(&self.me) != Drain::No;
         let slots = if is_ready { self.config.slots } else { 0 };
         let mut offer = Offer { slots, takes_blob_changes: true, ..Offer::default() };
         for (class, known) in &self.runs.jobs.classes {
-            match known.sample.as_ref().filter(|_| known.is_pinned || !is_drained).map(|sample| self.can_run(sample)) {
+            let sample = known.sample.as_ref().filter(|_| known.is_pinned || !is_drained);
+            let sample = sample.filter(|sample| !self.host.is_disk_full || is_for_one_node(sample));
+            match sample.map(|sample| self.can_run(sample)) {
                 Some(Some(true)) => offer.able.push(*class),
                 Some(None) => {}
                 Some(Some(false)) | None => offer.unable.push(*class),
@@ -106,7 +114,7 @@ impl Engine {
         let can = |node: &NodeKey| {
             let is_here = matches!(self.cluster.status(node).0, NodeStatus::Alive | NodeStatus::Suspect);
             is_here
-                && !self.known.facts(node).is_some_and(|facts| facts.is_disk_full)
+                && (is_for_one_node(&sample) || !self.known.facts(node).is_some_and(|facts| facts.is_disk_full))
                 && self
                     .cluster
                     .members()

@@ -105,7 +105,7 @@ impl Engine {
         };
         let readers = self.plan_audience().map(|(node, key)| (Reader::new(node, key), key.clone())).collect();
         self.resealing.sealing.insert(name.clone(), (id, before.clone()));
-        out.act(Effect::Seal(Box::new(Sealing { name, version: 1, sealed, readers })));
+        out.act(Effect::Seal(Box::new(Sealing { name, id: 0, version: 1, new_version: 1, sealed, readers })));
     }
 
     pub(crate) fn plan_resealed(&mut self, event: SecretEvent, out: &mut Out) {

@@ -104,7 +104,11 @@ impl Engine {
                 Claimed { request, skip_at, earlier: Earlier::Unknown { question: None, due: now } }
             });
             if matches!(claimed.earlier, Earlier::Unknown { due, .. } if due <= now) {
-                let id = PreDeploys::ask(asked, Question::History { cron_job: CronKey { is_workflow: false, name, node: None } }, out);
+                let id = PreDeploys::ask(
+                    asked,
+                    Question::History { cron_job: CronKey { is_workflow: false, name, node: None } },
+                    out,
+                );
                 claimed.earlier = Earlier::Unknown { question: Some(id), due: now + ANSWERED_WITHIN };
             }
         }
