@@ -183,7 +183,7 @@ impl Engine {
         // Remove them even if they cannot be settled now, so that a past deadline is not waited for again.
         let due = self.deadlines.extract_if(.., |_, due| *due <= now).map(|(name, _)| name);
         self.dirty.services.extend(due);
-        self.dirty.services.extend(self.pre_deploys.due(now).cloned());
+        self.dirty.services.extend(self.pre_deploys.take_due(now));
         if self.copies.take_due(now) {
             self.dirty.mark_blobs([]);
         }

@@ -107,9 +107,11 @@ impl PreDeploys {
         self.known.values().filter_map(|known| known.due).min()
     }
 
-    /// The services that are due for polling.
-    pub(crate) fn due(&self, now: Mono) -> impl Iterator<Item = &ServiceName> {
-        self.known.iter().filter(move |(_, known)| known.due.is_some_and(|due| due <= now)).map(|(name, _)| name)
+    /// Returns the services that are due for polling. Their deadlines are removed even if they cannot be settled now.
+    pub(crate) fn take_due(&mut self, now: Mono) -> Vec<ServiceName> {
+        let take =
+            |(name, known): (&ServiceName, &mut Known)| known.due.take_if(|due| *due <= now).map(|_| name.clone());
+        self.known.iter_mut().filter_map(take).collect()
     }
 
     /// Whether a request ID belongs to this module.

@@ -147,3 +147,12 @@ fn restarts_and_rollbacks_need_no_ledger() {
         assert!(matches!(&next[..], [(command, _)] if command.is_empty()), "{next:?}");
     }
 }
+
+#[test]
+fn a_node_without_a_keeper_does_not_spin_on_its_polling_deadline() {
+    let mut cluster = SoloCluster::with(&version("v1"));
+    settled(&mut cluster);
+    cluster.node.input(Input::Process(ProcessEvent::KeeperLost));
+    cluster.node.jump(ANSWERED_WITHIN);
+    assert_eq!(cluster.node.engine.pre_deploys.next_deadline(), None);
+}
