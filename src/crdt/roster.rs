@@ -427,6 +427,9 @@ pub struct InstanceReport {
     #[n(21)]
     #[cbor(default)]
     pub is_unstable: bool,
+    /// With `start-first`, the other run of this index if it was asked to stop and has not exited.
+    #[n(22)]
+    pub retiring: Option<RunId>,
 }
 
 /// A revision that will replace an instance. The instance keeps running until the revision can start.
@@ -710,6 +713,7 @@ mod tests {
             ports: Vec::new(),
             revision_before: None,
             is_unstable: false,
+            retiring: None,
         }
     }
 

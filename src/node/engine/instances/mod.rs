@@ -310,7 +310,6 @@ impl Instances {
         kept.sort_by_key(|kept| std::cmp::Reverse((kept.ended.is_none(), kept.started_at)));
         let mut seen = BTreeSet::new();
         for kept in kept {
-            let is_latest = seen.insert(kept.plan.instance.clone());
             if kept.ended.is_none() {
                 self.refreshes.started(&kept.plan);
             }
@@ -321,6 +320,13 @@ impl Instances {
                 instances.into_iter().map(|one| (one.index, one)).collect()
             });
             let reported = reported.get(&index);
+            // The keeper does not know which run was asked to stop. Such a run must not replace the one that serves.
+            let is_retiring = reported.is_some_and(|report| report.retiring == Some(run));
+            if is_retiring && kept.ended.is_none() && !self.runs.contains_key(&run) {
+                out.act(Effect::Kill { run });
+                continue;
+            }
+            let is_latest = seen.insert(kept.plan.instance.clone());
             let here = self.here.entry(service).or_default();
             let known = here.get(&index);
             // The exit was reported before the node restarted; only the acknowledgement to the keeper is missing.
@@ -722,13 +728,13 @@ impl Instances {
     /// reports the one that is serving.
     pub(crate) fn report(&self, name: &ServiceName) -> Option<Report> {
         let here = self.here.get(name)?;
-        let outgoing = |index: &u32| self.outgoing.get(name)?.get(index).filter(|one| one.is_ready());
+        let outgoing = |index: &u32| self.outgoing.get(name)?.get(index);
         let report = |(index, one): (&u32, &Supervisor)| {
-            if let Some(outgoing) = outgoing(index).filter(|_| !one.is_ready()) {
+            if let Some(outgoing) = outgoing(index).filter(|outgoing| outgoing.is_ready() && !one.is_ready()) {
                 let revision = one.target().revision;
                 let reason = one.wrong().map(str::to_owned);
                 let pending = Some(PendingRevision { revision, cannot_start: one.is_given_up(), reason });
-                return InstanceReport { pending, ..outgoing.report(*index) };
+                return InstanceReport { pending, retiring: one.stopping(), ..outgoing.report(*index) };
             }
             let report = one.report(*index);
             let run = one.run().filter(|_| one.is_running());
@@ -739,6 +745,7 @@ impl Instances {
             InstanceReport {
                 ready: report.ready && is_told,
                 pending: self.successors.pending(name, *index),
+                retiring: outgoing(index).and_then(Supervisor::stopping),
                 given: run.and_then(|run| self.refreshes.of(&run)),
                 error: error
                     .map(|error| Reason::RefreshFailed { cause: error.to_string() }.to_string())

@@ -116,6 +116,32 @@ mod tests {
         launched(node).remove(0)
     }
 
+    fn kept(plan: &LaunchPlan, pid: u32) -> Kept {
+        Kept {
+            plan: plan.clone(),
+            pid,
+            started_at: Wall(pid.into()),
+            ended: None,
+            enforced: Enforced::default(),
+            report: None,
+            is_starting: false,
+        }
+    }
+
+    #[test]
+    fn a_restarted_node_does_not_hand_over_to_a_run_that_was_asked_to_stop() {
+        let mut node = Node::founder();
+        let first = deployed(&mut node, "v1");
+        node.wait(READY);
+        let second = deployed(&mut node, "v2");
+        node.deploy(&spec("v3", "")).unwrap();
+        launched(&mut node);
+        assert_eq!(stopped(&mut node), [second.run]);
+        let mut node = Node::start_with(1, None, node.stored.clone(), 100_000, vec![kept(&first, 1), kept(&second, 2)]);
+        node.wait(READY);
+        assert_eq!(stopped(&mut node), [second.run]);
+    }
+
     #[test]
     fn a_deploy_waits_until_the_previous_handover_has_finished() {
         let mut node = Node::founder();
@@ -146,15 +172,6 @@ mod tests {
         node.wait(READY);
         exits(&mut node, first.run);
         let third = deployed(&mut node, "v3");
-        let kept = |plan: &LaunchPlan, pid: u32| Kept {
-            plan: plan.clone(),
-            pid,
-            started_at: Wall(pid.into()),
-            ended: None,
-            enforced: Enforced::default(),
-            report: None,
-            is_starting: false,
-        };
         for held in [vec![kept(&second, 2)], vec![kept(&second, 2), kept(&third, 3)]] {
             let mut node = Node::start_with(1, None, stored.clone(), 100_000, held);
             node.deploy(&spec("v4", "")).unwrap();

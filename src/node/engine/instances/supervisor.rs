@@ -771,6 +771,11 @@ impl Supervisor {
         matches!(self.phase, Phase::Running { .. })
     }
 
+    /// The run that was asked to stop, until it exits.
+    pub fn stopping(&self) -> Option<RunId> {
+        self.run.filter(|_| matches!(self.phase, Phase::Stopping { .. }))
+    }
+
     pub fn is_ready(&self) -> bool {
         matches!(self.phase, Phase::Running { ready: true, .. })
     }
@@ -845,6 +850,7 @@ impl Supervisor {
             ran_before: self.ran_before.map(|before| before.launch_hash),
             revision_before: self.ran_before.and_then(|before| before.revision),
             is_unstable: self.is_unstable(),
+            retiring: None,
             ports: self.ports().to_vec(),
             unwell: self.checkup.wrong().filter(|_| self.is_running()).map(str::to_owned),
         }
