@@ -206,8 +206,8 @@ impl HashPart {
     }
 }
 
-/// The blobs that a node stores completely. A node with many blobs reports them in parts, so that one more blob does not
-/// republish them all. It holds what any of its records lists.
+/// The blobs that a node stores completely. A node with many blobs reports them in parts, so that one more blob does
+/// not republish them all. It holds what any of its records lists.
 #[derive(Clone, PartialEq, Eq, Debug, Default, minicbor::Encode, minicbor::Decode)]
 #[cbor(map)]
 pub struct Holdings {

@@ -210,7 +210,7 @@ fn ledger_samples() -> Vec<(&'static str, &'static str, Vec<u8>)> {
         ("snapshot", "run", machine.freeze().encode()),
         ("ledger", "propose", bytes(&Question::Propose(Command::Decide(decide)))),
         ("ledger", "renew", bytes(&renew)),
-        ("ledger", "renewed", bytes(&Answer::Renewed(machine.update_for(&node, 0)))),
+        ("ledger", "renewed", bytes(&Answer::Renewed(Box::new(machine.update_for(&node, 0))))),
         ("ledger", "history", bytes(&Answer::History(machine.account(&cron_job)))),
         ("ledger", "happened", bytes(&Answer::Happened(machine.happened(0)))),
     ]

@@ -216,7 +216,7 @@ pub enum Message {
         id: u64,
         /// A revision that is not stored.
         #[n(1)]
-        revision: Revision,
+        revision: Box<Revision>,
         /// The first lines of the revision's scripts, whose blobs are not stored anywhere yet.
         #[n(2)]
         first_lines: BTreeMap<BlobHash, String>,

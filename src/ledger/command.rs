@@ -251,8 +251,8 @@ pub enum Command {
         #[n(0)]
         workflow_run: WorkflowRunId,
     },
-    /// By the leader: every member runs 0.13.0 or later, whose rules apply from this entry on. 0.12.1 does not know this
-    /// command or the later ones.
+    /// By the leader: every member runs 0.13.0 or later, whose rules apply from this entry on. 0.12.1 does not know
+    /// this command or the later ones.
     #[n(24)]
     Upgrade,
     /// By any node: a user changes some settings of a queue. Resuming a queue also releases its held jobs.

@@ -94,7 +94,7 @@ pub enum Answer {
     },
     /// The session was renewed. Carries the changes for the node.
     #[n(1)]
-    Renewed(#[n(0)] NodeUpdate),
+    Renewed(#[n(0)] Box<NodeUpdate>),
     /// The session has ended.
     #[n(2)]
     NoSession,

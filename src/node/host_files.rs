@@ -107,7 +107,7 @@ impl Files for HostFiles {
     }
 
     fn list_volumes(&mut self) {
-        self.begin(|layout| volume_files::list(layout));
+        self.begin(volume_files::list);
     }
 
     fn change_volumes(&mut self, changes: Vec<(VolumeId, VolumeChange)>) {

@@ -22,7 +22,8 @@ use crate::explain::wait::counts;
 use crate::server::error::{ApiError, Body, invalid};
 use crate::services::mode_word;
 
-/// How long a status waits for a new search for problems, which asks the ledger. After that it lists those of the last one.
+/// How long a status waits for a new search for problems, which asks the ledger. After that it lists those of the last
+/// one.
 const SEARCHED_WITHIN: Duration = Duration::from_millis(1_500);
 
 /// `GET /health`: whether the node process is alive; requires no token

@@ -36,9 +36,9 @@ const LOOK_EVERY: Duration = Duration::from_millis(250);
 /// confirmation. The node gets no new instances or jobs, but remains a member and serves requests. Running jobs finish
 /// there.
 ///
-/// The command waits until the node is empty and other nodes have every binary and file that only it had. If --timeout (10m) expires first, or no other node can run an instance,
-/// it prints the remaining instances with the reasons and exits with 1; the node stays drained. JSON keys: node,
-/// changed, state, left, bound.
+/// The command waits until the node is empty and other nodes have every binary and file that only it had. If --timeout
+/// (10m) expires first, or no other node can run an instance, it prints the remaining instances with the reasons and
+/// exits with 1; the node stays drained. JSON keys: node, changed, state, left, bound.
 #[derive(Args, Debug)]
 #[command(
     after_long_help = "Example:\n  narun node drain n1\n  narun node drain n1 -y --timeout 2m\n  narun node drain n1 --no-wait"

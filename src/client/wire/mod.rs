@@ -151,8 +151,8 @@ pub struct ServiceCount {
 pub struct Problem {
     /// The affected object.
     pub subject: String,
-    /// The kind of that object: `node`, `service`, `instance`, `volume`, `schedule`, `workflow`, `job`, `secret`, `blob`
-    /// or `ledger`.
+    /// The kind of that object: `node`, `service`, `instance`, `volume`, `schedule`, `workflow`, `job`, `secret`,
+    /// `blob` or `ledger`.
     #[serde(default)]
     pub kind: String,
     /// What is wrong, as a word that does not change between releases, such as `crash-loop`.

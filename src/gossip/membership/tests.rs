@@ -13,7 +13,6 @@ fn index(key: &NodeKey) -> usize {
 }
 
 /// An event for one node.
-#[expect(clippy::large_enum_variant, reason = "most of them are messages")]
 enum Event {
     Wake,
     Connected(usize),

@@ -63,8 +63,8 @@ impl Machine {
         }
     }
 
-    /// A run that only waits for approvals is marked, because it continues only if a user decides so. Any other run ends
-    /// without its remaining steps. A user can retry it, which plans and asks for approvals again.
+    /// A run that only waits for approvals is marked, because it continues only if a user decides so. Any other run
+    /// ends without its remaining steps. A user can retry it, which plans and asks for approvals again.
     fn hold_or_lose_run(&mut self, entry: Entry, id: &WorkflowRunId) {
         let is_upgraded = self.state.is_upgraded;
         let is_due = self.workflow_run(id).is_some_and(|run| run.moves().is_some());

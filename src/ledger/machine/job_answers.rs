@@ -9,8 +9,7 @@ use super::job_index::Place;
 use super::workflow_answers::Told;
 use super::{Machine, ORPHAN_GRACE};
 use crate::job::{
-    ClassSample, Job, JobBlob, JobBody, JobClass, JobPage, JobQuery, JobState, NewJob, Offer, PAGE_MAX, QueueCounts,
-    Watched,
+    ClassSample, Job, JobBody, JobClass, JobPage, JobQuery, JobState, NewJob, Offer, PAGE_MAX, QueueCounts, Watched,
 };
 use crate::question::{JobStart, JobUpdate};
 use crate::time::LedgerTime;
@@ -67,7 +66,7 @@ impl Machine {
             return JobUpdate::default();
         }
         let unjudged = self.unjudged(offer);
-        let (blobs, blob_changes) = self.blobs_since(since, offer);
+        let JobUpdate { blobs, blob_changes, .. } = self.blobs_since(since, offer);
         let watch = index.watches.get(node);
         let known = watch.filter(|watch| since > 0 && watch.reaches(since));
         let mut len = 0;
@@ -98,16 +97,22 @@ impl Machine {
     }
 
     /// How the blobs that jobs and steps need have changed after log index `since`: all of them, or only the changes.
-    fn blobs_since(&self, since: u64, offer: &Offer) -> (Option<Vec<JobBlob>>, Vec<(BlobHash, Option<JobBlob>)>) {
+    fn blobs_since(&self, since: u64, offer: &Offer) -> JobUpdate {
         let (jobs, runs) = (&self.index.jobs, &self.index.workflow_runs);
         let blob = |hash: &BlobHash| jobs.blobs.get(hash).map(|(blob, _)| *blob).or_else(|| runs.archive(hash));
         let watches = [&jobs.blob_changes, &runs.archive_changes];
         let mut changed = watches.iter().flat_map(|watch| watch.changed(since).chain(watch.gone(since))).peekable();
         let is_known = since > 0 && watches.iter().all(|watch| watch.reaches(since));
         if is_known && (offer.takes_blob_changes || changed.peek().is_none()) {
-            return (None, changed.map(|hash| (*hash, blob(hash))).collect());
+            return JobUpdate {
+                blob_changes: changed.map(|hash| (*hash, blob(hash))).collect(),
+                ..JobUpdate::default()
+            };
         }
-        (Some(jobs.blobs.keys().chain(runs.archives.keys()).filter_map(blob).collect()), Vec::new())
+        JobUpdate {
+            blobs: Some(jobs.blobs.keys().chain(runs.archives.keys()).filter_map(blob).collect()),
+            ..JobUpdate::default()
+        }
     }
 
     /// Copies a job for a response.

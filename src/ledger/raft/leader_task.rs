@@ -221,7 +221,7 @@ impl LeaderTask {
             leadership.leader.take_offer(session, offer);
             let clock_ahead_ms = leadership.leader.clock_ahead(&asker);
             let jobs = offer.map(|offer| applied.machine.jobs_for(&asker, known, offer)).unwrap_or_default();
-            Answer::Renewed(NodeUpdate { clock_ahead_ms, jobs, ..applied.machine.update_for(&asker, known) })
+            Answer::Renewed(Box::new(NodeUpdate { clock_ahead_ms, jobs, ..applied.machine.update_for(&asker, known) }))
         } else {
             Answer::NoSession
         }

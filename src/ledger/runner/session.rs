@@ -135,7 +135,7 @@ impl Runner {
                 // Only one renewal is in flight at a time, so this is the response to the last one.
                 self.session.answered = self.session.rounds;
                 self.session.renewed = Some(asked);
-                self.take_update(asked, update);
+                self.take_update(asked, *update);
                 if self.session.is_hurried { Duration::ZERO } else { RENEW_EVERY }
             }
             Answer::NoSession => {

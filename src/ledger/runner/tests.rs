@@ -253,7 +253,7 @@ impl World {
         let answer = match question {
             Question::Renew { session, known, wall, .. } => {
                 match self.leader.renew(session, wall, self.now(), &self.machine) {
-                    true => Answer::Renewed(self.machine.update_for(&self.nodes[at].key, known)),
+                    true => Answer::Renewed(Box::new(self.machine.update_for(&self.nodes[at].key, known))),
                     false => Answer::NoSession,
                 }
             }
@@ -549,7 +549,11 @@ fn a_claim_of_which_nothing_is_known_is_made_again_for_the_same_run() {
                     claims.push(decide.claim.expect("a slot is due").run);
                     Answer::Unknown
                 }
-                _ => Answer::Renewed(NodeUpdate { upto: 2, cron_jobs: vec![update.clone()], ..NodeUpdate::default() }),
+                _ => Answer::Renewed(Box::new(NodeUpdate {
+                    upto: 2,
+                    cron_jobs: vec![update.clone()],
+                    ..NodeUpdate::default()
+                })),
             };
             runner.answered(now(step * 500), id, answer);
         }
@@ -587,7 +591,7 @@ fn a_grant_that_a_renewal_tells_first_is_carried_out_once() {
                         runner.answered(
                             now,
                             id,
-                            Answer::Renewed(NodeUpdate { upto, cron_jobs, ..NodeUpdate::default() }),
+                            Answer::Renewed(Box::new(NodeUpdate { upto, cron_jobs, ..NodeUpdate::default() })),
                         );
                     }
                     // The claim is granted, and the response is late.
@@ -696,7 +700,7 @@ fn answered_late(answer: Answer) -> Vec<Act> {
     let update = |cursor, open| CronUpdate { cron_job: cron_job(), is_held: true, cursor, open, asked: Vec::new() };
     let renewed = |upto, update| {
         let cron_jobs = vec![update];
-        Answer::Renewed(NodeUpdate { upto, is_whole: true, cron_jobs, ..NodeUpdate::default() })
+        Answer::Renewed(Box::new(NodeUpdate { upto, is_whole: true, cron_jobs, ..NodeUpdate::default() }))
     };
     runner.holding(at(0), []);
     let acts = runner.settle(at(0), &specs, &mut rng);
@@ -714,7 +718,7 @@ fn answered_late(answer: Answer) -> Vec<Act> {
     runner.answered(at(520), claimed, answer);
     let mut acts = runner.settle(at(520), &specs, &mut rng);
     if let [Act::Ask { id, question: Question::Renew { .. } }] = acts[..] {
-        runner.answered(at(530), id, Answer::Renewed(NodeUpdate { upto: 8, ..NodeUpdate::default() }));
+        runner.answered(at(530), id, Answer::Renewed(Box::new(NodeUpdate { upto: 8, ..NodeUpdate::default() })));
         acts = runner.settle(at(530), &specs, &mut rng);
     }
     acts
@@ -739,8 +743,9 @@ fn a_claim_whose_lease_is_told_to_be_gone_before_it_is_answered_is_carried_out_o
         let mut runner = Runner::new(me, 1);
         let at = |ms: u64| Now { mono: Mono(100_000 + ms), wall: Wall(BEGIN * 1_000 + ms) };
         let update = |cursor, open| CronUpdate { cron_job: cron_job(), is_held: true, cursor, open, asked: Vec::new() };
-        let told =
-            |upto, cron_jobs, gone| Answer::Renewed(NodeUpdate { upto, cron_jobs, gone, ..NodeUpdate::default() });
+        let told = |upto, cron_jobs, gone| {
+            Answer::Renewed(Box::new(NodeUpdate { upto, cron_jobs, gone, ..NodeUpdate::default() }))
+        };
         runner.holding(at(0), []);
         let acts = runner.settle(at(0), &specs, &mut rng);
         runner.answered(at(0), asked(&acts).0, Answer::Applied { index: 1, reply: Reply::Opened(SessionId(1)) });

@@ -56,8 +56,8 @@ pub struct NewWorkflowRun {
     /// The run that this run retries.
     #[n(8)]
     pub like: Option<WorkflowRunId>,
-    /// The slot of a scheduled run, until the ledger is upgraded. The ledger accepts one complete run per slot, and none
-    /// for earlier slots.
+    /// The slot of a scheduled run, until the ledger is upgraded. The ledger accepts one complete run per slot, and
+    /// none for earlier slots.
     #[n(9)]
     pub slot: Option<Slot>,
     /// What to do if the run of an earlier slot is still open.

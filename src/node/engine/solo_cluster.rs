@@ -171,7 +171,7 @@ impl SoloCluster {
                 self.leader.take_offer(session, offer.as_ref());
                 let (me, machine) = (&self.node.engine.me, &self.machine);
                 let jobs = offer.map(|offer| machine.jobs_for(me, known, &offer)).unwrap_or_default();
-                Answer::Renewed(NodeUpdate { jobs, ..machine.update_for(me, known) })
+                Answer::Renewed(Box::new(NodeUpdate { jobs, ..machine.update_for(me, known) }))
             }
             Question::Propose(command) => {
                 let reply = self.apply(command);

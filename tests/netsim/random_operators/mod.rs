@@ -192,7 +192,7 @@ fn nothing_is_lost_and_nothing_runs_twice() {
             *totals.entry(what).or_default() += count;
         }
     }
-    println!("{totals:?}");
+    eprintln!("{totals:?}");
     assert!(["jobs", "steps", "applies", "workflow slots"].iter().all(|what| totals[what] > 0), "{totals:?}");
 }
 

@@ -295,7 +295,7 @@ impl Place {
     /// Truncates a log that an older keeper has let grow. Current keepers rotate their own logs.
     fn shorten_log(&self) {
         let is_long = |file: &std::fs::Metadata| file.len() > 2 * LOG_LEN_MAX;
-        if std::fs::metadata(&self.dir.log()).is_ok_and(|file| is_long(&file)) {
+        if std::fs::metadata(self.dir.log()).is_ok_and(|file| is_long(&file)) {
             // Retried at the next start.
             let _ = log::open(&self.dir.log()).and_then(|log| log.set_len(0));
         }
@@ -303,7 +303,7 @@ impl Place {
 
     /// The tail of the keeper's log.
     fn last_words(&self) -> String {
-        let log = std::fs::read(&self.dir.log()).unwrap_or_default();
+        let log = std::fs::read(self.dir.log()).unwrap_or_default();
         let tail = &log[log.len().saturating_sub(QUOTE_LEN_MAX)..];
         String::from_utf8_lossy(tail).trim_end().to_owned()
     }

@@ -242,8 +242,8 @@ impl Copies {
     }
 
     /// Starts the fetches and creates the executables that are due. `needs` holds the referenced blobs among `scope`,
-    /// or all of them without one. A scope includes the [`Copies::active`] blobs. `is_keeper` selects those of which this
-    /// node should hold a replica.
+    /// or all of them without one. A scope includes the [`Copies::active`] blobs. `is_keeper` selects those of which
+    /// this node should hold a replica.
     pub(crate) fn settle(
         &mut self,
         now: Mono,

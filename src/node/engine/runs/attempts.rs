@@ -23,8 +23,8 @@ use crate::out::Out;
 use crate::services::Rev;
 use crate::services::pre_deploy::permits;
 
-/// How long an attempt may wait for its binary, files and secrets before it counts as failed to start. Time during which
-/// a transfer is in progress does not count; the blob store ends a transfer that stalls.
+/// How long an attempt may wait for its binary, files and secrets before it counts as failed to start. Time during
+/// which a transfer is in progress does not count; the blob store ends a transfer that stalls.
 const WAIT_MAX: Duration = Duration::from_secs(60);
 
 /// This node's attempts, by the keeper's run ID.

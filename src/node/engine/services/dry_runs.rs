@@ -116,7 +116,7 @@ impl Engine {
                     self.dry_runs.here.extend(run.map(|run| (run, Asker::Request(request))));
                 } else if self.can_try(&node) {
                     let (revision, first_lines) = (revision.clone(), first_lines.clone());
-                    out.send(node, &Message::Try { id: request, revision, first_lines });
+                    out.send(node, &Message::Try { id: request, revision: Box::new(revision), first_lines });
                     dry_run.waits_for.insert(node);
                 }
             }

@@ -186,7 +186,7 @@ impl Engine {
                     self.starts.queued.push_front((start, Some(preparation)));
                 }
                 Ok(_) if let Client::Check(request) = start.client => {
-                    out.answer(request, Ok(Response::WorkflowChecked))
+                    out.answer(request, Ok(Response::WorkflowChecked));
                 }
                 Ok(preparation) => self.send_run(start, preparation.steps),
                 Err(refusal) => self.cannot_start(start, refusal, out),
