@@ -102,7 +102,8 @@ async fn the_keys_of_the_api_are_a_contract() {
             "suspended",
             "released",
             "reason",
-            "like"
+            "like",
+            "health"
         ]
     );
     assert_eq!(

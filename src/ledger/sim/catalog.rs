@@ -168,7 +168,8 @@ impl Catalog {
     pub(super) fn publish(&mut self, now: Moment, may_have: impl Fn(usize, usize) -> bool) -> Arc<View> {
         self.version += 1;
         let mut view = View { version: self.version, ..View::default() };
-        let mut wants = Wants { may_upgrade: false, version: self.version, leases: BTreeMap::new() };
+        // The ledger starts under the rules of 0.12.1, and is upgraded while the faults go on.
+        let mut wants = Wants { may_upgrade: self.version >= 3, version: self.version, leases: BTreeMap::new() };
         for (number, cron_job) in self.cron_jobs.iter_mut().enumerate() {
             let nodes: Vec<usize> = cron_job.order.iter().copied().filter(|host| may_have(number, *host)).collect();
             let last = cron_job.periods.last_mut().expect("a job has a chapter");

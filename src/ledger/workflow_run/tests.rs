@@ -105,8 +105,8 @@ fn steps_are_submitted_in_batches() {
     for (count, expected) in [
         (0, vec![]),
         (1, vec![(0, 1, true)]),
-        (257, vec![(0, 257, true)]),
-        (600, vec![(0, 257, false), (257, 257, false), (514, 86, true)]),
+        (261, vec![(0, 261, true)]),
+        (600, vec![(0, 261, false), (261, 261, false), (522, 78, true)]),
     ] {
         let shape = |command| match command {
             Command::AddSteps { from, steps, is_last, .. } => (from, steps.len(), is_last),

@@ -91,10 +91,13 @@ impl Story {
         self.join_one().await;
         self.settle().await;
         // Voters give up their votes one after the other, but nothing else separates two members without a vote.
-        let mut members = self.members();
-        if members.len() > 5 {
-            members.reverse();
-        }
+        let voters = async |at: Operator| match at.ask(Question::Status).await {
+            Answer::Status(status) => Some(status.voters),
+            _ => None,
+        };
+        self.world.run_for(Duration::from_secs(5)).await;
+        let (voters, mut members) = (self.insist("the voters are known", voters).await, self.members());
+        members.sort_by_key(|host| voters.contains(&self.world.hosts[*host].key));
         let hosts = [members[0], members[1]];
         let nodes: BTreeSet<_> = hosts.iter().map(|host| self.world.hosts[*host].name.clone()).collect();
         let set = move |at: Operator| {

@@ -98,6 +98,23 @@ fn a_run_is_not_shown_before_it_has_all_its_steps() {
     assert_eq!(known(&log).len(), 1);
 }
 
+#[test]
+fn a_restored_run_keeps_waiting_for_an_approval_that_was_already_requested() {
+    let mut log = Log::default();
+    let start = |log: &mut Log, number| {
+        log.give(Command::StartWorkflowRun(workflow_run(number, number, None, Overlap::Skip)));
+        log.give(rest(number));
+    };
+    start(&mut log, 1);
+    advance(&mut log);
+    start(&mut log, 2);
+    log.machine.pass_over(log.machine.applied() + 1, Wall(5_000_000));
+    let runs: Vec<_> = known(&log).iter().map(|run| (run.brief().state, run.is_restored)).collect();
+    assert_eq!(runs, [("failed".to_owned(), false), ("waiting".to_owned(), true)]);
+    let restored = log.machine.survey(Default::default(), log.machine.time()).restored;
+    assert_eq!(restored, [(ServiceName::new("w").unwrap(), workflow_run_id(1))]);
+}
+
 fn schedule() -> CronKey {
     CronKey::of_workflow(&ServiceName::new("w").unwrap())
 }
