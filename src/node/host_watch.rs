@@ -42,7 +42,9 @@ impl HostWatch {
     /// Reports every change to the engine until the engine stops.
     pub async fn run(self, inputs: mpsc::Sender<Input>) {
         let mut told = HostState::default();
+        let mut memory = crate::free_memory::FreeMemory::default();
         loop {
+            memory.release();
             let state = self.look();
             if state != told {
                 if inputs.send(Input::Host(state.clone())).await.is_err() {

@@ -19,6 +19,7 @@ pub mod alerts;
 pub mod backup;
 pub mod clock;
 pub mod copy_detection;
+mod free_memory;
 pub mod host;
 pub mod host_files;
 pub mod host_watch;
