@@ -167,6 +167,16 @@ pub struct NamedPlace {
     pub replicas: u32,
 }
 
+impl Placement {
+    /// The node, if exactly one is named.
+    pub fn only_node(&self) -> Option<&NodeName> {
+        match self {
+            Self::Named(places) if let [NamedPlace { node: Place::Node(name), .. }] = &places[..] => Some(name),
+            _ => None,
+        }
+    }
+}
+
 /// A named node, or the node that receives the deploy.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Place {

@@ -67,9 +67,32 @@ fn a_deleted_volume_comes_back_with_its_data() {
     eventually("the volume to be listed as deleted", || (count(&["volume", "list", "--deleted"]) == 1).then_some(()));
     assert_eq!(count(&["volume", "list"]), 0);
 
+    // The service gets a new volume in the meantime. Discarding it, as the hint says, keeps the deleted one.
+    node.ok(&["service", "start", "db", "--wait"]);
+    starts(&["1", "1"]);
+    node.ok(&["service", "stop", "db", "--wait"]);
+    node.run(&["volume", "undelete", "db"]).refused(1, &["narun volume delete db-0/data --node n1 --now"]);
+    node.ok(&["volume", "delete", "db-0/data", "--node", "n1", "--now", "-y"]);
+
     node.ok(&["volume", "undelete", "db"]);
     node.ok(&["service", "start", "db", "--wait"]);
-    starts(&["1", "2"]);
+    starts(&["1", "1", "2"]);
+}
+
+#[test]
+fn work_that_names_a_leaving_node_is_listed_before_and_explained_after() {
+    let mut cluster = Cluster::start(2);
+    let file = cluster.file("w.yaml", "name: bound\nsteps: [{run: 'true', nodes: [{name: n2}]}]\n");
+    cluster[1].ok(&["workflow", "deploy", "--config", &file]);
+    cluster[1].ok(&["queue", "pause", "default"]);
+    let job = cluster[1].ok(&["job", "submit", "--node", "n2", "--", "true"]).trim().to_owned();
+    let preview = cluster[1].ok(&["leave", "--dry-run"]);
+    assert!(["workflow `bound`", &job[..10], "narun job logs"].iter().all(|it| preview.contains(it)), "{preview}");
+
+    cluster[1].ok(&["leave", "-y"]);
+    cluster.nodes.remove(1).ends();
+    cluster[0].ok(&["queue", "resume", "default"]);
+    eventually("the reason", || cluster[0].ok(&["status"]).contains("no node that it names is a member").then_some(()));
 }
 
 #[test]
@@ -90,6 +113,7 @@ fn a_failing_scheduled_workflow_is_a_problem_with_a_history_and_a_metric() {
     node.ok(&["workflow", "deploy", "--config", &file]);
     eventually("the problem", || problem_codes(node).contains(&"workflow-failed".to_owned()).then_some(()));
     assert_eq!(node.run(&["status", "--check"]).code, 1);
+    assert!(node.ok(&["why", "nightly"]).contains("failed"));
     let (mut socket, mut metrics) = (UnixStream::connect(node.data_dir().join("narun.sock")).unwrap(), String::new());
     socket.write_all(b"GET /metrics HTTP/1.0\r\n\r\n").unwrap();
     socket.read_to_string(&mut metrics).unwrap();
@@ -97,7 +121,7 @@ fn a_failing_scheduled_workflow_is_a_problem_with_a_history_and_a_metric() {
     assert!(line.contains("workflow-failed") && line.contains("nightly"), "{line}");
 
     let slots: Vec<Value> = node.json(&["workflow", "history", "nightly"]).as_array().unwrap().clone();
-    let failed = slots.iter().find(|slot| slot["status"] == "failed").expect("a failed slot");
+    let failed = slots.iter().find(|slot| slot["status"] == "failure").expect("a failed slot");
     let run = node.json(&["workflow", "info", &text(&failed["run_id"])]);
     assert_eq!(run["state"], "failed");
 }

@@ -74,7 +74,7 @@ pub(crate) struct Delete {
     /// Do not ask for confirmation
     #[arg(short, long)]
     yes: bool,
-    /// Free the space immediately, including that of matching volumes that were deleted earlier
+    /// Free the space immediately. If only deleted volumes match, remove those permanently
     #[arg(long)]
     now: bool,
     /// Only print what would be stopped or lost
@@ -157,12 +157,15 @@ impl Delete {
             VolumeState::Unused | VolumeState::Orphaned => true,
             _ => !unused,
         };
-        let Some(Selection { rows, service, index, volume }) =
+        let Some(Selection { mut rows, service, index, volume }) =
             select(client, (&instance, node.as_deref()), is_state).await?
         else {
             note(format!("no volumes for `{instance}`: nothing to delete"));
             return output.answer(&VolumesDeleted { deleted: Vec::new() }, String::new);
         };
+        if !rows.iter().all(|row| is_deleted(&row.state)) {
+            rows.retain(|row| !is_deleted(&row.state));
+        }
         let operation = Operation::DeleteVolumes;
         let wanted = ImpactWanted { operation, name: service, index, volume, node, unused, now };
         if dry_run {
@@ -190,10 +193,13 @@ impl Delete {
     }
 }
 
+fn is_deleted(state: &VolumeState) -> bool {
+    matches!(state, VolumeState::Deleting | VolumeState::Deleted)
+}
+
 impl Undelete {
     async fn run(self, client: &Client, output: &mut Output) -> Result<(), Failure> {
         let Self { instance, node } = self;
-        let is_deleted = |state: &VolumeState| matches!(state, VolumeState::Deleting | VolumeState::Deleted);
         let Some(Selection { service, index, volume, .. }) =
             select(client, (&instance, node.as_deref()), is_deleted).await?
         else {
@@ -202,6 +208,19 @@ impl Undelete {
         };
         let restored = client.undelete_volumes(&service, &VolumeUndeletion { index, volume, node }).await?;
         let left = wait_for(client, &restored.undeleted, |rows| rows.iter().any(|row| !is_deleted(&row.state))).await?;
+        let is_restored = |row: &Row| {
+            let is_it = |one: &DeletedVolume| {
+                (&row.volume, &row.instance, &row.node) == (&one.volume, &one.instance, &one.node)
+            };
+            restored.undeleted.iter().any(is_it)
+        };
+        for row in client.volumes().await?.iter().filter(|row| row.state == VolumeState::Unused && is_restored(row)) {
+            let Row { instance, volume, node, .. } = row;
+            note(format!(
+                "`{instance}` does not use the volume `{volume}` on `{node}`; if it has a newer one on another node, \
+                 stop the service and delete that one"
+            ));
+        }
         output.answer(&restored, || outcome(&restored.undeleted, &left, "restored"))
     }
 }

@@ -147,7 +147,7 @@ impl Engine {
                 None if self.awaits_word_on_program(service) => continue,
                 None => self.obstacles(service, None),
             };
-            let hint = format!("`narun why {name}` lists the nodes; make one available, or deploy it differently");
+            let hint = format!("make a node available for `{name}`, or deploy it with other nodes or constraints");
             let text = format!("no node can run this schedule: {why}");
             problems.push(problem(name, ProblemCode::ScheduleCannotRun, text, &hint));
         }
@@ -230,7 +230,7 @@ impl Engine {
             } else {
                 format!("{count} jobs of this queue are")
             };
-            let text = format!("{jobs} held: the ledger was restored from a backup, and they may have run since");
+            let text = format!("{jobs} held: the ledger was restored from a backup, and held jobs may have run since");
             let hint = format!("cancel those that have run, then release the rest with `narun queue resume {queue}`");
             problem(queue, ProblemCode::JobsHeld, text, &hint)
         });

@@ -55,7 +55,7 @@ impl Engine {
             Request::Problems => Some(SurveyScope::default()),
             Request::DeleteSecret { force: false, .. } | Request::Impact(Operation::DeleteSecret(_)) => Some(unstarted),
             Request::Impact(Operation::Drain(node) | Operation::Leave(node) | Operation::Remove(node)) => {
-                Some(SurveyScope { node: Some(self.cluster.by_name(node)?.key), with_unstarted: false })
+                Some(SurveyScope { node: Some(self.cluster.by_name(node)?.key), with_unstarted: true })
             }
             _ => None,
         }

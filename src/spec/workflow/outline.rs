@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use narun_core::ids::{FileName, SecretName, ServiceName};
+use narun_core::ids::{FileName, NodeName, SecretName, ServiceName};
 
 use super::triggers::Triggers;
 use super::{Input, Work, Workflow};
@@ -23,6 +23,8 @@ pub struct Outline {
     pub images: BTreeSet<String>,
     /// The workflows that steps include.
     pub uses: BTreeSet<String>,
+    /// The nodes that are the only named node of some step.
+    pub nodes: BTreeSet<NodeName>,
 }
 
 impl Outline {
@@ -39,6 +41,7 @@ impl Outline {
                     for secret in spec.secrets() {
                         outline.secrets.entry(secret.clone()).or_default().insert(spec.name.clone());
                     }
+                    outline.nodes.extend(spec.placement.only_node().cloned());
                     outline.files.extend(spec.files().cloned());
                     outline.images.extend(Some(recipe.image.clone()).filter(|image| !image.is_empty()));
                 }

@@ -67,7 +67,7 @@ pub fn meant<'a>(thing: &str, status: &'a Status, services: &'a [Service]) -> Op
 pub struct Finding {
     /// The name of the object.
     pub subject: String,
-    /// `service`, `cron`, `instance` or `node`.
+    /// `service`, `cron`, `instance` or `node`; `problem` for any other object.
     pub(crate) kind: &'static str,
     /// A short state label.
     pub(crate) state: String,
@@ -102,6 +102,10 @@ pub fn findings(thing: &str, known: &Known<'_>) -> Vec<Finding> {
     }
     if let Some(node) = known.status.nodes.iter().find(|node| node.name == thing) {
         findings.extend(of_node(node, known));
+    }
+    if findings.is_empty() {
+        // Workflows, queues and secrets have only their problems to report.
+        findings.extend(known.problems(thing, "problem"));
     }
     findings
 }

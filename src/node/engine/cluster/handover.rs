@@ -314,7 +314,7 @@ impl Engine {
         if departure.is_cancelled {
             return Verdict::Refuse(Refusal::new(
                 RefusalCode::Conflict,
-                format!("`{name}` was uncordoned and stays a member"),
+                format!("the departure of `{name}` was cancelled; it stays a member"),
             ));
         }
         let Some((_, standing)) = self.handover.heard.as_ref().filter(|(asked, _)| *asked >= departure.since) else {
@@ -351,7 +351,8 @@ impl Engine {
         }
         pending.extend(pending.is_empty().then(|| "the ledger has not responded".to_owned()));
         let text = format!("`{name}` stays a member: after {} s, {}", waited.as_secs(), listed(&pending));
-        let hint = "try again with a longer `--timeout`; `--now` does not wait for jobs, and `--force` for nothing";
+        let hint =
+            "try again with a longer `--timeout`; `--now` does not wait for jobs, and `--force` skips the handover";
         Verdict::Refuse(Refusal::new(RefusalCode::Unavailable, text).hint(hint))
     }
 

@@ -42,10 +42,14 @@ impl Engine {
     /// The volumes that a deletion affects. Fails if one of them is in use.
     pub(crate) fn volumes_to_delete(&self, which: &WhichVolumes, now: bool) -> Result<Selected, Refusal> {
         let meant = self.select(which, |state| match state {
-            VolumeState::Deleting | VolumeState::Deleted => now,
+            VolumeState::Deleting | VolumeState::Deleted => false,
             VolumeState::Unused | VolumeState::Orphaned => true,
             VolumeState::Used | VolumeState::Idle => !which.unused,
         })?;
+        // A user who discards a new volume often does so to restore its predecessor.
+        if now && meant.is_empty() {
+            return self.select(which, |state| matches!(state, VolumeState::Deleting | VolumeState::Deleted));
+        }
         let is_used = |(node, held): &&(NodeKey, HeldVolume)| {
             self.known.volumes_on(node).contains(held) && self.is_volume_used(node, &held.id)
         };
@@ -90,8 +94,10 @@ impl Engine {
             let (instance, name, shown) = (&id.instance, &id.name, self.shown(node));
             if !is_pending && self.known.volumes_on(node).iter().any(|present| present.id == *id) {
                 let text = format!("`{instance}` has a new volume `{name}` on `{shown}`");
-                let folder = "`narun volume list --deleted` shows the folder of the deleted one";
-                let hint = format!("delete the new one with `narun volume delete {instance}/{name} --now`; {folder}");
+                let hint = format!(
+                    "`narun volume delete {instance}/{name} --node {shown} --now` discards the new one and keeps the \
+                     deleted one; `narun volume list --deleted` shows the folders of both"
+                );
                 return Err(Refusal::new(RefusalCode::Conflict, text).hint(hint));
             }
         }

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use narun_blobs::plan::replica_nodes;
-use narun_core::ids::NodeKey;
+use narun_core::ids::{NodeKey, NodeName};
 use narun_crdt::admission::Admission;
 use narun_crdt::roster::State;
 use narun_ledger::survey::Survey;
@@ -12,6 +12,7 @@ use narun_spec::RunMode;
 use super::{Consequence, Fate, Kind};
 use crate::Engine;
 use crate::services::Service;
+use crate::view::{VolumeState, VolumeView};
 
 /// What happens to a member.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -41,9 +42,12 @@ impl Engine {
         let node = member.key;
         let mut consequences = self.instances_on(&node, how);
         consequences.extend(self.schedules_only_on(&node));
+        consequences.extend(self.work_bound_to(&member.name, survey));
         let (fate, what) = match how {
             NodeOperation::Drain => (Fate::Finishes, "keeps running there until it has finished"),
-            NodeOperation::Leave => (Fate::Finishes, "finishes before the node leaves"),
+            NodeOperation::Leave => {
+                (Fate::Finishes, "must finish, or be approved or cancelled, before the node leaves")
+            }
             NodeOperation::Remove => (Fate::Stops, "is stopped, and recorded as lost unless it may be rerun"),
         };
         consequences.extend(survey.on_node.iter().map(|work| Consequence::of_work(fate, work, what)));
@@ -56,8 +60,17 @@ impl Engine {
         }
         consequences.extend(copies);
         let volumes = self.known.volumes_on(&node).iter().filter(|held| !self.settings.discarded(&node).contains(held));
-        let left = "stays on that disk and is lost to the cluster; its service starts elsewhere with an empty volume";
-        consequences.extend(volumes.map(|held| self.of_volume(Fate::Lost, (&node, held), left)));
+        let views = self.volume_views();
+        consequences.extend(volumes.map(|held| {
+            let is_unused = |one: &VolumeView| matches!(one.state, VolumeState::Unused | VolumeState::Orphaned);
+            let what = match views.iter().any(|one| (one.node_key, &one.id) == (node, &held.id) && is_unused(one)) {
+                true => "stays on that disk and is lost to the cluster; no instance uses it",
+                false => {
+                    "stays on that disk and is lost to the cluster; its service starts elsewhere with an empty volume"
+                }
+            };
+            self.of_volume(Fate::Lost, (&node, held), what)
+        }));
         let deleted = self.known.deleted_volumes_on(&node).iter();
         consequences
             .extend(deleted.map(|held| self.of_volume(Fate::Lost, (&node, held), "cannot be undeleted any more")));
@@ -107,12 +120,27 @@ impl Engine {
         })
     }
 
+    /// The workflows and waiting jobs that name only this member.
+    fn work_bound_to(&self, name: &NodeName, survey: &Survey) -> Vec<Consequence> {
+        let workflows = self.outlines().filter(|(_, outline)| outline.nodes.contains(name)).map(|(workflow, _)| {
+            let text = format!("the workflow `{workflow}` has a step that can run only on `{name}`");
+            Consequence::new(Fate::Stops, Kind::Workflow, workflow, text)
+        });
+        let is_bound = |body| self.rev_of_job(body).is_some_and(|rev| rev.spec.placement.only_node() == Some(name));
+        let waiting = survey.unstarted.iter().filter(|(work, body)| !survey.on_node.contains(work) && is_bound(body));
+        let what = format!("can run only on `{name}`, and keeps waiting for it");
+        workflows.chain(waiting.map(|(work, _)| Consequence::of_work(Fate::Stops, work, &what))).collect()
+    }
+
     /// The logs and audit entries that only a member has.
     fn records_on(&self, member: &Admission) -> Vec<Consequence> {
         let name = &member.name;
         let mut consequences = Vec::new();
-        if self.known.services_of(&member.key).next().is_some() {
-            let text = format!("the logs on `{name}` cannot be read any more; `narun logs --node {name}` prints them");
+        if member.role.carries_work() {
+            let text = format!(
+                "the output of services and jobs that ran on `{name}`; save what you need with `narun logs --node \
+                 {name}` and `narun job logs`"
+            );
             consequences.push(Consequence::new(Fate::Lost, Kind::Logs, name, text));
         }
         // A member keeps the entries that it has heard of, and nodes report only their latest ones.
@@ -122,8 +150,9 @@ impl Engine {
         if let Some(since) = others.map(|other| other.at).min().filter(|since| member.at < *since)
             && (is_cut || has_own || !self.former_members().is_empty())
         {
-            let text =
-                format!("only `{name}` has all of the audit log before {since}; run `narun audit` there to save it");
+            let text = format!(
+                "audit entries from before {since} that only `{name}` has; run `narun audit` there to save them"
+            );
             consequences.push(Consequence::new(Fate::Lost, Kind::Audit, name, text));
         }
         consequences

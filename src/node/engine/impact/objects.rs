@@ -111,7 +111,7 @@ impl Engine {
             RunMode::Cron(_) => (Kind::Schedule, "fires no more slots"),
             RunMode::Service | RunMode::Job(_) => (Kind::Service, "stops"),
         };
-        let text = format!("`{name}` {stops}; `narun service restore {name}` restores it within a day");
+        let text = format!("`{name}` {stops}, but `narun service restore {name}` can restore it for a day");
         let mut consequences = vec![Consequence::new(Fate::Kept, kind, name, text)];
         consequences.extend(self.volumes_of(service).map(|(node, held)| {
             self.of_volume(
@@ -138,7 +138,7 @@ impl Engine {
             let (fate, what) = match self.supports(node, Feature::VolumeUndelete) {
                 _ if now => (Fate::Lost, "is deleted permanently"),
                 false => (Fate::Lost, "is deleted permanently, because that node runs an earlier version of narun"),
-                true => (Fate::Kept, "is deleted; `narun volume undelete` restores it within a day"),
+                true => (Fate::Kept, "is set aside for a day; `narun volume undelete` restores it"),
             };
             self.of_volume(fate, (node, held), what)
         };

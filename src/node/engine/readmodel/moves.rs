@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use narun_core::ids::{NodeKey, ServiceName};
-use narun_spec::Placement;
+use narun_spec::{Place, Placement};
 
 use crate::Engine;
 use crate::services::Service;
@@ -107,6 +107,10 @@ impl Engine {
         text
     }
 
+    fn is_member_place(&self, place: &Place) -> bool {
+        matches!(place, Place::Node(name) if self.cluster.by_name(name).is_some())
+    }
+
     /// Why no node other than `but` takes an instance of a service, with the number of nodes for each reason.
     pub(crate) fn obstacles(&self, service: &Service, but: Option<&NodeKey>) -> String {
         let nodes: Vec<&NodeKey> = self.cluster.members().keys().filter(|node| Some(*node) != but).collect();
@@ -121,7 +125,12 @@ impl Engine {
         }
         let told: Vec<String> = reasons.iter().map(|(why, count)| why.of(*count)).collect();
         if told.is_empty() {
-            return "not all nodes have been seen yet".to_owned();
+            return match &service.current.spec.placement {
+                Placement::Named(places) if !places.iter().any(|place| self.is_member_place(&place.node)) => {
+                    "no node that it names is a member".to_owned()
+                }
+                _ => "not all nodes have been seen yet".to_owned(),
+            };
         }
         let other = if but.is_some() { "other " } else { "" };
         let plural = if nodes.len() == 1 { "" } else { "s" };

@@ -12,7 +12,6 @@ use narun_core::time::Mono;
 use narun_crdt::document::RevisionId;
 use narun_crdt::revision::Revision;
 use narun_ledger::job::{ClassSample, Job, JobBody, JobClass, Offer};
-use narun_spec::Placement;
 
 use super::steps::Told;
 use crate::Engine;
@@ -45,7 +44,7 @@ struct Class {
 
 /// Whether a job names a single node. It runs there even if the disk is full: its purpose may be to free space.
 fn is_for_one_node(sample: &Service) -> bool {
-    matches!(&sample.current.spec.placement, Placement::Named(places) if places.len() == 1)
+    sample.current.spec.placement.only_node().is_some()
 }
 
 impl Engine {
