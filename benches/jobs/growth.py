@@ -73,6 +73,7 @@ def matrix(node: Node) -> None:
     """Memory with open runs of a workflow of 30 KB whose matrix has 900 combinations."""
 
     def report(runs: int) -> None:
+        assert node.process is not None
         status = Path(f"/proc/{node.process.pid}/status").read_text()
         now, peak = (int(re.findall(rf"{key}:\s+(\d+)", status)[0]) // 1024 for key in ["VmRSS", "VmHWM"])
         print(json.dumps({"what": "open runs of a matrix", "runs": runs, "mib": now, "peak_mib": peak}), flush=True)

@@ -237,11 +237,7 @@ export function page() {
                 h("td", null, volume.instance, h("small", null, volume.state)),
                 h("td.wide", null, volume.node),
                 h("td.num", null, size(volume.size)),
-                h(
-                  "td.num",
-                  null,
-                  operates && volume.state !== "used" && volumeAction(volume),
-                ),
+                h("td.num", null, operates && volume.state !== "used" && volumeAction(volume)),
               ),
           })
         : waiting(volumes),
