@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Measures what one operation costs a node, at a small size and at ten times that size. Prints one JSON object per line.
+"""Measures what one operation costs a node, at a small size and at ten times that size. Prints JSON lines.
 
   growth.py NARUN FOLDER [scripts] [artifacts] [secrets] [matrix]
 """
@@ -14,7 +14,7 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).parent.parent / "cron"))
 
-from nodes import Cluster, Node  # noqa: E402
+from nodes import Cluster, Node
 
 # Operations per measurement. The kernel counts CPU time in steps of 10 ms.
 SAMPLE = 100
@@ -56,7 +56,7 @@ def scripts(node: Node) -> None:
 def artifacts(node: Node) -> None:
     steps = "steps:\n  - {run: 'cat /proc/sys/kernel/random/uuid > out', artifacts: [out]}\n"
     node.ask("POST", "/v1/workflows", {"spec": f"name: build\n{steps}"})
-    cost_at("run with an artifact", node, [90, 900], lambda _: narun(node, "workflow", "run", "build"))
+    cost_at("run with an artifact", node, [90, 900], lambda _: narun(node, "workflow", "run", "build", "--wait"))
 
 
 def secrets(node: Node) -> None:

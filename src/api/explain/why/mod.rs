@@ -149,7 +149,8 @@ impl Known<'_> {
     fn problems(&self, subject: &str, kind: &'static str) -> Vec<Finding> {
         let own = self.status.problems.iter().filter(|problem| problem.subject == subject);
         // These kinds have names of their own.
-        let own = own.filter(|problem| !["workflow", "job", "secret"].contains(&problem.kind.as_str()));
+        let own =
+            own.filter(|problem| kind == "problem" || !["workflow", "job", "secret"].contains(&problem.kind.as_str()));
         own.map(|Problem { subject, message, hint, .. }| Finding {
             subject: subject.clone(),
             kind,
