@@ -23,7 +23,7 @@ use crate::invariants::{last_copies, work as once};
 use crate::network::Mode;
 use crate::operator::Operator;
 use crate::random::{self, Stream};
-use crate::random_seeds::{REST, SEED_VARIABLE, seeds};
+use crate::random_seeds::{REST, SEED_VARIABLE, seeds, variable};
 use crate::world::{Plan, World, simulate};
 
 /// The number of worlds by default.
@@ -187,7 +187,7 @@ fn one_of_two_members_without_a_vote_stays_for_their_secret() {
 #[test]
 fn nothing_is_lost_and_nothing_runs_twice() {
     let mut totals = Totals::new();
-    for seed in seeds(SEEDS) {
+    for seed in seeds(variable("NARUN_SIM_SEEDS").unwrap_or(SEEDS)) {
         for (what, count) in live(seed).into_iter().chain([("worlds", 1)]) {
             *totals.entry(what).or_default() += count;
         }
