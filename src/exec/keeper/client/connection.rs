@@ -10,7 +10,7 @@
 //! reconnect, the keeper's table shows what happened in the meantime.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::io;
+use std::io::{self, ErrorKind};
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::time::Duration;
@@ -193,7 +193,7 @@ impl Connection {
         while self.take_next().is_some() || self.sending.is_some() {
             let State::Open(link) = &self.state else { return };
             let Some((request, given)) = self.sending.take() else { continue };
-            if send_with(link, &request, &given).await.is_err_and(|e| e.kind() != io::ErrorKind::InvalidData) {
+            if send_with(link, &request, &given).await.is_err_and(|e| e.kind() != ErrorKind::InvalidData) {
                 return;
             }
         }
@@ -251,13 +251,26 @@ impl Connection {
                 None => std::future::pending().await,
             }
         };
+        // If the keeper exits with unread requests, the kernel reports that before the keeper's last events.
+        let is_closed = |error: &io::Error| matches!(error.kind(), ErrorKind::BrokenPipe | ErrorKind::ConnectionReset);
+        let receive = || async move {
+            let event = match link.async_io(Interest::READABLE, Socket::receive_with).await {
+                Err(error) if is_closed(&error) => link.async_io(Interest::READABLE, Socket::receive_with).await,
+                event => event,
+            };
+            event?.ok_or(io::Error::from(ErrorKind::UnexpectedEof))
+        };
         tokio::select! {
-            event = link.async_io(Interest::READABLE, Socket::receive_with) => {
-                let (event, given) = event?.ok_or(io::ErrorKind::UnexpectedEof)?;
+            event = receive() => {
+                let (event, given) = event?;
                 Ok(Some(self.receive(event, given)))
             }
             sent = send => match sent {
-                Err(error) if error.kind() != io::ErrorKind::InvalidData => Err(error),
+                Err(error) if is_closed(&error) => {
+                    let (event, given) = receive().await?;
+                    Ok(Some(self.receive(event, given)))
+                }
+                Err(error) if error.kind() != ErrorKind::InvalidData => Err(error),
                 sent => Ok(match (self.sending.take(), sent) {
                     // Only a plan can be too long to send.
                     (Some((Request::Launch { plan } | Request::Check { plan }, _)), Err(error)) => {
