@@ -17,6 +17,7 @@ pub mod release;
 pub mod secret_value;
 pub mod terminal;
 pub mod time;
+pub mod traffic;
 
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;

@@ -75,6 +75,10 @@ pub enum Feature {
     ForgeWebhooks,
     /// Earlier versions cannot parse Quartz and AWS schedules.
     QuartzSchedules,
+    /// Earlier versions have no proxy, and stop instances without draining them.
+    Traffic,
+    /// Earlier versions cannot run container images.
+    Containers,
     /// A specification field, with the version that the field table gives for it.
     SpecField(Version),
 }
@@ -109,6 +113,8 @@ impl Feature {
             | Self::QuartzSchedules
             | Self::ApprovalRules
             | Self::ShortVariables
+            | Self::Traffic
+            | Self::Containers
             | Self::Apps
             | Self::AuditHistory
             | Self::Releases

@@ -1,0 +1,1 @@
+//! The proxy process: ingress, service addresses and tunnels between hosts.

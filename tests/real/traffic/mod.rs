@@ -1,0 +1,7 @@
+//! The proxy, certificates and service addresses, with real clients and servers.
+
+mod certificates;
+mod connect;
+mod protocols;
+mod routes;
+mod updates;
