@@ -38,7 +38,6 @@ mod rest;
 mod slots;
 mod stream;
 mod tcp;
-mod tls;
 mod trespass;
 mod window;
 

@@ -4,6 +4,8 @@
 //! impersonate the node, so it is created with mode 0600 and rejected if others can read it. The file is written under
 //! a temporary name and renamed, so it is never seen half written.
 
+pub mod tls;
+
 use std::fmt;
 use std::fs;
 use std::io;
@@ -13,6 +15,7 @@ use std::path::{Path, PathBuf};
 use libp2p_identity::{Keypair, PublicKey, ed25519};
 
 use narun_core::ids::NodeKey;
+use narun_core::secret_value::SecretValue;
 use narun_crdt::admission::Signatures;
 use narun_folders::durable::write_durably;
 
@@ -75,6 +78,19 @@ impl Identity {
     /// Generates an identity that is not stored, for temporary use or tests.
     pub fn generate() -> Self {
         Self::of(ed25519::Keypair::generate())
+    }
+
+    /// The seed of the key with which this node's proxy authenticates. The node's key cannot be computed from it.
+    pub fn proxy_seed(&self) -> SecretValue {
+        let pair = self.keypair.clone().try_into_ed25519().expect("an identity is an ed25519 key");
+        SecretValue::new(blake3::derive_key("narun 0.13 proxy key", pair.secret().as_ref()).to_vec())
+    }
+
+    /// The identity with this seed. Returns `None` unless the seed has 32 bytes.
+    pub fn from_seed(seed: &SecretValue) -> Option<Self> {
+        // The constructor wipes the copy.
+        let secret = ed25519::SecretKey::try_from_bytes(seed.expose().to_vec()).ok()?;
+        Some(Self::of(secret.into()))
     }
 
     /// The public key.

@@ -17,8 +17,8 @@ use tokio_rustls::TlsStream;
 
 use narun_core::ids::NodeKey;
 use narun_identity::Identity;
+use narun_identity::tls::Tls;
 
-use super::tls::Tls;
 use super::window::Window;
 use super::{INCOMING_MAX, tcp};
 

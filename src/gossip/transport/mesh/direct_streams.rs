@@ -6,11 +6,11 @@ use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 
 use narun_core::ids::NodeKey;
+use narun_identity::tls::Tls;
 
 use super::super::counters::count;
 use super::super::direct::{Connection, dial};
 use super::super::tcp::socket_address;
-use super::super::tls::Tls;
 use super::super::{Protocol, Stream};
 use super::bulk::{DIAL_MAX, RETRY_AFTER};
 use super::{Done, Mesh};

@@ -1,4 +1,4 @@
-//! TLS 1.3 between nodes. Both ends authenticate with their node keys, as raw public keys (RFC 7250). Shell.
+//! TLS 1.3 between nodes, or between their proxies. Both ends authenticate with raw public keys (RFC 7250). Shell.
 //!
 //! The node key also signs other data. None of it can be mistaken for a handshake, whose signed text starts with 64
 //! spaces (RFC 8446, 4.4.3). Sessions are never resumed.
@@ -25,26 +25,27 @@ use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
 
 use narun_core::ids::NodeKey;
 use narun_crdt::admission::Signatures;
-use narun_identity::Identity;
+
+use crate::Identity;
 
 /// The DER before the 32 bytes of an Ed25519 key in a `SubjectPublicKeyInfo` (RFC 8410).
 const KEY_PREFIX: [u8; 12] = [0x30, 0x2a, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x03, 0x21, 0x00];
 
 /// This node's side of handshakes.
 #[derive(Clone, Debug)]
-pub(super) struct Tls {
+pub struct Tls {
     identity: Identity,
     /// The public key that this node presents.
     key: NodeKey,
 }
 
 impl Tls {
-    pub(super) fn new(identity: &Identity) -> Self {
+    pub fn new(identity: &Identity) -> Self {
         Self { identity: identity.clone(), key: identity.key() }
     }
 
     /// Fails unless the other side has the key `to`.
-    pub(super) async fn connect<S: AsyncRead + AsyncWrite + Unpin>(
+    pub async fn connect<S: AsyncRead + AsyncWrite + Unpin>(
         &self,
         to: NodeKey,
         socket: S,
@@ -62,7 +63,7 @@ impl Tls {
     }
 
     /// Returns the peer's authenticated key, which need not be a member's.
-    pub(super) async fn accept<S: AsyncRead + AsyncWrite + Unpin>(
+    pub async fn accept<S: AsyncRead + AsyncWrite + Unpin>(
         &self,
         socket: S,
     ) -> io::Result<(NodeKey, TlsStream<S>)> {
