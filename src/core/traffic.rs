@@ -37,10 +37,10 @@ pub mod socket {
 /// A message from the node.
 #[derive(Clone, PartialEq, Eq, Debug, Encode, Decode)]
 pub enum ToProxy {
-    /// Replaces the table. The proxy keeps a copy for its next start.
+    /// Replaces the table.
     #[n(0)]
     Table(#[n(0)] Box<Table>),
-    /// Replaces the keys, which are never written to disk.
+    /// Replaces the keys.
     #[n(1)]
     Keys(#[n(0)] Box<Keys>),
     /// Requests [`FromProxy::Statistics`].
@@ -74,9 +74,9 @@ pub struct Table {
     /// The addresses of `connect`, by loopback address.
     #[n(3)]
     pub addresses: BTreeMap<Ipv4Addr, ServiceAddress>,
-    /// The addresses that names resolve to in the networks of instances.
+    /// The addresses that names resolve to in the networks of instances. nftables decides who may connect to them.
     #[n(4)]
-    pub names: BTreeMap<Ipv4Addr, NamedService>,
+    pub names: BTreeMap<Ipv4Addr, ServiceName>,
     #[n(5)]
     pub ingress: Ingress,
 }
@@ -256,17 +256,6 @@ pub struct ServiceAddress {
     pub port: Port,
 }
 
-/// The target of a name in the networks of instances.
-#[derive(Clone, PartialEq, Eq, Debug, Encode, Decode)]
-#[cbor(map)]
-pub struct NamedService {
-    #[n(0)]
-    pub service: ServiceName,
-    /// The addresses of the local runs that may connect.
-    #[n(1)]
-    pub callers: BTreeSet<Ipv4Addr>,
-}
-
 /// The private keys of a proxy.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Encode, Decode)]
 #[cbor(map)]
@@ -313,6 +302,10 @@ pub struct Status {
     /// The key authorizations of the challenges that the proxy answers.
     #[n(1)]
     pub challenges: BTreeSet<String>,
+    /// Whether the proxy has received SIGTERM, and accepts no more connections.
+    #[n(2)]
+    #[cbor(default)]
+    pub is_stopping: bool,
 }
 
 /// The upper bounds of the latency buckets, in milliseconds.

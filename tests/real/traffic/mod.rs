@@ -2,6 +2,7 @@
 
 mod certificates;
 mod connect;
+mod fixture;
 mod protocols;
 mod routes;
 mod updates;

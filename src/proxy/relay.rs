@@ -1,0 +1,83 @@
+//! Relays the TCP connections of local instances to the services that they address. Shell.
+//!
+//! A connection has no idle limit. A half-close is passed on, and so is a reset.
+
+use std::net::{SocketAddr, SocketAddrV4};
+use std::sync::Arc;
+use std::time::Duration;
+
+use narun_core::ids::ServiceName;
+use narun_core::traffic::{Port, Table};
+use nix::sys::socket::{SockaddrIn, getsockopt, setsockopt, sockopt};
+use tokio::net::{TcpListener, TcpStream};
+
+use crate::dial;
+use crate::shared::Shared;
+use crate::stream::splice;
+use crate::tunnel::Tunnels;
+use crate::workers::Accepted;
+
+/// How long a connection waits for a table that knows its target. A node sends the table within milliseconds.
+const TABLE_WAIT: Duration = Duration::from_secs(2);
+
+/// Finds the service and the port that a connection addresses.
+type Resolve = fn(&Table, &TcpStream) -> Option<(ServiceName, Port)>;
+
+/// Serves the addresses of `connect` until the shutdown.
+pub(crate) async fn serve_connect(shared: Arc<Shared>, tunnels: Arc<Tunnels>, listener: TcpListener) {
+    serve(shared, tunnels, listener, |table, client| {
+        let SocketAddr::V4(local) = client.local_addr().ok()? else { return None };
+        let address = table.addresses.get(local.ip())?;
+        Some((address.service.clone(), address.port.clone()))
+    })
+    .await;
+}
+
+/// Serves the names in the networks of instances until the shutdown.
+pub(crate) async fn serve_names(shared: Arc<Shared>, tunnels: Arc<Tunnels>, listener: TcpListener) {
+    serve(shared, tunnels, listener, |table, client| {
+        let original = original_destination(client)?;
+        Some((table.names.get(original.ip())?.clone(), Port::Number(original.port())))
+    })
+    .await;
+}
+
+/// Makes the socket send a reset when it is closed, so that its peer does not take a failure for the end of the data.
+pub(crate) fn reset(socket: &TcpStream) {
+    let _ = setsockopt(socket, sockopt::Linger, &libc::linger { l_onoff: 1, l_linger: 0 });
+}
+
+async fn serve(shared: Arc<Shared>, tunnels: Arc<Tunnels>, listener: TcpListener, resolve: Resolve) {
+    let for_connections = shared.clone();
+    let serve = move |Accepted { mut stream, .. }: Accepted| async move {
+        if relay(&for_connections, &tunnels, &mut stream, resolve).await.is_none() {
+            reset(&stream);
+        }
+    };
+    shared.workers.accept(listener, serve).await;
+}
+
+async fn relay(shared: &Shared, tunnels: &Tunnels, client: &mut TcpStream, resolve: Resolve) -> Option<()> {
+    let (service, port) = target(shared, client, resolve).await?;
+    let (_lease, mut backend) = Box::pin(dial::connect(shared, tunnels, &service, &port)).await.ok()?;
+    splice(client, &mut backend, None).await.ok()
+}
+
+/// A new run can connect before the table that lists it has arrived, so an unknown target is waited for.
+async fn target(shared: &Shared, client: &TcpStream, resolve: Resolve) -> Option<(ServiceName, Port)> {
+    let mut snapshots = shared.snapshots();
+    let found = async {
+        loop {
+            if let Some(found) = resolve(&snapshots.borrow_and_update().table, client) {
+                return Some(found);
+            }
+            snapshots.changed().await.ok()?;
+        }
+    };
+    tokio::time::timeout(TABLE_WAIT, found).await.ok()?
+}
+
+/// The address to which the client connected, before nftables redirected the connection.
+fn original_destination(client: &TcpStream) -> Option<SocketAddrV4> {
+    getsockopt(client, sockopt::OriginalDst).ok().map(|address| SockaddrIn::from(address).into())
+}
