@@ -4,6 +4,8 @@
 //! The specification defines the confinement, the launch plan carries it to the keeper unchanged, and `exec/sandbox`
 //! and `exec/cgroup` apply it. The default requests nothing.
 
+use std::net::Ipv4Addr;
+
 use minicbor::{Decode, Encode};
 
 /// Default limit on an instance's processes and threads: enough for any healthy program, but low enough that a fork
@@ -387,6 +389,9 @@ pub struct Enforced {
     #[n(1)]
     #[cbor(default)]
     pub missing: Vec<String>,
+    /// The program's address, if it has its own network. Only its node can reach the address.
+    #[n(2)]
+    pub address: Option<Ipv4Addr>,
 }
 
 #[cfg(test)]

@@ -1,5 +1,8 @@
 //! Chooses the ports of programs and passes them in arguments and environment variables. Pure.
 
+use std::net::IpAddr;
+
+use crate::confinement::Protocol;
 use crate::ids::InstanceId;
 use crate::plan::{LaunchPlan, STEP_VARIABLES};
 
@@ -18,6 +21,35 @@ pub struct GivenPort {
     /// The assigned port; `None` before the start.
     #[n(2)]
     pub port: Option<u16>,
+    /// How the port leads into an own network. `None` means that the program listens on the host's port itself.
+    #[n(3)]
+    pub published: Option<Published>,
+}
+
+/// A port of the host that leads to a port in a run's own network.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, minicbor::Encode, minicbor::Decode)]
+#[cbor(map)]
+pub struct Published {
+    /// The port in the run's network. `None` means the same number as on the host.
+    #[n(0)]
+    pub target: Option<u16>,
+    #[n(1)]
+    pub protocol: Protocol,
+    /// `None` means all IPv4 addresses of the host.
+    #[n(2)]
+    pub address: Option<IpAddr>,
+}
+
+impl GivenPort {
+    /// The port on which the program listens, once the ports are assigned.
+    pub fn inner(&self) -> Option<u16> {
+        self.published.and_then(|published| published.target).or(self.port)
+    }
+
+    /// Makes the program's port a port of the host, for a run that cannot have its own network.
+    pub fn unpublish(&mut self) {
+        self.wanted = self.published.take().and_then(|published| published.target).or(self.wanted);
+    }
 }
 
 /// Chooses a port for an instance. The choice is stable while the port is free, so that clients can find it again.
@@ -36,7 +68,7 @@ impl LaunchPlan {
         let variable = |port: &GivenPort| {
             (
                 format!("NARUN_PORT_{}", port.name.to_uppercase().replace('-', "_")),
-                port.port.unwrap_or_default().to_string(),
+                port.inner().unwrap_or_default().to_string(),
             )
         };
         let mut known: Vec<(String, String)> = self.ports.iter().map(variable).collect();
@@ -53,7 +85,7 @@ impl LaunchPlan {
 
 /// Substitutes `${NAME}` for each known name. `$${NAME}` yields a literal `${NAME}`, and unknown names are left
 /// unchanged.
-pub(crate) fn filled(text: &str, known: &[(String, String)]) -> String {
+pub fn filled(text: &str, known: &[(String, String)]) -> String {
     let mut out = String::with_capacity(text.len());
     let mut rest = text;
     while let Some(at) = rest.find("${") {

@@ -99,7 +99,7 @@ impl LaunchPlan {
     pub fn tell_release(&mut self) {
         let Some(directory) = self.release_dir().map(|path| path.to_string_lossy().into_owned()) else { return };
         let value = |wanted: &str| self.env.iter().find(|(name, _)| name == wanted).map(|(_, value)| value.clone());
-        let port = value("PORT").or_else(|| Some(self.ports.first()?.port?.to_string()));
+        let port = value("PORT").or_else(|| Some(self.ports.first()?.inner()?.to_string()));
         let mut known = vec![(RELEASE_VARIABLE.to_owned(), directory.clone())];
         known.extend(port.map(|port| ("PORT".to_owned(), port)));
         known.push(("NARUN_INSTANCE_ROOT".to_owned(), self.work_dir.to_string_lossy().into_owned()));

@@ -12,6 +12,7 @@
 //! - `cgroup` and `namespace`: track a whole process tree; `cgroup` also limits it
 //! - `clone`, `borrow`, `ignored`, `forget` and `pidfd`: the system calls under these
 //! - `forward`: forwards ports from a program without a network to the host
+//! - `network`: gives a program its own network, with a link to the host
 //! - `logs`: stores output
 //! - `peer`: distinguishes instances from legitimate clients of narun
 //! - `cause`: formats system errors
@@ -58,6 +59,7 @@ pub(crate) mod forward;
 pub(crate) mod ignored;
 pub(crate) mod launch;
 pub(crate) mod namespace;
+pub(crate) mod network;
 pub mod open_files;
 pub mod own_file;
 pub mod peer;

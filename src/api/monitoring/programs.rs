@@ -77,7 +77,8 @@ fn find(view: &View, name: &str) -> Result<Endpoint, Refusal> {
         let text = format!("`{name}` has its own network namespace, which this node cannot reach");
         return Err(Refusal::new(RefusalCode::Unavailable, text));
     }
-    let addresses = match passed_addresses(spec, metrics.port) {
+    let own_network = own.enforced.address.map(|address| vec![address.into()]);
+    let addresses = match passed_addresses(spec, metrics.port).or(own_network) {
         Some(addresses) => addresses,
         // Otherwise a specification could have the node read from any local port, with the node's privileges.
         None if spec.confinement.user.is_some() && !own.pid.is_some_and(|pid| listens_as(metrics.port, pid)) => {

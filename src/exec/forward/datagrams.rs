@@ -37,6 +37,8 @@ pub(super) struct Datagrams {
     /// Peer IDs by port and source address.
     numbers: BTreeMap<(usize, SocketAddr), u64>,
     next_peer: u64,
+    /// Where all ports lead. `None` means the address of each port.
+    pub(super) target: Option<SocketAddr>,
 }
 
 /// One source address of the program.
@@ -133,10 +135,11 @@ impl Datagrams {
 
     /// Creates a socket on the host's side, connected to the host's port.
     fn connected(&self, port: usize) -> io::Result<UdpSocket> {
-        let to = self.ports[port].local_addr()?;
+        let to = self.target.unwrap_or(self.ports[port].local_addr()?);
         let any = match to.ip() {
             IpAddr::V4(_) => IpAddr::V4(Ipv4Addr::LOCALHOST),
-            IpAddr::V6(_) => IpAddr::V6(Ipv6Addr::LOCALHOST),
+            IpAddr::V6(Ipv6Addr::LOCALHOST) => IpAddr::V6(Ipv6Addr::LOCALHOST),
+            IpAddr::V6(_) => IpAddr::V6(Ipv6Addr::UNSPECIFIED),
         };
         let socket = UdpSocket::bind(SocketAddr::new(any, 0))?;
         socket.set_nonblocking(true)?;

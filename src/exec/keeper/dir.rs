@@ -10,7 +10,7 @@ use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use super::{KeeperError, LOCK_NAME};
-use crate::{cgroup, namespace};
+use crate::{cgroup, namespace, network};
 
 /// The maximum number of keepers per data directory. An upgrade adds one, which exits with its last instance, so a host
 /// reaches this limit only if an instance of each of 64 versions is still running.
@@ -104,7 +104,13 @@ impl KeeperDir {
     /// Like [`Self::sweep`], for the holder of the lock. Cleans up both cgroups and namespaces, because the previous
     /// keeper may have used either.
     pub(super) fn sweep_locked(&self) -> Result<usize, KeeperError> {
-        Ok(cgroup::sweep(&self.path)? + namespace::sweep(&self.path)?)
+        self.kill_leftovers().inspect(|_| crate::sandbox::root::sweep(&self.path))
+    }
+
+    fn kill_leftovers(&self) -> Result<usize, KeeperError> {
+        let swept = cgroup::sweep(&self.path)? + namespace::sweep(&self.path)?;
+        network::sweep(&self.path);
+        Ok(swept)
     }
 }
 

@@ -16,6 +16,7 @@ use nix::sys::resource::rlim_t;
 use nix::unistd::Pid;
 
 use narun_core::confinement::Enforced;
+use narun_core::network::Names;
 use narun_core::plan::{Ended, Kept, LaunchPlan, Notified, Probe, Stop};
 use narun_core::time::Wall;
 use narun_sys::cause::Cause;
@@ -29,6 +30,7 @@ use crate::forward::Forward;
 use crate::logs::frame::{CHUNK_LEN_MAX, Stream};
 use crate::logs::writer::LogWriter;
 use crate::namespace::SETTLES_WITHIN;
+use crate::network::{self, NetworkHandle};
 use crate::pidfd::PidFd;
 use crate::sandbox::namespaces;
 use crate::{checks, plain_step, systemd};
@@ -124,6 +126,8 @@ pub(super) struct Instance {
     report: Option<Report>,
     /// Port forwarding to the host, if any.
     forward: Option<Forward>,
+    /// The run's own network, until the run has finished.
+    network: Option<NetworkHandle>,
     /// The program's status notifications, if enabled.
     told: Option<Told>,
     /// The keeper's file descriptor limit.
@@ -169,6 +173,7 @@ impl Instance {
         redaction: Redaction,
         number: u64,
         own: &[i32],
+        network: Option<NetworkHandle>,
         context: &mut SpawnContext,
     ) -> Result<Self, SpawnError> {
         // Under an init, the keeper does not see the program exit, so it could not stop the program's process group.
@@ -176,7 +181,11 @@ impl Instance {
             !matches!(context.grouping, Grouping::Groups { .. }) || !namespaces::asked(&plan.confinement).is_empty();
         let shortcut = if has_init { None } else { plain_step::shortcut(&plan) };
         let is_plain_step = shortcut.is_some();
-        let Spawned { child, tree, ends, report, missing } = spawn::spawn(&plan, shortcut, own, context)?;
+        let Spawned { child, tree, ends, report, mut missing } =
+            spawn::spawn(&plan, shortcut, own, network.as_ref(), context)?;
+        if plan.network.is_some() && !network::is_available() {
+            missing.push(network::NEEDS_ROOT.to_owned());
+        }
         let Ends { stdin, stdout, stderr } = ends;
         let (stdout, stderr, handed) = match plan.is_handed() {
             true => (None, None, stdin.into_iter().chain([stdout]).chain(stderr).map(OwnedFd::from).collect()),
@@ -195,6 +204,7 @@ impl Instance {
             handed,
             report: Some(report),
             forward: None,
+            network,
             told: None,
             descriptors_max: context.open_files.1,
             stage: Stage::Starting { failure: None },
@@ -435,6 +445,7 @@ impl Instance {
                 }
                 Reported::Enforced(enforced) => {
                     self.enforced.landlock_abi = enforced.landlock_abi;
+                    self.enforced.address = enforced.address;
                     self.enforced.missing.extend(enforced.missing);
                 }
                 Reported::Failed(error) => *failure = Some(error),
@@ -483,11 +494,11 @@ impl Instance {
         let has_run = !matches!(self.stage, Stage::Starting { .. }) && self.plan.check.is_none();
         match (self.asked, &self.tree) {
             // An init has already signalled the rest of its namespace, and is the last process to exit.
-            (Some((signal, _)), Tree { group: Some(watched), init: None }) if !self.is_killed => {
+            (Some((signal, _)), Tree { group: Some(watched), init: None, .. }) if !self.is_killed => {
                 // A step's process group was already signalled. Many programs abort on a second signal.
                 watched.group.signal_except(signal, self.program.filter(|_| self.is_plain_step));
             }
-            (None, Tree { group: Some(_), init: None }) if has_run && !self.is_killed => {
+            (None, Tree { group: Some(_), init: None, .. }) if has_run && !self.is_killed => {
                 self.leftovers = Some(Leftovers::Awaited(Instant::now() + SETTLES_WITHIN));
             }
             _ => self.kill_tree(),
@@ -569,6 +580,7 @@ impl Instance {
         if let Some(record) = self.tree.init.as_ref().and_then(|init| init.record.as_ref()) {
             record.remove();
         }
+        self.network = None;
         match &mut self.stage {
             Stage::Starting { failure } => Some(StateChange::Failed(failure.take().unwrap_or_default())),
             Stage::Ending(ended) => {
@@ -578,6 +590,25 @@ impl Instance {
                 Some(StateChange::Over(ended))
             }
             Stage::Running | Stage::Over(_) => None,
+        }
+    }
+
+    /// Replaces the names that resolve in the run's own network.
+    pub(super) fn set_names(&mut self, names: Names) {
+        let Some((handle, network)) = self.network.as_ref().zip(self.plan.network.as_mut()) else { return };
+        match handle.set_names(names.clone()) {
+            Ok(()) => network.names = names,
+            Err(error) => {
+                tracing::warn!(instance = %self.plan.instance, %error, "cannot update the names in a network")
+            }
+        }
+    }
+
+    /// Kills the run if it has its own network, whose packets are no longer translated or filtered.
+    pub(super) fn lose_network(&mut self) {
+        if self.network.take().is_some() {
+            self.notice.get_or_insert_default().push_str("killed: the keeper's network worker has exited\n");
+            self.kill_tree();
         }
     }
 
@@ -663,6 +694,7 @@ impl Instance {
     /// Requests a stop by signalling the first process. If the run is still starting, the signal is delivered once the
     /// program is running.
     pub(super) fn signal(&mut self, number: i32) {
+        self.network.iter().for_each(NetworkHandle::stopping);
         // A program that is already stopping may have restored the default action of its stop signal.
         let is_stopping = self.notified().is_stopping;
         if let Some(told) = &mut self.told {

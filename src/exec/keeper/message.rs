@@ -8,7 +8,7 @@
 //! |---|---|---|
 //! | 3 | 0.4.0 | `Hello` to `Extend`; the fields of a plan up to `lease_until`, except `open_files` and `disk_max` |
 //! | 8 | 0.12.1 | `Check` to `Resize`; the other fields of a plan; a job's report |
-//! | 9 | 0.13.0 | `release` in `Welcome`; `ForeignRuns`, `ForeignRunEnded`, `AdoptSockets` and `Notified` |
+//! | 9 | 0.13.0 | `release` in `Welcome`; `ForeignRuns`, `ForeignRunEnded`, `AdoptSockets`, `Names`, `Notified` |
 //!
 //! Only a keeper of the node's own version gets launches and start checks, so a new field of a plan needs no version
 //! test unless it matters to a command or a refresh in a running instance (`client/retiring.rs`).
@@ -17,6 +17,7 @@ use minicbor::{Decode, Encode};
 
 use narun_core::confinement::Enforced;
 use narun_core::ids::{InstanceId, RunId, ServiceName};
+use narun_core::network::Names;
 use narun_core::plan::{Ended, GivenSocket, Kept, LaunchPlan, Notified};
 use narun_core::terminal::Size;
 use narun_core::time::{Mono, Wall};
@@ -143,6 +144,14 @@ pub(super) enum Request {
         /// In the order of the file descriptors.
         #[n(1)]
         sockets: Vec<GivenSocket>,
+    },
+    /// Replaces the names that resolve in a run's own network. Ignored if the run has none.
+    #[n(15)]
+    Names {
+        #[n(0)]
+        run: RunId,
+        #[n(1)]
+        names: Names,
     },
 }
 

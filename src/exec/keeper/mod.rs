@@ -14,7 +14,7 @@
 
 mod dir;
 mod message;
-mod socket;
+pub(crate) mod socket;
 mod sockets;
 
 mod notifications;
@@ -58,6 +58,7 @@ use narun_sys::cause::why;
 use crate::cgroup::GroupError;
 use crate::ignored::Ignored;
 use crate::namespace::SweepError;
+use crate::network::Networks;
 use crate::own_file::is_replaced;
 use crate::sandbox::cgroupfs::Closed;
 use crate::sandbox::seccomp::LastFilter;
@@ -167,9 +168,11 @@ pub fn run(data_dir: &Path, options: Options) -> Result<(), KeeperError> {
         closed_groups: Closed::prepared(),
         last_filter: LastFilter::default(),
         data_dir,
+        own_dir: dir.path().to_owned(),
         sockets: Sockets::default(),
     };
-    let mut keeper = serve::Keeper::new(serve::Setup { listener, signals, context, options })?;
+    let networks = Networks::new(dir.path());
+    let mut keeper = serve::Keeper::new(serve::Setup { listener, signals, context, networks, options })?;
     let outcome = keeper.serve();
     if is_replaced(&lock, &dir.lock_path()) {
         // The data directory was restored from a copy, so the socket and cgroups with its name belong to another

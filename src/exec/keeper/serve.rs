@@ -26,6 +26,7 @@ use super::{KeeperError, Options, SHUTDOWN_GRACE_MAX, peer, socket};
 use crate::forward::Forward;
 use crate::logs::frame::Stream;
 use crate::logs::writer::LogWriter;
+use crate::network::Networks;
 
 /// The maximum number of runs in the table. Each needs five file descriptors, and the hard limit is usually at least
 /// 20,000.
@@ -61,11 +62,15 @@ pub(super) const ECHO_HELD: Duration = Duration::from_millis(20);
 /// each event costs the node a turn.
 const NOTIFIED_AFTER: Duration = Duration::from_millis(50);
 
+/// How long the proxy may finish its requests to other nodes during a shutdown, after the last instance has exited.
+const PROXY_GRACE: Duration = Duration::from_secs(5);
+
 /// The resources that a keeper starts with.
 pub(super) struct Setup {
     pub(super) listener: OwnedFd,
     pub(super) signals: SignalFd,
     pub(super) context: SpawnContext,
+    pub(super) networks: Networks,
     pub(super) options: Options,
 }
 
@@ -103,6 +108,8 @@ pub(super) struct Keeper {
     alone_since: Option<Instant>,
     /// During shutdown, the deadline for all instances to exit.
     ending_by: Option<Instant>,
+    /// During shutdown, the grace period of the proxy, until the proxy is asked to stop.
+    proxy_grace: Option<Duration>,
 }
 
 /// What became ready.
@@ -164,6 +171,7 @@ impl Keeper {
             retell_at: None,
             alone_since: Some(Instant::now()),
             ending_by: None,
+            proxy_grace: None,
         })
     }
 
@@ -192,9 +200,10 @@ impl Keeper {
                 }
             }
             self.act_on_time(Instant::now());
-            self.escapees.end(self.instances.values());
+            self.escapees.end(self.instances.values(), self.setup.networks.worker());
             self.flush_node();
             if let Some(outcome) = self.ended() {
+                self.setup.networks.close();
                 return outcome;
             }
         }
@@ -248,6 +257,7 @@ impl Keeper {
         for run in self.ending.clone() {
             self.finish(run);
         }
+        self.stop_proxy(now);
         self.tell_losses(now);
     }
 
@@ -279,11 +289,21 @@ impl Keeper {
     fn shut_down(&mut self, grace_max: Duration) {
         let now = Instant::now();
         tracing::info!(instances = self.instances.len(), ?grace_max, "shutting down");
-        for (run, instance) in self.instances.iter_mut().filter(|(_, instance)| instance.is_alive()) {
+        for (run, instance) in self.instances.iter_mut().filter(|(_, one)| one.is_alive() && !one.plan().is_proxy()) {
             self.kills.extend(instance.stop(now, grace_max).map(|at| (at, *run)));
         }
         let last = self.kills.last().map_or(now, |(at, _)| *at);
-        self.ending_by.get_or_insert(last + KILL_WAIT_MAX);
+        self.ending_by.get_or_insert(last + PROXY_GRACE + KILL_WAIT_MAX);
+        self.proxy_grace = Some(grace_max.min(PROXY_GRACE));
+    }
+
+    /// Stops the proxy as the last step of a shutdown. Instances may need their `connect` addresses until they exit.
+    fn stop_proxy(&mut self, now: Instant) {
+        let is_last = |_: &mut Duration| self.instances.values().all(|one| !one.is_alive() || one.plan().is_proxy());
+        let Some(grace) = self.proxy_grace.take_if(is_last) else { return };
+        for (run, proxy) in self.instances.iter_mut().filter(|(_, one)| one.is_alive()) {
+            self.kills.extend(proxy.stop(now, grace).map(|at| (at, *run)));
+        }
     }
 
     // Signals.
@@ -297,6 +317,10 @@ impl Keeper {
             }
         }
         while let Some((child, status)) = next_ended() {
+            if self.setup.networks.reaped(child) {
+                tracing::error!(status, "the network worker has exited");
+                self.instances.values_mut().for_each(Instance::lose_network);
+            }
             let run = self.children.remove(&child);
             // Any other child is an orphan from some instance's tree.
             self.escapees.reaped(child);
@@ -437,6 +461,11 @@ impl Keeper {
                 }
             }
             Request::AdoptSockets { service, sockets } => self.setup.context.sockets.adopt(service, sockets, given),
+            Request::Names { run, names } => {
+                if let Some(instance) = self.instances.get_mut(&run) {
+                    instance.set_names(names);
+                }
+            }
             Request::List => self.list(),
             Request::Shutdown { grace_ms } => self.shut_down(Duration::from_millis(grace_ms)),
         }

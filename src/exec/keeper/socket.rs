@@ -47,11 +47,23 @@ const BACKLOG: i32 = 8;
 
 /// One end of a connection between node and keeper.
 #[derive(Debug)]
-pub(super) struct Socket(OwnedFd);
+pub(crate) struct Socket(OwnedFd);
 
 impl Socket {
+    /// Two connected sockets, for processes that the keeper forks.
+    pub(crate) fn pair() -> io::Result<(Self, Self)> {
+        let (one, other) = socket::socketpair(AddressFamily::Unix, SockType::SeqPacket, None, SockFlag::SOCK_CLOEXEC)?;
+        Ok((Self(one), Self(other)))
+    }
+
+    /// Ends the connection. Closing would not, while a forked child shares the socket.
+    pub(crate) fn shut_down(&self) {
+        // Fails only if the connection has already ended.
+        let _ = socket::shutdown(self.0.as_raw_fd(), socket::Shutdown::Both);
+    }
+
     /// Sends one message. Fails with `WouldBlock`, having sent nothing, if the peer is slow.
-    pub(super) fn send<T: minicbor::Encode<()>>(&self, message: &T) -> io::Result<()> {
+    pub(crate) fn send<T: minicbor::Encode<()>>(&self, message: &T) -> io::Result<()> {
         // A plan may hold secrets.
         let mut packet = Zeroizing::new(vec![PACKET_VERSION, FORM_INLINE]);
         minicbor::encode(message, &mut *packet).map_err(io::Error::other)?;
@@ -63,7 +75,7 @@ impl Socket {
     }
 
     /// Sends a short message with up to [`GIVEN_MAX`] file descriptors.
-    pub(super) fn send_with<T: minicbor::Encode<()>>(&self, message: &T, given: &[OwnedFd]) -> io::Result<()> {
+    pub(crate) fn send_with<T: minicbor::Encode<()>>(&self, message: &T, given: &[OwnedFd]) -> io::Result<()> {
         if given.is_empty() {
             return self.send(message);
         }
@@ -83,12 +95,12 @@ impl Socket {
 
     /// Receives the next message, or `None` if the peer has closed. Fails with `WouldBlock` if no message is ready, and
     /// with `InvalidData` if it is malformed.
-    pub(super) fn receive<T: for<'b> minicbor::Decode<'b, ()>>(&self) -> io::Result<Option<T>> {
+    pub(crate) fn receive<T: for<'b> minicbor::Decode<'b, ()>>(&self) -> io::Result<Option<T>> {
         Ok(self.receive_with()?.map(|(message, _)| message))
     }
 
     /// Like [`Self::receive`], but also returns the attached file descriptors.
-    pub(super) fn receive_with<T: for<'b> minicbor::Decode<'b, ()>>(&self) -> io::Result<Option<(T, Vec<OwnedFd>)>> {
+    pub(crate) fn receive_with<T: for<'b> minicbor::Decode<'b, ()>>(&self) -> io::Result<Option<(T, Vec<OwnedFd>)>> {
         let mut buffer = [0; PACKET_LEN_MAX];
         let mut control = nix::cmsg_space!([RawFd; GIVEN_MAX]);
         let flags = MsgFlags::MSG_DONTWAIT | MsgFlags::MSG_CMSG_CLOEXEC;
@@ -127,6 +139,18 @@ impl Socket {
     /// The peer's PID at the time of connecting, or `None` if it is outside this PID namespace.
     pub(super) fn peer(&self) -> Option<i32> {
         getsockopt(self, PeerCredentials).ok().map(|peer| peer.pid()).filter(|pid| *pid > 0)
+    }
+}
+
+impl From<OwnedFd> for Socket {
+    fn from(fd: OwnedFd) -> Self {
+        Self(fd)
+    }
+}
+
+impl From<Socket> for OwnedFd {
+    fn from(socket: Socket) -> Self {
+        socket.0
     }
 }
 

@@ -5,6 +5,7 @@
 //! [`forward`](crate::forward) relays their traffic to the same port on the host's loopback interface, without a
 //! helper process.
 
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{self, IoSlice};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, UdpSocket};
@@ -18,6 +19,7 @@ use nix::sys::socket::{self, AddressFamily, Backlog, ControlMessage, MsgFlags, S
 use nix::unistd;
 
 use narun_core::confinement::{LocalPort, Network, Protocol};
+use narun_sys::inet::{self, Versions};
 
 use crate::launch::{LaunchError, REPORT_PORTS, Start};
 
@@ -35,6 +37,16 @@ pub(crate) fn network(start: &Start<'_>) -> Result<(), LaunchError> {
         }
         Network::Loopback(_) => Ok(()),
     }
+}
+
+/// Makes TCP connections to these loopback addresses of the current network lead to the same addresses of the host.
+pub(crate) fn forward_to_host(report: &OwnedFd, addresses: &BTreeSet<SocketAddr>) -> Result<(), LaunchError> {
+    let listen = |address: &SocketAddr| {
+        let failed = |e: Errno| LaunchError::ListenFor { protocol: "tcp", address: *address, cause: e.into() };
+        inet::bind(*address, SockType::Stream, Versions::Both).map_err(failed)
+    };
+    let sockets: Vec<OwnedFd> = addresses.iter().map(listen).collect::<Result<_, _>>()?;
+    hand_over(report, &sockets).map_err(|e| LaunchError::HandOver(e.into()))
 }
 
 /// Enters the network namespace that `path` is bound to.

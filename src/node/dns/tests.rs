@@ -46,6 +46,7 @@ fn view(addresses: &[&str], name: &str, fields: &str, replicas: u16) -> View {
         zones: None,
         clock_ahead_ms: None,
         programs: [].into(),
+        proxy: None,
         http: None,
     };
     let spec = Arc::new(ServiceSpec::parse(&format!("{{name: {name}, tag: v1, {fields}}}")).unwrap());
@@ -74,6 +75,7 @@ fn view(addresses: &[&str], name: &str, fields: &str, replicas: u16) -> View {
             name: port.name.clone(),
             wanted: None,
             port: Some(20_000 + index),
+            published: None,
         })),
         unhealthy: None,
         replaced: false,

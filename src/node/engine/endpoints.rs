@@ -5,6 +5,7 @@
 use std::net::{IpAddr, SocketAddr};
 
 use narun_core::confinement::{Network, Protocol};
+use narun_core::ports::GivenPort;
 
 use crate::view::{InstanceState, InstanceView, NodeView, ServiceView, View};
 
@@ -28,7 +29,7 @@ pub struct Endpoint<'a> {
     pub name: &'a str,
     pub binding: Binding,
     pub port: u16,
-    /// `None` for an entry of `ports`, which the program binds with the protocol of its choice.
+    /// `None` for an entry of `ports` that the program binds itself, with the protocol of its choice.
     pub protocol: Option<Protocol>,
     /// The URL path of a metrics endpoint.
     pub path: Option<&'a str>,
@@ -69,6 +70,11 @@ impl<'a> Host<'a> {
 }
 
 impl Binding {
+    fn of(port: &GivenPort) -> Self {
+        let Some(published) = port.published else { return Self::Any };
+        published.address.filter(|ip| !ip.is_unspecified()).map_or(Self::AnyIpv4, Self::One)
+    }
+
     /// The hosts at which such a port of `node` is reached, in order of preference.
     pub fn hosts(self, node: &NodeView) -> impl Iterator<Item = Host<'_>> {
         let only = match self {
@@ -86,7 +92,7 @@ impl Binding {
 
 /// The instances of a service to which clients may connect, each with its node, by index.
 pub fn serving<'a>(view: &'a View, service: &ServiceView) -> Vec<(&'a InstanceView, &'a NodeView)> {
-    // An instance outside the host's network namespace is unreachable from elsewhere.
+    // Nothing publishes the ports of an instance without a network, or in a namespace that it has joined.
     if service.current.spec.confinement.network != Network::Host {
         return Vec::new();
     }
@@ -102,7 +108,8 @@ pub fn serving<'a>(view: &'a View, service: &ServiceView) -> Vec<(&'a InstanceVi
 pub fn of<'a>(service: &'a ServiceView, instance: &'a InstanceView) -> impl Iterator<Item = Endpoint<'a>> {
     let spec = &service.current.spec;
     let ports = instance.ports.iter().filter_map(|given| {
-        Some(Endpoint { name: &given.name, binding: Binding::Any, port: given.port?, protocol: None, path: None })
+        let protocol = given.published.map(|published| published.protocol);
+        Some(Endpoint { name: &given.name, binding: Binding::of(given), port: given.port?, protocol, path: None })
     });
     let sockets = spec.sockets.iter().map(|socket| {
         let binding = match socket.address.ip() {
@@ -113,9 +120,15 @@ pub fn of<'a>(service: &'a ServiceView, instance: &'a InstanceView) -> impl Iter
         let (port, protocol) = (socket.address.port(), Some(socket.protocol));
         Endpoint { name: &socket.name, binding, port, protocol, path: None }
     });
-    let metrics = spec.metrics.iter().map(|metrics| {
+    let metrics = spec.metrics.iter().filter_map(|metrics| {
         let (protocol, path) = (Some(Protocol::Tcp), Some(metrics.path.as_str()));
-        Endpoint { name: METRICS, binding: Binding::Any, port: metrics.port, protocol, path }
+        if instance.enforced.address.is_none() {
+            return Some(Endpoint { name: METRICS, binding: Binding::Any, port: metrics.port, protocol, path });
+        }
+        // A port in an own network is an endpoint only if it is published.
+        let is_tcp = |given: &GivenPort| given.published.map(|published| published.protocol) == protocol;
+        let given = instance.ports.iter().find(|given| given.inner() == Some(metrics.port) && is_tcp(given))?;
+        Some(Endpoint { name: METRICS, binding: Binding::of(given), port: given.port?, protocol, path })
     });
     ports.chain(sockets).chain(metrics)
 }

@@ -412,7 +412,11 @@ impl Connection {
         self.outbox.retain(|(request, _)| {
             matches!(
                 request,
-                Request::Signal { .. } | Request::Acknowledge { .. } | Request::Extend { .. } | Request::Resize { .. }
+                Request::Signal { .. }
+                    | Request::Acknowledge { .. }
+                    | Request::Extend { .. }
+                    | Request::Resize { .. }
+                    | Request::Names { .. }
             )
         });
         let listening = self.listening.iter().map(|services| Request::KeepSockets { services: services.clone() });

@@ -14,6 +14,7 @@ mod handover;
 mod place;
 mod startup;
 
+mod names;
 mod ports;
 mod prepare;
 mod sessions;
@@ -29,6 +30,7 @@ use tokio::task::JoinHandle;
 
 use narun_core::ids::{InstanceId, RunId, ServiceName};
 use narun_core::layout::Layout;
+use narun_core::network::Directory;
 use narun_core::plan::{Kept, LaunchPlan, Limitation, PortProbe, ProcessEvent};
 use narun_core::terminal::Size;
 use narun_core::time::Mono;
@@ -65,6 +67,7 @@ enum Ask {
     Beside(Box<LaunchPlan>, oneshot::Sender<Result<Beside, String>>),
     /// A request for the master side of an instance's terminal.
     Terminal(InstanceId, oneshot::Sender<Option<OwnedFd>>),
+    Names(Arc<Directory>),
     Shutdown {
         grace_max: Duration,
         done: oneshot::Sender<()>,
@@ -168,6 +171,8 @@ pub trait Processes {
     fn acknowledge(&mut self, run: RunId);
     /// Closes the listening sockets of all services except these.
     fn keep_sockets(&mut self, services: Vec<ServiceName>);
+    /// Replaces the names that resolve in the own networks of current and future runs.
+    fn names(&mut self, directory: Arc<Directory>);
     /// Extends a run's lease, on the boot clock. At expiry the keeper kills the run, even if the node is gone.
     fn extend(&mut self, run: RunId, until: Mono);
 }
@@ -204,6 +209,11 @@ impl Processes for KeeperClient {
 
     fn keep_sockets(&mut self, services: Vec<ServiceName>) {
         self.ask(Request::KeepSockets { services });
+    }
+
+    fn names(&mut self, directory: Arc<Directory>) {
+        // The task stops before its client only during node shutdown.
+        let _ = self.asks.send(Ask::Names(directory));
     }
 
     fn extend(&mut self, run: RunId, until: Mono) {

@@ -1,16 +1,15 @@
 //! Assigns ports to this node's instances. Shell: asks the kernel whether a port is free.
 
 use std::collections::BTreeMap;
-use std::net::SocketAddrV4;
-
-use nix::errno::Errno;
-use nix::sys::socket::{AddressFamily, SockFlag, SockType, SockaddrIn, bind, setsockopt, socket, sockopt::ReuseAddr};
 
 use narun_core::confinement::Network;
 use narun_core::ids::RunId;
 use narun_core::plan::{Kept, LaunchPlan};
-use narun_core::ports::choose;
+use narun_core::ports::{GivenPort, choose};
 use narun_core::reason::Reason;
+use narun_sys::inet::is_in_use;
+
+use crate::network;
 
 /// The ports assigned to runs. They must be remembered because a program does not listen immediately.
 #[derive(Debug, Default)]
@@ -31,11 +30,15 @@ impl Ports {
         if plan.ports.iter().all(|port| port.port.is_some()) {
             return Ok(());
         }
+        if plan.network.is_none() || !network::is_available() {
+            plan.ports.iter_mut().for_each(GivenPort::unpublish);
+        }
         let is_shared = plan.confinement.network == Network::Host;
         let is_free = |port: u16| !is_shared || !is_in_use(port);
         for port in &mut plan.ports {
             let chosen = match port.wanted {
-                Some(wanted) if is_free(wanted) => wanted,
+                // The keeper reports a conflict, and lets the runs of one instance share a published port.
+                Some(wanted) if port.published.is_some() || is_free(wanted) => wanted,
                 Some(wanted) => return Err(Reason::PortInUse { port: wanted, name: port.name.clone() }.to_string()),
                 None => choose(&plan.instance, &port.name, |port| !self.given.contains_key(&port) && is_free(port))
                     .ok_or_else(|| format!("this node has no free port for `{}`", port.name))?,
@@ -55,22 +58,11 @@ impl Ports {
     }
 }
 
-/// Whether something is listening on a TCP port. If that cannot be determined, the program finds out itself.
-fn is_in_use(port: u16) -> bool {
-    let Ok(socket) = socket(AddressFamily::Inet, SockType::Stream, SockFlag::SOCK_CLOEXEC, None) else { return false };
-    // Ignore connections in TIME_WAIT (socket(7)).
-    let _ = setsockopt(&socket, ReuseAddr, &true);
-    let address = SockaddrIn::from(SocketAddrV4::new(std::net::Ipv4Addr::UNSPECIFIED, port));
-    // The socket is only bound; it never listens.
-    bind(std::os::fd::AsRawFd::as_raw_fd(&socket), &address) == Err(Errno::EADDRINUSE)
-}
-
 #[cfg(test)]
 mod tests {
     use std::net::TcpListener;
     use std::path::Path;
 
-    use narun_core::ports::GivenPort;
     use narun_core::testing::plan;
 
     use super::*;
@@ -81,7 +73,7 @@ mod tests {
         let used = listener.local_addr().unwrap().port();
         let mut ports = Ports::default();
         let mut ask = |run: u8, wanted| {
-            let port = GivenPort { name: "http".into(), wanted, port: None };
+            let port = GivenPort { name: "http".into(), wanted, port: None, published: None };
             let mut plan = LaunchPlan { run: RunId([run; 16]), ports: vec![port], ..plan(Path::new("/bin/true")) };
             ports.give(&mut plan).map(|()| (plan.ports[0].port.unwrap(), plan.env.last().cloned().unwrap()))
         };

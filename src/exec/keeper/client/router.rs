@@ -13,6 +13,7 @@ use narun_core::plan::{Kept, LaunchPlan, Limitation, ProcessEvent};
 use narun_sys::events::EventSender;
 
 use super::connection::{Connection, Losses, Update};
+use super::names::RunNames;
 use super::ports::Ports;
 use super::prepare::Preparation;
 use super::retiring::Retiring;
@@ -27,6 +28,7 @@ pub(super) struct Router {
     inputs: EventSender<ProcessEvent>,
     preparation: Preparation,
     ports: Ports,
+    names: RunNames,
     /// The events of the current step, which are delivered before the next one.
     events: Vec<ProcessEvent>,
     /// Whether the engine was told that all keepers are gone, and waits for the table of the next one.
@@ -50,6 +52,7 @@ impl Router {
             inputs,
             preparation: Preparation::new(),
             ports: Ports::default(),
+            names: RunNames::default(),
             events: Vec::new(),
             is_table_due: false,
             waiters: Vec::new(),
@@ -108,6 +111,7 @@ impl Router {
                 self.keeper_of_terminal(&instance).sessions.wants_terminal(instance.clone(), answer);
                 self.request(Request::Terminal { instance });
             }
+            Ask::Names(directory) => self.names.replace(directory).into_iter().for_each(|update| self.request(update)),
             Ask::Shutdown { grace_max, done } => self.shut_down(grace_max, done),
         }
     }
@@ -127,6 +131,7 @@ impl Router {
             Request::Signal { run, .. }
             | Request::Kill { run }
             | Request::Acknowledge { run }
+            | Request::Names { run, .. }
             | Request::Extend { run, .. } => self.keeper_of_run(&run).send(request),
             Request::Terminal { ref instance } | Request::Resize { ref instance, .. } => {
                 self.keeper_of_terminal(instance).send(request);
@@ -145,7 +150,10 @@ impl Router {
                 let holder = self.retiring.iter_mut().find(|keeper| keeper.connection.knows(&run));
                 holder.and_then(|keeper| keeper.refusal(&run, &plan)).inspect(|_| self.publish())
             }
-            None if plan.check.is_none() => self.ports.give(&mut plan).err(),
+            None if plan.check.is_none() => {
+                self.names.give(&mut plan);
+                self.ports.give(&mut plan).err()
+            }
             None => None,
         };
         match error {
@@ -250,6 +258,7 @@ impl Router {
 
     fn report_table(&mut self, kept: Vec<Kept>) {
         self.ports = Ports::of(&kept);
+        self.names.adopt(&kept);
         self.events.extend(reports(&kept));
         self.events.push(ProcessEvent::Holding(kept));
     }
@@ -266,6 +275,7 @@ impl Router {
                 | ProcessEvent::Exited { run, .. }
                 | ProcessEvent::Lost { run } => {
                     self.ports.ended(run);
+                    self.names.ended(run);
                 }
                 _ => {}
             }

@@ -97,6 +97,7 @@ impl Keeper {
         if plan.lease_until.is_some_and(|until| until <= super::boot_clock()) {
             return Err("its lease expired before it could start".to_owned());
         }
+        let network = self.setup.networks.request(&plan)?;
         self.open_log(&plan.instance, &log_dir).map_err(|e| e.to_string())?;
         self.next_number += 1;
         let number = self.next_number;
@@ -111,7 +112,7 @@ impl Keeper {
         };
         let beside = plan.probe().and_then(|probe| self.instances.get(&probe.run));
         let redaction = Redaction::of(&plan, beside.map(Instance::redaction));
-        let mut instance = match Instance::start(plan, redaction, number, &own, &mut self.setup.context) {
+        let mut instance = match Instance::start(plan, redaction, number, &own, network, &mut self.setup.context) {
             Ok(instance) => instance,
             Err(error) => {
                 self.close_log(&log_dir);
@@ -306,7 +307,12 @@ impl Keeper {
 
     pub(super) fn read_report(&mut self, run: RunId) {
         let Some(instance) = self.instances.get_mut(&run) else { return };
+        let had_forward = instance.part(Part::Forward).is_some();
         let change = instance.read_report();
+        // A `preStart` command may already use the forwarded ports.
+        if !had_forward {
+            Self::wait_on(&self.epoll, instance, instance.number(), Part::Forward);
+        }
         if instance.report_is_over() {
             Self::close_part(&self.epoll, instance, Part::Report);
         }
@@ -324,10 +330,7 @@ impl Keeper {
                 }
             }
             let enforced = instance.enforced().clone();
-            if let Some((number, _)) = self.numbers.iter().find(|(_, numbered)| **numbered == run) {
-                Self::wait_on(&self.epoll, instance, *number, Part::Forward);
-                Self::wait_on(&self.epoll, instance, *number, Part::Notify);
-            }
+            Self::wait_on(&self.epoll, instance, instance.number(), Part::Notify);
             self.tell(Event::Launched { run, pid, at, enforced });
         }
     }

@@ -1,0 +1,141 @@
+//! The socket that ties a network to its run, and the messages on it. Shell.
+//!
+//! The keeper sends [`Request`]s, and the run's child receives the [`Response`] on its copy of the same end. Both sides
+//! are forks of one process, so the messages need no version.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::os::fd::{AsFd, OwnedFd};
+use std::path::{Path, PathBuf};
+
+use minicbor::{Decode, Encode};
+use nix::poll::{PollFd, PollFlags, poll};
+use nix::sched::{CloneFlags, setns};
+
+use narun_core::ids::{InstanceId, RunId};
+use narun_core::network::{Names, OwnNetwork};
+use narun_core::plan::LaunchPlan;
+use narun_core::ports::GivenPort;
+
+use super::failed;
+use crate::keeper::socket::Socket;
+use crate::sandbox::network::forward_to_host;
+
+/// How long a child waits for its network, in milliseconds. The worker creates hundreds of networks per second.
+const RESPONSE_WAIT_MS: u16 = 60_000;
+
+#[derive(Debug, Encode, Decode)]
+pub(super) enum Request {
+    /// The first message.
+    #[n(0)]
+    Open(#[n(0)] Box<Order>),
+    #[n(1)]
+    Names(#[n(0)] Names),
+    /// The run was asked to stop, so its successor may take over its published ports.
+    #[n(2)]
+    Stopping,
+}
+
+/// The parts of a plan that describe its network.
+#[derive(Debug, Encode, Decode)]
+pub(super) struct Order {
+    #[n(0)]
+    pub(super) instance: InstanceId,
+    #[n(1)]
+    pub(super) run: RunId,
+    #[n(2)]
+    pub(super) network: OwnNetwork,
+    #[n(3)]
+    pub(super) ports: Vec<GivenPort>,
+}
+
+#[derive(Debug, Encode, Decode)]
+pub(super) enum Response {
+    /// Carries the namespace's file descriptor.
+    #[n(0)]
+    Ready {
+        #[n(0)]
+        address: Ipv4Addr,
+        /// What may not work in the network, one line each.
+        #[n(1)]
+        warnings: Vec<String>,
+    },
+    #[n(1)]
+    Failed(#[n(0)] String),
+}
+
+/// The paths of a run's files on the host.
+#[derive(Debug)]
+pub(super) struct Files {
+    pub(super) hosts: PathBuf,
+    pub(super) resolver: PathBuf,
+}
+
+impl Files {
+    pub(super) fn of(dir: &Path, run: RunId) -> Self {
+        Self { hosts: dir.join(format!("{run}.hosts")), resolver: dir.join(format!("{run}.resolv.conf")) }
+    }
+}
+
+/// A run's claim on its network. Dropping the handle releases the network.
+#[derive(Debug)]
+pub(crate) struct NetworkHandle {
+    socket: Socket,
+    files: Files,
+    forwarded: BTreeSet<SocketAddr>,
+}
+
+impl NetworkHandle {
+    pub(super) fn request(control: &Socket, dir: &Path, plan: &LaunchPlan, network: &OwnNetwork) -> io::Result<Self> {
+        let (socket, far) = Socket::pair()?;
+        let (instance, ports) = (plan.instance.clone(), plan.ports.clone());
+        socket.send(&Request::Open(Box::new(Order { instance, run: plan.run, network: network.clone(), ports })))?;
+        control.send_with(&(), &[far.into()])?;
+        Ok(Self { socket, files: Files::of(dir, plan.run), forwarded: network.forwarded.clone() })
+    }
+
+    /// Waits for the network and moves this process, the run's child, into it. Returns the run's address, and adds any
+    /// warnings to `missing`.
+    pub(crate) fn enter(&self, missing: &mut Vec<String>, report: &OwnedFd) -> Result<Ipv4Addr, String> {
+        // After a timeout or an error, there is nothing to receive.
+        let _ = poll(&mut [PollFd::new(self.socket.as_fd(), PollFlags::POLLIN)], RESPONSE_WAIT_MS);
+        let (address, warnings, namespace) = match self.socket.receive_with() {
+            Ok(Some((Response::Ready { address, warnings }, mut given))) if !given.is_empty() => {
+                (address, warnings, given.remove(0))
+            }
+            Ok(Some((Response::Failed(error), _))) => return Err(error),
+            _ => {
+                return Err(
+                    "cannot create the instance's network: the network worker failed; see `keeper.log`".to_owned()
+                );
+            }
+        };
+        setns(namespace, CloneFlags::CLONE_NEWNET).map_err(|errno| failed("enter it")(errno).to_string())?;
+        forward_to_host(report, &self.forwarded).map_err(|error| error.to_string())?;
+        missing.extend(warnings);
+        Ok(address)
+    }
+
+    /// The files to bind into the run's root after [`Self::enter`]: each one's path there, and its path on the host.
+    pub(crate) fn files(&self) -> [(&'static str, PathBuf); 2] {
+        [("/etc/hosts", self.files.hosts.clone()), ("/etc/resolv.conf", self.files.resolver.clone())]
+    }
+
+    /// Replaces the names that resolve in the network.
+    pub(crate) fn set_names(&self, names: Names) -> io::Result<()> {
+        self.socket.send(&Request::Names(names))
+    }
+
+    /// Lets the next run of the instance take over the published ports.
+    pub(crate) fn stopping(&self) {
+        // If this fails, the ports move when the run has finished.
+        let _ = self.socket.send(&Request::Stopping);
+    }
+}
+
+impl Drop for NetworkHandle {
+    fn drop(&mut self) {
+        self.socket.shut_down();
+    }
+}

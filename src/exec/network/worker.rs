@@ -1,0 +1,188 @@
+//! The network worker's event loop: gives networks to handles, and takes them back. Shell.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::fs::{self, File};
+use std::io;
+use std::os::fd::{AsRawFd, OwnedFd};
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::path::Path;
+use std::time::Instant;
+
+use nix::errno::Errno;
+use nix::sys::epoll::{Epoll, EpollCreateFlags, EpollEvent, EpollFlags, EpollTimeout};
+use nix::sys::prctl;
+
+use narun_sys::cause::why;
+
+use super::forwarding::RECHECK_EVERY;
+use super::gateway::{Attached, Gateway};
+use super::handle::{Order, Request, Response};
+use super::{NetworkError, clean_up, failed, record};
+use crate::keeper::socket::Socket;
+
+/// The maximum number of events per `epoll_wait`.
+const EVENTS_MAX: usize = 256;
+
+/// The epoll data of the control socket and of the gateway. Handles have the following numbers.
+const CONTROL: u64 = 0;
+const GATEWAY: u64 = 1;
+
+/// Runs the worker in a fork of the keeper, until the keeper shuts `control` down or dies.
+pub(super) fn run(control: Socket, dir: &Path) -> ! {
+    let number = control.as_raw_fd().unsigned_abs();
+    // SAFETY: the owners of these file descriptors are in the keeper's frames, to which this function never returns.
+    unsafe {
+        libc::syscall(libc::SYS_close_range, 3_u32, number - 1, 0_u32);
+        libc::syscall(libc::SYS_close_range, number + 1, u32::MAX, 0_u32);
+    }
+    // The name is only for `ps`.
+    let _ = prctl::set_name(c"narun-network");
+    let outcome = catch_unwind(AssertUnwindSafe(|| serve(control, dir)));
+    if let Ok(Err(error)) = &outcome {
+        tracing::error!(error = why(error), "the network worker failed");
+    }
+    // SAFETY: unlike `exit`, this runs no exit handlers, which belong to the keeper.
+    unsafe { libc::_exit(i32::from(!matches!(outcome, Ok(Ok(()))))) }
+}
+
+fn serve(control: Socket, dir: &Path) -> io::Result<()> {
+    fs::create_dir_all(dir)?;
+    // The worker of a keeper that died may still be cleaning up.
+    let lock = File::open(dir)?;
+    lock.lock()?;
+    record(dir)?;
+    let epoll = Epoll::new(EpollCreateFlags::EPOLL_CLOEXEC)?;
+    epoll.add(&control, EpollEvent::new(EpollFlags::EPOLLIN, CONTROL))?;
+    let (handles, waiting) = (BTreeMap::new(), VecDeque::new());
+    let mut worker = Worker { control, dir, epoll, gateway: None, handles, waiting, last_number: GATEWAY };
+    let outcome = worker.serve();
+    drop(worker);
+    clean_up(dir);
+    outcome
+}
+
+struct Worker<'a> {
+    control: Socket,
+    dir: &'a Path,
+    epoll: Epoll,
+    /// `None` until it could be set up. Each new handle causes another attempt.
+    gateway: Option<Gateway>,
+    /// The handles by their epoll numbers, each with its network once it has one.
+    handles: BTreeMap<u64, (Socket, Option<Attached>)>,
+    /// The handles that wait for a namespace, oldest first.
+    waiting: VecDeque<(u64, Box<Order>)>,
+    last_number: u64,
+}
+
+impl Worker<'_> {
+    fn serve(&mut self) -> io::Result<()> {
+        let mut events = [EpollEvent::empty(); EVENTS_MAX];
+        let timeout = EpollTimeout::try_from(RECHECK_EVERY).unwrap_or(EpollTimeout::NONE);
+        loop {
+            let ready = match self.epoll.wait(&mut events, timeout) {
+                Err(Errno::EINTR) => 0,
+                ready => ready?,
+            };
+            for event in &events[..ready] {
+                match event.data() {
+                    CONTROL if !self.accept() => return Ok(()),
+                    CONTROL => {}
+                    GATEWAY => self.gateway.iter_mut().for_each(Gateway::serve),
+                    number => self.read_handle(number),
+                }
+            }
+            // This follows the releases, whose ports the new runs may need.
+            self.respond();
+            if let Some(gateway) = &mut self.gateway {
+                gateway.recheck(Instant::now());
+            }
+        }
+    }
+
+    /// Receives new handles. Returns false if the keeper is gone.
+    fn accept(&mut self) -> bool {
+        loop {
+            match self.control.receive_with::<()>() {
+                Ok(Some(((), given))) => given.into_iter().for_each(|socket| self.add(socket)),
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => return true,
+                Ok(None) => return false,
+                // A handle that was dropped for lack of file descriptors fails only its own run.
+                Err(error) => return error.kind() != io::ErrorKind::ConnectionReset,
+            }
+        }
+    }
+
+    fn add(&mut self, socket: OwnedFd) {
+        self.last_number += 1;
+        // Otherwise the socket is closed, which fails the start.
+        if self.epoll.add(&socket, EpollEvent::new(EpollFlags::EPOLLIN, self.last_number)).is_ok() {
+            self.handles.insert(self.last_number, (socket.into(), None));
+        }
+    }
+
+    fn read_handle(&mut self, number: u64) {
+        while let Some((socket, attached)) = self.handles.get_mut(&number) {
+            match (socket.receive(), attached.as_mut().zip(self.gateway.as_mut())) {
+                (Ok(Some(Request::Open(order))), _) => self.waiting.push_back((number, order)),
+                (Ok(Some(Request::Names(names))), Some((attached, gateway))) => {
+                    if let Err(error) = gateway.set_names(attached, names) {
+                        tracing::warn!(%error, "cannot update the names in a network");
+                    }
+                }
+                (Ok(Some(Request::Names(names))), None) => {
+                    if let Some((_, order)) = self.waiting.iter_mut().find(|(waiting, _)| *waiting == number) {
+                        order.network.names = names;
+                    }
+                }
+                (Ok(Some(Request::Stopping)), Some((attached, gateway))) => gateway.stopping(attached),
+                (Ok(Some(Request::Stopping)), None) => {}
+                (Err(error), _) if error.kind() == io::ErrorKind::WouldBlock => return,
+                (Ok(None) | Err(_), _) => self.release(number),
+            }
+        }
+    }
+
+    fn release(&mut self, number: u64) {
+        self.waiting.retain(|(waiting, _)| *waiting != number);
+        let Some((socket, attached)) = self.handles.remove(&number) else { return };
+        // Closing is not enough while a child of the keeper shares the socket.
+        let _ = self.epoll.delete(&socket);
+        if let Some((attached, gateway)) = attached.zip(self.gateway.as_mut()) {
+            gateway.detach(attached);
+        }
+    }
+
+    /// Responds to waiting handles for as long as there are namespaces.
+    fn respond(&mut self) {
+        while let Some((number, order)) = self.waiting.pop_front() {
+            let Some(outcome) = self.attach(&order).transpose() else {
+                return self.waiting.push_front((number, order));
+            };
+            let Some((socket, attached)) = self.handles.get_mut(&number) else { continue };
+            // If the run is gone, its handle is about to be released.
+            let _ = match outcome {
+                Ok((network, namespace, warnings)) => {
+                    let address = attached.insert(network).address;
+                    socket.send_with(&Response::Ready { address, warnings }, &[namespace])
+                }
+                Err(error) => socket.send(&Response::Failed(error.to_string())),
+            };
+        }
+    }
+
+    /// Returns a run's network with its namespace and warnings, or `None` if no namespace is ready yet.
+    fn attach(&mut self, order: &Order) -> Result<Option<(Attached, OwnedFd, Vec<String>)>, NetworkError> {
+        let gateway = match self.gateway.take() {
+            Some(gateway) => gateway,
+            None => {
+                let gateway = Gateway::new()?;
+                let event = EpollEvent::new(EpollFlags::EPOLLIN, GATEWAY);
+                self.epoll.add(&gateway, event).map_err(failed("poll a file descriptor"))?;
+                gateway
+            }
+        };
+        let gateway = self.gateway.insert(gateway);
+        let attached = gateway.attach(order, self.dir, self.waiting.len())?;
+        Ok(attached.map(|(attached, namespace)| (attached, namespace, gateway.warnings(Instant::now()))))
+    }
+}
