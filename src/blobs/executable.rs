@@ -9,6 +9,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use narun_core::ids::BlobHash;
+use narun_folders::layers::Pool;
 
 use crate::disk::{self, blocking, remove};
 use crate::release::POOL;
@@ -27,7 +28,7 @@ pub struct Verified {
     pub remade: Vec<BlobHash>,
     /// Damaged and removed, because this node has no complete copy of their blobs.
     pub removed: Vec<BlobHash>,
-    /// The directories of releases, which are verified when the engine asks for them.
+    /// The directories of releases and container images, which are verified when the engine asks for them.
     pub unpacked: Vec<BlobHash>,
 }
 
@@ -35,7 +36,11 @@ impl BlobStore {
     /// Creates `bin/<hash>`, or verifies it if it exists. Removes the blob if it turns out to be damaged.
     pub async fn make_executable(&self, hash: &BlobHash) -> Result<PathBuf, BlobError> {
         let own = *hash;
-        if let Some(unpacked) = self.in_thread(move |store| store.is_release(&own).then(|| store.unpack(&own))).await {
+        let unpacked = self.in_thread(move |store| match store.is_container(&own) {
+            true => Some(store.unpack_container(&own)),
+            false => store.is_release(&own).then(|| store.unpack(&own)),
+        });
+        if let Some(unpacked) = unpacked.await {
             return unpacked;
         }
         let target = self.layout().executable(hash);
@@ -129,9 +134,9 @@ impl BlobStore {
             let path = entry.map_err(|cause| file("list", &folder, cause))?.path();
             let name = path.file_name().and_then(|name| name.to_str());
             let hash = name.and_then(|name| name.parse::<BlobHash>().ok());
-            let release = hash.filter(|hash| is_folder(&path) && self.is_release(hash));
-            verified.unpacked.extend(release);
-            if name == Some(POOL) || release.is_some() {
+            let unpacked = hash.filter(|hash| is_folder(&path) && (self.is_release(hash) || self.is_container(hash)));
+            verified.unpacked.extend(unpacked);
+            if name == Some(POOL) || name == Some(Pool::NAME) || unpacked.is_some() {
                 continue;
             }
             let Some(hash) = hash else {

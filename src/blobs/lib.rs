@@ -34,6 +34,7 @@ pub mod store;
 pub mod frames;
 pub mod pipe;
 
+mod container;
 mod disk;
 mod import;
 mod migrate;

@@ -26,8 +26,13 @@ pub(crate) const POOL: &str = ".files";
 impl BlobStore {
     /// Whether a blob is the index of a release. Blocks.
     pub(crate) fn is_release(&self, hash: &BlobHash) -> bool {
-        let mut start = [0; MAGIC.len()];
-        self.open_whole(hash).is_ok_and(|(blob, _)| blob.read_exact_at(&mut start, 0).is_ok()) && start == MAGIC
+        self.starts_with(hash, MAGIC)
+    }
+
+    /// Whether a complete blob starts with these bytes. Blocks.
+    pub(crate) fn starts_with(&self, hash: &BlobHash, magic: &[u8]) -> bool {
+        let mut start = vec![0; magic.len()];
+        self.open_whole(hash).is_ok_and(|(blob, _)| blob.read_exact_at(&mut start, 0).is_ok()) && start == magic
     }
 
     /// Creates or repairs `bin/<hash>`. Blocks.
@@ -56,11 +61,11 @@ impl BlobStore {
         Ok(target)
     }
 
-    /// Removes the directory of a release. Blocks.
+    /// Removes the directory of a release or container image. Blocks.
     pub(crate) fn remove_unpacked(&self, path: &Path) -> Result<(), BlobError> {
         narun_folders::remove::remove(path).map_err(|cause| file("remove", path, cause))?;
         release::forget_unused(&self.pool());
-        Ok(())
+        self.layers().forget_unused().map_err(|cause| file("remove the layers of", path, cause))
     }
 
     fn pool(&self) -> PathBuf {

@@ -18,7 +18,7 @@ use std::path::{Component, Path, PathBuf};
 
 use nix::errno::Errno;
 use nix::fcntl::{AtFlags, OFlag, OpenHow, ResolveFlag, openat2, readlinkat, renameat};
-use nix::sys::stat::{Mode, mkdirat};
+use nix::sys::stat::{Mode, SFlag, mkdirat, mknodat};
 use nix::unistd::{Gid, Uid, UnlinkatFlags, fchownat, linkat, symlinkat, unlinkat};
 
 /// The user ID and group ID to assign to files. `None` keeps those of this process.
@@ -80,6 +80,19 @@ impl Folder {
         self.open_at(path.as_ref(), OFlag::O_PATH | OFlag::O_DIRECTORY, ResolveFlag::empty()).map(Self)
     }
 
+    /// Opens a directory as a process whose root is this directory would. Links are followed, but cannot leave it.
+    pub fn folder_in_root(&self, path: &Path) -> io::Result<Self> {
+        let how = OpenHow::new().flags(OFlag::O_PATH | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC);
+        let how = how.resolve(ResolveFlag::RESOLVE_IN_ROOT | ResolveFlag::RESOLVE_NO_MAGICLINKS);
+        loop {
+            match openat2(&self.0, path, how) {
+                // A rename or mount elsewhere on the host coincided with the look-up of `..`.
+                Err(Errno::EAGAIN) => {}
+                opened => return Ok(Self(opened?.into())),
+            }
+        }
+    }
+
     /// Like [`entry`](Self::entry), but fails with `EXDEV` on a mount point, including a bind mount.
     pub(crate) fn entry_on_same_mount(&self, name: &OsStr) -> io::Result<Entry> {
         Entry::of(self.open_at(Path::new(name), OFlag::O_PATH | OFlag::O_NOFOLLOW, ResolveFlag::RESOLVE_NO_XDEV)?)
@@ -130,7 +143,8 @@ impl Folder {
         self.open_at(name.as_ref(), OFlag::O_WRONLY | OFlag::O_CREAT | OFlag::O_EXCL, ResolveFlag::empty())
     }
 
-    fn create_folder(&self, name: &OsStr) -> io::Result<Self> {
+    /// Creates a directory. Fails if the name exists.
+    pub fn create_folder(&self, name: &OsStr) -> io::Result<Self> {
         mkdirat(&self.0, single(name)?, FOLDER_MODE)?;
         self.folder(name)
     }
@@ -142,7 +156,17 @@ impl Folder {
 
     /// Creates a hard link of the same name in another directory. A symbolic link is linked itself.
     pub(crate) fn link(&self, name: &OsStr, into: &Self) -> io::Result<()> {
-        Ok(linkat(&self.0, single(name)?, &into.0, name, AtFlags::empty())?)
+        self.link_as(name, (into, name))
+    }
+
+    /// Like [`link`](Self::link), with another name.
+    pub(crate) fn link_as(&self, name: &OsStr, (into, new_name): (&Self, &OsStr)) -> io::Result<()> {
+        Ok(linkat(&self.0, single(name)?, &into.0, single(new_name)?, AtFlags::empty())?)
+    }
+
+    /// Creates a FIFO, or a device with the number 0.
+    pub(crate) fn create_node(&self, name: &OsStr, kind: SFlag) -> io::Result<()> {
+        Ok(mknodat(&self.0, single(name)?, kind, FILE_MODE, 0)?)
     }
 
     /// Moves an entry of any type.
