@@ -27,6 +27,32 @@ pub struct Capacity {
     /// Whether the node runs as root.
     #[n(6)]
     pub is_root: bool,
+    /// Why the node cannot run container images, if it cannot.
+    #[n(7)]
+    pub no_images: Option<NoImages>,
+}
+
+/// Why a node cannot run container images.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, minicbor::Encode, minicbor::Decode)]
+#[cbor(index_only)]
+pub enum NoImages {
+    #[n(0)]
+    Overlay,
+    #[n(1)]
+    UserNamespaces,
+    #[n(2)]
+    MayNotMount,
+}
+
+impl NoImages {
+    /// The reason as a clause.
+    pub fn text(self) -> &'static str {
+        match self {
+            Self::Overlay => "the kernel has no overlayfs",
+            Self::UserNamespaces => "narun does not run as root, and unprivileged user namespaces are restricted",
+            Self::MayNotMount => "narun runs as root without the capability SYS_ADMIN",
+        }
+    }
 }
 
 /// Which cgroup hierarchies are mounted.

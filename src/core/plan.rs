@@ -9,8 +9,10 @@ use std::time::Duration;
 
 use crate::confinement::{Confinement, Enforced, Protocol};
 use crate::ids::{BlobHash, InstanceId, RunId, SecretName, ServiceName, VolumeId};
+use crate::network::OwnNetwork;
 use crate::ports::GivenPort;
 use crate::release::GivenRelease;
+use crate::root::GivenRoot;
 use crate::secret_value::SecretValue;
 use crate::terminal::Size;
 use crate::time::{Mono, Wall};
@@ -146,6 +148,12 @@ pub struct LaunchPlan {
     #[n(34)]
     #[cbor(default)]
     pub may_deploy: bool,
+    /// The container image in which the program runs. `called` then names the program, which the keeper looks up.
+    #[n(35)]
+    pub root: Option<Box<GivenRoot>>,
+    /// The run's own network. Only a run in an image has one.
+    #[n(40)]
+    pub network: Option<OwnNetwork>,
 }
 
 /// A listening socket for a program. All instances of its service share it.

@@ -17,6 +17,7 @@ pub fn some_capacity() -> Capacity {
         cgroup: CgroupLayout::V2,
         cgroup_controllers: vec!["cpu".into(), "memory".into()],
         is_root: true,
+        no_images: None,
     }
 }
 
@@ -58,6 +59,8 @@ pub fn plan(binary: &Path) -> LaunchPlan {
         overlaps: false,
         release: None,
         may_deploy: false,
+        root: None,
+        network: None,
     }
 }
 

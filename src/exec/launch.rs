@@ -26,13 +26,15 @@ use nix::sys::socket::{MsgFlags, send};
 use nix::sys::stat::{Mode, fstat, umask};
 use nix::unistd::{self, Gid, Pid, Uid};
 
-use narun_core::confinement::{self, Capabilities, Enforced, Landlock, Reach};
+use narun_core::confinement::{self, Capabilities, Enforced, Landlock, Modes, PathRule, Reach};
 use narun_core::plan::{Identity, LaunchPlan, Probe};
 use narun_core::reason::{self, Reason};
+use narun_core::root::{OWN_DIR, WORK_DIR, default_capabilities};
 use narun_sys::cause::Cause;
 
 use crate::cgroup::{Group, GroupError};
 use crate::ignored::Ignored;
+use crate::network::NetworkHandle;
 use crate::program::{self, Binary, Invocation, Program};
 use crate::sandbox::capabilities::{self, CapabilityError};
 use crate::sandbox::cgroupfs::{self, CgroupfsError};
@@ -40,6 +42,7 @@ use crate::sandbox::files::{self, FilesError};
 use crate::sandbox::identity::{self, IdentityError};
 use crate::sandbox::landlock::{self, LandlockError};
 use crate::sandbox::mounts::Provided;
+use crate::sandbox::root::{self, Overlay, RootError, Scratch, runner};
 use crate::sandbox::seccomp::{Beside, Filter};
 use crate::sandbox::volumes::{self, VolumeError};
 use crate::sandbox::work_dir::{self, WorkDirError};
@@ -109,6 +112,10 @@ pub(crate) struct Start<'a> {
     pub(crate) data_dir: &'a Path,
     /// The listening sockets of the plan.
     pub(crate) sockets: &'a [BorrowedFd<'a>],
+    /// The directory for the writable layer of the plan's image.
+    pub(crate) scratch: Option<&'a Scratch>,
+    /// The run's own network.
+    pub(crate) network: Option<&'a NetworkHandle>,
 }
 
 /// Why a program could not be started, with one variant for each launch step.
@@ -138,6 +145,8 @@ pub(crate) enum LaunchError {
     NetworkOfOthers { path: PathBuf, uid: u32 },
     #[error("cannot join the network namespace `{}`: {cause}", path.display())]
     JoinNetwork { path: PathBuf, cause: Cause },
+    #[error("{0}")]
+    OwnNetwork(String),
     #[error("cannot bring up the loopback interface: {0}")]
     Loopback(Cause),
     #[error("cannot listen on {protocol} `{address}` to forward the host's port: {cause}")]
@@ -176,6 +185,8 @@ pub(crate) enum LaunchError {
     Files(#[from] FilesError),
     #[error(transparent)]
     Volumes(#[from] VolumeError),
+    #[error(transparent)]
+    Root(#[from] RootError),
     #[error("cannot reset the signal mask: {0}")]
     SignalMask(Cause),
     #[error(
@@ -213,6 +224,8 @@ pub(crate) enum LaunchError {
     NoShebang { path: PathBuf, interpreter: String },
     #[error("cannot run `{}`: it is neither an executable for this machine nor a script that starts with `#!`", .0.display())]
     Format(PathBuf),
+    #[error("cannot run `{}`: the image lacks its dynamic loader; it may be built for another C library", .0.display())]
+    NoLoader(PathBuf),
     #[error("cannot run `{}`: {cause}", path.display())]
     Run { path: PathBuf, cause: Cause },
     #[error(
@@ -248,7 +261,9 @@ fn hint_on_line(name: &str) -> &'static str {
 pub(crate) fn run_order(start: &Start<'_>) -> Result<Infallible, LaunchError> {
     let (plan, confinement) = (start.plan, &start.plan.confinement);
     let mut enforced = Enforced::default();
-    let user = identity::asked(confinement, plan.identity.as_ref())?;
+    // Without root, the user namespace maps the keeper's user to the user of an image.
+    let is_mapped = plan.root.is_some() && (start.user.is_some() || !unistd::geteuid().is_root());
+    let user = if is_mapped { None } else { identity::asked(confinement, plan.identity.as_ref())? };
     let kept = capabilities_to_keep(start, &mut enforced)?;
     if !start.is_settled {
         settle(start)?;
@@ -263,21 +278,35 @@ pub(crate) fn run_order(start: &Start<'_>) -> Result<Infallible, LaunchError> {
         Some(probe) => beside(plan, probe)?,
         None => prepare(start, user, &mut enforced)?,
     };
+    let inside = plan.root.as_ref().map(|_| plan.inside_root());
+    let start =
+        &inside.as_ref().map_or(Start { ..*start }, |plan| Start { plan, data_dir: OWN_DIR.as_ref(), ..*start });
+    let plan = start.plan;
     start.ignored.reset();
     no_core_dumps()?;
+    if plan.root.is_some() {
+        confine_image(start, kept, &mut enforced);
+    }
     if let Some(user) = user {
         own_output(start, user)?;
         identity::take_on(user)?;
         // Changing the user resets both settings.
         prctl::set_dumpable(false).map_err(|e| LaunchError::Dumpable(e.into()))?;
         die_with_parent(start)?;
-        work_dir::is_within_reach(&plan.work_dir, &user.name)?;
+        // The proxy uses only relative paths.
+        if !plan.is_proxy() {
+            work_dir::is_within_reach(&plan.work_dir, &user.name)?;
+        }
     }
-    capabilities::keep_only(kept)?;
+    // As in Docker, the other users of an image get capabilities only from the files that they execute.
+    let held = if plan.root.is_some() && !runs_as_root(plan) { Capabilities::default() } else { kept };
+    capabilities::keep_only(held, kept)?;
     if place.is_read_only && start.stdin.is_none() {
         reopen_null()?;
     }
-    prctl::set_no_new_privs().map_err(|e| LaunchError::NoNewPrivileges(e.into()))?;
+    if is_mapped || !plan.may_gain_privileges() {
+        prctl::set_no_new_privs().map_err(|e| LaunchError::NoNewPrivileges(e.into()))?;
+    }
     // Set late, so that it does not affect the directories and mount points that narun creates.
     if let Some(mask) = confinement.umask {
         umask(Mode::from_bits_truncate(mask));
@@ -290,6 +319,18 @@ pub(crate) fn run_order(start: &Start<'_>) -> Result<Infallible, LaunchError> {
             enforced,
         ),
         None => run_commands(start, place, main_pid, enforced),
+    }
+}
+
+/// Applies the restrictions of an image while this process has SYS_ADMIN. Later they would require `no_new_privs`,
+/// under which `sudo` and file capabilities do not work.
+fn confine_image(start: &Start<'_>, kept: Capabilities, enforced: &mut Enforced) {
+    // Landlock forbids mounts, and a program that may mount is trusted with the host.
+    if !Capabilities::named("SYS_ADMIN").is_some_and(|admin| kept.has(admin)) {
+        landlock::confine_to_root(is_parted(start.plan), enforced);
+    }
+    if start.plan.may_gain_privileges() {
+        filter_calls(start, enforced);
     }
 }
 
@@ -324,7 +365,7 @@ fn run_commands(
 #[derive(Clone, Copy)]
 struct Place {
     provided: Provided,
-    /// Whether paths that the program may not write to are mounted read-only.
+    /// Whether the host's paths that the program may not write to are mounted read-only, or not at all.
     is_read_only: bool,
 }
 
@@ -332,6 +373,9 @@ struct Place {
 fn prepare(start: &Start<'_>, user: Option<&Identity>, enforced: &mut Enforced) -> Result<Place, LaunchError> {
     let (plan, confinement) = (start.plan, &start.plan.confinement);
     or_left_out(start, enforced, network::network(start))?;
+    if let Some(handle) = start.network {
+        enforced.address = Some(handle.enter(&mut enforced.missing, start.report).map_err(LaunchError::OwnNetwork)?);
+    }
     enter_closed_groups(start, enforced);
     work_dir::enter(&plan.work_dir, user)?;
     volumes::limit_work_dir(plan, &mut enforced.missing)?;
@@ -340,6 +384,10 @@ fn prepare(start: &Start<'_>, user: Option<&Identity>, enforced: &mut Enforced) 
         checks::end(0)
     }
     checks::put_stand_in(plan)?;
+    let overlay = Overlay::mount(start)?;
+    if let Some(overlay) = overlay.as_ref().filter(|_| plan.check.is_none()) {
+        overlay.fill(&plan.volumes, user)?;
+    }
     let can_mount = mounts::part_for_files(start)?;
     if plan.overlaps && !can_mount && plan.slot != 0 && !plan.files.is_empty() {
         enforced
@@ -349,6 +397,9 @@ fn prepare(start: &Start<'_>, user: Option<&Identity>, enforced: &mut Enforced) 
     let mut given = files::place(plan, user, start.may_wait, can_mount)?;
     given.outside.extend(volumes::place(plan, user, can_mount, &mut enforced.missing)?);
     mount_points::mount_inside(&given)?;
+    if let Some(overlay) = overlay {
+        return Ok(Place { provided: root::enter(start, &overlay, given)?, is_read_only: true });
+    }
     or_left_out(start, enforced, mounts::mounts(start))?;
     // This step resolves paths under `/proc` and `/sys`, which the next step may cover.
     close_own_groups(start, enforced);
@@ -365,9 +416,10 @@ fn prepare(start: &Start<'_>, user: Option<&Identity>, enforced: &mut Enforced) 
 fn beside(plan: &LaunchPlan, probe: &Probe) -> Result<Place, LaunchError> {
     let pid = probe.pid.unwrap_or_default();
     let has_mounts = beside::enter(pid).map_err(|e| LaunchError::Beside(e.into()))?;
-    let path = &plan.work_dir;
-    unistd::chdir(path).map_err(|e| WorkDirError::Enter { path: path.clone(), cause: e.into() })?;
-    Ok(Place { provided: Provided::default(), is_read_only: has_mounts && plan.confinement.landlock.is_some() })
+    let path = if plan.root.is_some() { Path::new(WORK_DIR) } else { &plan.work_dir };
+    unistd::chdir(path).map_err(|e| WorkDirError::Enter { path: path.to_owned(), cause: e.into() })?;
+    let is_read_only = has_mounts && (plan.confinement.landlock.is_some() || plan.root.is_some());
+    Ok(Place { provided: Provided::default(), is_read_only })
 }
 
 /// Applies the final restrictions and execs the program.
@@ -383,19 +435,23 @@ fn become_program(start: &Start<'_>, place: Place, mut enforced: Enforced) -> Re
     };
     let program = Program::find(plan, start.invocation, binary, place.provided.is_named)?;
     let enter = |directory: &String| {
-        unistd::chdir(directory.as_str()).map_err(|e| WorkDirError::Enter { path: directory.into(), cause: e.into() })
+        root::change_directory(plan, directory)
+            .map_err(|e| WorkDirError::Enter { path: directory.into(), cause: e.into() })
     };
-    // Landlock makes the current directory writable, which a release is not.
-    plan.directory.iter().filter(|_| plan.release.is_none()).try_for_each(enter)?;
+    // Landlock makes the current directory writable, which a release or the root of an image is not.
+    let is_writable = plan.release.is_none() && plan.root.is_none();
+    plan.directory.iter().filter(|_| is_writable).try_for_each(enter)?;
     restrict(start, &program, place, &mut enforced)?;
-    plan.directory.iter().filter(|_| plan.release.is_some()).try_for_each(enter)?;
+    plan.directory.iter().filter(|_| !is_writable).try_for_each(enter)?;
     open_files(start)?;
     if plan.check.is_some() {
         unblock_signals()?;
         program.check()?;
         checks::end(0)
     }
-    filter_calls(start, &mut enforced);
+    if !plan.may_gain_privileges() {
+        filter_calls(start, &mut enforced);
+    }
     enforced.missing.extend(gaps(start));
     report_enforced(start, enforced);
     unblock_signals()?;
@@ -492,20 +548,19 @@ fn descriptors(start: &Start<'_>) -> Result<(), LaunchError> {
     close_others_on_exec().map_err(|e| LaunchError::CloseOthers(e.into()))
 }
 
-/// Reopens standard input on a read-only mount. Through the host's mount, root could change the mode and owner of
-/// `/dev/null`.
+/// Reopens standard input on a read-only mount, or on an image's own device. Through the host's mount, root could change
+/// the mode and owner of `/dev/null`.
 fn reopen_null() -> Result<(), LaunchError> {
-    let Ok(null) = File::options().read(true).custom_flags(libc::O_NONBLOCK).open("/dev/null") else { return Ok(()) };
     let failed = |e: Errno| LaunchError::Descriptor { number: 0, cause: e.into() };
     // SAFETY: standard input is open. `io::stdin` would allocate a buffer, which borrowed memory does not allow.
-    let stdin = unsafe { BorrowedFd::borrow_raw(libc::STDIN_FILENO) };
-    let (old, new) = (fstat(stdin).map_err(failed)?, fstat(&null).map_err(failed)?);
-    // A mount may have replaced the device with another file.
-    if (old.st_dev, old.st_ino) == (new.st_dev, new.st_ino) {
-        fcntl(&null, FcntlArg::F_SETFL(OFlag::empty())).map_err(failed)?;
-        unistd::dup2_stdin(&null).map_err(failed)?;
-    }
-    Ok(())
+    let old = fstat(unsafe { BorrowedFd::borrow_raw(libc::STDIN_FILENO) }).map_err(failed)?;
+    let null = File::options().read(true).custom_flags(libc::O_NONBLOCK | libc::O_NOFOLLOW).open("/dev/null");
+    // A mount or a program may have replaced the device. A pipe without a writer reads the same.
+    let new = match null.ok().filter(|null| fstat(null).is_ok_and(|new| new.st_rdev == old.st_rdev)) {
+        Some(null) => OwnedFd::from(null),
+        None => unistd::pipe2(OFlag::O_CLOEXEC).map_err(failed)?.0,
+    };
+    fcntl(&new, FcntlArg::F_SETFL(OFlag::empty())).and_then(|_| unistd::dup2_stdin(&new)).map_err(failed)
 }
 
 /// Makes the user the owner of the pipes or the terminal. Opening `/dev/stdout` and the like checks permissions, as for
@@ -541,7 +596,12 @@ fn capabilities_to_keep(start: &Start<'_>, enforced: &mut Enforced) -> Result<Ca
 
 /// The capabilities that a plan's program keeps, and the names of requested ones that the keeper lacks.
 pub(crate) fn capabilities_of(plan: &LaunchPlan, own: Capabilities) -> (Capabilities, Vec<&'static str>) {
-    capabilities::to_keep(plan.confinement.capabilities, runs_as_root(plan), own)
+    match (plan.confinement.capabilities, &plan.root) {
+        (None, Some(_)) => (Capabilities(default_capabilities().0 & own.0), Vec::new()),
+        // Without root, a program in an image has no other user or file to use capabilities on.
+        (Some(_), Some(_)) if own == Capabilities::default() => (own, Vec::new()),
+        (asked, _) => capabilities::to_keep(asked, runs_as_root(plan), own),
+    }
 }
 
 /// The system calls that seccomp must deny because they bypass Landlock's rules or a quota. In strict mode, operations
@@ -590,10 +650,10 @@ fn runs_as_root(plan: &LaunchPlan) -> bool {
 }
 
 /// Whether a program could leave its cgroup and should be prevented from it. Only root can leave, and a program that
-/// keeps SYS_ADMIN is trusted with the host.
+/// keeps SYS_ADMIN is trusted with the host. An image has no writable cgroup file system.
 pub(crate) fn could_leave_its_group(plan: &LaunchPlan, own: Capabilities) -> bool {
     let kept = capabilities_of(plan, own).0;
-    runs_as_root(plan) && !Capabilities::named("SYS_ADMIN").is_some_and(|admin| kept.has(admin))
+    runs_as_root(plan) && plan.root.is_none() && !Capabilities::named("SYS_ADMIN").is_some_and(|admin| kept.has(admin))
 }
 
 /// Moves a program that could leave its cgroup into a mount namespace where it cannot. This must precede entering the
@@ -690,6 +750,10 @@ fn no_core_dumps() -> Result<(), LaunchError> {
     Ok(())
 }
 
+fn is_parted(plan: &LaunchPlan) -> bool {
+    !matches!(plan.confinement.reach, Some(Reach::Signals | Reach::Host))
+}
+
 fn restrict(
     start: &Start<'_>,
     program: &Program<'_>,
@@ -697,9 +761,9 @@ fn restrict(
     enforced: &mut Enforced,
 ) -> Result<(), LandlockError> {
     let confinement = &start.plan.confinement;
-    let is_parted = !matches!(confinement.reach, Some(Reach::Signals | Reach::Host));
+    let is_parted = is_parted(start.plan);
     let Some(landlock) = &confinement.landlock else {
-        if confinement.reach != Some(Reach::Host) {
+        if confinement.reach != Some(Reach::Host) && start.plan.root.is_none() {
             landlock::part(is_parted, enforced);
         }
         return Ok(());
@@ -707,7 +771,9 @@ fn restrict(
     // A workflow step is run by narun, which needs its shared libraries.
     let with_libraries = start.plan.is_step().then(|| {
         let groups = landlock.groups.iter().copied().chain([confinement::Group::Shared]).collect();
-        Landlock { groups, ..landlock.clone() }
+        let in_image = runner::is_used(start.plan).then(|| runner::FOLDER.to_owned());
+        let in_image = in_image.map(|path| PathRule { path, modes: Modes::of_letters("rx") });
+        Landlock { groups, paths: landlock.paths.iter().cloned().chain(in_image).collect(), ..landlock.clone() }
     });
     let release = start.plan.release_dir();
     let notify_socket = place.provided.has_notify_socket.then(|| systemd::private_path(start));

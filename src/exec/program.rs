@@ -24,6 +24,7 @@ use narun_sys::cause::Cause;
 
 use crate::checks;
 use crate::launch::LaunchError;
+use crate::sandbox::root::runner;
 use crate::shebang::{self, Command, Shebang};
 use crate::shortcut::Shortcut;
 
@@ -69,6 +70,7 @@ impl Invocation {
                     arguments([name.as_bytes(), b"-jar", path], plan)
                 }
                 Some(name) => arguments([name.as_bytes(), path], plan),
+                None if runner::is_used(plan) => arguments(runner::words().iter().map(|word| word.as_bytes()), plan),
                 None => arguments([called.as_bytes()], plan),
             };
             words.map(Strings::new)
@@ -110,16 +112,18 @@ fn is_java(interpreter: &str) -> bool {
 pub(crate) fn of_command(plan: &LaunchPlan, command: &[String]) -> Result<LaunchPlan, LaunchError> {
     let (name, args) = command.split_first().map_or(("", &[][..]), |(name, args)| (name.as_str(), args));
     let plan = LaunchPlan { args: args.to_vec(), check: None, ..plan.clone() };
-    if plan.called.as_deref() == Some(name) && plan.release.is_none() {
+    if plan.called.as_deref() == Some(name) && plan.release.is_none() && plan.root.is_none() {
         return Ok(plan);
     }
     let binary = locate(&plan, name)?;
     Ok(LaunchPlan { called: Some(binary.to_string_lossy().into_owned()), interpreter: None, binary, ..plan })
 }
 
-/// The path of a command. A relative path starts at the working directory, or where the program of a release starts.
+/// The path of a command. A relative path starts at the working directory, or where the program of a release or image
+/// starts.
 pub(crate) fn locate(plan: &LaunchPlan, name: &str) -> Result<PathBuf, LaunchError> {
-    let start = plan.directory.as_ref().filter(|_| plan.release.is_some()).map_or(plan.work_dir.as_path(), Path::new);
+    let directory = plan.directory.as_ref().filter(|_| plan.release.is_some() || plan.root.is_some());
+    let start = directory.map_or(plan.work_dir.as_path(), Path::new);
     if name.contains('/') {
         return Ok(start.join(name));
     }
@@ -298,6 +302,8 @@ impl<'a> Program<'a> {
                 let interpreter = first_line(&self.binary.file).map(|shebang| shebang.interpreter).unwrap_or_default();
                 LaunchError::NoShebang { interpreter: String::from_utf8_lossy(&interpreter).into_owned(), path }
             }
+            // The file was opened, so the missing file is the one that it names as its loader.
+            (Errno::ENOENT, None) if self.plan.root.is_some() => LaunchError::NoLoader(path),
             (errno, None) => LaunchError::Run { path, cause: errno.into() },
         }
     }
@@ -411,7 +417,7 @@ fn search_path(plan: &LaunchPlan) -> &str {
     plan.env.iter().find(|(key, _)| key == "PATH").map_or("", |(_, value)| value)
 }
 
-fn arguments<const N: usize>(first: [&[u8]; N], plan: &LaunchPlan) -> Result<Vec<CString>, LaunchError> {
+fn arguments<'a>(first: impl IntoIterator<Item = &'a [u8]>, plan: &'a LaunchPlan) -> Result<Vec<CString>, LaunchError> {
     let all = first.into_iter().chain(plan.args.iter().map(String::as_bytes));
     all.enumerate().map(|(i, argument)| text(argument, || format!("argument {i}"))).collect()
 }

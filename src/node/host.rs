@@ -10,7 +10,8 @@ use std::path::{Path, PathBuf};
 use nix::sys::signal::{SigHandler, Signal, signal};
 use nix::unistd::{AccessFlags, SysconfVar, access, geteuid, sysconf};
 
-use narun_core::capacity::{Capacity, CgroupLayout};
+use narun_core::capacity::{Capacity, CgroupLayout, NoImages};
+use narun_core::confinement::Capabilities;
 use narun_exec::open_files;
 
 /// Makes landlock_create_ruleset(2) return its ABI version and do nothing else.
@@ -28,7 +29,31 @@ pub fn capacity() -> Capacity {
         cgroup: layout(&mounts),
         cgroup_controllers: writable_controllers(&mounts, &read("/proc/self/cgroup")),
         is_root: geteuid().is_root(),
+        no_images: no_images(geteuid().is_root(), &kernel(), read),
     }
+}
+
+/// Why this host cannot run container images, as far as the files that `read` returns show.
+fn no_images(is_root: bool, kernel: &str, read: impl Fn(&str) -> String) -> Option<NoImages> {
+    /// The settings that forbid unprivileged user namespaces, or mounts in them, with the value that does so.
+    const RESTRICTIONS: [(&str, &str); 3] = [
+        ("/proc/sys/user/max_user_namespaces", "0"),
+        ("/proc/sys/kernel/unprivileged_userns_clone", "0"),
+        ("/proc/sys/kernel/apparmor_restrict_unprivileged_userns", "1"),
+    ];
+    // The kernel loads a module at the first mount.
+    let has_overlay = read("/proc/filesystems").split_whitespace().any(|word| word == "overlay")
+        || read(&format!("/lib/modules/{kernel}/modules.dep")).contains("/overlay.ko");
+    if !has_overlay {
+        return Some(NoImages::Overlay);
+    }
+    if !is_root {
+        let is_restricted = RESTRICTIONS.iter().any(|(path, value)| read(path).trim() == *value);
+        return is_restricted.then_some(NoImages::UserNamespaces);
+    }
+    let status = read("/proc/self/status");
+    let own = u64::from_str_radix(status.lines().find_map(|line| line.strip_prefix("CapPrm:"))?.trim(), 16).ok()?;
+    (!Capabilities(own).has(Capabilities::named("SYS_ADMIN")?)).then_some(NoImages::MayNotMount)
 }
 
 /// The release of this host's time zone data, such as `2026f`, if it has any.
@@ -172,6 +197,20 @@ mod tests {
             capacity.is_root,
             std::fs::metadata("/proc/self").map(|me| std::os::unix::fs::MetadataExt::uid(&me)).unwrap() == 0
         );
+    }
+
+    #[test]
+    fn obstacles_to_images_are_found() {
+        let found = |is_root, files: &[(&str, &str)]| {
+            let file = |path: &str| files.iter().find(|(name, _)| path.ends_with(name)).map(|(_, text)| *text);
+            no_images(is_root, "6.1", |path| file(path).unwrap_or_default().to_owned())
+        };
+        let (module, closed) = (("6.1/modules.dep", "fs/overlayfs/overlay.ko.xz:"), ("max_user_namespaces", "0\n"));
+        assert_eq!(found(true, &[("filesystems", "nodev\tproc\n")]), Some(NoImages::Overlay));
+        assert_eq!(found(false, &[("filesystems", "nodev\toverlay\n")]), None);
+        assert_eq!(found(false, &[module, closed]), Some(NoImages::UserNamespaces));
+        assert_eq!(found(true, &[module, closed, ("status", "CapPrm:\t000001ffffffffff\n")]), None);
+        assert_eq!(found(true, &[module, ("status", "CapPrm:\t00000000a80425fb\n")]), Some(NoImages::MayNotMount));
     }
 
     #[test]

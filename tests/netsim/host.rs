@@ -11,6 +11,7 @@ use narun_core::capacity::{Capacity, CgroupLayout};
 use narun_core::ids::{NodeKey, NodeName};
 use narun_core::layout::Layout;
 use narun_core::platform::Platform;
+use narun_core::proxy::{ProxyFacts, ProxySettings};
 use narun_crdt::admission::{Founding, Welcome};
 use narun_crdt::trust::Gone;
 use narun_engine::{Engine, EngineConfig, Stored, first_rows, next_boot};
@@ -31,6 +32,7 @@ use crate::network::{Death, Fabric, SimNetwork};
 use crate::node_process::{End, NodeProcess};
 use crate::outbox::Outbox;
 use crate::processes::{Keeper, SimProcesses};
+use crate::proxies::SimProxies;
 use crate::random;
 use crate::signatures::SimSignatures;
 use crate::stamps::Stamps;
@@ -50,6 +52,8 @@ pub(crate) struct Host {
     pub(crate) ledger_disk: Option<LedgerDisk>,
     pub(crate) keeper: Keeper,
     pub(crate) shelf: Shelf,
+    /// Whether the node is started with ingress.
+    pub(crate) has_ingress: bool,
     /// The node process, while it runs.
     pub(crate) running: Option<Running>,
     /// The number of times the node was started.
@@ -115,6 +119,7 @@ impl Host {
             ledger_disk: has_ledger.then(LedgerDisk::default),
             keeper,
             shelf,
+            has_ingress: false,
             running: None,
             boots: 0,
             gone: None,
@@ -188,6 +193,7 @@ impl Host {
             slots: 4,
             store_max: None,
             http: None,
+            proxy: self.proxy_settings(),
             members_max: usize::MAX,
         };
         let seed = rand::Rng::next_u64(&mut random::stream(self.seed, &format!("engine {} {}", self.name, self.boots)));
@@ -223,9 +229,11 @@ impl Host {
             },
             disk: SimDisk { platter: self.platter.clone(), life: life.clone(), host, trace },
             processes: SimProcesses { keeper: self.keeper.clone(), life: life.clone() },
+            proxies: SimProxies::new(self.keeper.proxies(), life.clone(), Outbox::new(inputs.clone())),
             blobs: SimBlobs { shelf: self.shelf.clone(), life: life.clone() },
             files: SimFiles { outbox: Outbox::new(inputs.clone()), keeper: self.keeper.clone() },
             ledger: agreement,
+            certificates: Box::new(crate::files::NoAuthority),
             clock: self.clock.clone(),
         };
         let handle = NodeHandle::new(commands, shown);
@@ -247,6 +255,12 @@ impl Host {
             }
         });
         self.running = Some(Running { life, handle, ledger, task });
+    }
+
+    fn proxy_settings(&self) -> ProxySettings {
+        let http = self.has_ingress.then(|| ([0, 0, 0, 0], 80).into());
+        let facts = ProxyFacts { key: self.key.0, tunnel_port: 7472, http, https: None };
+        ProxySettings { facts, ..ProxySettings::default() }
     }
 
     /// The environment for this process's ledger.
@@ -330,6 +344,7 @@ fn capacity() -> Capacity {
         cgroup: CgroupLayout::V2,
         cgroup_controllers: vec!["cpu".to_owned(), "memory".to_owned()],
         is_root: true,
+        no_images: None,
     }
 }
 

@@ -219,6 +219,8 @@ impl Host {
             slot: 0,
             overlaps: false,
             may_deploy: false,
+            root: None,
+            network: None,
         }
     }
 

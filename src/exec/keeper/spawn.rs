@@ -24,10 +24,12 @@ use crate::launch::{
     LaunchError, Start, calls_beside, capabilities_of, could_leave_its_group, run_order_or_exit, try_order,
 };
 use crate::namespace::{self, Record};
+use crate::network::NetworkHandle;
 use crate::program::{Binary, Invocation, is_near};
 use crate::sandbox::capabilities;
 use crate::sandbox::cgroupfs::Closed;
 use crate::sandbox::namespaces::{self, User};
+use crate::sandbox::root::Scratch;
 use crate::sandbox::seccomp::LastFilter;
 use crate::shortcut::Shortcut;
 use crate::{borrow, clone, systemd, terminal};
@@ -129,12 +131,14 @@ pub(super) fn next_ended() -> Option<(Pid, i32)> {
     (pid > 0).then(|| (Pid::from_raw(pid), status))
 }
 
-/// What tracks a run's processes. At least one field is set.
+/// What tracks a run's processes. It has a cgroup, an init, or both.
 #[derive(Debug)]
 pub(super) struct Tree {
     pub(super) group: Option<Watched>,
     /// A PID namespace, whose init is the keeper's child.
     pub(super) init: Option<Init>,
+    /// The writable layer of the run's image, which is removed with this value.
+    _scratch: Option<Scratch>,
 }
 
 /// The cgroup of a run.
@@ -210,6 +214,8 @@ pub(super) struct SpawnContext {
     pub(super) closed_groups: Closed,
     pub(super) last_filter: LastFilter,
     pub(super) data_dir: PathBuf,
+    /// The keeper's own directory.
+    pub(super) own_dir: PathBuf,
     /// The listening sockets of all services.
     pub(super) sockets: Sockets,
 }
@@ -220,9 +226,11 @@ pub(super) fn spawn(
     plan: &LaunchPlan,
     shortcut: Option<Shortcut>,
     own: &[i32],
+    network: Option<&NetworkHandle>,
     context: &mut SpawnContext,
 ) -> Result<Spawned, SpawnError> {
-    let SpawnContext { grouping, open_files, ignored, closed_groups, last_filter, data_dir, sockets } = context;
+    let SpawnContext { grouping, open_files, ignored, closed_groups, last_filter, data_dir, own_dir, sockets } =
+        context;
     sockets.open(plan, own).map_err(SpawnError::Sockets)?;
     let sockets = sockets.of(plan);
     let capabilities = capabilities::own().map_err(LaunchError::from)?;
@@ -242,6 +250,7 @@ pub(super) fn spawn(
             (CloneFlags::CLONE_NEWPID, None, missing)
         }
     };
+    let scratch = plan.new_root().map(|_| Scratch::of(own_dir, &plan.run));
     let start = Start {
         plan,
         invocation: &invocation,
@@ -264,6 +273,8 @@ pub(super) fn spawn(
         capabilities,
         data_dir,
         sockets: &sockets,
+        scratch: scratch.as_ref(),
+        network,
     };
     let forked = match borrow_run(&start, grouping, watched.as_ref(), &report) {
         Ok(Some(child)) => Ok(Forked { child, status: None, report, missing: Vec::new() }),
@@ -274,7 +285,7 @@ pub(super) fn spawn(
         Ok(Forked { child, status, report, missing: spaces }) => {
             missing.extend(spaces);
             let init = status.map(|status| Init { status, record: record(grouping, child) });
-            Ok(Spawned { child, tree: Tree { group: watched, init }, ends, report, missing })
+            Ok(Spawned { child, tree: Tree { group: watched, init, _scratch: scratch }, ends, report, missing })
         }
         Err(error) => {
             if let Some(Watched { group, .. }) = watched {
@@ -379,6 +390,7 @@ fn could_borrow(plan: &LaunchPlan) -> bool {
         && plan.files.is_empty()
         && plan.volumes.is_empty()
         && plan.release.is_none()
+        && plan.root.is_none()
         // The interpreter could be on any file system.
         && plan.interpreter.is_none()
         && (!plan.is_of_host() || is_near(&plan.binary))
@@ -397,9 +409,11 @@ fn fork_run(
     let directory = group.filter(|_| by_birth).map(Group::directory).transpose().map_err(LaunchError::from)?;
     let asked = namespaces::asked(&outputs.plan.confinement);
     let wanted = asked.iter().fold(held, |all, (_, flags)| all | *flags);
-    let needs_init = |spaces: CloneFlags| spaces.contains(CloneFlags::CLONE_NEWPID);
+    // The program of an image expects PID 1. Without a cgroup, only an init can be found again.
+    let is_first = held.is_empty() && outputs.plan.new_root().is_some_and(|root| !root.has_init);
+    let needs_init = |spaces: CloneFlags| spaces.contains(CloneFlags::CLONE_NEWPID) && !is_first;
     let status = needs_init(wanted).then(|| pipe(libc::STDIN_FILENO)).transpose()?;
-    let user = User::current();
+    let user = User::current(outputs.plan);
     let mut report = Some(report);
     let mut fork = |spaces: CloneFlags| {
         let all = namespaces::with_user(spaces);
@@ -414,6 +428,8 @@ fn fork_run(
             let start = Start { group, is_born_in_group: by_birth, spaces, user, ..*outputs };
             match &status {
                 Some((_, status)) if needs_init(spaces) => namespace::init(&start, status),
+                // A parent in another PID namespace has the PID 0.
+                _ if is_first => run_order_or_exit(&Start { parent: Pid::from_raw(0), ..start }),
                 _ => run_order_or_exit(&start),
             }
         }

@@ -13,9 +13,10 @@ use nix::unistd::{self, ForkResult};
 use crate::{checks, proc};
 
 /// The user namespace comes first, because it may grant the right to enter the others.
-const KINDS: [(&str, CloneFlags); 5] = [
+const KINDS: [(&str, CloneFlags); 6] = [
     ("user", CloneFlags::CLONE_NEWUSER),
     ("ipc", CloneFlags::CLONE_NEWIPC),
+    ("uts", CloneFlags::CLONE_NEWUTS),
     ("net", CloneFlags::CLONE_NEWNET),
     ("pid", CloneFlags::CLONE_NEWPID),
     ("mnt", CloneFlags::CLONE_NEWNS),

@@ -62,14 +62,14 @@ pub(crate) fn own() -> Result<Capabilities, CapabilityError> {
     Sets::read().map(|sets| Capabilities(sets.permitted))
 }
 
-/// Limits this process and all programs that it executes to `kept`.
-pub(crate) fn keep_only(kept: Capabilities) -> Result<(), CapabilityError> {
+/// Limits this process to `kept`, and all programs that it executes to `limit`, which includes `kept`.
+pub(crate) fn keep_only(kept: Capabilities, limit: Capabilities) -> Result<(), CapabilityError> {
     let sets = Sets::read()?;
     let permitted = Capabilities(sets.permitted);
     if permitted.has(Capabilities::named("SETPCAP").unwrap_or_default()) {
         // After a change of user, all capabilities are permitted but none are effective.
         Sets { effective: sets.permitted, ..sets }.write()?;
-        bound(kept)?;
+        bound(limit)?;
     }
     // Without SETPCAP the bounding set stays unchanged, but `no_new_privs` prevents gaining anything from it.
     let rest = kept.0 & sets.permitted;

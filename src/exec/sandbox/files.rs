@@ -16,6 +16,7 @@ use std::time::{Duration, SystemTime};
 use narun_core::ids::{BlobHash, SecretName};
 use narun_core::plan::{GivenFile, Identity, LaunchPlan, Refresh, given_dir};
 use narun_core::reason;
+use narun_core::root::WORK_DIR;
 use narun_folders::archive::{self, Item};
 use narun_folders::beneath::{Entry, Folder, Owner};
 use narun_folders::copy::{self, Marks};
@@ -238,7 +239,8 @@ pub(crate) fn refresh(plan: &LaunchPlan, user: Option<&Identity>, refresh: Refre
     slots.finish().map_err(failed(&beside))?;
     let secrets: Vec<_> = plan.files.iter().filter_map(|given| Some((given, given.secret.as_ref()?))).collect();
     // The path without links: the administrator may have chosen a data directory behind another user's link.
-    let work_dir = std::env::current_dir().map_err(failed(&plan.work_dir))?;
+    let work_dir = if plan.root.is_some() { Ok(WORK_DIR.into()) } else { std::env::current_dir() };
+    let work_dir = work_dir.map_err(failed(&plan.work_dir))?;
     let (Some((first, _)), Some(pid)) = (secrets.first(), refresh.pid) else { return Ok(()) };
     let mounted = MountedSecrets::enter(pid).map_err(failed(Path::new(&first.path)))?;
     for (given, secret) in secrets {

@@ -39,6 +39,13 @@ const CREATE_RULESET_VERSION: u32 = 1;
 /// The newest ABI version whose rights narun knows.
 const ABI_NEWEST: u32 = 9;
 
+/// The first ABI version that can allow moving files between directories.
+const REFER: u32 = 2;
+const WITHOUT_REFER: &str = "on this kernel it would prevent moving files between directories";
+
+/// The first ABI version that can restrict signals and abstract sockets.
+const SCOPES: u32 = 6;
+
 /// Why a program cannot be restricted as requested.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum LandlockError {
@@ -121,12 +128,9 @@ pub(crate) fn part(from_signals: bool, enforced: &mut Enforced) {
 }
 
 fn try_to_part(from_signals: bool, enforced: &mut Enforced) -> Result<(), LandlockError> {
-    /// The first ABI version that can allow moving files between directories.
-    const REFER: u32 = 2;
-    const SCOPES: u32 = 6;
     let version = version()?.min(ABI_NEWEST);
     if version < REFER {
-        return Err(LandlockError::Unavailable("on this kernel it would prevent moving files between directories"));
+        return Err(LandlockError::Unavailable(WITHOUT_REFER));
     }
     let abi = ABI::from(i32::try_from(version).unwrap_or(i32::MAX));
     let has_scopes = from_signals && version >= SCOPES;
@@ -148,6 +152,32 @@ fn try_to_part(from_signals: bool, enforced: &mut Enforced) -> Result<(), Landlo
         tell_open_scopes(&Landlock::default(), version, enforced);
     }
     Ok(())
+}
+
+/// Lets this process and its descendants execute only files under the current root. Otherwise an image could execute
+/// narun through `/proc/self/exe`, and then change that file on the host (CVE-2019-5736). If `is_parted` is set, also
+/// denies abstract sockets outside the sandbox. The process must have SYS_ADMIN. A failure is only reported.
+pub(crate) fn confine_to_root(is_parted: bool, enforced: &mut Enforced) {
+    let confine = || {
+        let version = version()?.min(ABI_NEWEST);
+        if version < REFER {
+            return Err(LandlockError::Unavailable(WITHOUT_REFER));
+        }
+        let rights = AccessFs::Execute | AccessFs::Refer;
+        let mut ruleset = Ruleset::default().handle_access(rights)?;
+        // The PID namespace confines signals, and commands alongside the instance must be able to send them.
+        if is_parted && version >= SCOPES {
+            ruleset = ruleset.scope(Scope::AbstractUnixSocket)?;
+        }
+        let ruleset: Option<OwnedFd> = ruleset.create()?.into();
+        let abi = ABI::from(i32::try_from(version).unwrap_or(i32::MAX));
+        let (rules, root) = (Rules { ruleset: ruleset.ok_or(LandlockError::InPart)?, abi }, open(Path::new("/"))?);
+        rules.add_rule(PATH_BENEATH, &PathBeneath { allowed_access: rights.bits(), parent_fd: root.as_raw_fd() })?;
+        rules.restrict_self()
+    };
+    if let Err(error) = confine() {
+        enforced.missing.push(format!("the image can reach narun's own binary through `/proc`: {error}"));
+    }
 }
 
 /// Reports the scopes that this kernel lacks, except explicitly requested ones.

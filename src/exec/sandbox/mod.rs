@@ -16,6 +16,7 @@
 //! | mounts | `mounts`, `cgroupfs` | see other programs' temporary files; as root, leave its cgroup |
 //! | mount points | `mount_points` | make root create or mount files through a symlink in an earlier mount |
 //! | release | `release` | as root, change the files that releases share |
+//! | image | `root` | see the host's files and devices; redirect a mount through a link in its image |
 //! | rlimits | (`launch`) | write its memory, including secrets, to a core dump |
 //! | groups and user | `identity` | act with the rights of the node's user, or of groups that it is not in |
 //! | capabilities | `capabilities` | as root, act on the host instead of only on itself |
@@ -41,6 +42,7 @@ pub(crate) mod mount_tree;
 pub(crate) mod mounts;
 pub(crate) mod network;
 pub(crate) mod release;
+pub(crate) mod root;
 mod slots;
 pub(crate) mod volumes;
 pub(crate) mod work_dir;

@@ -36,28 +36,33 @@ impl MountTree {
 
     /// Makes the top mount read-only, and disables setuid programs and devices on it.
     pub(crate) fn make_read_only(&self) -> nix::Result<()> {
-        self.change(libc::MOUNT_ATTR_RDONLY | libc::MOUNT_ATTR_NOSUID | libc::MOUNT_ATTR_NODEV, 0)
+        self.change(libc::MOUNT_ATTR_RDONLY | libc::MOUNT_ATTR_NOSUID | libc::MOUNT_ATTR_NODEV, 0, 0)
+    }
+
+    /// Makes all mounts of the tree read-only.
+    pub(crate) fn make_all_read_only(&self) -> nix::Result<()> {
+        self.change(libc::MOUNT_ATTR_RDONLY, 0, AT_RECURSIVE)
     }
 
     /// Makes the top mount writable. The mount that it was cloned from is not affected.
     pub(crate) fn make_writable(&self) -> nix::Result<()> {
-        self.change(0, libc::MOUNT_ATTR_RDONLY)
+        self.change(0, libc::MOUNT_ATTR_RDONLY, 0)
     }
 
     /// Sets and clears attributes; see mount_setattr(2).
-    fn change(&self, set: u64, clear: u64) -> nix::Result<()> {
+    fn change(&self, set: u64, clear: u64, flags: libc::c_uint) -> nix::Result<()> {
         // `struct mount_attr`, without a change of propagation or user namespace.
         let attributes = [set, clear, 0, 0];
         let (tree, len) = (self.0.as_raw_fd(), size_of_val(&attributes));
+        let flags = flags | libc::AT_EMPTY_PATH.cast_unsigned();
         // SAFETY: the path and the attributes outlive the call, and the size is correct.
-        let changed = unsafe {
-            libc::syscall(libc::SYS_mount_setattr, tree, c"".as_ptr(), libc::AT_EMPTY_PATH, attributes.as_ptr(), len)
-        };
+        let changed =
+            unsafe { libc::syscall(libc::SYS_mount_setattr, tree, c"".as_ptr(), flags, attributes.as_ptr(), len) };
         Errno::result(changed).map(drop)
     }
 
     /// Attaches the mount on a file or directory.
-    pub(crate) fn attach(self, target: &Entry) -> nix::Result<()> {
+    pub(crate) fn attach(&self, target: &Entry) -> nix::Result<()> {
         let (tree, target) = (self.0.as_raw_fd(), target.as_fd().as_raw_fd());
         let flags = libc::MOVE_MOUNT_F_EMPTY_PATH | libc::MOVE_MOUNT_T_EMPTY_PATH;
         // SAFETY: both paths outlive the call.

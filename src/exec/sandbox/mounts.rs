@@ -90,7 +90,7 @@ pub(crate) fn part_for_files(start: &Start<'_>) -> Result<bool, LaunchError> {
 }
 
 /// Stops mount propagation in both directions.
-fn keep_in() -> Result<(), LaunchError> {
+pub(super) fn keep_in() -> Result<(), LaunchError> {
     let private = MsFlags::MS_REC | MsFlags::MS_PRIVATE;
     mount(none(), "/", none(), private, none()).map_err(|e| LaunchError::PrivateMounts(e.into()))
 }

@@ -1,7 +1,7 @@
 //! An instance's private namespaces (namespaces(7)): which ones it is forked into, and how its user is mapped. Shell.
 //!
 //! The fork itself creates the namespaces, so no process is ever in only some of them. A non-root user creates them
-//! inside a new user namespace, which maps only that user, to itself (user_namespaces(7)).
+//! inside a new user namespace, which maps only that user (user_namespaces(7)).
 
 use std::fs::File;
 use std::io::Write;
@@ -11,6 +11,7 @@ use nix::sched::CloneFlags;
 use nix::unistd::{self, Gid, Uid};
 
 use narun_core::confinement::{Confinement, Network};
+use narun_core::plan::LaunchPlan;
 use narun_sys::cause::Cause;
 
 use crate::launch::LaunchError;
@@ -63,14 +64,19 @@ pub(crate) fn refused(flags: CloneFlags, errno: Errno) -> LaunchError {
 pub(crate) struct User {
     uid: Uid,
     gid: Gid,
+    /// The IDs that they have in the user namespace.
+    inside: (u32, u32),
 }
 
 impl User {
-    pub(crate) fn current() -> Self {
-        Self { uid: unistd::geteuid(), gid: unistd::getegid() }
+    pub(crate) fn current(plan: &LaunchPlan) -> Self {
+        let (uid, gid) = (unistd::geteuid(), unistd::getegid());
+        // In an image, the one user that can be mapped is the user that the program expects to be.
+        let of_image = plan.new_root().and(plan.identity.as_ref()).map(|user| (user.uid, user.gid));
+        Self { uid, gid, inside: of_image.unwrap_or((uid.as_raw(), gid.as_raw())) }
     }
 
-    /// Maps only this user and group, to themselves, in the process's new user namespace.
+    /// Maps only this user and group in the process's new user namespace.
     pub(crate) fn map(self) -> Result<(), LaunchError> {
         let write = |path: &'static str, text: String| {
             let result = File::options().write(true).open(path).and_then(|mut file| file.write_all(text.as_bytes()));
@@ -83,10 +89,10 @@ impl User {
             nix::sys::prctl::set_dumpable(is).map_err(|e| LaunchError::MapUser { path, cause: e.into() })
         };
         dumpable("/proc/self/uid_map", true)?;
-        let Self { uid, gid } = self;
+        let Self { uid, gid, inside: (inner_uid, inner_gid) } = self;
         write("/proc/self/setgroups", "deny".to_owned())?;
-        write("/proc/self/uid_map", format!("{uid} {uid} 1"))?;
-        write("/proc/self/gid_map", format!("{gid} {gid} 1"))?;
+        write("/proc/self/uid_map", format!("{inner_uid} {uid} 1"))?;
+        write("/proc/self/gid_map", format!("{inner_gid} {gid} 1"))?;
         dumpable("/proc/self/gid_map", was_dumpable)
     }
 }

@@ -5,13 +5,14 @@ use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use narun_core::plan::LaunchPlan;
-use narun_core::release::BUILD_CACHE;
+use narun_core::release::{BUILD_CACHE, GivenRelease};
 use narun_folders::beneath::{Entry, Folder};
 use narun_folders::release::make_copy;
 
 use crate::launch::LaunchError;
 use crate::program;
 use crate::sandbox::mount_tree::MountTree;
+use crate::sandbox::root::runner;
 
 /// Opens the unpacked release, to keep it accessible when the data directory is hidden.
 pub(super) fn open(plan: &LaunchPlan) -> Option<(PathBuf, Entry)> {
@@ -28,20 +29,15 @@ pub(crate) fn protect(plan: &LaunchPlan) -> Result<(), LaunchError> {
     mounted.map_err(|errno| LaunchError::Mount { what: "a read-only view", at, cause: errno.into() })
 }
 
-/// Makes the writable copy, if the plan has one, and returns the plan with the release's variables and the path of its
-/// program. Must be called as the program's user, in the working directory.
+/// Makes the writable copy of the plan's release, if it needs one. Returns the plan with the release's variables and the
+/// path of its program, or `None` if the plan has neither a release nor an image and is already complete. Must be
+/// called as the program's user, in the working directory.
 pub(crate) fn enter(plan: &LaunchPlan) -> Result<Option<LaunchPlan>, LaunchError> {
-    let (Some(release), Some(directory)) = (&plan.release, plan.release_dir()) else { return Ok(None) };
-    if release.is_writable && plan.check.is_none() {
-        let copy = || -> io::Result<()> {
-            let (from, work_dir) = (Folder::open(&release.folder)?, Folder::open(Path::new("."))?);
-            make_copy(&from, &work_dir, directory.file_name().unwrap_or_default(), plan.slot)
-        };
-        copy().map_err(|error| LaunchError::CopyRelease(error.into()))?;
+    if plan.release.is_none() && plan.root.is_none() {
+        return Ok(None);
     }
-    if release.is_build && plan.check.is_none() {
-        // Marks the cache as used. If this fails, the cache is removed earlier.
-        let _ = std::fs::File::open(BUILD_CACHE).and_then(|cache| cache.set_modified(SystemTime::now()));
+    if let Some(release) = plan.release.as_ref().filter(|_| plan.check.is_none()) {
+        prepare(release, plan).map_err(|error| LaunchError::CopyRelease(error.into()))?;
     }
     let mut plan = plan.clone();
     if let Some(release) = plan.release.as_mut().filter(|_| plan.check.as_ref().is_some_and(|it| it.probe.is_none())) {
@@ -50,8 +46,21 @@ pub(crate) fn enter(plan: &LaunchPlan) -> Result<Option<LaunchPlan>, LaunchError
     }
     plan.tell_release();
     if plan.probe().is_none() && plan.instead.is_empty() {
-        plan.binary = program::locate(&plan, plan.called.as_deref().unwrap_or_default())?;
+        let name = if runner::is_used(&plan) { runner::words()[0] } else { plan.called.as_deref().unwrap_or_default() };
+        plan.binary = program::locate(&plan, name)?;
         plan.called = Some(plan.binary.to_string_lossy().into_owned());
     }
     Ok(Some(plan))
+}
+
+fn prepare(release: &GivenRelease, plan: &LaunchPlan) -> io::Result<()> {
+    if release.is_writable {
+        let (from, work_dir) = (Folder::open(&release.folder)?, Folder::open(Path::new("."))?);
+        make_copy(&from, &work_dir, release.directory(&plan.work_dir).file_name().unwrap_or_default(), plan.slot)?;
+    }
+    if release.is_build {
+        // Marks the cache as used. If this fails, the cache is removed earlier.
+        let _ = std::fs::File::open(BUILD_CACHE).and_then(|cache| cache.set_modified(SystemTime::now()));
+    }
+    Ok(())
 }

@@ -48,7 +48,7 @@ fn round(work: &Path, closed: BorrowedFd<'_>) -> ([Duration; STEPS.len()], Durat
             work_dir::enter(work, None).unwrap();
             lap();
             let kept = capabilities::to_keep(None, true, capabilities::own().unwrap()).0;
-            capabilities::keep_only(kept).unwrap();
+            capabilities::keep_only(kept, kept).unwrap();
             lap();
             prctl::set_no_new_privs().unwrap();
             let paths =

@@ -97,7 +97,10 @@ pub(crate) fn place(
         let owner = user.map(|user| (user.uid, user.gid));
         let shown = || user.map_or_else(|| "the node's user".to_owned(), |user| user.name.clone());
         let failed = |e: io::Error| VolumeError::Give { name: name(), user: shown(), cause: why(&e) };
-        give(&opened, owner.unwrap_or((geteuid().as_raw(), getegid().as_raw()))).map_err(failed)?;
+        // An image's entrypoint gives the volume to the user that it switches to.
+        if path.is_relative() || plan.root.as_ref().is_none_or(|root| root.is_user_fixed) {
+            give(&opened, owner.unwrap_or((geteuid().as_raw(), getegid().as_raw()))).map_err(failed)?;
+        }
         match limit(volume, &folder, is_check) {
             Err(error) if plan.confinement.best_effort => left_out.push(error.to_string()),
             limited => limited?,

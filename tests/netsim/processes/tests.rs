@@ -68,6 +68,8 @@ impl Bench {
             slot: 0,
             overlaps: false,
             may_deploy: false,
+            root: None,
+            network: None,
             instance,
             release: None,
         }

@@ -44,6 +44,7 @@ fn hindered(obstacles: &[Obstacle]) -> String {
         Obstacle::Role
         | Obstacle::NoBinary(_)
         | Obstacle::NoProgram(_)
+        | Obstacle::NoImages(_)
         | Obstacle::Secret(_)
         | Obstacle::Volumes(_) => None,
     };

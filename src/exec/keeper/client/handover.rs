@@ -152,5 +152,7 @@ fn helper(place: &Place, service: ServiceName, sockets: &[GivenSocket]) -> Launc
         overlaps: false,
         release: None,
         may_deploy: false,
+        root: None,
+        network: None,
     }
 }

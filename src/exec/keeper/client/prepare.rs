@@ -1,12 +1,15 @@
 //! The slow steps before a plan can be sent: looking up its users and hashing its binary. Shell.
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use tokio::sync::mpsc;
 
 use narun_core::ids::RunId;
 use narun_core::plan::{Identity, LaunchPlan};
+use narun_core::root::Accounts;
+use narun_folders::layers::Stack;
+use narun_sys::cause::why;
 
 use crate::sandbox::identity::{self, LookUpError};
 use crate::verified::{self, Sound, Verified};
@@ -25,6 +28,7 @@ pub(super) struct Preparation {
 /// The result of a look-up.
 enum Found {
     Users(RunId, Result<Vec<(String, Identity)>, LookUpError>),
+    Accounts(RunId, Result<Accounts, String>),
     Binary(PathBuf, Result<Sound, String>),
 }
 
@@ -42,7 +46,13 @@ impl Preparation {
         let (run, found) = (plan.run, self.found.clone());
         // Both tasks finish on their own. The send fails harmlessly if the client is gone.
         let users = plan.unknown_users();
-        if !users.is_empty() {
+        if let Some(root) = &plan.root {
+            if users.is_empty() {
+                return Some(plan);
+            }
+            let layers = root.layers.clone();
+            tokio::task::spawn_blocking(move || drop(found.send(Found::Accounts(run, accounts(&layers)))));
+        } else if !users.is_empty() {
             let (own, group) = (plan.confinement.user.clone(), plan.confinement.group.clone());
             let look_up = move |user: String| {
                 let group = group.as_deref().filter(|_| own.as_ref() == Some(&user));
@@ -78,6 +88,15 @@ impl Preparation {
                     Err(error) => vec![(plan, Err(error.to_string()))],
                 }
             }
+            Found::Accounts(run, found) => {
+                let Some(mut plan) = self.plans.remove(&run) else { return Vec::new() };
+                if !nix::unistd::geteuid().is_root() {
+                    // All files of the image have one owner.
+                    plan.files.iter_mut().for_each(|file| file.owner = None);
+                }
+                let taken = found.and_then(|accounts| plan.take_accounts(&accounts).map_err(|error| error.to_string()));
+                vec![(plan, taken)]
+            }
             Found::Binary(binary, found) => {
                 let outcome = found.map(|sound| self.verified.note(sound));
                 let waiting = self.hashed_for.remove(&binary).unwrap_or_default();
@@ -95,4 +114,18 @@ impl Preparation {
     pub(super) fn cancel_all(&mut self) -> impl Iterator<Item = Box<LaunchPlan>> + use<> {
         std::mem::take(&mut self.plans).into_values()
     }
+}
+
+/// Reads the users and groups of an unpacked image. Blocks.
+fn accounts(layers: &Path) -> Result<Accounts, String> {
+    /// The part of each file that is read, in bytes: enough for 10,000 users.
+    const LEN_MAX: u64 = 1 << 20;
+    let read = || {
+        let stack = Stack::open(layers)?;
+        let text = |path: &str| {
+            stack.read(Path::new(path), LEN_MAX).map(|bytes| String::from_utf8_lossy(&bytes.unwrap_or_default()).into())
+        };
+        Ok(Accounts { users: text("/etc/passwd")?, groups: text("/etc/group")? })
+    };
+    read().map_err(|error: std::io::Error| format!("cannot read the image's users: {}", why(&error)))
 }

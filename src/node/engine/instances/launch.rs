@@ -7,6 +7,7 @@ use narun_core::confinement::{Confinement, Group, Namespaces, Network, Reach};
 use narun_core::ids::{InstanceId, RunId, VolumeId};
 use narun_core::image::Image;
 use narun_core::layout::Layout;
+use narun_core::oci::Container;
 use narun_core::plan::{
     CHECK_PREFIX, Check, GivenFile, GivenSecret, GivenSocket, GivenVolume, JOB_PREFIX, LaunchPlan, Notify, Probe,
     Refresh, Stop,
@@ -14,18 +15,21 @@ use narun_core::plan::{
 use narun_core::ports::GivenPort;
 use narun_core::reason;
 use narun_core::release::GivenRelease;
+use narun_core::root::GivenRoot;
 use narun_core::time::{Mono, Wall};
 use narun_crdt::shared_file::Pinned;
 use narun_ledger::run::{Fence, Run};
 use narun_spec::workflow::STEP_PROGRAM;
 use narun_spec::workflow::recipe::{Recipe, places};
-use narun_spec::{Health, ListenSocket, Mount, Placement, Port, RunMode, ServiceSpec, Source, Volume};
+use narun_spec::{Health, ListenSocket, Mount, Placement, RunMode, ServiceSpec, Source, Volume};
 
+use super::container;
 use crate::EngineConfig;
 use crate::blobs::copies::Copies;
 use crate::data::secrets::Secrets;
 use crate::services::Rev;
 use crate::services::programs::{self, Programs};
+use crate::traffic::names;
 
 /// The default `PATH` of programs.
 const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
@@ -51,7 +55,7 @@ impl Program<'_> {
     /// Whether the program itself is available.
     pub(crate) fn is_found(&self, resources: LocalResources<'_>) -> bool {
         match self {
-            Self::Image(image) => resources.copies.is_executable(&image.hash),
+            Self::Image(image) => image.executables().all(|(blob, _)| resources.copies.is_executable(&blob.hash)),
             Self::Host(path) => resources.programs.has(path) == Some(true),
         }
     }
@@ -67,6 +71,9 @@ impl Program<'_> {
     pub(crate) fn trouble(&self, rev: &Rev, resources: LocalResources<'_>) -> Option<String> {
         let LocalResources { copies, programs, secrets } = resources;
         let trouble = match self {
+            Self::Image(image) if image.container.is_some() => {
+                image.blobs().find_map(|blob| copies.trouble(&blob.hash, &"the image"))
+            }
             Self::Image(image) if image.release.is_some() => {
                 image.blobs().find_map(|blob| copies.trouble(&blob.hash, &"the release"))
             }
@@ -105,7 +112,6 @@ impl Start<'_> {
             release,
             directory,
             pre_start,
-            ports,
             sockets,
             shows_secrets,
             placement,
@@ -119,6 +125,10 @@ impl Start<'_> {
             mounts: _,
             volumes: _,
             supervision: _,
+            // `give_root`, `given_ports`, `own_network` and `connect` read these.
+            container: _,
+            ports: _,
+            traffic: _,
             // The instance ID and the program identify what runs.
             name: _,
             tag: _,
@@ -173,7 +183,7 @@ impl Start<'_> {
             secrets: self.secrets.clone(),
             shows_secrets: *shows_secrets,
             volumes: volumes(self.rev, self.id, &layout),
-            ports: ports.iter().map(given_port).collect(),
+            ports: names::given_ports(spec),
             directory: directory.clone(),
             reloads: self.rev.revision.reloads,
             before: pre_start.clone(),
@@ -189,6 +199,8 @@ impl Start<'_> {
             overlaps: false,
             release: None,
             may_deploy: false,
+            root: None,
+            network: names::own_network(self.rev, self.id),
         };
         if let Program::Image(Image { release: Some(_), .. }) = self.program {
             let (program, args) = spec.words_in_folder().unwrap_or_default();
@@ -200,6 +212,9 @@ impl Start<'_> {
             plan.starts
                 .extend(line.and_then(|line| line.split_whitespace().find(|word| *word != "exec")).map(str::to_owned));
         }
+        if let Some(image) = self.container() {
+            container::give_root(&mut plan, spec, image, &layout);
+        }
         if plan.is_step() {
             let recipe = Recipe::of_args(&plan.args).unwrap_or_default();
             plan.starts = recipe.programs();
@@ -208,15 +223,23 @@ impl Start<'_> {
                 landlock.groups.extend([Group::Stdio, Group::Dns, Group::Certs]);
             }
             plan.files.iter_mut().for_each(|file| file.path = places::placed(&file.path));
-            if let Program::Image(_) = self.program {
+            if matches!(self.program, Program::Image(image) if image.is_binary()) {
                 give_stored_program(&mut plan);
             }
         }
+        crate::traffic::connect::prepare(&mut plan, spec, config);
         // If there are ports, they are assigned later.
         if plan.ports.is_empty() {
             plan.tell_ports();
         }
         plan
+    }
+
+    fn container(&self) -> Option<&Container> {
+        match self.program {
+            Program::Image(image) => image.container.as_deref(),
+            Program::Host(_) => None,
+        }
     }
 
     /// The plan for the `preDeploy` command, which runs in its own directory.
@@ -233,6 +256,7 @@ impl Start<'_> {
             sockets: Vec::new(),
             notify: None,
             instead: self.rev.spec.pre_deploy.clone(),
+            root: plan.root.map(|root| Box::new(GivenRoot { has_init: true, ..*root })),
             ..plan
         }
     }
@@ -248,7 +272,10 @@ impl Start<'_> {
     /// The plan for checking whether the program could be started. It uses separate directories, because an instance
     /// may be using the real ones. `stand_in` substitutes for a binary that has not been uploaded yet.
     pub(crate) fn check(&self, config: &EngineConfig, stand_in: Option<String>) -> LaunchPlan {
-        let plan = self.plan(config);
+        let mut plan = self.plan(config);
+        if stand_in.is_some() && plan.root.is_some() {
+            plan = without_image(plan);
+        }
         let layout = Layout::new(&config.data_dir);
         let folder = format!("{CHECK_PREFIX}{}", self.name);
         let work_dir = layout.instances().join(&folder);
@@ -278,6 +305,7 @@ impl Start<'_> {
             before: Vec::new(),
             sockets: Vec::new(),
             notify: None,
+            network: None,
             check: Some(Check { stand_in: None, refresh: Some(refresh), probe: None }),
             ..plan
         }
@@ -300,6 +328,12 @@ impl Start<'_> {
             ("LANG", "C.UTF-8"),
         ];
         let mut env: BTreeMap<String, String> = base.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
+        if let Some(image) = self.container() {
+            // The keeper adds `HOME` from the image's users.
+            env.retain(|name, _| name == "PATH");
+            env.insert("HOSTNAME".to_owned(), container::hostname(spec, self.id));
+            env.extend(image.config.env.iter().cloned());
+        }
         for variable in &spec.env {
             match variable.secret {
                 // The keeper sets it.
@@ -307,6 +341,7 @@ impl Start<'_> {
                 None => drop(env.insert(variable.name.clone(), variable.value.clone())),
             }
         }
+        crate::traffic::connect::add_variables(&mut env, spec, config);
         let documented = [
             ("NARUN_APP_NAME", spec.name.to_string()),
             ("NARUN_INSTANCE_ID", self.id.to_string()),
@@ -328,6 +363,21 @@ impl Start<'_> {
         }
         env.extend(self.lease.map(|(_, fence)| ("NARUN_FENCE".to_owned(), fence.0.to_string())));
         env.into_iter().collect()
+    }
+}
+
+/// Removes everything from a plan that cannot be checked before its image is on this node.
+fn without_image(plan: LaunchPlan) -> LaunchPlan {
+    LaunchPlan {
+        confinement: Confinement { limits: plan.confinement.limits, ..Confinement::default() },
+        root: None,
+        network: None,
+        called: None,
+        directory: None,
+        files: Vec::new(),
+        volumes: Vec::new(),
+        before: Vec::new(),
+        ..plan
     }
 }
 
@@ -369,6 +419,7 @@ pub(crate) fn beside(plan: LaunchPlan, config: &EngineConfig, probe: Probe, port
         sockets: Vec::new(),
         notify: None,
         terminal: None,
+        network: None,
         check: Some(Check { stand_in: None, refresh: None, probe: Some(probe) }),
         ports,
         ..plan
@@ -409,10 +460,6 @@ fn given(rev: &Rev, layout: &Layout) -> Vec<GivenFile> {
     rev.spec.mounts.iter().filter_map(one).collect()
 }
 
-fn given_port(port: &Port) -> GivenPort {
-    GivenPort { name: port.name.clone(), wanted: port.port, port: None }
-}
-
 fn given_socket(socket: &ListenSocket) -> GivenSocket {
     let ListenSocket { name, address, protocol } = socket.clone();
     GivenSocket { name, address, protocol }
@@ -443,8 +490,7 @@ fn volumes(rev: &Rev, instance: &InstanceId, layout: &Layout) -> Vec<GivenVolume
 
 /// How the processes of a revision are asked to stop.
 pub(crate) fn stop_of(rev: &Rev) -> Stop {
-    let supervision = &rev.spec.supervision;
-    Stop { signal: supervision.stop_signal, grace_ms: supervision.stop_grace_seconds.saturating_mul(1_000) }
+    Stop { signal: rev.stop_signal(), grace_ms: rev.spec.supervision.stop_grace_seconds.saturating_mul(1_000) }
 }
 
 /// What a revision runs on this node, if anything. Prefers a binary built for this platform to one that runs anywhere.

@@ -37,6 +37,9 @@ impl Why {
                 format!("{nodes} {is} {platform}, for which there is no binary")
             }
             Self::Obstacle(Obstacle::NoProgram(program)) => format!("{nodes} {does} not have `{program}`"),
+            Self::Obstacle(Obstacle::NoImages(reason)) => {
+                format!("{nodes} cannot run container images ({})", reason.text())
+            }
             Self::Obstacle(Obstacle::Secret(name)) => format!("{nodes} may not read the secret `{name}`"),
             Self::Obstacle(Obstacle::Volumes(node)) => {
                 format!("{nodes} {does} not have its volumes, which are on `{node}`")

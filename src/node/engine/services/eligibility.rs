@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use narun_core::capacity::Capacity;
+use narun_core::capacity::{Capacity, NoImages};
 use narun_core::ids::{NodeKey, NodeName, SecretName};
 use narun_core::image::Image;
 use narun_core::platform::Platform;
@@ -35,6 +35,8 @@ pub enum Obstacle {
     NoBinary(Platform),
     /// The node lacks the host program that the service runs.
     NoProgram(String),
+    /// The service runs in a container image, which the node cannot mount.
+    NoImages(NoImages),
     /// The node does not meet this constraint, given as written in the specification.
     Unmet(String),
     /// This secret is restricted to other nodes.
@@ -49,6 +51,7 @@ impl fmt::Display for Obstacle {
             Self::Role => f.write_str("it is an operator-only node and runs no workloads"),
             Self::NoBinary(platform) => write!(f, "there is no binary for {platform}"),
             Self::NoProgram(program) => write!(f, "it does not have `{program}`"),
+            Self::NoImages(reason) => write!(f, "it cannot run container images: {}", reason.text()),
             Self::Unmet(constraint) => write!(f, "the constraint `{constraint}` is not met"),
             Self::Volumes(node) => write!(f, "its volumes are on `{node}`"),
             Self::Secret(name) => {
@@ -180,6 +183,9 @@ fn fit(work: Work<'_>, role: Role, told: Option<Told<'_>>) -> Fit {
         None if work.images.iter().any(|image| image.platform.runs_on(platform)) => {}
         None => obstacles.push(Obstacle::NoBinary(platform.clone())),
     }
+    if work.spec.container.image.is_some() {
+        obstacles.extend(capacity.and_then(|capacity| capacity.no_images).map(Obstacle::NoImages));
+    }
     let held = held_against(&work.spec.constraints, labels, platform, capacity);
     obstacles.extend(held.unmet.into_iter().map(Obstacle::Unmet));
     match (obstacles.is_empty(), held.all_known && has_told) {
@@ -250,6 +256,19 @@ mod tests {
         let platform = Platform::new("linux", "amd64");
         let capacity = Capacity { cgroup: CgroupLayout::Hybrid, ..some_capacity() };
         held_against(&spec.constraints, &labels, &platform, Some(&capacity)).unmet
+    }
+
+    #[test]
+    fn only_images_avoid_a_node_that_cannot_mount_them() {
+        let (platform, labels, programs) = (Platform::new("linux", "amd64"), BTreeMap::new(), BTreeMap::new());
+        let capacity = Capacity { no_images: Some(NoImages::Overlay), ..some_capacity() };
+        let told = Told { platform: &platform, labels: &labels, capacity: Some(&capacity), programs: &programs };
+        for (fields, is_avoided) in [("", false), ("image: app", true)] {
+            let spec = ServiceSpec::parse(&format!("{{name: web, tag: v1, {fields}}}")).unwrap();
+            let found = fit(Work { spec: &spec, images: &[] }, Role::MEMBER, Some(told));
+            let obstacle = Obstacle::NoImages(NoImages::Overlay);
+            assert_eq!(matches!(found, Fit::Unfit(obstacles) if obstacles.contains(&obstacle)), is_avoided);
+        }
     }
 
     #[test]

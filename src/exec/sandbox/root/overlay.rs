@@ -1,0 +1,138 @@
+//! Stacks an image's layers under a writable layer that lasts for one run, and fills new volumes from them. Shell.
+
+use std::fs::{self, DirBuilder, File, Permissions};
+use std::io;
+use std::os::fd::AsRawFd;
+use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
+use std::path::{Path, PathBuf};
+
+use nix::mount::{MsFlags, mount};
+use nix::sched::CloneFlags;
+use nix::unistd;
+
+use narun_core::ids::RunId;
+use narun_core::plan::{GivenVolume, Identity};
+use narun_core::root::GivenRoot;
+use narun_folders::beneath::Folder;
+use narun_folders::layers::{copy_tree, layer_names};
+use narun_folders::quota;
+use narun_folders::remove::remove;
+use narun_sys::cause::why;
+
+use super::RootError;
+use crate::launch::{LaunchError, Start};
+use crate::sandbox::mounts;
+
+/// The subdirectory of a keeper's directory with one directory per run in an image.
+const ROOTS: &str = "keeper.roots";
+
+/// The name prefix of a volume that is being filled. No volume's name starts with it.
+const FILLING: &str = ".filling-";
+
+/// The directory for a run's writable layer. The keeper's child creates it, and dropping this value removes it.
+#[derive(Debug)]
+pub(crate) struct Scratch(PathBuf);
+
+impl Scratch {
+    pub(crate) fn of(keeper_dir: &Path, run: &RunId) -> Self {
+        Self(keeper_dir.join(ROOTS).join(run.to_string()))
+    }
+}
+
+impl Drop for Scratch {
+    fn drop(&mut self) {
+        discard(&self.0);
+    }
+}
+
+/// Removes the writable layers that a dead keeper left. Its instances must be gone.
+pub(crate) fn sweep(keeper_dir: &Path) {
+    discard(&keeper_dir.join(ROOTS));
+}
+
+fn discard(path: &Path) {
+    if let Some(error) = remove(path).err().filter(|error| error.kind() != io::ErrorKind::NotFound) {
+        tracing::warn!(path = %path.display(), %error, "cannot remove the writable layer of an image");
+    }
+}
+
+/// A mounted image that is not the root yet.
+pub(crate) struct Overlay<'a> {
+    pub(super) root: &'a GivenRoot,
+    /// The mount point.
+    pub(super) path: PathBuf,
+    /// The private directory of the run.
+    pub(super) scratch: &'a Path,
+}
+
+impl<'a> Overlay<'a> {
+    /// Mounts the plan's image, if it has one. Must be called in the working directory, once that has its quota.
+    pub(crate) fn mount(start: &Start<'a>) -> Result<Option<Self>, LaunchError> {
+        let Some(root) = start.plan.new_root() else { return Ok(None) };
+        // Under `best-effort`, the child may have been forked without them.
+        let has_namespaces = start.spaces.contains(CloneFlags::CLONE_NEWNS | CloneFlags::CLONE_NEWPID);
+        let Scratch(scratch) = start.scratch.filter(|_| has_namespaces).ok_or(RootError::NoNamespaces)?;
+        mounts::keep_in()?;
+        let create = || {
+            DirBuilder::new().recursive(true).mode(0o700).create(scratch)?;
+            quota::include(&start.plan.work_dir, &Folder::open(scratch)?)?;
+            ["upper", "work", "root"].iter().try_for_each(|name| fs::create_dir(scratch.join(name)))?;
+            // The root takes its attributes from this directory.
+            fs::set_permissions(scratch.join("upper"), Permissions::from_mode(0o755))?;
+            File::open(scratch)
+        };
+        let opened = create().map_err(|error| RootError::Upper(why(&error)))?;
+        let layers = layer_names(&root.layers).map_err(super::no_source(&root.layers))?.join(":");
+        // The options must fit into one page, and must not contain the commas or colons that a path may have.
+        let own = format!("/proc/self/fd/{}", opened.as_raw_fd());
+        // With `volatile`, neither fsync(2) nor the unmount waits for data that is about to be discarded.
+        let mut options = format!("lowerdir={layers},upperdir={own}/upper,workdir={own}/work,volatile");
+        options.push_str(if start.user.is_some() { ",userxattr" } else { ",index=off" });
+        let path = scratch.join("root");
+        let mounted = || -> io::Result<()> {
+            let here = File::open(".")?;
+            unistd::chdir(&root.layers)?;
+            mount(Some("overlay"), &path, Some("overlay"), MsFlags::MS_NODEV, Some(options.as_str()))?;
+            Ok(unistd::fchdir(here)?)
+        };
+        mounted().map_err(|error| RootError::Overlay(why(&error)))?;
+        Ok(Some(Self { root, path, scratch }))
+    }
+
+    /// Creates the volumes that do not exist yet, as copies of the image's directories at their paths.
+    pub(crate) fn fill(&self, volumes: &[GivenVolume], user: Option<&Identity>) -> Result<(), RootError> {
+        for volume in volumes.iter().filter(|volume| volume.path.starts_with('/')) {
+            let failed = |error| RootError::Fill { path: volume.path.clone(), cause: why(&error) };
+            self.fill_one(volume, user).map_err(failed)?;
+        }
+        Ok(())
+    }
+
+    /// The volume appears only once its content is durable, so an interrupted copy starts again.
+    fn fill_one(&self, volume: &GivenVolume, user: Option<&Identity>) -> io::Result<()> {
+        let above = volume.folder.parent().ok_or(io::ErrorKind::InvalidInput)?;
+        DirBuilder::new().recursive(true).mode(0o711).create(above)?;
+        // The volume has the image's modes, and may hold set-user-ID programs.
+        fs::set_permissions(above, Permissions::from_mode(0o700))?;
+        if volume.folder.symlink_metadata().is_ok() {
+            return Ok(());
+        }
+        let unfinished = above.join(format!("{FILLING}{}", volume.id.name));
+        remove(&unfinished).and_then(|()| fs::create_dir(&unfinished))?;
+        let copy = Folder::open(&unfinished)?;
+        let entries = match Folder::open(&self.path)?.folder_in_root(Path::new(&volume.path)) {
+            Ok(original) => copy_tree(&original, &copy).inspect_err(|_| drop(remove(&unfinished)))?,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                copy.as_entry()?.set_owner(user.map(|user| (user.uid, user.gid))).map(|()| 0)?
+            }
+            Err(error) => return Err(error),
+        };
+        let opened = File::open(&unfinished)?;
+        if entries == 0 {
+            opened.sync_all()?;
+        } else {
+            unistd::syncfs(opened)?;
+        }
+        fs::rename(&unfinished, &volume.folder)
+    }
+}
