@@ -120,6 +120,8 @@ fn shape(shape: &Shape, node: &Node, path: &str, mistakes: &mut Vec<Mistake>) {
                 "volumes" | "volumes[]" => ", as in `volumes: [{name: data, path: data}]`",
                 "ports" | "ports[]" => ", as in `ports: [{name: http}]`",
                 "sockets" | "sockets[]" => ", as in `sockets: [{name: http, address: \"*:80\"}]`",
+                "routes" | "routes[]" => ", as in `routes: [{host: shop.example.com}]`",
+                "connect" => ", as in `connect: [db]`",
                 "health" | "health.http" => ", as in `health: {http: {port: 80, path: /}}`",
                 "health.tcp" => ", as in `health: {tcp: {port: 80}}`",
                 "health.notify" => ", as in `health: {notify: {}}`",
@@ -254,7 +256,7 @@ fn unknown_field(table: &[Field], name: &str) -> String {
 }
 
 /// Other tools' names for fields, with narun's.
-const SYNONYMS: [(&str, &str); 38] = [
+const SYNONYMS: [(&str, &str); 39] = [
     ("cpu", "cpuCores"),
     ("cpus", "cpuCores"),
     ("cron", "cronSchedule"),
@@ -265,6 +267,7 @@ const SYNONYMS: [(&str, &str); 38] = [
     ("ExecStartPre", "preStart"),
     ("environment", "env"),
     ("environmentFile", "envFile"),
+    ("domains", "routes"),
     ("healthcheck", "health"),
     ("instances", "replicas"),
     ("interval", "intervalSeconds"),
@@ -296,13 +299,12 @@ const SYNONYMS: [(&str, &str); 38] = [
 ];
 
 /// Fields of other tools that have no counterpart, and what to do instead.
-const NOT_FIELDS: [(&str, &str); 7] = [
+const NOT_FIELDS: [(&str, &str); 6] = [
     ("after", "only the services of an app have a start order: see `dependsOn` in `narun.yaml`"),
     ("binary", "pass the program's file on the command line: `narun deploy --config FILE BINARY`"),
     ("continueOnError", "use `make || true` to continue a script, or `always: true` to run a step after a failure"),
     ("dependsOn", "only the services of an app have a start order: put them into a `narun.yaml` for `narun up`"),
     ("envFile", "only a specification has this field, at its top level; set the variables in `env`"),
-    ("image", "pass the program's file on the command line: `narun deploy --config FILE BINARY`"),
     ("shell", "the first line of a script names its interpreter, as in `#!/bin/bash -e`"),
 ];
 

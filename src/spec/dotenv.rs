@@ -24,21 +24,31 @@ const NESTING_MAX: usize = 16;
 
 /// The variables of a `.env` file, in the order of their first assignments. The last assignment of a name wins.
 pub fn parse(text: &str) -> Result<Vec<(String, String)>, Mistakes> {
+    let mut variables = Variables::default();
+    each(text, |_, assignment| variables.assign(&assignment).map_err(|error| error.to_string()))?;
+    Ok(variables.list)
+}
+
+/// Calls `visit` with each assignment and the number of its line.
+pub(crate) fn each(
+    text: &str,
+    mut visit: impl FnMut(usize, Assignment<'_>) -> Result<(), String>,
+) -> Result<(), Mistakes> {
     let text = text.strip_prefix('\u{feff}').unwrap_or(text).replace("\r\n", "\n").replace('\r', "\n");
     // Files that were concatenated keep their byte order marks.
     let text = text.replace("\n\u{feff}", "\n");
-    let mut variables = Variables::default();
     let mut mistakes = Vec::new();
     let (mut rest, mut line) = (text.as_str(), 1);
     while !rest.is_empty() && mistakes.len() <= MISTAKES_MAX {
         let (assignment, after) = statement(rest);
-        if let Err(error) = assignment.and_then(|found| found.map_or(Ok(()), |found| variables.assign(&found))) {
+        let assignment = assignment.map_err(|error| error.to_string());
+        if let Err(error) = assignment.and_then(|found| found.map_or(Ok(()), |found| visit(line, found))) {
             mistakes.push(Mistake::new("", format!("line {line}: {error}")));
         }
         line += rest[..rest.len() - after.len()].matches('\n').count();
         rest = after;
     }
-    Mistakes::check(mistakes).map(|()| variables.list)
+    Mistakes::check(mistakes)
 }
 
 /// Whether a variable probably holds a password, a token or a key.
@@ -80,10 +90,11 @@ enum SyntaxError {
 }
 
 /// `NAME=value`, before escapes and variables are replaced.
-struct Assignment<'a> {
-    name: &'a str,
-    quote: Option<char>,
-    written: &'a str,
+pub(crate) struct Assignment<'a> {
+    pub(crate) name: &'a str,
+    pub(crate) quote: Option<char>,
+    /// `None` for a name alone, which asks for the variable of the calling process.
+    pub(crate) written: Option<&'a str>,
 }
 
 /// Reads one line, or several if a quoted value spans them. Also returns the text after them.
@@ -93,9 +104,8 @@ fn statement(text: &str) -> (Result<Option<Assignment<'_>>, SyntaxError>, &str) 
     let exported = start.strip_prefix("export").filter(|rest| rest.starts_with(is_blank));
     let start = exported.map_or(start, |rest| rest.trim_start_matches(is_blank));
     let (name, rest) = start.split_at(start.find(|c: char| !is_in_name(c)).unwrap_or(start.len()));
-    // A name without a value asks for the variable of the calling process.
     if is_end(rest) {
-        return (Ok(None), next);
+        return (Ok((!name.is_empty()).then_some(Assignment { name, quote: None, written: None })), next);
     }
     let rest = rest.trim_start_matches(is_blank);
     let value = rest.strip_prefix('=').or_else(|| rest.strip_prefix(": ")).filter(|_| !name.is_empty());
@@ -104,7 +114,7 @@ fn statement(text: &str) -> (Result<Option<Assignment<'_>>, SyntaxError>, &str) 
     let Some(quote) = trimmed.chars().next().filter(|c| matches!(c, '"' | '\'')) else {
         let (line, _) = first_line(value);
         let comment = line.match_indices('#').map(|(at, _)| at).find(|at| line[..*at].ends_with(is_blank));
-        let written = line[..comment.unwrap_or(line.len())].trim();
+        let written = Some(line[..comment.unwrap_or(line.len())].trim());
         return (Ok(Some(Assignment { name, quote: None, written })), next);
     };
     let inside = &trimmed[1..];
@@ -116,7 +126,7 @@ fn statement(text: &str) -> (Result<Option<Assignment<'_>>, SyntaxError>, &str) 
     });
     let Some(end) = end else { return (Err(SyntaxError::OpenQuote), "") };
     let after = &inside[end + 1..];
-    let assignment = Assignment { name, quote: Some(quote), written: &inside[..end] };
+    let assignment = Assignment { name, quote: Some(quote), written: Some(&inside[..end]) };
     (if is_end(after) { Ok(Some(assignment)) } else { Err(SyntaxError::AfterQuote) }, first_line(after).1)
 }
 
@@ -143,7 +153,7 @@ fn referenced(text: &str) -> (&str, &str) {
 }
 
 /// The character that a backslash and `c` stand for in double quotes.
-fn escape(c: char) -> Option<char> {
+pub(crate) fn escape(c: char) -> Option<char> {
     Some(match c {
         'n' => '\n',
         'r' => '\r',
@@ -172,7 +182,7 @@ impl Variables {
     }
 
     fn assign(&mut self, assignment: &Assignment<'_>) -> Result<(), SyntaxError> {
-        let Assignment { name, quote, written } = *assignment;
+        let Assignment { name, quote, written: Some(written) } = *assignment else { return Ok(()) };
         let mut value = String::new();
         let read = match quote {
             Some('\'') => {

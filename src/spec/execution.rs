@@ -225,14 +225,15 @@ pub(crate) fn between_fields(top: &Fields, mistakes: &mut Vec<Mistake>) {
     }
 }
 
-/// Writes the fields that differ from their defaults, in table order.
-pub(crate) fn write(confinement: &Confinement, supervision: &Supervision) -> Map<String, Value> {
+/// Writes the fields that differ from their defaults, in table order. `names_signal` also writes the default stop
+/// signal, which then replaces that of an image.
+pub(crate) fn write(confinement: &Confinement, supervision: &Supervision, names_signal: bool) -> Map<String, Value> {
     let mut fields = written_confinement(confinement);
     let otherwise = Supervision::default();
     if supervision.restart != otherwise.restart {
         fields.insert("restart".to_owned(), json!(supervision.restart.word()));
     }
-    if supervision.stop_signal != otherwise.stop_signal {
+    if names_signal || supervision.stop_signal != otherwise.stop_signal {
         let name = signal_name(supervision.stop_signal);
         fields.insert("stopSignal".to_owned(), json!(format!("SIG{name}")));
     }

@@ -9,8 +9,9 @@ use narun_core::confinement;
 use crate::mounts::OnChange;
 use crate::ports::PORTS_MAX;
 use crate::sockets::SOCKETS_MAX;
+use crate::traffic::{self, CONNECT_MAX, ROUTE_FIELDS, ROUTES_MAX, WAIT_SECONDS_MAX};
 use crate::volumes::VOLUMES_MAX;
-use crate::{ServiceSpec, cron, job, privileges, words};
+use crate::{ServiceSpec, container, cron, job, privileges, words};
 
 /// Fields that this version validates and then rejects, unless they have their default value. Remove a field from this
 /// list when you implement it.
@@ -181,11 +182,12 @@ pub(crate) const FIELDS: &[Field] = &[
     ordinary("name", Text(&words::SERVICE), Refused, "the name, unique in the cluster"),
     ordinary("tag", Text(&words::TAG), Refused, "the version label of the binary"),
     ordinary("description", Text(&words::DESCRIPTION), Empty, "what the program is for").since(0, 13),
+    ordinary("image", Text(&words::IMAGE), Empty, "the container image to run, such as `postgres:16`").since(0, 13),
     ordinary(
         "command",
         Shape::TextOrList(&Text(&words::TEXT), ARGS_MAX),
         Empty,
-        "what runs in a folder, a program of the hosts, or the interpreter of a binary",
+        "what runs in a folder or an image, a program of the hosts, or the interpreter of a binary",
     ),
     ordinary("build", Text(&words::TEXT), Empty, "a command line that prepares a folder once").since(0, 13),
     ordinary("writable", Flag, Absent::Flag(false), "give each instance a writable copy of the folder").since(0, 13),
@@ -237,7 +239,10 @@ pub(crate) const FIELDS: &[Field] = &[
         Empty,
         "folders for data that outlives instances and revisions",
     ),
-    ordinary("ports", List(&Map(PORTS), PORTS_MAX), Empty, "ports to assign to each instance").since(0, 7).in_steps(),
+    field("ports", List(&Map(PORTS), PORTS_MAX), Empty, "ports to assign to each instance")
+        .since(0, 7)
+        .in_steps()
+        .class(Privileged("an image's `ports` below port 1024", privileges::publishes_low_port)),
     ordinary("showSecrets", Flag, Absent::Flag(false), "do not redact secret values from the output").in_steps(),
     ordinary("workingDirectory", Text(&words::ABSOLUTE), Empty, "the working directory; default: a private one")
         .since(0, 7)
@@ -313,6 +318,50 @@ pub(crate) const FIELDS: &[Field] = &[
     )
     .in_steps()
     .class(Privileged("`reach: host`", privileges::reaches_host)),
+    // How it runs in an image.
+    ordinary("imageHealth", Flag, Absent::Flag(true), "use the image's health check if there is no `health`")
+        .since(0, 13),
+    ordinary("readOnlyRoot", Flag, Absent::Flag(false), "make the image's files read-only").since(0, 13),
+    ordinary("init", Flag, Absent::Flag(false), "run the image's program under an init process").since(0, 13),
+    field("hostMounts", List(&Map(HOST_MOUNT), ENTRIES_MAX), Empty, "files and directories of the node to mount")
+        .since(0, 13)
+        .class(Privileged("`hostMounts`", privileges::mounts_host)),
+    ordinary("tmpfs", List(&Map(TMPFS), ENTRIES_MAX), Empty, "empty directories in memory").since(0, 13),
+    ordinary("shmMB", Whole(1, MEBIBYTES_MAX), Absent::Whole(container::SHM_MB), "the size of `/dev/shm`, in MiB")
+        .since(0, 13),
+    ordinary("network", Choice(&["own", "host"]), Unlike, "the network of an image; default: its own, if possible")
+        .since(0, 13)
+        .in_steps(),
+    ordinary("hostname", Text(&words::HOSTNAME), Empty, "the host name that the program sees").since(0, 13),
+    ordinary("aliases", List(&Text(&words::NAME), ENTRIES_MAX), Empty, "further names of the service in its app")
+        .since(0, 13),
+    ordinary(
+        "extraHosts",
+        Shape::Own(r#"{"type": "object", "additionalProperties": {"type": "string"}}"#),
+        Empty,
+        "further entries of `/etc/hosts`: names, each with an IP address or `host-gateway`",
+    )
+    .since(0, 13),
+    // How it is reached.
+    field("routes", List(&Map(ROUTE_FIELDS), ROUTES_MAX), Empty, "the hosts and paths whose requests it receives")
+        .since(0, 13)
+        .class(Privileged("a route with a wildcard `host`", privileges::routes_wildcard)),
+    ordinary("connect", List(&Text(&words::CONNECT), CONNECT_MAX), Empty, "the services that it connects to")
+        .since(0, 13),
+    ordinary(
+        "drainSeconds",
+        Whole(0, WAIT_SECONDS_MAX),
+        Absent::Whole(traffic::DRAIN_SECONDS as u64),
+        "how long a stop waits for open requests",
+    )
+    .since(0, 13),
+    ordinary(
+        "holdSeconds",
+        Whole(0, WAIT_SECONDS_MAX),
+        Absent::Whole(traffic::HOLD_SECONDS as u64),
+        "how long a request waits for a ready instance",
+    )
+    .since(0, 13),
     // How it is supervised.
     ordinary("restart", Choice(&["always", "on-failure", "never"]), Word(&["always"]), "when to restart an instance"),
     field("health", Map(HEALTH), Unlike, "the health check")
@@ -434,6 +483,20 @@ const VOLUME: &[Field] = &[
 const PORTS: &[Field] = &[
     field("name", Text(&words::PORT), Refused, "the port's name, as in `NARUN_PORT_HTTP`"),
     field("port", Whole(0, 65_535), Absent::Whole(0), "the port number; 0: any free port"),
+    field("target", PORT, Unlike, "the port in an image's own network; default: the same number"),
+    field("protocol", Choice(&["tcp", "udp"]), Word(&["tcp"]), "the protocol"),
+    field("address", Text(&words::PUBLISHED), Empty, "the node's IPv4 address on which an image's port is published"),
+];
+
+const HOST_MOUNT: &[Field] = &[
+    field("path", Text(&words::IN_IMAGE), Refused, "an absolute path in the image"),
+    field("source", Text(&words::ON_HOST), Refused, "an absolute path on the node"),
+    field("readOnly", Flag, Absent::Flag(false), "mount it read-only"),
+];
+
+const TMPFS: &[Field] = &[
+    field("path", Text(&words::IN_IMAGE), Refused, "an absolute path in the image"),
+    field("sizeMB", Whole(0, MEBIBYTES_MAX), Absent::Whole(0), "the size limit, in MiB; 0: the kernel's default"),
 ];
 
 const LANDLOCK: &[Field] = &[

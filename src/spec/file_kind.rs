@@ -13,7 +13,7 @@ const SECTIONS: [&str; 6] = ["[Unit]", "[Service]", "[Timer]", "[Socket]", "[Pat
 
 /// The keys of a Compose service that a service of an app does not have.
 const COMPOSE_KEYS: [&str; 8] =
-    ["image", "environment", "env_file", "depends_on", "container_name", "networks", "extends", "healthcheck"];
+    ["x-narun", "environment", "env_file", "depends_on", "container_name", "networks", "extends", "healthcheck"];
 
 /// The usual process types of a Procfile.
 const PROCESS_TYPES: [&str; 4] = ["web", "worker", "release", "clock"];
@@ -77,8 +77,8 @@ impl FileKind {
     pub fn advice(self) -> &'static str {
         match self {
             Self::Compose => {
-                "this is a Docker Compose file, which narun does not support yet; describe its services in a \
-                 `narun.yaml` for `narun up`, as the guide \"Migrating from other tools\" shows"
+                "this is a Docker Compose file; name it `compose.yaml` and run `narun up`, or `narun up --print` to \
+                 print it as an app file"
             }
             Self::Procfile => {
                 "this is a Procfile; run `narun up` in its folder, or `narun convert FILE` to print it as an app file"
@@ -126,7 +126,7 @@ fn of_yaml(top: &Fields) -> Option<FileKind> {
     let is_compose = entry_has("services", &COMPOSE_KEYS)
         || ["version", "networks", "volumes"].into_iter().any(has)
         || services.iter().any(builds_folder)
-        || !has("name") && entry_has("services", &["build"]);
+        || !has("name") && entry_has("services", &["build", "image"]);
     Some(if is_compose { FileKind::Compose } else { FileKind::App })
 }
 

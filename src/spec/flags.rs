@@ -14,6 +14,7 @@ pub struct Flags {
     pub name: Option<String>,
     /// `--tag`.
     pub tag: Option<String>,
+    pub image: Option<String>,
     pub command: Option<String>,
     pub build: Option<String>,
     /// `--node`. By default a service runs on the node that receives the deploy, and a cron spec on any node.
@@ -39,7 +40,7 @@ pub struct Flags {
 }
 
 /// Maps fields to their options.
-const OPTIONS: [(&str, &str); 13] = [
+const OPTIONS: [(&str, &str); 14] = [
     ("nodes[0].name", "--node"),
     ("nodes[0].replicas", "--replicas"),
     ("nodes", "--node"),
@@ -52,6 +53,7 @@ const OPTIONS: [(&str, &str); 13] = [
     ("jobMaxRetries", "--job-max-retries"),
     ("jobTimeoutSeconds", "--job-timeout-seconds"),
     ("user", "--user"),
+    ("image", "--image"),
     ("args", "--arg"),
 ];
 
@@ -74,6 +76,7 @@ fn tree(flags: &Flags) -> Fields {
     let texts = [
         ("name", &flags.name),
         ("tag", &flags.tag),
+        ("image", &flags.image),
         ("command", &flags.command),
         ("build", &flags.build),
         ("runMode", &flags.run_mode),

@@ -132,7 +132,7 @@ impl ServiceSpec {
             Some(Probe::Http { port, .. } | Probe::Tcp { port }) => {
                 let is_held = self.sockets.iter().any(|socket| socket.address.port() == *port);
                 // An automatically assigned port belongs to one instance only.
-                *port != 0 && (is_held || self.updates.start_first)
+                *port != 0 && (is_held || self.updates.start_first && !self.wants_own_network())
             }
             Some(Probe::Exec { .. } | Probe::Notify { .. }) | None => false,
         }

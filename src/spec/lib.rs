@@ -10,7 +10,7 @@
 //! - `mistake` to collect all errors;
 //! - `variables` for the short forms of `env` and for `envFile`, whose files `dotenv` reads;
 //! - `execution` (sandbox, limits and supervision), `mounts`, `volumes`, `ports`, `sockets`, `health` (health checks
-//!   and updates), `cron` and `job` for each group of fields.
+//!   and updates), `traffic`, `container`, `cron` and `job` for each group of fields.
 //!
 //! `changes` compares two specifications. `flags` reads the options of `narun deploy` by the same rules, and
 //! `node_file` reads a node's configuration. `stored` writes the stored form, `yaml` writes YAML for users, and
@@ -20,11 +20,13 @@
 #![cfg_attr(not(test), deny(clippy::disallowed_methods, clippy::disallowed_types))]
 
 pub mod app;
+pub mod container;
 pub mod convert;
 pub mod dotenv;
 pub mod inherit;
 pub mod platform;
 pub mod schedule;
+pub mod traffic;
 pub mod workflow;
 
 mod changes;
@@ -79,7 +81,7 @@ pub use http_check::HttpRequest;
 pub use job::{JobSpec, PRIORITY_MAX, QUEUE_DEFAULT};
 pub use mistake::{Mistake, Mistakes};
 pub use mounts::{Mount, OnChange, Source};
-pub use node_file::{NodeFile, SLOTS_MAX};
+pub use node_file::{CONNECTIONS_MAX, NodeFile, SLOTS_MAX};
 pub use object::{object, object_with};
 pub use ports::{Metrics, Port};
 pub use privileges::{Privileges, privileged_settings};
@@ -109,6 +111,8 @@ pub struct ServiceSpec {
     /// The interpreter of the binary, a host program, or what runs in a folder. For a list, its first word.
     pub command: Option<String>,
     pub release: ReleaseSpec,
+    /// The image that the program runs in, if any, and its settings.
+    pub container: container::Container,
     /// The working directory. `None` means the instance's own directory.
     pub directory: Option<String>,
     /// Arguments after the binary.
@@ -125,12 +129,14 @@ pub struct ServiceSpec {
     pub on_change: OnChange,
     /// The command for [`OnChange::Reload`]; empty otherwise.
     pub reload: Vec<String>,
-    /// Folders for persistent data. Their paths do not overlap with each other or with mounts.
+    /// Folders for persistent data. Their paths overlap with each other or with mounts only in an image.
     pub volumes: Vec<Volume>,
     /// Ports assigned to each instance.
     pub ports: Vec<Port>,
     /// Sockets shared by the instances on a node.
     pub sockets: Vec<ListenSocket>,
+    /// The routes to the service, and the services that it connects to.
+    pub traffic: traffic::Traffic,
     /// The instances' metrics endpoint.
     pub metrics: Option<Metrics>,
     /// Whether secret values are left unredacted in the output.

@@ -16,6 +16,9 @@ const PROXIES_MAX: usize = 64;
 /// Maximum number of concurrent jobs on a node. This many jobs with the longest descriptions fit in one message.
 pub const SLOTS_MAX: u64 = 200;
 
+/// Maximum of `ingress_connections`. Linux allows a process about a million open files by default.
+pub const CONNECTIONS_MAX: u64 = 1_000_000;
+
 const FIELDS: &[Field] = &[
     field("name", Shape::Text(&words::TEXT), Absent::Unlike, "the node's name"),
     field("listen", Shape::Text(&words::TEXT), Absent::Unlike, "the address to listen on for other nodes"),
@@ -31,6 +34,12 @@ const FIELDS: &[Field] = &[
     field("http_certificate", Shape::Text(&words::PATH), Absent::Unlike, "the TLS certificate"),
     field("http_key", Shape::Text(&words::PATH), Absent::Unlike, "the key of the certificate"),
     field("http_proxies", Shape::List(&Shape::Text(&words::TEXT), PROXIES_MAX), Absent::Empty, "trusted proxies"),
+    field("ingress", Shape::Flag, Absent::Unlike, "whether to serve routes on ports 80 and 443"),
+    field("ingress_http", Shape::Text(&words::TEXT), Absent::Unlike, "the address to serve routes on over plain HTTP"),
+    field("ingress_https", Shape::Text(&words::TEXT), Absent::Unlike, "the address to serve routes on over TLS"),
+    field("ingress_trust", Shape::List(&Shape::Text(&words::TEXT), PROXIES_MAX), Absent::Empty, "trusted proxies"),
+    field("ingress_connections", Shape::Whole(1, CONNECTIONS_MAX), Absent::Unlike, "the limit of client connections"),
+    field("tunnel_port", Shape::Whole(0, 65_535), Absent::Unlike, "the port for the proxies of other nodes"),
     field("data_dir", Shape::Text(&words::PATH), Absent::Unlike, "the data directory"),
 ];
 
@@ -63,6 +72,18 @@ pub struct NodeFile {
     pub http_key: Option<String>,
     /// Trusted proxies.
     pub http_proxies: Vec<String>,
+    /// Whether to serve routes on the default ports.
+    pub ingress: Option<bool>,
+    /// The address to serve routes on over plain HTTP.
+    pub ingress_http: Option<String>,
+    /// The address to serve routes on over TLS.
+    pub ingress_https: Option<String>,
+    /// The load balancers that the ingress trusts.
+    pub ingress_trust: Vec<String>,
+    /// The maximum number of client connections.
+    pub ingress_connections: Option<u32>,
+    /// The port for the proxies of other nodes.
+    pub tunnel_port: Option<u16>,
     /// The data directory, as it was written.
     pub data_dir: Option<String>,
 }
@@ -116,6 +137,12 @@ impl NodeFile {
             http_certificate: text("http_certificate"),
             http_key: text("http_key"),
             http_proxies: texts("http_proxies"),
+            ingress: flag("ingress"),
+            ingress_http: text("ingress_http"),
+            ingress_https: text("ingress_https"),
+            ingress_trust: texts("ingress_trust"),
+            ingress_connections: whole("ingress_connections"),
+            tunnel_port: whole("tunnel_port").and_then(|port| port.try_into().ok()),
             data_dir: text("data_dir"),
         })
     }

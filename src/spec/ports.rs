@@ -1,6 +1,10 @@
 //! Ports that narun assigns to programs, so that instances on one node do not clash. Pure.
 
+use std::net::IpAddr;
+
 use serde_json::{Map, Value, json};
+
+use narun_core::confinement::Protocol;
 
 use crate::ServiceSpec;
 use crate::mistake::Mistake;
@@ -16,6 +20,18 @@ pub struct Port {
     pub name: String,
     /// `None` means any free port on the node.
     pub port: Option<u16>,
+    /// The port in the instance's own network. `None` means the same number as on the node.
+    pub target: Option<u16>,
+    pub protocol: Protocol,
+    /// The node's IPv4 address on which the port of an own network is published. `None` means all addresses.
+    pub address: Option<IpAddr>,
+}
+
+impl Port {
+    /// A TCP port with the same number on the node and in the instance.
+    pub fn new(name: &str, port: Option<u16>) -> Self {
+        Self { name: name.to_owned(), port, target: None, protocol: Protocol::Tcp, address: None }
+    }
 }
 
 /// An HTTP metrics endpoint.
@@ -47,6 +63,15 @@ pub(crate) fn check_name(text: &str) -> Result<(), String> {
     }
 }
 
+/// Parses the address on which a port is published. `None` means all addresses.
+pub(crate) fn address(text: &str) -> Result<Option<IpAddr>, String> {
+    match text.parse::<IpAddr>() {
+        Ok(address) if address.is_unspecified() => Ok(None),
+        Ok(address) if address.is_ipv4() => Ok(Some(address)),
+        _ => Err(format!("found `{}`, expected an IPv4 address", tree::shortened(text))),
+    }
+}
+
 pub(crate) fn ports(list: &[Node], mistakes: &mut Vec<Mistake>) -> Vec<Port> {
     let mut ports: Vec<Port> = Vec::new();
     for (position, node) in list.iter().enumerate() {
@@ -54,19 +79,23 @@ pub(crate) fn ports(list: &[Node], mistakes: &mut Vec<Mistake>) -> Vec<Port> {
         let Some(name) = tree::field(given, "name").and_then(Node::text).filter(|name| check_name(name).is_ok()) else {
             continue;
         };
-        let port = match tree::field(given, "port") {
-            Some(Node::Whole(port, _)) => u16::try_from(*port).ok().filter(|port| *port != 0),
-            _ => None,
+        let number = |key| tree::whole(given, key).and_then(|port| u16::try_from(port).ok()).filter(|port| *port != 0);
+        let (port, target) = (number("port"), number("target"));
+        let protocol = if tree::text(given, "protocol") == Some("udp") { Protocol::Udp } else { Protocol::Tcp };
+        let address = tree::text(given, "address").and_then(|text| address(text).ok()?);
+        let clashes = |other: &Port| {
+            let shares_address = address.zip(other.address).is_none_or(|(one, other)| one == other);
+            (other.port, other.protocol) == (port, protocol) && shares_address
         };
         let mut wrong = |key: &str, message: String| {
             mistakes.push(Mistake::new(format!("ports[{position}].{key}"), message));
         };
         if ports.iter().any(|other| other.name == name) {
             wrong("name", format!("`{name}` is listed more than once"));
-        } else if let Some(port) = port.filter(|port| ports.iter().any(|other| other.port == Some(*port))) {
+        } else if let Some(port) = port.filter(|_| ports.iter().any(clashes)) {
             wrong("port", format!("`{port}` is listed more than once"));
         } else {
-            ports.push(Port { name: name.to_owned(), port });
+            ports.push(Port { name: name.to_owned(), port, target, protocol, address });
         }
     }
     ports
@@ -88,9 +117,14 @@ pub(crate) fn unknown(spec: &ServiceSpec) -> Option<Mistake> {
 
 /// Writes the fields that differ from their defaults.
 pub(crate) fn write(ports: &[Port], metrics: Option<&Metrics>) -> Map<String, Value> {
-    let written = |port: &Port| match port.port {
-        Some(number) => json!({ "name": port.name, "port": number }),
-        None => json!({ "name": port.name }),
+    let written = |Port { name, port, target, protocol, address }: &Port| {
+        tree::present([
+            ("name", Some(json!(name))),
+            ("port", port.map(|port| json!(port))),
+            ("target", target.map(|target| json!(target))),
+            ("protocol", (*protocol != Protocol::Tcp).then(|| json!(protocol.word()))),
+            ("address", address.map(|address| json!(address.to_string()))),
+        ])
     };
     let mut fields = Map::new();
     if !ports.is_empty() {

@@ -8,6 +8,7 @@ use narun_core::confinement::{Network, Reach};
 
 use crate::ServiceSpec;
 use crate::fields::{Class, FIELDS};
+use crate::traffic::Route;
 
 /// The lowest port that a program can listen on without a capability.
 const UNPRIVILEGED_PORTS_FROM: u16 = 1_024;
@@ -29,9 +30,12 @@ impl ServiceSpec {
             Class::Privileged(setting, is_set) => is_set(self).then_some(setting),
             Class::Ordinary | Class::NamesUsers | Class::Unclassed => None,
         });
+        // An image has its own accounts, in which any name can mean root.
+        let is_of_host = |user: &String| self.container.image.is_none() || user.bytes().all(|it| it.is_ascii_digit());
+        let owner = |owner: String| if is_of_host(&owner) { owner } else { "root".to_owned() };
         Privileges {
-            user: self.confinement.user.clone(),
-            owners: self.mounts.iter().filter_map(|mount| mount.owner.clone()).collect(),
+            user: self.confinement.user.clone().filter(is_of_host),
+            owners: self.mounts.iter().filter_map(|mount| mount.owner.clone()).map(owner).collect(),
             settings: settings.collect(),
         }
     }
@@ -70,6 +74,21 @@ pub(crate) fn reaches_host(spec: &ServiceSpec) -> bool {
 
 pub(crate) fn has_low_socket(spec: &ServiceSpec) -> bool {
     spec.sockets.iter().any(|socket| (1..UNPRIVILEGED_PORTS_FROM).contains(&socket.address.port()))
+}
+
+/// narun publishes the ports of an own network itself, so the program needs no capability for a low port.
+pub(crate) fn publishes_low_port(spec: &ServiceSpec) -> bool {
+    let mut fixed = spec.ports.iter().filter_map(|port| port.port);
+    spec.wants_own_network() && fixed.any(|port| port < UNPRIVILEGED_PORTS_FROM)
+}
+
+pub(crate) fn mounts_host(spec: &ServiceSpec) -> bool {
+    !spec.container.host_mounts.is_empty()
+}
+
+/// A wildcard takes the requests for hosts that no service has claimed yet.
+pub(crate) fn routes_wildcard(spec: &ServiceSpec) -> bool {
+    spec.traffic.routes.iter().any(Route::is_wildcard)
 }
 
 /// For a field that this version rejects in every specification.

@@ -5,6 +5,7 @@ use serde_json::{Map, Value, json};
 use narun_core::confinement::Limits;
 use narun_core::platform::Platform;
 
+use crate::container::Container;
 use crate::mistake::Mistake;
 use crate::shell_line::with_exec;
 use crate::tree::{self, Fields, Node};
@@ -78,7 +79,7 @@ impl ServiceSpec {
 
     /// Turns a `command` that is a line for the shell into a host program with arguments.
     pub(crate) fn run_line_on_host(&mut self) {
-        let is_line = self.release.command_args.is_none() && self.needs_folder();
+        let is_line = self.release.command_args.is_none() && self.container.image.is_none() && self.needs_folder();
         if let Some((shell, args)) = self.words_in_folder().filter(|_| is_line) {
             (self.command, self.args) = (Some(shell), args);
         }
@@ -90,7 +91,8 @@ impl ServiceSpec {
             Some(_) => !command.starts_with('/'),
             None => command.trim().contains(char::is_whitespace),
         };
-        self.release.build.is_some() || self.release.is_writable || self.command.as_ref().is_some_and(needs)
+        let is_local = self.container.image.is_none() && self.command.as_ref().is_some_and(needs);
+        self.release.build.is_some() || self.release.is_writable || is_local
     }
 
     /// Why a `$PORT` in the command would not be a port. `has_folder` says whether a folder is deployed.
@@ -102,7 +104,8 @@ impl ServiceSpec {
         let uses = |word: &str| self.command.iter().chain(self.all_args()).any(|text| has(text, word));
         let is_set = self.env.iter().any(|variable| variable.name == "PORT") || has_folder && !self.ports.is_empty();
         let has_shell = self.all_args().any(|word| word == "-c");
-        if !is_set && (uses("$PORT") || uses("${PORT}")) {
+        // An image can set `PORT` itself.
+        if !is_set && self.container.image.is_none() && (uses("$PORT") || uses("${PORT}")) {
             Some(match has_folder {
                 true => "nothing sets `$PORT`; add `ports: [{name: http}]`, or set it in `env`",
                 false => "`$PORT` is set only for a folder; add `ports: [{name: http}]` and write `${NARUN_PORT_HTTP}`",
@@ -119,8 +122,8 @@ impl ServiceSpec {
         matches!(self.mode, RunMode::Job(_)) && self.release.build.is_some()
     }
 
-    /// The job that runs `build` on a platform. It has the name, variables, user and sandbox of the service, but not
-    /// the limits that were chosen for the running program. `placement` selects its node.
+    /// The job that runs `build` on a platform. It has the name, image, variables, user and sandbox of the service, but
+    /// not the limits that were chosen for the running program. `placement` selects its node.
     pub fn build_job(&self, platform: &Platform, placement: Placement) -> Option<Self> {
         let build = self.release.build.clone()?;
         let mut job = Self::parse(&json!({ "name": self.name.as_str(), "tag": self.tag }).to_string()).ok()?;
@@ -130,7 +133,11 @@ impl ServiceSpec {
             build: Some(build),
             is_writable: true,
         };
-        job.env = self.env.clone();
+        let Container { image, network, extra_hosts, .. } = self.container.clone();
+        job.container = Container { image, network, extra_hosts, ..Container::default() };
+        // A build has no ports and no `connect`, so variables that refer to them have no value.
+        let needs_address = |value: &str| ["${NARUN_PORT_", "${NARUN_CONNECT_"].iter().any(|it| value.contains(it));
+        job.env = self.env.iter().filter(|variable| !needs_address(&variable.value)).cloned().collect();
         // Python then validates its compiled files by content, because a release does not keep modification times.
         if !job.env.iter().any(|variable| variable.name == "SOURCE_DATE_EPOCH") {
             job.env.push(EnvVar { name: "SOURCE_DATE_EPOCH".to_owned(), value: "315532800".to_owned(), secret: None });

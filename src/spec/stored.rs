@@ -5,12 +5,15 @@
 
 use serde_json::{Map, Value, json};
 
+use narun_core::confinement::Protocol;
+
+use crate::container::{self, Container};
 use crate::fields::FIELDS;
 use crate::mistake::Mistakes;
 use crate::tree::{Node, WRITTEN_LEN_MAX};
 use crate::{
     Constraints, HttpRequest, OnChange, Place, Placement, RunMode, ServiceSpec, Updates, cron, execution, health, job,
-    mounts, ports, sockets, volumes, yaml,
+    mounts, ports, sockets, traffic, volumes, yaml,
 };
 
 /// The format version that this program writes, and the only one so far. Raise it when a field changes its meaning. A
@@ -83,6 +86,7 @@ impl ServiceSpec {
             tag,
             command,
             release,
+            container,
             directory,
             args,
             pre_deploy,
@@ -92,6 +96,7 @@ impl ServiceSpec {
             volumes,
             ports,
             sockets,
+            traffic,
             shows_secrets,
             singleton,
             confinement,
@@ -165,6 +170,15 @@ impl ServiceSpec {
         if *shows_secrets {
             input.push(json!("shows secrets"));
         }
+        // Aliases concern the instances of other services.
+        let container = container::write(&Container { aliases: Vec::new(), ..container.clone() });
+        if !container.is_empty() {
+            input.push(Value::Object(container));
+        }
+        // Routes and their time limits concern only the proxies.
+        if !traffic.connect.is_empty() {
+            input.push(json!(["connect", traffic.connect.iter().map(ToString::to_string).collect::<Vec<_>>()]));
+        }
         Value::Array(input).to_string().into_bytes()
     }
 
@@ -188,7 +202,10 @@ impl ServiceSpec {
         let keys = self.http_request().map(HttpRequest::written).unwrap_or_default();
         let nested = ["health.http.host", "health.http.headers", "health.http.address"].into_iter();
         let nested = nested.filter(move |path| path.rsplit('.').next().is_some_and(|key| keys.contains_key(key)));
-        gated.chain(nested.map(|path| (path, (0, 13))))
+        // `ports[].address` requires `image`.
+        let has_udp = self.ports.iter().any(|port| port.protocol == Protocol::Udp).then_some("ports[].protocol");
+        let has_target = self.ports.iter().any(|port| port.target.is_some()).then_some("ports[].target");
+        gated.chain(nested.chain(has_udp).chain(has_target).map(|path| (path, (0, 13))))
     }
 
     /// The fields that differ from their defaults, in the order in which they are stored and shown.
@@ -199,6 +216,7 @@ impl ServiceSpec {
             description,
             command,
             release,
+            container,
             directory,
             args,
             pre_deploy,
@@ -210,6 +228,7 @@ impl ServiceSpec {
             volumes,
             ports,
             sockets,
+            traffic,
             metrics,
             shows_secrets,
             placement,
@@ -228,6 +247,10 @@ impl ServiceSpec {
         put("tag", json!(tag));
         if !description.is_empty() {
             put("description", json!(description));
+        }
+        let mut container_fields = container::write(container);
+        if let Some(image) = container_fields.shift_remove("image") {
+            put("image", image);
         }
         for (name, value) in crate::release::write(command.as_ref(), release) {
             put(&name, value);
@@ -258,6 +281,8 @@ impl ServiceSpec {
         fields.extend(volumes::write(volumes));
         fields.extend(ports::write(ports, metrics.as_ref()));
         fields.extend(sockets::write(sockets));
+        fields.extend(traffic::write(traffic));
+        fields.extend(container_fields);
         if *shows_secrets {
             fields.insert("showSecrets".to_owned(), json!(true));
         }
@@ -287,7 +312,7 @@ impl ServiceSpec {
         if *singleton {
             put("singleton", json!(true));
         }
-        fields.extend(execution::write(confinement, supervision));
+        fields.extend(execution::write(confinement, supervision, container.overrides_stop_signal));
         fields.extend(health::write(health.as_ref(), updates));
         match mode {
             RunMode::Service => {}

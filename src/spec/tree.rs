@@ -8,8 +8,10 @@ use std::cell::Cell;
 use std::fmt;
 
 use serde::de::{
-    self, Deserialize, DeserializeSeed, Deserializer, EnumAccess, IgnoredAny, MapAccess, SeqAccess, Visitor,
+    self, Deserialize, DeserializeSeed, Deserializer, EnumAccess, IgnoredAny, MapAccess, SeqAccess, VariantAccess,
+    Visitor,
 };
+use serde_json::{Map, Value};
 
 use crate::{json, syntax};
 
@@ -32,6 +34,9 @@ const YAML_COST_MAX: usize = 1 << 29;
 
 /// Maximum number of unquoted scalars that start with a colon, such as `:8080`. Each one costs another parse.
 const COLONS_MAX: usize = 64;
+
+/// The tags of a Compose file. A tagged value becomes a map with the tag as its only key.
+pub(crate) const COMPOSE_TAGS: [&str; 2] = ["!reset", "!override"];
 
 /// One node of the tree.
 #[derive(Clone, PartialEq, Debug)]
@@ -83,18 +88,26 @@ impl Node {
             return Err(TreeError::TooLong(text.len()));
         }
         let text = text.strip_prefix('\u{feff}').unwrap_or(text);
-        let Some(strict) = json::strict(text) else { return Self::read_yaml(text) };
+        let Some(strict) = json::strict(text) else { return Self::read_yaml(text, false) };
         match Self::read_json(&strict.text) {
             Ok(mut tree) => {
                 tree.note_numbers(&mut strict.numbers.into_iter());
                 Ok(tree)
             }
             Err(error) if strict.has_comments => Err(error),
-            Err(error) => Self::read_yaml(text).map_err(|_| error),
+            Err(error) => Self::read_yaml(text, false).map_err(|_| error),
         }
     }
 
-    fn read_yaml(text: &str) -> Result<Self, TreeError> {
+    /// Parses a Compose file, in which [`COMPOSE_TAGS`] are allowed, and `010` and `1_000` are numbers.
+    pub(crate) fn read_compose(text: &str) -> Result<Self, TreeError> {
+        if text.len() > WRITTEN_LEN_MAX {
+            return Err(TreeError::TooLong(text.len()));
+        }
+        Self::read_yaml(text, true)
+    }
+
+    fn read_yaml(text: &str, is_compose: bool) -> Result<Self, TreeError> {
         let cost = yaml_cost(text);
         if cost > YAML_COST_MAX {
             return Err(TreeError::TooManyBrackets(text.len()));
@@ -102,7 +115,7 @@ impl Node {
         let mut text = Cow::Borrowed(text);
         let mut spent = cost;
         for _ in 0..COLONS_MAX {
-            let error = match Self::read_document(&text) {
+            let error = match Self::read_document(&text, is_compose) {
                 Err(Unread::Syntax(error)) => error,
                 Err(Unread::Tree(error)) => return Err(error),
                 Ok(tree) => return Ok(tree),
@@ -117,11 +130,11 @@ impl Node {
     }
 
     /// Parses the only non-empty document. A `---` may precede or follow it.
-    fn read_document(text: &str) -> Result<Self, Unread> {
+    fn read_document(text: &str, is_compose: bool) -> Result<Self, Unread> {
         let left = Cell::new(TREE_SIZE_MAX);
         let mut found: Option<(usize, Node)> = None;
         for (position, document) in serde_norway::Deserializer::from_str(text).enumerate() {
-            found = match (found, Seed { left: &left }.deserialize(document)) {
+            found = match (found, Seed { left: &left, compose: is_compose.then_some(text) }.deserialize(document)) {
                 (found, Ok(Node::Null)) => found,
                 (None, Ok(tree)) => Some((position, tree)),
                 (Some(_), Ok(_)) => return Err(TreeError::SeveralDocuments.into()),
@@ -131,7 +144,7 @@ impl Node {
             };
         }
         let Some((position, mut tree)) = found else { return Err(TreeError::Empty.into()) };
-        if let Some(again) = serde_norway::Deserializer::from_str(text).nth(position) {
+        if let Some(again) = serde_norway::Deserializer::from_str(text).nth(position).filter(|_| !is_compose) {
             AsWrittenSeed(&mut tree).deserialize(again).map_err(Unread::Syntax)?;
         }
         Ok(tree)
@@ -167,7 +180,7 @@ impl Node {
     /// Parses only JSON: the stored form, and the few texts that are JSON but not YAML (escaped surrogate pairs).
     pub(crate) fn read_json(text: &str) -> Result<Self, TreeError> {
         let mut reader = serde_json::Deserializer::from_str(text);
-        let tree = Seed { left: &Cell::new(TREE_SIZE_MAX) }.deserialize(&mut reader);
+        let tree = Seed { left: &Cell::new(TREE_SIZE_MAX), compose: None }.deserialize(&mut reader);
         tree.and_then(|tree| reader.end().map(|()| tree)).map_err(|e| TreeError::Syntax(e.to_string()))
     }
 
@@ -178,6 +191,10 @@ impl Node {
             Node::Flag(_, written) | Node::Whole(_, written) | Node::Fraction(_, written) => written.as_deref(),
             Node::Null | Node::List(_) | Node::Map(_) => None,
         }
+    }
+
+    pub(crate) fn fields(&self) -> Option<&Fields> {
+        if let Node::Map(fields) = self { Some(fields) } else { None }
     }
 
     /// Describes the node for a "found …" message.
@@ -217,6 +234,28 @@ pub(crate) fn field<'a>(fields: &'a [(String, Node)], name: &str) -> Option<&'a 
     fields.iter().find(|(key, _)| key == name).map(|(_, node)| node).filter(|node| **node != Node::Null)
 }
 
+pub(crate) fn text<'a>(fields: &'a [(String, Node)], name: &str) -> Option<&'a str> {
+    field(fields, name).and_then(Node::text)
+}
+
+pub(crate) fn whole(fields: &[(String, Node)], name: &str) -> Option<u64> {
+    if let Node::Whole(number, _) = field(fields, name)? { u64::try_from(*number).ok() } else { None }
+}
+
+pub(crate) fn flag(fields: &[(String, Node)], name: &str) -> Option<bool> {
+    if let Node::Flag(flag, _) = field(fields, name)? { Some(*flag) } else { None }
+}
+
+/// The entries of the field `name`; none if it is not a list.
+pub(crate) fn list<'a>(fields: &'a [(String, Node)], name: &str) -> &'a [Node] {
+    if let Some(Node::List(list)) = field(fields, name) { list } else { &[] }
+}
+
+/// A map of the fields that have a value, for the stored form.
+pub(crate) fn present<const N: usize>(fields: [(&str, Option<Value>); N]) -> Map<String, Value> {
+    fields.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?))).collect()
+}
+
 /// Escapes and truncates `text` for quoting in a message.
 pub(crate) fn shortened(text: &str) -> String {
     /// Long enough to recognise a value by, short enough for a line of a terminal.
@@ -245,6 +284,8 @@ impl From<TreeError> for Unread {
 #[derive(Clone, Copy)]
 struct Seed<'a> {
     left: &'a Cell<usize>,
+    /// The source text, if it is a Compose file.
+    compose: Option<&'a str>,
 }
 
 impl Seed<'_> {
@@ -315,6 +356,17 @@ impl<'de> Visitor<'de> for Seed<'_> {
         Ok(Node::Text(text.to_owned()))
     }
 
+    fn visit_borrowed_str<E: de::Error>(self, text: &'de str) -> Result<Node, E> {
+        // The parser does not report quotes, but it lends a part of the source.
+        let before =
+            self.compose.and_then(|source| source.get(..text.as_ptr().addr().checked_sub(source.as_ptr().addr())?));
+        let is_plain = before.is_some_and(|before| !before.ends_with(['"', '\'']) && !before.ends_with("!!str "));
+        match integer_in_compose(text).filter(|_| is_plain) {
+            Some(number) => self.scalar(Node::Whole(number, Some(text.to_owned()))),
+            None => self.visit_str(text),
+        }
+    }
+
     fn visit_seq<A: SeqAccess<'de>>(self, mut access: A) -> Result<Node, A::Error> {
         self.spend(1)?;
         let mut list = Vec::new();
@@ -337,12 +389,22 @@ impl<'de> Visitor<'de> for Seed<'_> {
     }
 
     fn visit_enum<A: EnumAccess<'de>>(self, access: A) -> Result<Node, A::Error> {
-        let (tag, _) = access.variant::<String>()?;
+        let (tag, value) = access.variant::<String>()?;
+        if self.compose.is_some() && COMPOSE_TAGS.iter().any(|known| known[1..] == tag) {
+            return Ok(Node::Map(vec![(format!("!{tag}"), value.newtype_variant_seed(self)?)]));
+        }
         Err(de::Error::custom(format!(
             "found the YAML tag `!{}`; a value that starts with `!` must be quoted",
             shortened(&tag)
         )))
     }
+}
+
+/// The integers of YAML 1.1 that Compose still reads: with underscores, or in octal with a leading zero.
+fn integer_in_compose(text: &str) -> Option<i128> {
+    let digits = Some(text).filter(|text| !text.starts_with('_'))?.replace('_', "");
+    let is_octal = digits.trim_start_matches(['-', '+']).starts_with('0');
+    i128::from_str_radix(&digits, 8).ok().filter(|_| is_octal).or_else(|| digits.parse().ok())
 }
 
 /// The second pass: parses the text again along the finished tree, and records the source text of each number and

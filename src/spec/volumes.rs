@@ -32,8 +32,9 @@ impl ServiceSpec {
     }
 }
 
-/// Reads the volumes. Values that were already reported as invalid count as omitted.
-pub(crate) fn volumes(list: &[Node], mounts: &[Mount], mistakes: &mut Vec<Mistake>) -> Vec<Volume> {
+/// Reads the volumes. Values that were already reported as invalid count as omitted. Paths can nest in an image,
+/// where each of them is a mount point.
+pub(crate) fn volumes(list: &[Node], mounts: &[Mount], can_nest: bool, mistakes: &mut Vec<Mistake>) -> Vec<Volume> {
     let mut volumes: Vec<Volume> = Vec::new();
     for (position, node) in list.iter().enumerate() {
         let Node::Map(given) = node else { continue };
@@ -50,7 +51,7 @@ pub(crate) fn volumes(list: &[Node], mounts: &[Mount], mistakes: &mut Vec<Mistak
             continue;
         }
         let other = volumes.iter().map(|volume| &volume.path).chain(mounts.iter().map(|mount| &mount.path));
-        if let Some(other) = other.into_iter().find(|other| overlap(&path, other)) {
+        if let Some(other) = other.into_iter().find(|other| **other == path || !can_nest && overlap(&path, other)) {
             let message = match *other == path {
                 true => format!("`{}` is listed more than once", shortened(&path)),
                 false => format!("`{}` and `{}` overlap", shortened(&path), shortened(other)),

@@ -6,11 +6,13 @@ use narun_core::confinement::Capabilities;
 use narun_core::ids::{
     self, FileName, GivenNameError, NodeName, RESERVED_NODE_NAMES, SecretName, ServiceName, VolumeName,
 };
+use narun_core::oci::Reference;
 use narun_core::terminal::Size;
 
 use crate::execution::SIGNALS;
 use crate::fields::{STRING_LEN_MAX, TAG_LEN_MAX, TextRule};
 use crate::schedule::{EXPRESSION_LEN_MAX, Zone};
+use crate::traffic::{self, address};
 use crate::tree::shortened;
 use crate::{http_check, mounts, ports, sockets};
 
@@ -95,10 +97,38 @@ pub(crate) const ON_CHANGE: TextRule =
     rule(LABEL_LEN_MAX, Some("^(ignore|restart|reload|signal:(SIG)?[A-Z0-9]+)?$"), |text| {
         mounts::OnChange::parse(text).map(drop)
     });
+/// The host of a route.
+pub(crate) const ROUTE_HOST: TextRule = rule(PATH_LEN_MAX, None, |text| address::host(text).map(drop));
+/// The path prefix of a route.
+pub(crate) const ROUTE_PATH: TextRule = rule(PATH_LEN_MAX, Some("^(/.*)?$"), |text| address::path(text).map(drop));
+/// An HTTP method.
+pub(crate) const METHOD: TextRule = rule(LABEL_LEN_MAX, Some("^[A-Za-z-]+$"), |text| address::method(text).map(drop));
+/// The name or the number of a port.
+pub(crate) const PORT_OR_NUMBER: TextRule = rule(LABEL_LEN_MAX, None, |text| traffic::port(text).map(drop));
+/// The target of a redirect. Empty means omitted.
+pub(crate) const REDIRECT: TextRule = rule(PATH_LEN_MAX, None, |text| optional(text, address::redirect));
+/// An entry of `connect`.
+pub(crate) const CONNECT: TextRule = rule(PATH_LEN_MAX, None, |text| traffic::connect(text).map(drop));
+/// An OCI reference. Empty means omitted.
+pub(crate) const IMAGE: TextRule = rule(PATH_LEN_MAX, None, |text| optional(text, str::parse::<Reference>));
+/// A DNS name.
+pub(crate) const NAME: TextRule = rule(LABEL_LEN_MAX, Some("^[A-Za-z0-9._-]+$"), address::check_name);
+/// The name of a host, within the limit of sethostname(2). Empty means omitted.
+pub(crate) const HOSTNAME: TextRule = rule(64, Some("^[A-Za-z0-9._-]*$"), |text| optional(text, address::check_name));
+/// The address on which a port is published. Empty means omitted.
+pub(crate) const PUBLISHED: TextRule = rule(LABEL_LEN_MAX, None, |text| optional(text, ports::address));
+/// An absolute path that must be given.
+pub(crate) const ON_HOST: TextRule = rule(PATH_LEN_MAX, Some("^/"), |text| not_empty(text).and(absolute(text)));
+/// A mount point in an image.
+pub(crate) const IN_IMAGE: TextRule = rule(PATH_LEN_MAX, Some("^/.+$"), |text| absolute(text).and(target(text)));
 /// A time zone.
 pub(crate) const TIMEZONE: TextRule = rule(LABEL_LEN_MAX, None, timezone);
 /// A cron expression. Empty means omitted.
 pub(crate) const SCHEDULE: TextRule = rule(EXPRESSION_LEN_MAX, None, schedule);
+
+fn optional<T, E: ToString>(text: &str, parse: impl Fn(&str) -> Result<T, E>) -> Result<(), String> {
+    if text.is_empty() { Ok(()) } else { parse(text).map(drop).map_err(|error| error.to_string()) }
+}
 
 fn not_empty(text: &str) -> Result<(), String> {
     if text.trim().is_empty() { Err("must not be empty".to_owned()) } else { Ok(()) }

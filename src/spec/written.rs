@@ -16,7 +16,7 @@ use crate::schedule::{self, ScheduleError, Zone};
 use crate::tree::{self, Fields, Node};
 use crate::{
     Constraints, CronScope, CronSpec, EnvFiles, EnvVar, FileKind, NamedPlace, Place, Placement, RunMode, ServiceSpec,
-    check, cron, execution, health, job, mounts, ports, sockets, syntax, variables, volumes,
+    check, container, cron, execution, health, job, mounts, ports, sockets, syntax, traffic, variables, volumes,
 };
 
 impl ServiceSpec {
@@ -82,6 +82,7 @@ impl ServiceSpec {
         match Self::from_tree(&tree) {
             Ok(spec) => {
                 mistakes.extend(ports::unknown(&spec));
+                mistakes.extend(traffic::unknown(&spec));
                 let commands =
                     [("preDeploy", &spec.pre_deploy), ("preStart", &spec.pre_start), ("reload", &spec.reload)];
                 mistakes.extend(commands.into_iter().filter_map(|(name, words)| one_word(name, words)));
@@ -104,7 +105,10 @@ impl ServiceSpec {
         let spec = rules.build();
         rules.between_fields();
         Mistakes::check(rules.mistakes)?;
-        Ok(spec.expect("a specification without mistakes can be built"))
+        let spec = spec.expect("a specification without mistakes can be built");
+        // These rules compare groups of fields, and would repeat the error of an invalid field.
+        Mistakes::check([container::between_fields(&spec), traffic::between_fields(&spec)].concat())?;
+        Ok(spec)
     }
 }
 
@@ -158,22 +162,27 @@ impl<'a> Rules<'a> {
         let ports = ports::ports(self.list("ports"), &mut self.mistakes);
         let health = health::health(self.top, !ports.is_empty(), &mut self.mistakes);
         let (command, release) = crate::release::read(self.top, &mut self.mistakes);
+        let container = container::read(self.top, &mut self.mistakes);
+        let traffic = traffic::read(self.top, &mut self.mistakes);
+        let has_image = self.asked("image").is_some();
         Some(ServiceSpec {
             name: ServiceName::new(text(self.top, "name")?).ok()?,
             tag: text(self.top, "tag")?.to_owned(),
             description: text(self.top, "description").unwrap_or_default().to_owned(),
             command,
             release,
+            container,
             directory: text(self.top, "workingDirectory").filter(|path| !path.is_empty()).map(str::to_owned),
             args,
             pre_deploy,
             pre_start,
             env,
-            volumes: volumes::volumes(self.list("volumes"), &mounts, &mut self.mistakes),
+            volumes: volumes::volumes(self.list("volumes"), &mounts, has_image, &mut self.mistakes),
             mounts,
             on_change: mounts::on_change(self.top, !reload.is_empty(), &mut self.mistakes),
             reload,
             sockets: sockets::sockets(self.list("sockets"), &mut self.mistakes),
+            traffic,
             shows_secrets: self.asked("showSecrets").is_some(),
             placement: placement?,
             constraints,
@@ -443,6 +452,14 @@ impl<'a> Rules<'a> {
                 self.wrong(name, "applies only to services; a cron run or job fails if it exits with a non-zero code");
             }
         }
+        for name in ["routes", "drainSeconds", "holdSeconds", "aliases"] {
+            if self.asked(name).is_some() && self.runs_once() {
+                self.wrong(name, "applies only to services; a cron run or job receives no traffic");
+            }
+        }
+        if self.asked("connect").is_some() && self.kind() == Some(Kind::Job) {
+            self.wrong("connect", "applies only to services and schedules");
+        }
         if self.asked("order").is_some() {
             self.start_first();
         }
@@ -470,6 +487,11 @@ impl<'a> Rules<'a> {
             wrong("`start-first` briefly runs two instances, which would share their `volumes`");
         }
         let Some(Node::List(ports)) = tree::field(self.top, "ports") else { return };
+        // In networks of their own, both instances can listen. The published port moves to the new one.
+        let has = |name| text(self.top, name).is_some_and(|word| !word.is_empty());
+        if has("image") && !has("networkNamespacePath") && text(self.top, "network") != Some("host") {
+            return;
+        }
         if ports.iter().any(|port| in_map(port, "port").and_then(as_whole).is_some_and(|port| port != 0)) {
             wrong(
                 "`start-first` briefly runs two instances, which cannot both bind a fixed port in `ports`; omit \

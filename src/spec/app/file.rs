@@ -5,7 +5,9 @@
 use narun_core::ids::{SecretName, ServiceName};
 use narun_core::secret_value::SecretValue;
 
-use super::{App, Dependencies, NO_TAG, PARTS_MAX, Part, check_order, needed_by, secret_name, service_name};
+use super::{
+    App, Dependencies, ImageBuild, NO_TAG, PARTS_MAX, Part, between, check_order, needed_by, secret_name, service_name,
+};
 use crate::check::{self, joined};
 use crate::fields::{Absent, Field, Shape, field};
 use crate::inherit::Given;
@@ -26,7 +28,7 @@ const DEFAULTS: [&str; 6] = ["user", "group", "umask", "mode", "landlock", "cons
 const FOLDER_DEFAULTS: [&str; 2] = ["build", "writable"];
 
 /// The fields of a part that a specification does not have.
-const PART_FIELDS: [&str; 3] = ["dependsOn", "source", "files"];
+const PART_FIELDS: [&str; 5] = ["dependsOn", "source", "files", "buildImage", "alwaysPull"];
 
 /// A field that this module validates, or the specifications that get it.
 const fn own(name: &'static str, absent: Absent) -> Field {
@@ -99,6 +101,8 @@ impl Reader<'_, '_> {
         let secrets = secrets_file.as_ref().map(|path| self.secrets(&name, path, &mut env)).unwrap_or_default();
         let mut parts = self.parts(&name)?;
         parts.iter_mut().for_each(|part| share(&env, &mut part.spec));
+        between::connect(&mut parts, &mut self.mistakes);
+        between::check(&parts, &mut self.mistakes);
         let pre_deploy = if command.is_empty() { None } else { self.give_pre_deploy(&mut parts, command) };
         Some(App { name, secrets_file, parts, pre_deploy, secrets })
     }
@@ -184,13 +188,25 @@ impl Reader<'_, '_> {
             let other = ServiceName::new(&other);
             depends_on.extend(other.inspect_err(|error| self.wrong(joined(path, "dependsOn"), error.to_string())));
         }
+        let is_set = |name: &str| tree::field(given, name).is_some();
+        let runs_only_image = is_set("image") && !is_set("build") && !is_set("writable");
         let source = match self.texts(given, path, "source") {
+            paths if paths.is_empty() && runs_only_image => Vec::new(),
             paths if paths.is_empty() => vec![OWN_FOLDER.to_owned()],
             paths if paths == [NO_SOURCE] => Vec::new(),
             paths if paths == ["./"] => vec![OWN_FOLDER.to_owned()],
             paths => paths,
         };
         let files = self.texts(given, path, "files");
+        let at = joined(path, "buildImage");
+        let image_build = tree::field(given, "buildImage").and_then(|it| ImageBuild::read(it, &at, &mut self.mistakes));
+        let always_pulls = tree::flag(given, "alwaysPull");
+        if is_set("alwaysPull") && always_pulls.is_none() {
+            self.wrong(joined(path, "alwaysPull"), "expected `true` or `false`");
+        }
+        for field in ["buildImage", "alwaysPull"].into_iter().filter(|field| is_set(field) && !is_set("image")) {
+            self.wrong(joined(path, field), "requires `image`");
+        }
         let mut fields = Fields::new();
         for (at, (name, node)) in given.iter().enumerate() {
             let mut wrong = |message: &str| self.wrong(joined(path, name), message);
@@ -223,7 +239,16 @@ impl Reader<'_, '_> {
             );
         }
         let given = Given { place: has("nodes"), replicas: has("nodes") || has("replicas"), mode: true, by_file: true };
-        Some(Part { name, spec, depends_on, source, files, given })
+        Some(Part {
+            name,
+            spec,
+            depends_on,
+            source,
+            image_build,
+            always_pulls: always_pulls == Some(true),
+            files,
+            given,
+        })
     }
 
     /// The value of a field that is one string or a list of strings.

@@ -1,9 +1,12 @@
 //! Apps: the services and schedules of one product, in one file. Pure.
 //!
-//! `file` reads `narun.yaml`, and `procfile` converts a Procfile to that form. `order` has the rules for `dependsOn`,
-//! which the node repeats because clients are not trusted.
+//! `file` reads `narun.yaml`, and `procfile` and `compose` convert other files to that form. `order` has the rules for
+//! `dependsOn`, which the node repeats because clients are not trusted. `between` has the other rules between parts.
 
+mod between;
+pub mod compose;
 mod file;
+mod image_build;
 mod order;
 mod procfile;
 #[cfg(test)]
@@ -15,6 +18,7 @@ use narun_core::secret_value::SecretValue;
 use crate::inherit::Given;
 use crate::{ServiceSpec, TAG_LEN_MAX, words};
 
+pub use image_build::ImageBuild;
 pub use order::{Dependencies, check_order, needed_by};
 pub use procfile::{from_procfile, name_of_folder};
 
@@ -47,8 +51,12 @@ pub struct Part {
     pub spec: ServiceSpec,
     /// Keys in `services`.
     pub depends_on: Vec<ServiceName>,
-    /// One folder, or one binary for each platform. Empty for a host program.
+    /// One folder, or one binary for each platform. Empty for a host program, or an image alone.
     pub source: Vec<String>,
+    /// How the client builds the image that the specification names.
+    pub image_build: Option<ImageBuild>,
+    /// Whether each deploy looks up the tag of the image again.
+    pub always_pulls: bool,
     /// Local files to mount, as `PATH` or `PATH:TARGET`.
     pub files: Vec<String>,
     pub given: Given,

@@ -203,7 +203,7 @@ fn spec() -> impl Strategy<Value = ServiceSpec> {
                 mode == RunMode::Service && placement == Placement::Cluster { replicas: 1 } && args.is_empty();
             let name_of = |text| VolumeName::new(text).unwrap();
             let volume = Volume { name: name_of("data"), path: "/.kept/data".into(), size_mb: args.len() as u64 };
-            let port = |name: &str, port| Port { name: name.into(), port };
+            let port = |name: &str, port| Port::new(name, port);
             let ports = vec![port("http", None), port("a-1", Some(80))];
             let mut spec = ServiceSpec {
                 volumes: if on_change == OnChange::Restart { vec![volume] } else { Vec::new() },
@@ -213,6 +213,8 @@ fn spec() -> impl Strategy<Value = ServiceSpec> {
                 directory: command.as_ref().map(|_| "/srv/app".to_owned()),
                 command,
                 release: Default::default(),
+                container: Default::default(),
+                traffic: Default::default(),
                 pre_deploy: Vec::new(),
                 pre_start: args.iter().filter(|arg| !arg.is_empty()).cloned().collect(),
                 args,

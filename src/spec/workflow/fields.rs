@@ -85,7 +85,12 @@ const OF_STEPS: &[Field] = &[
         Empty,
         "a program with its arguments, as a list; a string is a script, like `run`",
     ),
-    field("image", Text(&words::TEXT), Empty, "a stored program: a service's binary, or one from `narun list-images`"),
+    field(
+        "image",
+        Text(&words::TEXT),
+        Empty,
+        "a stored program from `narun list-images`, or `docker://NAME`: a container image to run in",
+    ),
     field(
         "deploy",
         Own(DEPLOY_SCHEMA),

@@ -328,7 +328,11 @@ impl Reader {
         if draft.step.link.is_fail_fast && matrix.is_empty() {
             self.wrong(joined(&path, "fail-fast"), "applies only to a step with a `matrix`");
         }
-        let image = text(&step, "image").to_owned();
+        // A container image is where the step runs, and a stored program is what it runs.
+        let (container, image) = match text(&step, "image").to_owned() {
+            image if image.trim().starts_with(narun_core::oci::PREFIX) => (Some(image), String::new()),
+            image => (None, image),
+        };
         let (run, command) = match tree::field(&step, "command") {
             Some(Node::List(_)) => (String::new(), texts(tree::field(&step, "command"))),
             Some(_) if !image.is_empty() => {
@@ -355,9 +359,15 @@ impl Reader {
                 self.wrong(&path, "combines `deploy` with another action: use a separate step for each");
                 return None;
             }
+            _ if container.is_some() && (deploys || asked[2] || asked == [false; 3]) => {
+                self.wrong(&path, "has a container image, which needs `run` or `command`: its entrypoint is not used");
+                return None;
+            }
             _ if deploys => {}
             _ if !image.is_empty() && (asked[0] || asked[2]) => {
-                self.wrong(&path, "combines `image` with `run` or `approve`: use a separate step for each");
+                let message = "combines `image` with `run` or `approve`: use a separate step for each, or `docker://NAME` \
+                               for a container image";
+                self.wrong(&path, message);
                 return None;
             }
             _ if !image.is_empty() => {}
@@ -471,6 +481,8 @@ impl Reader {
             ("stopGraceSeconds", whole(grace + (last_scripts * LAST_SCRIPT_SECONDS).max(1))),
         ];
         spec.extend(given.map(|(name, node)| (name.to_owned(), node)));
+        spec.retain(|(name, _)| name != "image");
+        spec.extend(container.map(|image| ("image".to_owned(), Node::Text(image))));
         match ServiceSpec::from_written(Node::Map(spec)) {
             Ok(spec) => draft.step.work = Work::Job { spec: Box::new(spec), recipe: Box::new(recipe) },
             Err(found) => found.iter().for_each(|one| self.wrong(joined(&path, &one.path), one.message.clone())),

@@ -1,0 +1,249 @@
+//! Converts the services of a project to the parts of an app. Pure.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde_json::{Map, Value, json};
+
+use narun_core::ids::SecretName;
+use narun_core::secret_value::SecretValue;
+
+use super::document::scalar;
+use super::keys::Keys;
+use super::{EXTENSION, Entry, Project, network, process, secrets, storage, valid_name};
+use crate::dotenv::looks_secret;
+use crate::tree::shortened;
+
+/// A service while it is converted.
+pub(super) struct Service<'a> {
+    /// The key in the Compose file.
+    pub(super) name: String,
+    /// The keys that are not converted yet.
+    pub(super) keys: Keys<'a>,
+    /// The fields of the part.
+    pub(super) part: Map<String, Value>,
+    pub(super) replicas: u64,
+    /// Whether the file explicitly says `restart: no`.
+    pub(super) forbids_restart: bool,
+    /// The names that other services can use besides the key.
+    pub(super) aliases: BTreeSet<String>,
+    pub(super) networks: BTreeSet<String>,
+}
+
+impl Service<'_> {
+    /// Sets a field, if there is a value.
+    pub(super) fn set(&mut self, field: &str, value: Option<impl Into<Value>>) {
+        self.part.extend(value.map(|value| (field.to_owned(), value.into())));
+    }
+
+    /// Appends an entry to a list, unless the list has it.
+    pub(super) fn push(&mut self, field: &str, entry: Value) {
+        if let Value::Array(list) = self.part.entry(field).or_insert(json!([]))
+            && !list.contains(&entry)
+        {
+            list.push(entry);
+        }
+    }
+}
+
+/// Converts the enabled services. Also returns the values of their secrets.
+pub(super) fn convert_all(
+    all: Map<String, Value>,
+    enabled: &BTreeSet<String>,
+    project: &Project<'_>,
+) -> (Map<String, Value>, Vec<(SecretName, SecretValue)>) {
+    let known: BTreeSet<String> = all.keys().cloned().collect();
+    let (mut storage, mut secrets) = (storage::Storage::default(), secrets::Secrets::default());
+    let mut services = Vec::new();
+    for (name, value) in all.into_iter().filter(|(name, _)| enabled.contains(name)) {
+        let keys = Keys::new(&format!("services.{}", shortened(&name)), Some(value), project.report);
+        let (aliases, networks) = Default::default();
+        let mut service =
+            Service { name, keys, part: Map::new(), replicas: 1, forbids_restart: false, aliases, networks };
+        image(&mut service, project);
+        process::convert(&mut service);
+        if service.replicas == 0 {
+            service.keys.note("", "left out, because it has 0 replicas");
+            continue;
+        }
+        environment(&mut service, project);
+        network::convert(&mut service, project);
+        storage.convert(&mut service, project);
+        secrets.convert(&mut service, project);
+        services.push(service);
+    }
+    storage.check(secrets.files(), project.report);
+    dependencies(&mut services, &known, enabled);
+    network::connect(&mut services, project.report);
+    let mut parts = Map::new();
+    for mut service in services {
+        extend(&mut service);
+        if service.forbids_restart && service.part["restart"] == "on-failure" {
+            service
+                .keys
+                .note("restart", "becomes `on-failure`; `restart: never` in `x-narun` runs a command only once");
+        }
+        let Service { name, mut keys, part, .. } = service;
+        keys.take("profiles");
+        keys.ignore(&["labels", "label_file", "annotations"], "narun reads no labels; `x-narun` can declare routes");
+        keys.ignore(&["logging", "attach"], "`narun logs` shows the output");
+        keys.ignore(&["stdin_open", "tty"], "a service has no terminal and no input");
+        keys.ignore(&["develop"], "narun does not watch files");
+        keys.reject("privileged", "not supported; add single capabilities with `cap_add`");
+        keys.reject("volumes_from", "not supported; services cannot share a volume");
+        if parts.insert(valid_name(&name), Value::Object(part)).is_some() {
+            keys.refuse("", format!("another service also becomes `{}`; rename one of them", valid_name(&name)));
+        }
+        keys.finish();
+    }
+    (parts, secrets.into_values())
+}
+
+fn image(service: &mut Service<'_>, project: &Project<'_>) {
+    let (image, build) = (service.keys.text("image"), service.keys.take("build"));
+    if image.is_none() && build.is_none() {
+        service.keys.refuse("", "has neither `image` nor `build`");
+    }
+    // This registry keeps a built image from being mistaken for one on Docker Hub.
+    let own = format!("localhost/{}-{}", project.name, valid_name(&service.name));
+    service.set("image", image.or(Some(own.replace(['_', '.'], "-"))));
+    let expected = "a Linux platform, such as `linux/amd64`";
+    let platform =
+        service.keys.parsed("platform", expected, |text| text.starts_with("linux/").then(|| text.to_owned()));
+    service.set("constraints", platform.as_ref().map(|platform| json!({ "platform": platform })));
+    match service.keys.text("pull_policy").as_deref() {
+        None | Some("missing" | "if_not_present" | "build") => {}
+        Some("always") => service.set("alwaysPull", build.is_none().then_some(true)),
+        Some(_) => service.keys.note("pull_policy", "ignored; narun pulls a missing image, and all with `--pull`"),
+    }
+    if build.is_none() {
+        return;
+    }
+    let mut keys = Keys::new(&service.keys.path("build"), build, project.report);
+    let context = keys.text("context").unwrap_or_else(|| ".".to_owned());
+    if context.contains("://") || context.starts_with("git@") {
+        keys.refuse("context", "a remote context is not supported; clone the repository, and name its folder");
+    }
+    let args = keys.map("args");
+    let args = variables(args, project).into_iter().filter_map(|(name, value)| Some((name, value?)));
+    let args: Value = args.collect();
+    let build = crate::tree::present([
+        ("context", Some(json!(storage::within("", &context)))),
+        ("dockerfile", keys.text("dockerfile").map(Value::String)),
+        ("target", keys.text("target").map(Value::String)),
+        ("args", Some(args).filter(|args| *args != json!({}))),
+        ("platform", platform.map(Value::String)),
+        ("alwaysPull", keys.flag("pull").filter(|pulls| *pulls).map(Value::Bool)),
+        ("noCache", keys.flag("no_cache").filter(|skips| *skips).map(Value::Bool)),
+    ]);
+    keys.ignore(&["cache_from", "cache_to"], "the builder uses its local cache");
+    keys.ignore(&["labels", "tags"], "the image is only loaded into the cluster");
+    keys.finish();
+    service.set("buildImage", Some(build));
+}
+
+/// The entries of a map of variables. One without a value takes the project's variable, if that is set.
+fn variables(keys: Keys<'_>, project: &Project<'_>) -> BTreeMap<String, Option<String>> {
+    let path = keys.path("");
+    let resolve = |(name, value): (String, Value)| {
+        if value.is_array() || value.is_object() {
+            project.report.refuse(&format!("{path}.{}", shortened(&name)), "expected a single value; put it in quotes");
+        }
+        let value = scalar(&value).or_else(|| project.variables.get(&name));
+        (name, value)
+    };
+    keys.into_entries().into_iter().map(resolve).collect()
+}
+
+fn environment(service: &mut Service<'_>, project: &Project<'_>) {
+    let given = variables(service.keys.map("environment"), project);
+    let own: BTreeMap<String, String> =
+        given.iter().filter_map(|(name, value)| Some((name.clone(), value.clone()?))).collect();
+    let mut all = BTreeMap::new();
+    for mut file in service.keys.maps("env_file") {
+        let is_required = file.flag("required") != Some(false);
+        let path = file.text("path").unwrap_or_default();
+        if (is_required || project.host.entry(&path) != Entry::Missing)
+            && let Err(mistakes) = project.variables.read_file(&path, &own, &mut all, project.report)
+        {
+            mistakes.iter().for_each(|mistake| file.refuse("", mistake.message.clone()));
+        }
+        file.finish();
+    }
+    // A variable without a value also hides that of a file.
+    all.retain(|name, _| !given.contains_key(name));
+    all.extend(own);
+    service.set("env", (!all.is_empty()).then(|| all.into_iter().collect::<Value>()));
+}
+
+/// Converts `depends_on`, and the dependencies and names that `links` implies.
+fn dependencies(services: &mut [Service<'_>], known: &BTreeSet<String>, enabled: &BTreeSet<String>) {
+    const CONDITIONS: [&str; 3] = ["service_started", "service_healthy", "service_completed_successfully"];
+    for at in 0..services.len() {
+        let mut needed = Vec::new();
+        for (name, mut keys) in services[at].keys.named("depends_on") {
+            let expected = "`service_started`, `service_healthy` or `service_completed_successfully`";
+            let condition = keys.parsed("condition", expected, |text| CONDITIONS.into_iter().find(|it| *it == text));
+            let is_required = keys.flag("required") != Some(false);
+            keys.ignore(&["restart"], "a service keeps running when its dependency is updated");
+            keys.finish();
+            needed.push(("depends_on", name, None, condition == Some(CONDITIONS[2]), is_required));
+        }
+        for link in services[at].keys.texts("links") {
+            let (name, alias) = link.split_once(':').map_or((&link[..], None), |(name, alias)| (name, Some(alias)));
+            needed.push(("links", name.to_owned(), alias.map(str::to_owned), false, true));
+        }
+        for (key, name, alias, must_finish, is_required) in needed {
+            let Some(other) = services.iter_mut().find(|other| other.name == name) else {
+                let shown = shortened(&name);
+                if !known.contains(&name) {
+                    services[at].keys.refuse(key, format!("found no service `{shown}`"));
+                } else if is_required && !enabled.contains(&name) {
+                    services[at].keys.refuse(key, format!("`{shown}` has no active profile; add `--profile`"));
+                }
+                continue;
+            };
+            other.aliases.extend(alias);
+            // The services that depend on a part with this policy wait until it has succeeded.
+            other.set("restart", must_finish.then_some("never"));
+            services[at].push("dependsOn", json!(valid_name(&name)));
+        }
+    }
+}
+
+/// Applies `x-narun`. Its lists add to the converted ones, its variables override them, and any other field replaces.
+fn extend(service: &mut Service<'_>) {
+    const ADDED: [&str; 7] = ["mounts", "volumes", "hostMounts", "files", "ports", "aliases", "dependsOn"];
+    let exposed = service.keys.texts("expose");
+    let own = service.keys.map(EXTENSION).into_entries();
+    if own.contains_key("nodes") {
+        service.part.shift_remove("replicas");
+    } else if own.contains_key("replicas") {
+        service.part.shift_remove("nodes");
+    }
+    for (field, value) in own {
+        match (service.part.get_mut(&field), value) {
+            (Some(Value::Array(list)), Value::Array(more)) if ADDED.contains(&field.as_str()) => list.extend(more),
+            (Some(Value::Object(map)), Value::Object(more)) if field == "env" || field == "constraints" => {
+                map.extend(more);
+            }
+            (Some(_), _) if field == "env" || ADDED.contains(&field.as_str()) => {
+                let expected = if field == "env" { "a map" } else { "a list" };
+                service.keys.refuse(EXTENSION, format!("expected {expected} in `{field}`"));
+            }
+            (_, value) => drop(service.part.insert(field, value)),
+        }
+    }
+    network::route_to_exposed(service, &exposed);
+    let env = service.part.get("env").and_then(Value::as_object).into_iter().flatten();
+    let plain =
+        env.filter(|(name, value)| value.as_str().is_some_and(|text| looks_secret(name, text) && !is_path(text)));
+    let plain: Vec<String> = plain.map(|(name, _)| shortened(name)).collect();
+    if !plain.is_empty() {
+        let message = format!("`{}`: stored unencrypted; use `secrets` for passwords", plain.join("`, `"));
+        service.keys.note("environment", message);
+    }
+}
+
+fn is_path(value: &str) -> bool {
+    value.starts_with(secrets::FOLDER)
+}

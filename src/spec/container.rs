@@ -1,0 +1,262 @@
+//! The fields for running a container image, and for an instance's own network. Pure.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::path::Path;
+
+use serde_json::{Map, Value, json};
+
+use narun_core::confinement::Network;
+use narun_core::oci::Reference;
+
+use crate::ServiceSpec;
+use crate::mistake::Mistake;
+use crate::mounts::cleaned;
+use crate::traffic::address;
+use crate::tree::{self, Fields, Node, shortened};
+
+/// The default size of `/dev/shm` in MiB, as in Docker.
+pub const SHM_MB: u64 = 64;
+
+/// The value in `extraHosts` that means the node's address in an instance's network.
+const HOST_GATEWAY: &str = "host-gateway";
+
+/// The directories of an image that narun provides itself.
+const RESERVED_PATHS: [&str; 2] = ["/proc", "/.narun"];
+
+/// The settings of an instance that runs in an image.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Container {
+    /// A revision pins the digest that this reference has when it is deployed.
+    pub image: Option<Reference>,
+    /// Whether the image's `HEALTHCHECK` applies if the specification has no `health`.
+    pub uses_image_health: bool,
+    /// Whether `stopSignal` is set, and so replaces the image's `STOPSIGNAL`. Always false without an image.
+    pub overrides_stop_signal: bool,
+    pub has_read_only_root: bool,
+    /// Whether a service runs under narun's init process, instead of as process 1.
+    pub has_init: bool,
+    pub host_mounts: Vec<HostMount>,
+    pub tmpfs: Vec<Tmpfs>,
+    pub shm_mb: u64,
+    /// `None` means an own network for an image if the node can provide one, and otherwise the host's.
+    pub network: Option<NetworkMode>,
+    pub hostname: Option<String>,
+    /// Further names of this service in the networks of its app, in lower case. Changing them replaces no instance.
+    pub aliases: Vec<String>,
+    /// Further entries of the instance's hosts file.
+    pub extra_hosts: BTreeMap<String, HostAddress>,
+}
+
+impl Default for Container {
+    fn default() -> Self {
+        Self {
+            image: None,
+            uses_image_health: true,
+            overrides_stop_signal: false,
+            has_read_only_root: false,
+            has_init: false,
+            host_mounts: Vec::new(),
+            tmpfs: Vec::new(),
+            shm_mb: SHM_MB,
+            network: None,
+            hostname: None,
+            aliases: Vec::new(),
+            extra_hosts: BTreeMap::new(),
+        }
+    }
+}
+
+/// The value of `network`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum NetworkMode {
+    Own,
+    Host,
+}
+
+/// A file or directory of the node that is bound into the image's root.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct HostMount {
+    /// An absolute path on the node.
+    pub source: String,
+    /// An absolute path in the image.
+    pub path: String,
+    pub is_read_only: bool,
+}
+
+/// An empty directory in memory.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Tmpfs {
+    /// An absolute path in the image.
+    pub path: String,
+    /// 0 means the kernel's default.
+    pub size_mb: u64,
+}
+
+/// The address of a name in `extraHosts`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum HostAddress {
+    Ip(IpAddr),
+    /// The node, as the instance reaches it.
+    Gateway,
+}
+
+impl ServiceSpec {
+    /// Whether instances get a network of their own on a node that can provide one.
+    pub fn wants_own_network(&self) -> bool {
+        let by_default = self.container.image.is_some() && self.confinement.network == Network::Host;
+        self.container.network.map_or(by_default, |mode| mode == NetworkMode::Own)
+    }
+
+    /// The program and its arguments in an image with this `ENTRYPOINT` and `CMD`. `command` replaces both, and `args`
+    /// replaces `CMD`. A `command` that is a string with spaces is a line for the image's shell.
+    pub fn words_in_image(&self, entrypoint: &[String], cmd: &[String]) -> Vec<String> {
+        let Some(command) = &self.command else {
+            return entrypoint.iter().chain(if self.args.is_empty() { cmd } else { &self.args }).cloned().collect();
+        };
+        match self.words_in_folder().filter(|_| command.trim().contains(char::is_whitespace)) {
+            Some((program, args)) => std::iter::once(program).chain(args).collect(),
+            None => std::iter::once(command).chain(self.all_args()).cloned().collect(),
+        }
+    }
+}
+
+/// Reads the fields. Values that were already reported as invalid count as omitted.
+pub(crate) fn read(top: &Fields, mistakes: &mut Vec<Mistake>) -> Container {
+    let word = |name: &str| tree::text(top, name).filter(|word| !word.is_empty());
+    let maps = |name: &str| tree::list(top, name).iter().filter_map(Node::fields);
+    let path = |given: &Fields, name: &str| tree::text(given, name).and_then(cleaned);
+    let host_mount = |given: &Fields| {
+        let source = tree::text(given, "source").map(|source| cleaned(source).unwrap_or_else(|| "/".to_owned()))?;
+        let is_read_only = tree::flag(given, "readOnly") == Some(true);
+        Some(HostMount { source, path: path(given, "path")?, is_read_only })
+    };
+    let tmpfs =
+        |given: &Fields| Some(Tmpfs { path: path(given, "path")?, size_mb: tree::whole(given, "sizeMB").unwrap_or(0) });
+    let image = word("image").and_then(|image| image.parse::<Reference>().ok());
+    let mut aliases: Vec<String> =
+        tree::list(top, "aliases").iter().filter_map(Node::text).map(str::to_ascii_lowercase).collect();
+    aliases.sort();
+    aliases.dedup();
+    Container {
+        overrides_stop_signal: image.is_some() && word("stopSignal").is_some(),
+        image,
+        uses_image_health: tree::flag(top, "imageHealth") != Some(false),
+        has_read_only_root: tree::flag(top, "readOnlyRoot") == Some(true),
+        has_init: tree::flag(top, "init") == Some(true),
+        host_mounts: maps("hostMounts").filter_map(host_mount).collect(),
+        tmpfs: maps("tmpfs").filter_map(tmpfs).collect(),
+        shm_mb: tree::whole(top, "shmMB").unwrap_or(SHM_MB),
+        network: word("network").map(|word| if word == "host" { NetworkMode::Host } else { NetworkMode::Own }),
+        hostname: word("hostname").map(str::to_owned),
+        aliases,
+        extra_hosts: extra_hosts(tree::field(top, "extraHosts"), mistakes),
+    }
+}
+
+fn extra_hosts(node: Option<&Node>, mistakes: &mut Vec<Mistake>) -> BTreeMap<String, HostAddress> {
+    let mut hosts = BTreeMap::new();
+    let Some(node) = node else { return hosts };
+    let Node::Map(given) = node else {
+        let message = format!("found {}, expected a map from names to IP addresses", node.described());
+        mistakes.push(Mistake::new("extraHosts", message));
+        return hosts;
+    };
+    for (name, node) in given {
+        let address = match node.text() {
+            Some(HOST_GATEWAY) => Some(HostAddress::Gateway),
+            text => text.and_then(|text| text.parse().ok()).map(HostAddress::Ip),
+        };
+        let address =
+            address.ok_or_else(|| format!("found {}, expected an IP address or `{HOST_GATEWAY}`", node.described()));
+        let added = address::check_name(name).and(address).and_then(|address| {
+            hosts.insert(name.to_ascii_lowercase(), address).map_or(Ok(()), |_| Err("given twice".to_owned()))
+        });
+        mistakes.extend(added.err().map(|message| Mistake::new(format!("extraHosts.{}", shortened(name)), message)));
+    }
+    hosts
+}
+
+/// Checks the rules between these fields and the others.
+pub(crate) fn between_fields(spec: &ServiceSpec) -> Vec<Mistake> {
+    let mut mistakes = Vec::new();
+    let mut wrong = |path: &str, message: &str| mistakes.push(Mistake::new(path, message));
+    let container = &spec.container;
+    if container.image.is_none() {
+        write(container).keys().for_each(|name| wrong(name, "requires `image`"));
+    }
+    if container.network.is_some() && spec.confinement.network != Network::Host {
+        wrong("network", "conflicts with `nonet` and `networkNamespacePath`; set only one of them");
+    }
+    if container.image.is_some() && !container.extra_hosts.is_empty() && !spec.wants_own_network() {
+        wrong("extraHosts", "requires the image's own network");
+    }
+    for (at, port) in spec.ports.iter().enumerate().filter(|_| !spec.wants_own_network()) {
+        if port.target.is_some() && port.target != port.port {
+            wrong(&format!("ports[{at}].target"), "requires an `image` with its own network");
+        }
+        if port.address.is_some() {
+            wrong(&format!("ports[{at}].address"), "requires an `image` with its own network");
+        }
+    }
+    let lists: [(&str, Vec<&String>); 4] = [
+        ("mounts", spec.mounts.iter().map(|mount| &mount.path).collect()),
+        ("volumes", spec.volumes.iter().map(|volume| &volume.path).collect()),
+        ("hostMounts", container.host_mounts.iter().map(|mount| &mount.path).collect()),
+        ("tmpfs", container.tmpfs.iter().map(|tmpfs| &tmpfs.path).collect()),
+    ];
+    let mut seen = BTreeSet::new();
+    for (field, paths) in lists.into_iter().filter(|_| container.image.is_some()) {
+        for (at, path) in paths.into_iter().enumerate() {
+            let why = match RESERVED_PATHS.iter().any(|reserved| Path::new(path).starts_with(reserved)) {
+                true => "is reserved in an image",
+                false if !seen.insert(path) => "is listed more than once",
+                false => continue,
+            };
+            wrong(&format!("{field}[{at}].path"), &format!("`{}` {why}", shortened(path)));
+        }
+    }
+    mistakes
+}
+
+/// Writes the fields that differ from their defaults, except `stopSignal`.
+pub(crate) fn write(container: &Container) -> Map<String, Value> {
+    let Container {
+        image,
+        uses_image_health,
+        overrides_stop_signal: _,
+        has_read_only_root,
+        has_init,
+        host_mounts,
+        tmpfs,
+        shm_mb,
+        network,
+        hostname,
+        aliases,
+        extra_hosts,
+    } = container;
+    let host_mount = |HostMount { source, path, is_read_only }: &HostMount| {
+        let read_only = is_read_only.then_some(json!(true));
+        tree::present([("path", Some(json!(path))), ("source", Some(json!(source))), ("readOnly", read_only)])
+    };
+    let in_memory = |Tmpfs { path, size_mb }: &Tmpfs| {
+        tree::present([("path", Some(json!(path))), ("sizeMB", (*size_mb != 0).then(|| json!(size_mb)))])
+    };
+    let host = |(name, address): (&String, &HostAddress)| match address {
+        HostAddress::Ip(ip) => (name.clone(), ip.to_string()),
+        HostAddress::Gateway => (name.clone(), HOST_GATEWAY.to_owned()),
+    };
+    tree::present([
+        ("image", image.as_ref().map(|image| json!(image.to_string()))),
+        ("imageHealth", (!uses_image_health).then_some(json!(false))),
+        ("readOnlyRoot", has_read_only_root.then_some(json!(true))),
+        ("init", has_init.then_some(json!(true))),
+        ("hostMounts", (!host_mounts.is_empty()).then(|| host_mounts.iter().map(host_mount).collect())),
+        ("tmpfs", (!tmpfs.is_empty()).then(|| tmpfs.iter().map(in_memory).collect())),
+        ("shmMB", (*shm_mb != SHM_MB).then(|| json!(shm_mb))),
+        ("network", network.map(|mode| json!(if mode == NetworkMode::Own { "own" } else { "host" }))),
+        ("hostname", hostname.as_ref().map(|name| json!(name))),
+        ("aliases", (!aliases.is_empty()).then(|| json!(aliases))),
+        ("extraHosts", (!extra_hosts.is_empty()).then(|| extra_hosts.iter().map(host).collect())),
+    ])
+}
