@@ -11,7 +11,7 @@ fn every_command_names_the_kind_of_file_and_the_next_step() {
     for (text, told) in [
         ("[Unit]\nDescription=shop\n\n[Service]\nExecStart=/srv/shop\n", ["systemd unit", "narun convert"]),
         ("*/5 * * * * /srv/tidy.sh\n", ["crontab", "narun convert"]),
-        ("services:\n  web:\n    image: shop\n", ["Compose", "not support yet"]),
+        ("services:\n  web:\n    image: shop\n", ["Compose", "narun up"]),
         ("web: ./shop\nworker: ./mail\n", ["Procfile", "narun up"]),
         ("on: push\njobs:\n  test:\n    runs-on: linux\n", ["GitHub Actions", "narun workflow deploy"]),
     ] {

@@ -2,15 +2,18 @@
 
 use std::path::{Path, PathBuf};
 
-use narun_spec::app::{self, App};
+use narun_spec::app::{self, App, compose};
 use narun_spec::{FileKind, Mistakes};
 
+use super::compose::ComposeArgs;
 use crate::console::failure::Failure;
+use crate::console::output::note;
 use crate::deploy::spec::{indented, text_of};
 use crate::local::input_file::shown;
 use crate::local::{env_files, home};
 
-/// The files that describe the app in a folder, in order of preference.
+/// The files that describe the app in a folder, in order of preference. A Compose file comes after them, because a
+/// project that has both often uses it only for development.
 const NAMES: [&str; 3] = ["narun.yaml", "narun.yml", PROCFILE];
 
 const PROCFILE: &str = "Procfile";
@@ -25,18 +28,73 @@ pub(super) struct AppFile {
     pub(super) app: App,
 }
 
+/// Why a file cannot be deployed.
+pub(super) struct Unusable {
+    pub(super) failure: Failure,
+    /// The app's name, and the conversion of the keys that are supported.
+    pub(super) converted: Option<(String, String)>,
+}
+
+impl From<Failure> for Unusable {
+    fn from(failure: Failure) -> Self {
+        Self { failure, converted: None }
+    }
+}
+
 impl AppFile {
     /// Reads a file, or the app file in a folder.
-    pub(super) fn read(given: &Path) -> Result<Self, Failure> {
-        let mut path = home::expanded(given.to_owned());
+    pub(super) fn read(given: &Path, options: &ComposeArgs) -> Result<Self, Unusable> {
+        let mut path = home::expanded(options.files.first().map_or(given, PathBuf::as_path).to_owned());
         if path.is_dir() {
-            let missing = Failure::failed(format!("`{}` has no `narun.yaml` and no `Procfile`", path.display()))
-                .hint("name the app's file, as in `narun up FILE`; `narun deploy` deploys a single service");
-            path = NAMES.iter().map(|name| path.join(name)).find(|file| file.exists()).ok_or(missing)?;
+            let find = |names: &[&str]| names.iter().map(|name| path.join(name)).find(|file| file.exists());
+            match (find(&NAMES), find(&compose::NAMES)) {
+                (Some(own), other) if other.is_none() || !options.is_given() => path = own,
+                (_, Some(file)) => return Self::of_compose(file, None, options),
+                _ => {
+                    let names = "no `narun.yaml`, no `compose.yaml` and no `Procfile`";
+                    let hint = "name the app's file, as in `narun up FILE`; `narun deploy` deploys a single service";
+                    return Err(Failure::failed(format!("`{}` has {names}", path.display())).hint(hint).into());
+                }
+            }
         }
-        let folder = Path::new(".").join(path.parent().unwrap_or(Path::new("")));
+        let text = text_of(&path)?;
+        let name = path.file_name().unwrap_or_default().to_string_lossy();
+        let is_own = name.starts_with("narun.") || name.starts_with(PROCFILE);
+        if !is_own && (options.is_given() || name.contains("compose") || FileKind::of(&text) == Some(FileKind::Compose))
+        {
+            return Self::of_compose(path, Some(&text), options);
+        }
+        if options.is_given() {
+            let message = format!("{} is not a Compose file, so the Compose options do not apply", shown(&path));
+            return Err(Failure::usage(message).hint("name the file without `-f`, as in `narun up FILE`").into());
+        }
+        Ok(Self::of_text(path, text)?)
+    }
+
+    /// Converts a Compose project. Without a text, it selects the files in the folder of `path` as Compose does.
+    fn of_compose(path: PathBuf, text: Option<&str>, options: &ComposeArgs) -> Result<Self, Unusable> {
+        let folder = folder_of(&path);
+        let failed = |what: &str, it: &Mistakes| Failure::failed(format!("{what} {}:\n{}", shown(&path), indented(it)));
+        let converted = options.convert(&folder, text.map(|text| (path.as_path(), text)));
+        let compose::Converted { name, yaml, secrets, notes, refused } =
+            converted.map_err(|mistakes| failed("invalid Compose file", &mistakes))?;
+        notes.iter().for_each(|text| note(format!("note: {text}")));
+        let app = match refused {
+            Some(refused) => Err(failed("cannot deploy", &refused)
+                .hint("change these keys, or remove them with `!reset` in a further file: `-f FILE -f FURTHER`")),
+            None => env_files::beside(&path, |files| App::parse_with(&yaml, files)).map_err(|mistakes| {
+                failed("invalid app, converted from", &mistakes).hint("`narun up --print` shows the converted file")
+            }),
+        };
+        let mut app = app.map_err(|failure| Unusable { failure, converted: Some((name.to_string(), yaml.clone())) })?;
+        app.secrets.extend(secrets);
+        Ok(Self { path, folder, text: yaml, app })
+    }
+
+    /// Reads a `narun.yaml` or a Procfile.
+    fn of_text(path: PathBuf, mut text: String) -> Result<Self, Failure> {
+        let folder = folder_of(&path);
         let invalid = |it: Mistakes| Failure::failed(format!("invalid app file {}:\n{}", shown(&path), indented(&it)));
-        let mut text = text_of(&path)?;
         if path.file_stem().is_some_and(|stem| stem == PROCFILE) || FileKind::of(&text) == Some(FileKind::Procfile) {
             let whole = folder.canonicalize().unwrap_or_default();
             let name =
@@ -66,4 +124,8 @@ impl AppFile {
     pub(super) fn resolve(&self, path: &str) -> PathBuf {
         self.folder.join(home::expanded(path.into()))
     }
+}
+
+fn folder_of(file: &Path) -> PathBuf {
+    Path::new(".").join(file.parent().unwrap_or(Path::new("")))
 }

@@ -1,5 +1,9 @@
-//! `narun app` and `narun down`. Wiring; `up` deploys an app, and `text` formats the output.
+//! `narun app` and `narun down`. Wiring.
+//!
+//! `up` deploys an app, which `file` and `compose` read and whose images `builder` builds. `text` formats the output.
 
+mod builder;
+mod compose;
 mod file;
 mod text;
 pub(crate) mod up;

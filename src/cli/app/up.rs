@@ -12,7 +12,7 @@ use serde_json::json;
 
 use narun_client::wire::apps::{self as wire, AppRevised, NewPart};
 use narun_client::wire::states::PartChange;
-use narun_client::wire::{Given, Hidden, Revision};
+use narun_client::wire::{Given, Hidden, ImageRef, Revision};
 use narun_client::{Client, ClientError};
 use narun_core::ids::FileName;
 use narun_engine::compat::Feature;
@@ -20,27 +20,29 @@ use narun_engine::services::programs::of_host;
 use narun_spec::ServiceSpec;
 use narun_spec::app::{Part, check_tag};
 
-use super::file::AppFile;
+use super::builder::{self, Builder, Built};
+use super::compose::ComposeArgs;
+use super::file::{AppFile, Unusable};
 use super::{confirm_removal, print_notes, wait};
 use crate::connection::Connection;
 use crate::console::failure::Failure;
 use crate::console::output::{Output, note};
 use crate::data::files;
 use crate::deploy::changed_files::{self, changed_files};
-use crate::deploy::given_files;
 use crate::deploy::plan::Plan;
 use crate::deploy::program::Program;
 use crate::deploy::upload::Content;
+use crate::deploy::{container, given_files};
 
 /// The tag of an app that has no folder, and so no commit.
 const UNTAGGED: &str = "latest";
 
 /// Deploy an app: all services and schedules of one file
 ///
-/// Reads `narun.yaml`, or else the `Procfile`, and deploys its parts as one revision. Nothing changes unless all parts
-/// are valid. Parts that have not changed keep running, and parts that have left the file are deleted after a
-/// confirmation. The command waits until the changed parts are ready, or until --timeout (10m) expires. If a part
-/// fails, the cluster rolls all of them back, and the command exits with 1.
+/// Reads `narun.yaml`, or else the `Procfile` or `compose.yaml`, and deploys its parts as one revision. Nothing changes
+/// unless all parts are valid. Parts that have not changed keep running, and parts that have left the file are deleted
+/// after a confirmation. The command waits until the changed parts are ready, or until --timeout (10m) expires. If a
+/// part fails, the cluster rolls all of them back, and the command exits with 1.
 ///
 /// JSON keys: app, revision, tag, changed, dry_run, secrets, parts (service, change). With --diff, each part also has
 /// changes (field, before, after), files (path, change) and replaces.
@@ -50,10 +52,11 @@ Examples:
   narun up
   narun up --diff
   narun up deploy/staging.yaml --tag v2 -y
+  narun up -f compose.yaml -f compose.prod.yaml --profile mail
   narun up --print Procfile >narun.yaml")]
 pub(crate) struct Up {
-    /// App file, Procfile, or a folder that has one
-    #[arg(value_name = "FILE", default_value = ".")]
+    /// App file, Compose file, Procfile, or a folder that has one
+    #[arg(value_name = "FILE", default_value = ".", conflicts_with = "files")]
     from: PathBuf,
     /// Validate and show what would change, without deploying
     #[arg(long, visible_alias = "dry-run")]
@@ -67,6 +70,14 @@ pub(crate) struct Up {
     /// Do not ask before deleting parts
     #[arg(short, long)]
     yes: bool,
+    /// Look up the tags of all images again, instead of keeping their digests
+    #[arg(long)]
+    pull: bool,
+    /// Tool that builds images [default: the first that is installed]
+    #[arg(long, value_name = "TOOL")]
+    builder: Option<Builder>,
+    #[command(flatten)]
+    compose: ComposeArgs,
 }
 
 /// A part with what is known about it before the upload.
@@ -75,6 +86,8 @@ struct Prepared {
     source: Vec<PathBuf>,
     files: Vec<(FileName, Content)>,
     history: Vec<Revision>,
+    /// The container image, for each platform.
+    pulled: Vec<ImageRef>,
 }
 
 /// The programs by their paths. Parts with the same source share its upload and its build.
@@ -83,10 +96,18 @@ type Programs = BTreeMap<Vec<PathBuf>, Program>;
 impl Up {
     pub(crate) async fn run(self, connection: &Connection, output: &mut Output) -> Result<(), Failure> {
         self.tag.as_deref().map(check_tag).transpose().map_err(Failure::usage)?;
-        let file = AppFile::read(&self.from)?;
-        if self.print {
-            return output.answer(&json!({ "app": file.app.name.as_str(), "file": file.text }), || file.text.clone());
-        }
+        let mut print = |app: &str, text: &str| output.answer(&json!({ "app": app, "file": text }), || text.to_owned());
+        let file = match AppFile::read(&self.from, &self.compose) {
+            Ok(file) if self.print => return print(file.app.name.as_str(), &file.text),
+            Ok(file) => file,
+            Err(Unusable { failure, converted }) => {
+                if let Some((app, text)) = converted.filter(|_| self.print) {
+                    print(&app, &text)?;
+                    output.flush()?;
+                }
+                return Err(failure);
+            }
+        };
         let client = connection.client()?;
         if !Feature::Apps.is_in(&client.version().await?.version) {
             return Err(
@@ -94,8 +115,9 @@ impl Up {
             );
         }
         let (mut programs, mut parts) = (Programs::new(), Vec::new());
+        let built = builder::build_all(&client, &file, self.builder).await?;
         for part in &file.app.parts {
-            let prepared = prepare(&client, &file, part, &mut programs).await;
+            let prepared = prepare(&client, &file, part, &mut programs, &built, self.pull).await;
             parts.push(prepared.map_err(|failure| within(part, failure))?);
         }
         let mut request = self.request(&file, &programs, &mut parts);
@@ -125,7 +147,7 @@ impl Up {
             if prepared.history.is_empty() && client.has_token() && built.secrets().is_empty() {
                 built.name = file.app.name.clone();
             }
-            let images = program.provide(&client, &built, &prepared.history).await;
+            let images = program.provide(&client, &built, &prepared.history, &prepared.pulled).await;
             new.images = images.map_err(|failure| within(part, failure))?;
         }
         let revised = client.up(&wire::Up { dry_run: false, ..request }).await?;
@@ -146,7 +168,7 @@ impl Up {
             NewPart {
                 name: part.name.to_string(),
                 spec: prepared.spec.to_yaml(),
-                images: programs[&prepared.source].images(&prepared.spec, &prepared.history),
+                images: programs[&prepared.source].images(&prepared.spec, &prepared.history, &prepared.pulled),
                 files: prepared.files.iter().map(|(name, content)| files::named(name.to_string(), content)).collect(),
                 depends_on: part.depends_on.iter().map(ToString::to_string).collect(),
                 pre_deploy: file.app.pre_deploy.as_ref() == Some(&part.name),
@@ -174,18 +196,26 @@ impl Up {
     }
 }
 
-/// Inspects a part's program and files, and fetches its history.
-async fn prepare(client: &Client, file: &AppFile, part: &Part, programs: &mut Programs) -> Result<Prepared, Failure> {
+/// Inspects a part's program and files, pulls its image, and fetches its history.
+async fn prepare(
+    client: &Client,
+    file: &AppFile,
+    part: &Part,
+    programs: &mut Programs,
+    built: &Built,
+    refreshes: bool,
+) -> Result<Prepared, Failure> {
     let mut spec = part.spec.clone();
     let source: Vec<PathBuf> = part.source.iter().map(|path| file.resolve(path)).collect();
     let is_folder = Program::is_folder(&source);
-    if source.is_empty() && of_host(&spec, &[]).is_none() {
+    let has_image = spec.container.image.is_some();
+    if source.is_empty() && !has_image && of_host(&spec, &[]).is_none() {
         return Err(Failure::failed(
             "with `source: none`, `command` must be the absolute path of a program on the hosts",
         )
         .hint("a command line, such as `redis-server --port 6379`, also works"));
     }
-    if is_folder && spec.command.is_none() {
+    if is_folder && !has_image && spec.command.is_none() {
         return Err(Failure::failed("it has no `command` to run in its folder")
             .hint("set `command`, or name a binary in `source`"));
     }
@@ -206,11 +236,14 @@ async fn prepare(client: &Client, file: &AppFile, part: &Part, programs: &mut Pr
         Err(ClientError::Refused(_)) => Vec::new(),
         Err(error) => return Err(error.into()),
     };
-    Ok(Prepared { spec, source, files, history })
+    let own = spec.container.image.as_ref().and_then(|name| built.get(name));
+    spec.container.image = own.cloned().or(spec.container.image);
+    let pulled = container::pull(client, &spec, own.is_none() && (refreshes || part.always_pulls)).await?;
+    Ok(Prepared { spec, source, files, history, pulled })
 }
 
 /// Names the part that a failure is about.
-fn within(part: &Part, failure: Failure) -> Failure {
+pub(super) fn within(part: &Part, failure: Failure) -> Failure {
     match failure {
         Failure::Said { code, message, hint } => {
             Failure::Said { code, message: format!("service `{}`: {message}", part.name), hint }

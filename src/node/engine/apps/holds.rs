@@ -8,7 +8,8 @@ use std::collections::BTreeSet;
 use narun_core::ids::ServiceName;
 use narun_core::reason::Reason;
 use narun_crdt::app::Part;
-use narun_crdt::roster::InstanceReport;
+use narun_crdt::roster::{InstanceReport, State};
+use narun_spec::Restart;
 use narun_spec::app::{Dependencies, needed_by};
 
 use super::{App, Apps, undone};
@@ -67,11 +68,16 @@ impl Engine {
     /// What a part waits for among the others.
     fn awaited_part(&self, all: &[Part], part: &Part, service: &Service) -> Option<Reason> {
         let is_first = self.started(service).next().is_none();
-        if is_first || !service.current.spec.pre_deploy.is_empty() {
-            let mut needed = all.iter().filter(|other| part.depends_on.contains(&other.name));
-            if let Some(other) = needed.find(|other| !self.is_part_ready(other)) {
-                return Some(Reason::PartNotReady { service: other.service.to_string() });
+        let waits_for_all = is_first || !service.current.spec.pre_deploy.is_empty();
+        let is_awaited = |other: &&Part| match self.services.get(&other.service) {
+            // Such a part prepares something for each revision of its dependents, as a migration does.
+            Some(once) if once.current.spec.supervision.restart == Restart::Never => {
+                !self.is_part_ready(other) || self.is_running(once)
             }
+            _ => waits_for_all && !self.is_part_ready(other),
+        };
+        if let Some(other) = all.iter().filter(|other| part.depends_on.contains(&other.name)).find(is_awaited) {
+            return Some(Reason::PartNotReady { service: other.service.to_string() });
         }
         let runner = all.iter().find(|other| other.has_pre_deploy && other.name != part.name)?;
         let is_done = |runner_service: &Service| {
@@ -84,6 +90,12 @@ impl Engine {
         let dependencies: Dependencies<'_> = all.iter().map(|part| (&part.name, &part.depends_on[..])).collect();
         let is_needed = needed_by(&dependencies, &runner.name).contains(&part.name);
         (!is_needed && !bug!(PartsSkipPreDeploy)).then(|| Reason::AppPreDeploy { service: runner.service.to_string() })
+    }
+
+    /// Whether an instance of a service's current revision is ready, but has not finished.
+    fn is_running(&self, service: &Service) -> bool {
+        let is_current = |one: &&InstanceReport| one.launch_hash == service.current.launch_hash;
+        self.started(service).filter(is_current).any(|one| one.ready && one.state() != State::Finished)
     }
 
     /// The reported instances of a service that have been started.
