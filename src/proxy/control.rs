@@ -1,0 +1,150 @@
+//! The control socket: applies what the node sends, and reports drained runs, challenges and statistics. Shell.
+//!
+//! The socket's mode admits only the proxy's user and root. The proxy keeps its last table while no node is connected.
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use narun_core::secret_value::SecretValue;
+use narun_core::traffic::{FromProxy, MESSAGE_LEN_MAX, Status, ToProxy};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::net::{UnixListener, UnixStream};
+use tokio::sync::{mpsc, watch};
+
+use crate::shared::Shared;
+use crate::statistics;
+use crate::tls::Certificates;
+
+/// The pause after a failed `accept`. Without a free file descriptor, an immediate retry would spin.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+
+pub(crate) struct Control {
+    shared: Arc<Shared>,
+    certificates: Arc<Certificates>,
+    received: watch::Sender<Received>,
+}
+
+#[derive(Clone, Copy, Default)]
+struct Received {
+    table: bool,
+    keys: bool,
+}
+
+impl Received {
+    fn is_complete(&self) -> bool {
+        self.table && self.keys
+    }
+}
+
+/// What the node's message requires.
+enum Report {
+    Status,
+    Statistics,
+}
+
+impl Control {
+    pub(crate) fn new(shared: Arc<Shared>, certificates: Arc<Certificates>) -> Arc<Self> {
+        Arc::new(Self { shared, certificates, received: watch::Sender::default() })
+    }
+
+    /// Waits for the first table and the first keys.
+    pub(crate) async fn configured(&self) {
+        let _ = self.received.subscribe().wait_for(Received::is_complete).await;
+    }
+
+    pub(crate) async fn serve(self: Arc<Self>, listener: UnixListener) {
+        loop {
+            match listener.accept().await {
+                Ok((stream, _)) => drop(tokio::spawn(self.clone().session(stream))),
+                Err(_) => tokio::time::sleep(ACCEPT_PAUSE).await,
+            }
+        }
+    }
+
+    /// Ends when the node disconnects.
+    async fn session(self: Arc<Self>, mut stream: UnixStream) {
+        let (mut reader, mut writer) = stream.split();
+        let (reports, wanted) = mpsc::channel(1);
+        tokio::select! {
+            _ = self.receive(&mut reader, reports) => {}
+            _ = self.report(&mut writer, wanted) => {}
+        }
+    }
+
+    async fn receive(&self, reader: &mut (impl AsyncRead + Unpin), reports: mpsc::Sender<Report>) -> io::Result<()> {
+        loop {
+            let report = match minicbor::decode(read(reader).await?.expose()) {
+                Ok(ToProxy::Table(table)) => {
+                    self.shared.set_table(*table);
+                    self.received.send_modify(|received| received.table = true);
+                    Report::Status
+                }
+                Ok(ToProxy::Keys(keys)) => {
+                    self.certificates.load(&keys);
+                    self.shared.set_keys(*keys);
+                    self.received.send_modify(|received| received.keys = true);
+                    Report::Status
+                }
+                Ok(ToProxy::Statistics) => Report::Statistics,
+                Err(_) => continue,
+            };
+            reports.send(report).await.map_err(|_| io::ErrorKind::BrokenPipe)?;
+        }
+    }
+
+    async fn report(
+        &self,
+        writer: &mut (impl AsyncWrite + Unpin),
+        mut wanted: mpsc::Receiver<Report>,
+    ) -> io::Result<()> {
+        let (mut drained, mut has_reported_stop) = (self.shared.runs.drained(), false);
+        loop {
+            let report = tokio::select! {
+                Some(report) = wanted.recv() => report,
+                _ = drained.changed() => Report::Status,
+                () = self.shared.workers.shutdown.cancelled(), if !has_reported_stop => {
+                    has_reported_stop = true;
+                    Report::Status
+                }
+            };
+            let message = match report {
+                Report::Status if !self.received.borrow().is_complete() => continue,
+                Report::Status => FromProxy::Status(self.status()),
+                Report::Statistics => FromProxy::Statistics(statistics::report(&self.shared.snapshot().counters)),
+            };
+            write(writer, &message).await?;
+        }
+    }
+
+    fn status(&self) -> Status {
+        let snapshot = self.shared.snapshot();
+        let drained = (snapshot.table.services.keys().flat_map(|service| snapshot.backends(service)))
+            .filter(|(_, run)| run.node.is_none() && run.is_drained())
+            .map(|(backend, _)| (backend.instance.clone(), backend.run))
+            .collect();
+        let is_stopping = self.shared.workers.shutdown.is_cancelled();
+        Status { drained, challenges: self.certificates.key_authorizations(), is_stopping }
+    }
+}
+
+/// The bytes are wiped after use, because they can contain keys.
+pub(crate) async fn read(reader: &mut (impl AsyncRead + Unpin)) -> io::Result<SecretValue> {
+    let len = reader.read_u32().await? as usize;
+    if len > MESSAGE_LEN_MAX {
+        return Err(io::ErrorKind::InvalidData.into());
+    }
+    let mut bytes = vec![0; len];
+    let result = reader.read_exact(&mut bytes).await;
+    let bytes = SecretValue::new(bytes);
+    result.map(|_| bytes)
+}
+
+pub(crate) async fn write(
+    writer: &mut (impl AsyncWrite + Unpin),
+    message: impl minicbor::Encode<()>,
+) -> io::Result<()> {
+    let bytes = minicbor::to_vec(message).map_err(io::Error::other)?;
+    let len = u32::try_from(bytes.len()).map_err(io::Error::other)?;
+    writer.write_all(&[&len.to_be_bytes()[..], &bytes].concat()).await
+}

@@ -1,0 +1,106 @@
+//! One request from its head to the end of its response, for the statistics and the access log. Shell.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use hyper::StatusCode;
+use hyper::header::HeaderValue;
+use hyper::http::request::Parts;
+use narun_core::traffic::Route;
+
+use super::client::{Busy, Client};
+use crate::access_log::Line;
+use crate::dial::Failed;
+use crate::runs::Run;
+use crate::statistics::Counters;
+
+/// The status that is recorded if the client leaves before the response, as in nginx.
+const CLIENT_LEFT: u16 = 499;
+
+/// Writes its line when it is dropped.
+pub(super) struct Exchange {
+    pub(super) busy: Busy,
+    pub(super) started: Instant,
+    /// The run of the last attempt.
+    pub(super) run: Option<Arc<Run>>,
+    /// The length of the response's body so far.
+    pub(super) bytes: u64,
+    /// Why the proxy refused the request or cut its response.
+    pub(super) error: Option<&'static str>,
+    status: Option<u16>,
+    /// `None` for health checks.
+    line: Option<Line>,
+    counters: Option<Arc<Counters>>,
+}
+
+impl Exchange {
+    pub(super) fn new(client: Arc<Client>) -> Self {
+        let (busy, started) = (Busy::new(client), Instant::now());
+        Self { busy, started, run: None, bytes: 0, error: None, status: None, line: None, counters: None }
+    }
+
+    pub(super) fn client(&self) -> &Arc<Client> {
+        &self.busy.0
+    }
+
+    /// Starts the line. It has no query and no header, because those carry tokens.
+    pub(super) fn describe(
+        &mut self,
+        head: &Parts,
+        client: &HeaderValue,
+        host: Option<&HeaderValue>,
+        route: Option<(&Route, &Arc<Counters>)>,
+    ) {
+        let service = route.and_then(|(route, _)| route.service.as_ref());
+        let mut path = head.uri.path();
+        if route.is_some() && service.is_none() {
+            // The API's paths contain names that not every reader of the log may see.
+            path = path.match_indices('/').nth(2).map_or(path, |(end, _)| &path[..end]);
+        }
+        (self.line.insert(Line::new()).text("service", service.map_or("-", |service| service.as_str())))
+            .text("client", client)
+            .text("method", head.method.as_str())
+            .text("host", host.map_or(&b"-"[..], HeaderValue::as_bytes))
+            .text("path", path);
+        self.counters = route.map(|(_, counters)| counters.clone());
+    }
+
+    pub(super) fn count_response(&mut self, status: StatusCode) {
+        self.count(status.as_u16());
+    }
+
+    pub(super) fn count_failure(&self, failed: Failed) {
+        if let Some(counters) = &self.counters {
+            counters.count_failure(failed);
+        }
+    }
+
+    fn count(&mut self, status: u16) {
+        self.status = Some(status);
+        if let Some(counters) = &self.counters {
+            counters.count_response(status, self.started.elapsed());
+        }
+    }
+}
+
+impl Drop for Exchange {
+    fn drop(&mut self) {
+        if self.status.is_none() {
+            self.count(CLIENT_LEFT);
+        }
+        let Some(line) = &mut self.line else { return };
+        let micros = u64::try_from(self.started.elapsed().as_micros()).unwrap_or(u64::MAX);
+        line.number("status", self.status.unwrap_or(CLIENT_LEFT).into()).number("bytes", self.bytes);
+        line.number("ms", micros / 1_000).suffix(b'.', micros % 1_000, 3);
+        if let Some(run) = &self.run {
+            line.text("instance", run.instance.service.as_str()).suffix(b'-', run.instance.index.into(), 1);
+            if let Some(node) = &run.node {
+                line.text("node", node.as_str());
+            }
+        }
+        if let Some(error) = self.error {
+            line.text("error", error);
+        }
+        self.busy.0.ingress.log.add(line);
+    }
+}

@@ -1,0 +1,204 @@
+//! Produces the response to one request. Wiring.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use hyper::body::{Body, Incoming};
+use hyper::header::{
+    ALLOW, CACHE_CONTROL, CONNECTION, CONTENT_LENGTH, CONTENT_TYPE, HeaderName, HeaderValue, LOCATION, UPGRADE,
+};
+use hyper::http::request::Parts;
+use hyper::{Method, Request, Response, StatusCode, Version};
+use hyper_util::rt::TokioIo;
+use narun_core::traffic::FailureCause;
+
+use super::body::{Relayed, RequestBody, ResponseBody, Source};
+use super::client::Client;
+use super::exchange::Exchange;
+use super::upstream::{self, Answered, Fault, Upgraded};
+use crate::dial::Failed;
+use crate::rules::refusal::Refusal;
+use crate::rules::request::{self, Context, Destination, Forward, Verdict};
+use crate::rules::{framing, headers};
+use crate::runs::Lease;
+use crate::stream::Stream;
+
+/// Added to a connection's limit without progress, so that a request's own timer expires first and sends a status.
+const STALL_MARGIN: Duration = Duration::from_secs(5);
+
+/// Stands for no limit.
+const STALL_UNLIMITED: Duration = Duration::from_secs(365 * 24 * 3_600);
+
+/// What the table says to do.
+enum Plan {
+    Respond(Response<Bytes>),
+    Forward(Box<Forward>),
+}
+
+/// What follows the head of the response.
+enum Rest {
+    Body(Source),
+    Upgrade(Stream, Option<Duration>, Option<Lease>),
+}
+
+pub(super) async fn respond(
+    client: Arc<Client>,
+    request: Request<Incoming>,
+) -> Result<Response<ResponseBody>, Infallible> {
+    let mut exchange = Exchange::new(client);
+    let (mut head, body) = request.into_parts();
+    let (is_head, is_http1) = (head.method == Method::HEAD, head.version < Version::HTTP_2);
+    let body = RequestBody::new(body, exchange.client());
+    let result = match plan(&mut exchange, &mut head, body.size_hint().exact()) {
+        Ok(Plan::Forward(forward)) => relay(&mut exchange, &forward, Request::from_parts(head, body)).await,
+        Ok(Plan::Respond(response)) => {
+            drop(body);
+            Ok(own(response, is_head))
+        }
+        Err(fault) => {
+            drop(body);
+            Err(fault)
+        }
+    };
+    let (mut head, rest) = result.unwrap_or_else(|fault| own(explain(&mut exchange, fault), is_head)).into_parts();
+    exchange.count_response(head.status);
+    let body = match rest {
+        Rest::Body(source) => {
+            let client = exchange.client();
+            if is_http1 && (client.is_surplus || client.activity().has_unread_body || client.shutdown.is_cancelled()) {
+                head.headers.insert(CONNECTION, HeaderValue::from_static("close"));
+            }
+            ResponseBody { source, exchange: Some(exchange) }
+        }
+        Rest::Upgrade(stream, idle_max, lease) => {
+            let client = exchange.client().clone();
+            client.activity().upgraded = Some(Box::new(Upgraded { stream, idle_max, exchange, _lease: lease }));
+            ResponseBody { source: Source::Proxy(Bytes::new()), exchange: None }
+        }
+    };
+    Ok(Response::from_parts(head, body))
+}
+
+fn plan(exchange: &mut Exchange, head: &mut Parts, body_len: Option<u64>) -> Result<Plan, Fault> {
+    let client = exchange.client().clone();
+    let (ingress, snapshot) = (&client.ingress, client.ingress.shared.snapshot());
+    let table = &snapshot.table;
+    let origin = client.peer.origin(&head.headers, &table.ingress.trusted);
+    let context = Context {
+        table,
+        router: &snapshot.router,
+        origin: &origin,
+        https_port: ingress.https_port,
+        is_covered: &|host| ingress.certificates.covers(host),
+        challenge: &|host, token| ingress.certificates.key_authorization(host, token),
+    };
+    let decision = request::decide(&context, head, body_len);
+    let route = decision.route.map(|index| (&table.routes[index], &snapshot.counters[index]));
+    if !matches!(decision.verdict, Ok(Verdict::Healthy)) {
+        exchange.describe(head, &origin.client, decision.host.as_ref(), route);
+    }
+    if client.is_surplus {
+        exchange.count_failure(Failed::new(FailureCause::Overloaded, "the limit of client connections is reached"));
+        return Err(Refusal::TooManyConnections.into());
+    }
+    framing::check(&head.headers, || client.activity().head.has_length)?;
+    Ok(Plan::Respond(match decision.verdict? {
+        Verdict::Forward(forward) => {
+            forward.rewrite(head, &client.peer, &origin, body_len)?;
+            return Ok(Plan::Forward(forward));
+        }
+        Verdict::Healthy => page(StatusCode::OK, "text/plain", "ok\n"),
+        Verdict::Challenge(key_authorization) => page(StatusCode::OK, "application/octet-stream", key_authorization),
+        Verdict::Redirect(status, location) => {
+            let mut response = Response::new(Bytes::new());
+            *response.status_mut() = status;
+            with_header(response, LOCATION, location)
+        }
+        Verdict::Maintenance => {
+            let failed = Failed::new(FailureCause::Maintenance, "the service is in maintenance");
+            let html = route.and_then(|(route, _)| table.pages.get(route.service.as_ref()?));
+            let text = explain(exchange, failed.into());
+            html.map_or(text, |html| page(StatusCode::SERVICE_UNAVAILABLE, "text/html; charset=utf-8", html.clone()))
+        }
+    }))
+}
+
+async fn relay(
+    exchange: &mut Exchange,
+    forward: &Forward,
+    mut request: Request<RequestBody>,
+) -> Result<Response<Rest>, Fault> {
+    {
+        let stall_max = forward.idle_max.map_or(STALL_UNLIMITED, |idle| idle + forward.hold_max + STALL_MARGIN);
+        let mut activity = exchange.client().activity();
+        activity.stall_max = activity.stall_max.max(stall_max);
+    }
+    let mut timer = request.body_mut().limit(forward.body_bytes_max, forward.idle_max);
+    let Answered { mut response, connection, lease } = match &forward.to {
+        Destination::Service(service, port) => {
+            upstream::send_to_service(exchange, (service, port), forward.is_http2, request, &mut timer).await?
+        }
+        Destination::Api(address) => Box::pin(upstream::send_to_api(*address, request, &mut timer)).await?,
+    };
+    let invalid = |detail: &str| {
+        let instance = lease.as_ref().map(|lease| lease.run.instance.clone());
+        Failed { instance, ..Failed::new(FailureCause::BadResponse, detail) }
+    };
+    if framing::check(response.headers(), || false).is_err() {
+        return Err(invalid("the response has a Transfer-Encoding other than chunked").into());
+    }
+    *response.version_mut() = Version::HTTP_11;
+    if response.status() != StatusCode::SWITCHING_PROTOCOLS {
+        headers::remove_hop_by_hop(response.headers_mut());
+        timer.restart();
+        let relayed = |body| Relayed { body, timer, connection: Some(connection), _lease: lease, is_complete: false };
+        return Ok(response.map(|body| Rest::Body(Source::Instance(relayed(body)))));
+    }
+    let protocol = response.headers().get(UPGRADE).cloned().filter(|_| forward.upgrade.is_some());
+    let protocol = protocol.ok_or_else(|| invalid("the response switches protocols without being asked to"))?;
+    let upgraded = hyper::upgrade::on(&mut response).await.map_err(|error| invalid(&error.to_string()))?;
+    headers::remove_hop_by_hop(response.headers_mut());
+    headers::set_upgrade(response.headers_mut(), protocol);
+    Ok(response.map(|_| Rest::Upgrade(Stream::new(TokioIo::new(upgraded)), forward.idle_max, lease)))
+}
+
+/// Records a fault, and returns its page.
+fn explain(exchange: &mut Exchange, fault: Fault) -> Response<Bytes> {
+    let refusal = match fault {
+        Fault::Client(refusal) => refusal,
+        Fault::Service(failed) => {
+            let cause = failed.cause;
+            exchange.count_failure(failed);
+            Refusal::Failed(cause)
+        }
+    };
+    let (status, word, sentence) = refusal.describe();
+    exchange.error = Some(word);
+    let response = page(status, "text/plain; charset=utf-8", format!("{status}: {sentence}\n"));
+    match refusal {
+        Refusal::Method(allowed) => with_header(response, ALLOW, allowed),
+        _ => response,
+    }
+}
+
+fn page(status: StatusCode, content_type: &'static str, body: impl Into<Bytes>) -> Response<Bytes> {
+    let mut response = Response::new(body.into());
+    *response.status_mut() = status;
+    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
+    response.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
+    response
+}
+
+fn with_header(mut response: Response<Bytes>, name: HeaderName, value: String) -> Response<Bytes> {
+    response.headers_mut().extend(HeaderValue::try_from(value).ok().map(|value| (name, value)));
+    response
+}
+
+/// Over HTTP/2, hyper would send the body in response to HEAD.
+fn own(mut response: Response<Bytes>, is_head: bool) -> Response<Rest> {
+    let len = response.body().len();
+    response.headers_mut().insert(CONTENT_LENGTH, len.into());
+    response.map(|body| Rest::Body(Source::Proxy(if is_head { Bytes::new() } else { body })))
+}

@@ -1,0 +1,190 @@
+//! Sends a request to an instance, retries it where that is safe, and receives the head of the response. Shell.
+
+use std::error::Error as _;
+use std::future::poll_fn;
+use std::io;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use hyper::body::{Body, Incoming};
+use hyper::{Request, Response};
+use narun_core::ids::ServiceName;
+use narun_core::traffic::{FailureCause, Port};
+
+use super::body::{IdleTimer, RequestBody};
+use super::client::Client;
+use super::exchange::Exchange;
+use super::pool::Connection;
+use crate::dial::{self, Failed, Search};
+use crate::rules::refusal::Refusal;
+use crate::rules::retry::{self, Outcome};
+use crate::runs::{Lease, Usage};
+use crate::stream::{Stream, splice};
+
+/// Why the proxy answers a request itself.
+pub(super) enum Fault {
+    Client(Refusal),
+    Service(Failed),
+}
+
+impl From<Failed> for Fault {
+    fn from(failed: Failed) -> Self {
+        Self::Service(failed)
+    }
+}
+
+impl From<Refusal> for Fault {
+    fn from(refusal: Refusal) -> Self {
+        Self::Client(refusal)
+    }
+}
+
+pub(super) struct Answered {
+    pub(super) response: Response<Incoming>,
+    pub(super) connection: Connection,
+    pub(super) lease: Option<Lease>,
+}
+
+/// The end of one attempt without a response.
+enum Unanswered {
+    Unsent(Box<Request<RequestBody>>, Failed),
+    /// The connection ended after the request may have arrived.
+    Lost(Failed),
+    Final(Fault),
+}
+
+pub(super) async fn send_to_service(
+    exchange: &mut Exchange,
+    (service, port): (&ServiceName, &Port),
+    is_http2: bool,
+    mut request: Request<RequestBody>,
+    timer: &mut IdleTimer,
+) -> Result<Answered, Fault> {
+    let Exchange { busy, started, run: last_run, .. } = exchange;
+    let (client, ingress) = (&*busy.0, &*busy.0.ingress);
+    let mut search = Search::new(&ingress.shared, &ingress.tunnels, service, port, Usage::Request, *started);
+    let is_repeatable = retry::is_repeatable(request.method(), !request.body().is_end_stream());
+    loop {
+        let lease = search.next().await?;
+        // A retry uses a new connection, because the other pooled ones may be just as dead.
+        let is_retry = last_run.replace(lease.run.clone()).is_some();
+        let pooled = if is_retry { None } else { ingress.pool.take(client.worker, &lease.run, port, is_http2) };
+        let is_new = pooled.is_none();
+        let connected = match pooled {
+            Some(connection) => Ok(connection),
+            None => Box::pin(connect(client, &lease, port, is_http2)).await,
+        };
+        let mut connection = match connected {
+            Ok(connection) => connection,
+            Err(failed) => {
+                search.retry(&lease, Outcome::Unsent, failed)?;
+                continue;
+            }
+        };
+        let copy = is_repeatable.then(|| without_body(&request));
+        let (outcome, failed);
+        (request, outcome, failed) = match (attempt(&mut connection, request, timer).await, copy) {
+            (Ok(response), _) => return Ok(Answered { response, connection, lease: Some(lease) }),
+            (Err(Unanswered::Unsent(request, failed)), _) => (*request, Outcome::Unsent, failed),
+            (Err(Unanswered::Lost(failed)), Some(copy)) => (copy, Outcome::Repeatable, failed),
+            (Err(Unanswered::Lost(failed) | Unanswered::Final(Fault::Service(failed))), _) => {
+                return Err(failed.at(&lease.run).into());
+            }
+            (Err(Unanswered::Final(fault)), _) => return Err(fault),
+        };
+        if is_new && outcome == Outcome::Unsent {
+            lease.run.eject(port);
+        }
+        search.retry(&lease, outcome, failed.at(&lease.run))?;
+    }
+}
+
+/// The API is local and gets few requests, so each of them has a connection of its own.
+pub(super) async fn send_to_api(
+    address: SocketAddr,
+    request: Request<RequestBody>,
+    timer: &mut IdleTimer,
+) -> Result<Answered, Fault> {
+    let stream = Stream::tcp(dial::open_local(address).await?);
+    let mut connection = Connection::new(stream, false).await.map_err(|error| failure(&error))?;
+    match attempt(&mut connection, request, timer).await {
+        Ok(response) => Ok(Answered { response, connection, lease: None }),
+        Err(Unanswered::Unsent(_, failed) | Unanswered::Lost(failed)) => Err(failed.into()),
+        Err(Unanswered::Final(fault)) => Err(fault),
+    }
+}
+
+async fn connect(client: &Client, lease: &Lease, port: &Port, is_http2: bool) -> Result<Connection, Failed> {
+    let stream = dial::open(&client.ingress.tunnels, lease, port, true).await?;
+    let mut connection = Connection::new(stream, is_http2).await.map_err(|error| {
+        lease.run.eject(port);
+        failure(&error).at(&lease.run)
+    })?;
+    client.ingress.pool.adopt(client.worker, &mut connection, &lease.run, port);
+    Ok(connection)
+}
+
+async fn attempt(
+    connection: &mut Connection,
+    request: Request<RequestBody>,
+    timer: &mut IdleTimer,
+) -> Result<Response<Incoming>, Unanswered> {
+    timer.restart();
+    let result = tokio::select! {
+        biased;
+        result = connection.send(request) => Some(result),
+        () = poll_fn(|cx| timer.poll_expired(cx)) => None,
+    };
+    let mut error = match result {
+        Some(Ok(response)) => return Ok(response),
+        Some(Err(error)) => error,
+        None => {
+            let timeout = || Failed::new(FailureCause::Timeout, "no response within the route's idle time").into();
+            return Err(Unanswered::Final(timer.client_fault().map_or_else(timeout, Fault::Client)));
+        }
+    };
+    let failed = failure(error.error());
+    Err(match (error.take_message(), timer.client_fault()) {
+        (Some(request), _) => Unanswered::Unsent(Box::new(request), failed),
+        (None, Some(refusal)) if refusal != Refusal::ClientTimeout => Unanswered::Final(refusal.into()),
+        (None, _) if error.error().is_parse() => Unanswered::Final(failed.into()),
+        (None, _) => Unanswered::Lost(failed),
+    })
+}
+
+fn without_body(request: &Request<RequestBody>) -> Request<RequestBody> {
+    let mut copy = Request::new(RequestBody::default());
+    *copy.method_mut() = request.method().clone();
+    *copy.uri_mut() = request.uri().clone();
+    *copy.version_mut() = request.version();
+    *copy.headers_mut() = request.headers().clone();
+    copy
+}
+
+fn failure(error: &hyper::Error) -> Failed {
+    let (mut cause, mut detail) = (FailureCause::BadResponse, error.to_string());
+    for source in std::iter::successors(error.source(), |&source| source.source()) {
+        if source.downcast_ref::<io::Error>().is_some_and(|error| error.kind() == io::ErrorKind::HostUnreachable) {
+            cause = FailureCause::Unreachable;
+        }
+        detail = format!("{detail}: {source}");
+    }
+    Failed::new(cause, detail)
+}
+
+/// The instance's side of a connection that has switched protocols. It remains an open request.
+pub(super) struct Upgraded {
+    pub(super) stream: Stream,
+    pub(super) idle_max: Option<Duration>,
+    pub(super) exchange: Exchange,
+    pub(super) _lease: Option<Lease>,
+}
+
+impl Upgraded {
+    pub(super) async fn splice(mut self: Box<Self>, mut client: Stream) {
+        let result = splice(&mut client, &mut self.stream, self.idle_max).await;
+        if result.is_err_and(|error| error.kind() == io::ErrorKind::TimedOut) {
+            self.exchange.error = Some(Refusal::Failed(FailureCause::Timeout).describe().1);
+        }
+    }
+}

@@ -1,0 +1,151 @@
+//! What the proxy knows about each run beyond the table: its open requests and its ejections. Shell.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::sync::atomic::Ordering::{Relaxed, SeqCst};
+use std::sync::atomic::{AtomicBool, AtomicU32};
+use std::sync::{Arc, Mutex, Weak};
+use std::time::Instant;
+
+use narun_core::ids::{InstanceId, NodeName, RunId};
+use narun_core::traffic::{Backend, Place, Port, Table};
+use tokio::sync::watch;
+
+use crate::rules::ejection::Ejections;
+use crate::shared::lock;
+
+type RunKey = (InstanceId, RunId, Option<NodeName>);
+
+/// All runs that are in the table or in use. A run that leaves the table and returns as draining keeps its counts.
+#[derive(Default)]
+pub(crate) struct Runs {
+    known: Mutex<BTreeMap<RunKey, Weak<Run>>>,
+    drained: watch::Sender<()>,
+}
+
+pub(crate) struct Run {
+    pub(crate) instance: InstanceId,
+    pub(crate) id: RunId,
+    /// `None` for a local run.
+    pub(crate) node: Option<NodeName>,
+    /// Whether the table lists the run, and not as draining.
+    is_serving: AtomicBool,
+    /// The leases that count for balancing.
+    load: AtomicU32,
+    /// The leases that delay a stop.
+    requests: AtomicU32,
+    ejections: Mutex<Ejections>,
+    drained: watch::Sender<()>,
+}
+
+/// What a lease is for.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Usage {
+    /// An HTTP request of this proxy.
+    Request,
+    /// A connection in another proxy's pool. It delays a stop, but is not load, because it may be idle.
+    HttpTunnel,
+    /// A TCP connection. It is load, but does not delay a stop, because it may never end.
+    Connection,
+}
+
+/// Counts one use of a run until it is dropped.
+pub(crate) struct Lease {
+    pub(crate) run: Arc<Run>,
+    /// The address of the requested port, if the run is local.
+    pub(crate) address: Option<SocketAddr>,
+    usage: Usage,
+}
+
+impl Runs {
+    pub(crate) fn get(&self, backend: &Backend) -> Arc<Run> {
+        let mut known = lock(&self.known);
+        let key = key(backend);
+        if let Some(run) = known.get(&key).and_then(Weak::upgrade) {
+            return run;
+        }
+        let run = Arc::new(Run {
+            instance: backend.instance.clone(),
+            id: backend.run,
+            node: key.2.clone(),
+            is_serving: AtomicBool::new(false),
+            load: AtomicU32::new(0),
+            requests: AtomicU32::new(0),
+            ejections: Mutex::default(),
+            drained: self.drained.clone(),
+        });
+        known.insert(key, Arc::downgrade(&run));
+        run
+    }
+
+    /// Lets exactly the runs that `table` lists as ready get new leases.
+    pub(crate) fn set_serving(&self, table: &Table) {
+        let backends = table.services.values().flat_map(|upstream| &upstream.backends);
+        let serving: BTreeSet<RunKey> = backends.filter(|backend| !backend.is_draining).map(key).collect();
+        lock(&self.known)
+            .retain(|key, run| run.upgrade().map(|run| run.is_serving.store(serving.contains(key), SeqCst)).is_some());
+    }
+
+    /// Changes when the last request of a withdrawn run ends.
+    pub(crate) fn drained(&self) -> watch::Receiver<()> {
+        self.drained.subscribe()
+    }
+}
+
+fn key(backend: &Backend) -> RunKey {
+    let node = match &backend.place {
+        Place::Local(_) => None,
+        Place::Remote(node) => Some(node.clone()),
+    };
+    (backend.instance.clone(), backend.run, node)
+}
+
+impl Run {
+    pub(crate) fn is_serving(&self) -> bool {
+        self.is_serving.load(SeqCst)
+    }
+
+    /// Whether the run has no open request, and gets no new one.
+    pub(crate) fn is_drained(&self) -> bool {
+        !self.is_serving() && self.requests.load(SeqCst) == 0
+    }
+
+    pub(crate) fn load(&self) -> u32 {
+        self.load.load(Relaxed)
+    }
+
+    pub(crate) fn eject(&self, port: &Port) {
+        lock(&self.ejections).eject(port, Instant::now());
+    }
+
+    pub(crate) fn ejected_until(&self, port: &Port, now: Instant) -> Option<Instant> {
+        lock(&self.ejections).until(port, now)
+    }
+}
+
+impl Lease {
+    /// Returns `None` if the run has been withdrawn.
+    pub(crate) fn new(run: &Arc<Run>, address: Option<SocketAddr>, usage: Usage) -> Option<Self> {
+        if usage != Usage::HttpTunnel {
+            run.load.fetch_add(1, Relaxed);
+        }
+        if usage != Usage::Connection {
+            run.requests.fetch_add(1, SeqCst);
+        }
+        // Count, then check. `is_drained` reads in the opposite order, so no request follows a report of a drained run.
+        let lease = Self { run: run.clone(), address, usage };
+        run.is_serving().then_some(lease)
+    }
+}
+
+impl Drop for Lease {
+    fn drop(&mut self) {
+        let run = &self.run;
+        if self.usage != Usage::HttpTunnel {
+            run.load.fetch_sub(1, Relaxed);
+        }
+        if self.usage != Usage::Connection && run.requests.fetch_sub(1, SeqCst) == 1 && !run.is_serving() {
+            run.drained.send_replace(());
+        }
+    }
+}
